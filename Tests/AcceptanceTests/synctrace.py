@@ -13,7 +13,7 @@ CALLS = (
     "sync_file_range,ftruncate,fallocate,rename,renameat,renameat2,link,linkat,unlink,unlinkat,"
     "mkdir,mkdirat,sendto,sendmsg,copy_file_range")
 # Longer strings are cut off: only zeros, which prewrite a file, are that long in the test.
-STRING_BYTES_MAX = 65536
+STRING_BYTES_MAX = 4096
 
 LINE = re.compile(rb"^(\d+)\s+[\d.]+ (\w+)\((.*)$", re.S)
 RESUMED = re.compile(rb"^(\d+)\s+[\d.]+ <\.\.\. (\w+) resumed>(.*)$", re.S)

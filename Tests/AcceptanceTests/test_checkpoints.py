@@ -1,9 +1,13 @@
-"""Checkpoints that fail under a running server: its log, /readyz and /metrics say so, and that it is over."""
+"""Checkpoints: each record comes into its own segment; of those that fail, log, /readyz and /metrics tell."""
 
 import json
 import pathlib
+import random
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
 
 from server import LONG, Server
 from test_damage import flip
@@ -31,6 +35,33 @@ def wait_for(condition: Callable[[], object]) -> None:
 
 def failing(server: Server) -> float:
     return value(families(server), "millrace_store_checkpoints_failing", lane="0")
+
+
+@pytest.mark.parametrize("seed", range(30 if LONG else 3))
+def test_frames_that_lie_mixed_in_the_log_come_into_their_own_segments(fresh, seed: int) -> None:
+    """With fewer and more shards than are written side by side, and frames around the sizes that are read at once."""
+    chance = random.Random(seed)
+    shards = (3, 40, 70)[seed % 3]
+    server = fresh("--loops", "1").start()
+    server.create("s", {"shards": shards})
+    model: list[dict[int, str]] = [{} for _ in range(shards)]
+
+    def append(shard: int, text: str) -> None:
+        answer = server.append("s", text, shard=shard)
+        assert answer.status == 200, answer
+        model[shard][int(answer.json["ranges"][0]["start"])] = text
+
+    # A stop makes a checkpoint; the second one goes on behind the first.
+    for _ in range(2):
+        sizes = chance.choices([0, 1000, 8000, 250_000, 600_000], [100, 100, 60, 1, 1], k=400)
+        texts = [chance.randbytes(size // 2 + chance.randrange(150)).hex() for size in sizes]
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(append, chance.choices(range(shards), k=len(texts)), texts))
+        assert server.stop() == 0
+        server.start()
+    for shard, wanted in enumerate(model):
+        assert {int(record["offset"]): record["value"] for record in server.read_all("s", shard)} == wanted
+    assert value(families(server), "millrace_store_reads_from_log", "_total", lane="0") == 0
 
 
 def test_checkpoints_that_fail_are_heard_while_appends_go_on(fresh):

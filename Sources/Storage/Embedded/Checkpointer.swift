@@ -46,7 +46,8 @@ enum CheckpointFailure: Error {
 
 /// Used from one executor; holds nothing between calls.
 package final class Checkpointer: Sendable {
-  private static let writeBytes = 1 << 20
+  /// Segments that are written side by side, each with an open file and half a MiB at most.
+  private static let writersMax = 32
   package let store: any CheckpointStore
   private let disk: any Disk
   private let options: StoreOptions
@@ -122,7 +123,7 @@ package final class Checkpointer: Sendable {
         try disk.remove(directory)
         unsynced.note(SegmentFiles.group(shard))
       }
-      for shard in plan.shards { try write(shard, plan, &outcome, &unsynced) }
+      try writeFrames(plan, &outcome, &unsynced)
       if syncsAll {
         try witness!.syncAll()
       } else {
@@ -161,14 +162,35 @@ package final class Checkpointer: Sendable {
     unsynced.note(SegmentFiles.directory(segment.shard))
   }
 
-  private func write(
-    _ shard: CheckpointPlan.Shard, _ plan: CheckpointPlan, _ outcome: inout CheckpointOutcome,
-    _ unsynced: inout Unsynced
+  private func writeFrames(
+    _ plan: CheckpointPlan, _ outcome: inout CheckpointOutcome, _ unsynced: inout Unsynced
   ) throws {
-    var written: [SegmentCheckpoint] = []
-    let trimmed = try plan.log.stamps(shard.trimmed)
-    outcome.change.stamps += trimmed.map { (shard.row.shard, $0) }
-    var isStamped = !trimmed.isEmpty
+    let byShard = try plan.shards.map { try writers(for: $0, plan, &outcome, &unsynced) }
+    let all = Array(byShard.joined())
+    for start in stride(from: 0, to: all.count, by: Self.writersMax) {
+      let writers = Array(all[start...].prefix(Self.writersMax))
+      var files: [any DiskFile] = []
+      defer {
+        if unsynced.files == nil { for file in files { file.close() } }
+        unsynced.files? += files
+      }
+      for writer in writers { files.append(try disk.open(writer.path, create: true)) }
+      try SegmentWriter.copy(writers, from: plan.log, to: files, on: disk)
+    }
+    for (shard, writers) in zip(plan.shards, byShard) {
+      let stamps = try plan.log.stamps(shard.trimmed) + writers.flatMap(\.stamps)
+      outcome.change.stamps += stamps.map { (shard.row.shard, $0) }
+      outcome.stamped.append(!stamps.isEmpty)
+      outcome.written.append(writers.map(\.segment))
+    }
+  }
+
+  /// Cuts a shard's frames into segments, and makes the directory for them.
+  private func writers(
+    for shard: CheckpointPlan.Shard, _ plan: CheckpointPlan, _ outcome: inout CheckpointOutcome,
+    _ unsynced: inout Unsynced
+  ) throws -> [SegmentWriter] {
+    var writers: [SegmentWriter] = []
     var open = shard.open
     var rest = shard.entries[...]
     while let first = rest.first {
@@ -188,15 +210,12 @@ package final class Checkpointer: Sendable {
         return bytes == 0 || takes(entry, in: soFar, shard)
       }
       rest = rest[run.endIndex...]
-      try makeDirectory(for: segment, isFirst: shard.open == nil && written.isEmpty, &unsynced)
-      let stamps = try append(run, to: &segment, plan.log, &unsynced)
+      try makeDirectory(for: segment, isFirst: shard.open == nil && writers.isEmpty, &unsynced)
       outcome.bytesWritten += run.reduce(0) { $0 + Int($1.byteCount) }
-      outcome.change.stamps += stamps.map { (segment.shard, $0) }
-      isStamped = isStamped || !stamps.isEmpty
-      written.append(segment)
+      writers.append(
+        SegmentWriter(run, from: plan.log, to: segment, indexEveryBytes: options.indexEveryBytes))
     }
-    outcome.written.append(written)
-    outcome.stamped.append(isStamped)
+    return writers
   }
 
   /// Whether the frame still goes into this segment: judged by the frames alone, so that a checkpoint that is done
@@ -219,104 +238,6 @@ package final class Checkpointer: Sendable {
     unsynced.note(SegmentFiles.group(segment.shard))
     unsynced.note(SegmentFiles.root)
     unsynced.note("")
-  }
-
-  /// Writes the frames behind the segment's end and moves it. Returns the stamps among them.
-  private func append(
-    _ entries: ArraySlice<FrameEntry>, to segment: inout SegmentCheckpoint, _ log: WALReader,
-    _ unsynced: inout Unsynced
-  ) throws -> [StampedRange] {
-    let file = try disk.open(
-      SegmentFiles.records(segment.shard, segment.baseOffset), create: true)
-    if unsynced.files != nil { unsynced.files!.append(file) }
-    defer { if unsynced.files == nil { file.close() } }
-    let indexer = SegmentIndexer(every: options.indexEveryBytes)
-    let firstIndexEntry = indexer.count(bytes: segment.bytes)
-    var index = ByteBuffer()
-    var keys = KeyFilter.Writer(runBytes: options.indexEveryBytes)
-    var stamps: [StampedRange] = []
-    var rest = entries
-    var frames = entries.makeIterator()
-    let bytes = entries.reduce(0) { $0 + Int($1.byteCount) }
-    var piece = ByteBufferAllocator().buffer(capacity: min(bytes, Self.writeBytes))
-    while !rest.isEmpty {
-      piece.clear()
-      let start = segment.bytes
-      while let run = log.nextRun(of: rest, bytesMax: Self.writeBytes - piece.readableBytes) {
-        try log.read(run, into: &piece)
-        rest = rest[run.endIndex...]
-      }
-      var position = 0
-      while position < piece.readableBytes {
-        // Each is as long as its entry says, so they end together.
-        let (header, stamp) = try check(piece, at: position, frames.next()!, of: segment, log)
-        for _ in indexer.entries(position: start + position, frameBytes: header.frameBytes) {
-          SegmentIndexEntry(
-            offset: header.baseOffset, position: start + position, timestamp: header.timestamp
-          ).write(into: &index)
-        }
-        piece.withUnsafeReadableBytes {
-          keys.add(header, UnsafeRawBufferPointer(rebasing: $0[position...]))
-        }
-        if let stamp { stamps.append(stamp) }
-        position += header.frameBytes
-        segment.endOffset = header.endOffset
-        segment.lastTimestamp = header.timestamp
-      }
-      try file.writePaced(piece, at: start)
-      segment.bytes += position
-    }
-    if index.readableBytes > 0 { try write(index, at: firstIndexEntry, of: segment) }
-    keys.endRun()
-    if keys.hasKeys { try append(keys.blocks, toFilterOf: segment) }
-    return stamps
-  }
-
-  /// Bytes that come back from a log file are not believed, not even to be written elsewhere.
-  private func check(
-    _ piece: ByteBuffer, at position: Int, _ entry: FrameEntry, of segment: SegmentCheckpoint,
-    _ log: WALReader
-  ) throws -> (FrameHeader, StampedRange?) {
-    try piece.withUnsafeReadableBytes { bytes in
-      let frame = UnsafeRawBufferPointer(rebasing: bytes[position...])
-      let header: FrameHeader
-      do {
-        header = try FrameHeader(checking: frame)
-        try header.checkPayload(frame)
-        guard header.shard == segment.shard, header.baseOffset == segment.endOffset,
-          header.frameBytes == Int(entry.byteCount)
-        else { throw FrameDamage.field("shard, offset or length") }
-      } catch {
-        throw log.damage(
-          of: entry, "shard \(segment.shard), offset \(segment.endOffset): \(error)")
-      }
-      let extras = header.extras(in: frame)
-      guard extras != .none else { return (header, nil) }
-      return (
-        header,
-        StampedRange(
-          extras: extras, offsets: header.baseOffset..<header.endOffset,
-          timestamp: header.timestamp)
-      )
-    }
-  }
-
-  private func append(_ blocks: ByteBuffer, toFilterOf segment: SegmentCheckpoint)
-    throws(DiskError)
-  {
-    let file = try disk.open(
-      SegmentFiles.keys(segment.shard, segment.baseOffset), create: true)
-    defer { file.close() }
-    try file.write([blocks], at: try file.size())
-  }
-
-  private func write(_ index: ByteBuffer, at entry: Int, of segment: SegmentCheckpoint)
-    throws(DiskError)
-  {
-    let file = try disk.open(
-      SegmentFiles.index(segment.shard, segment.baseOffset), create: true)
-    defer { file.close() }
-    try file.write([index], at: entry * SegmentIndexEntry.bytes)
   }
 }
 

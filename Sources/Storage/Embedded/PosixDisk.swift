@@ -278,17 +278,24 @@ private final class PosixFile: DiskFile {
     while rest.readableBytes > 0 {
       let piece = rest.readSlice(length: min(rest.readableBytes, Self.pacedBytes))!
       try write([piece], at: position)
-      // This piece is sent on its way, and the one before it has arrived: so the disk has one to do, or two.
-      let (descriptor, start) = (descriptor, position)
-      // Once it has told of a failed write, no sync of this file will: so this one counts.
-      _ = try call("sync_file_range", path) {
-        millrace_start_writing(descriptor, start, piece.readableBytes)
-      }
-      _ = try call("sync_file_range", path) {
-        millrace_await_written(descriptor, max(0, start - Self.pacedBytes), Self.pacedBytes)
-      }
+      try pace(piece.readableBytes, at: position)
       position += piece.readableBytes
     }
+  }
+
+  /// Sends a piece on its way, and waits until the one before it has arrived: so the disk has one to do, or two.
+  private func pace(_ count: Int, at start: Int) throws(DiskError) {
+    let descriptor = descriptor
+    // Once it has told of a failed write, no sync of this file will: so this one counts.
+    _ = try call("sync_file_range", path) { millrace_start_writing(descriptor, start, count) }
+    _ = try call("sync_file_range", path) {
+      millrace_await_written(descriptor, max(0, start - Self.pacedBytes), Self.pacedBytes)
+    }
+  }
+
+  func awaitPaced() throws(DiskError) {
+    let descriptor = descriptor
+    _ = try call("sync_file_range", path) { millrace_await_written(descriptor, 0, 0) }
   }
 
   func sync() throws(DiskError) {
@@ -309,14 +316,19 @@ private final class PosixFile: DiskFile {
     _ = try call("ftruncate", path) { ftruncate(descriptor, size) }
   }
 
+  /// The page cache keeps a file in folios as large as the writes that made them, and each commit walks over every
+  /// block of those that it touches: 60 µs for 36 KiB in folios of 256 KiB, 35 µs in these.
+  private static let folioBytes = 16 << 10
+
   func prewrite(to size: Int) throws(DiskError) {
-    var position = try self.size()
-    var zeros = ByteBuffer()
-    zeros.writeRepeatingByte(0, count: min(1 << 20, max(0, size - position)))
-    while position < size {
-      let count = min(zeros.readableBytes, size - position)
-      try writePaced(zeros.getSlice(at: 0, length: count)!, at: position)
-      position += count
+    let zeros = ByteBuffer(repeating: 0, count: Self.folioBytes)
+    for start in stride(from: try self.size(), to: size, by: Self.pacedBytes) {
+      let end = min(size, start + Self.pacedBytes)
+      for position in stride(from: start, to: end, by: Self.folioBytes) {
+        let count = min(Self.folioBytes, end - position)
+        try write([zeros.getSlice(at: 0, length: count)!], at: position)
+      }
+      try pace(end - start, at: start)
     }
   }
 

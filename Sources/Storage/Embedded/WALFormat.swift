@@ -178,25 +178,22 @@ package struct WALReader: Sendable {
   }
   var files: [File] = []
 
-  /// The next frames that lie one behind another in one file: about `bytesMax` bytes, but at least one frame.
-  /// nil if there is none, or no byte to spare.
-  func nextRun(of entries: ArraySlice<FrameEntry>, bytesMax: Int) -> ArraySlice<FrameEntry>? {
-    guard let first = entries.first, bytesMax > 0 else { return nil }
-    var end = first.addressEnd
-    var bytes = Int(first.byteCount)
-    let rest = entries.dropFirst().prefix { entry in
-      guard entry.address == end, bytes + Int(entry.byteCount) <= bytesMax else { return false }
-      bytes += Int(entry.byteCount)
-      end = entry.addressEnd
-      return true
+  /// The next frames that lie one behind another in one file; nil if there is none.
+  private func nextRun(of entries: ArraySlice<FrameEntry>) -> ArraySlice<FrameEntry>? {
+    guard var end = entries.first?.address else { return nil }
+    return entries.prefix { entry in
+      defer { end = entry.addressEnd }
+      return entry.address == end
     }
-    return entries[entries.startIndex..<rest.endIndex]
   }
 
-  /// Reads one run's bytes, unchecked, into the end of `buffer`.
-  func read(_ run: ArraySlice<FrameEntry>, into buffer: inout ByteBuffer) throws(LogError) {
+  private func read(_ run: ArraySlice<FrameEntry>, into buffer: inout ByteBuffer) throws(LogError) {
     let start = run.first!.address
-    let count = run.last!.addressEnd.position - start.position
+    try read(run.last!.addressEnd.position - start.position, at: start, into: &buffer)
+  }
+
+  /// Reads so many bytes, unchecked, into the end of `buffer`.
+  func read(_ count: Int, at start: WALAddress, into buffer: inout ByteBuffer) throws(LogError) {
     guard let file = files.first(where: { $0.generation == start.generation }) else {
       preconditionFailure("log file of generation \(start.generation) was recycled too early")
     }
@@ -215,7 +212,7 @@ package struct WALReader: Sendable {
   package func chunk(_ entries: ArraySlice<FrameEntry>) throws(LogError) -> FrameChunk {
     var chunk = FrameChunk(emptyAt: entries.first!.base)
     var rest = entries
-    while let run = nextRun(of: rest, bytesMax: .max) {
+    while let run = nextRun(of: rest) {
       rest = rest[run.endIndex...]
       var buffer = ByteBuffer()
       try read(run, into: &buffer)

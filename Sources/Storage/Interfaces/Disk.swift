@@ -38,6 +38,8 @@ public protocol DiskFile: AnyObject, Sendable {
   func write(_ buffers: [ByteBuffer], at position: Int) throws(DiskError)
   /// Writes what is synced later, at the pace of the disk: syncs of other files do not wait behind all of it.
   func writePaced(_ buffer: ByteBuffer, at position: Int) throws(DiskError)
+  /// Waits for the last piece of `writePaced`, which is still on its way. It is no more durable for that.
+  func awaitPaced() throws(DiskError)
   /// Makes written bytes, and the size needed to read them, durable (`fdatasync`).
   func sync() throws(DiskError)
   func size() throws(DiskError) -> Int
@@ -51,6 +53,8 @@ extension DiskFile {
   public func writePaced(_ buffer: ByteBuffer, at position: Int) throws(DiskError) {
     try write([buffer], at: position)
   }
+
+  public func awaitPaced() throws(DiskError) {}
 }
 
 public struct DiskError: Error, Sendable, Equatable {

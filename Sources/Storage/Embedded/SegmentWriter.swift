@@ -1,0 +1,175 @@
+// Copies frames from a lane's log to the ends of their segments, with index and key filter. Blocks.
+import NIOCore
+import Wire
+
+/// What one checkpoint adds to one segment.
+final class SegmentWriter {
+  /// Read from the log, and written to a segment, at a time.
+  private static let pieceBytes = 256 << 10
+  /// Copying so much costs as much as another read: the widest gap that is read along, and the longest frame.
+  private static let readCostBytes = 8 << 10
+
+  /// Grows with each frame that is taken.
+  private(set) var segment: SegmentCheckpoint
+  private(set) var stamps: [StampedRange] = []
+  private let entries: ArraySlice<FrameEntry>
+  private var next: Int
+  private let log: WALReader
+  private let indexer: SegmentIndexer
+  private let firstIndexEntry: Int
+  private var index = ByteBuffer()
+  private var keys: KeyFilter.Writer
+  /// The segment's last bytes, which are not in its file yet.
+  private var unwritten = ByteBuffer()
+
+  init(
+    _ entries: ArraySlice<FrameEntry>, from log: WALReader, to segment: SegmentCheckpoint,
+    indexEveryBytes: Int
+  ) {
+    self.segment = segment
+    self.entries = entries
+    self.log = log
+    next = entries.startIndex
+    indexer = SegmentIndexer(every: indexEveryBytes)
+    firstIndexEntry = indexer.count(bytes: segment.bytes)
+    keys = KeyFilter.Writer(runBytes: indexEveryBytes)
+  }
+
+  var path: String { SegmentFiles.records(segment.shard, segment.baseOffset) }
+
+  /// A frame in the log, and which of the writers wants it.
+  private struct Wanted {
+    var address: WALAddress
+    var byteCount: UInt32
+    var writer: Int32
+    var end: Int { address.position + Int(byteCount) }
+  }
+
+  /// Has each writer fill its file; nothing is synced. Their frames lie mixed in the log, so it is read once for all of
+  /// them, in its own order: a read for each frame would be half of a checkpoint's work.
+  static func copy(
+    _ writers: [SegmentWriter], from log: WALReader, to files: [any DiskFile], on disk: any Disk
+  ) throws {
+    var wanted: [Wanted] = []
+    for (place, writer) in writers.enumerated() {
+      wanted += writer.entries.lazy.map {
+        Wanted(address: $0.address, byteCount: $0.byteCount, writer: Int32(place))
+      }
+    }
+    wanted.sort { $0.address < $1.address }
+    var piece = ByteBuffer()
+    var lastWritten: Int?
+    var rest = wanted[...]
+    while let first = rest.first {
+      let frames = neighbours(in: rest)
+      rest = rest[frames.endIndex...]
+      let start = first.address.position
+      if frames.count > 1 {
+        piece.clear()
+        try log.read(frames.last!.end - start, at: first.address, into: &piece)
+      }
+      for frame in frames {
+        let place = Int(frame.writer)
+        let writer = writers[place]
+        if frames.count > 1 {
+          piece.withUnsafeReadableBytes {
+            let bytes = $0[(frame.address.position - start)..<(frame.end - start)]
+            _ = writer.unwritten.writeBytes(UnsafeRawBufferPointer(rebasing: bytes))
+          }
+        } else {
+          try log.read(Int(frame.byteCount), at: frame.address, into: &writer.unwritten)
+        }
+        try writer.takeLastFrame()
+        // Up to a border of pieces: the page cache takes a whole one as one folio, and no page is written twice.
+        let count = writer.unwritten.readableBytes - writer.segment.bytes % pieceBytes
+        guard count > 0 else { continue }
+        try writer.write(count, to: files[place])
+        // Pieces of many segments are full at about the same time, and commits would wait behind all of them.
+        if let lastWritten, lastWritten != place { try files[lastWritten].awaitPaced() }
+        lastWritten = place
+      }
+    }
+    for (writer, file) in zip(writers, files) { try writer.finish(file, on: disk) }
+  }
+
+  /// The first frame, and those behind it that are better read along with it.
+  private static func neighbours(in frames: ArraySlice<Wanted>) -> ArraySlice<Wanted> {
+    let first = frames.first!
+    guard first.byteCount <= readCostBytes else { return frames.prefix(1) }
+    var end = first.end
+    return frames.prefix { frame in
+      defer { end = frame.end }
+      return frame.address.generation == first.address.generation
+        && frame.byteCount <= readCostBytes && frame.address.position - end <= readCostBytes
+        && frame.end - first.address.position <= pieceBytes
+    }
+  }
+
+  /// Moves the segment's end behind the frame that `unwritten` ends with.
+  private func takeLastFrame() throws {
+    let entry = entries[next]
+    next += 1
+    try unwritten.withUnsafeReadableBytes { bytes in
+      let frame = UnsafeRawBufferPointer(rebasing: bytes[(bytes.count - Int(entry.byteCount))...])
+      let header = try check(frame, entry)
+      for _ in indexer.entries(position: segment.bytes, frameBytes: header.frameBytes) {
+        SegmentIndexEntry(
+          offset: header.baseOffset, position: segment.bytes, timestamp: header.timestamp
+        ).write(into: &index)
+      }
+      keys.add(header, frame)
+      if entry.marks.contains(.stamped) {
+        stamps.append(
+          StampedRange(
+            extras: header.extras(in: frame), offsets: header.baseOffset..<header.endOffset,
+            timestamp: header.timestamp))
+      }
+      segment.bytes += header.frameBytes
+      segment.endOffset = header.endOffset
+      segment.lastTimestamp = header.timestamp
+    }
+  }
+
+  /// Bytes that come back from a log file are not believed, not even to be written elsewhere.
+  private func check(
+    _ frame: UnsafeRawBufferPointer, _ entry: FrameEntry
+  ) throws(LogError) -> FrameHeader {
+    do {
+      let header = try FrameHeader(checking: frame)
+      try header.checkPayload(frame)
+      guard header.shard == segment.shard, header.baseOffset == segment.endOffset,
+        header.frameBytes == frame.count
+      else { throw FrameDamage.field("shard, offset or length") }
+      return header
+    } catch {
+      throw log.damage(of: entry, "shard \(segment.shard), offset \(segment.endOffset): \(error)")
+    }
+  }
+
+  private func write(_ count: Int, to file: any DiskFile) throws(DiskError) {
+    let position = segment.bytes - unwritten.readableBytes
+    try file.writePaced(unwritten.readSlice(length: count)!, at: position)
+    // Room that a large frame has made is not kept, by each of many writers.
+    if unwritten.capacity > 2 * Self.pieceBytes {
+      unwritten = ByteBuffer(bytes: unwritten.readableBytesView)
+    } else {
+      unwritten.discardReadBytes()
+    }
+  }
+
+  private func finish(_ file: any DiskFile, on disk: any Disk) throws(DiskError) {
+    if unwritten.readableBytes > 0 { try write(unwritten.readableBytes, to: file) }
+    unwritten = ByteBuffer()
+    if index.readableBytes > 0 {
+      let file = try disk.open(SegmentFiles.index(segment.shard, segment.baseOffset), create: true)
+      defer { file.close() }
+      try file.write([index], at: firstIndexEntry * SegmentIndexEntry.bytes)
+    }
+    keys.endRun()
+    if keys.hasKeys {
+      let file = try disk.open(SegmentFiles.keys(segment.shard, segment.baseOffset), create: true)
+      defer { file.close() }
+      try file.write([keys.blocks], at: try file.size())
+    }
+  }
+}
