@@ -78,6 +78,13 @@ def test_a_change_finds_the_tests_that_lean_on_it():
     assert "Tests/AcceptanceTests/test_tls.py" not in found.python
 
 
+@pytest.mark.parametrize("file, test", [
+    ("deploy/prometheus/millrace.rules.yaml", "test_alerts"), ("docs/monitoring.md", "test_alerts"),
+    ("clients/erlang/rebar.config", "test_erlang_client")])
+def test_a_file_that_nobody_imports_finds_its_tests(file, test):
+    assert test in [path.stem for path in selection.python_tests(file)]
+
+
 def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     stage = tests.Stage("swift", tests.SWIFT_TEST)
 

@@ -18,9 +18,11 @@ TOUCHED = {
     "Sources/IO/": [f"{ACCEPTANCE}/test_connector*.py"],
     "Sources/": [f"{ACCEPTANCE}/**/test_*.py"],
     "connectors/": ["connectors/tests/test_*.py", f"{ACCEPTANCE}/test_connector*.py"],
-    "clients/": ["clients/python/tests/test_*.py"],
+    "clients/python/": ["clients/python/tests/test_*.py"],
+    "clients/": ["clients/python/tests/test_*.py", f"{ACCEPTANCE}/test_erlang_client.py"],
     "openapi.yaml": [f"{ACCEPTANCE}/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],
     "README.md": [f"{ACCEPTANCE}/test_pages.py"],
+    "docs/monitoring.md": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "alerts")],
     "docs/": [f"{ACCEPTANCE}/test_pages.py"],
     "scripts/contract.py": [f"{ACCEPTANCE}/test_contract.py"],
     "Tests/contract_hooks.py": [f"{ACCEPTANCE}/test_contract.py"],
@@ -37,7 +39,7 @@ TOUCHED = {
     # The chart ships both.
     **dict.fromkeys(
         ["deploy/prometheus/", "deploy/grafana/"],
-        [f"{ACCEPTANCE}/{name}.py" for name in ("test_helm", "test_cluster_api", "cluster/test_dashboard")]),
+        [f"{ACCEPTANCE}/{name}.py" for name in ("test_helm", "test_alerts", "cluster/test_dashboard")]),
 }
 """The Python tests of what does not name its tests itself: the first line that fits a changed file counts."""
 

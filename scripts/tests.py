@@ -50,11 +50,12 @@ ENVIRONMENT = {
 }
 # Whole modules, since a fresh clone builds all of them, once, and each read once: SwiftPM waits for all of a module
 # before it goes on to the next. Without a number of threads the compiler writes one object file for each module, and
-# nothing links. Of what debuggers want to know, lines are enough: the rest is a fifth of the work.
+# nothing links. Of what debuggers want to know, lines are enough: the rest is a fifth of the work. SwiftPM
+# looks for tests in an index, which need not hold the system's modules.
 WHOLE_MODULES = [
     word
     for flag in ("-whole-module-optimization", "-no-emit-module-separately-wmo", "-num-threads", "2",
-                 "-gline-tables-only")
+                 "-gline-tables-only", "-index-ignore-system-modules")
     for word in ("-Xswiftc", flag)
 ]
 SWIFT = ["--scratch-path", ".build/tests", *WHOLE_MODULES]

@@ -32,6 +32,7 @@ def test_it_asks_for_what_there_is_and_says_what_to_do(rule: dict[str, Any], ser
             assert f'"{name}"' in (ROOT / ELSEWHERE[name]).read_text(encoding="utf-8")
         else:
             assert re.search(rf"^{name}[ {{]", metrics, re.MULTILINE), name
+    assert rule["annotations"]["summary"] and rule["annotations"]["description"]
     assert rule["labels"]["severity"] in ("warning", "critical")
     page, _, heading = rule["annotations"]["runbook"].partition("#")
     assert heading == rule["alert"].lower()

@@ -103,15 +103,3 @@ def test_the_stores_password_is_never_printed(tmp_path, deaf, how):
     wrong = millrace("serve", *arguments, "--truncate-damaged", **options)
     assert wrong.returncode == 78
     assert "geheim" not in printed.stdout + printed.stderr + wrong.stdout + wrong.stderr
-
-
-def test_alerts_ask_for_metrics_that_there_are(server):
-    rules = yaml.safe_load((ROOT / "deploy/prometheus/millrace.rules.yaml").read_text(encoding="utf-8"))
-    text = server.get("/metrics").body.decode()
-    for group in rules["groups"]:
-        for rule in group["rules"]:
-            assert rule["annotations"]["summary"] and rule["annotations"]["description"]
-            names = re.findall(r"\bmillrace_\w+", rule["expr"])
-            assert names, rule
-            for name in names:
-                assert f"\n{name}{{" in text or f"\n{name} " in text, name
