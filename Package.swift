@@ -7,8 +7,8 @@ let house: [SwiftSetting] = [
   .treatAllWarnings(as: .error),
 ]
 
-/// Hot paths cross module borders (Wire's scanners run inside Gateway's handlers), so release builds may inline across
-/// them.
+/// For modules whose code is to be inlined into others (Wire's scanners run inside Gateway's handlers). They take
+/// longer to compile.
 let hot: [SwiftSetting] =
   house + [.unsafeFlags(["-cross-module-optimization"], .when(configuration: .release))]
 
@@ -39,7 +39,7 @@ let package = Package(
     .target(name: "CNats", publicHeadersPath: "."),
     .systemLibrary(name: "CZlib", pkgConfig: "zlib", providers: [.apt(["zlib1g-dev"])]),
     .systemLibrary(name: "CPlatform"),
-    .target(name: "COpenAPI"),
+    .target(name: "CDocuments"),
     .target(
       name: "Wire",
       dependencies: [
@@ -57,7 +57,7 @@ let package = Package(
     .target(
       name: "Engine",
       dependencies: ["Wire", "Storage", .product(name: "NIOCore", package: "swift-nio")],
-      swiftSettings: hot),
+      swiftSettings: house),
     .target(
       name: "IO",
       dependencies: [
@@ -66,7 +66,7 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
       ],
-      swiftSettings: hot),
+      swiftSettings: house),
     .target(
       name: "Membership",
       dependencies: [
@@ -75,17 +75,17 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
       ],
-      swiftSettings: hot),
+      swiftSettings: house),
     .target(
       name: "Gateway",
       dependencies: [
-        "Wire", "Engine", "IO", "CNghttp2", "COpenSSL", "COpenAPI", "CCurl", "CPlatform",
+        "Wire", "Engine", "IO", "CNghttp2", "COpenSSL", "CDocuments", "CCurl", "CPlatform",
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
       ],
-      resources: [.embedInCode("Console/docs.html"), .embedInCode("Console/tail.html")],
-      swiftSettings: hot),
+      exclude: ["Console/docs.html", "Console/tail.html"],
+      swiftSettings: house),
     .target(
       name: "CLI",
       dependencies: [
@@ -93,7 +93,7 @@ let package = Package(
         .product(name: "ArgumentParser", package: "swift-argument-parser"),
         .product(name: "NIOCore", package: "swift-nio"),
       ],
-      swiftSettings: hot),
+      swiftSettings: house),
     .executableTarget(
       name: "millrace",
       dependencies: [
@@ -103,7 +103,7 @@ let package = Package(
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
-      swiftSettings: hot),
+      swiftSettings: house),
     // What tests of several modules share: how many seeds they play, and what is drawn from one: JSON, records, frames.
     .target(
       name: "Samples", dependencies: ["Wire", .product(name: "NIOCore", package: "swift-nio")],

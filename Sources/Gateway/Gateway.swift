@@ -138,7 +138,7 @@ public final class Gateway: Sendable {
   ) -> Answer? {
     // Without a body nothing is saved.
     if contentLength == 0 { return nil }
-    if head.path.hasPrefix(PeerPath.prefix), attachedPeers != nil,
+    if head.isHTTP2, head.path.hasPrefix(PeerPath.prefix), attachedPeers != nil,
       PeerServer.admits(head, contentLength: contentLength)
     {
       return nil
@@ -298,11 +298,7 @@ public final class GatewayLoop {
     do throws(Problem) {
       if route.subject != nil, let peerServer, try peerServer.passesOn(request, route) { return }
       guard route.traits.contains(.asksCatalog), engine.isOneOfSeveral, !request.isInformed else {
-        request.serveAgain =
-          engine.isOneOfSeveral && !request.isInformed
-          ? { [self, weak request] kind in
-            if let request { learn(kind, for: request, route) }
-          } : nil
+        request.mayBeServedAgain = engine.isOneOfSeveral && !request.isInformed
         return try route.handler(request)
       }
       let proceed = pause(request, route)
@@ -319,7 +315,8 @@ public final class GatewayLoop {
     }
   }
 
-  private func learn(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
+  /// Serves `request` again once the catalog was asked for what it names.
+  func learn(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
     guard let name = try? request.name() else {
       return request.fail(Problem(kind.notFound, "There is no \(kind.rawValue) of this name."))
     }
@@ -329,7 +326,7 @@ public final class GatewayLoop {
   private func learn(
     _ kind: Engine.CatalogKind, named name: String, for request: Request, _ route: Route
   ) {
-    request.serveAgain = nil
+    request.mayBeServedAgain = false
     let proceed = pause(request, route)
     engine.learn(kind, named: name, on: executor, then: proceed)
   }

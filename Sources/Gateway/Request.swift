@@ -16,8 +16,8 @@ final class Request {
   }
   /// The catalog was asked what other nodes had changed before it came.
   var isInformed = false
-  /// Serves it once more, by what the catalog says then: what was found missing on the way may have been made again.
-  var serveAgain: ((Engine.CatalogKind) -> Void)?
+  /// By what the catalog says then: what was found missing on the way may have been made again.
+  var mayBeServedAgain = false
   /// Why that is not known all the same.
   var catalogError: CatalogError?
   /// When it came, monotonic.
@@ -276,9 +276,9 @@ final class Request {
 
   /// Answers with a problem document.
   func fail(_ problem: Problem) {
-    if problem.applied == .no, let kind = problem.code.missing, let again = serveAgain {
-      serveAgain = nil
-      return again(kind)
+    if problem.applied == .no, let kind = problem.code.missing, mayBeServedAgain, let route {
+      mayBeServedAgain = false
+      return loop.learn(kind, for: self, route)
     }
     respond(
       problem.status, problem.responseHeaders,

@@ -1,9 +1,10 @@
 // From a method and a raw path to a route: segments in a tree, and an action after a colon.
 import Engine
+import Glibc
 import Wire
 
 /// One operation: `openapi.yaml` has the same, by method, template and id.
-struct Route: Sendable {
+final class Route: Sendable {
   typealias Handler = @Sendable (Request) throws(Problem) -> Void
   typealias Question = @Sendable (Request) throws(Problem) -> Bool
   let method: String
@@ -172,15 +173,15 @@ struct Router: Sendable {
       var end = position
       while end < path.count, path[end] != UInt8(ascii: "/") { end += 1 }
       let segment = UnsafeBufferPointer(rebasing: path[position..<end])
-      if let literal = nodes[node].literals.first(where: { $0.text.elementsEqual(segment) }) {
-        node = literal.node
+      if let literal = Self.node(for: segment, among: nodes[node].literals) {
+        node = literal
       } else if let parameter = nodes[node].parameter, !segment.isEmpty {
         node = parameter
         var range = position..<end
         if end == path.count, let colon = segment.lastIndex(of: UInt8(ascii: ":")) {
-          let verb = segment[(colon + 1)...]
-          if let action = nodes[node].verbs.first(where: { $0.text.elementsEqual(verb) }) {
-            node = action.node
+          let verb = UnsafeBufferPointer(rebasing: segment[(colon + 1)...])
+          if let action = Self.node(for: verb, among: nodes[node].verbs) {
+            node = action
             range = position..<(position + colon)
           } else {
             hasForeignVerb = true
@@ -194,6 +195,14 @@ struct Router: Sendable {
     }
     match.outcome = outcome(method, nodes[node], hasForeignVerb: hasForeignVerb)
     return match
+  }
+
+  private static func node(
+    for word: UnsafeBufferPointer<UInt8>, among known: [(text: [UInt8], node: Int)]
+  ) -> Int? {
+    known.first {
+      $0.text.count == word.count && memcmp($0.text, word.baseAddress!, word.count) == 0
+    }?.node
   }
 
   /// The route that was matched; nil for OPTIONS, which every path answers alike.

@@ -3,6 +3,7 @@
 import base64
 import gzip
 import json
+import random
 
 import pytest
 
@@ -291,3 +292,26 @@ def test_appending_to_nothing_is_404(server):
 
 def test_a_shard_that_is_not_there(server, stream):
     problem(server.append(stream, 1, shard=1), 404, "shard_not_found")
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_query_that_says_nothing_changes_nothing(server, name: str, seed: int) -> None:
+    """Plain JSON takes a short way through the server, and a query the general one."""
+    chance = random.Random(seed)
+    bodies = [b'{"a":1}', b" [1,\r\n2] ", b'"\xc3\xa4"', b"", b" ", b"{", b"1 2", b'"\xff"', b"\xef\xbb\xbf7",
+              "[1]".encode("utf-16"), json.dumps("x" * 140_000).encode()]
+    fields = [("Record-Key", "k"), ("Record-Header-A", "b"), ("Record-Header-", "b"), ("Ce-Id", "1"), ("Ce-", "1"),
+              ("If-Match", '"0"'), ("Content-Encoding", "gzip"), ("Producer-Id", "p"), ("Prefer", "wait=60"),
+              ("Traceparent", f"00-{'a' * 32}-{'b' * 16}-01"), ("Idempotency-Key", "once"), ("X-Other", "1"),
+              ("Content-Type", "text/plain"), ("content-type", "application/json")]
+    ways = {f"{name}-short": "", f"{name}-general": "?split=false"}
+    for stream in ways:
+        server.create(stream)
+    for _ in range(80):
+        body, headers = chance.choice(bodies), dict(chance.sample(fields, chance.randrange(3)))
+        shard = chance.choice([None, 0])
+        answers = [server.append(stream, body, headers, shard, raw=True, query=query) for stream, query in ways.items()]
+        short, general = ((one.status, one.json.get("code", one.json)) for one in answers)
+        assert short == general, (body[:40], headers)
+    short, general = ([record | {"timestamp": ""} for record in server.read_all(stream)] for stream in ways)
+    assert short and short == general

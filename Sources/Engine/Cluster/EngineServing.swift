@@ -34,6 +34,7 @@ extension Engine: PeerHost {
     let deadline = services.time.monotonic + time
     mailboxes.post(to: shard.executor) { [self] in
       answer(call, entry, owner(of: shard), until: deadline, on: executor) { message in
+        if executor.isCurrent { return reply(message) }
         mailboxes.post(to: executor) { reply(message) }
       }
     }

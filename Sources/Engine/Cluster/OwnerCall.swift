@@ -1,6 +1,7 @@
 // A call to the owner of a shard, wherever it lives: made again elsewhere while nothing has happened.
 import NIOCore
 import Storage
+import Synchronization
 import Wire
 
 /// How to ask an owner, here and there.
@@ -21,16 +22,16 @@ struct OwnerCall<Value: Sendable>: Sendable {
 
 /// Looks for the owner until one has answered, or the time is up. Views of nodes differ for a moment, owners die and
 /// others take over: who calls sees a pause.
-struct OwnerSearch<Value: Sendable>: Sendable {
+final class OwnerSearch<Value: Sendable>: Sendable {
   let engine: Engine
   let cluster: Cluster
   let call: OwnerCall<Value>
   let executor: any Executor
   let reply: OwnerCall<Value>.Reply
   private let started: Duration
-  private var tries = 0
+  private let tries = Atomic(0)
   /// One of them was sent and not answered.
-  private var isLost = false
+  private let isLost = Atomic(false)
 
   init(
     _ call: OwnerCall<Value>, _ engine: Engine, _ cluster: Cluster, on executor: any Executor,
@@ -50,7 +51,7 @@ struct OwnerSearch<Value: Sendable>: Sendable {
     switch cluster.home(of: shard) {
     case .here:
       engine.services.mailboxes.post(to: shard.executor) { [self] in
-        call.here(engine.owner(of: shard)) { result in
+        call.here(engine.owner(of: shard)) { [self] result in
           if case .failure(.fenced) = result {
             return again("the shard's owner is changing")
           }
@@ -92,9 +93,8 @@ struct OwnerSearch<Value: Sendable>: Sendable {
       }
     case .failure(let error):
       let reason = "node \(node) did not answer: \(error.reason)"
-      var search = self
-      if case .lost = error { search.isLost = true }
-      if error.allowsAnother(ofRepeatable: call.isRepeatable) { return search.again(reason) }
+      if case .lost = error { isLost.store(true, ordering: .relaxed) }
+      if error.allowsAnother(ofRepeatable: call.isRepeatable) { return again(reason) }
       answer(.failure(.unavailable(reason, applied: .maybe)))
     }
   }
@@ -102,17 +102,16 @@ struct OwnerSearch<Value: Sendable>: Sendable {
   private func again(_ reason: String) {
     if engine.hasStopped { return answer(.failure(.stopping)) }
     // 5 ms at first, for most changes are over then; never above 160.
-    let pause = Duration.milliseconds(5 << min(tries, 5))
+    let pause = Duration.milliseconds(5 << min(tries.add(1, ordering: .relaxed).oldValue, 5))
     guard engine.services.time.monotonic + pause < end else {
+      let isLost = isLost.load(ordering: .relaxed)
       return answer(.failure(.unavailable(reason, applied: isLost ? .maybe : .no)))
     }
-    var next = self
-    next.tries += 1
-    let search = next
-    executor.schedule(after: pause) { search.start() }
+    executor.schedule(after: pause) { [self] in start() }
   }
 
   private func answer(_ result: Result<Value, AppendError>) {
+    if executor.isCurrent { return reply(result) }
     engine.services.mailboxes.post(to: executor) { [reply] in reply(result) }
   }
 }

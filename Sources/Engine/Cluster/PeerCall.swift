@@ -32,7 +32,9 @@ enum PeerCall: Sendable {
 
   /// - Parameter time: how long the answer is waited for; nothing is to be begun later.
   func message(of shard: ShardID, within time: Duration) -> ByteBuffer {
-    var buffer = ByteBuffer()
+    var bytesHint = 64
+    if case .append(let frame, _) = self { bytesHint += frame.byteCount }
+    var buffer = ByteBufferAllocator().buffer(capacity: bytesHint)
     buffer.writeInteger(Self.version)
     buffer.writePeer(shard)
     buffer.writePeer(number: UInt64(max(0, time.milliseconds)))
@@ -168,7 +170,8 @@ enum PeerAnswer {
   }
 
   static func done(_ write: (inout ByteBuffer) -> Void) -> ByteBuffer {
-    var buffer = ByteBuffer(integer: PeerAnswerKind.done.rawValue)
+    var buffer = ByteBufferAllocator().buffer(capacity: 64)
+    buffer.writeInteger(PeerAnswerKind.done.rawValue)
     write(&buffer)
     return buffer
   }

@@ -179,6 +179,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     _ executor: any Executor, _ reply: @escaping AppendReply,
     _ result: Result<Appended, AppendError>
   ) {
+    if executor === shard.executor { return reply(result) }
     services.mailboxes.post(to: executor) { reply(result) }
   }
 

@@ -1,4 +1,5 @@
 // The console's pages: whole in the binary, and under a policy that lets nothing but themselves run.
+import CDocuments
 import NIOCore
 import Wire
 
@@ -6,28 +7,28 @@ enum ConsolePage {
   /// `GET /console/tail.html`, `GET /console`, and `GET /` for whoever opens the server's address: watches a stream
   /// with a browser's EventSource. Its own query is for its script.
   static func tail(_ request: Request) throws(Problem) {
-    respond(request, PackageResources.tail_html, tailPolicy)
+    respond(request, millrace_tail_page, tailPolicy)
   }
 
   /// `GET /docs`: openapi.yaml for people.
   static func docs(_ request: Request) throws(Problem) {
-    respond(request, PackageResources.docs_html, docsPolicy)
+    respond(request, millrace_docs_page, docsPolicy)
   }
 
-  private static func respond(_ request: Request, _ page: [UInt8], _ policy: String) {
+  private static func respond(_ request: Request, _ page: millrace_document, _ policy: String) {
     request.respond(
       200,
       Headers([
         ("content-type", "text/html; charset=utf-8"), ("cache-control", "no-cache"),
         ("content-security-policy", policy), ("x-content-type-options", "nosniff"),
         ("referrer-policy", "no-referrer"),
-      ]), ByteBuffer(bytes: page))
+      ]), ByteBuffer(bytes: page.bytes))
   }
 
   /// A page's one script and one style by their digests; it talks to this server alone.
-  static let tailPolicy = policy(of: String(decoding: PackageResources.tail_html, as: UTF8.self))
+  static let tailPolicy = policy(of: String(decoding: millrace_tail_page.bytes, as: UTF8.self))
   private static let docsPolicy = policy(
-    of: String(decoding: PackageResources.docs_html, as: UTF8.self))
+    of: String(decoding: millrace_docs_page.bytes, as: UTF8.self))
 
   static func policy(of page: String) -> String {
     "default-src 'none'; script-src \(source("script", page)); style-src \(source("style", page)); "
@@ -52,4 +53,8 @@ enum ConsolePage {
       bytes[$0..<($0 + sought.count)].elementsEqual(sought)
     }.map { $0 + sought.count }
   }
+}
+
+extension millrace_document {
+  var bytes: UnsafeRawBufferPointer { UnsafeRawBufferPointer(start: start, count: count) }
 }

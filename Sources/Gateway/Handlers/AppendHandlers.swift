@@ -20,6 +20,7 @@ enum AppendHandlers {
     _ request: Request, to stream: Stream, shard: Shard?
   ) throws(Problem) {
     try request.countAppend(to: stream)
+    if sendPlain(request, to: stream, shard: shard) { return }
     if request.head.method == "PUT" || AppendUpload.isAsked(by: request.head.query) {
       return try AppendUpload.begin(request, to: stream, shard: shard)
     }
@@ -42,6 +43,24 @@ enum AppendHandlers {
         request.fail(error)
       }
     }
+  }
+
+  /// Sends off the commonest request of all, without a plan: one short JSON value, and nothing said about it.
+  /// - Returns: false if it is any other, or to be refused; nothing was done then.
+  private static func sendPlain(_ request: Request, to stream: Stream, shard: Shard?) -> Bool {
+    let (head, loop) = (request.head, request.loop)
+    guard head.method == "POST", head.query == nil, request.quotas.isEmpty,
+      AppendHeaders.sayOnlyJSON(head.headers), !request.exchange.hasLongBody,
+      case let body = request.exchange.body, body.readableBytes <= loop.limits.bodyBytesMax,
+      let draft = try? plainDraft(body, .none, loop.limits)
+    else { return false }
+    loop.nextShard &+= 1
+    let home = shard ?? stream.shard(inTurn: loop.nextShard)
+    let confined = request.confined
+    loop.engine.append(
+      draft, to: home, if: AppendCondition(deadline: request.deadline), on: loop.executor
+    ) { answer(confined.value, $0, by: home, keptAs: nil) }
+    return true
   }
 
   /// Keeps room for it, if there is a limit. What may have been stored before is sent off even without room, only to
@@ -119,7 +138,7 @@ enum AppendHandlers {
     return batch
   }
 
-  /// The commonest request of all, by the shortest way: one JSON value and nothing beside it.
+  /// One JSON value without key or headers, by the shortest way.
   static func plainDraft(
     _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits
   ) throws(Problem) -> FrameDraft {
@@ -191,7 +210,7 @@ enum AppendHandlers {
       return stream.shard(forKeyHash: KeyHash.xxh64(producer.id, seed: producer.sequence))
     }
     if let key = extras.idempotencyKey { return stream.home(ofKey: key) }
-    return stream.shards[Int(UInt(bitPattern: next) % UInt(stream.shards.count))]
+    return stream.shard(inTurn: next)
   }
 
   private static func send(_ batch: AppendBatch, for request: Request) {
@@ -278,27 +297,26 @@ enum AppendHandlers {
     request.engine.append(draft, to: shard, if: condition, on: request.executor) {
       let (request, settle) = confined.value
       settle?([$0])
-      switch $0 {
-      case .success(let appended): answer(request, appended, shard: shard.index, keptAs)
-      case .failure(let error): request.fail(error, by: shard)
-      }
+      answer(request, $0, by: shard, keptAs: keptAs)
     }
   }
 
   private static func answer(
-    _ request: Request, _ appended: Appended, shard: Int, _ keptAs: String?
+    _ request: Request, _ result: Result<Appended, AppendError>, by shard: Shard, keptAs: String?
   ) {
+    let appended: Appended
+    do { appended = try result.get() } catch { return request.fail(error, by: shard) }
     let count = appended.offsets.upperBound.distance(from: appended.offsets.lowerBound)
     request.countAppend()
     let text = AppendAnswer.text(
       count: count, isDuplicate: appended.isDuplicate,
-      CollectionOfOne((shard, appended.offsets)), keptAs: keptAs, request.loop.allocator)
+      CollectionOfOne((shard.index, appended.offsets)), keptAs: keptAs, request.loop.allocator)
     request.respond(200, Request.json, text)
   }
 }
 
 /// An append as it came, and all that reading it needs.
-private struct AppendPlan: Sendable {
+private final class AppendPlan: Sendable {
   let body: ByteBuffer
   let query: String?
   let headers: AppendHeaders
@@ -339,6 +357,12 @@ private struct AppendBatch: Sendable {
 private struct Turn: Sendable {
   let stamp: ProducerStamp
   let stream: Stream
+}
+
+extension Stream {
+  fileprivate func shard(inTurn turn: Int) -> Shard {
+    shards[Int(UInt(bitPattern: turn) % UInt(shards.count))]
+  }
 }
 
 extension Request {

@@ -19,24 +19,68 @@ struct AppendHeaders {
   /// W3C Trace Context: whose work the request is a part of.
   private var traceParent: String?
 
+  /// The headers that mean something to an append.
+  private enum Field {
+    case ifMatch, key, producerID, traceParent, contentType, producerSequence, producerEpoch
+    case idempotencyKey, contentEncoding, eventAttribute, recordHeader
+
+    static let eventPrefix = "ce-"
+    static let recordPrefix = "record-header-"
+
+    init?(_ name: String) {
+      // Lengths first: comparing each name with each known one was a third of a pass.
+      switch name.utf8.count {
+      case 4 where name == "host", 14 where name == "content-length": return nil
+      case 8 where name == "if-match": self = .ifMatch
+      case 10 where name == "record-key": self = .key
+      case 11 where name == "producer-id": self = .producerID
+      case 11 where name == "traceparent": self = .traceParent
+      case 12 where name == "content-type": self = .contentType
+      case 12 where name == "producer-seq": self = .producerSequence
+      case 14 where name == "producer-epoch": self = .producerEpoch
+      case 15 where name == "idempotency-key": self = .idempotencyKey
+      case 16 where name == "content-encoding": self = .contentEncoding
+      case 4... where name.hasPrefix(Self.eventPrefix): self = .eventAttribute
+      case 14... where name.hasPrefix(Self.recordPrefix): self = .recordHeader
+      default: return nil
+      }
+    }
+  }
+
   /// - Throws: `bad_header` for one that comes twice.
   init(_ headers: Headers) throws(Problem) {
     for (name, value) in headers.fields {
-      // Lengths first: comparing each name with each known one was a third of this pass.
-      switch name.utf8.count {
-      case 8 where name == "if-match": try Self.set(&ifMatch, name, value)
-      case 10 where name == "record-key": try Self.set(&key, name, value)
-      case 11 where name == "producer-id": try Self.set(&producerID, name, value)
-      case 11 where name == "traceparent": traceParent = value
-      case 12 where name == "content-type" && !value.isEmpty:
-        try Self.set(&contentType, name, value)
-      case 12 where name == "producer-seq": try Self.set(&producerSequence, name, value)
-      case 14 where name == "producer-epoch": try Self.set(&producerEpoch, name, value)
-      case 15 where name == "idempotency-key": try Self.set(&idempotencyKey, name, value)
-      case 16 where name == "content-encoding": try Self.set(&contentEncoding, name, value)
-      default: try family(name, value)
+      switch Field(name) {
+      case nil: break
+      case .ifMatch: try Self.set(&ifMatch, name, value)
+      case .key: try Self.set(&key, name, value)
+      case .producerID: try Self.set(&producerID, name, value)
+      case .traceParent: traceParent = value
+      case .contentType: if !value.isEmpty { try Self.set(&contentType, name, value) }
+      case .producerSequence: try Self.set(&producerSequence, name, value)
+      case .producerEpoch: try Self.set(&producerEpoch, name, value)
+      case .idempotencyKey: try Self.set(&idempotencyKey, name, value)
+      case .contentEncoding: try Self.set(&contentEncoding, name, value)
+      case .eventAttribute:
+        let short = String(name.dropFirst(Field.eventPrefix.count))
+        try Self.add(short, name, value, to: &eventAttributes)
+      case .recordHeader:
+        let short = String(name.dropFirst(Field.recordPrefix.count))
+        guard !short.isEmpty else { throw Self.refusal(name, "A name follows record-header-.") }
+        try Self.add(short, name, value, to: &recordHeaders)
       }
     }
+  }
+
+  /// Whether they say that the body is JSON, and nothing else that matters to an append.
+  static func sayOnlyJSON(_ headers: Headers) -> Bool {
+    var isJSON = false
+    for (name, value) in headers.fields {
+      guard let field = Field(name) else { continue }
+      guard field == .contentType, value == "application/json", !isJSON else { return false }
+      isJSON = true
+    }
+    return isJSON
   }
 
   private static func set(
@@ -46,18 +90,6 @@ struct AppendHeaders {
       throw refusal(name, "It comes more than once, as \(field) and as \(value): send one.")
     }
     field = value
-  }
-
-  private mutating func family(_ name: String, _ value: String) throws(Problem) {
-    let prefix = "record-header-"
-    if name.utf8.count > 3, name.hasPrefix("ce-") {
-      try Self.add(String(name.dropFirst(3)), name, value, to: &eventAttributes)
-    } else if name.utf8.count >= prefix.utf8.count, name.hasPrefix(prefix) {
-      guard name.utf8.count > prefix.utf8.count else {
-        throw Self.refusal(name, "A name follows record-header-.")
-      }
-      try Self.add(String(name.dropFirst(prefix.count)), name, value, to: &recordHeaders)
-    }
   }
 
   private static func add(

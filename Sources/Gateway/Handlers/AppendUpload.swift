@@ -72,7 +72,7 @@ final class AppendUpload {
     try request.countLive()
     let upload = AppendUpload(request, form, to: stream, shard: shard)
     // By what the catalog says now; later it would be served twice.
-    request.serveAgain = nil
+    request.mayBeServedAgain = false
     request.loop.uploads.add(upload)
     upload.watch()
     guard let key = form.key else {

@@ -1,5 +1,5 @@
 // For those who run the server: is it alive, is it ready, what has it counted, what does it promise.
-import COpenAPI
+import CDocuments
 import Engine
 import NIOCore
 import Wire
@@ -93,11 +93,7 @@ enum OperationHandlers {
       contract)
   }
 
-  private static let contract: ByteBuffer = {
-    var count = 0
-    let start = millrace_openapi(&count)
-    return ByteBuffer(bytes: UnsafeRawBufferPointer(start: start, count: count))
-  }()
+  private static let contract = ByteBuffer(bytes: millrace_openapi.bytes)
 }
 
 extension TransportCounters {

@@ -84,7 +84,7 @@ public final class PeerClients: PeerNetwork {
     let deadline = NIODeadline.now() + TimeAmount(time)
     loop.executor.run {
       let call = PeerCall(PeerPath.call, message, deadline: deadline) { result in
-        executor.run { reply(result) }
+        if executor.isCurrent { reply(result) } else { executor.execute { reply(result) } }
       }
       loop.value.send(call, to: node)
     }

@@ -35,6 +35,8 @@ final class Connection: ChannelInboundHandler {
   let loop: LoopState
   let id: UInt64
   private var context: ChannelHandlerContext?
+  /// The context's, three objects nearer.
+  private var channel: (any Channel)?
   /// The channel's, which closes it. Asking for it takes longer than an answer does.
   private var socket: NIOBSDSocket.Handle?
   private var session = Session.sniffing(ByteBuffer())
@@ -94,6 +96,7 @@ final class Connection: ChannelInboundHandler {
 
   func channelActive(context: ChannelHandlerContext) {
     self.context = context
+    channel = context.channel
     socket = try? context.pipeline.syncOperations.withUnsafeTransportIfAvailable { $0 }
     openTick = loop.tick
     sentSeenTick = loop.tick
@@ -195,6 +198,9 @@ final class Connection: ChannelInboundHandler {
     channelRead(context: context, data: NIOAny(ciphertext))
   }
 
+  /// No handler follows this one.
+  func channelReadComplete(context: ChannelHandlerContext) {}
+
   func channelWritabilityChanged(context: ChannelHandlerContext) {
     let isWritable = context.channel.isWritable
     if isWritable { recountHeld() }
@@ -244,6 +250,7 @@ final class Connection: ChannelInboundHandler {
     }
     loop.closed(self, wasRefused: isRefused)
     self.context = nil
+    channel = nil
   }
 
   // MARK: To the channel
@@ -252,14 +259,17 @@ final class Connection: ChannelInboundHandler {
   func write(_ body: (inout ByteBuffer) -> Void) {
     if isClosed { return }
     if isOutgoingShared { pushOutgoing() }
-    body(&outgoing)
+    append(body)
     markDirty()
   }
 
   /// For use while flushing: appends, and leaves the flush to the caller.
-  func append(_ body: (inout ByteBuffer) -> Void) { body(&outgoing) }
+  func append(_ body: (inout ByteBuffer) -> Void) {
+    if outgoing.capacity == 0 { outgoing = loop.takeBuffer() }
+    body(&outgoing)
+  }
 
-  func append(_ bytes: UnsafeRawBufferPointer) { outgoing.writeBytes(bytes) }
+  func append(_ bytes: UnsafeRawBufferPointer) { append { $0.writeBytes(bytes) } }
 
   /// Whether the peer takes what is sent, and less than `bytes` wait to be tried.
   func mayWrite(upTo bytes: Int) -> Bool {
@@ -308,9 +318,9 @@ final class Connection: ChannelInboundHandler {
 
   /// Gives a small answer straight to the socket: the channel's own bookkeeping would cost as much as the answer. What
   /// is not taken, and whatever is wrong with the socket, is left to the channel.
-  private func writeThrough(_ buffer: inout ByteBuffer, _ context: ChannelHandlerContext) {
+  private func writeThrough(_ buffer: inout ByteBuffer) {
     // A channel that is active has not closed its socket.
-    guard let socket, context.channel.isActive else { return }
+    guard let socket, let channel, channel.isActive else { return }
     let sent = buffer.withUnsafeReadableBytes {
       Glibc.send(socket, $0.baseAddress, $0.count, CInt(MSG_NOSIGNAL))
     }
@@ -347,10 +357,11 @@ final class Connection: ChannelInboundHandler {
       session.pump()
       isFull = outgoing.readableBytes >= HTTP2Session.pumpBytesMax
     }
+    let isOwn = !isOutgoingShared && tls == nil
     // Also what TLS has to say by itself.
     if var last = takeOutgoing() ?? tls?.takeOutgoing() {
-      if !isChannelHolding { writeThrough(&last, context) }
-      if last.readableBytes > 0 { queue(last) }
+      if !isChannelHolding { writeThrough(&last) }
+      if last.readableBytes > 0 { queue(last) } else if isOwn { loop.keep(last) }
     }
     if isChannelHolding {
       context.flush()

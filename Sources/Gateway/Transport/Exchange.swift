@@ -11,36 +11,82 @@ public struct Headers: Sendable {
   public init(_ fields: [(name: String, value: String)] = []) { self.fields = fields }
 
   /// The first value of `name`, which must be in lower case.
-  public subscript(name: String) -> String? { fields.first { $0.name == name }?.value }
+  public subscript(name: String) -> String? {
+    // Lengths first: strings that differ are compared by a call into the runtime.
+    let length = name.utf8.count
+    return fields.first { $0.name.utf8.count == length && $0.name == name }?.value
+  }
   public func all(_ name: String) -> [String] { fields.filter { $0.name == name }.map(\.value) }
 }
 
 public struct RequestHead: Sendable {
+  private struct Parts {
+    var method: String
+    var path: String
+    var query: String?
+    var headers: Headers
+    var authority: String
+    var isTLS: Bool
+    var clientName: String?
+    var isHTTP2: Bool
+  }
+  /// A head is handed on a dozen times and hardly ever changed: so a copy counts one reference, not six.
+  private final class Box: Sendable {
+    let parts: Parts
+    init(_ parts: consuming Parts) { self.parts = parts }
+  }
+  private var box: Box
+  private var parts: Parts {
+    get { box.parts }
+    set { box = Box(newValue) }
+  }
+
   /// As it came: "GET".
-  public var method: String
+  public var method: String {
+    get { box.parts.method }
+    set { parts.method = newValue }
+  }
   /// The raw path, percent-encoding and all, without the query.
-  public var path: String
+  public var path: String {
+    get { box.parts.path }
+    set { parts.path = newValue }
+  }
   /// The raw query, without "?"; nil if there is none.
-  public var query: String?
-  public var headers: Headers
+  public var query: String? {
+    get { box.parts.query }
+    set { parts.query = newValue }
+  }
+  public var headers: Headers {
+    get { box.parts.headers }
+    set { parts.headers = newValue }
+  }
   /// `Host` or `:authority`.
-  public var authority: String
-  public var isTLS: Bool
+  public var authority: String {
+    get { box.parts.authority }
+    set { parts.authority = newValue }
+  }
+  public var isTLS: Bool {
+    get { box.parts.isTLS }
+    set { parts.isTLS = newValue }
+  }
   /// The name in the client's certificate, if it had to show one.
-  public var clientName: String?
-  public var isHTTP2: Bool
+  public var clientName: String? {
+    get { box.parts.clientName }
+    set { parts.clientName = newValue }
+  }
+  public var isHTTP2: Bool {
+    get { box.parts.isHTTP2 }
+    set { parts.isHTTP2 = newValue }
+  }
 
   public init(
     method: String, path: String, query: String? = nil, headers: Headers = Headers(),
     authority: String = "", isTLS: Bool = false, isHTTP2: Bool = false
   ) {
-    self.method = method
-    self.path = path
-    self.query = query
-    self.headers = headers
-    self.authority = authority
-    self.isTLS = isTLS
-    self.isHTTP2 = isHTTP2
+    box = Box(
+      Parts(
+        method: method, path: path, query: query, headers: headers, authority: authority,
+        isTLS: isTLS, isHTTP2: isHTTP2))
   }
 }
 
@@ -211,8 +257,8 @@ extension Exchange {
 
   /// Of what gzip made smaller there may be a thousand times as much.
   func hasBody(over bytes: Int) -> Bool {
-    body.readableBytes > bytes
-      || (body.readableBytes > 0 && request.headers["content-encoding"] != nil)
+    let count = body.readableBytes
+    return count > bytes || (count > 0 && request.headers["content-encoding"] != nil)
   }
 }
 

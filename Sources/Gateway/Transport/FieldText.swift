@@ -69,6 +69,12 @@ enum FieldText {
     return (true, high == 0)
   }
 
+  /// Where the "?" of a request's target is.
+  static func queryMark(in target: UnsafeRawBufferPointer) -> Int? {
+    guard let start = target.baseAddress else { return nil }
+    return memchr(start, CInt(UInt8(ascii: "?")), target.count).map { UnsafeRawPointer($0) - start }
+  }
+
   static func isUTF8(_ bytes: UnsafeRawBufferPointer) -> Bool {
     String(validating: bytes, as: UTF8.self) != nil
   }

@@ -26,8 +26,9 @@ struct RawWriter {
     write(UnsafeRawBufferPointer(start: text.utf8Start, count: text.utf8CodeUnitCount))
   }
 
+  // Not `write`: literals would be taken for strings, and each be made and let go of.
   @inline(__always)
-  mutating func write(_ text: String) {
+  mutating func write(text: String) {
     var text = text
     text.withUTF8 { write(UnsafeRawBufferPointer($0)) }
   }
@@ -38,7 +39,7 @@ struct RawWriter {
   /// A header's value; a control character in it, which could forge another header, becomes a space.
   mutating func writeValue(_ text: String) {
     let from = count
-    write(text)
+    write(text: text)
     let written = UnsafeMutableRawBufferPointer(start: start + from, count: count - from)
     if !FieldText.isValue(UnsafeRawBufferPointer(written)).isValid {
       for index in 0..<written.count where written[index] < 32 || written[index] == 127 {
@@ -105,7 +106,7 @@ enum HTTP1Encoder {
         writer.write(" \r\n")
       }
       for field in headers.fields {
-        writer.write(field.name)
+        writer.write(text: field.name)
         writer.write(": ")
         writer.writeValue(field.value)
         writer.write("\r\n")
@@ -126,7 +127,7 @@ enum HTTP1Encoder {
       writer.write(date)
       writer.write("request-id: ")
       if let requestID {
-        writer.write(requestID)
+        writer.write(text: requestID)
       } else {
         withUnsafeTemporaryAllocation(of: UInt8.self, capacity: RequestID.generatedBytes) { text in
           RequestID.write(requestIDBits, to: text.baseAddress!)

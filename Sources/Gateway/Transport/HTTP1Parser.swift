@@ -186,7 +186,6 @@ public struct HTTP1Parser: Sendable {
           return nil
         }
         headBytes = text.count + 2
-        draft = HTTP1HeadDraft()
         do throws(TransportProblem) {
           try draft.requestLine(text)
         } catch {
@@ -285,12 +284,9 @@ struct HTTP1HeadDraft: Sendable {
   }
 
   private mutating func target(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
-    var question: Int?
-    for index in 0..<text.count {
-      guard FieldText.target.contains(text[index]) else { throw .malformed(.target) }
-      if text[index] == UInt8(ascii: "?"), question == nil { question = index }
-    }
-    if method == "CONNECT" { throw .unsupportedMethod }
+    guard text.allSatisfy(FieldText.target.contains) else { throw .malformed(.target) }
+    let question = FieldText.queryMark(in: text)
+    if method.utf8.count == 7, method == "CONNECT" { throw .unsupportedMethod }
     if text[0] == UInt8(ascii: "/") {
       pathAndQuery(text, question: question)
     } else if text.count == 1, text[0] == UInt8(ascii: "*"), method == "OPTIONS" {

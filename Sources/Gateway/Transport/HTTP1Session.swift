@@ -126,7 +126,7 @@ final class HTTP1Session {
 
   private func headComplete(_ parsed: HTTP1Head) {
     var head = parsed
-    head.request.clientName = connection.clientName
+    if let name = connection.clientName { head.request.clientName = name }
     let exchange = HTTP1Exchange(
       head, session: self, requestIDBits: loop.nextRequestID(), receivedAt: connection.now)
     loop.counters.requestsHTTP1 += 1

@@ -171,6 +171,7 @@ final class HTTP2Library {
 struct HTTP2HeadDraft {
   private var method = ""
   private var path = ""
+  private var query: String?
   private var scheme = ""
   private var authority: String?
   private var fields: [(name: String, value: String)] = []
@@ -246,7 +247,9 @@ struct HTTP2HeadDraft {
       guard !value.isEmpty, value.allSatisfy({ FieldText.target.contains($0) }) else {
         return refuse(.malformed(.target))
       }
-      path = String(decoding: value, as: UTF8.self)
+      let question = FieldText.queryMark(in: value)
+      path = String(decoding: value[..<(question ?? value.count)], as: UTF8.self)
+      query = question.map { String(decoding: value[($0 + 1)...], as: UTF8.self) }
     case 7 where FieldText.isWord(UnsafeRawBufferPointer(rebasing: name[1...]), "method"):
       guard value.count <= 24, value.allSatisfy({ FieldText.token.contains($0) }) else {
         return refuse(.malformed(.method))
@@ -262,16 +265,13 @@ struct HTTP2HeadDraft {
   /// The head, once complete. With a `problem` it is what could be read of it.
   mutating func finished(isTLS: Bool) -> RequestHead {
     if method == "CONNECT" { refuse(.unsupportedMethod) }
-    if path.first != "/", !(path == "*" && method == "OPTIONS") { refuse(.malformed(.target)) }
+    if path.utf8.first != UInt8(ascii: "/"), !(path == "*" && query == nil && method == "OPTIONS") {
+      refuse(.malformed(.target))
+    }
     if let authority, let host, authority.lowercased() != host.lowercased() {
       refuse(.malformed(.hostConflict))
     }
     if scheme != "http" && scheme != "https" { refuse(.malformed(.http2Messaging)) }
-    var query: String?
-    if let question = path.utf8.firstIndex(of: UInt8(ascii: "?")) {
-      query = String(path[path.index(after: question)...])
-      path = String(path[..<question])
-    }
     return RequestHead(
       method: method, path: path, query: query, headers: Headers(fields),
       authority: authority ?? host ?? "", isTLS: isTLS, isHTTP2: true)

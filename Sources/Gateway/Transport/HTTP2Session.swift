@@ -127,8 +127,7 @@ final class HTTP2Session: HTTP2Endpoint {
     let endsStream = frame.hd.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0
     switch type {
     case NGHTTP2_HEADERS:
-      if var draft {
-        self.draft = nil
+      if var draft = draft.take() {
         headComplete(&draft, stream: frame.hd.stream_id, endsStream: endsStream)
       } else if endsStream, let exchange = streams[frame.hd.stream_id] {
         requestComplete(exchange)
@@ -142,7 +141,7 @@ final class HTTP2Session: HTTP2Endpoint {
 
   private func headComplete(_ draft: inout HTTP2HeadDraft, stream: Int32, endsStream: Bool) {
     var request = draft.finished(isTLS: connection.isTLS)
-    request.clientName = connection.clientName
+    if let name = connection.clientName { request.clientName = name }
     let exchange = HTTP2Exchange(
       request, stream: stream, session: self, requestIDBits: loop.nextRequestID(),
       receivedAt: connection.now)
@@ -262,10 +261,11 @@ final class HTTP2Session: HTTP2Endpoint {
   override func sendData(_ stream: Int32, header: UnsafeRawBufferPointer, count: Int) -> Int32 {
     if !connection.mayWrite(upTo: Self.pumpBytesMax) { return NGHTTP2_ERR_WOULDBLOCK.rawValue }
     // An answer may break off between a frame's promise and its turn; nghttp2 then resets the stream.
-    let pending = streams[stream]?.pendingBytes ?? 0
+    let exchange = streams[stream]
+    let pending = exchange?.pendingBytes ?? 0
     if count > pending { return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE.rawValue }
     connection.append(header)
-    guard let exchange = streams[stream] else { return 0 }
+    guard let exchange else { return 0 }
     if count > 0 { connection.append { exchange.consume(count, into: &$0) } }
     if exchange.owesDrain, exchange.pendingBytes < loop.limits.unsentBytesMax / 4 {
       exchange.owesDrain = false
@@ -506,8 +506,9 @@ extension HTTP2Session {
     }
     if exchange.body.capacity == 0 {
       // A node's word is good for memory; a client's is not.
-      exchange.body.reserveCapacity(
-        min(max(exchange.bodyExpected ?? 0, bytes.count), isNode ? bodyBytesMax : 64 << 10))
+      exchange.body = ByteBufferAllocator().buffer(
+        capacity: min(
+          max(exchange.bodyExpected ?? 0, bytes.count), isNode ? bodyBytesMax : 64 << 10))
     }
     exchange.body.writeBytes(bytes)
     openWindows(for: exchange)

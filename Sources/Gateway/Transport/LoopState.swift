@@ -75,6 +75,10 @@ final class LoopState {
   private var dirty: [Connection] = []
   private var flushing: [Connection] = []
   private var isFlushScheduled = false
+  /// Answers were sent from them. They are the loop's, for an idle connection holds none.
+  private var spareBuffers: [ByteBuffer] = []
+  private static let spareBuffersMax = 256
+  private static let spareBufferBytesMax = 8 << 10
 
   private var wheel = TimerWheel<(connection: UInt64, stamp: UInt64)>(slots: 256)
   private var isTicking = false
@@ -170,6 +174,22 @@ final class LoopState {
     swap(&dirty, &flushing)
     for connection in flushing { connection.flush() }
     flushing.removeAll(keepingCapacity: true)
+  }
+
+  /// An empty buffer for answers.
+  func takeBuffer() -> ByteBuffer {
+    guard var buffer = spareBuffers.popLast() else {
+      return ByteBufferAllocator().buffer(capacity: 1024)
+    }
+    buffer.clear()
+    return buffer
+  }
+
+  /// Takes back one whose bytes have been sent.
+  func keep(_ buffer: ByteBuffer) {
+    if spareBuffers.count < Self.spareBuffersMax, buffer.capacity <= Self.spareBufferBytesMax {
+      spareBuffers.append(buffer)
+    }
   }
 
   /// Writes a line of the access log, if there is one.
