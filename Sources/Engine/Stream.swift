@@ -117,7 +117,7 @@ public final class Shard: Sendable {
   private let homeNow = Atomic<UInt64>(0)
   private let roomNow = Atomic<Int64>(.min)
   private let timeKnown = Mutex<(offset: Offset, time: Timestamp)?>(nil)
-  private let trimWatchers = Mutex<[ObjectIdentifier: @Sendable () -> Void]>([:])
+  private let trimWatchers = Mutex(TrimWatchers())
   let local: Confined<LocalState>
 
   /// What serves it on this node, once something is asked of it.
@@ -215,21 +215,44 @@ public final class Shard: Sendable {
   func learn(earliest: Offset) {
     let (before, now) = earliestNow.max(earliest.rawValue, ordering: .acquiringAndReleasing)
     guard now > before else { return }
-    for tell in trimWatchers.withLock({ $0 }).values { tell() }
+    for watcher in trimWatchers.withLock({ $0.all }) { watcher.tell() }
   }
 
   /// Calls `tell`, on any thread, whenever records were trimmed, for as long as somebody holds what this returns.
   func watchTrims(_ tell: @escaping @Sendable () -> Void) -> TrimWatch {
-    let watch = TrimWatch(self)
-    trimWatchers.withLock { $0[ObjectIdentifier(watch)] = tell }
-    return watch
+    let id = trimWatchers.withLock { watchers in
+      watchers.lastID += 1
+      watchers.all.append(TrimWatchers.Watcher(id: watchers.lastID, tell: tell))
+      return watchers.lastID
+    }
+    return TrimWatch(self, id)
+  }
+
+  private struct TrimWatchers {
+    struct Watcher {
+      let id: UInt64
+      let tell: @Sendable () -> Void
+    }
+    /// In the order in which they came: that of their addresses would make a seed play differently each time.
+    var all: [Watcher] = []
+    var lastID: UInt64 = 0
   }
 
   final class TrimWatch: Sendable {
     private let shard: Shard
-    fileprivate init(_ shard: Shard) { self.shard = shard }
-    deinit { shard.trimWatchers.withLock { _ = $0.removeValue(forKey: ObjectIdentifier(self)) } }
+    private let id: UInt64
+
+    fileprivate init(_ shard: Shard, _ id: UInt64) {
+      self.shard = shard
+      self.id = id
+    }
+
+    deinit {
+      let id = id
+      _ = shard.trimWatchers.withLock { $0.all.remove(at: $0.all.partitionPoint { $0.id < id }) }
+    }
   }
+
   func learn(tail: Offset, addingBytes bytes: Int) {
     guard tail > self.tail else { return }
     bytesNow.wrappingAdd(bytes, ordering: .relaxed)
