@@ -183,6 +183,12 @@ private struct CorePlay {
           break
         }
       }
+      if flights.isEmpty {
+        // At the time for which there was no credit: a moment later the circuit's pause may be over.
+        let times = [core.nextDue(now: now)].compactMap(\.self) + due.map(\.at)
+        now = try #require(times.filter { $0 > now }.min())
+        continue
+      }
       now += .milliseconds(5)
       for (record, delivery, attempt) in flights {
         let isBad = record < bad
@@ -195,10 +201,6 @@ private struct CorePlay {
         if case .retry(let after, let counts) = decision.verdict {
           due.append((record, counts ? delivery + 1 : delivery, now + after))
         }
-      }
-      if flights.isEmpty {
-        let times = [core.nextDue(now: now)].compactMap(\.self) + due.map(\.at)
-        now = try #require(times.filter { $0 > now }.min())
       }
     }
     #expect(now < .seconds(120))
