@@ -122,7 +122,7 @@ paths:
         "200":
           description: It exists and is so.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: &stream
+          content:
             application/json:
               schema: { $ref: "#/components/schemas/Stream" }
         "201":
@@ -132,7 +132,9 @@ paths:
             Location:
               description: The stream's path.
               schema: { type: string }
-          content: *stream
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Stream" }
         "400": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
@@ -149,7 +151,9 @@ paths:
         "200":
           description: The stream.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *stream
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Stream" }
         "304":
           description: It is still as `If-None-Match` says.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
@@ -179,7 +183,9 @@ paths:
         "200":
           description: The stream as it is now.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *stream
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Stream" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -660,7 +666,7 @@ paths:
         "200":
           description: It exists and is so.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: &subscription
+          content:
             application/json:
               schema: { $ref: "#/components/schemas/Subscription" }
         "201":
@@ -670,7 +676,9 @@ paths:
             Location:
               description: The subscription's path.
               schema: { type: string }
-          content: *subscription
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Subscription" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -690,7 +698,9 @@ paths:
         "200":
           description: The subscription.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *subscription
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Subscription" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -724,7 +734,9 @@ paths:
         "200":
           description: The subscription as it is now.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *subscription
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Subscription" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -832,7 +844,7 @@ paths:
       responses:
         "200":
           description: What came of it.
-          content: &attempt
+          content:
             application/json:
               schema: { $ref: "#/components/schemas/Attempt" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -897,7 +909,9 @@ paths:
       responses:
         "200":
           description: What came of it.
-          content: *attempt
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Attempt" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -1470,7 +1484,7 @@ paths:
         "200":
           description: It exists and is so.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: &connector
+          content:
             application/json:
               schema: { $ref: "#/components/schemas/Connector" }
         "201":
@@ -1480,7 +1494,9 @@ paths:
             Location:
               description: The connector's path.
               schema: { type: string }
-          content: *connector
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Connector" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -1499,7 +1515,9 @@ paths:
         "200":
           description: The connector.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *connector
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Connector" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
@@ -1528,7 +1546,9 @@ paths:
         "200":
           description: The connector as it is now.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *connector
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Connector" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -1801,7 +1821,7 @@ paths:
         "200":
           description: It exists and is so.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: &token
+          content:
             application/json:
               schema: { $ref: "#/components/schemas/Token" }
         "201":
@@ -1811,7 +1831,9 @@ paths:
             Location:
               description: The token's path.
               schema: { type: string }
-          content: *token
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Token" }
         "400": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
@@ -1826,7 +1848,9 @@ paths:
         "200":
           description: The token.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *token
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Token" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -1851,7 +1875,9 @@ paths:
         "200":
           description: The token as it is now.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *token
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Token" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -1907,7 +1933,9 @@ paths:
         "200":
           description: The token with its new secret; no later answer shows it.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
-          content: *token
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/Token" }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
@@ -2032,7 +2060,7 @@ paths:
         "400": { $ref: "#/components/responses/Problem" }
         "503":
           description: No; `detail` gives the reason (`not_ready`).
-          content: &problem
+          content:
             application/problem+json:
               schema: { $ref: "#/components/schemas/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -2422,7 +2450,9 @@ components:
         Allow:
           description: "With 405: the methods that the path takes."
           schema: { type: string }
-      content: *problem
+      content:
+        application/problem+json:
+          schema: { $ref: "#/components/schemas/Problem" }
 
   schemas:
     Name:

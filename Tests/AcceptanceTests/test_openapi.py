@@ -45,6 +45,12 @@ def test_openapi_is_valid():
     openapi_spec_validator.validate(CONTRACT)
 
 
+def test_openapi_has_no_more_aliases_than_tools_in_java_take():
+    """SnakeYAML refuses more than 50, and with it openapi-generator."""
+    events = yaml.parse(TEXT, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    assert sum(isinstance(event, yaml.AliasEvent) for event in events) <= 50
+
+
 def test_openapi_operations_are_the_routes():
     source = (ROOT / "Sources/Gateway/Routes.swift").read_text(encoding="utf-8")
     routes = {
