@@ -275,7 +275,7 @@ class Stage:
             raise Broken("the runner does not know this step")
 
     def until(self, part: Part, step: dict[str, typing.Any]) -> None:
-        for what in ("acknowledged", "read", "handled"):
+        for what in ("acknowledged", "read", "begun", "handled"):
             if what in step:
                 def is_there(what: str = what) -> bool:
                     return part.count(what) >= step[what] or part.end is not None

@@ -339,7 +339,9 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
             State#state{flying = Flying#{Pid => Batch#batch{sequence = Sequence}}, sequence = Sequence + 1}
     end.
 
-%% A process for each request: it compresses, sends, and tells who wants to know.
+%% A process for each request: it compresses, sends, and tells who wants to know. Its end is its answer.
+-dialyzer({no_return, launch/2}).
+-spec fly(term(), map(), none | gzip, list(), integer(), map()) -> no_return().
 fly(Client, Request, Compression, Units, Deadline, Facts) ->
     Began = erlang:monotonic_time(),
     Plain = [<<"{\"records\":[">>, lists:join($,, [Text || {_, _, Text, _} <- Units]), <<"]}">>],

@@ -25,12 +25,13 @@
     follow => boolean(),
     gaps => stop | skip | fun((millrace:failure()) -> term()),
     values => terms | json,
-    page => 1..10000}.
+    page => 1..10000,
+    first => 1..10000}.
 %% `from': where to begin: `earliest' unless told, `tail', the last so many as a negative number, a time such as
 %% `<<"@2026-01-01T00:00:00Z">>', or in a `shard' an offset. `cursor': where another reader was. `key': only records
 %% that have it. `follow': wait for more, for ever, also while the server is away. `gaps': what to do where retention
 %% was faster: end with `trimmed' (`stop'), go on after it, or do so and call a function. `values': with `json' they
-%% stay text, `{json, Text}'. `page': so many records at once.
+%% stay text, `{json, Text}'. `page': so many records at once; `first': so many in the first page.
 
 -define(WAIT_MS, 20000).
 
