@@ -497,13 +497,15 @@ class Soak:
         """What was wrong with the answers, as the server counts them: 500, or a route that nobody gets to use."""
         text = self.server.get("/metrics").body.decode()
         answers = re.findall(r'_requests_total{operation="(\w+)",status="(\d+)"} (\d+)', text)
-        well = {operation for operation, status, _ in answers if status < "300"} | {"drainNode"}
+        well = {operation for operation, status, _ in answers if status < "300"} | NEVER_WELL
         found = [f"{operation}: 500, {count} times" for operation, status, count in answers if status == "500"]
         # What is asked for may be gone, so that a few times say nothing.
         return found + [f"{operation} never went well, of {times} times" for operation, times in self.used.items()
                         if operation not in well and times >= 30]
 
 
+NEVER_WELL = {"drainNode", "ensureToken", "getToken", "changeToken", "deleteToken", "rotateToken"}
+"""What a server refuses that is by itself, and has no token."""
 PASSING = (
     "millrace_connections", "millrace_live_readers", "millrace_streams", "millrace_subscriptions",
     "millrace_connectors", "millrace_webhook_requests_in_flight", "millrace_subscription_in_flight", "child processes")

@@ -2,17 +2,21 @@
 
 import os
 import pathlib
+import re
 import shutil
 import signal
 import threading
+import time
 
 import pytest
 
 import synctrace
-from server import LONG, Server
+from server import LONG, PATIENCE, Server
 
 # Of each of four writers.
 APPENDS = 100 if LONG else 30
+# A checkpoint writes all of a shard's records at once, and the trace keeps only so much of a write.
+SHARDS = 32
 
 pytestmark = pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
 
@@ -25,12 +29,14 @@ def test_what_was_answered_had_been_synced(tmp_path):
     appended = {}
     try:
         server.start(wrap=synctrace.strace(trace))
-        server.create("s", {"shards": 2})
+        server.create("s", {"shards": SHARDS})
         threads = [threading.Thread(target=append, args=(server, n, appended)) for n in range(4)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
+        if LONG:
+            await_checkpoint(server)
     finally:
         if pid := server_pid(server):
             os.kill(pid, signal.SIGKILL)
@@ -78,6 +84,14 @@ def append(server, writer, appended):
         assert answer.status == 200, answer
         place = answer.json["ranges"][0]
         appended[(place["shard"], int(place["start"]))] = marker.encode()
+
+
+def await_checkpoint(server):
+    """On a slow machine one falls into the short run, too."""
+    give_up = time.monotonic() + PATIENCE
+    while re.search(rb"^millrace_store_checkpoints_total\S* 0$", server.get("/metrics").body, re.MULTILINE):
+        assert time.monotonic() < give_up, "no checkpoint was made"
+        time.sleep(0.5)
 
 
 def server_pid(server):
