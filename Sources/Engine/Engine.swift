@@ -376,7 +376,10 @@ public final class Engine: Sendable {
       guard let before = services.log.expired(shard.id, policy: policy, now: now),
         before > shard.earliest
       else { continue }
-      owner(of: shard).trim(before: before, on: lane) { _ in }
+      owner(of: shard).trim(before: before, on: lane) { [self] result in
+        guard case .success(let earliest) = result else { return }
+        tellTrim(of: shard, earliest: earliest, on: lane) {}
+      }
     }
   }
 

@@ -68,6 +68,8 @@ CONTRACT = {
         "test_a_client_that_goes_away_while_it_waits_takes_nothing_with_it",
         "test_what_is_given_up_goes_to_the_dead_letters_with_its_story",
         "test_answers_come_in_the_order_ack_nak_extend_term", "test_no_more_is_in_flight_than_may_be",
+        "test_what_was_trimmed_is_not_delivered_again",
+        "test_who_waits_for_a_key_is_answered_once_a_trim_lets_go_of_it",
         "test_a_wait_through_a_resume_ends_with_what_was_held_back",
         "test_seek_goes_back_and_ahead_and_what_was_given_before_is_stale"],
     "messages_sse": [

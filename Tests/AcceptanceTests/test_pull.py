@@ -464,13 +464,16 @@ def trim(server, stream, before):
     assert answer.status == 200, answer
 
 
-def test_what_was_trimmed_is_not_delivered_again(server, sub):
-    append(server, sub, 1, 2, 3)
-    got = ids(pull(server, sub, wait="20s"))
-    trim(server, sub, "2")
-    assert settle(server, sub, nak=[{"ack_id": i, "delay": "0s"} for i in got]) == ["stale", "stale", "ok"]
-    assert values(pull(server, sub, wait="20s")) == [3]
-    assert status(server, sub)["in_flight"] == 1
+def test_what_was_trimmed_is_not_delivered_again(server, stream):
+    # So many that in a cluster some live neither on the shard's node nor on the one that is asked to trim.
+    names = [subscribe(server, f"{stream}-{number}", stream, **FAST)["name"] for number in range(8)]
+    append(server, stream, 1, 2, 3)
+    given = {name: ids(pull(server, name, wait="20s")) for name in names}
+    trim(server, stream, "2")
+    for name, got in given.items():
+        assert settle(server, name, nak=[{"ack_id": i, "delay": "0s"} for i in got]) == ["stale", "stale", "ok"]
+        assert values(pull(server, name, wait="20s")) == [3]
+        assert status(server, name)["in_flight"] == 1
 
 
 def test_who_waits_for_a_key_is_answered_once_a_trim_lets_go_of_it(server, sub):

@@ -47,11 +47,19 @@ extension Engine {
     guard case .success = result, let cluster = services.cluster else {
       return mailboxes.post(to: executor) { reply(result) }
     }
-    let others = cluster.others
-    guard !others.isEmpty else { return mailboxes.post(to: executor) { reply(result) } }
-    let all = JoinAll<Void>(others.count) { _ in mailboxes.post(to: executor) { reply(result) } }
+    tellOthers(change.message, in: cluster, on: executor) { reply(result) }
+  }
+
+  /// Calls `then` on `executor` once each other node has answered `news`, or was waited for long enough.
+  func tellOthers(
+    _ news: ByteBuffer, in cluster: Cluster, on executor: any Executor,
+    then: @escaping @Sendable () -> Void
+  ) {
+    let (others, mailboxes) = (cluster.others, services.mailboxes)
+    guard !others.isEmpty else { return mailboxes.post(to: executor, then) }
+    let all = JoinAll<Void>(others.count) { _ in mailboxes.post(to: executor, then) }
     for (place, node) in others.enumerated() {
-      cluster.peers.call(node, change.message, within: Self.newsPatience, on: executor) { _ in
+      cluster.peers.call(node, news, within: Self.newsPatience, on: executor) { _ in
         all.finish(place)
       }
     }

@@ -54,9 +54,10 @@ extension Engine {
       here: { $0.trim(before: before, on: executor, reply: $1) }, there: { .trim(before: before) },
       read: { reader throws(PeerDamage) in try reader.offset() })
     call.deadline = deadline
-    ask(call, in: cluster, on: executor) { result in
-      if case .success(let earliest) = result { shard.learn(earliest: earliest) }
-      reply(result)
+    ask(call, in: cluster, on: executor) { [self] result in
+      guard case .success(let earliest) = result else { return reply(result) }
+      shard.learn(earliest: earliest)
+      tellTrim(of: shard, earliest: earliest, on: executor) { reply(result) }
     }
   }
 

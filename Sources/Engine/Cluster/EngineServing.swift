@@ -16,6 +16,10 @@ extension Engine: PeerHost {
         reply(PeerAnswer.done { _ in })
       }
     }
+    if let news = TrimNews(message) {
+      learn(news)
+      return executor.execute { reply(PeerAnswer.done { _ in }) }
+    }
     let question: (shard: ShardID, time: Duration, call: PeerCall)
     do throws(PeerDamage) {
       question = try PeerCall.read(message)
@@ -34,7 +38,6 @@ extension Engine: PeerHost {
     let deadline = services.time.monotonic + time
     mailboxes.post(to: shard.executor) { [self] in
       answer(call, entry, owner(of: shard), until: deadline, on: executor) { message in
-        if executor.isCurrent { return reply(message) }
         mailboxes.post(to: executor) { reply(message) }
       }
     }
