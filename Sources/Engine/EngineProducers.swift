@@ -23,6 +23,7 @@ extension Engine {
       }
       return
     }
+    if let refusal = cluster.refusalOfOrder { return answer(.failure(refusal)) }
     guard cluster.knowsOrder else {
       return answer(.success(Array(repeating: nil, count: shards.count)))
     }

@@ -107,6 +107,12 @@ private func stamp(_ sequence: UInt64, epoch: UInt64 = 1) -> ProducerStamp {
     #expect(try hole.enter(stamp(7), for: [1], now: noon) == [5])
   }
 
+  @Test func `one that comes again says best where it goes`() throws {
+    var line = SequenceQueue([(0, trace((4, [])))], now: noon)
+    _ = try line.enter(stamp(4), for: [0, 1], now: noon)
+    #expect(try line.enter(stamp(5), for: [1], now: noon) == [4])
+  }
+
   @Test func `what a shard has forgotten is not missing`() {
     // The crash took what shard 1 had of numbers 5 to 9; shard 0 remembers its last five, and not that it had 3 and 4.
     let last = trace((5, [0, 1]), (6, [0, 1]), (7, [0, 1]), (8, [0, 1]), (9, [0, 1]))

@@ -40,7 +40,7 @@ private let noon = Timestamp(milliseconds: 43_200_000)
 
 extension ShardCore {
   /// Stages and says where: offsets, and whether they were there before.
-  fileprivate mutating func place(
+  fileprivate func place(
     _ draft: consuming FrameDraft, if condition: AppendCondition = .none, now: Timestamp = noon
   ) throws(AppendError) -> Appended {
     switch try stage(draft, if: condition, now: now) {
@@ -57,7 +57,7 @@ private func range(_ lower: UInt64, _ upper: UInt64) -> Range<Offset> {
 
 struct ShardCoreTests {
   @Test func `a claimed producer's older epochs are refused`() throws {
-    var core = core()
+    let core = core()
     _ = try core.place(draft(producer: stamp(4)))
     #expect(try core.claim("other", epoch: 9, now: noon) == nil)
     let last = ProducerPlace(epoch: 1, sequence: 4, offsets: range(0, 1))
@@ -83,7 +83,7 @@ struct ShardCoreTests {
   @Test func `a claim takes a producer's place`() throws {
     var limits = ShardLimits()
     limits.producersMax = 1
-    var core = core(limits: limits)
+    let core = core(limits: limits)
     _ = try core.claim("a", epoch: 1, now: noon)
     #expect(throws: AppendError.producersFull) { try core.claim("b", epoch: 1, now: noon) }
     #expect(throws: AppendError.producersFull) { try core.place(draft(producer: stamp(1))) }
@@ -92,7 +92,7 @@ struct ShardCoreTests {
   }
 
   @Test func `batches get dense offsets from the recovered tail on`() throws {
-    var core = core(tail: 10)
+    let core = core(tail: 10)
     #expect(try core.place(draft(["1", "2", "3"])).offsets == range(10, 13))
     #expect(try core.place(draft()).offsets == range(13, 14))
     #expect(core.tail == Offset(14))
@@ -100,7 +100,7 @@ struct ShardCoreTests {
   }
 
   @Test func `a sealed frame says its place, epoch and time`() throws {
-    var core = core(tail: 5)
+    let core = core(tail: 5)
     guard case .frame(let frame) = try core.stage(draft(["{}"]), if: .none, now: noon) else {
       Issue.record("not staged")
       return
@@ -112,7 +112,7 @@ struct ShardCoreTests {
   }
 
   @Test func `time never falls within a shard, whatever the clock does`() throws {
-    var core = core()
+    let core = core()
     _ = try core.place(draft(), now: noon)
     let earlier = Timestamp(milliseconds: noon.milliseconds - 5000)
     guard case .frame(let frame) = try core.stage(draft(), if: .none, now: earlier) else {
@@ -123,7 +123,7 @@ struct ShardCoreTests {
   }
 
   @Test func `a batch sent again has its first offsets and moves nothing`() throws {
-    var core = core()
+    let core = core()
     #expect(try core.place(draft(["1", "2"], producer: stamp(0))).offsets == range(0, 2))
     let again = try core.place(draft(["1", "2"], producer: stamp(0)))
     #expect(again == Appended(offsets: range(0, 2), isDuplicate: true))
@@ -131,7 +131,7 @@ struct ShardCoreTests {
   }
 
   @Test func `a sequence used for another body is refused`() throws {
-    var core = core()
+    let core = core()
     _ = try core.place(draft(producer: stamp(0), digest: 1))
     #expect(throws: AppendError.sequenceReused) {
       try core.place(draft(producer: stamp(0), digest: 2))
@@ -139,7 +139,7 @@ struct ShardCoreTests {
   }
 
   @Test func `the last five batches are remembered and older ones are too old`() throws {
-    var core = core()
+    let core = core()
     for sequence in 0..<9 {
       let offsets = try core.place(draft(producer: stamp(UInt64(sequence)))).offsets
       core.commit(upTo: offsets.upperBound)
@@ -152,7 +152,7 @@ struct ShardCoreTests {
   }
 
   @Test func `a lower epoch is stale and a higher one starts afresh`() throws {
-    var core = core()
+    let core = core()
     _ = try core.place(draft(producer: stamp(4, epoch: 2)))
     #expect(throws: AppendError.staleProducer(current: 2)) {
       try core.place(draft(producer: stamp(5, epoch: 1)))
@@ -161,7 +161,7 @@ struct ShardCoreTests {
   }
 
   @Test func `a request that follows another one in this shard is taken behind it alone`() throws {
-    var core = core()
+    let core = core()
     var condition = AppendCondition()
     condition.order = .after(1)
     #expect(throws: AppendError.sequenceGap(expected: 1)) {
@@ -176,7 +176,7 @@ struct ShardCoreTests {
   }
 
   @Test func `a skipped sequence is refused where gaps are refused`() throws {
-    var core = core()
+    let core = core()
     _ = try core.place(draft(producer: stamp(0)))
     #expect(throws: AppendError.sequenceGap(expected: 1)) {
       try core.place(draft(producer: stamp(2)), if: AppendCondition(refusesGap: true))
@@ -185,7 +185,7 @@ struct ShardCoreTests {
   }
 
   @Test func `an expected tail holds only at that tail`() throws {
-    var core = core(tail: 3)
+    let core = core(tail: 3)
     #expect(throws: AppendError.tailMoved(tail: Offset(3))) {
       try core.place(draft(), if: AppendCondition(expectedTail: Offset(2)))
     }
@@ -194,14 +194,14 @@ struct ShardCoreTests {
   }
 
   @Test func `a repeat is told before its expected tail is looked at`() throws {
-    var core = core(tail: 3)
+    let core = core(tail: 3)
     let condition = AppendCondition(expectedTail: Offset(3))
     _ = try core.place(draft(producer: stamp(0)), if: condition)
     #expect(try core.place(draft(producer: stamp(0)), if: condition).isDuplicate)
   }
 
   @Test func `what failed is taken back with its stamps`() throws {
-    var core = core()
+    let core = core()
     let first = try core.place(draft(producer: stamp(0), key: "a"))
     core.commit(upTo: first.offsets.upperBound)
     _ = try core.place(draft(["1", "2"], producer: stamp(1), key: "b"))
@@ -213,7 +213,7 @@ struct ShardCoreTests {
   }
 
   @Test func `an idempotency key answers as the first did for ten minutes`() throws {
-    var core = core()
+    let core = core()
     let first = try core.place(draft(key: "k"))
     #expect(throws: AppendError.idempotencyInProgress) { try core.place(draft(key: "k")) }
     core.commit(upTo: first.offsets.upperBound)
@@ -237,7 +237,7 @@ struct ShardCoreTests {
     }
     // The log keeps keys a little longer than they hold, so that it has both.
     let again = noon.milliseconds
-    var core = core(tail: 2, stamps: [used(0, at: again - 605_000), used(1, at: again)])
+    let core = core(tail: 2, stamps: [used(0, at: again - 605_000), used(1, at: again)])
     let now = Timestamp(milliseconds: again + 5000)
     #expect(try core.place(draft(key: "k"), now: now).offsets == range(1, 2))
     #expect(try core.place(draft(key: "k"), now: now).isDuplicate)
@@ -246,7 +246,7 @@ struct ShardCoreTests {
   @Test func `a full table of keys refuses new ones and lets go of old ones`() throws {
     var limits = ShardLimits()
     limits.idempotencyKeysMax = 2
-    var core = core(limits: limits)
+    let core = core(limits: limits)
     _ = try core.place(draft(key: "a"))
     _ = try core.place(draft(key: "b"))
     #expect(throws: AppendError.idempotencyFull) { try core.place(draft(key: "c")) }
@@ -257,7 +257,7 @@ struct ShardCoreTests {
   @Test func `a full table of producers forgets only the idle`() throws {
     var limits = ShardLimits()
     limits.producersMax = 2
-    var core = core(limits: limits)
+    let core = core(limits: limits)
     _ = try core.place(draft(producer: stamp(0, id: "a")))
     _ = try core.place(draft(producer: stamp(0, id: "b")))
     #expect(throws: AppendError.producersFull) {
@@ -274,7 +274,7 @@ struct ShardCoreTests {
       extras: FrameExtras(
         producer: stamp(8), idempotencyKey: "k", digest: BodyDigest(high: 1, low: 0)),
       offsets: range(4, 6), timestamp: noon)
-    var core = core(tail: 6, stamps: [known])
+    let core = core(tail: 6, stamps: [known])
     #expect(try core.place(draft(["1", "2"], producer: stamp(8), key: "k")).offsets == range(4, 6))
     #expect(throws: AppendError.sequenceReused) {
       try core.place(draft(producer: stamp(8), digest: 9))

@@ -86,8 +86,7 @@ def test_two_of_three_servers_down(cluster):
             load.restart(*cluster.servers[:2])
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("kind", ["nodes", "servers"])
+@pytest.mark.parametrize("kind", ["nodes", pytest.param("servers", marks=pytest.mark.long)])
 def test_kill_9_of_all_three(cluster, kind):
     three = getattr(cluster, kind)
     with Load(cluster, f"killed-{kind}", SEED) as load:

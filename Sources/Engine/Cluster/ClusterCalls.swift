@@ -13,6 +13,9 @@ extension Engine {
     if home(of: shard) != .here, let refusal = services.refusal(of: draft, for: shard) {
       return executor.execute { reply(.failure(refusal)) }
     }
+    if condition.order != nil, let refusal = cluster.refusalOfOrder {
+      return executor.execute { reply(.failure(refusal)) }
+    }
     let condition =
       condition.order == nil || cluster.knowsOrder
       ? condition

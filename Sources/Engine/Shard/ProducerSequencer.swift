@@ -347,7 +347,10 @@ struct SequenceQueue {
     let before = shards.map { shard in
       known.last { $0.sequence < stamp.sequence && $0.shards.contains(shard) }?.sequence
     }
-    if !known.contains(where: { $0.sequence == stamp.sequence }) {
+    if let place = known.firstIndex(where: { $0.sequence == stamp.sequence }) {
+      // What the shards told of it may have been only a part.
+      known[place].shards = Set(known[place].shards).union(shards).sorted()
+    } else {
       let place = known.firstIndex { $0.sequence > stamp.sequence } ?? known.endIndex
       known.insert(Known(sequence: stamp.sequence, shards: shards), at: place)
       if known.count > Self.knownMax { known.removeFirst() }

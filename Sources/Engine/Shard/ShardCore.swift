@@ -13,7 +13,8 @@ public struct ShardLimits: Sendable {
   public init() {}
 }
 
-struct ShardCore {
+/// A class, so that its owner changes it in place.
+final class ShardCore {
   let shard: ShardID
   let epoch: Epoch
   /// The next offset to be given.
@@ -47,7 +48,7 @@ struct ShardCore {
 
   /// Gives `draft` the next offsets, unless its stamps say that it is not new or `condition` does not hold.
   /// Refused batches change nothing.
-  mutating func stage(
+  func stage(
     _ draft: consuming FrameDraft, if condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Staged {
     precondition(durable <= tail, "durable \(durable), tail \(tail)")
@@ -65,7 +66,7 @@ struct ShardCore {
     return .frame(frame)
   }
 
-  private mutating func judge(
+  private func judge(
     _ extras: FrameExtras, _ condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Range<Offset>? {
     guard let digest = extras.digest else { return nil }
@@ -86,7 +87,7 @@ struct ShardCore {
     return nil
   }
 
-  private mutating func remember(
+  private func remember(
     _ extras: FrameExtras, at offsets: Range<Offset>, timestamp: Timestamp
   ) {
     guard let digest = extras.digest else { return }
@@ -110,12 +111,12 @@ struct ShardCore {
     (producers ?? ProducerTable(limits)).early(stamp, order)
   }
 
-  mutating func refuse(_ stamp: ProducerStamp) { producers?.refuse(stamp) }
+  func refuse(_ stamp: ProducerStamp) { producers?.refuse(stamp) }
 
   func trace(of producer: String) -> ProducerTrace? { producers?.trace(of: producer) }
 
   /// Batches of `producer` below `epoch` are refused from now on. Returns where its last one lies, durable or not.
-  mutating func claim(
+  func claim(
     _ producer: String, epoch: UInt64, now: Timestamp
   ) throws(AppendError) -> ProducerPlace? {
     if producers == nil { producers = ProducerTable(limits) }
@@ -141,13 +142,13 @@ struct ShardCore {
   var rememberedKeys: [IdempotencyTable.Entry] { idempotency?.remembered ?? [] }
 
   /// The log holds everything before `offset`.
-  mutating func commit(upTo offset: Offset) {
+  func commit(upTo offset: Offset) {
     precondition(durable <= offset && offset <= tail, "\(durable), \(offset), \(tail)")
     durable = offset
   }
 
   /// Forgets what was staged and is not durable: the next batch gets those offsets.
-  mutating func rollBack() {
+  func rollBack() {
     producers?.forget(from: durable)
     idempotency?.forget(from: durable)
     tail = durable

@@ -71,7 +71,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     if let refusal = services.refusal(of: draft, for: shard) {
       return answer(executor, reply, .failure(refusal))
     }
-    guard case .open(var core) = state, refusal == nil else {
+    guard case .open(let core) = state, refusal == nil else {
       let draft = draft
       return whenOpen { [self] opened in
         switch opened {
@@ -95,8 +95,6 @@ final class ShardOwner: LogClient, StoppableOwner {
     guard services.log.room(for: shard.id) > 0 else {
       return answer(executor, reply, .failure(.busy))
     }
-    // The core is moved out while it changes, so that its tables are not copied.
-    state = .closed
     let staged: Result<ShardCore.Staged, AppendError>
     do {
       staged = .success(try core.stage(draft, if: condition, now: services.time.now))
@@ -106,14 +104,10 @@ final class ShardOwner: LogClient, StoppableOwner {
     if case .failure(let error) = staged, let time = core.nextRoom(after: error) {
       shard.publish(roomAt: time)
     }
-    let durable = core.durable
-    // Nothing of it is left here: whoever waited for this request may be staged below.
-    state = .open(consume core)
-
     switch staged {
     case .failure(let error):
       refuse(error, condition, on: executor, reply: reply)
-    case .success(.duplicate(let offsets)) where offsets.upperBound <= durable:
+    case .success(.duplicate(let offsets)) where offsets.upperBound <= core.durable:
       answer(executor, reply, .success(Appended(offsets: offsets, isDuplicate: true)))
     case .success(.duplicate(let offsets)):
       wait(for: offsets, on: executor, reply: reply)
@@ -271,11 +265,9 @@ final class ShardOwner: LogClient, StoppableOwner {
   // MARK: The log's answers
 
   func log(_ shard: ShardID, committed frames: [Frame]) {
-    guard case .open(var core) = state, let last = frames.last else { return }
-    state = .closed
+    guard case .open(let core) = state, let last = frames.last else { return }
     core.commit(upTo: last.endOffset)
     let durable = core.durable
-    state = .open(core)
     isInDoubt = false
     term?.accepted(upTo: durable)
     self.shard.publish(tail: durable, adding: frames)
@@ -307,11 +299,7 @@ final class ShardOwner: LogClient, StoppableOwner {
       // The servers do not know its log, and the catalog knows the shard: whoever opens it next finds out.
       error = .fenced(by: epoch)
     }
-    if case .open(var core) = state {
-      state = .closed
-      core.rollBack()
-      state = .open(core)
-    }
+    if case .open(let core) = state { core.rollBack() }
     let applied: Applied
     switch error {
     case .full, .fenced, .gone: applied = .no
@@ -650,10 +638,8 @@ extension ShardOwner {
 
   /// A request of a producer was refused before it came here; those behind it need not wait for it.
   func refuse(_ stamp: ProducerStamp) {
-    guard case .open(var core) = state else { return }
-    state = .closed
+    guard case .open(let core) = state else { return }
     core.refuse(stamp)
-    state = .open(consume core)
     advance(stamp.id)
   }
 
@@ -667,7 +653,18 @@ extension ShardOwner {
         return reply(.failure(opened.failure ?? .stopping))
       }
       guard let trace = core.trace(of: producer) else { return reply(.success(nil)) }
-      readSpread(of: trace, next: 0, reply)
+      guard let last = trace.batches.last?.start, last >= core.durable else {
+        return readSpread(of: trace, next: 0, reply)
+      }
+      // Where else a request went is read from the log.
+      let owner = Confined(self, to: shard.executor)
+      wait(for: last..<(last + 1), on: shard.executor) { stored in
+        switch stored {
+        case .success: owner.value.readSpread(of: trace, next: 0, reply)
+        // It is remembered no more.
+        case .failure: owner.executor.execute { owner.value.trace(of: producer, reply) }
+        }
+      }
     }
   }
 
@@ -694,23 +691,20 @@ extension ShardOwner {
   ) {
     let mailboxes = services.mailboxes
     whenOpenAndNewest { [self] opened in
-      guard case .success = opened, case .open(var core) = state else {
+      guard case .success = opened, case .open(let core) = state else {
         let error = opened.failure ?? .stopping
         return mailboxes.post(to: executor) { reply(.failure(error)) }
       }
-      state = .closed
       let claimed: Result<ProducerPlace?, AppendError>
       do throws(AppendError) {
         claimed = .success(try core.claim(producer, epoch: epoch, now: services.time.now))
       } catch {
         claimed = .failure(error)
       }
-      let durable = core.durable
-      state = .open(core)
       guard case .success(let place) = claimed else {
         return mailboxes.post(to: executor) { reply(claimed) }
       }
-      guard let place, place.offsets.upperBound > durable else {
+      guard let place, place.offsets.upperBound > core.durable else {
         return tellPlace(of: producer, on: executor, reply: reply)
       }
       let owner = Confined(self, to: shard.executor)
