@@ -19,7 +19,9 @@ struct ClientDeadline: Sendable {
         time = .milliseconds(min(left, 3_600_000))
         return
       }
-      guard name == "prefer", let seconds = Self.wait(in: value) else { continue }
+      guard name.utf8.count == 6, name == "prefer", let seconds = Self.wait(in: value) else {
+        continue
+      }
       time = .seconds(seconds)
       return
     }

@@ -192,6 +192,9 @@ public final class Gateway: Sendable {
 /// The handlers' state on one event loop. Touched there only.
 public final class GatewayLoop {
   let gateway: Gateway
+  // The gateway's, which every request asks for.
+  let engine: Engine
+  let limits: RequestLimits
   let eventLoop: any EventLoop
   let executor: any Executor
   let metrics: LoopMetrics
@@ -207,6 +210,8 @@ public final class GatewayLoop {
   let uploads = UploadRoster()
   /// Turns records without keys round the shards.
   var nextShard = 0
+  /// The last answer to an append. The next is written over it, unless a connection still holds it.
+  var appendAnswer = ByteBuffer()
   /// For other nodes; nil while this is the only one.
   var peerServer: PeerServer? {
     if knownPeerServer == nil {
@@ -218,6 +223,8 @@ public final class GatewayLoop {
 
   init(gateway: Gateway, eventLoop: any EventLoop, executor: any Executor) {
     self.gateway = gateway
+    engine = gateway.engine
+    limits = gateway.configuration.limits
     self.eventLoop = eventLoop
     self.executor = executor
     metrics = gateway.metrics.makeLoop()
@@ -230,9 +237,7 @@ public final class GatewayLoop {
       .cluster, on: executor, metrics: metrics, settings: tails.settings)
   }
 
-  var engine: Engine { gateway.engine }
   var configuration: GatewayConfiguration { gateway.configuration }
-  var limits: RequestLimits { gateway.configuration.limits }
 
   /// Answers `exchange`, now or later.
   func handle(_ exchange: any Exchange) {

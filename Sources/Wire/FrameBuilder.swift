@@ -295,6 +295,26 @@ public struct FrameDraft: Sendable {
     self.valuesStart = valuesStart
   }
 
+  /// One JSON value without key, headers or extras, as a `FrameBuilder` lays it down, in one pass: most appends are
+  /// this. It must hold no CR or LF.
+  public init(plain value: UnsafeRawBufferPointer) {
+    let start = FrameLayout.headerBytes
+    let length = start + value.count + 1 + Varint.byteCount(UInt64(value.count))
+    var buffer = ByteBufferAllocator().buffer(capacity: length)
+    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: length) { target in
+      UnsafeMutableRawBufferPointer(rebasing: target[..<start]).initializeMemory(
+        as: UInt8.self, repeating: 0)
+      UnsafeMutableRawBufferPointer(rebasing: target[start...]).copyMemory(from: value)
+      target[start + value.count] = UInt8(ascii: "\n")
+      var position = start + value.count + 1
+      Varint.write(UInt64(value.count), to: target, at: &position)
+      return position
+    }
+    self.init(
+      taking: &buffer, kind: .records, flags: .plain, count: 1, valuesStart: start,
+      valuesBytes: value.count + 1)
+  }
+
   /// The records of `frame`, which was checked, byte for byte by one copy, with `producer`'s stamp and `annex` in place
   /// of their own. Its digest stays, else is zero. Traps if it carries an idempotency key: that is of one request.
   public init(copying frame: ByteBuffer, producer: ProducerStamp, annex: ByteBuffer?) {

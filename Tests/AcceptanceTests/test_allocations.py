@@ -21,12 +21,12 @@ from shims import compiled
 
 # What one operation may allocate. `pytest -s` prints what was counted.
 CEILINGS = {
-    "append, one at a time": 27.6,
-    "append, 32 at a time": 14.6,
-    "append over HTTP/2, 32 at a time": 24.7,
-    "batch of 100 records": 31,
+    "append, one at a time": 25.4,
+    "append, 32 at a time": 12.2,
+    "append over HTTP/2, 32 at a time": 22.6,
+    "batch of 100 records": 30,
     # Read beside the event loop, which takes some more.
-    "batch of 1,000 records": 45,
+    "batch of 1,000 records": 44,
     "event to 200 readers, each delivery": 0.26,
     "message appended, pulled and acknowledged, by the hundred": 1.85,
     # A client that is slow to take it makes the server wait for room, at some allocations each time.

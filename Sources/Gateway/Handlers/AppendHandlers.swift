@@ -142,7 +142,6 @@ enum AppendHandlers {
   static func plainDraft(
     _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits
   ) throws(Problem) -> FrameDraft {
-    var builder = FrameBuilder(extras: extras, valuesBytesHint: body.readableBytes)
     try body.withUnsafeReadableBytes { bytes throws(Problem) in
       let extent: JSONExtent
       do throws(JSONFault) { extent = try JSONScanner.extent(bytes) } catch {
@@ -153,13 +152,15 @@ enum AppendHandlers {
           recordOver: limits, bytes: extent.range.count, facts: [("record", .number(0))])
       }
       let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
+      if extras.digest == nil, !extent.hasLineBreaks { return FrameDraft(plain: value) }
+      var builder = FrameBuilder(extras: extras, valuesBytesHint: value.count)
       if extent.hasLineBreaks {
         JSONScanner.flattened(value).withUnsafeReadableBytes { builder.appendPlain($0) }
       } else {
         builder.appendPlain(value)
       }
+      return builder.finish()
     }
-    return builder.finish()
   }
 
   private static func isSplit(_ query: Query?, _ format: AppendFormat) throws(Problem) -> Bool {
@@ -308,10 +309,11 @@ enum AppendHandlers {
     do { appended = try result.get() } catch { return request.fail(error, by: shard) }
     let count = appended.offsets.upperBound.distance(from: appended.offsets.lowerBound)
     request.countAppend()
-    let text = AppendAnswer.text(
+    let loop = request.loop
+    AppendAnswer.write(
       count: count, isDuplicate: appended.isDuplicate,
-      CollectionOfOne((shard.index, appended.offsets)), keptAs: keptAs, request.loop.allocator)
-    request.respond(200, Request.json, text)
+      CollectionOfOne((shard.index, appended.offsets)), keptAs: keptAs, over: &loop.appendAnswer)
+    request.respond(200, Request.json, loop.appendAnswer)
   }
 }
 
@@ -415,8 +417,19 @@ enum AppendAnswer {
     count: Int, isDuplicate: Bool, _ ranges: some Collection<(shard: Int, offsets: Range<Offset>)>,
     repeated: Int? = nil, keptAs: String? = nil, _ allocator: ByteBufferAllocator
   ) -> ByteBuffer {
+    var buffer = allocator.buffer(capacity: bytesMax(ranges: ranges.count))
+    write(
+      count: count, isDuplicate: isDuplicate, ranges, repeated: repeated, keptAs: keptAs,
+      over: &buffer)
+    return buffer
+  }
+
+  static func write(
+    count: Int, isDuplicate: Bool, _ ranges: some Collection<(shard: Int, offsets: Range<Offset>)>,
+    repeated: Int? = nil, keptAs: String? = nil, over buffer: inout ByteBuffer
+  ) {
     let room = bytesMax(ranges: ranges.count)
-    var buffer = allocator.buffer(capacity: room)
+    buffer.clear(minimumCapacity: room)
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: room) { memory in
       var writer = RawWriter(memory)
       writer.write("{\"appended\":")
@@ -437,14 +450,13 @@ enum AppendAnswer {
       writer.write(keptAs == nil && repeated == nil ? "]}\n" : "]")
       return writer.count
     }
-    if keptAs == nil && repeated == nil { return buffer }
+    if keptAs == nil && repeated == nil { return }
     if let repeated { buffer.writeString(",\"repeated\":\(repeated)") }
     if let keptAs {
       buffer.writeStaticString(",\"kept_as\":")
       JSONText.writeEscapedString(keptAs, into: &buffer)
     }
     buffer.writeStaticString("}\n")
-    return buffer
   }
 }
 

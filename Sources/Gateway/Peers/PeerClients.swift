@@ -84,7 +84,7 @@ public final class PeerClients: PeerNetwork {
     let deadline = NIODeadline.now() + TimeAmount(time)
     loop.executor.run {
       let call = PeerCall(PeerPath.call, message, deadline: deadline) { result in
-        if executor.isCurrent { reply(result) } else { executor.execute { reply(result) } }
+        executor.run { reply(result) }
       }
       loop.value.send(call, to: node)
     }
@@ -295,7 +295,7 @@ final class PeerLoop {
   let logger: Logger
   let book: PeerDirectory
   lazy var library = HTTP2Library(isServer: false)
-  lazy var scratch = HTTP2Scratch()
+  lazy var fields = HTTP2Fields()
   lazy var tlsMethod = TLSBIOMethod()
   private var links: [NodeID: PeerLink] = [:]
   private var isTicking = false

@@ -23,7 +23,7 @@ final class PeerConnection: ChannelInboundHandler {
   private var context: ChannelHandlerContext?
   private var tls: TLSSession?
   private(set) lazy var session = PeerSession(
-    connection: self, library: loop.library, scratch: loop.scratch)
+    connection: self, library: loop.library, fields: loop.fields)
   private var outgoing = ByteBuffer()
   private var isWritable = true
   private var isDirty = false

@@ -5,7 +5,7 @@ import NIOCore
 
 final class PeerSession: HTTP2Endpoint {
   private unowned let connection: PeerConnection
-  private let scratch: HTTP2Scratch
+  private let fields: HTTP2Fields
   private var transfers: [Int32: PeerTransfer] = [:]
   /// Those that have news, which are told outside nghttp2.
   private var fresh: [PeerTransfer] = []
@@ -27,9 +27,9 @@ final class PeerSession: HTTP2Endpoint {
   /// Numbers run out at 2^31; a connection that has used half of them makes room for another.
   private static let streamNumberMax: UInt32 = 1 << 30
 
-  init(connection: PeerConnection, library: HTTP2Library, scratch: HTTP2Scratch) {
+  init(connection: PeerConnection, library: HTTP2Library, fields: HTTP2Fields) {
     self.connection = connection
-    self.scratch = scratch
+    self.fields = fields
     super.init(library)
     submit(
       [
@@ -47,7 +47,6 @@ final class PeerSession: HTTP2Endpoint {
   func send(_ transfer: PeerTransfer) {
     precondition(!isOver && !isRetiring, "a request for a connection that takes none")
     let head = transfer.head
-    let fields = HTTP2Fields(scratch: scratch)
     fields.add(":method", head.method)
     fields.add(":scheme", connection.isTLS ? "https" : "http")
     fields.add(":authority", head.authority ?? connection.authority)
@@ -58,7 +57,7 @@ final class PeerSession: HTTP2Endpoint {
       fields.add("content-length", decimal: transfer.bodyBytes)
     }
     var stream: Int32 = 0
-    fields.withList { list, count in
+    fields.submit { list, count in
       var provider = HTTP2Library.dataProvider()
       stream = withUnsafePointer(to: &provider) {
         nghttp2_submit_request(

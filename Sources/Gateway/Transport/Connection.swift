@@ -48,6 +48,8 @@ final class Connection: ChannelInboundHandler {
   var lingers = false
   private var isRefused = false
   private var paused: Pause = []
+  /// Read in this tick, and not looked at yet.
+  private var incoming: ByteBuffer?
   /// Small writes, together.
   private var outgoing = ByteBuffer()
   /// Others may share it: nothing is written behind it.
@@ -124,6 +126,22 @@ final class Connection: ChannelInboundHandler {
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
     let bytes = unwrapInboundIn(data)
     loop.counters.bytesIn += bytes.readableBytes
+    takeIncoming()
+    guard bytes.readableBytes <= Self.postponedBytesMax else { return take(bytes) }
+    incoming = bytes
+    loop.markRead(self)
+  }
+
+  /// Short requests wait until the tick's other sockets are read: the kernel's code and ours then each stay in the
+  /// processor's caches for a while. Long ones are looked at while their bytes are still there.
+  private static let postponedBytesMax = 4 << 10
+
+  /// Looks at what was read: at the end of the tick, and before anything counts that happened later.
+  func takeIncoming() {
+    if let bytes = incoming.take() { take(bytes) }
+  }
+
+  private func take(_ bytes: ByteBuffer) {
     guard case .no = closing else { return }
     guard let tls else {
       received(bytes)
@@ -167,7 +185,8 @@ final class Connection: ChannelInboundHandler {
         let tls = TLSSession(certificates.context, bio: loop.tlsMethod)
         self.tls = tls
         session = .sniffing(ByteBuffer())
-        channelRead(ciphertext: held)
+        // The first bytes again, now that they are known to be TLS.
+        take(held)
       } else {
         refusing(.plainTextOnTLSPort)
       }
@@ -191,13 +210,6 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  /// The first bytes again, now that they are known to be TLS.
-  private func channelRead(ciphertext: ByteBuffer) {
-    guard let context else { return }
-    loop.counters.bytesIn -= ciphertext.readableBytes
-    channelRead(context: context, data: NIOAny(ciphertext))
-  }
-
   /// No handler follows this one.
   func channelReadComplete(context: ChannelHandlerContext) {}
 
@@ -214,7 +226,9 @@ final class Connection: ChannelInboundHandler {
   }
 
   func userInboundEventTriggered(context: ChannelHandlerContext, event: Any) {
-    if let event = event as? ChannelEvent, event == .inputClosed { inputEnded() }
+    guard let event = event as? ChannelEvent, event == .inputClosed else { return }
+    takeIncoming()
+    inputEnded()
   }
 
   private func inputEnded() {
@@ -234,11 +248,13 @@ final class Connection: ChannelInboundHandler {
 
   func errorCaught(context: ChannelHandlerContext, error: any Error) {
     loop.logger.debug("connection error", metadata: ["error": "\(error)"])
+    takeIncoming()
     abort()
   }
 
   func channelInactive(context: ChannelHandlerContext) {
     closing = .closed
+    incoming = nil
     outgoing = ByteBuffer()
     holdAnswer(-heldAnswerBytes)
     let ended = session
@@ -447,6 +463,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   func drain() {
+    takeIncoming()
     switch session {
     case .http1(let session): session.drain()
     case .http2(let session): session.drain()
@@ -464,6 +481,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   func due(stamp: UInt64) {
+    takeIncoming()
     guard stamp == wakeStamp, context != nil else { return }
     wakeTick = .max
     let now = loop.tick

@@ -70,9 +70,20 @@ enum FieldText {
   }
 
   /// Where the "?" of a request's target is.
-  static func queryMark(in target: UnsafeRawBufferPointer) -> Int? {
+  private static func queryMark(in target: UnsafeRawBufferPointer) -> Int? {
     guard let start = target.baseAddress else { return nil }
     return memchr(start, CInt(UInt8(ascii: "?")), target.count).map { UnsafeRawPointer($0) - start }
+  }
+
+  /// A target's path and query.
+  static func split(target: UnsafeRawBufferPointer) -> (path: String, query: String?) {
+    let question = queryMark(in: target)
+    return (
+      String(
+        decoding: UnsafeRawBufferPointer(rebasing: target[..<(question ?? target.count)]),
+        as: UTF8.self),
+      question.map { String(decoding: target[($0 + 1)...], as: UTF8.self) }
+    )
   }
 
   static func isUTF8(_ bytes: UnsafeRawBufferPointer) -> Bool {

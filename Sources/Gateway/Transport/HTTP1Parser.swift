@@ -285,27 +285,18 @@ struct HTTP1HeadDraft: Sendable {
 
   private mutating func target(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
     guard text.allSatisfy(FieldText.target.contains) else { throw .malformed(.target) }
-    let question = FieldText.queryMark(in: text)
     if method.utf8.count == 7, method == "CONNECT" { throw .unsupportedMethod }
     if text[0] == UInt8(ascii: "/") {
-      pathAndQuery(text, question: question)
+      (path, query) = FieldText.split(target: text)
     } else if text.count == 1, text[0] == UInt8(ascii: "*"), method == "OPTIONS" {
       path = "*"
     } else {
-      try absoluteTarget(text, question: question)
+      try absoluteTarget(text)
     }
   }
 
-  private mutating func pathAndQuery(_ text: UnsafeRawBufferPointer, question: Int?) {
-    let end = question ?? text.count
-    path = String(decoding: text[..<end], as: UTF8.self)
-    query = question.map { String(decoding: text[($0 + 1)...], as: UTF8.self) }
-  }
-
   /// RFC 9112 §3.2.2: what a client sends to a proxy, and any server must take.
-  private mutating func absoluteTarget(
-    _ text: UnsafeRawBufferPointer, question: Int?
-  ) throws(TransportProblem) {
+  private mutating func absoluteTarget(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
     let separator: StaticString = "://"
     let schemeBytes: Int
     if text.count > 7, FieldText.isWord(.init(rebasing: text[..<4]), "http"), text[4] == 58 {
@@ -325,13 +316,8 @@ struct HTTP1HeadDraft: Sendable {
     let authority = UnsafeRawBufferPointer(rebasing: text[start..<end])
     guard Self.isHost(authority) else { throw .malformed(.target) }
     targetAuthority = String(decoding: authority, as: UTF8.self)
-    if end < text.count, text[end] == slash {
-      pathAndQuery(
-        UnsafeRawBufferPointer(rebasing: text[end...]), question: question.map { $0 - end })
-    } else {
-      path = "/"
-      query = question.map { String(decoding: text[($0 + 1)...], as: UTF8.self) }
-    }
+    (path, query) = FieldText.split(target: UnsafeRawBufferPointer(rebasing: text[end...]))
+    if path.isEmpty { path = "/" }
   }
 
   // MARK: Fields

@@ -247,9 +247,7 @@ struct HTTP2HeadDraft {
       guard !value.isEmpty, value.allSatisfy({ FieldText.target.contains($0) }) else {
         return refuse(.malformed(.target))
       }
-      let question = FieldText.queryMark(in: value)
-      path = String(decoding: value[..<(question ?? value.count)], as: UTF8.self)
-      query = question.map { String(decoding: value[($0 + 1)...], as: UTF8.self) }
+      (path, query) = FieldText.split(target: value)
     case 7 where FieldText.isWord(UnsafeRawBufferPointer(rebasing: name[1...]), "method"):
       guard value.count <= 24, value.allSatisfy({ FieldText.token.contains($0) }) else {
         return refuse(.malformed(.method))

@@ -5,9 +5,12 @@ import NIOCore
 final class HTTP2Session: HTTP2Endpoint {
   let loop: LoopState
   unowned let connection: Connection
-  var streams: [Int32: HTTP2Exchange] = [:]
+  private var streams: [Int32: HTTP2Exchange] = [:]
+  /// Of `streams`, the one that was wanted last: nghttp2 tells of one several times in a row.
+  private var current: HTTP2Exchange?
   /// The head that is coming in. HTTP/2 lets no other frame come between.
-  var draft: HTTP2HeadDraft?
+  private var draft = HTTP2HeadDraft()
+  private var isMidHead = false
   private var isTrailer = false
   private var trailerBytes = 0
   private var headStart: UInt64 = 0
@@ -50,6 +53,11 @@ final class HTTP2Session: HTTP2Endpoint {
     if loop.isDraining { drain() }
   }
 
+  private func exchange(of stream: Int32) -> HTTP2Exchange? {
+    if current?.stream != stream { current = streams[stream] }
+    return current
+  }
+
   // MARK: Input
 
   func receive(_ data: ByteBuffer) {
@@ -72,7 +80,7 @@ final class HTTP2Session: HTTP2Endpoint {
       terminate(.enhanceYourCalm)
       return
     }
-    if draft != nil { connection.wake(at: headStart + loop.ticks(loop.limits.headTime)) }
+    if isMidHead { connection.wake(at: headStart + loop.ticks(loop.limits.headTime)) }
     connection.markDirty()
   }
 
@@ -101,7 +109,8 @@ final class HTTP2Session: HTTP2Endpoint {
     isTrailer = frame.headers.cat != NGHTTP2_HCAT_REQUEST
     trailerBytes = 0
     headStart = loop.tick
-    draft = isTrailer ? nil : HTTP2HeadDraft()
+    isMidHead = !isTrailer
+    draft = HTTP2HeadDraft()
   }
 
   override func header(
@@ -113,33 +122,35 @@ final class HTTP2Session: HTTP2Endpoint {
       if trailerBytes > loop.limits.headBytesMax { maxWait.spend(100) }
       return
     }
-    draft?.add(name, value, limits: loop.limits)
+    draft.add(name, value, limits: loop.limits)
   }
 
   override func data(_ stream: Int32, _ bytes: UnsafeRawBufferPointer) {
     addToBody(of: stream, bytes)
   }
 
-  override func invalidHeader() { draft?.refuse(.malformed(.http2Messaging)) }
+  override func invalidHeader() { draft.refuse(.malformed(.http2Messaging)) }
 
   override func frameReceived(_ frame: nghttp2_frame) {
     let type = nghttp2_frame_type(UInt32(frame.hd.type))
     let endsStream = frame.hd.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0
     switch type {
     case NGHTTP2_HEADERS:
-      if var draft = draft.take() {
-        headComplete(&draft, stream: frame.hd.stream_id, endsStream: endsStream)
-      } else if endsStream, let exchange = streams[frame.hd.stream_id] {
+      if isMidHead {
+        isMidHead = false
+        headComplete(stream: frame.hd.stream_id, endsStream: endsStream)
+        draft = HTTP2HeadDraft()
+      } else if endsStream, let exchange = exchange(of: frame.hd.stream_id) {
         requestComplete(exchange)
       }
     case NGHTTP2_DATA:
-      if endsStream, let exchange = streams[frame.hd.stream_id] { requestComplete(exchange) }
+      if endsStream, let exchange = exchange(of: frame.hd.stream_id) { requestComplete(exchange) }
     case NGHTTP2_RST_STREAM: loop.counters.streamsReset += 1
     default: break
     }
   }
 
-  private func headComplete(_ draft: inout HTTP2HeadDraft, stream: Int32, endsStream: Bool) {
+  private func headComplete(stream: Int32, endsStream: Bool) {
     var request = draft.finished(isTLS: connection.isTLS)
     if let name = connection.clientName { request.clientName = name }
     let exchange = HTTP2Exchange(
@@ -147,6 +158,7 @@ final class HTTP2Session: HTTP2Endpoint {
       receivedAt: connection.now)
     loop.counters.requestsHTTP2 += 1
     streams[stream] = exchange
+    current = exchange
     exchange.bodyExpected = endsStream ? 0 : draft.contentLength
     exchange.isRequestComplete = endsStream
     exchange.isPlain = isNode && request.path.hasPrefix(PeerPath.prefix)
@@ -207,6 +219,7 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
+    current = nil
     guard let exchange = streams.removeValue(forKey: stream) else { return }
     consumeRest(exchange)
     drop(exchange)
@@ -250,7 +263,7 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 
   override func dataAvailable(_ stream: Int32, room: Int) -> (count: Int, isLast: Bool) {
-    guard let exchange = streams[stream] else { return (0, true) }
+    guard let exchange = exchange(of: stream) else { return (0, true) }
     let count = min(room, exchange.pendingBytes)
     let isLast = exchange.isLast && count == exchange.pendingBytes
     if count == 0 && !isLast { exchange.isDeferred = true }
@@ -261,7 +274,7 @@ final class HTTP2Session: HTTP2Endpoint {
   override func sendData(_ stream: Int32, header: UnsafeRawBufferPointer, count: Int) -> Int32 {
     if !connection.mayWrite(upTo: Self.pumpBytesMax) { return NGHTTP2_ERR_WOULDBLOCK.rawValue }
     // An answer may break off between a frame's promise and its turn; nghttp2 then resets the stream.
-    let exchange = streams[stream]
+    let exchange = exchange(of: stream)
     let pending = exchange?.pendingBytes ?? 0
     if count > pending { return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE.rawValue }
     connection.append(header)
@@ -284,7 +297,7 @@ final class HTTP2Session: HTTP2Endpoint {
     }
     let endsStream = frame.hd.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0
     guard endsStream, type == NGHTTP2_HEADERS || type == NGHTTP2_DATA,
-      let exchange = streams[frame.hd.stream_id], !exchange.isRequestComplete
+      let exchange = exchange(of: frame.hd.stream_id), !exchange.isRequestComplete
     else { return }
     // RFC 9113 §8.1: answered in full, the rest of the request is not wanted. Said only after a while, in which what
     // still comes is dropped: curl before 8.0, as in Debian 12, shows no answer if it is reset while it sends.
@@ -315,7 +328,7 @@ final class HTTP2Session: HTTP2Endpoint {
   static let nodeConnectionWindowBytes = 32 << 20
 
   func endInput(of stream: Int32) {
-    guard let exchange = streams[stream] else { return }
+    guard let exchange = exchange(of: stream) else { return }
     exchange.hasInputEnded = true
     guard exchange.phase == .handling else { return }
     let listener = exchange.onInputEnd
@@ -369,6 +382,7 @@ final class HTTP2Session: HTTP2Endpoint {
     isOver = true
     let gone = streams.values.sorted { $0.stream < $1.stream }
     streams = [:]
+    current = nil
     if gone.contains(where: { $0.phase != .finished }) { loop.counters.connectionsBroken += 1 }
     for exchange in gone { drop(exchange) }
   }
@@ -388,7 +402,7 @@ final class HTTP2Session: HTTP2Endpoint {
       return max(end, now + 1)
     }
     var next = now + loop.ticks(limits.idleTime)
-    if draft != nil {
+    if isMidHead {
       let end = headStart + loop.ticks(limits.headTime)
       if now >= end {
         terminate(.enhanceYourCalm)
@@ -474,7 +488,7 @@ extension HTTP2Session {
   // MARK: Bodies and their windows
 
   private func addToBody(of stream: Int32, _ bytes: UnsafeRawBufferPointer) {
-    guard let exchange = streams[stream] else {
+    guard let exchange = exchange(of: stream) else {
       // The stream is gone, its bytes still count against the connection's window.
       _ = nghttp2_session_consume_connection(session, bytes.count)
       return
@@ -628,9 +642,9 @@ extension HTTP2Session {
   }
 
   func submitContinue(_ exchange: HTTP2Exchange) {
-    let fields = HTTP2Fields(scratch: loop.http2Scratch)
+    let fields = loop.http2Fields
     fields.add(":status", decimal: 100)
-    fields.withList { list, count in
+    fields.submit { list, count in
       _ = nghttp2_submit_headers(
         session, Self.noFlags, exchange.stream, nil, list, count, nil)
     }
@@ -643,7 +657,7 @@ extension HTTP2Session {
   ) {
     precondition((200...599).contains(status), "\(status) is no final HTTP status")
     exchange.status = status
-    let fields = HTTP2Fields(scratch: loop.http2Scratch)
+    let fields = loop.http2Fields
     fields.add(":status", decimal: status)
     for field in headers.fields { fields.add(field.name, field.value) }
     if let contentLength { fields.add("content-length", decimal: contentLength) }
@@ -652,7 +666,7 @@ extension HTTP2Session {
       // Never the same twice: indexing it would push everything else out of the peer's table.
       fields.add(RequestID.name, exchange.requestID, isIndexed: false)
     }
-    fields.withList { list, count in
+    fields.submit { list, count in
       var provider = HTTP2Library.dataProvider()
       let result = withUnsafePointer(to: &provider) {
         nghttp2_submit_response(session, exchange.stream, list, count, hasBody ? $0 : nil)
@@ -666,72 +680,63 @@ extension HTTP2Session {
   }
 }
 
-/// Memory for one answer's fields, used again for the next. Owns it.
-final class HTTP2Scratch {
-  fileprivate var bytes = UnsafeMutableRawBufferPointer.allocate(byteCount: 4096, alignment: 1)
-  fileprivate var entries: [(nameStart: Int, nameBytes: Int, valueBytes: Int, flags: UInt8)] = []
+/// Header fields laid end to end, and the list of them that nghttp2 takes (and copies). A loop has one, whose memory
+/// serves one head after the other.
+final class HTTP2Fields {
+  private var bytes = UnsafeMutableRawBufferPointer.allocate(byteCount: 4096, alignment: 1)
+  private var used = 0
+  /// Without their addresses, for `bytes` may move until the last is there.
+  private var list: [nghttp2_nv] = []
 
   deinit { bytes.deallocate() }
 
-  fileprivate func reserve(_ count: Int, used: Int) {
-    if used + count <= bytes.count { return }
+  /// A control character in the value becomes a space.
+  func add(_ name: String, _ value: String, isIndexed: Bool = true) {
+    add(name, valueBytesMax: value.utf8.count, isIndexed: isIndexed) { $0.writeValue(value) }
+  }
+
+  func add(_ name: String, decimal number: Int) {
+    add(name, valueBytesMax: 20, isIndexed: true) { $0.write(decimal: number) }
+  }
+
+  @inline(__always)
+  private func add(
+    _ name: String, valueBytesMax: Int, isIndexed: Bool, _ value: (inout RawWriter) -> Void
+  ) {
+    let nameBytes = name.utf8.count
+    if used + nameBytes + valueBytesMax > bytes.count { grow(by: nameBytes + valueBytesMax) }
+    var writer = RawWriter(UnsafeMutableRawBufferPointer(rebasing: bytes[used...]))
+    writer.write(text: name)
+    value(&writer)
+    used += writer.count
+    let flags = isIndexed ? NGHTTP2_NV_FLAG_NONE : NGHTTP2_NV_FLAG_NO_INDEX
+    list.append(
+      nghttp2_nv(
+        name: nil, value: nil, namelen: nameBytes, valuelen: writer.count - nameBytes,
+        flags: UInt8(flags.rawValue)))
+  }
+
+  private func grow(by count: Int) {
     let larger = UnsafeMutableRawBufferPointer.allocate(
       byteCount: max(bytes.count * 2, used + count), alignment: 1)
     larger.copyMemory(from: UnsafeRawBufferPointer(rebasing: bytes[..<used]))
     bytes.deallocate()
     bytes = larger
   }
-}
 
-/// Header fields laid end to end, and the list of them that nghttp2 takes (and copies).
-final class HTTP2Fields {
-  private let scratch: HTTP2Scratch
-  private var used = 0
-
-  init(scratch: HTTP2Scratch) {
-    self.scratch = scratch
-    scratch.entries.removeAll(keepingCapacity: true)
-  }
-
-  func add(_ name: String, _ value: String, isIndexed: Bool = true) {
-    let nameStart = used
-    append(name)
-    let valueStart = used
-    append(value)
-    let written = UnsafeMutableRawBufferPointer(rebasing: scratch.bytes[valueStart..<used])
-    if !FieldText.isValue(UnsafeRawBufferPointer(written)).isValid {
-      for index in 0..<written.count where written[index] < 32 || written[index] == 127 {
-        written[index] = 32
+  /// Hands over what was added, and forgets it.
+  func submit(_ body: (UnsafePointer<nghttp2_nv>, Int) -> Void) {
+    var next = bytes.baseAddress!.assumingMemoryBound(to: UInt8.self)
+    list.withUnsafeMutableBufferPointer { list in
+      for index in list.indices {
+        list[index].name = next
+        list[index].value = next + list[index].namelen
+        next += list[index].namelen + list[index].valuelen
       }
+      body(list.baseAddress!, list.count)
     }
-    let flags = isIndexed ? NGHTTP2_NV_FLAG_NONE : NGHTTP2_NV_FLAG_NO_INDEX
-    scratch.entries.append(
-      (nameStart, valueStart - nameStart, used - valueStart, UInt8(flags.rawValue)))
-  }
-
-  func add(_ name: String, decimal number: Int) { add(name, String(number)) }
-
-  private func append(_ text: String) {
-    var text = text
-    text.withUTF8 { bytes in
-      scratch.reserve(bytes.count, used: used)
-      UnsafeMutableRawBufferPointer(rebasing: scratch.bytes[used...]).copyMemory(
-        from: UnsafeRawBufferPointer(bytes))
-      used += bytes.count
-    }
-  }
-
-  func withList(_ body: (UnsafePointer<nghttp2_nv>, Int) -> Void) {
-    let entries = scratch.entries
-    let base = scratch.bytes.baseAddress!.assumingMemoryBound(to: UInt8.self)
-    withUnsafeTemporaryAllocation(of: nghttp2_nv.self, capacity: entries.count) { list in
-      for (index, entry) in entries.enumerated() {
-        list[index] = nghttp2_nv(
-          name: base + entry.nameStart, value: base + entry.nameStart + entry.nameBytes,
-          namelen: entry.nameBytes, valuelen: entry.valueBytes, flags: entry.flags)
-      }
-      body(UnsafePointer(list.baseAddress!), entries.count)
-    }
+    list.removeAll(keepingCapacity: true)
+    used = 0
   }
 }
 
@@ -783,6 +788,8 @@ final class HTTP2Exchange: Exchange {
   var restEndTick = UInt64.max
 
   // The answer.
+  /// The piece whose turn it is, and those behind it: most answers are one.
+  private var piece: ByteBuffer?
   private var pieces: [ByteBuffer] = []
   private var piecesTaken = 0
   private(set) var pendingBytes = 0
@@ -872,7 +879,7 @@ final class HTTP2Exchange: Exchange {
   // MARK: Pieces
 
   func append(_ piece: ByteBuffer) {
-    pieces.append(piece)
+    if self.piece == nil { self.piece = piece } else { pieces.append(piece) }
     hold(piece.readableBytes)
   }
 
@@ -898,16 +905,21 @@ final class HTTP2Exchange: Exchange {
     precondition(count <= pendingBytes, "\(count) bytes asked of \(pendingBytes)")
     var left = count
     while left > 0 {
-      let bytes = min(left, pieces[piecesTaken].readableBytes)
-      buffer.writeImmutableBuffer(pieces[piecesTaken].readSlice(length: bytes)!)
+      let bytes = min(left, piece!.readableBytes)
+      buffer.writeImmutableBuffer(piece!.readSlice(length: bytes)!)
       left -= bytes
-      if pieces[piecesTaken].readableBytes == 0 {
-        pieces[piecesTaken] = ByteBuffer()
-        piecesTaken += 1
-      }
+      if piece!.readableBytes == 0 { takeNextPiece() }
     }
     hold(-count)
     bytesTaken += count
+  }
+
+  private func takeNextPiece() {
+    piece = nil
+    if pieces.isEmpty { return }
+    piece = pieces[piecesTaken]
+    pieces[piecesTaken] = ByteBuffer()
+    piecesTaken += 1
     if piecesTaken == pieces.count {
       pieces.removeAll(keepingCapacity: pieces.count <= 4)
       piecesTaken = 0
@@ -918,6 +930,8 @@ final class HTTP2Exchange: Exchange {
   }
 
   func dropPieces() {
+    guard piece != nil else { return }
+    piece = nil
     pieces = []
     piecesTaken = 0
     hold(-pendingBytes)

@@ -52,7 +52,7 @@ final class LoopState {
   let certificates: TLSCertificates?
   lazy var tlsMethod = TLSBIOMethod()
   lazy var http2 = HTTP2Library(isServer: true)
-  lazy var http2Scratch = HTTP2Scratch()
+  lazy var http2Fields = HTTP2Fields()
   private let index: Int
   private let totals: TransportTotals
   /// Connections that are being told that there are too many.
@@ -72,6 +72,8 @@ final class LoopState {
 
   private(set) var connections: [UInt64: Connection] = [:]
   private var connectionIDs: UInt64 = 0
+  /// Those that have read something which is not looked at yet, and those that have something to send.
+  private var read: [Connection] = []
   private var dirty: [Connection] = []
   private var flushing: [Connection] = []
   private var isFlushScheduled = false
@@ -160,16 +162,32 @@ final class LoopState {
     for connection in Array(connections.values) { connection.abort() }
   }
 
-  // MARK: Flushing, once a tick of the loop
+  // MARK: Requests and answers, once a tick of the loop
 
   func markDirty(_ connection: Connection) {
     dirty.append(connection)
+    scheduleFlush()
+  }
+
+  func markRead(_ connection: Connection) {
+    read.append(connection)
+    scheduleFlush()
+  }
+
+  private func scheduleFlush() {
     if isFlushScheduled { return }
     isFlushScheduled = true
     eventLoop.assumeIsolated().execute { self.flush() }
   }
 
   private func flush() {
+    if !read.isEmpty {
+      swap(&read, &flushing)
+      for connection in flushing { connection.takeIncoming() }
+      flushing.removeAll(keepingCapacity: true)
+      // Behind what the handlers have asked for: the disk is at work while the answers go out.
+      return eventLoop.assumeIsolated().execute { self.flush() }
+    }
     isFlushScheduled = false
     swap(&dirty, &flushing)
     for connection in flushing { connection.flush() }
