@@ -273,8 +273,8 @@ class Nats(Server):
 class Redis(Server):
     label = "Redis XADD always"
 
-    def __init__(self):
-        super().__init__(settings.PORT + 6)
+    def __init__(self, cores: str = settings.SERVER_CORE):
+        super().__init__(settings.PORT + 6, cores)
 
     def command(self) -> list[str]:
         return ["redis-server", self.configuration("redis.conf")]

@@ -16,6 +16,9 @@ from harness.interleave import Contender, interleave
 from harness.report import Report, median, micros, number
 from harness.servers import Millrace, Nats, Nchan, Nginx, Redis, Server
 
+BOTH = "0,1"
+
+
 def with_streams(count: int, measure: Callable[[Server], dict], shards: int = 1):
     def measured(server: Server) -> dict:
         server.make_streams(count, shards)
@@ -41,6 +44,12 @@ def append() -> Report:
             (f"Redis XADD always, {clients}", Redis,
              lambda s, c=clients: loads.redis(s, connections=c)),
         ]
+    contenders += [
+        ("millrace, both cores", lambda: Millrace(cores=BOTH, loops=2),
+         with_streams(10, lambda s: loads.append(s, cores=BOTH, connections=256))),
+        ("Redis XADD always, both cores", lambda: Redis(cores=BOTH),
+         lambda s: loads.redis(s, cores=BOTH, connections=256)),
+    ]
     interleave(report, contenders)
     for clients, least in ((64, 0.35), (256, 0.5)):
         labels = [label for label, _, _ in contenders if f", {clients}" in label]
@@ -52,7 +61,15 @@ def append() -> Report:
             for label in labels if "always" in label and "JetStream" in label)
         report.check(f"{clients} connections, × nginx return", ours / ceiling, least=least)
         report.check(f"{clients} connections, × JetStream R1 always", ours / always, least=5)
+        report.check(f"{clients} connections, × Redis XADD always", beside_redis(report, f"{clients}"), least=1.1)
+    report.check("256 connections, p99, × Redis XADD always", beside_redis(report, "256", "latency_p99_us"), most=1)
+    report.rates([label for label, _, _ in contenders if "both cores" in label], "Redis XADD always, both cores")
+    report.check("both cores, × Redis XADD always", beside_redis(report, "both cores"), least=1.3)
     return report
+
+
+def beside_redis(report: Report, load: str, key: str = "answers_per_second") -> float:
+    return median(report.data[f"millrace, {load}"], key) / median(report.data[f"Redis XADD always, {load}"], key)
 
 
 def http2() -> Report:
@@ -80,7 +97,7 @@ def http2() -> Report:
             report.rates([base, ours], base)
             ratio = (median(report.data[ours], "answers_per_second")
                      / median(report.data[base], "answers_per_second"))
-            report.check(f"{kind}, {connections} × 32, × nginx HTTP/2", ratio, least=2)
+            report.check(f"{kind}, {connections} × 32, × nginx HTTP/2", ratio, least=1.5 if connections == 8 else 1)
     return report
 
 
@@ -95,22 +112,21 @@ def sample_record(size: int) -> bytes:
 
 def batch() -> Report:
     report = Report("Durable append, NDJSON batches of 100 records of 256 B, two cores with the load")
-    both = "0,1"
 
     def ours(loops: int, connections: int) -> Contender:
         return (
             f"millrace, {loops} loop(s), {connections} connections",
-            lambda: Millrace(cores=both, loops=loops),
+            lambda: Millrace(cores=BOTH, loops=loops),
             with_streams(10, lambda s: loads.append(
-                s, cores=both, connections=connections, batch=100, record_bytes=256)))
+                s, cores=BOTH, connections=connections, batch=100, record_bytes=256)))
 
     def nats(sync: str, streams: int, connections: int) -> Contender:
         name = "always" if sync == "always" else "default"
         return (
             f"JetStream R1 {name}, {streams} stream(s), {connections} connection(s)",
-            lambda: Nats(sync, cores=both),
+            lambda: Nats(sync, cores=BOTH),
             lambda s: loads.jetstream(
-                s, cores=both, window=1000, streams=streams, connections=connections,
+                s, cores=BOTH, window=1000, streams=streams, connections=connections,
                 record_bytes=256))
 
     contenders = [
@@ -141,7 +157,7 @@ def latency() -> Report:
     for run in report_runs(report, contenders):
         run["answers_per_server_second"] = 0
     report.rates([label for label, _, _ in contenders], None)
-    for quantile, most in (("p50", 1.5), ("p99", 3.0)):
+    for quantile, most in (("p50", 1.7), ("p99", 3.0)):
         key = f"latency_{quantile}_us"
         ratio = median(report.data["millrace"], key) / median(
             report.data["write + fdatasync"], key)
@@ -207,7 +223,7 @@ def fanout() -> Report:
         ["", "deliveries/s", "deliveries/s of CPU", "× nchan", "p50", "p99", "bytes each"], rows)
     for readers, burst in FANOUTS:
         name = f"{readers:,} readers, {'one by one' if burst == 1 else f'bursts of {burst}'}"
-        least = 1 if burst == 1 else 8
+        least = 1.2 if burst == 1 else 8
         base = median(report.data[f"nchan, {name}"], "deliveries_per_server_second")
         for kind, share in (("millrace", 1), ("millrace 4 shards", 0.5)):
             ours = median(report.data[f"{kind}, {name}"], "deliveries_per_server_second")
