@@ -154,8 +154,8 @@ final class Cluster: Sendable {
   /// Whether every node knows the order of a producer's requests. While some are of version 0.1, nobody keeps it.
   var knowsOrder: Bool { state.withLock { $0.messages >= 2 } }
 
-  /// For a producer's request, until this node has seen who is there. If it waited for its owners as others do, it would
-  /// come to them without its order.
+  /// For a producer's request, until this node has seen who is there. If it waited for its owners as others do, it
+  /// would come to them without its order.
   var refusalOfOrder: AppendError? {
     state.withLock { state in
       state.lastView == nil ? state.refusal.map { .unavailable($0, applied: .no) } : nil
