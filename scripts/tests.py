@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import collections
 import contextlib
+import glob
 import heapq
 import json
 import os
@@ -85,7 +86,8 @@ class Stage:
     after: Sequence[str] = ()
     environment: dict[str, str] = field(default_factory=dict)
     is_patient: bool = False
-    """It leaves the processors to those that are waited for."""
+    """It leaves the processors to the release build, for which most others wait. No longer: beside somebody else's work
+    it would hardly get on."""
     is_live: bool = False
     """What it prints is seen at once."""
     code: int | None = None
@@ -129,7 +131,7 @@ class Stage:
                 env={**os.environ, **ENVIRONMENT, **self.environment}, start_new_session=True)
             running[self.name] = process
             if self.is_patient:
-                give_way(process.pid)
+                set_niceness(process.pid, 10)
             _, status, used = os.wait4(process.pid, 0)
             self.code = process.returncode = os.waitstatus_to_exitcode(status)
             self.processor_seconds = used.ru_utime + used.ru_stime
@@ -203,11 +205,14 @@ running: dict[str, subprocess.Popen[bytes]] = {}
 SWIFT_TEST = ["swift", "test", "--skip-build", "--quiet", *SWIFT]
 
 
-def give_way(pid: int) -> None:
-    """Lowers the priority of a session: where the kernel shares the processors among sessions, nice alone does not."""
-    os.setpriority(os.PRIO_PROCESS, pid, 10)
+def set_niceness(session: int, niceness: int) -> None:
+    """Of a session, where the kernel shares the processors among those; and of its threads, if that is allowed."""
     with contextlib.suppress(OSError):
-        pathlib.Path(f"/proc/{pid}/autogroup").write_text("10")
+        pathlib.Path(f"/proc/{session}/autogroup").write_text(str(niceness))
+    for thread in map(int, (path.rpartition("/")[2] for path in glob.glob("/proc/[0-9]*/task/*"))):
+        with contextlib.suppress(OSError):
+            if os.getsid(thread) == session:
+                os.setpriority(os.PRIO_PROCESS, thread, niceness)
 
 
 def stages() -> list[Stage]:
@@ -215,7 +220,7 @@ def stages() -> list[Stage]:
     return [
         Stage("format", ["scripts/fmt.sh", "check"], is_patient=True),
         Stage("tidy", ["python3", "Tests/tidy.py"], is_patient=True),
-        Stage("tools", ["scripts/deps.sh", "test"], is_patient=True),
+        Stage("tools", ["scripts/deps.sh", "test"]),
         Stage("release", ["make", "--no-print-directory", "build"]),
         # Most tests in Python wait most of the time. So there are more of them than processors, and the other build and
         # the tests in Swift, which compute, go on beside them.
@@ -259,6 +264,8 @@ def run(plan: Sequence[Stage]) -> None:
     """Runs the stages, each as early as it may; returns when all have ended."""
     ended = {stage.name: threading.Event() for stage in plan}
     by_name = {stage.name: stage for stage in plan}
+    for stage in plan:
+        stage.is_patient &= "release" in by_name
 
     def go(stage: Stage) -> None:
         for name in (*stage.needs, *stage.after):
@@ -275,6 +282,10 @@ def run(plan: Sequence[Stage]) -> None:
                 stage.code = stage.code or 1
             say(f"{stage.name}: {'passed' if stage.code == 0 else 'FAILED'} after {clock(stage.seconds)}")
         ended[stage.name].set()
+        if stage.name == "release":
+            for other in plan:
+                if other.is_patient and (process := running.get(other.name)):
+                    set_niceness(process.pid, 0)
 
     threads = [threading.Thread(target=go, args=(stage,), daemon=True) for stage in plan]
     for thread in threads:
