@@ -17,8 +17,7 @@ extension Engine: PeerHost {
       }
     }
     if let news = TrimNews(message) {
-      learn(news)
-      return executor.execute { reply(PeerAnswer.done { _ in }) }
+      return learn(news, on: executor) { reply(PeerAnswer.done { _ in }) }
     }
     let question: (shard: ShardID, time: Duration, call: PeerCall)
     do throws(PeerDamage) {

@@ -3,7 +3,7 @@ import NIOCore
 import Storage
 import Wire
 
-/// What one node tells all others: this shard begins there now. Those of version 0.1 answer that they cannot read it.
+/// What one node tells all others: this shard begins there now. Those of version 0.1 make nothing of it.
 struct TrimNews {
   /// Its first byte; `CatalogNews` and `NodeLoad` have others.
   private static let word: UInt8 = 102
@@ -47,10 +47,21 @@ extension Engine {
       TrimNews(shard.id, earliest: earliest).message, in: cluster, on: executor, then: then)
   }
 
-  func learn(_ news: TrimNews) {
-    guard let shard = services.cluster?.shards[news.shard]?.shard else { return }
-    // This node may not have heard of any of these records; a shard never begins behind its end.
-    shard.learn(tail: news.earliest, addingBytes: 0)
-    shard.learn(earliest: news.earliest)
+  /// Calls `then` on `executor` once it counts here.
+  func learn(
+    _ news: TrimNews, on executor: any Executor, then: @escaping @Sendable () -> Void
+  ) {
+    guard let shard = services.cluster?.shards[news.shard]?.shard else {
+      return executor.execute(then)
+    }
+    services.mailboxes.post(to: shard.executor) {
+      // An owner goes by its log alone: it may be a former one, whose log ends before that place.
+      if shard.local.value.owner?.isOpen != true {
+        // This node may not have heard of any of these records; a shard never begins behind its end.
+        shard.learn(tail: news.earliest, addingBytes: 0)
+        shard.learn(earliest: news.earliest)
+      }
+      executor.execute(then)
+    }
   }
 }
