@@ -1,17 +1,21 @@
-"""What a change costs: this build and another one (BEFORE) with the same load, in turns."""
+"""What a change costs: this build and another one (BEFORE) with the same load, at the same time on the same core.
+
+A shared machine's speed changes by a fifth from one second to the next. So both meet the same, and what counts is the
+CPU time that each takes for an answer: that tells 2 % apart, where runs in turns hardly tell 15.
+"""
 import os
 import statistics
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import loads, settings
-from harness.interleave import Contender, interleave
 from harness.report import Report
 from harness.servers import Millrace, Server
-from harness.workloads import with_streams
 
-LOADS = {
-    "a record of 1 KiB": lambda server: loads.append(server, connections=64),
-    "100 lines of 256 B": lambda server: loads.append(
-        server, connections=16, batch=100, record_bytes=256),
+LOADS: dict[str, Callable[[Server], dict]] = {
+    "a record of 1 KiB, 64 connections": lambda server: loads.append(server, connections=64),
+    "a record of 1 KiB, 256 connections": lambda server: loads.append(server, connections=256),
+    "100 lines of 256 B": lambda server: loads.append(server, connections=16, batch=100, record_bytes=256),
 }
 
 
@@ -20,25 +24,19 @@ def measure() -> Report:
     if not os.access(before, os.X_OK):
         raise SystemExit("BEFORE names the binary to compare with: BEFORE=/old/millrace bench/run.sh change")
     report = Report("Appends before and after a change, HTTP/1.1")
-    contenders: list[Contender] = []
+    rows = []
     for load, send in LOADS.items():
-        for label, binary in (("before", before), ("after", settings.MILLRACE)):
-            contenders.append((f"{load}, {label}", lambda b=binary: server(b), with_streams(10, send)))
-    interleave(report, contenders)
-    for load in LOADS:
-        labels = [f"{load}, before", f"{load}, after"]
-        report.rates(labels, labels[0])
-        runs = zip(*(report.data[label] for label in labels), strict=True)
-        ratio = statistics.median(per_cpu(after) / per_cpu(old) for old, after in runs)
-        report.lines += [f"Answers a second of the server's CPU, after / before, median of the pairs: {ratio:.3f}", ""]
+        ratios = [gain(before, send) for _ in range(settings.RUNS)]
+        rows.append([load, f"{statistics.median(ratios):.3f}", f"{min(ratios):.3f}–{max(ratios):.3f}"])
+    report.table(["", "answers a second of CPU, after / before", "least–most"], rows)
     return report
 
 
-def server(binary: str) -> Server:
-    made = Millrace()
-    made.binary = binary
-    return made
-
-
-def per_cpu(run: dict) -> float:
-    return run["answers_per_second"] * run["seconds"] / run["server_cpu_seconds"]
+def gain(before: str, send: Callable[[Server], dict]) -> float:
+    old = Millrace()
+    old.binary, old.port = before, settings.PORT + 8
+    with old, Millrace() as new, ThreadPoolExecutor() as pool:
+        for server in (old, new):
+            server.make_streams(10)
+        earlier, later = (run["answers_per_server_second"] for run in pool.map(send, (old, new)))
+    return later / earlier
