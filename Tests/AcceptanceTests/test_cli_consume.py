@@ -199,7 +199,8 @@ def test_each_record_is_worked_on_once_while_the_server_is_killed(fresh, tmp_pat
             answer = server.append("orders", json.dumps({"records": records}), {
                 "Content-Type": "application/vnd.millrace.records+json"}, raw=True)
             assert answer.status == 200, answer
-            some = chance.randrange(count)
+            # One at least: a consumer that finds no server when it starts says so, and ends.
+            some = chance.randrange(1, count)
             until(lambda: len(written(log)) >= some, f"{some} records, seed {seed}")
             server.kill()
             server.start()

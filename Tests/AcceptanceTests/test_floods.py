@@ -208,28 +208,29 @@ def next_of(peer, stream, kinds):
     raise AssertionError(f"nothing for stream {stream}")
 
 
-def ask_on_400_streams(peer):
-    for index in range(400):
+def ask_on_300_streams(peer):
+    """Of 400 so many would be refused that the server, now and then, takes it for a flood."""
+    for index in range(300):
         peer.request(2 * index + 1, "/v1/streams/calm/records?from=tail&wait=1s")
 
 
 def test_more_streams_than_allowed_are_refused_one_by_one_before_the_limit_is_known(watched):
     with HTTP2Peer(watched.port) as peer:
-        ask_on_400_streams(peer)
+        ask_on_300_streams(peer)
         ends = {}
-        while len(ends) < 400 and (one := peer.next_frame()):
+        while len(ends) < 300 and (one := peer.next_frame()):
             if one[0] == HEADERS:
                 ends[one[2]] = "answered"
             elif one[0] == RST_STREAM:
                 ends[one[2]] = int.from_bytes(one[3], "big")
-        assert sorted(map(str, ends.values())) == ["7"] * 144 + ["answered"] * 256
+        assert sorted(map(str, ends.values())) == ["7"] * 44 + ["answered"] * 256
 
 
 def test_more_streams_than_allowed_end_the_connection_once_the_limit_is_known(watched):
     with HTTP2Peer(watched.port) as peer:
         assert peer.until(SETTINGS)
         peer.send(frame(SETTINGS, 1))
-        ask_on_400_streams(peer)
+        ask_on_300_streams(peer)
         peer.frames_to_end()
         assert peer.ended and peer.goaway == PROTOCOL_ERROR
 

@@ -276,7 +276,7 @@ class Load:
 
 def send_until_answered(server, stream, load, progress):
     """Sends the same body again and again, the first times not to its end."""
-    cuts = 3
+    cuts, overtaken = 3, 0
     while True:
         end = load.chance.randrange(len(load.body) + 1) if cuts else len(load.body)
         try:
@@ -294,6 +294,10 @@ def send_until_answered(server, stream, load, progress):
         except (OSError, http.client.HTTPException):
             # The server is gone.
             time.sleep(0.05)
+            continue
+        if status == 403 and answer["code"] == "stale_producer" and overtaken < 3:
+            # One of the three that were cut came later than this one, and its end still waited behind its bytes.
+            overtaken += 1
             continue
         assert status == 200 and answer["appended"] == len(load.values), answer
         return answer["repeated"]
