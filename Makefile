@@ -54,7 +54,7 @@ test-one: deps-python ## the tests whose name or file holds a text: TEST="a watc
 test-changed: deps-python ## the tests of what this branch changes; SINCE=HEAD for what is not committed
 	@scripts/tests.py --changed $(SINCE)
 
-test-long: deps-python ## also planted bugs, whole fault plans and soaks: more than an hour
+test-long: deps-python ## also planted bugs, whole fault plans and soaks: an hour
 	@scripts/tests.py --long
 
 sim: deps ## the simulator: SEED=42, or SEEDS=1000 from there on; CLUSTER=1, TURNS=, BUG=, VERBOSE=1 (docs/contributing.md)
