@@ -180,7 +180,9 @@ private final class JournalReading {
       case .frames(let chunk):
         this.add(chunk, from: start)
         this.proceed(from: chunk.end)
-      case .trimmed(let earliest): this.proceed(from: earliest)
+      case .trimmed(let earliest):
+        this.findings.passOverTrimmed()
+        this.proceed(from: earliest)
       case .atTail, .beyondTail:
         this.reply(this.damage.map { .failure($0) } ?? .success(this.findings))
       case .failed(let error): this.reply(.failure(error))
@@ -355,6 +357,10 @@ struct CheckpointFindings {
       add(entry)
     }
   }
+
+  /// Entries were trimmed while the journal was read. What follows does not continue a group that was cut short before
+  /// them, though it may have its number: the run after that one counted on from the last whole commit.
+  mutating func passOverTrimmed() { open = [] }
 
   /// True once a run has left anything at all.
   var isBegun: Bool { notedAt != nil }

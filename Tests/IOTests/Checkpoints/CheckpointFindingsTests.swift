@@ -71,6 +71,15 @@ struct CheckpointFindingsTests {
     #expect(commits(1, chunk("rubbish")) == [])
   }
 
+  @Test func `a group that was cut short is not ended by one behind what was trimmed`() {
+    var findings = CheckpointFindings()
+    findings.add(journal: [note(5, nil, part: (0, 3, 71, 20))])
+    findings.passOverTrimmed()
+    findings.add(journal: [note(5, "5", part: (1, 2, 72, 7))])
+    #expect(findings.missing { $0 == ShardID(71) ? 19 : 7 }.isEmpty)
+    #expect(place(findings) == "5")
+  }
+
   @Test func `the newest whole commit counts`() {
     var findings = CheckpointFindings()
     #expect(place(findings) == nil)
