@@ -240,6 +240,8 @@ package final class SourceWriter {
       [self] result in
       isNoting = false
       if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
+      // Whoever abandoned it meanwhile may be gone.
+      guard !hasFailed else { return }
       if isPlaceLoose {
         isPlaceLoose = false
         committed(0, 0)
