@@ -1,7 +1,7 @@
 """What a change costs: this build and another one (BEFORE) with the same load, at the same time on the same core.
 
 A shared machine's speed changes by a fifth from one second to the next. So both meet the same, and what counts is the
-CPU time that each takes for an answer: that tells 2 % apart, where runs in turns hardly tell 15.
+CPU time that each takes for an answer: that tells 3 % apart, where runs in turns hardly tell 15.
 """
 import os
 import statistics

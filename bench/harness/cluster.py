@@ -6,11 +6,11 @@ from collections.abc import Callable
 from harness import loads, settings
 from harness.nodes import Nodes
 from harness.report import Report, median, micros, number
+from harness.settings import BOTH_CORES
 
 SHARDS = (1, 8, 64)
 BATCHES = (64, 1024)
 """KiB, and records of 1 KiB."""
-BOTH = "0,1"
 WHO = ("the owner", "another node")
 
 
@@ -29,7 +29,7 @@ def post(nodes: Nodes, shards: int, connections: int, records: int) -> dict:
     """Over all three nodes, whoever the owners are."""
     with nodes.streams(shards):
         return loads.load(
-            "append-http1", cores=BOTH, port=nodes.ports, pids=nodes.pids, path=loads.APPEND, streams=shards,
+            "append-http1", cores=BOTH_CORES, port=nodes.ports, pids=nodes.pids, path=loads.APPEND, streams=shards,
             connections=connections, batch=records, record_bytes=1023 if records > 1 else 1024,
             seconds=settings.SECONDS)
 
@@ -37,7 +37,7 @@ def post(nodes: Nodes, shards: int, connections: int, records: int) -> dict:
 def publish(nodes: Nodes, shards: int, connections: int, window: int, kib: int) -> dict:
     """Straight to streams with three replicas; a message of so many KiB counts as so many records."""
     result = loads.load(
-        "jetstream-append", cores=BOTH, pids=nodes.pids, replicas=3, streams=shards, connections=connections,
+        "jetstream-append", cores=BOTH_CORES, pids=nodes.pids, replicas=3, streams=shards, connections=connections,
         window=window, record_bytes=kib * 1024, seconds=settings.SECONDS, **nodes.nats)
     return result | {"records_per_second": result["records_per_second"] * kib}
 
@@ -115,7 +115,7 @@ def reads() -> Report:
 
     def page(node, accept: str, value_bytes: int) -> dict:
         return loads.load(
-            "catch-up", cores=BOTH, port=node.port, pids=nodes.pids, accept=accept, records=records,
+            "catch-up", cores=BOTH_CORES, port=node.port, pids=nodes.pids, accept=accept, records=records,
             value_bytes=value_bytes,
             path="/v1/streams/s00000/shards/0/records?from=1&limit=10000&max_bytes=16777216")
 
@@ -124,7 +124,8 @@ def reads() -> Report:
         name = f"f{next(numbers)}"
         nodes.ask("PUT", f"/v1/streams/{name}", {"shards": 1})
         result = loads.load(
-            "sse-fanout", cores=BOTH, port=nodes.beside(name, who).port, pids=nodes.pids, readers=200, burst=burst,
+            "sse-fanout", cores=BOTH_CORES, port=nodes.beside(name, who).port, pids=nodes.pids, readers=200,
+            burst=burst,
             seconds=settings.SECONDS, **{
                 "read-path": f"/v1/streams/{name}/records?from=tail&live=sse",
                 "publish-path": f"/v1/streams/{name}/records", "greeting": "event: open"})
@@ -134,7 +135,7 @@ def reads() -> Report:
     with Nodes() as nodes:
         nodes.ask("PUT", "/v1/streams/s00000", {"shards": 1})
         loads.load(
-            "append-http1", cores=BOTH, port=nodes.ports, pids=nodes.pids, path=loads.APPEND, streams=1,
+            "append-http1", cores=BOTH_CORES, port=nodes.ports, pids=nodes.pids, path=loads.APPEND, streams=1,
             connections=4, batch=1000, record_bytes=1023, requests=records // 1000 + 1)
         for form, (accept, value_bytes) in forms.items():
             for who in WHO:

@@ -13,3 +13,4 @@ MILLRACE = os.environ.get("MILLRACE", str(BENCH.parent / ".build/release/millrac
 LOAD = str(BENCH / ".build/release/load")
 NATS = str(BENCH / ".venv/bin/nats-server")
 SERVER_CORE, LOAD_CORE = "0", "1"
+BOTH_CORES = f"{SERVER_CORE},{LOAD_CORE}"

@@ -15,8 +15,7 @@ from harness import loads, settings, subscriptions
 from harness.interleave import Contender, interleave
 from harness.report import Report, median, micros, number
 from harness.servers import Millrace, Nats, Nchan, Nginx, Redis, Server
-
-BOTH = "0,1"
+from harness.settings import BOTH_CORES
 
 
 def with_streams(count: int, measure: Callable[[Server], dict], shards: int = 1):
@@ -45,10 +44,10 @@ def append() -> Report:
              lambda s, c=clients: loads.redis(s, connections=c)),
         ]
     contenders += [
-        ("millrace, both cores", lambda: Millrace(cores=BOTH, loops=2),
-         with_streams(10, lambda s: loads.append(s, cores=BOTH, connections=256))),
-        ("Redis XADD always, both cores", lambda: Redis(cores=BOTH),
-         lambda s: loads.redis(s, cores=BOTH, connections=256)),
+        ("millrace, both cores", lambda: Millrace(cores=BOTH_CORES, loops=2),
+         with_streams(10, lambda s: loads.append(s, cores=BOTH_CORES, connections=256))),
+        ("Redis XADD always, both cores", lambda: Redis(cores=BOTH_CORES),
+         lambda s: loads.redis(s, cores=BOTH_CORES, connections=256)),
     ]
     interleave(report, contenders)
     for clients, least in ((64, 0.35), (256, 0.5)):
@@ -116,17 +115,17 @@ def batch() -> Report:
     def ours(loops: int, connections: int) -> Contender:
         return (
             f"millrace, {loops} loop(s), {connections} connections",
-            lambda: Millrace(cores=BOTH, loops=loops),
+            lambda: Millrace(cores=BOTH_CORES, loops=loops),
             with_streams(10, lambda s: loads.append(
-                s, cores=BOTH, connections=connections, batch=100, record_bytes=256)))
+                s, cores=BOTH_CORES, connections=connections, batch=100, record_bytes=256)))
 
     def nats(sync: str, streams: int, connections: int) -> Contender:
         name = "always" if sync == "always" else "default"
         return (
             f"JetStream R1 {name}, {streams} stream(s), {connections} connection(s)",
-            lambda: Nats(sync, cores=BOTH),
+            lambda: Nats(sync, cores=BOTH_CORES),
             lambda s: loads.jetstream(
-                s, cores=BOTH, window=1000, streams=streams, connections=connections,
+                s, cores=BOTH_CORES, window=1000, streams=streams, connections=connections,
                 record_bytes=256))
 
     contenders = [
