@@ -29,6 +29,50 @@ import Wire
     #expect(log.durable == 2)
   }
 
+  /// Seed 151 of a cluster: a former owner refused an append by its own tail, on the word of an earlier proof.
+  @Test func `an owner is not confirmed by a trim that was sent before it asked`() throws {
+    let bench = try EngineBench()
+    let shard = try bench.stream("s").shards[0]
+    try bench.append(["1"], to: "s")
+    func confirm() -> Box<Bool> {
+      let isConfirmed = Box<Bool>()
+      bench.turns.asCurrent(shard.executor as? TurnExecutor) {
+        let owner = bench.engine.owner(of: shard)
+        owner.confirm(owner.epoch) { isConfirmed.set($0 == nil) }
+      }
+      return isConfirmed
+    }
+    bench.disk.forgetOperations()
+    let first = confirm()
+    while !bench.disk.operations.contains(where: { $0.hasPrefix("sync lanes") }) {
+      try #require(bench.turns.run(jobsMax: 1) == 1)
+    }
+    try #require(first.value == nil)
+    bench.disk.setFault { operation, _ in operation == "write" ? .full : nil }
+    let second = confirm()
+    bench.turns.run()
+    #expect(first.value == true)
+    #expect(second.value == false)
+  }
+
+  /// Seed 1018: after a crash the number of a track that had been delivered from was another shard's.
+  @Test func `a replay that the journal did not take delivers nothing`() throws {
+    let bench = try EngineBench()
+    try bench.stream("s")
+    let subscription = try bench.subscription("sub", "s")
+    try bench.append(["1", "2"], to: "s")
+    try bench.ack("sub", [try bench.pull("sub")[0]])
+    let waiting = try bench.beginPull("sub")
+    bench.disk.setFault { operation, _ in operation == "write" ? .full : nil }
+    let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try bench.call {
+      bench.engine.replay(
+        subscription, ReplayRequest(from: .earliest, to: .tail, only: .all), on: bench.client,
+        reply: $0)
+    }
+    #expect(throws: SubscriptionError.self) { try result.get() }
+    #expect((try? waiting.value?.get().messages) ?? [] == [])
+  }
+
   /// Seed 1: whoever repeated a trimmed batch after a restart was not told.
   @Test func `a stamp outlives the trim of its frame`() {
     let shard = ShardLog(new: ShardID(1))

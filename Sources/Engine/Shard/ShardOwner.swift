@@ -38,7 +38,10 @@ final class ShardOwner: LogClient, StoppableOwner {
   /// In the order of the offsets that they wait for.
   private var waiters: [Waiter] = []
   private let followers: Followers
+  /// Who waits for the one trim that is under way.
   private var trimmers: [Trimmer] = []
+  /// Who came since: what the log says to a trim that was sent before they asked proves nothing to them.
+  private var nextTrimmers: [Trimmer] = []
   /// What new calls hear while what is under way is finished.
   private var refusal: AppendError?
   /// Under which the log is open.
@@ -147,7 +150,7 @@ final class ShardOwner: LogClient, StoppableOwner {
   func confirm(_ epoch: Epoch, then: @escaping @Sendable (AppendError?) -> Void) {
     guard case .open = state, epoch == self.epoch else { return then(.fenced) }
     // A trim that takes nothing is the one thing that can follow without leaving a trace.
-    trimmers.append(
+    send(
       Trimmer(before: shard.earliest, executor: shard.executor) { settled in
         switch settled {
         case .success: then(nil)
@@ -156,7 +159,6 @@ final class ShardOwner: LogClient, StoppableOwner {
         case .failure(let error): then(error)
         }
       })
-    services.log.trim(shard.id, before: shard.earliest, epoch: epoch)
   }
 
   /// Answers with the batch at `offsets`, which is staged: what follows that one may fail.
@@ -318,6 +320,8 @@ final class ShardOwner: LogClient, StoppableOwner {
     switch error {
     case .fenced, .lost:
       state = .closed
+      // Who asked again at once asked a log that is not this owner's any more.
+      failTrimmers(AppendError(error, applied: applied))
       // What others have written meanwhile does not come to them from here.
       followers.end(gone: false)
     case .full, .gone, .device, .damaged: break
@@ -327,11 +331,12 @@ final class ShardOwner: LogClient, StoppableOwner {
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int) {
     self.shard.publish(earliest: earliest, bytes: bytes)
     isInDoubt = false
-    let done = trimmers.filter { $0.before <= earliest }
-    trimmers.removeAll { $0.before <= earliest }
+    let done = trimmers
+    trimmers = []
     for trimmer in done {
       services.mailboxes.post(to: trimmer.executor) { trimmer.reply(.success(earliest)) }
     }
+    sendNextTrim()
   }
 
   func log(_ shard: ShardID, mended offsets: Range<Offset>) {
@@ -361,14 +366,25 @@ final class ShardOwner: LogClient, StoppableOwner {
         let earliest = shard.earliest
         return mailboxes.post(to: executor) { reply(.success(earliest)) }
       }
-      trimmers.append(Trimmer(before: before, executor: executor, reply: reply))
-      services.log.trim(shard.id, before: before, epoch: epoch)
+      send(Trimmer(before: before, executor: executor, reply: reply))
     }
   }
 
+  private func send(_ trimmer: Trimmer) {
+    nextTrimmers.append(trimmer)
+    sendNextTrim()
+  }
+
+  /// One for all who wait, unless one is under way.
+  private func sendNextTrim() {
+    guard trimmers.isEmpty, let before = nextTrimmers.map(\.before).max() else { return }
+    swap(&trimmers, &nextTrimmers)
+    services.log.trim(shard.id, before: before, epoch: epoch)
+  }
+
   private func failTrimmers(_ error: AppendError) {
-    let failed = trimmers
-    trimmers = []
+    let failed = trimmers + nextTrimmers
+    (trimmers, nextTrimmers) = ([], [])
     for trimmer in failed {
       services.mailboxes.post(to: trimmer.executor) { trimmer.reply(.failure(error)) }
     }
@@ -454,7 +470,7 @@ final class ShardOwner: LogClient, StoppableOwner {
 
   var isSettled: Bool {
     if case .opening = state { return false }
-    return waiters.isEmpty && trimmers.isEmpty
+    return waiters.isEmpty && trimmers.isEmpty && nextTrimmers.isEmpty
   }
 }
 

@@ -82,6 +82,8 @@ final class SubscriptionOwner: SubscriptionService {
   var deadLetterWriter = DeadLetterWriter()
   var upkeep = Upkeep()
   var replayTracks: [ReplayTrack] = []
+  /// Those that the journal does not have yet. Nothing is read for them: after a crash their numbers are others'.
+  private var unwrittenReplays: Set<TrackID> = []
 
   init(_ subscription: Subscription, _ engine: Engine) {
     self.subscription = subscription
@@ -711,6 +713,7 @@ extension SubscriptionOwner {
         fetch(TrackID(UInt32(index)), stream.shards[index], end: nil, now)
       } else {
         let replay = replayTracks[index - stream.shards.count]
+        if unwrittenReplays.contains(replay.track) { continue }
         fetch(replay.track, stream.shards[replay.shardIndex], end: replay.end, now)
       }
     }
@@ -1708,8 +1711,10 @@ extension SubscriptionOwner {
     let replays = replayStatus.filter { begun.contains(TrackID($0.id)) }
     guard !begun.isEmpty else { return answer(.success([])) }
     let before = next.then
-    next.then = { result in
+    unwrittenReplays.formUnion(begun)
+    next.then = { [weak self] result in
       before?(result)
+      self?.unwrittenReplays.subtract(begun)
       answer(result.map { _ in replays })
     }
     scheduleTurn()
