@@ -2427,7 +2427,7 @@ components:
       name: Content-Encoding
       in: header
       description: "`gzip`: limits hold for the inflated body."
-      schema: { enum: [gzip, identity] }
+      schema: { enum: [gzip, x-gzip, identity, ""] }
 
   headers:
     ETag:
