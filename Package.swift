@@ -104,7 +104,7 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
       swiftSettings: house),
-    // What tests of several modules share: how many seeds they play, and what is drawn from one: JSON, records, frames.
+    // What tests of several modules share: how many seeds they play, what is drawn from one (JSON, records), and ports.
     .target(
       name: "Samples", dependencies: ["Wire", .product(name: "NIOCore", package: "swift-nio")],
       path: "Tests/Samples", swiftSettings: house),
@@ -175,7 +175,8 @@ let package = Package(
     .testTarget(
       name: "CommandTests",
       dependencies: [
-        "millrace", "Membership", "Wire", .product(name: "NIOPosix", package: "swift-nio"),
+        "millrace", "Membership", "Wire", "Samples",
+        .product(name: "NIOPosix", package: "swift-nio"),
       ],
       swiftSettings: house),
   ]

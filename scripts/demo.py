@@ -13,12 +13,13 @@ import os
 import pathlib
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+
+from cluster import Place
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 STREAM = "debian-packages"
@@ -102,7 +103,8 @@ class Server:
     """A server of our own on a free port, its data in a temporary directory; `settings` are more of its flags."""
 
     def __init__(self, binary, port, *settings):
-        self.binary, self.port, self.settings = binary, port or free_port(), settings
+        self.place = Place()
+        self.binary, self.port, self.settings = binary, port or self.place.free_port(), settings
         self.data = tempfile.mkdtemp(prefix="millrace-demo-")
         self.url = f"http://127.0.0.1:{self.port}"
         self.start()
@@ -150,12 +152,6 @@ class Server:
             return self.end()
         finally:
             shutil.rmtree(self.data, ignore_errors=True)
-
-
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
 
 
 class Tail(threading.Thread):

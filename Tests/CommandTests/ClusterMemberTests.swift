@@ -4,6 +4,7 @@ import Gateway
 import Glibc
 import Logging
 import Membership
+import Samples
 import Synchronization
 import Testing
 import Wire
@@ -99,17 +100,6 @@ private func soon(_ what: String, _ condition: () -> Bool) async {
   Issue.record("it never came to this: \(what)")
 }
 
-/// Ports that were free a moment ago, for UDP and TCP.
-private func freePorts(_ count: Int) throws -> [Int] {
-  var ports: [Int] = []
-  while ports.count < count {
-    let sockets = try BoundSockets(ListenAddress(host: "127.0.0.1", port: 0).resolved())
-    let port = sockets.address.port ?? 0
-    if !ports.contains(port) { ports.append(port) }
-  }
-  return ports
-}
-
 private func withFolder(_ body: (String) async throws -> Void) async throws {
   var template = Array("/tmp/millrace-nodes-XXXXXX".utf8CString)
   precondition(mkdtemp(&template) != nil, "no temporary directory")
@@ -128,7 +118,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
 @Suite(.serialized) struct `Nodes of a cluster` {
   @Test func `they find each other, one drains, one leaves`() async throws {
     try await withFolder { folder in
-      let ports = try freePorts(3)
+      let ports = (0..<3).map { _ in Int(heldPort()) }
       let nodes = try (0..<3).map {
         try Node("n\($0 + 1)", in: folder, join: [ports[0]], port: ports[$0])
       }
@@ -176,7 +166,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
 
   @Test func `of two with one name the older one stops`() async throws {
     try await withFolder { folder in
-      let ports = try freePorts(3)
+      let ports = (0..<3).map { _ in Int(heldPort()) }
       let first = try Node("n1", in: folder, port: ports[0])
       try await first.join()
       let other = try Node("n2", in: folder, join: [ports[0]], port: ports[1])
@@ -198,7 +188,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       let new = MemberKey.generate()
       let file = KeyFile("\(folder)/key")
       try file.create(Keyring([old])!)
-      let node = try Node("n1", in: folder, port: try freePorts(1)[0], key: file.path)
+      let node = try Node("n1", in: folder, port: Int(heldPort()), key: file.path)
       #expect(node.member.keys == Keyring([old])!.secrets)
       try await node.join()
       try file.write(Keyring([new, old])!)

@@ -1,6 +1,7 @@
 // Real nats-servers on this machine's loopback, to be killed, stopped and started again by a test.
 import CPlatform
 import Glibc
+import Samples
 import Synchronization
 import Testing
 
@@ -37,7 +38,7 @@ final class NatsCluster: Sendable {
 
   init(_ options: Options = Options()) async {
     let count = options.servers
-    let ports = Self.freePorts(2 * count)
+    let ports = (0..<2 * count).map { _ in heldPort() }
     self.ports = Array(ports[..<count])
     let routes = ports[count...].map { "\"nats://127.0.0.1:\($0)\"" }.joined(separator: ", ")
     let export =
@@ -139,27 +140,6 @@ final class NatsCluster: Sendable {
     let failure = posix_spawn(&process, words[0], &actions, nil, arguments, environ)
     precondition(failure == 0, "\(words[0]): errno \(failure)")
     return process
-  }
-
-  /// Ports that nobody listened at a moment ago.
-  private static func freePorts(_ count: Int) -> [UInt16] {
-    // A program that another suite starts right now must not inherit them: it would keep the ports.
-    let kind = CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue)
-    let sockets = (0..<count).map { _ in socket(AF_INET, kind, 0) }
-    defer { for socket in sockets { close(socket) } }
-    return sockets.map { socket in
-      var address = sockaddr_in()
-      address.sin_family = sa_family_t(AF_INET)
-      address.sin_addr.s_addr = inet_addr("127.0.0.1")
-      var length = socklen_t(MemoryLayout<sockaddr_in>.size)
-      withUnsafeMutablePointer(to: &address) { pointer in
-        pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { general in
-          precondition(bind(socket, general, length) == 0, "bind: errno \(errno)")
-          precondition(getsockname(socket, general, &length) == 0, "getsockname: errno \(errno)")
-        }
-      }
-      return UInt16(bigEndian: address.sin_port)
-    }
   }
 
   private static func write(_ text: String, to path: String) {

@@ -355,11 +355,20 @@ folder(Config, Name) ->
 
 url(Port) -> lists:flatten(io_lib:format("http://127.0.0.1:~b", [Port])).
 
+%% Below those that the system gives to connections that go out, and held: nobody else who looks for one finds it free,
+%% also while the server is down. A server may listen there all the same, for both say that they share it.
 free_port() ->
-    {ok, Socket} = gen_tcp:listen(0, [{ip, {127, 0, 0, 1}}]),
-    {ok, Port} = inet:port(Socket),
-    ok = gen_tcp:close(Socket),
-    Port.
+    Port = 9999 + rand:uniform(22000),
+    {ok, Holder} = socket:open(inet, stream, tcp),
+    case socket:bind(Holder, #{family => inet, addr => loopback, port => Port}) of
+        ok ->
+            ok = socket:setopt(Holder, {socket, reuseaddr}, true),
+            ok = socket:setopt(Holder, {otp, controlling_process}, whereis(init)),
+            Port;
+        {error, eaddrinuse} ->
+            ok = socket:close(Holder),
+            free_port()
+    end.
 
 %% It ends with this node, whatever ends that.
 start_server(Folder, Port, Arguments) ->
