@@ -17,6 +17,9 @@ FLAGS = [
     "--disable-background-networking", "--disable-component-update", "--disable-sync",
 ]
 
+LEFT = ("Inspected target navigated", "Execution context was destroyed", "Cannot find default execution context")
+"""What Chromium says to a question that comes between two pages."""
+
 
 class Chromium:
     """One browser with a profile of its own. Messages are JSON texts, each with a NUL behind it."""
@@ -129,12 +132,17 @@ class Page:
         return result["result"].get("value")
 
     def wait(self, script, seconds=30):
-        """The expression's value, once it is true."""
+        """The expression's value, once it is true: in this page, or in one that it loads in its place meanwhile."""
         deadline = time.monotonic() + seconds
-        while not (value := self.evaluate(script)):
+        while True:
+            try:
+                if value := self.evaluate(script):
+                    return value
+            except RuntimeError as error:
+                if not any(words in str(error) for words in LEFT):
+                    raise
             assert time.monotonic() < deadline, f"not within {seconds} s: {script}"
             time.sleep(0.03)
-        return value
 
     def look(self, width, height, scheme="light", is_phone=False):
         self.call("Emulation.setDeviceMetricsOverride", width=width, height=height,

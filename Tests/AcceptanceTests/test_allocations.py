@@ -29,7 +29,6 @@ CEILINGS = {
     "batch of 1,000 records": 44,
     "event to 200 readers, each delivery": 0.26,
     "message appended, pulled and acknowledged, by the hundred": 1.85,
-    # A client that is slow to take it makes the server wait for room, at some allocations each time.
     "page of 1,000 records": 90,
     "raw page of 1 MiB": 90,
 }
@@ -80,10 +79,10 @@ class Counted:
         assert data, "the server closed the connection"
         return data
 
-    def per_operation(self, operate, operations):
-        """The least of three rounds: checkpoints and timers may fall into one, what the operation needs into all."""
+    def per_operation(self, operate, operations, times=3):
+        """The least of some rounds: checkpoints and timers may fall into one, what the operation needs into all."""
         operate()
-        rounds = [self.count(operate) for _ in range(3)]
+        rounds = [self.count(operate) for _ in range(times)]
         # Timers that go on by themselves are nothing beside a round, unless a busy machine takes seconds for it.
         idle = 0
         if min(took for _, took in rounds) > 1:
@@ -238,9 +237,5 @@ def fill(counted):
 def test_a_page(counted, what, accept):
     fill(counted)
     path = "/v1/streams/hot/shards/0/records?from=1000&limit=1000&max_bytes=2097152"
-
-    def pages():
-        for _ in range(50):
-            counted.exchange(get(path, accept))
-
-    hold(what, counted.per_operation(pages, 50))
+    # Each by itself: a client that is slow to take one makes the server wait for room, at some allocations each time.
+    hold(what, counted.per_operation(lambda: counted.exchange(get(path, accept)), 1, times=150))
