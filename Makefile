@@ -7,6 +7,7 @@ SEED ?= 42
 FUZZ_SECONDS ?= 600
 SEEDS ?= 1
 SECONDS ?= 60
+TIMES ?= 20
 # Debug builds check at run time that no two accesses to a variable overlap; in a release that is a tenth of an append.
 # What C libraries say of failures names their sources, and would name this directory.
 # For terminals SwiftPM passes another flag, and would compile everything again that was built for a file or a pipe.
@@ -53,6 +54,9 @@ test-one: deps-python ## the tests whose name or file holds a text: TEST="a watc
 
 test-changed: deps-python ## the tests of what this branch changes; SINCE=HEAD for what is not committed
 	@scripts/tests.py --changed $(SINCE)
+
+test-often: deps-python ## what fails by chance: TIMES=20 rounds on a busy machine, of all tests (hours) or of TEST=
+	@scripts/tests.py --times $(TIMES) $(if $(TEST),--only "$(TEST)")
 
 test-long: deps-python ## also planted bugs, whole fault plans and soaks: an hour
 	@scripts/tests.py --long
@@ -129,6 +133,6 @@ demo-connectors: build ## a source that others wrote, a stream, and PostgreSQL; 
 	@scripts/connectors.sh airbyte-source-faker millrace-connectors
 	.connectors/millrace-connectors/bin/python scripts/demo-connectors.py $(DEMO)
 
-.PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-long sim \
-  member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
+.PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
+  test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
   connectors-long fuzz pictures bench demo demo-connectors

@@ -2,8 +2,11 @@
 
 import json
 import pathlib
+import signal
+import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -62,6 +65,48 @@ def test_what_fails_twice_fails_the_run_and_shows_why(folder, capsys):
 @pytest.mark.parametrize("source", ["import nothing_of_this_name\n", "import os\ndef test_end(): os._exit(0)\n"])
 def test_a_run_that_breaks_off_has_not_passed(folder, source):
     assert ended(folder, source)[0] == 1
+
+
+def test_rounds_count_how_often_a_test_failed_and_give_no_second_chance(folder, capsys):
+    file = folder / "test_it.py"
+    file.write_text(f"import os\ndef test_once(): os.rmdir({str(folder / 'luck')!r})\ndef test_good(): pass\n")
+    (folder / "luck").mkdir()
+    plan = tests.rounds([tests.Stage("made", ["true"]), tests.Stage("it", [*tests.PYTEST, str(file)], ["made"])], 3)
+    assert [(stage.name, stage.after) for stage in plan][::3] == [("made", ()), ("it-3", ["it-1"])]
+    tests.run(plan)
+    assert tests.report(plan, 1, times=3) == 1
+    said = capsys.readouterr().out
+    assert "4 passed, 2 failed" in said and "again" not in said
+    assert said.partition("of 3 times\n")[2].split()[0] == "2"
+
+
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM])
+def test_a_run_that_is_broken_off_clears_up_and_begins_nothing_more(folder, ending):
+    file = folder / "test_it.py"
+    file.write_text(f"""
+import pathlib, time, pytest
+folder = pathlib.Path({str(folder)!r})
+@pytest.fixture
+def server():
+    yield
+    (folder / "cleared").touch()
+def test_long(server):
+    (folder / "began").touch()
+    time.sleep(600)
+""")
+    runner = subprocess.Popen([sys.executable, "-c", f"""
+import pathlib, sys, tests
+tests.RESULTS = pathlib.Path({str(folder)!r})
+tests.stages = lambda: [
+    tests.Stage("it", [*tests.PYTEST, {str(file)!r}]),
+    tests.Stage("next", ["touch", {str(folder / "next")!r}], after=["it"])]
+sys.exit(tests.main())"""], cwd=tests.ROOT / "scripts")
+    while not (folder / "began").exists():
+        assert runner.poll() is None
+        time.sleep(0.05)
+    runner.send_signal(ending)
+    assert runner.wait(120) == 130
+    assert (folder / "cleared").exists() and not (folder / "next").exists()
 
 
 def test_a_name_finds_its_tests():

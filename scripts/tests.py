@@ -5,6 +5,7 @@ Usage: scripts/tests.py [STAGE…]           all stages, or those named
        scripts/tests.py --only TEXT        the tests whose name or file holds TEXT
        scripts/tests.py --changed [REF]    those of what differs from REF (else from where it began)
        scripts/tests.py --long             what takes too long for every change (`make test-long`)
+       scripts/tests.py --times N          any of the first three so often, on a busy machine (`make test-often`)
 
 Stages run side by side as far as they do not need each other; what each prints goes to a file in .build/test-results.
 A test that fails runs once more, by itself, when all is over: if it passes then, the run does too, and names it.
@@ -15,6 +16,7 @@ from __future__ import annotations
 import argparse
 import collections
 import contextlib
+import dataclasses
 import glob
 import heapq
 import json
@@ -62,6 +64,8 @@ WHOLE_MODULES = [
 SWIFT = ["--scratch-path", ".build/tests", *WHOLE_MODULES]
 SECOND_CHANCES = 20
 """More failures than that are no chance: nothing runs again."""
+GRACE = 30
+"""Seconds that a stage has to clear up when the run is broken off."""
 NAME_MAX = 200
 SLOWEST = 25
 """So many tests are listed at the end; all of them are in times.txt."""
@@ -126,10 +130,11 @@ class Stage:
         with self.log.open("wb") as file:
             log = None if self.is_live else file
             # A group of its own: what it started goes with it when the run is broken off.
-            process = subprocess.Popen(
-                command, cwd=ROOT, stdout=log, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL,
-                env={**os.environ, **ENVIRONMENT, **self.environment}, start_new_session=True)
-            running[self.name] = process
+            with starting:
+                process = subprocess.Popen(
+                    command, cwd=ROOT, stdout=log, stderr=subprocess.STDOUT, stdin=subprocess.DEVNULL,
+                    env={**os.environ, **ENVIRONMENT, **self.environment}, start_new_session=True)
+                running[self.name] = process
             if self.is_patient:
                 set_niceness(process.pid, 10)
             _, status, used = os.wait4(process.pid, 0)
@@ -202,6 +207,8 @@ POOL = ["-n", "6", "--dist", "loadgroup", "--no-loadscope-reorder"]
 PLACES = ["Tests/AcceptanceTests", "connectors/tests", "clients/python/tests", "Tests/test_runner.py",
           "Tests/test_tidy.py"]
 running: dict[str, subprocess.Popen[bytes]] = {}
+starting = threading.Lock()
+"""Held while a stage's process is made, and for good once the run is broken off."""
 SWIFT_TEST = ["swift", "test", "--skip-build", "--quiet", *SWIFT]
 
 
@@ -260,6 +267,34 @@ def long_stages() -> list[Stage]:
     return plan
 
 
+def rounds(plan: Sequence[Stage], times: int) -> list[Stage]:
+    """Its tests so many times. Two rounds go on at once, each the other's load; the next begins when one has ended."""
+    testing = [stage for stage in plan if stage.is_pytest or stage.is_swift]
+    repeated = [stage for stage in plan if stage not in testing]
+    for number in range(1, times + 1):
+        for stage in testing:
+            after = [f"{other.name}-{number - 2}" for other in testing]
+            # SwiftPM and the packages have one folder each.
+            if stage.name in ("swift", "packages"):
+                after.append(f"{stage.name}-{number - 1}")
+            repeated.append(dataclasses.replace(
+                stage, name=f"{stage.name}-{number}", after=after, environment=dict(stage.environment), tests=[]))
+    return repeated
+
+
+@contextlib.contextmanager
+def busy(count: int) -> Iterator[None]:
+    """So many processes that do nothing but compute, each with the share of a stage. They do not outlive this one."""
+    loops = [subprocess.Popen(["sh", "-c", "while kill -0 $PPID; do :; done"], start_new_session=True)
+             for _ in range(count)]
+    try:
+        yield
+    finally:
+        for loop in loops:
+            loop.kill()
+            loop.wait()
+
+
 def run(plan: Sequence[Stage]) -> None:
     """Runs the stages, each as early as it may; returns when all have ended."""
     ended = {stage.name: threading.Event() for stage in plan}
@@ -298,6 +333,18 @@ def run(plan: Sequence[Stage]) -> None:
             say("still running: " + ", ".join(running))
 
 
+def break_off() -> None:
+    """Ends the stages that run. By Ctrl-C first: after that pytest ends the servers that it started."""
+    starting.acquire()
+    for sent in (signal.SIGINT, signal.SIGKILL):
+        for process in list(running.values()):
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, sent)
+        end = time.monotonic() + GRACE
+        while running and time.monotonic() < end:
+            time.sleep(0.05)
+
+
 def second_chance(plan: Sequence[Stage]) -> list[Test]:
     """Runs what failed again, one after the other; gives the tests that passed now."""
     unsteady = []
@@ -318,9 +365,9 @@ def second_chance(plan: Sequence[Stage]) -> list[Test]:
     return unsteady
 
 
-def report(plan: Sequence[Stage], seconds: float) -> int:
+def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     """Says what took how long and what failed; gives the exit code."""
-    unsteady = second_chance(plan)
+    unsteady = second_chance(plan) if times == 1 else []
     tests = sorted((test for stage in plan for test in stage.tests), key=lambda test: -test.seconds)
     lines = [f"{test.seconds:8.1f} s  {test.stage:8} {test.name[:NAME_MAX]}" for test in tests]
     (RESULTS / "times.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
@@ -335,13 +382,16 @@ def report(plan: Sequence[Stage], seconds: float) -> int:
         print("\n".join(lines[:SLOWEST]))
     print("\n== Stages: time, and that of one processor")
     for stage in sorted(plan, key=lambda stage: -stage.seconds):
-        counts = f"{len(stage.tests):6} tests" if stage.tests else ""
-        times = f"{clock(stage.seconds):>12} {clock(stage.processor_seconds):>10}"
-        print(f"{times}  {stage.name:8} {counts}{'' if stage.code == 0 else '  FAILED'}")
+        size = f"{len(stage.tests):6} tests" if stage.tests else ""
+        spent = f"{clock(stage.seconds):>12} {clock(stage.processor_seconds):>10}"
+        print(f"{spent}  {stage.name:8} {size}{'' if stage.code == 0 else '  FAILED'}")
     if unsteady:
         print("\n== Unsteady: failed, and passed when run again by themselves. That is a fault all the same.")
         for test in unsteady:
             print(f"{test.name}\n  {test.stage}.log and {test.stage}-again.log in {os.path.relpath(RESULTS, ROOT)}")
+    if times > 1 and (counts := collections.Counter(test.name for stage in failed for test in stage.failures)):
+        print(f"\n== How often they failed, of {times} times")
+        print("\n".join(f"{count:4}  {name[:NAME_MAX]}" for name, count in counts.most_common()))
     outcomes = collections.Counter(test.outcome for test in tests)
     print(f"\n{outcomes['passed'] + outcomes['unsteady']} passed, {outcomes['failed']} failed, "
           f"{outcomes['skipped']} skipped")
@@ -362,6 +412,9 @@ def selected(found: Selection) -> list[Stage]:
         elif names := chosen.get(stage.name):
             words = [word for word in stage.command if word not in (*PLACES, f"Tests/{stage.name}")]
             stage.command = [*words, *names]
+            # Whoever changes the packages wants them installed, which takes too long for every other change.
+            if stage.name == "packages":
+                stage.environment["MILLRACE_LONG"] = "1"
             plan.append(stage)
     needed = {name for stage in plan for name in stage.needs}
     return [stage for stage in stages() if stage.name in needed] + plan
@@ -385,7 +438,12 @@ def main() -> int:
     parser.add_argument(
         "--changed", metavar="REF", nargs="?", const="", help="run the tests of what differs from a commit")
     parser.add_argument("--long", action="store_true", help="also what takes too long for every change")
+    parser.add_argument(
+        "--times", metavar="N", type=int, default=1,
+        help="run the tests so often on a busy machine, and give none a second chance")
     options = parser.parse_args()
+    if options.times < 1 or options.times > 1 and options.long:
+        parser.error("--times takes a number from 1 on, and not --long, whose tests need the machine to themselves")
     plan = long_stages() if options.long else stages()
     if unknown := set(options.stages) - {stage.name for stage in plan}:
         parser.error(f"no stage {' '.join(sorted(unknown))}; {parser.epilog}")
@@ -394,7 +452,7 @@ def main() -> int:
     if options.only:
         plan = selected(named(options.only))
         for stage in plan:
-            stage.is_live = True
+            stage.is_live = options.times == 1
     elif options.changed is not None:
         plan = selected(changed(options.changed))
     if not plan and options.only:
@@ -404,19 +462,27 @@ def main() -> int:
     if not plan:
         print("What changed is touched by no test.")
         return 0
+    # Two rounds of the whole pool keep a machine busy by themselves.
+    is_light = options.times > 1 and not any(stage.command[-len(PLACES):] == PLACES for stage in plan)
+    if options.times > 1:
+        plan = rounds(plan, options.times)
     RESULTS.mkdir(parents=True, exist_ok=True)
     # Shells have what runs in their background ignore Ctrl-C. All that is tested would inherit that.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
+    for ending in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(ending, signal.default_int_handler)
     started, folder = time.monotonic(), scratch("millrace-tests-")
     try:
         for stage in plan:
             if stage.is_pytest:
                 stage.environment["TMPDIR"] = folder
-        run(plan)
-        return report(plan, time.monotonic() - started)
+        with busy(2 * len(os.sched_getaffinity(0)) if is_light else 0):
+            run(plan)
+        return report(plan, time.monotonic() - started, options.times)
+    except KeyboardInterrupt:
+        say(f"broken off; what has ended is in {os.path.relpath(RESULTS, ROOT)}")
+        return 130
     finally:
-        for process in list(running.values()):
-            os.killpg(process.pid, signal.SIGTERM)
+        break_off()
         shutil.rmtree(folder, ignore_errors=True)
 
 

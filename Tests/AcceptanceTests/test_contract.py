@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from server import BINARY, ROOT
+from server import BINARY, LONG, ROOT
 
 
 # In parts, each with a server of its own: they take minutes, most of them waiting.
@@ -15,6 +15,7 @@ from server import BINARY, ROOT
 ])
 def test_every_operation_keeps_to_its_description(tags):
     done = subprocess.run(
-        [sys.executable, ROOT / "scripts/contract.py", "--binary", BINARY, "--examples", "15", "--tags", tags],
+        [sys.executable, ROOT / "scripts/contract.py", "--binary", BINARY, "--tags", tags,
+         "--examples", "15" if LONG else "5"],
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1800)
     assert done.returncode == 0, done.stdout[-8000:]

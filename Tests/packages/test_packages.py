@@ -48,7 +48,8 @@ def next_version(package: pathlib.Path, folder: pathlib.Path) -> pathlib.Path:
     return made
 
 
-@pytest.mark.parametrize("release", ["bookworm", pytest.param("trixie", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("release", DEBIANS)
 def test_install_upgrade_remove(
         packages: dict[str, pathlib.Path], machine: Callable[[str], Debian], release: str, tmp_path: pathlib.Path
 ) -> None:

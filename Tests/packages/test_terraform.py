@@ -343,6 +343,7 @@ def test_a_package_that_is_refused_is_named_without_its_signature(
     assert str(fault.value) == f"{PACKAGE['url']} cannot be fetched: HTTP Error 403: Forbidden"
 
 
+@pytest.mark.long
 def test_a_server_keeps_its_disk_when_its_machine_starts_again_or_is_replaced(
         packages: dict[str, pathlib.Path], image: pathlib.Path, module: Module, tmp_path: pathlib.Path) -> None:
     user_data = module.user_data(
