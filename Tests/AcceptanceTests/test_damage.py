@@ -95,7 +95,7 @@ def test_a_look_tells_what_there_is_and_changes_nothing(state, request):
     assert len(tool("inspect", "--shards", data(server)).stdout.splitlines()) > len(text.splitlines())
 
     verified = tool("verify", "--json", data(server))
-    assert verified.returncode == 0, verified
+    assert verified.returncode == 0, verified.stdout + verified.stderr
     found = json.loads(verified.stdout)
     assert not found["damaged"] and found["findings"] == []
     assert found["records"] == ("0" if state == "killed" else "300")
@@ -161,7 +161,27 @@ def test_a_look_while_records_come_and_go(fresh):
         thread.join()
     server.kill()
     verified = tool("verify", data(server))
-    assert verified.returncode == 0, verified
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+
+
+def test_a_kill_while_a_deleted_streams_files_go_is_no_damage(settled, tmp_path):
+    """Its files go first; the checkpoint that forgets them comes after."""
+    deleted, *_ = json.loads(tool("inspect", "--json", data(settled)).stdout)["streams"]
+    lanes = data(settled) / "lanes"
+    before = shutil.copytree(lanes, tmp_path / "lanes")
+    settled.start()
+    assert settled.request("DELETE", f"/v1/streams/{deleted['name']}").status == 204
+    settled.kill()
+    shutil.rmtree(lanes)
+    shutil.copytree(before, lanes)
+    for shard in deleted["shards"]:
+        for folder in data(settled).glob(f"shards/*/{shard['id']}"):
+            shutil.rmtree(folder)
+    for name in ("inspect", "verify"):
+        looked = tool(name, data(settled))
+        assert looked.returncode == 0, looked.stdout
+    settled.start()
+    assert len(settled.get("/v1/streams").json["items"]) == 2
 
 
 def test_what_is_no_store_cannot_be_looked_at(tmp_path):

@@ -215,12 +215,17 @@ public final class StoreInspector {
 
   /// Of these segments those whose files should be there.
   func confirmed(_ missing: [SegmentCheckpoint]) -> [StoreFinding] {
+    guard !missing.isEmpty else { return [] }
     var missing = missing
+    var unheard: [StoreFinding] = []
+    // A deleted shard's files go before its checkpoint forgets them, and a server may be killed in between.
+    if let live = loadCatalog(&unheard)?.liveShards {
+      missing.removeAll { !live.contains($0.shard) }
+    }
     var looks = 0
     while server != nil, !missing.isEmpty, looks < Self.looksMax {
       if looks > 0 { sleep(1) }
       looks += 1
-      var unheard: [StoreFinding] = []
       var named: Set<String> = []
       for lane in loadLanes(nil, &unheard) {
         for segment in lane.order.flatMap(\.segments) {
