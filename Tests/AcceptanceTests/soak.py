@@ -109,7 +109,8 @@ def judge(samples: Sequence[Sample]) -> list[Growth]:
 
 # Counting
 
-NO_COUNTS = ("process_start_time", "process_max_fds", "millrace_webhook_concurrency", "millrace_cluster_load")
+NO_COUNTS = ("process_start_time", "process_max_fds", "millrace_webhook_concurrency", "millrace_cluster_load",
+             "millrace_store_free_bytes")
 """Gauges of something else than what is there."""
 
 

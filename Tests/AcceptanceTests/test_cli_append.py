@@ -277,7 +277,7 @@ def random_file(chance: random.Random, path: pathlib.Path, start: int) -> int:
     return start + count
 
 
-def append_through_breaks(chance: random.Random, cli: Cli, server: Server, arguments: list[str]) -> int:
+def append_through_breaks(chance: random.Random, cli: Cli, server: Server, arguments: list[str], count: int) -> int:
     """The same command again and again, while it or the server is killed; gives the last one's exit code."""
     for breaks in range(8):
         with open(cli.home / "log", "ab") as log:
@@ -297,7 +297,10 @@ def append_through_breaks(chance: random.Random, cli: Cli, server: Server, argum
             process.send_signal(chance.choice([signal.SIGKILL, signal.SIGTERM]))
         if process.poll() is None and chance.random() < 0.5:
             process.kill()
-        if process.wait(PATIENCE) == 0:
+        if (code := process.wait(PATIENCE)) == 0:
+            return 0
+        # Killed when it had done all and forgotten its place: the same command would be a new one.
+        if code < 0 and not any(cli.home.glob("state/millrace/append/*")) and len(server.read_all("s")) == count:
             return 0
     raise AssertionError("the last run was left alone")
 
@@ -313,7 +316,7 @@ def test_each_record_once_though_both_sides_are_killed(fresh, tmp_path, seed):
         end = random_file(chance, tmp_path / str(number), end)
     files = sorted(path.name for path in tmp_path.glob("[0-9].*"))
     keyed = ["--key", ".n"] if chance.random() < 0.5 else []
-    code = append_through_breaks(chance, Cli(tmp_path, server), server, ["append", "s", *files, *keyed])
+    code = append_through_breaks(chance, Cli(tmp_path, server), server, ["append", "s", *files, *keyed], end)
     assert code == 0, (tmp_path / "log").read_text()
     found = [record["value"]["n"] for record in server.read_all("s")]
     assert sorted(found) == list(range(end))

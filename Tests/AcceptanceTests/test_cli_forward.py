@@ -71,7 +71,9 @@ def test_new_records_come_signed_by_the_secret_that_it_prints(
             hook_server.append(name, count)
             count += 1
         hook_server.append(name, "last")
-        receiver.wait(lambda r: any(post.json == "last" for post in r.accepted))
+        # Records without a key overtake each other.
+        receiver.wait(lambda r: (places := {post.place[1] for post in r.accepted})
+                      and places >= set(range(min(places), count + 2)))
         offsets = [post.place[1] for post in receiver.accepted]
         assert sorted(offsets) == list(range(min(offsets), count + 2)) and min(offsets) > 0
         assert not receiver.unsigned
