@@ -97,7 +97,7 @@ final class ClusterAppender: ClusterClient {
     // With several in flight a gap must be refused, or a failure in the middle could never be made good.
     if case .producer(let window) = mode { condition.refusesGap = window > 1 }
     session.inFlight.insert(request.number)
-    let firstOpen = session.firstOpen
+    let (firstOpen, overlaps) = (session.firstOpen, request.overlaps)
     model.sent(request)
     let node = pickNode()
     note("sends \(request.label) ×\(request.count) to \(session.shard.label) by \(node.name)")
@@ -115,7 +115,8 @@ final class ClusterAppender: ClusterClient {
         session.inFlight.remove(request.number)
         switch outcome {
         case .success(.success(let appended)): self.appended(request, appended, in: session)
-        case .success(.failure(let error)): self.refused(request, error, firstOpen)
+        case .success(.failure(let error)):
+          self.refused(request, error, firstOpen, wasAlone: request.overlaps == overlaps)
         case .failure(.unreachable): self.model.refused(request)
         case .failure(.lost(let reason)):
           self.note("does not hear of \(request.label): \(reason)")
@@ -134,14 +135,18 @@ final class ClusterAppender: ClusterClient {
     session.done = request
   }
 
-  /// - Parameter firstOpen: every sequence below was acknowledged when it was sent.
-  private func refused(_ request: Request, _ error: AppendError, _ firstOpen: UInt64) {
+  /// - Parameters:
+  ///   - firstOpen: every sequence below was acknowledged when it was sent.
+  ///   - wasAlone: no other attempt was in flight at any time since it was sent. Answers overtake one another.
+  private func refused(
+    _ request: Request, _ error: AppendError, _ firstOpen: UInt64, wasAlone: Bool
+  ) {
     note("hears \(request.label): \(error)")
     let facts = "\(request.label) in \(request.shard.label): \(error)"
     switch error {
     case .unavailable(_, .no), .device(_, .no), .busy, .stopping, .diskFull: break
     case .unavailable, .device: return model.lost(request)
-    case .idempotencyInProgress where request.attemptsInFlight > 1 || request.mayBeThere,
+    case .idempotencyInProgress where !wasAlone || request.mayBeThere,
       // What it hears late, or asks of old.
       .idempotencyInProgress where request.isAcknowledged,
       .sequenceTooOld where request.isAcknowledged:

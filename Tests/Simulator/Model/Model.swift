@@ -123,6 +123,7 @@ final class Model {
   }
 
   func sent(_ request: Request) {
+    if request.attemptsInFlight > 0 { request.overlaps += 1 }
     request.attemptsInFlight += 1
     request.lives.insert(life)
     request.tailWhenSent = request.shard.durableTail

@@ -23,6 +23,8 @@ final class Request {
   /// Some attempt may have taken effect although nobody saw it.
   var mayBeThere = false
   var attemptsInFlight = 0
+  /// How many attempts were sent while another was in flight.
+  var overlaps = 0
   /// Lives of the server in which it was sent.
   var lives: Set<Int> = []
   /// It was not found when everything from here on was read; it may have been trimmed before that.
