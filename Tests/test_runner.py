@@ -3,6 +3,7 @@
 import json
 import pathlib
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -14,6 +15,7 @@ import pytest
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scripts"))
 
 import pool  # noqa: E402
+import ports  # noqa: E402
 import selection  # noqa: E402
 import tests  # noqa: E402
 
@@ -107,6 +109,15 @@ sys.exit(tests.main())"""], cwd=tests.ROOT / "scripts")
     runner.send_signal(ending)
     assert runner.wait(120) == 130
     assert (folder / "cleared").exists() and not (folder / "next").exists()
+
+
+def test_a_held_port_is_free_for_its_server_alone_also_after_that_has_gone() -> None:
+    port, holder = ports.held_port()
+    with holder:
+        for _ in range(2):
+            assert ports.holder_of(port) is None
+            with socket.create_server(("127.0.0.1", port)), socket.create_connection(("127.0.0.1", port)):
+                pass
 
 
 def test_a_name_finds_its_tests():

@@ -10,7 +10,6 @@ import http.client
 import json
 import os
 import pathlib
-import random
 import secrets
 import shutil
 import signal
@@ -19,6 +18,8 @@ import subprocess
 import sys
 import tempfile
 import time
+
+from ports import held_port
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 CONFIGURATION = ROOT / "deploy/nats/nats-server.conf"
@@ -56,22 +57,15 @@ class Place:
         self.host, self.entered = host, entered
         self.held = []
 
+    def new_socket(self):
+        with self.entered():
+            return socket.socket()
+
     def free_port(self):
-        """A port that nobody listens on, and that nobody else who looks for one finds free as long as this place is
-        in use. It is below those that connections get that go out: one could take it meanwhile."""
-        while True:
-            port = random.randrange(10_000, 32_000)
-            with self.entered():
-                holder = socket.socket()
-            try:
-                holder.bind((self.host, port))
-            except OSError:
-                holder.close()
-                continue
-            # From now on a server may listen there: all of ours say that they share it with one that does not.
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            self.held.append(holder)
-            return port
+        """A port that nobody listens on; it is held as long as this place is in use."""
+        port, holder = held_port(self.host, self.new_socket)
+        self.held.append(holder)
+        return port
 
 
 class Daemon:

@@ -29,7 +29,10 @@ TOUCHED = {
     "scripts/demo.py": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/test_contract.py"],
     "scripts/tests.py": ["Tests/test_runner.py"],
     "scripts/selection.py": ["Tests/test_runner.py"],
-    "scripts/cluster.py": [f"{ACCEPTANCE}/cluster/test_*.py", "Tests/faults/test_*.py", f"{ACCEPTANCE}/test_pages.py"],
+    "scripts/cluster.py": [
+        f"{ACCEPTANCE}/cluster/test_*.py", "Tests/faults/test_*.py", f"{ACCEPTANCE}/test_pages.py",
+        f"{ACCEPTANCE}/test_contract.py"],
+    "scripts/ports.py": ["Tests/test_runner.py", f"{ACCEPTANCE}/test_start.py", "Tests/faults/test_alone.py"],
     **dict.fromkeys(
         ["deploy/packages/", "deploy/systemd/", "Dockerfile", "scripts/package.py", "scripts/manual.py"],
         ["Tests/packages/test_*.py"]),

@@ -463,7 +463,8 @@ def main() -> int:
         print("What changed is touched by no test.")
         return 0
     # Two rounds of the whole pool keep a machine busy by themselves.
-    is_light = options.times > 1 and not any(stage.command[-len(PLACES):] == PLACES for stage in plan)
+    has_whole_pool = not options.only and options.changed is None and any(stage.name == "tests" for stage in plan)
+    is_light = options.times > 1 and not has_whole_pool
     if options.times > 1:
         plan = rounds(plan, options.times)
     RESULTS.mkdir(parents=True, exist_ok=True)

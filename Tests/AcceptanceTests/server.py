@@ -2,19 +2,21 @@
 
 import contextlib
 import http.client
-import itertools
 import json
 import os
 import pathlib
-import random
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.parse
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "scripts"))
+from ports import held_port, holder_of  # noqa: E402
+
 BINARY = pathlib.Path(os.environ.get("MILLRACE_BINARY", ROOT / ".build/release/millrace"))
 LONG = os.environ.get("MILLRACE_LONG") == "1"
 """Whether tests that have a short form run whole: `make test-long`."""
@@ -271,32 +273,21 @@ class EventReader:
         self.connection.close()
 
 
-# Below those that the system gives to connections that go out, which could take one before its server is there; and
-# each test process begins elsewhere.
-_ports = itertools.cycle(random.SystemRandom().sample(range(10_000, 32_000), 5_000))
-
-
-def free_port():
-    """A port that nobody listens on; it is held."""
-    return next(filter(hold, _ports))
-
-
 _held = {}
 
 
-def hold(port):
-    """Whether nobody has the port. If so, nobody else who looks for one finds it free until it is released, or this
-    process ends: a server that is killed there can start again."""
-    holder = socket.socket()
-    try:
-        holder.bind(("127.0.0.1", port))
-    except OSError:
-        holder.close()
-        return False
-    # From now on a server may listen there: all of ours say that they share it with one that does not.
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+def free_port():
+    """A port that nobody listens on. It is held until it is released, or this process ends."""
+    port, holder = held_port()
     _held[port] = holder
-    return True
+    return port
+
+
+def hold(port):
+    """Whether nobody has the port. If so, it is held like one of `free_port`."""
+    if holder := holder_of(port):
+        _held[port] = holder
+    return holder is not None
 
 
 def release(port):

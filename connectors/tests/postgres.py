@@ -3,17 +3,21 @@ import contextlib
 import hashlib
 import os
 import pathlib
-import random
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 
 import psycopg
 
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "scripts"))
+from ports import held_port  # noqa: E402
+
 PASSWORD = "s3cret/pass'word"
-KEPT = pathlib.Path(__file__).resolve().parents[2] / ".build"
+KEPT = ROOT / ".build"
 SETTINGS = {
     "listen_addresses": "127.0.0.1",
     "wal_level": "logical",
@@ -30,21 +34,6 @@ def binaries():
     newest = max(versions, key=lambda path: int(path.parts[-3]), default=None)
     found = newest or shutil.which("initdb")
     return pathlib.Path(found).parent if found else None
-
-
-def held_port():
-    """A port that nobody listens on, below those that the system gives to connections that go out, and what holds it:
-    until that is closed, nobody else who looks for one finds it free, though the server may be down at the moment."""
-    while True:
-        port, holder = random.SystemRandom().randrange(10_000, 32_000), socket.socket()
-        try:
-            holder.bind(("127.0.0.1", port))
-        except OSError:
-            holder.close()
-            continue
-        # From now on a server may listen there, if it says that it shares the port, as PostgreSQL does.
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        return port, holder
 
 
 @contextlib.contextmanager
