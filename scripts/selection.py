@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import json
 import pathlib
 import re
@@ -16,6 +17,10 @@ OTHERS = ("connectors/tests", "clients/python/tests")
 TOUCHED = {
     "Sources/Membership/": [f"{ACCEPTANCE}/test_member*.py", f"{ACCEPTANCE}/cluster/test_*.py"],
     "Sources/IO/": [f"{ACCEPTANCE}/test_connector*.py"],
+    **dict.fromkeys(
+        ["Sources/Engine/Cluster/", "Sources/Storage/JetStream/"],
+        [f"{ACCEPTANCE}/**/test_*.py", "Tests/faults/test_*.py"]),
+    "Package.": [f"{ACCEPTANCE}/**/test_*.py"],
     "Sources/": [f"{ACCEPTANCE}/**/test_*.py"],
     "connectors/": ["connectors/tests/test_*.py", f"{ACCEPTANCE}/test_connector*.py"],
     "clients/python/": ["clients/python/tests/test_*.py"],
@@ -26,6 +31,7 @@ TOUCHED = {
     "docs/": [f"{ACCEPTANCE}/test_pages.py"],
     "scripts/contract.py": [f"{ACCEPTANCE}/test_contract.py"],
     "Tests/contract_hooks.py": [f"{ACCEPTANCE}/test_contract.py"],
+    "Tests/requirements.txt": [f"{place}/**/test_*.py" for place in ("Tests", *OTHERS)],
     "scripts/demo.py": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/test_contract.py"],
     "scripts/tests.py": ["Tests/test_runner.py"],
     "scripts/selection.py": ["Tests/test_runner.py"],
@@ -60,6 +66,15 @@ def python_files() -> list[pathlib.Path]:
     return sorted(path for found in places for path in found)
 
 
+def tests_in(file: pathlib.Path) -> Iterable[str]:
+    """Their names as pytest takes them behind the file's."""
+    for top in ast.parse(file.read_bytes()).body:
+        suite, members = (f"{top.name}::", top.body) if isinstance(top, ast.ClassDef) else ("", [top])
+        for member in members:
+            if isinstance(member, (ast.FunctionDef, ast.AsyncFunctionDef)) and member.name.startswith("test_"):
+                yield suite + member.name
+
+
 def named(text: str) -> Selection:
     """The tests whose file, suite or name holds the text; spaces stand for the underscores of Python's names."""
     found = Selection()
@@ -71,8 +86,7 @@ def named(text: str) -> Selection:
         if text in (name, file.stem) or name == text.partition("::")[0]:
             found.python.append(text if "::" in text else name)
         else:
-            tests = re.findall(r"^def (test_\w+)", file.read_text(encoding="utf-8"), re.MULTILINE)
-            found.python += [f"{name}::{test}" for test in tests if words in test]
+            found.python += [f"{name}::{test}" for test in tests_in(file) if words in test.rpartition("::")[2]]
     for file in sorted((ROOT / "Tests").rglob("*.swift")):
         source = file.read_text(encoding="utf-8")
         if re.search(r"(struct|class|func) `?[^`(\n]*" + re.escape(text), source) and "@Test" in source:
@@ -103,7 +117,9 @@ def touched(files: Iterable[str]) -> Selection:
 
 def python_tests(file: str) -> Iterable[pathlib.Path]:
     path = ROOT / file
-    if path.suffix == ".py" and path in (known := python_files()):
+    if path.name == "conftest.py":
+        return list(path.parent.rglob("test_*.py"))
+    if file not in TOUCHED and path.suffix == ".py" and path in (known := python_files()):
         # A test itself, or what tests import: those that do, by whatever way.
         reached, more = {path}, {path}
         while more:
@@ -126,7 +142,7 @@ def swift_targets(files: Iterable[str]) -> list[str]:
     reached = set()
     for name, target in targets.items():
         folder = target.get("path") or f"{'Tests' if target['type'] == 'test' else 'Sources'}/{name}"
-        if any(file.startswith(f"{folder}/") or file == "Package.swift" for file in files):
+        if any(file.startswith(f"{folder}/") or file.startswith("Package.") for file in files):
             reached.add(name)
     while True:
         users = {
