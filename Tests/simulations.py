@@ -4,6 +4,7 @@ planted on purpose found, and seeds that play alike in every process, whatever o
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +21,8 @@ SOUGHT = 200
 ALIKE = [(STORE, seed) for seed in (16, 39, 43, 49)] + [(CLUSTER, 3), (MEMBERS, 8)]
 # Some are found, some end in a precondition of the Engine: up to there all is the same, too.
 ALIKE += [(STORE + ["--bug", bug], 2) for bug in ("seekNotJournaled", "syncTriedAgain", "leasesNeverEnd")]
+TRAPS = (signal.SIGILL, signal.SIGTRAP, signal.SIGABRT)
+"""How a precondition ends the process. One that is killed, for want of memory perhaps, has found nothing."""
 
 
 def play(words, seed, seeds=1):
@@ -42,7 +45,7 @@ def holds(words, seeds):
 
 def is_found(words):
     code, said = play(words, 1, SOUGHT)
-    if code == 1 or code < 0:
+    if code == 1 or -code in TRAPS:
         return None
     return f"{' '.join(words)}: not found in {SOUGHT} seeds (exit {code})\n{said[-600:]}"
 
