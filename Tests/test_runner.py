@@ -69,6 +69,38 @@ def test_a_run_that_breaks_off_has_not_passed(folder, source):
     assert ended(folder, source)[0] == 1
 
 
+@pytest.mark.parametrize("end", ["os._exit(1)", "raise KeyboardInterrupt"])
+def test_a_run_that_breaks_off_after_a_failure_gets_no_second_chance(folder: pathlib.Path, end: str) -> None:
+    (folder / "luck").touch()
+    code, _ = ended(folder, f"""
+import os
+def test_by_chance(): assert not (folder / "luck").exists() or (folder / "luck").unlink()
+def test_end(): {end}
+""")
+    assert code == 1 and not (folder / "it-again.log").exists()
+
+
+def test_a_run_that_cannot_begin_is_not_judged_by_the_one_before(folder: pathlib.Path) -> None:
+    ended(folder, "def test_bad(): assert False\n")
+    (folder / "conftest.py").write_text("import nothing_of_this_name\n")
+    code, stage = ended(folder, "def test_bad(): pass\n")
+    assert code == 1 and stage.tests == []
+
+
+def test_a_second_chance_has_the_seed_of_the_first(folder: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("SEED", raising=False)
+    monkeypatch.delenv("MILLRACE_SEED", raising=False)
+    code, _ = ended(folder, """
+import sys
+sys.path.append("Tests/AcceptanceTests")
+from server import drawn_seed
+def test_bad():
+    (folder / f"seed-{drawn_seed()}").touch()
+    assert len(list(folder.glob("seed-*"))) > 1
+""")
+    assert code == 1 and "1 failed" in (folder / "it-again.log").read_text()
+
+
 def test_rounds_count_how_often_a_test_failed_and_give_no_second_chance(folder, capsys):
     file = folder / "test_it.py"
     file.write_text(f"import os\ndef test_once(): os.rmdir({str(folder / 'luck')!r})\ndef test_good(): pass\n")
@@ -123,6 +155,8 @@ def test_a_held_port_is_free_for_its_server_alone_also_after_that_has_gone() -> 
 def test_a_name_finds_its_tests():
     assert selection.named("a name finds").python == ["Tests/test_runner.py::test_a_name_finds_its_tests"]
     assert selection.named("test_runner").python == ["Tests/test_runner.py"]
+    assert selection.named("an unknown room is caught").python == [
+        "Tests/test_tidy.py::TidyTests::test_an_unknown_room_is_caught"]
     assert selection.named("Base64Tests").swift == ["Base64Tests"]
     assert selection.named("any bytes come back").swift and not selection.named("no test has this name").swift
 
@@ -136,7 +170,9 @@ def test_a_change_finds_the_tests_that_lean_on_it():
 
 @pytest.mark.parametrize("file, test", [
     ("deploy/prometheus/millrace.rules.yaml", "test_alerts"), ("docs/monitoring.md", "test_alerts"),
-    ("clients/erlang/rebar.config", "test_erlang_client")])
+    ("clients/erlang/rebar.config", "test_erlang_client"), ("Tests/faults/conftest.py", "test_stores"),
+    ("Tests/contract_hooks.py", "test_contract"), ("Tests/requirements.txt", "test_scenarios"),
+    ("Package.resolved", "test_append"), ("Sources/Engine/Cluster/PeerCall.swift", "test_processes")])
 def test_a_file_that_nobody_imports_finds_its_tests(file, test):
     assert test in [path.stem for path in selection.python_tests(file)]
 
@@ -158,6 +194,8 @@ def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     assert [test.outcome for test in found.values()] == ["passed", "failed", "failed"]
     assert found["WireTests.Suite/`one\u2028line`()"].seconds == 2
     assert "6 is not 7" in found["WireTests.Suite/`fails`()"].output
-    assert "in the middle" in found["WireTests.Suite/`traps`()"].output
+    assert "in the middle" in found["WireTests.Suite/`traps`()"].output and not stage.is_whole
     assert stage.again().command[-4:] == [
         "--filter", "WireTests\\.Suite/`fails`", "--filter", "WireTests\\.Suite/`traps`"]
+    stage.results.write_text(json.dumps({"kind": "event", "payload": {"kind": "runEnded"}}) + "\n")
+    assert list(stage.read()) == [] and stage.is_whole

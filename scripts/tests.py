@@ -22,6 +22,7 @@ import heapq
 import json
 import os
 import pathlib
+import random
 import re
 import shlex
 import shutil
@@ -99,6 +100,8 @@ class Stage:
     processor_seconds: float = 0
     """Of its processes and of those that they waited for."""
     tests: list[Test] = field(default_factory=list)
+    is_whole: bool = False
+    """Its results go on to their end: every test had its turn."""
 
     @property
     def log(self) -> pathlib.Path:
@@ -123,7 +126,11 @@ class Stage:
     def run(self) -> None:
         started = time.monotonic()
         command = list(self.command)
+        # What ends before it says anything must not be judged by an earlier run.
+        self.results.unlink(missing_ok=True)
         if self.is_pytest:
+            # Kept for the second chance: with another seed a fault would pass for chance.
+            self.environment.setdefault("MILLRACE_SEED", str(random.randrange(1 << 32)))
             command += ["--results", str(self.results)]
         elif self.is_swift:
             command += ["--event-stream-output-path", str(self.results), "--event-stream-version", "0"]
@@ -145,13 +152,16 @@ class Stage:
         self.code = 0 if self.is_pytest and self.code == 5 else self.code
         self.seconds = time.monotonic() - started
         self.tests = list(self.read())
+        if self.is_live:
+            self.log.write_text("".join(f"== {test.name}\n{test.output}\n" for test in self.failures), encoding="utf-8")
 
     def read(self) -> Iterator[Test]:
         if self.is_pytest and self.results.exists():
             *lines, last = self.results.read_text(encoding="utf-8").split("\n")
             yield from (Test(self.name, **json.loads(line)) for line in lines)
             # It ends with a word; where that is missing, so are the tests that were to come.
-            if last != "end":
+            self.is_whole = last == "end"
+            if not self.is_whole:
                 self.code = self.code or 1
         if self.is_swift and self.results.exists():
             yield from self.read_events()
@@ -168,6 +178,7 @@ class Stage:
         # Only at line feeds: names hold all that Unicode takes for the end of a line.
         for line in self.results.read_text(encoding="utf-8").rstrip("\n").split("\n"):
             event = json.loads(line)["payload"]
+            self.is_whole |= event["kind"] == "runEnded"
             name = event.get("testID", "").rpartition("/")[0]
             if "/" not in name:
                 continue
@@ -248,8 +259,8 @@ def long_stages() -> list[Stage]:
     acceptance = pathlib.Path("Tests/AcceptanceTests")
     measuring = [str(acceptance / f"test_{name}.py") for name in ("many_streams", "restart")]
     measuring += sorted(str(path.relative_to(ROOT)) for path in (ROOT / acceptance).glob("test_member*.py"))
-    plan = [stage for stage in stages() if stage.name in ("release", "tools", "debug")]
-    plan += [
+    first = [stage for stage in stages() if not stage.is_pytest and not stage.is_swift]
+    plan = [
         Stage("connectors", ["scripts/connectors.sh", "whole"], needs=["tools"]),
         Stage("simulations", ["make", "--no-print-directory", "simulations"], needs=["release"]),
         Stage("swift", SWIFT_TEST, needs=["debug"], environment=everything),
@@ -262,9 +273,9 @@ def long_stages() -> list[Stage]:
         Stage("packages", [*PYTEST, "Tests/packages"], needs=["release", "tools"], environment=everything),
         Stage("contract", [".venv/bin/python", "scripts/contract.py", "--seconds", "600"], needs=["release", "tools"]),
     ]
-    for before, stage in zip(plan[2:], plan[3:]):
+    for before, stage in zip([first[-1], *plan], plan):
         stage.after = [before.name]
-    return plan
+    return first + plan
 
 
 def rounds(plan: Sequence[Stage], times: int) -> list[Stage]:
@@ -352,7 +363,7 @@ def second_chance(plan: Sequence[Stage]) -> list[Test]:
         return []
     for stage in plan:
         # What broke off, or could not begin, is no matter of chance.
-        if stage.code and stage.failures and (
+        if stage.code == 1 and stage.is_whole and stage.failures and (
                 stage.is_swift or all("::" in test.name for test in stage.failures)):
             again = stage.again()
             run([again])
@@ -395,6 +406,8 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     outcomes = collections.Counter(test.outcome for test in tests)
     print(f"\n{outcomes['passed'] + outcomes['unsteady']} passed, {outcomes['failed']} failed, "
           f"{outcomes['skipped']} skipped")
+    if tests and outcomes["skipped"] == len(tests):
+        print("None ran. Those of `make test-long` run with MILLRACE_LONG=1 in the environment.")
     print(f"FAILED: {', '.join(stage.name for stage in failed)}" if failed else "All passed", f"in {clock(seconds)}.")
     return 1 if failed else 0
 

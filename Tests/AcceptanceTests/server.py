@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import pathlib
+import random
 import signal
 import socket
 import subprocess
@@ -22,6 +23,13 @@ LONG = os.environ.get("MILLRACE_LONG") == "1"
 """Whether tests that have a short form run whole: `make test-long`."""
 PATIENCE = 120
 """Seconds that a server may take for anything, on a machine with much else to do."""
+
+
+def drawn_seed() -> int:
+    """Another in every run, unless SEED says which. A test's second chance has that of its first, as MILLRACE_SEED."""
+    seed = int(os.environ.get("SEED") or os.environ.get("MILLRACE_SEED") or random.SystemRandom().randrange(1 << 32))
+    print(f"SEED={seed}")
+    return seed
 
 
 class Answer:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 
 from cli import Cli
-from server import PATIENCE, Server
+from server import PATIENCE, Server, drawn_seed
 
 
 @pytest.fixture
@@ -176,7 +176,7 @@ def test_what_is_wrong_is_said_with_the_way_out(server: Server, cli: Cli, stream
 
 def test_each_record_is_worked_on_once_while_the_server_is_killed(fresh, tmp_path: pathlib.Path) -> None:
     """Random keys, kills and restarts, against what was appended."""
-    seed = random.randrange(1 << 32)
+    seed = drawn_seed()
     chance = random.Random(seed)
     server = fresh().start()
     server.create("orders", {"shards": 2})

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from cli import Cli
-from server import Server
+from server import Server, drawn_seed
 
 
 @pytest.fixture
@@ -133,7 +133,7 @@ def test_it_ends_with_its_stream(server: Server, tail, name: str) -> None:
 
 def test_each_record_once_while_the_server_is_killed(fresh, tmp_path: pathlib.Path, tail) -> None:
     """Random appends, kills and restarts, against a list of what was acknowledged."""
-    seed = random.randrange(1 << 32)
+    seed = drawn_seed()
     chance = random.Random(seed)
     server = fresh().start()
     server.create("orders", {"shards": 3})

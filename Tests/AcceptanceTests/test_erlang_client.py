@@ -2,14 +2,13 @@
 
 import os
 import pathlib
-import random
 import shutil
 import subprocess
 import sys
 
 import pytest
 
-from server import BINARY, LONG, ROOT
+from server import BINARY, LONG, ROOT, drawn_seed
 
 sys.path.append(str(ROOT / "clients/scenarios"))
 
@@ -45,7 +44,7 @@ def player(tmp_path_factory):
 @pytest.mark.parametrize(
     "scenario", [one for one in scenarios(LONG) if LONG or one["name"] in QUICK], ids=lambda scenario: scenario["name"])
 def test_scenario(scenario, player):
-    play(scenario, player, int(os.environ.get("SEED", random.randrange(1 << 32))), LONG)
+    play(scenario, player, drawn_seed(), LONG)
 
 
 def test_parts_and_the_whole(tmp_path):

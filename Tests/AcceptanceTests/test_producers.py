@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.client
 import itertools
 import json
-import os
 import random
 import threading
 import time
@@ -13,9 +12,8 @@ import typing
 
 import pytest
 
-from server import LONG, Answer, Server
+from server import LONG, Answer, Server, drawn_seed
 
-SEED = int(os.environ.get("SEED", random.randrange(1 << 32)))
 KEYS = ["a", "b", "c"]
 UNDER_WAY = 5
 
@@ -99,8 +97,7 @@ def make_batches(rng: random.Random, count: int) -> list[list[dict]]:
 def test_requests_that_overtake_each_other_are_stored_in_order(
     server: Server, name: str, shards: int, shard: int | None
 ) -> None:
-    rng = random.Random(SEED)
-    print(f"SEED={SEED}")
+    rng = random.Random(drawn_seed())
     server.create(name, {"shards": shards})
     batches = make_batches(rng, 400 if LONG else 60)
     send_all(server, name, shard, batches, rng)
@@ -108,8 +105,7 @@ def test_requests_that_overtake_each_other_are_stored_in_order(
 
 
 def test_nothing_is_lost_or_doubled_when_the_server_is_killed_meanwhile(fresh: typing.Callable[..., Server]) -> None:
-    rng = random.Random(SEED)
-    print(f"SEED={SEED}")
+    rng = random.Random(drawn_seed())
     server = fresh().start()
     server.create("s", {"shards": 4})
     batches = make_batches(rng, 400 if LONG else 60)

@@ -5,7 +5,6 @@ import contextlib
 import hashlib
 import hmac
 import json
-import os
 import random
 import signal
 import subprocess
@@ -13,7 +12,7 @@ import time
 
 import pytest
 
-from server import BINARY, LONG, PATIENCE, EventReader, Server
+from server import BINARY, LONG, PATIENCE, EventReader, Server, drawn_seed
 from signers import AUDIENCE, Provider, Signer, claims, encode, pem
 from test_tls import authority, leaf
 from tokens import bearer, call
@@ -205,7 +204,7 @@ def mutate(random, token, signers):
 
 
 def test_no_change_of_a_token_gets_in(signed, signers):
-    seed = int(os.environ.get("SEED", random.SystemRandom().randrange(10 ** 9)))
+    seed = drawn_seed()
     draw = random.Random(seed)
     good = {algorithm: signer.sign("admin", lasts=3600) for algorithm, signer in signers.items()}
     for number in range(3000 if LONG else 300):
