@@ -62,6 +62,16 @@ import Testing
     try await stand.close()
   }
 
+  /// In a process of its own, which can spare one: the folder's lock gets the lowest number.
+  @Test func `a program starts though one of the lowest descriptors is free`() async {
+    await #expect(processExitsWith: .success) {
+      let stand = try ProcessStand()
+      close(0)
+      #expect(await stand.run(ProcessStand.shell("echo one")).lines == ["one"])
+      try await stand.close()
+    }
+  }
+
   @Test(arguments: ["/nowhere/program", "/etc/passwd"])
   func `a program that cannot be started says why`(program: String) async throws {
     let stand = try ProcessStand()
@@ -139,7 +149,7 @@ import Testing
 
   /// In a process of its own, which has nobody else's memory.
   @Test func `a program waits for a slow reader, whose memory stays flat`() async {
-    await #expect(processExitsWith: .success) {
+    let ended = await #expect(processExitsWith: .success, observing: [\.standardOutputContent]) {
       let stand = try ProcessStand()
       let before = residentBytes()
       let loop = stand.loop
@@ -149,11 +159,14 @@ import Testing
           process.pauseReading()
           loop.assumeIsolated().scheduleTask(in: .microseconds(100)) { process.resumeReading() }
         })
-      #expect(seen.byteCount == 200_200_000)
-      #expect(seen.end.cause == .exited(0))
-      #expect(residentBytes() - before < 64 << 20)
+      let grown = residentBytes() - before
+      // A failed `#expect` comes out of this process without its words and its line.
+      if seen.byteCount != 200_200_000 || seen.end.cause != .exited(0) || grown >= 64 << 20 {
+        print("memory grew by \(grown) bytes; \(seen)")
+      }
       try await stand.close()
     }
+    #expect(String(decoding: ended?.standardOutputContent ?? [], as: UTF8.self) == "")
   }
 
   @Test(arguments: ["exec yes", "exit 0"])

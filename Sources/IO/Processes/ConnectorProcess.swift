@@ -405,8 +405,11 @@ struct GuardStart {
       let line = try Self.socketPair()
       lifeLine = line.0
       theirs.append(line.1)
+      let raisedLock = fcntl(lock, F_DUPFD_CLOEXEC, Self.firstFree)
+      guard raisedLock >= 0 else { throw SystemFault("open more files") }
+      theirs.append(raisedLock)
       _ = fcntl(output, Self.setPipeSize, Self.pipeBytes)
-      process = try Self.spawn(command, environment, theirs + [lock])
+      process = try Self.spawn(command, environment, theirs)
     } catch {
       for end in [input, output, errors, lifeLine] where end >= 0 { close(end) }
       throw error
