@@ -19,8 +19,8 @@ struct BrowserRules: Sendable {
   /// - Parameter byAnyName: callers are asked who they are, which no page can say for them.
   /// - Throws: `foreign_host`, `foreign_origin` or `unsupported_media_type`.
   func admit(_ head: RequestHead, byAnyName: Bool = false) throws(Problem) {
-    if loopbackHostsOnly, !byAnyName { try checkHost(head) }
-    for (name, value) in head.headers.fields {
+    if !byAnyName { try checkHost(head) }
+    for (name, value) in head.sharedHeaders.fields {
       if value.utf8.count == 1, value == FieldText.undecodable {
         throw AppendHeaders.refusal(name, "It is not UTF-8.")
       }
@@ -33,8 +33,12 @@ struct BrowserRules: Sendable {
   }
 
   /// HTTP/1.0 may come without a Host; no browser speaks it.
+  func isOwnHost(_ head: RequestHead) -> Bool {
+    !loopbackHostsOnly || head.authority.isEmpty || Self.isLoopback(head.authority)
+  }
+
   private func checkHost(_ head: RequestHead) throws(Problem) {
-    guard head.authority.isEmpty || Self.isLoopback(head.authority) else {
+    guard isOwnHost(head) else {
       throw Problem(
         .foreignHost,
         "This server answers to localhost, 127.0.0.1 and [::1] only, not to \(head.authority). "
@@ -66,7 +70,7 @@ struct BrowserRules: Sendable {
     if origins.isEmpty { return headers }
     var headers = headers
     headers.fields.append(("vary", "Origin"))
-    guard let origin = head.headers["origin"], isNamed(origin) else { return headers }
+    guard let origin = head.sharedHeaders["origin"], isNamed(origin) else { return headers }
     headers.fields.append(("access-control-allow-origin", origin))
     headers.fields.append(("access-control-expose-headers", Self.exposedHeaders))
     // A page behind a proxy that knows its users by cookie. Never for whoever asks (Fetch §3.2.5).
@@ -78,8 +82,8 @@ struct BrowserRules: Sendable {
 
   /// Adds what a browser asks before a request that a form could not have made.
   func answerPreflight(_ head: RequestHead, allow: String, into headers: inout Headers) {
-    guard let origin = head.headers["origin"], isNamed(origin),
-      head.headers["access-control-request-method"] != nil
+    guard let origin = head.sharedHeaders["origin"], isNamed(origin),
+      head.sharedHeaders["access-control-request-method"] != nil
     else { return }
     headers.fields.append(("access-control-allow-methods", allow))
     headers.fields.append(
@@ -87,7 +91,7 @@ struct BrowserRules: Sendable {
     headers.fields.append(("access-control-max-age", "7200"))
     headers.fields.append(("vary", "Access-Control-Request-Headers"))
     // Chromium asks this before a public page may call a private address.
-    if head.headers["access-control-request-private-network"] == "true" {
+    if head.sharedHeaders["access-control-request-private-network"] == "true" {
       headers.fields.append(("access-control-allow-private-network", "true"))
     }
   }

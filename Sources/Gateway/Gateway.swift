@@ -138,31 +138,30 @@ public final class Gateway: Sendable {
   ) -> Answer? {
     // Without a body nothing is saved.
     if contentLength == 0 { return nil }
-    if head.isHTTP2, head.path.hasPrefix(PeerPath.prefix), attachedPeers != nil,
+    let reading = reading(of: head)
+    if head.isHTTP2, reading.isForPeers, attachedPeers != nil,
       PeerServer.admits(head, contentLength: contentLength)
     {
       return nil
     }
-    var known: RouteMatch?
     do throws(Problem) {
-      try browserRules.admit(head, byAnyName: asksWhoCalls)
+      try keepPagesOut(head, reading)
       if isDraining.load(ordering: .relaxed), !engine.isOneOfSeveral { throw Problem.stopping }
-      // A small body is sooner read than its route is looked up twice.
-      if let contentLength, contentLength <= Self.smallBodyBytes, head.headers["expect"] == nil {
+      // A small body is sooner read than its sender is judged twice.
+      if let contentLength, contentLength <= Self.smallBodyBytes, !reading.hasExpectation {
         return nil
       }
-      let match = router.match(method: head.method, path: head.path)
-      known = match
-      if let route = try router.route(of: match, head) {
+      if let route = try route(of: head, reading) {
         let access = try refuseStrangers(head, at: route)
-        if route.needs == .appendToStreams { try refuseAppend(head, match, access) }
+        if route.needs == .appendToStreams, let name = reading.name {
+          try refuseAppend(head, to: name, access)
+        }
       }
       return nil
     } catch {
       earlyMetrics.count(route: nil, status: error.status)
       let origin = origin()
-      let match = known ?? router.match(method: head.method, path: head.path)
-      AuditedCall.begin(head, origin, match, of: self)?
+      AuditedCall.begin(head, origin, reading.route, of: self)?
         .end(.none, error.status, code: error.code.rawValue)
       var answer = error.answer(requestID: origin.requestID)
       answer.headers = browserRules.dress(answer.headers, for: head)
@@ -174,18 +173,14 @@ public final class Gateway: Sendable {
 
   /// Whether its handler takes the body while it arrives.
   public func takesOpenBody(_ head: RequestHead) -> Bool {
-    guard head.method == "PUT" || (head.method == "POST" && AppendUpload.isAsked(by: head.query)),
-      case .route(let index) = router.match(method: head.method, path: head.path).outcome
-    else { return false }
-    return router.routes[index].traits.contains(.takesOpenBody)
+    let reading = reading(of: head)
+    return !reading.isPlainJSON && reading.route?.traits.contains(.takesOpenBody) == true
+      && (head.method == "PUT" || (head.method == "POST" && AppendUpload.isAsked(by: head.query)))
   }
 
   /// Whether its answer counts towards what untaken answers may hold together: what operators look at does not.
   public func isBulk(_ head: RequestHead) -> Bool {
-    guard head.method != "HEAD",
-      case .route(let index) = router.match(method: head.method, path: head.path).outcome
-    else { return false }
-    return router.routes[index].traits.contains(.isBulk)
+    !head.isHEAD && reading(of: head).route?.traits.contains(.isBulk) == true
   }
 }
 
@@ -208,6 +203,7 @@ public final class GatewayLoop {
   /// Readers of the cluster's events.
   let clusterReaders: LiveReaders<ClusterEventReader>
   let uploads = UploadRoster()
+  let frames = FramePool()
   /// Turns records without keys round the shards.
   var nextShard = 0
   /// The last answer to an append. The next is written over it, unless a connection still holds it.
@@ -242,15 +238,15 @@ public final class GatewayLoop {
   /// Answers `exchange`, now or later.
   func handle(_ exchange: any Exchange) {
     let head = exchange.request
-    if head.path.hasPrefix(PeerPath.prefix), let peerServer, peerServer.answers(exchange) { return }
-    let match = gateway.router.match(method: head.method, path: head.path)
-    let request = Request(exchange, match, on: self)
+    let reading = gateway.reading(of: head)
+    if reading.isForPeers, let peerServer, peerServer.answers(exchange) { return }
+    let request = Request(exchange, head, reading, on: self)
     do throws(Problem) {
-      if !request.isPassedOn {
-        try gateway.browserRules.admit(head, byAnyName: gateway.asksWhoCalls)
-      }
-      guard let route = try gateway.router.route(of: match, head) else {
-        if case .preflight(let allow) = match.outcome { request.respondToOptions(allow: allow) }
+      if !request.isPassedOn { try gateway.keepPagesOut(head, reading) }
+      guard let route = try gateway.route(of: head, reading) else {
+        if case .preflight(let allow) = reading.match.outcome {
+          request.respondToOptions(allow: allow)
+        }
         return
       }
       do throws(Problem) {

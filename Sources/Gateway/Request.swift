@@ -9,11 +9,9 @@ final class Request {
   private(set) var exchange: any Exchange
   let head: RequestHead
   let loop: GatewayLoop
-  private let match: RouteMatch
+  let reading: HeadReading
   /// nil if there is none for it.
-  var route: Route? {
-    if case .route(let index) = match.outcome { loop.gateway.router.routes[index] } else { nil }
-  }
+  var route: Route? { reading.route }
   /// The catalog was asked what other nodes had changed before it came.
   var isInformed = false
   /// By what the catalog says then: what was found missing on the way may have been made again.
@@ -40,16 +38,19 @@ final class Request {
   var penalty = Duration.zero
   private var openAnswer: OpenAnswer?
 
-  init(_ exchange: any Exchange, _ match: RouteMatch, on loop: GatewayLoop) {
-    head = exchange.request
-    self.match = match
+  init(_ exchange: any Exchange, _ head: RequestHead, _ reading: HeadReading, on loop: GatewayLoop)
+  {
+    self.head = head
+    self.reading = reading
     self.loop = loop
     isPassedOn = exchange.caller?.node != nil
     arrived = loop.gateway.clock.monotonic
-    maxWait = ClientDeadline(head.headers, isPassedOn: isPassedOn)
+    maxWait = isPassedOn ? ClientDeadline(head.sharedHeaders, isPassedOn: true) : reading.maxWait
     timed = maxWait.map { _ in TimedExchange(exchange) }
     self.exchange = timed ?? exchange
-    audited = isPassedOn ? nil : AuditedCall.begin(exchange, match, of: loop.gateway)
+    audited =
+      isPassedOn
+      ? nil : AuditedCall.begin(head, RequestOrigin(exchange), reading.route, of: loop.gateway)
     if let timed, let maxWait {
       timed.begin(maxWait.time, on: loop.executor) { [self] in deadlinePassed(maxWait) }
     }
@@ -81,7 +82,7 @@ final class Request {
   var engine: Engine { loop.engine }
   var executor: any Executor { loop.executor }
   var limits: RequestLimits { loop.limits }
-  var isHead: Bool { head.method == "HEAD" }
+  var isHead: Bool { head.isHEAD }
   /// It only reads (RFC 9110 §9.2.1).
   var isSafe: Bool { head.method == "GET" || isHead }
   /// Another node passed it on: that one has judged its client, and dresses the answer.
@@ -93,7 +94,7 @@ final class Request {
   /// - Throws: `bad_header` when it comes more than once.
   func header(_ name: String) throws(Problem) -> String? {
     var found: String?
-    for field in head.headers.fields where field.name == name {
+    for field in head.sharedHeaders.fields where field.name == name {
       if let found {
         throw Problem(
           .badHeader, "\(name) comes more than once, as \(found) and as \(field.value): send one.",
@@ -136,22 +137,8 @@ final class Request {
   /// The first path parameter as a name.
   /// - Throws: `bad_name` unless it is `[A-Za-z0-9][A-Za-z0-9._~-]{0,254}` once decoded.
   func name() throws(Problem) -> String {
-    if let knownName { return knownName }
-    let name = try readName()
-    knownName = name
-    return name
-  }
-  private var knownName: String?
-
-  private func readName() throws(Problem) -> String {
-    let range = match.first!
-    // As nearly everybody writes it: nothing is encoded.
-    let plain = head.path.utf8.withContiguousStorageIfAvailable { path in
-      let bytes = UnsafeBufferPointer(rebasing: path[range])
-      return ResourceName.isValid(bytes) ? String(decoding: bytes, as: UTF8.self) : nil
-    }
-    if let plain = plain ?? nil { return plain }
-    let raw = text(of: range)
+    if let name = reading.name { return name }
+    let raw = text(of: reading.match.first!)
     let name = PercentCoding.decoded(raw, plusIsSpace: false)
     if let name, try isAuditStream(name) { return name }
     guard let name, ResourceName.isValid(name) else {
@@ -172,7 +159,7 @@ final class Request {
 
   /// The shard of `stream` that the second path parameter numbers.
   func shard(of stream: Stream) throws(Problem) -> Shard {
-    let raw = text(of: match.second!)
+    let raw = text(of: reading.match.second!)
     guard let index = Int(decimal: raw), stream.shards.indices.contains(index) else {
       throw Problem(
         .shardNotFound,
@@ -183,7 +170,7 @@ final class Request {
   }
 
   /// The second path parameter as it came, not decoded.
-  var secondText: String { text(of: match.second!) }
+  var secondText: String { text(of: reading.match.second!) }
 
   private func text(of range: Range<Int>) -> String {
     let bytes = head.path.utf8
@@ -296,9 +283,7 @@ final class Request {
 
   private func count(_ status: Int) {
     if timed?.isExpired == true { return }
-    var route: Int?
-    if case .route(let index) = match.outcome { route = index }
-    loop.metrics.count(route: route, status: status)
+    loop.metrics.count(route: reading.routeIndex, status: status)
   }
 
   /// Counts an append that is durable.

@@ -89,8 +89,6 @@ struct RouteMatch {
 /// The routes as a tree of segments. Matching allocates nothing.
 struct Router: Sendable {
   let routes: [Route]
-  /// By route, so that most requests ask for no more.
-  let isAdministrative: [Bool]
   private var nodes: [Node] = [Node()]
 
   private struct Node: Sendable {
@@ -105,7 +103,6 @@ struct Router: Sendable {
 
   init(_ routes: [Route]) {
     self.routes = routes
-    isAdministrative = routes.map(\.isAdministrative)
     for (index, route) in routes.enumerated() { add(route, index) }
     for index in nodes.indices where !nodes[index].methods.isEmpty {
       var names: [String] = []

@@ -297,10 +297,10 @@ public struct FrameDraft: Sendable {
 
   /// One JSON value without key, headers or extras, as a `FrameBuilder` lays it down, in one pass: most appends are
   /// this. It must hold no CR or LF.
-  public init(plain value: UnsafeRawBufferPointer) {
+  public init(plain value: UnsafeRawBufferPointer, pool: FramePool? = nil) {
     let start = FrameLayout.headerBytes
     let length = start + value.count + 1 + Varint.byteCount(UInt64(value.count))
-    var buffer = ByteBufferAllocator().buffer(capacity: length)
+    var buffer = pool?.take(length) ?? ByteBufferAllocator().buffer(capacity: length)
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: length) { target in
       UnsafeMutableRawBufferPointer(rebasing: target[..<start]).initializeMemory(
         as: UInt8.self, repeating: 0)
@@ -313,6 +313,7 @@ public struct FrameDraft: Sendable {
     self.init(
       taking: &buffer, kind: .records, flags: .plain, count: 1, valuesStart: start,
       valuesBytes: value.count + 1)
+    pool?.lend(bytes)
   }
 
   /// The records of `frame`, which was checked, byte for byte by one copy, with `producer`'s stamp and `annex` in place

@@ -158,7 +158,7 @@ final class AccessControl {
   func admit(_ request: Request, to route: Route) throws(Problem) {
     guard let needed = route.needs else { return }
     if request.isPassedOn {
-      let text = request.head.headers[Access.header]
+      let text = request.head.sharedHeaders[Access.header]
       // Nodes of older versions say nothing, and ask nobody.
       request.access =
         text == nil && !gateway.asksWhoCalls ? .anybody : Access(passedOn: text)
@@ -244,7 +244,7 @@ private enum AccessText {
   /// - Throws: `unauthenticated` if it says nothing, or two things.
   init(_ head: RequestHead, certificates: Bool) throws(Problem) {
     var found: AccessText?
-    let fields = head.headers.fields
+    let fields = head.sharedHeaders.fields
     for index in fields.indices
     where fields[index].name.utf8.count == 13 && fields[index].name == "authorization" {
       guard found == nil else { throw Self.several }
@@ -255,8 +255,8 @@ private enum AccessText {
       found = .ticket(ticket)
     }
     // A cookie comes by itself, wherever the request was made: it counts for pages of this very origin.
-    if found == nil, head.headers["sec-fetch-site"] == "same-origin",
-      let session = Self.session(in: head.headers)
+    if found == nil, head.sharedHeaders["sec-fetch-site"] == "same-origin",
+      let session = Self.session(in: head.sharedHeaders)
     {
       found = .session(session)
     }
@@ -335,7 +335,7 @@ extension Gateway {
     case .certificate(let name): return try access(by: .certificate(name))
     case .ticket(let ticket):
       let last =
-        head.headers["last-event-id"]
+        head.sharedHeaders["last-event-id"]
         ?? head.query.flatMap { AccessText.value(of: "lastEventId", in: $0) }
       let mark = last.flatMap { last in
         last.lastIndex(of: ".").map { String(last[last.index(after: $0)...]) }

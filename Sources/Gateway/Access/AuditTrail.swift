@@ -59,22 +59,14 @@ final class AuditedCall {
 
   private static let pathBytesMax = 1024
 
-  /// What is to be written down of a call; nil if `match` leads to nothing administrative: most do, and make no object.
+  /// What is to be written down of a call; nil if its route is not administrative: most are not, and make no object.
   static func begin(
-    _ exchange: any Exchange, _ match: RouteMatch, of gateway: Gateway
-  ) -> AuditedCall? {
-    // Asked now: whoever hangs up at once leaves no address behind.
-    begin(exchange.request, RequestOrigin(exchange), match, of: gateway)
-  }
-
-  static func begin(
-    _ head: RequestHead, _ origin: @autoclosure () -> RequestOrigin, _ match: RouteMatch,
+    _ head: RequestHead, _ origin: @autoclosure () -> RequestOrigin, _ route: Route?,
     of gateway: Gateway
   ) -> AuditedCall? {
-    guard case .route(let index) = match.outcome, gateway.router.isAdministrative[index] else {
-      return nil
-    }
-    return AuditedCall(head, origin(), gateway.router.routes[index], of: gateway)
+    guard let route, route.isAdministrative else { return nil }
+    // Asked now: whoever hangs up at once leaves no address behind.
+    return AuditedCall(head, origin(), route, of: gateway)
   }
 
   private init(

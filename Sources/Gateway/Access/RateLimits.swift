@@ -83,17 +83,12 @@ extension Access {
 extension Gateway {
   /// Refuses an append by its head, if its stream takes nothing at the moment.
   /// - Throws: `rate_limited`, `quota_full`
-  func refuseAppend(
-    _ head: RequestHead, _ match: RouteMatch, _ access: Access
-  ) throws(Problem) {
-    guard let range = match.first else { return }
-    let name = String(
-      decoding: head.path.utf8.dropFirst(range.lowerBound).prefix(range.count), as: UTF8.self)
+  func refuseAppend(_ head: RequestHead, to name: String, _ access: Access) throws(Problem) {
     guard let stream = engine.stream(named: name), let quota = stream.quota,
       access.scopes.allow(.appendToStreams, on: name)
     else { return }
     // It may have been stored before.
-    let isStamped = ["idempotency-key", "producer-id"].contains { head.headers[$0] != nil }
+    let isStamped = ["idempotency-key", "producer-id"].contains { head.sharedHeaders[$0] != nil }
     let now = clock.monotonic
     try quota.check(early: now) { () throws(Quota.Refusal) in
       try quota.admit(bytes: 1, readsMuch: false, isComing: true, at: now)

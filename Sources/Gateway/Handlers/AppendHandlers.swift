@@ -4,6 +4,9 @@ import NIOCore
 import Wire
 
 enum AppendHandlers {
+  /// Reading more may take over a millisecond: 4 MiB of records with keys took 50.
+  static let longBodyBytes = 128 << 10
+
   /// `POST /v1/streams/{stream}/records`: each record's key chooses its shard.
   static func appendToStream(_ request: Request) throws(Problem) {
     try appendOrTell(request, to: try request.stream(), shard: nil)
@@ -48,11 +51,11 @@ enum AppendHandlers {
   /// Sends off the commonest request of all, without a plan: one short JSON value, and nothing said about it.
   /// - Returns: false if it is any other, or to be refused; nothing was done then.
   private static func sendPlain(_ request: Request, to stream: Stream, shard: Shard?) -> Bool {
-    let (head, loop) = (request.head, request.loop)
-    guard head.method == "POST", head.query == nil, request.quotas.isEmpty,
-      AppendHeaders.sayOnlyJSON(head.headers), !request.exchange.hasLongBody,
-      case let body = request.exchange.body, body.readableBytes <= loop.limits.bodyBytesMax,
-      let draft = try? plainDraft(body, .none, loop.limits)
+    let loop = request.loop
+    guard request.reading.isPlainJSON, request.quotas.isEmpty,
+      case let body = request.exchange.body,
+      body.readableBytes <= min(longBodyBytes, loop.limits.bodyBytesMax),
+      let draft = try? plainDraft(body, .none, loop.limits, pool: loop.frames)
     else { return false }
     loop.nextShard &+= 1
     let home = shard ?? stream.shard(inTurn: loop.nextShard)
@@ -140,7 +143,7 @@ enum AppendHandlers {
 
   /// One JSON value without key or headers, by the shortest way.
   static func plainDraft(
-    _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits
+    _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits, pool: FramePool? = nil
   ) throws(Problem) -> FrameDraft {
     try body.withUnsafeReadableBytes { bytes throws(Problem) in
       let extent: JSONExtent
@@ -152,7 +155,7 @@ enum AppendHandlers {
           recordOver: limits, bytes: extent.range.count, facts: [("record", .number(0))])
       }
       let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
-      if extras.digest == nil, !extent.hasLineBreaks { return FrameDraft(plain: value) }
+      if extras.digest == nil, !extent.hasLineBreaks { return FrameDraft(plain: value, pool: pool) }
       var builder = FrameBuilder(extras: extras, valuesBytesHint: value.count)
       if extent.hasLineBreaks {
         JSONScanner.flattened(value).withUnsafeReadableBytes { builder.appendPlain($0) }
@@ -333,7 +336,7 @@ private final class AppendPlan: Sendable {
 
   init(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
     query = request.head.query
-    headers = try AppendHeaders(request.head.headers)
+    headers = try AppendHeaders(request.head.sharedHeaders)
     body = request.exchange.body
     isLong = request.exchange.hasLongBody
     (limits, deadline) = (request.limits, request.deadline)

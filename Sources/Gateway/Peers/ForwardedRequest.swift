@@ -224,7 +224,7 @@ private final class ForwardAttempt: PeerTransfer {
     // The length of a HEAD's answer is that of GET's, whose body the client's connection leaves out; but a live answer
     // has none, and would begin for nobody.
     let method = request.isHead && route.staysOpen == nil ? "GET" : head.method
-    var fields = head.headers.fields.filter { !Self.ownFields.contains($0.name) }
+    var fields = head.sharedHeaders.fields.filter { !Self.ownFields.contains($0.name) }
     fields.append((RequestID.name, request.exchange.requestID))
     fields.append((Access.header, request.access.passedOn))
     if let left = request.timeLeft {

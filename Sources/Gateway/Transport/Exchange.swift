@@ -4,6 +4,7 @@
 // request's body is complete; the handler answers now or later, at once or in pieces.
 import Engine
 import NIOCore
+import Synchronization
 
 /// Request or response headers: names in lower case, in order, as they came.
 public struct Headers: Sendable {
@@ -33,12 +34,48 @@ public struct RequestHead: Sendable {
   /// A head is handed on a dozen times and hardly ever changed: so a copy counts one reference, not six.
   private final class Box: Sendable {
     let parts: Parts
-    init(_ parts: consuming Parts) { self.parts = parts }
+    let isHEAD: Bool
+    let requestID: String?
+    // Not `AtomicLazyReference`, which looks its type up on each call.
+    let reading = Mutex<HeadReading?>(nil)
+
+    init(_ parts: consuming Parts) {
+      isHEAD = parts.method == "HEAD"
+      requestID = parts.headers[RequestID.name].flatMap { RequestID.isSane($0) ? $0 : nil }
+      self.parts = parts
+    }
   }
   private var box: Box
+  /// Its own `content-length`, where the box is that of an earlier request (see `KnownHeads`); else 0.
+  private var bodyBytes = 0
   private var parts: Parts {
-    get { box.parts }
-    set { box = Box(newValue) }
+    get {
+      var parts = box.parts
+      parts.headers = headers
+      return parts
+    }
+    set { (box, bodyBytes) = (Box(newValue), 0) }
+  }
+
+  /// The head of a request that differs from this one's by the length of its body alone.
+  func with(bodyBytes: Int) -> RequestHead {
+    var head = self
+    head.bodyBytes = bodyBytes
+    return head
+  }
+
+  /// Cheaper than `headers`, for who does not look at `content-length`: that may be an earlier request's.
+  var sharedHeaders: Headers { box.parts.headers }
+  var isHEAD: Bool { box.isHEAD }
+  /// The client's own name for the request, if it is sane.
+  var requestID: String? { box.requestID }
+
+  /// What `make` gave when this head was asked first.
+  func reading(_ make: () -> HeadReading) -> HeadReading {
+    if let known = box.reading.withLock({ $0 }) { return known }
+    let made = make()
+    box.reading.withLock { $0 = made }
+    return made
   }
 
   /// As it came: "GET".
@@ -57,7 +94,15 @@ public struct RequestHead: Sendable {
     set { parts.query = newValue }
   }
   public var headers: Headers {
-    get { box.parts.headers }
+    get {
+      var headers = box.parts.headers
+      if bodyBytes > 0,
+        let place = headers.fields.firstIndex(where: { $0.name == "content-length" })
+      {
+        headers.fields[place].value = String(bodyBytes)
+      }
+      return headers
+    }
     set { parts.headers = newValue }
   }
   /// `Host` or `:authority`.
@@ -251,14 +296,13 @@ extension ExchangeWrapper {
 }
 
 extension Exchange {
-  /// Reading it may take more than a millisecond, if it is an append (4 MiB of records with keys took 50), and is done
-  /// beside the event loop.
-  var hasLongBody: Bool { hasBody(over: 128 << 10) }
+  /// If it is an append, it is read beside the event loop.
+  var hasLongBody: Bool { hasBody(over: AppendHandlers.longBodyBytes) }
 
   /// Of what gzip made smaller there may be a thousand times as much.
   func hasBody(over bytes: Int) -> Bool {
     let count = body.readableBytes
-    return count > bytes || (count > 0 && request.headers["content-encoding"] != nil)
+    return count > bytes || (count > 0 && request.sharedHeaders["content-encoding"] != nil)
   }
 }
 

@@ -50,19 +50,24 @@ struct RawWriter {
 
   mutating func write(decimal number: Int) {
     precondition(number >= 0, "\(number) is no length")
-    var digits = 1
-    var bound = number / 10
-    while bound > 0 {
-      digits += 1
-      bound /= 10
-    }
+    var rest = UInt64(number)
+    var (digits, bound) = (1, UInt64(10))
+    while rest >= bound { (digits, bound) = (digits &+ 1, bound &* 10) }
     precondition(digits <= capacity - count, "a head outgrew the room reserved for it")
-    var rest = number
-    for index in (0..<digits).reversed() {
-      (start + count + index).storeBytes(of: UInt8(48 + rest % 10), as: UInt8.self)
+    var next = start + count + digits
+    repeat {
+      next -= 1
+      next.storeBytes(of: 48 &+ UInt8(truncatingIfNeeded: rest % 10), as: UInt8.self)
       rest /= 10
-    }
+    } while rest > 0
     count += digits
+  }
+
+  mutating func write(requestID bits: UInt64) {
+    precondition(
+      RequestID.generatedBytes <= capacity - count, "a head outgrew the room reserved for it")
+    RequestID.write(bits, to: (start + count).assumingMemoryBound(to: UInt8.self))
+    count += RequestID.generatedBytes
   }
 }
 
@@ -129,10 +134,7 @@ enum HTTP1Encoder {
       if let requestID {
         writer.write(text: requestID)
       } else {
-        withUnsafeTemporaryAllocation(of: UInt8.self, capacity: RequestID.generatedBytes) { text in
-          RequestID.write(requestIDBits, to: text.baseAddress!)
-          writer.write(UnsafeRawBufferPointer(text))
-        }
+        writer.write(requestID: requestIDBits)
       }
       writer.write("\r\n\r\n")
       return writer.count

@@ -216,8 +216,13 @@ public struct HTTP1Parser: Sendable {
   private mutating func headComplete() throws(TransportProblem) -> HTTP1Head {
     var head = try draft.finished(isTLS: isTLS)
     draft = HTTP1HeadDraft()
-    hasOpenBody = head.framing != .none && takesOpenBody(head.request)
-    head.hasOpenBody = hasOpenBody
+    head.hasOpenBody = head.framing != .none && takesOpenBody(head.request)
+    try beginBody(of: head)
+    return head
+  }
+
+  private mutating func beginBody(of head: borrowing HTTP1Head) throws(TransportProblem) {
+    hasOpenBody = head.hasOpenBody
     switch head.framing {
     case .none:
       state = .headDone
@@ -229,7 +234,60 @@ public struct HTTP1Parser: Sendable {
     case .chunked:
       state = .chunkSize
     }
-    return head
+  }
+
+  // MARK: Heads that came before
+
+  /// The same events as without `known`, sooner. Parsers that share it are set up alike.
+  mutating func next(
+    in bytes: UnsafeRawBufferPointer, at position: inout Int, known: KnownHeads<HTTP1Head>
+  ) -> HTTP1Event {
+    guard case .requestLine = state, scanned == 0,
+      let (text, end) = wholeHead(bytes, from: position)
+    else { return next(in: bytes, at: &position) }
+    switch known.find(text) {
+    case .new: return next(in: bytes, at: &position)
+    case .repeated:
+      let event = next(in: bytes, at: &position)
+      if case .head(let head) = event, position == end, head.framing == .length(text.bodyBytes) {
+        known.keep(head, of: text)
+      }
+      return event
+    case .known(var head):
+      position = end
+      head.request = head.request.with(bodyBytes: text.bodyBytes)
+      head.framing = .length(text.bodyBytes)
+      do throws(TransportProblem) { try beginBody(of: head) } catch { return fail(error) }
+      return .head(head)
+    }
+  }
+
+  /// What looks like a whole head of a POST, PUT or PATCH with a length, and where it ends. Nothing is checked.
+  private func wholeHead(
+    _ bytes: UnsafeRawBufferPointer, from start: Int
+  ) -> (text: HeadText, end: Int)? {
+    guard start < bytes.count, bytes[start] == UInt8(ascii: "P"), let base = bytes.baseAddress
+    else { return nil }
+    let limit = min(bytes.count, start + min(HeadText.bytesMax, limits.headBytesMax))
+    var digits: Range<Int>?
+    var line = start
+    while let found = memchr(base + line, 10, limit - line) {
+      let end = UnsafeRawPointer(found) - base + 1
+      if end - line <= 2 {
+        guard let digits else { return nil }
+        return HeadText(
+          bytes[start..<digits.lowerBound], bytes[digits], bytes[digits.upperBound..<end]
+        ).map { ($0, end) }
+      }
+      // "content-length: ", a digit at least, CRLF.
+      if end - line >= 19, bytes[line + 14] == UInt8(ascii: ":"), bytes[line + 15] == 32,
+        FieldText.matches(.init(rebasing: bytes[line..<(line + 14)]), "content-length")
+      {
+        digits = (line + 16)..<(end - 2)
+      }
+      line = end
+    }
+    return nil
   }
 }
 

@@ -4,7 +4,8 @@ import NIOCore
 /// Requests overlap on a connection only where no client can tell: all of them safe, or all posts to one path.
 final class HTTP1Session {
   let loop: LoopState
-  unowned let connection: Connection
+  /// Which lets go of this when it closes.
+  let connection: Connection
   private var parser: HTTP1Parser
   /// Bytes not yet parsed: an incomplete line, or requests that wait for their turn.
   private var inbound = ByteBuffer()
@@ -57,10 +58,12 @@ final class HTTP1Session {
     isProcessing = true
     var isResting = false
     defer { isProcessing = isResting }
-    let start = LoopWatch.now
+    let (start, heads) = (LoopWatch.now, loop.http1Heads)
     turn: while !isInputOver, mayTakeMore {
       var position = 0
-      let event = inbound.withUnsafeReadableBytes { parser.next(in: $0, at: &position) }
+      let event = inbound.withUnsafeReadableBytes {
+        parser.next(in: $0, at: &position, known: heads)
+      }
       switch event {
       case .needsMore:
         inbound.moveReaderIndex(forwardBy: position)
@@ -93,11 +96,9 @@ final class HTTP1Session {
 
   /// Many requests that came at once do not keep the loop's other connections waiting.
   private func rest() {
-    loop.eventLoop.assumeIsolated().execute { [self, connection] in
-      withExtendedLifetime(connection) {
-        isProcessing = false
-        if !connection.isClosed { process() }
-      }
+    loop.eventLoop.assumeIsolated().execute { [self] in
+      isProcessing = false
+      if !connection.isClosed { process() }
     }
   }
 
@@ -689,7 +690,7 @@ final class HTTP1Exchange: Exchange {
     request = head.request
     keepsAlive = head.keepsAlive
     isHTTP10 = head.isHTTP10
-    isHEAD = head.request.method == "HEAD"
+    isHEAD = head.request.isHEAD
     eventLoop = session.loop.eventLoop
     self.session = session
     self.requestIDBits = requestIDBits
@@ -697,9 +698,7 @@ final class HTTP1Exchange: Exchange {
   }
 
   /// The client's own name for the request, if it is sane.
-  var clientRequestID: String? {
-    request.headers[RequestID.name].flatMap { RequestID.isSane($0) ? $0 : nil }
-  }
+  var clientRequestID: String? { request.requestID }
 
   var requestID: String { keptRequestID ?? clientRequestID ?? RequestID.text(requestIDBits) }
   private var keptRequestID: String?

@@ -4,12 +4,13 @@ import NIOCore
 
 final class HTTP2Session: HTTP2Endpoint {
   let loop: LoopState
-  unowned let connection: Connection
+  /// Which lets go of this when it closes.
+  let connection: Connection
   private var streams: [Int32: HTTP2Exchange] = [:]
   /// Of `streams`, the one that was wanted last: nghttp2 tells of one several times in a row.
   private var current: HTTP2Exchange?
   /// The head that is coming in. HTTP/2 lets no other frame come between.
-  private var draft = HTTP2HeadDraft()
+  private var incoming: HTTP2HeadReader
   private var isMidHead = false
   private var isTrailer = false
   private var trailerBytes = 0
@@ -39,6 +40,7 @@ final class HTTP2Session: HTTP2Endpoint {
   init(connection: Connection, loop: LoopState) {
     self.connection = connection
     self.loop = loop
+    incoming = HTTP2HeadReader(limits: loop.limits)
     maxWait = HTTP2Patience(tick: loop.tick)
     idleStart = loop.tick
     super.init(loop.http2)
@@ -110,7 +112,7 @@ final class HTTP2Session: HTTP2Endpoint {
     trailerBytes = 0
     headStart = loop.tick
     isMidHead = !isTrailer
-    draft = HTTP2HeadDraft()
+    incoming.begin()
   }
 
   override func header(
@@ -122,14 +124,14 @@ final class HTTP2Session: HTTP2Endpoint {
       if trailerBytes > loop.limits.headBytesMax { maxWait.spend(100) }
       return
     }
-    draft.add(name, value, limits: loop.limits)
+    incoming.add(name, value)
   }
 
   override func data(_ stream: Int32, _ bytes: UnsafeRawBufferPointer) {
     addToBody(of: stream, bytes)
   }
 
-  override func invalidHeader() { draft.refuse(.malformed(.http2Messaging)) }
+  override func invalidHeader() { incoming.refuse(.malformed(.http2Messaging)) }
 
   override func frameReceived(_ frame: nghttp2_frame) {
     let type = nghttp2_frame_type(UInt32(frame.hd.type))
@@ -139,7 +141,6 @@ final class HTTP2Session: HTTP2Endpoint {
       if isMidHead {
         isMidHead = false
         headComplete(stream: frame.hd.stream_id, endsStream: endsStream)
-        draft = HTTP2HeadDraft()
       } else if endsStream, let exchange = exchange(of: frame.hd.stream_id) {
         requestComplete(exchange)
       }
@@ -151,7 +152,8 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 
   private func headComplete(stream: Int32, endsStream: Bool) {
-    var request = draft.finished(isTLS: connection.isTLS)
+    let head = incoming.finish(isTLS: connection.isTLS, known: loop.http2Heads)
+    var request = head.request
     if let name = connection.clientName { request.clientName = name }
     let exchange = HTTP2Exchange(
       request, stream: stream, session: self, requestIDBits: loop.nextRequestID(),
@@ -159,11 +161,11 @@ final class HTTP2Session: HTTP2Endpoint {
     loop.counters.requestsHTTP2 += 1
     streams[stream] = exchange
     current = exchange
-    exchange.bodyExpected = endsStream ? 0 : draft.contentLength
+    exchange.bodyExpected = endsStream ? 0 : head.contentLength
     exchange.isRequestComplete = endsStream
     exchange.isPlain = isNode && request.path.hasPrefix(PeerPath.prefix)
     let isOpen = !endsStream && !isNode && loop.hooks.takesOpenBody(request)
-    if let problem = draft.problem {
+    if let problem = head.problem {
       refuse(exchange, problem)
     } else if let length = exchange.bodyExpected, length > bodyBytesMax, !isOpen {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
@@ -176,13 +178,13 @@ final class HTTP2Session: HTTP2Endpoint {
       openBody(of: exchange)
       exchange.phase = .handling
       loop.handle(exchange)
-      if draft.expectsContinue, exchange.phase == .handling { submitContinue(exchange) }
+      if head.expectsContinue, exchange.phase == .handling { submitContinue(exchange) }
     } else if loop.counters.heldBodyBytes + (exchange.bodyExpected ?? 0) > loop.heldBodyBytesMax {
       refuse(exchange, .tooManyBodies(bytesMax: loop.heldBodyBytesMax))
     } else if endsStream {
       requestComplete(exchange)
     } else {
-      if draft.expectsContinue { submitContinue(exchange) }
+      if head.expectsContinue { submitContinue(exchange) }
       connection.wake(at: loop.tick + loop.ticks(loop.limits.bodyStallTime))
     }
   }
@@ -520,8 +522,8 @@ extension HTTP2Session {
     }
     if exchange.body.capacity == 0 {
       // A node's word is good for memory; a client's is not.
-      exchange.body = ByteBufferAllocator().buffer(
-        capacity: min(
+      exchange.body = loop.takeBuffer(
+        room: min(
           max(exchange.bodyExpected ?? 0, bytes.count), isNode ? bodyBytesMax : 64 << 10))
     }
     exchange.body.writeBytes(bytes)
@@ -561,7 +563,10 @@ extension HTTP2Session {
     heldBytes -= exchange.heldBodyBytes
     loop.counters.heldBodyBytes -= exchange.heldBodyBytes
     exchange.heldBodyBytes = 0
-    exchange.body = ByteBuffer()
+    if exchange.body.capacity > 0 {
+      loop.keep(exchange.body)
+      exchange.body = ByteBuffer()
+    }
     guard wasFull, !isOver else { return }
     for other in streams.values.sorted(by: { $0.stream < $1.stream })
     where other.unconsumedBytes > 0 {
@@ -662,9 +667,8 @@ extension HTTP2Session {
     for field in headers.fields { fields.add(field.name, field.value) }
     if let contentLength { fields.add("content-length", decimal: contentLength) }
     if !exchange.isPlain {
-      fields.add("date", loop.dateText)
-      // Never the same twice: indexing it would push everything else out of the peer's table.
-      fields.add(RequestID.name, exchange.requestID, isIndexed: false)
+      fields.add(date: loop.dateText)
+      fields.add(requestID: exchange.clientRequestID, bits: exchange.requestIDBits)
     }
     fields.submit { list, count in
       var provider = HTTP2Library.dataProvider()
@@ -691,29 +695,48 @@ final class HTTP2Fields {
   deinit { bytes.deallocate() }
 
   /// A control character in the value becomes a space.
-  func add(_ name: String, _ value: String, isIndexed: Bool = true) {
-    add(name, valueBytesMax: value.utf8.count, isIndexed: isIndexed) { $0.writeValue(value) }
+  func add(_ name: String, _ value: String) {
+    let nameBytes = write(bytesMax: name.utf8.count) { $0.write(text: name) }
+    let valueBytes = write(bytesMax: value.utf8.count) { $0.writeValue(value) }
+    list.append(
+      nghttp2_nv(name: nil, value: nil, namelen: nameBytes, valuelen: valueBytes, flags: 0))
   }
 
-  func add(_ name: String, decimal number: Int) {
-    add(name, valueBytesMax: 20, isIndexed: true) { $0.write(decimal: number) }
+  func add(_ name: StaticString, decimal number: Int) {
+    add(name, valueBytes: write(bytesMax: 20) { $0.write(decimal: number) })
+  }
+
+  func add(date: String) {
+    add("date", valueBytes: write(bytesMax: date.utf8.count) { $0.write(text: date) })
+  }
+
+  /// The client's own, which is sane, or else what `bits` spell.
+  func add(requestID: String?, bits: UInt64) {
+    let count = write(bytesMax: requestID?.utf8.count ?? RequestID.generatedBytes) {
+      if let requestID { $0.write(text: requestID) } else { $0.write(requestID: bits) }
+    }
+    // Never the same twice: indexing it would push everything else out of the peer's table.
+    add("request-id", valueBytes: count, NGHTTP2_NV_FLAG_NO_INDEX)
+  }
+
+  /// The name is in lower case and stays where it is: nghttp2 neither copies nor changes it.
+  private func add(
+    _ name: StaticString, valueBytes: Int, _ flags: nghttp2_nv_flag = NGHTTP2_NV_FLAG_NONE
+  ) {
+    list.append(
+      nghttp2_nv(
+        name: UnsafeMutablePointer(mutating: name.utf8Start), value: nil,
+        namelen: name.utf8CodeUnitCount, valuelen: valueBytes,
+        flags: UInt8(flags.rawValue | NGHTTP2_NV_FLAG_NO_COPY_NAME.rawValue)))
   }
 
   @inline(__always)
-  private func add(
-    _ name: String, valueBytesMax: Int, isIndexed: Bool, _ value: (inout RawWriter) -> Void
-  ) {
-    let nameBytes = name.utf8.count
-    if used + nameBytes + valueBytesMax > bytes.count { grow(by: nameBytes + valueBytesMax) }
+  private func write(bytesMax: Int, _ text: (inout RawWriter) -> Void) -> Int {
+    if used + bytesMax > bytes.count { grow(by: bytesMax) }
     var writer = RawWriter(UnsafeMutableRawBufferPointer(rebasing: bytes[used...]))
-    writer.write(text: name)
-    value(&writer)
+    text(&writer)
     used += writer.count
-    let flags = isIndexed ? NGHTTP2_NV_FLAG_NONE : NGHTTP2_NV_FLAG_NO_INDEX
-    list.append(
-      nghttp2_nv(
-        name: nil, value: nil, namelen: nameBytes, valuelen: writer.count - nameBytes,
-        flags: UInt8(flags.rawValue)))
+    return writer.count
   }
 
   private func grow(by count: Int) {
@@ -729,9 +752,12 @@ final class HTTP2Fields {
     var next = bytes.baseAddress!.assumingMemoryBound(to: UInt8.self)
     list.withUnsafeMutableBufferPointer { list in
       for index in list.indices {
-        list[index].name = next
-        list[index].value = next + list[index].namelen
-        next += list[index].namelen + list[index].valuelen
+        if list[index].name == nil {
+          list[index].name = next
+          next += list[index].namelen
+        }
+        list[index].value = next
+        next += list[index].valuelen
       }
       body(list.baseAddress!, list.count)
     }
@@ -756,7 +782,7 @@ final class HTTP2Exchange: Exchange {
   private(set) var request: RequestHead
   var body = ByteBuffer()
   let eventLoop: any EventLoop
-  private unowned let loop: LoopState
+  private let loop: LoopState
   var phase = Phase.receiving
   /// Nil once the stream is closed.
   var session: HTTP2Session?
@@ -823,14 +849,12 @@ final class HTTP2Exchange: Exchange {
     self.receivedAt = receivedAt
     loop = session.loop
     eventLoop = session.loop.eventLoop
-    isHEAD = request.method == "HEAD"
+    isHEAD = request.isHEAD
     bodyCheckedTick = session.loop.tick
     takenSeenTick = session.loop.tick
   }
 
-  var clientRequestID: String? {
-    keptRequestID ?? request.headers[RequestID.name].flatMap { RequestID.isSane($0) ? $0 : nil }
-  }
+  var clientRequestID: String? { keptRequestID ?? request.requestID }
 
   var requestID: String { clientRequestID ?? RequestID.text(requestIDBits) }
 

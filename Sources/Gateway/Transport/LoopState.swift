@@ -53,6 +53,8 @@ final class LoopState {
   lazy var tlsMethod = TLSBIOMethod()
   lazy var http2 = HTTP2Library(isServer: true)
   lazy var http2Fields = HTTP2Fields()
+  let http1Heads = KnownHeads<HTTP1Head>()
+  let http2Heads = KnownHeads<HTTP2Head>()
   private let index: Int
   private let totals: TransportTotals
   /// Connections that are being told that there are too many.
@@ -77,9 +79,9 @@ final class LoopState {
   private var dirty: [Connection] = []
   private var flushing: [Connection] = []
   private var isFlushScheduled = false
-  /// Answers were sent from them. They are the loop's, for an idle connection holds none.
+  /// Answers were sent from them, or bodies gathered in them. They are the loop's, for an idle connection holds none.
   private var spareBuffers: [ByteBuffer] = []
-  private static let spareBuffersMax = 256
+  private static let spareBuffersMax = 512
   private static let spareBufferBytesMax = 8 << 10
 
   private var wheel = TimerWheel<(connection: UInt64, stamp: UInt64)>(slots: 256)
@@ -194,18 +196,20 @@ final class LoopState {
     flushing.removeAll(keepingCapacity: true)
   }
 
-  /// An empty buffer for answers.
-  func takeBuffer() -> ByteBuffer {
-    guard var buffer = spareBuffers.popLast() else {
-      return ByteBufferAllocator().buffer(capacity: 1024)
+  /// An empty buffer for answers or a body.
+  func takeBuffer(room: Int = 1024) -> ByteBuffer {
+    guard room <= Self.spareBufferBytesMax, var buffer = spareBuffers.popLast() else {
+      return ByteBufferAllocator().buffer(capacity: room)
     }
-    buffer.clear()
+    buffer.clear(minimumCapacity: room)
     return buffer
   }
 
-  /// Takes back one whose bytes have been sent.
+  /// Takes back one whose bytes are not needed any more.
   func keep(_ buffer: ByteBuffer) {
-    if spareBuffers.count < Self.spareBuffersMax, buffer.capacity <= Self.spareBufferBytesMax {
+    if spareBuffers.count < Self.spareBuffersMax,
+      (1...Self.spareBufferBytesMax).contains(buffer.capacity)
+    {
       spareBuffers.append(buffer)
     }
   }

@@ -404,12 +404,13 @@ extension Lane {
     var address = flight.start + GroupHeader.bytes
     var touched: [ShardLog] = []
     for (frame, shard) in zip(flight.frames, flight.shards) {
-      apply(frame, to: shard, at: address)
-      address = address + frame.byteCount
       if !shard.isTouched {
         shard.isTouched = true
+        shard.delivery.reserveCapacity(min(shard.queued, flight.frames.count))
         touched.append(shard)
       }
+      apply(frame, to: shard, at: address)
+      address = address + frame.byteCount
     }
     // The next group is on its way while clients answer for this one.
     startCommit()

@@ -23,7 +23,8 @@ struct ParsedInput: Equatable {
 
 /// Parses `input`, given in pieces that end at `cuts`.
 func parse(
-  _ input: [UInt8], cuts: [Int] = [], limits: TransportLimits = TransportLimits()
+  _ input: [UInt8], cuts: [Int] = [], limits: TransportLimits = TransportLimits(),
+  known: KnownHeads<HTTP1Head>? = nil
 ) -> ParsedInput {
   var parser = HTTP1Parser(limits: limits, isTLS: false)
   var result = ParsedInput()
@@ -34,7 +35,11 @@ func parse(
     start = end
     var position = 0
     held.withUnsafeBytes { bytes in
-      while take(&parser, bytes, &position, &result) {}
+      func next() -> HTTP1Event {
+        guard let known else { return parser.next(in: bytes, at: &position) }
+        return parser.next(in: bytes, at: &position, known: known)
+      }
+      while take(next(), bytes, &result) {}
     }
     held.removeFirst(position)
   }
@@ -43,10 +48,9 @@ func parse(
 }
 
 private func take(
-  _ parser: inout HTTP1Parser, _ bytes: UnsafeRawBufferPointer, _ position: inout Int,
-  _ result: inout ParsedInput
+  _ event: HTTP1Event, _ bytes: UnsafeRawBufferPointer, _ result: inout ParsedInput
 ) -> Bool {
-  switch parser.next(in: bytes, at: &position) {
+  switch event {
   case .needsMore: return false
   case .head(let head):
     let request = head.request

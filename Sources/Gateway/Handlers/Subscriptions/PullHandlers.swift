@@ -188,7 +188,7 @@ enum MessageHandlers {
   }
 
   private static func checkAccept(_ request: Request) throws(Problem) {
-    let accept = request.head.headers.all("accept")
+    let accept = request.head.sharedHeaders.all("accept")
     guard ReadForm.takesEvents(accept) else {
       throw Problem(
         .notAcceptable, "Messages come as \(ReadForm.eventStream); POST …:pull gives JSON.",

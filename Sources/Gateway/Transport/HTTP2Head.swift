@@ -1,0 +1,204 @@
+// An HTTP/2 request's head from its fields; nghttp2 has checked the framing.
+
+struct HTTP2Head {
+  /// With a `problem` it is what could be read of it.
+  var request: RequestHead
+  var contentLength: Int?
+  var expectsContinue: Bool
+  var problem: TransportProblem?
+}
+
+/// Takes one head after the other. The fields of a short one are only noted while they come: it may be known.
+struct HTTP2HeadReader: ~Copyable {
+  /// Names and values, each behind its length as a UInt16.
+  private let noted = UnsafeMutableRawBufferPointer.allocate(
+    byteCount: HeadText.bytesMax, alignment: 1)
+  private var count = 0
+  /// As RFC 9113 §6.5.2 counts them, which is more than they take here.
+  private var fieldBytes = 0
+  /// Of the value of `content-length`.
+  private var digits: Range<Int>?
+  /// The fields are read as they come, into `draft`.
+  private var isDrafting = false
+  private var draft = HTTP2HeadDraft()
+  private let limits: TransportLimits
+
+  init(limits: TransportLimits) { self.limits = limits }
+
+  deinit { noted.deallocate() }
+
+  mutating func begin() { (count, fieldBytes, digits, isDrafting) = (0, 0, nil, false) }
+
+  mutating func add(_ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer) {
+    fieldBytes += name.count + value.count + 32
+    let isLength = FieldText.isWord(name, "content-length")
+    guard fieldBytes <= noted.count, !isDrafting, !isLength || digits == nil else {
+      readNoted()
+      return draft.add(name, value, limits: limits)
+    }
+    note(name)
+    note(value)
+    if isLength { digits = (count - value.count)..<count }
+  }
+
+  mutating func refuse(_ problem: TransportProblem) {
+    readNoted()
+    draft.refuse(problem)
+  }
+
+  mutating func finish(isTLS: Bool, known: KnownHeads<HTTP2Head>) -> HTTP2Head {
+    let bytes = UnsafeRawBufferPointer(noted)
+    guard !isDrafting, fieldBytes <= limits.headBytesMax, let digits,
+      let text = HeadText(
+        bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound..<count])
+    else { return read(isTLS: isTLS) }
+    switch known.find(text) {
+    case .new: return read(isTLS: isTLS)
+    case .repeated:
+      let head = read(isTLS: isTLS)
+      if head.problem == nil, head.contentLength == text.bodyBytes { known.keep(head, of: text) }
+      return head
+    case .known(var head):
+      head.request = head.request.with(bodyBytes: text.bodyBytes)
+      head.contentLength = text.bodyBytes
+      return head
+    }
+  }
+
+  @inline(__always)
+  private mutating func note(_ text: UnsafeRawBufferPointer) {
+    let end = noted.baseAddress! + count
+    end.storeBytes(of: UInt16(text.count), as: UInt16.self)
+    if let start = text.baseAddress { (end + 2).copyMemory(from: start, byteCount: text.count) }
+    count += 2 + text.count
+  }
+
+  private mutating func readNoted() {
+    if isDrafting { return }
+    isDrafting = true
+    var rest = UnsafeRawBufferPointer(rebasing: noted[..<count])
+    func next() -> UnsafeRawBufferPointer {
+      let end = 2 + Int(rest.loadUnaligned(as: UInt16.self))
+      defer { rest = UnsafeRawBufferPointer(rebasing: rest[end...]) }
+      return UnsafeRawBufferPointer(rebasing: rest[2..<end])
+    }
+    draft = HTTP2HeadDraft()
+    while !rest.isEmpty { draft.add(next(), next(), limits: limits) }
+  }
+
+  private mutating func read(isTLS: Bool) -> HTTP2Head {
+    readNoted()
+    defer { draft = HTTP2HeadDraft() }
+    return draft.finished(isTLS: isTLS)
+  }
+}
+
+/// Checks what the fields mean, one by one.
+struct HTTP2HeadDraft {
+  private var method = ""
+  private var path = ""
+  private var query: String?
+  private var scheme = ""
+  private var authority: String?
+  private var fields: [(name: String, value: String)] = []
+  private var bytes = 0
+  private var host: String?
+  private var contentLength: Int?
+  private var expectsContinue = false
+  private var problem: TransportProblem?
+
+  /// Adds a field. Above a limit nothing more is kept, and `problem` says so.
+  mutating func add(
+    _ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer, limits: TransportLimits
+  ) {
+    // RFC 9113 §6.5.2: a field's size is its name, its value, and 32.
+    bytes += name.count + value.count + 32
+    if problem != nil { return }
+    if bytes > limits.headBytesMax {
+      return refuse(.headersTooLarge(bytesMax: limits.headBytesMax))
+    }
+    let check = FieldText.isValue(value)
+    guard check.isValid else { return refuse(.malformed(.fieldValue)) }
+    guard check.isASCII || FieldText.isUTF8(value) else {
+      return undecodable(FieldText.name(name))
+    }
+    if name.first == UInt8(ascii: ":") {
+      pseudoField(name, value, limits)
+      return
+    }
+    if fields.count == limits.headFieldsMax {
+      return refuse(.tooManyHeaders(countMax: limits.headFieldsMax))
+    }
+    if fields.isEmpty { fields.reserveCapacity(8) }
+    let nameText = FieldText.name(name)
+    let valueText = FieldText.value(value)
+    switch name.count {
+    case 4 where nameText == "host":
+      guard HTTP1HeadDraft.isHost(value) else { return refuse(.malformed(.hostInvalid)) }
+      host = valueText
+    case 6 where nameText == "expect":
+      if FieldText.isWord(value, "100-continue") {
+        expectsContinue = true
+      } else {
+        refuse(.unknownExpectation)
+      }
+    case 14 where nameText == "content-length":
+      // nghttp2 has seen that it is a number, that it comes once, and will see that the body is as long.
+      contentLength = Int(valueText)
+    default: break
+    }
+    fields.append((nameText, valueText))
+  }
+
+  private mutating func undecodable(_ name: String) {
+    do throws(TransportProblem) {
+      if let kept = try FieldText.undecodable(name) { fields.append((name, kept)) }
+    } catch {
+      refuse(error)
+    }
+  }
+
+  mutating func refuse(_ problem: TransportProblem) {
+    if self.problem == nil { self.problem = problem }
+  }
+
+  private mutating func pseudoField(
+    _ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer, _ limits: TransportLimits
+  ) {
+    switch name.count {
+    case 5 where FieldText.isWord(UnsafeRawBufferPointer(rebasing: name[1...]), "path"):
+      if value.count > limits.requestLineBytesMax {
+        return refuse(.requestLineTooLong(bytesMax: limits.requestLineBytesMax))
+      }
+      guard !value.isEmpty, value.allSatisfy({ FieldText.target.contains($0) }) else {
+        return refuse(.malformed(.target))
+      }
+      (path, query) = FieldText.split(target: value)
+    case 7 where FieldText.isWord(UnsafeRawBufferPointer(rebasing: name[1...]), "method"):
+      guard value.count <= 24, value.allSatisfy({ FieldText.token.contains($0) }) else {
+        return refuse(.malformed(.method))
+      }
+      method = String(decoding: value, as: UTF8.self)
+    case 7: scheme = String(decoding: value, as: UTF8.self)
+    default:
+      guard HTTP1HeadDraft.isHost(value) else { return refuse(.malformed(.hostInvalid)) }
+      authority = String(decoding: value, as: UTF8.self)
+    }
+  }
+
+  mutating func finished(isTLS: Bool) -> HTTP2Head {
+    if method == "CONNECT" { refuse(.unsupportedMethod) }
+    if path.utf8.first != UInt8(ascii: "/"), !(path == "*" && query == nil && method == "OPTIONS") {
+      refuse(.malformed(.target))
+    }
+    if let authority, let host, authority.lowercased() != host.lowercased() {
+      refuse(.malformed(.hostConflict))
+    }
+    if scheme != "http" && scheme != "https" { refuse(.malformed(.http2Messaging)) }
+    return HTTP2Head(
+      request: RequestHead(
+        method: method, path: path, query: query, headers: Headers(fields),
+        authority: authority ?? host ?? "", isTLS: isTLS, isHTTP2: true),
+      contentLength: contentLength, expectsContinue: expectsContinue, problem: problem)
+  }
+}

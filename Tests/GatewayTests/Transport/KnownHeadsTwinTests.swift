@@ -1,0 +1,141 @@
+// Heads that a loop has read before, held against reading each anew.
+import Samples
+import Testing
+import Wire
+
+@testable import Gateway
+
+private typealias Field = (name: String, value: String)
+
+@Suite struct KnownHeadsTwinTests {
+  private static let limits = {
+    var limits = TransportLimits()
+    limits.headBytesMax = 600
+    limits.bodyBytesMax = 1000
+    return limits
+  }()
+
+  /// What a client sends again and again; nil stands for its length.
+  private func habit(_ random: inout Random) -> (path: String, fields: [Field?]) {
+    let some: [Field] = [
+      ("content-type", "application/json"), ("expect", "100-continue"), ("request-id", "r-1"),
+      ("connection", "close"), ("authorization", "Bearer a"), ("authorization", "Bearer b"),
+      ("transfer-encoding", "chunked"), ("content-length", "7"), ("x-content-length", "7"),
+      ("x-note", "content-length: 9"), ("x-name", "Zoë"),
+      // About as much as there is room for: the length's digits decide.
+      ("x-fill", String(repeating: "f", count: random.element(of: [330, 500]) + random.below(30))),
+    ]
+    let fields: [Field?] = (0..<random.below(3)).map { _ in random.element(of: some) }
+    return (
+      random.element(of: ["/a", "/b", "/a?k=1"]),
+      (fields + [("host", "h"), nil]).shuffled(using: &random)
+    )
+  }
+
+  private func length(_ random: inout Random) -> String {
+    guard random.oneIn(6) else { return "\(1 + random.below(random.element(of: [9, 99, 999])))" }
+    return random.element(of: [
+      "0", "07", "", "+7", "7 ", "7,7", "1000", "1001", "9999999999", "7x",
+    ])
+  }
+
+  private func damage(_ bytes: inout [UInt8], _ random: inout Random) {
+    guard !bytes.isEmpty else { return }
+    bytes[random.below(bytes.count)] = random.element(of: [0, 9, 10, 13, 32, 48, 58, 80, 99, 200])
+  }
+
+  @Test(arguments: seeds()) func `HTTP 1 is read alike`(seed: UInt64) {
+    var random = Random(seed: seed)
+    let known = KnownHeads<HTTP1Head>()
+    let habits = (0..<6).map { _ in habit(&random) }
+    for _ in 0..<300 {
+      var input: [UInt8] = []
+      for _ in 0...random.below(3) {
+        let ((path, fields), length) = (random.element(of: habits), length(&random))
+        let lines = fields.map {
+          $0.map { "\($0.name): \($0.value)" } ?? "Content-Length: \(length)"
+        }
+        var head = Array(
+          (["POST \(path) HTTP/1.1"] + lines + ["", ""]).joined(separator: "\r\n").utf8)
+        if random.oneIn(10) { damage(&head, &random) }
+        if random.oneIn(10) { input += Array(random.element(of: ["\r\n", "\r\n\r\n"]).utf8) }
+        input += head + [UInt8](repeating: 80, count: min(Int(length) ?? 0, 1001))
+      }
+      let cuts = (0..<random.below(3)).map { _ in random.below(input.count) }
+      #expect(
+        parse(input, cuts: cuts, limits: Self.limits, known: known)
+          == parse(input, cuts: cuts, limits: Self.limits))
+    }
+  }
+
+  @Test(arguments: seeds()) func `HTTP 2 is read alike`(seed: UInt64) {
+    var random = Random(seed: seed)
+    let known = KnownHeads<HTTP2Head>()
+    var reader = HTTP2HeadReader(limits: Self.limits)
+    let habits = (0..<6).map { _ in habit(&random) }
+    for _ in 0..<600 {
+      let ((path, own), length) = (random.element(of: habits), length(&random))
+      var fields = (Self.pseudoFields(path) + own.map { $0 ?? ("content-length", length) })
+        .map { (name: $0.name, value: Array($0.value.utf8)) }
+      if random.oneIn(10) { damage(&fields[random.below(fields.count)].value, &random) }
+      if random.oneIn(20) { fields.insert(("x-long", .init(repeating: 97, count: 3000)), at: 3) }
+      let invalid = random.oneIn(20) ? random.below(fields.count) : nil
+      var draft = HTTP2HeadDraft()
+      reader.begin()
+      for (place, field) in fields.enumerated() {
+        if place == invalid {
+          draft.refuse(.malformed(.http2Messaging))
+          reader.refuse(.malformed(.http2Messaging))
+        }
+        withBytes(field.name, field.value) {
+          draft.add($0, $1, limits: Self.limits)
+          reader.add($0, $1)
+        }
+      }
+      let head = reader.finish(isTLS: false, known: known)
+      #expect(text(head) == text(draft.finished(isTLS: false)))
+    }
+  }
+
+  @Test func `the third of its kind is the second's, but for its length`() throws {
+    let (first, second) = (KnownHeads<HTTP1Head>(), KnownHeads<HTTP2Head>())
+    var reader = HTTP2HeadReader(limits: Self.limits)
+    for (length, shared) in [("5", "5"), ("60", "60"), ("700", "60")] {
+      var (parser, position) = (HTTP1Parser(limits: Self.limits, isTLS: false), 0)
+      let event = Array("POST /a HTTP/1.1\r\nContent-Length: \(length)\r\nHost: h\r\n\r\n".utf8)
+        .withUnsafeBytes { parser.next(in: $0, at: &position, known: first) }
+      let one: HTTP1Head? = if case .head(let head) = event { head } else { nil }
+      reader.begin()
+      for field in Self.pseudoFields("/a") + [("content-length", length)] {
+        withBytes(field.name, Array(field.value.utf8)) { reader.add($0, $1) }
+      }
+      let two = reader.finish(isTLS: false, known: second)
+      for var request in [try #require(one).request, two.request] {
+        #expect(request.sharedHeaders["content-length"] == shared)
+        #expect(request.headers["content-length"] == length)
+        request.clientName = "changed"
+        #expect(request.headers["content-length"] == length)
+      }
+    }
+  }
+
+  private static func pseudoFields(_ path: String) -> [Field] {
+    [(":method", "POST"), (":scheme", "http"), (":path", path)]
+  }
+
+  private func withBytes(
+    _ name: String, _ value: [UInt8],
+    _ body: (UnsafeRawBufferPointer, UnsafeRawBufferPointer) -> Void
+  ) {
+    Array(name.utf8).withUnsafeBytes { name in value.withUnsafeBytes { body(name, $0) } }
+  }
+
+  private func text(_ head: HTTP2Head) -> [String] {
+    let request = head.request
+    return [
+      request.method, request.path, request.query ?? "-", request.authority,
+      request.requestID ?? "-", "\(head.contentLength ?? -1) \(head.expectsContinue)",
+      head.problem.map { "\($0)" } ?? "-",
+    ] + request.headers.fields.map { "\($0.name): \($0.value)" }
+  }
+}
