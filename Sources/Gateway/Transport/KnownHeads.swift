@@ -60,8 +60,10 @@ final class KnownHeads<Head> {
   }
 
   private var places = [Place](repeating: Place(), count: 512)
-  /// Nobody outside can aim at a place, or have his bytes compared with somebody else's token.
-  private let seed = UInt64.random(in: .min ... .max)
+  /// Nobody outside can aim at a place, or have bytes compared with somebody else's token.
+  private let seed = SecretBytes.generate(count: 8).withUnsafeBytes {
+    $0.loadUnaligned(as: UInt64.self)
+  }
 
   enum Finding {
     case known(Head)
