@@ -21,12 +21,12 @@ from shims import compiled
 
 # What one operation may allocate. `pytest -s` prints what was counted.
 CEILINGS = {
-    "append, one at a time": 25.4,
-    "append, 32 at a time": 12.2,
-    "append over HTTP/2, 32 at a time": 22.6,
-    "batch of 100 records": 30,
+    "append, one at a time": 19.7,
+    "append, 32 at a time": 6.3,
+    "append over HTTP/2, 32 at a time": 13.4,
+    "batch of 100 records": 25.4,
     # Read beside the event loop, which takes some more.
-    "batch of 1,000 records": 44,
+    "batch of 1,000 records": 38,
     "event to 200 readers, each delivery": 0.26,
     "message appended, pulled and acknowledged, by the hundred": 1.85,
     "page of 1,000 records": 90,

@@ -47,22 +47,29 @@ struct HTTP2HeadReader: ~Copyable {
   }
 
   mutating func finish(isTLS: Bool, known: KnownHeads<HTTP2Head>) -> HTTP2Head {
-    let bytes = UnsafeRawBufferPointer(noted)
-    guard !isDrafting, fieldBytes <= limits.headBytesMax, let digits,
-      let text = HeadText(
-        bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound..<count])
-    else { return read(isTLS: isTLS) }
+    guard !isDrafting, fieldBytes <= limits.headBytesMax, let text else {
+      return read(isTLS: isTLS)
+    }
     switch known.find(text) {
     case .new: return read(isTLS: isTLS)
     case .repeated:
       let head = read(isTLS: isTLS)
-      if head.problem == nil, head.contentLength == text.bodyBytes { known.keep(head, of: text) }
+      if head.problem == nil, head.contentLength ?? 0 == text.bodyBytes {
+        known.keep(head, of: text)
+      }
       return head
     case .known(var head):
+      if text.bodyBytes == 0 { return head }
       head.request = head.request.with(bodyBytes: text.bodyBytes)
       head.contentLength = text.bodyBytes
       return head
     }
+  }
+
+  private var text: HeadText? {
+    let bytes = UnsafeRawBufferPointer(noted)[..<count]
+    guard let digits else { return HeadText(bytes) }
+    return HeadText(bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound...])
   }
 
   @inline(__always)

@@ -10,7 +10,15 @@ struct HeadText {
 
   let before: UnsafeRawBufferPointer
   let after: UnsafeRawBufferPointer
+  /// 0 if it does not say.
   let bodyBytes: Int
+
+  /// One that says no length.
+  init(_ whole: Slice<UnsafeRawBufferPointer>) {
+    before = UnsafeRawBufferPointer(rebasing: whole)
+    after = UnsafeRawBufferPointer(rebasing: whole.suffix(0))
+    bodyBytes = 0
+  }
 
   /// nil unless `digits` are a length above zero, as it is commonly written.
   init?(

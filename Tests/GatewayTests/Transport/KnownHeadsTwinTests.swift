@@ -77,6 +77,7 @@ private typealias Field = (name: String, value: String)
       let ((path, own), length) = (random.element(of: habits), length(&random))
       var fields = (Self.pseudoFields(path) + own.map { $0 ?? ("content-length", length) })
         .map { (name: $0.name, value: Array($0.value.utf8)) }
+      if random.oneIn(4) { fields.removeAll { $0.name == "content-length" } }
       if random.oneIn(10) { damage(&fields[random.below(fields.count)].value, &random) }
       if random.oneIn(20) { fields.insert(("x-long", .init(repeating: 97, count: 3000)), at: 3) }
       let invalid = random.oneIn(20) ? random.below(fields.count) : nil
