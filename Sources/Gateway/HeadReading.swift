@@ -1,4 +1,5 @@
-// What the gateway makes of a request's head alone: worked out once, however many requests come with that head.
+// What the gateway makes of a request's head alone: worked out once for all requests that share the head. Those of
+// clients with a certificate share none.
 import Wire
 
 /// Nothing in it depends on what may change while the server runs: tokens, streams, the cluster.

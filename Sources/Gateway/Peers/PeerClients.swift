@@ -86,7 +86,7 @@ public final class PeerClients: PeerNetwork {
       let call = PeerCall(PeerPath.call, message, deadline: deadline) { result in
         executor.run { reply(result) }
       }
-      loop.value.send(call, to: node)
+      loop.value.gather(call, for: node)
     }
   }
 
@@ -98,7 +98,9 @@ public final class PeerClients: PeerNetwork {
     let handle = Confined(FeedHandle(), to: loop.executor)
     loop.executor.execute {
       if handle.value.isCancelled { return }
-      let feed = PeerFeed(message) { event in executor.run { receive(event) } }
+      let feed = PeerFeed(PeerPath.stream, message, deadline: .distantFuture) { event in
+        executor.run { receive(event) }
+      }
       handle.value.feed = feed
       loop.value.send(feed, to: node)
     }
@@ -177,6 +179,7 @@ final class PeerLink {
   private var current: PeerConnection?
   /// They end what they have begun.
   private var retiring: [PeerConnection] = []
+  private var bundle = PeerBundle()
   private var waiting: [PeerTransfer] = []
   private var waitingBytes = 0
   /// Attempts to connect that failed one after the other.
@@ -196,12 +199,33 @@ final class PeerLink {
 
   /// Whether ticks are of any use.
   var isBusy: Bool {
-    if !waiting.isEmpty { return true }
+    if !waiting.isEmpty || !bundle.calls.isEmpty { return true }
     if let current, !current.isReady || !current.session.isIdle { return true }
     return !retiring.isEmpty
   }
 
+  /// Everything leaves in the order in which it was given.
   func send(_ transfer: PeerTransfer) {
+    sendBundle()
+    sendAlone(transfer)
+  }
+
+  /// Along with the others of this tick, if it can.
+  func gather(_ call: PeerCall) {
+    if !bundle.hasRoom(for: call) { sendBundle() }
+    guard current?.takesBundles == true, bundle.hasRoom(for: call) else { return send(call) }
+    if bundle.calls.isEmpty { loop.eventLoop.assumeIsolated().execute { self.sendBundle() } }
+    bundle.add(call)
+  }
+
+  private func sendBundle() {
+    if bundle.calls.isEmpty { return }
+    let transfer = bundle.transfer
+    bundle = PeerBundle()
+    sendAlone(transfer)
+  }
+
+  private func sendAlone(_ transfer: PeerTransfer) {
     if let current, current.isReady, !current.session.isRetiring {
       return current.session.send(transfer)
     }
@@ -282,7 +306,9 @@ final class PeerLink {
   func close(_ reason: String) {
     nextAttempt = .distantFuture
     for connection in retiring + [current].compactMap(\.self) { connection.close(reason) }
-    for transfer in takeWaiting() { transfer.end(.unreachable(reason)) }
+    let unsent = takeWaiting() + bundle.calls
+    bundle = PeerBundle()
+    for transfer in unsent { transfer.end(.unreachable(reason)) }
   }
 }
 
@@ -301,7 +327,7 @@ final class PeerLoop {
   private var isTicking = false
 
   /// The grain of all deadlines.
-  private static let tick = TimeAmount.milliseconds(25)
+  static let tick = TimeAmount.milliseconds(25)
 
   static func ticks(_ time: TimeAmount) -> Int { Int(time.nanoseconds / tick.nanoseconds) }
 
@@ -312,11 +338,20 @@ final class PeerLoop {
   }
 
   func send(_ transfer: PeerTransfer, to node: NodeID) {
+    link(for: transfer, to: node)?.send(transfer)
+  }
+
+  /// One for the other node's Engine, which may leave along with others.
+  func gather(_ call: PeerCall, for node: NodeID) { link(for: call, to: node)?.gather(call) }
+
+  /// nil: it is refused.
+  private func link(for transfer: PeerTransfer, to node: NodeID) -> PeerLink? {
     guard let link = link(to: node) else {
-      return refuse(transfer, "nobody knows where \(node) is")
+      refuse(transfer, "nobody knows where \(node) is")
+      return nil
     }
-    link.send(transfer)
     if !isTicking { scheduleTick() }
+    return link
   }
 
   private func link(to node: NodeID) -> PeerLink? {
@@ -470,6 +505,12 @@ final class PeerCall: PeerTransfer {
     super.init(PeerRequestHead(target: path), message, deadline: deadline)
   }
 
+  /// It went in a bundle.
+  func answered(by message: ByteBuffer) {
+    (status, answer) = (200, message)
+    end(nil)
+  }
+
   override func ended(_ error: PeerError?) {
     if let error {
       reply(.failure(error))
@@ -487,9 +528,12 @@ final class PeerFeed: PeerTransfer {
   private let receive: (PeerEvent) -> Void
   static let messageBytesMax = 64 << 20
 
-  init(_ message: ByteBuffer, receive: @escaping (PeerEvent) -> Void) {
+  init(
+    _ path: String, _ message: ByteBuffer, deadline: NIODeadline,
+    receive: @escaping (PeerEvent) -> Void
+  ) {
     self.receive = receive
-    super.init(PeerRequestHead(target: PeerPath.stream), message, deadline: .distantFuture)
+    super.init(PeerRequestHead(target: path), message, deadline: deadline)
   }
 
   override func answerGrew() {

@@ -27,6 +27,8 @@ final class PeerConnection: ChannelInboundHandler {
   private var outgoing = ByteBuffer()
   private var isWritable = true
   private var isDirty = false
+  /// The other node has said that it knows a `PeerBundle`.
+  private(set) var takesBundles = false
   /// Ticks since anything was heard, counted while somebody waits.
   private var silentTicks = 0
   private var greetingTicks = 0
@@ -112,8 +114,17 @@ final class PeerConnection: ChannelInboundHandler {
         return connection.close("it does not hold the cluster's key")
       }
       connection.stage = .ready
+      connection.askForBundles()
       connection.link.ready(connection)
     }
+  }
+
+  private func askForBundles() {
+    if session.isRetiring { return }
+    session.send(
+      PeerCall(PeerPath.calls, ByteBuffer(), deadline: .distantFuture) { [weak self] result in
+        if case .success = result { self?.takesBundles = true }
+      })
   }
 
   private func ask(

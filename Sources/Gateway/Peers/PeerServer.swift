@@ -44,6 +44,7 @@ final class PeerServer {
     guard head.method == "POST" else { return false }
     switch head.path {
     case PeerPath.call: call(exchange)
+    case PeerPath.calls: PeerBundleAnswer.give(to: exchange, by: services.host, on: loop.executor)
     case PeerPath.stream: stream(exchange)
     case PeerPath.ticket:
       let isFresh = loop.gateway.tickets.use(
@@ -214,6 +215,8 @@ enum PeerPath {
   /// Answers it; the answer proves the other side.
   static let proof = "/_node/proof"
   static let call = "/_node/call"
+  /// Several at once; version 0.1 does not know it.
+  static let calls = "/_node/calls"
   /// Uses up a ticket that the called node gave out.
   static let ticket = "/_node/ticket"
   static let stream = "/_node/stream"

@@ -11,6 +11,8 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   let whole = parse([input])
   check(parse(pieces) == whole, "what is parsed depends on how the bytes are cut")
   check(parse(input.map { [$0] }) == whole, "what is parsed depends on how single bytes are cut")
+  let known = KnownHeads<HTTP1Head>()
+  for _ in 0..<3 { check(parse([input], known) == whole, "a head that is known is read otherwise") }
   // A connection that begins so is HTTP/2, which does not promise the same bytes: frames go out when there is time
   // for them, and a WINDOW_UPDATE that waits when the connection ends is not sent any more. Target http2 sees to it.
   if input.starts(with: http2Preface) { return }
@@ -61,7 +63,7 @@ private struct Parsed: Equatable {
 }
 
 /// Feeds a parser as a session does: what it has not consumed is given again with what came since.
-private func parse(_ pieces: [[UInt8]]) -> Parsed {
+private func parse(_ pieces: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -> Parsed {
   var parser = HTTP1Parser(limits: smallLimits, isTLS: false)
   var parsed = Parsed()
   var held: [UInt8] = []
@@ -72,7 +74,10 @@ private func parse(_ pieces: [[UInt8]]) -> Parsed {
     var steps = 0
     while true {
       let before = position
-      let event = held.withUnsafeBytes { parser.next(in: $0, at: &position) }
+      let event = held.withUnsafeBytes { bytes in
+        guard let known else { return parser.next(in: bytes, at: &position) }
+        return parser.next(in: bytes, at: &position, known: known)
+      }
       check(position >= before && position <= held.count, "more was consumed than there is")
       steps += 1
       check(steps <= 2 * held.count + 4, "it makes no progress")

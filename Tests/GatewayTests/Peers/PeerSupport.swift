@@ -19,13 +19,16 @@ final class TestHost: PeerHost {
   let opened = Atomic<Int>(0)
   /// Messages that it will never answer.
   let unanswered = Atomic<Int>(0)
+  /// How each message began, in their order.
+  let heard = Mutex<[String]>([])
 
   func answer(
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) {
-    let words = String(buffer: message.getSlice(at: 0, length: min(20, message.readableBytes))!)
-      .split(separator: " ")
+    let start = String(decoding: message.readableBytesView.prefix(20), as: UTF8.self)
+    heard.withLock { $0.append(start) }
+    let words = start.split(separator: " ")
     switch words.first {
     case "never": unanswered.add(1, ordering: .relaxed)
     case "later": executor.schedule(after: .milliseconds(1500)) { reply(message) }

@@ -27,7 +27,7 @@ private typealias Field = (name: String, value: String)
     ]
     let fields: [Field?] = (0..<random.below(3)).map { _ in random.element(of: some) }
     return (
-      random.element(of: ["/a", "/b", "/a?k=1"]),
+      random.element(of: ["/a", "/upload", "/a?k=1"]),
       (fields + [("host", "h"), nil]).shuffled(using: &random)
     )
   }

@@ -27,6 +27,7 @@ func parse(
   known: KnownHeads<HTTP1Head>? = nil
 ) -> ParsedInput {
   var parser = HTTP1Parser(limits: limits, isTLS: false)
+  parser.takesOpenBody = { $0.path == "/upload" }
   var result = ParsedInput()
   var held: [UInt8] = []
   var start = 0

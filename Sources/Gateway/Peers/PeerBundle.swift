@@ -1,0 +1,92 @@
+// Short calls to one node that are made in the same tick, as one request: a stream of HTTP/2 for each would cost both
+// nodes as much as the append that it carries.
+//
+// The request is the messages, each behind its length. The answer is a `PeerFeed`'s: as each call is done, its place in
+// the request and its answer. So none waits for another. Lengths are UInt32, places UInt16, little-endian.
+import Engine
+import NIOCore
+
+/// The calls that wait for the end of the tick.
+struct PeerBundle {
+  /// One frame of HTTP/2: a longer request could be overtaken by the next one.
+  private static let bytesMax = 16 << 10
+
+  private(set) var calls: [PeerCall] = []
+  private var bytes = 0
+
+  /// They share a deadline, the latest of theirs.
+  func hasRoom(for call: PeerCall) -> Bool {
+    guard bytes + 4 + call.bodyBytes <= Self.bytesMax else { return false }
+    guard let first = calls.first?.deadline else { return true }
+    return call.deadline >= first - PeerLoop.tick && call.deadline <= first + PeerLoop.tick
+  }
+
+  mutating func add(_ call: PeerCall) {
+    calls.append(call)
+    bytes += 4 + call.bodyBytes
+  }
+
+  /// What is sent for all of them, and ends each.
+  var transfer: PeerTransfer {
+    if calls.count == 1 { return calls[0] }
+    var body = ByteBufferAllocator().buffer(capacity: bytes)
+    for call in calls {
+      body.writeInteger(UInt32(call.bodyBytes), endianness: .little)
+      body.writeImmutableBuffer(call.body)
+    }
+    let deadline = calls.lazy.map(\.deadline).max() ?? .distantFuture
+    return PeerFeed(PeerPath.calls, body, deadline: deadline) { [calls] event in
+      switch event {
+      case .message(var answer):
+        guard let place = answer.readInteger(endianness: .little, as: UInt16.self),
+          place < calls.count
+        else { return }
+        calls[Int(place)].answered(by: answer.slice())
+      case .ended(let error):
+        for call in calls { call.end(error ?? .lost("it left a message unanswered")) }
+      }
+    }
+  }
+}
+
+/// The other end of a bundle.
+final class PeerBundleAnswer {
+  private let exchange: any Exchange
+  private let count: Int
+  private var answered = 0
+
+  private init(_ exchange: any Exchange, count: Int) {
+    self.exchange = exchange
+    self.count = count
+  }
+
+  /// Has `host` answer each message, or none if they are not whole.
+  static func give(to exchange: any Exchange, by host: any PeerHost, on executor: any Executor) {
+    var (body, messages) = (exchange.body, [ByteBuffer]())
+    while messages.count < UInt16.max,
+      let message = body.readLengthPrefixedSlice(endianness: .little, as: UInt32.self)
+    {
+      messages.append(message)
+    }
+    guard body.readableBytes == 0, !messages.isEmpty else {
+      // A bundle of none asks whether bundles are known here.
+      exchange.respond(body.readableBytes == 0 ? 200 : 400, Headers(), nil)
+      return
+    }
+    let answer = Confined(PeerBundleAnswer(exchange, count: messages.count), to: executor)
+    for (place, message) in messages.enumerated() {
+      host.answer(message, on: executor) { answer.value.send($0, at: place) }
+    }
+  }
+
+  private func send(_ message: ByteBuffer, at place: Int) {
+    if answered == 0 { exchange.start(200, Headers()) }
+    answered += 1
+    var head = ByteBufferAllocator().buffer(capacity: 6)
+    head.writeInteger(UInt32(2 + message.readableBytes), endianness: .little)
+    head.writeInteger(UInt16(place), endianness: .little)
+    exchange.write(BodyChunk(unframed: head))
+    if message.readableBytes > 0 { exchange.write(BodyChunk(unframed: message)) }
+    if answered == count { exchange.finish() }
+  }
+}

@@ -1,0 +1,111 @@
+// Calls that leave in one tick, and so in one request: each is as if it had gone alone.
+import Engine
+import NIOCore
+import Samples
+import Testing
+import Wire
+
+@testable import Gateway
+
+extension TestNode {
+  /// Makes the calls in one tick; the answers come with their places.
+  fileprivate func burst(
+    _ calls: [(text: String, time: Duration)], to other: TestNode
+  ) -> AsyncStream<(place: Int, text: String)> {
+    let (answers, continuation) = AsyncStream.makeStream(of: (place: Int, text: String).self)
+    executor.execute { [self] in
+      for (place, call) in calls.enumerated() {
+        peers.call(other.id, ByteBuffer(string: call.text), within: call.time, on: executor) {
+          continuation.yield((place, $0.text))
+        }
+      }
+    }
+    return answers
+  }
+
+  /// The second answer comes behind the word on bundles.
+  fileprivate func meet(_ other: TestNode) async {
+    for _ in 0..<2 { #expect(await call(other, "hello").text == "hello") }
+    other.host.heard.withLock { $0 = [] }
+  }
+}
+
+private let long = Duration.seconds(120)
+
+struct PeerBundleTests {
+  @Test(arguments: seeds()) func `each gets its own answer, and short ones come in order`(
+    seed: UInt64
+  ) async throws {
+    try await withNodes { one, two in
+      var random = Random(seed: seed)
+      await one.meet(two)
+      for _ in 0..<10 {
+        var (calls, expected) = ([(text: String, time: Duration)](), [Int: String]())
+        for place in 0...random.below(60) {
+          let bytes = random.below(random.element(of: [1, 100, 1000, 5000, 40_000]))
+          let isAsking = random.oneIn(4)
+          let fill = String(repeating: "b", count: bytes)
+          let text = isAsking ? "bytes \(bytes) \(place)" : "\(place) \(fill)"
+          calls.append((random.oneIn(20) ? "" : text, random.oneIn(10) ? long * 2 : long))
+          expected[place] = calls[place].text.isEmpty ? "" : isAsking ? fill : text
+        }
+        var answers: [Int: String] = [:]
+        for await (place, text) in one.burst(calls, to: two).prefix(calls.count) {
+          answers[place] = text
+        }
+        #expect(answers == expected)
+        let heard = two.host.heard.withLock { heard in
+          defer { heard = [] }
+          return heard
+        }
+        let short = calls.filter { (1...16_000).contains($0.text.utf8.count) }
+          .map { String($0.text.prefix(20)) }
+        #expect(heard.count == calls.count && heard.filter(short.contains) == short)
+      }
+    }
+  }
+
+  @Test func `a hundred are one request, and none waits for another`() async throws {
+    try await withNodes { one, two in
+      await one.meet(two)
+      let before = try await two.server.counters().requestsHTTP2
+      let calls = (0..<100).map { (text: $0 == 7 ? "never" : "call \($0)", time: long) }
+      var answers = one.burst(calls, to: two).makeAsyncIterator()
+      for place in calls.indices where place != 7 {
+        #expect(await answers.next()?.text == "call \(place)")
+      }
+      #expect(try await two.server.counters().requestsHTTP2 == before + 1)
+      one.peers.know([:])
+      let last = try #require(await answers.next())
+      #expect(last.place == 7 && last.text == "lost")
+    }
+  }
+
+  @Test func `each has its own time`() async throws {
+    try await withNodes { one, two in
+      await one.meet(two)
+      let brief = Duration.milliseconds(50)
+      let calls = [("later", long), ("never", brief), ("never", brief), ("later", long)]
+      var answers: [Int: String] = [:]
+      for await (place, text) in one.burst(calls, to: two).prefix(4) { answers[place] = text }
+      #expect(answers[0] == "later" && answers[3] == "later")
+      // On a busy machine the time may be up before they have left.
+      for place in 1...2 { #expect(["lost", "unreachable"].contains(answers[place])) }
+    }
+  }
+
+  @Test func `nothing is done for a stranger, or of a bundle that is not whole`() async throws {
+    try await withNodes { _, two in
+      let first: [UInt8] = [2, 0, 0, 0, 104, 105]
+      var raw = try RawNode(two)
+      #expect(try !raw.ask(PeerPath.calls, first).isOK)
+      let proof = try raw.greet().proof
+      #expect(try raw.ask(PeerPath.proof, proof).isOK)
+      for rest: [UInt8] in [[1], [2, 0, 0, 0, 104], [255, 255, 255, 255]] {
+        #expect(try !raw.ask(PeerPath.calls, first + rest).isOK)
+      }
+      #expect(two.host.heard.withLock { $0.isEmpty })
+      #expect(try raw.ask(PeerPath.calls, first).body == [4, 0, 0, 0, 0, 0, 104, 105])
+    }
+  }
+}
