@@ -37,7 +37,6 @@ public final class EmbeddedStore: LogStore {
     var store: [Lane] = []
     for (index, lane) in opened.enumerated() {
       let checkpointExecutor = blocking("checkpoint-\(index)")
-      checkpointExecutor.giveWay()
       let parts = Lane.Parts(
         number: lane.number, salt: opening.salt, options: options, disk: disk, time: time,
         executor: lanes[index], committer: blocking("commit-\(index)"),

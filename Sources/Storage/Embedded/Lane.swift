@@ -572,7 +572,7 @@ extension Lane {
       return
     }
     checkpointing.isRunning = true
-    parts.checkpointExecutor.execute {
+    inBackground {
       let start = time.monotonic
       let result: Result<CheckpointOutcome, CheckpointFailure>
       do throws(CheckpointFailure) {
@@ -582,6 +582,17 @@ extension Lane {
       }
       let spent = time.monotonic - start
       lane.executor.execute { lane.value.checkpointed(result, spent) }
+    }
+  }
+
+  /// Appends come first where processors are short, unless that would end with a full log: with the tenth of a core
+  /// that is left then, a checkpoint of thousands of shards takes half a minute.
+  private func inBackground(_ job: @escaping @Sendable () -> Void) {
+    let shards = max(dirty.count, checkpointing.shards.count + checkpointing.removing.count)
+    if shards <= Self.fewShards, log.bytesInUse <= options.walFilesPerLane * log.fileBytes / 2 {
+      parts.checkpointExecutor.executeGivingWay(job)
+    } else {
+      parts.checkpointExecutor.execute(job)
     }
   }
 
@@ -740,7 +751,7 @@ extension Lane {
     let taken = Set(log.files.map(\.slot))
     let slot = (0...).first { !taken.contains($0) }!
     let (disk, number, bytes, lane) = (parts.disk, parts.number, log.fileBytes, confined)
-    parts.checkpointExecutor.execute {
+    inBackground {
       let result: Result<SharedFile, DiskError>
       do throws(DiskError) {
         result = .success(try LaneLog.makeFile(disk, lane: number, slot: slot, bytes: bytes))

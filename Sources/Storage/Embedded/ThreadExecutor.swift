@@ -88,9 +88,22 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     pthread_join(thread, nil)
   }
 
-  public func giveWay() {
-    // Linux has a priority for each thread; 0 is the one that asks. Where it may not be lowered, it stays.
-    execute { _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, 10) }
+  /// On a thread of its own, which this one waits for: a priority that was lowered may not be raised again.
+  public func executeGivingWay(_ job: @escaping @Sendable () -> Void) {
+    execute {
+      withUnsafePointer(to: job) { pointer in
+        var helper = pthread_t()
+        let failure = pthread_create(
+          &helper, nil,
+          { job in
+            // Linux has a priority for each thread; 0 is the one that asks.
+            _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, 10)
+            job!.assumingMemoryBound(to: Job.self).pointee()
+            return nil
+          }, UnsafeMutableRawPointer(mutating: pointer))
+        if failure == 0 { pthread_join(helper, nil) } else { job() }
+      }
+    }
   }
 
   private func cancelTimer(_ id: UInt64) {

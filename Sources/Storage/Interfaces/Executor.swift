@@ -13,13 +13,13 @@ public protocol Executor: AnyObject, Sendable {
   func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void) -> ScheduledJob
   /// Says what the job that runs is doing, in case that it takes too long. On this executor.
   func note(_ work: StaticString)
-  /// From now on its jobs leave the processors to whom somebody waits for.
-  func giveWay()
+  /// As `execute`, for a job that leaves the processors to whom somebody waits for. It must not ask `isCurrent`.
+  func executeGivingWay(_ job: @escaping @Sendable () -> Void)
 }
 
 extension Executor {
   public func note(_ work: StaticString) {}
-  public func giveWay() {}
+  public func executeGivingWay(_ job: @escaping @Sendable () -> Void) { execute(job) }
 
   /// Runs `job` now if this is the place, else queues it.
   @inlinable

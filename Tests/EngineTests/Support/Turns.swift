@@ -4,6 +4,8 @@ import Synchronization
 import Wire
 
 final class Turns: Sendable {
+  /// Jobs that were to leave the processors to others.
+  let gaveWay = Atomic<Int>(0)
   fileprivate struct Timer {
     var due: Duration
     var id: Int
@@ -88,6 +90,11 @@ final class TurnExecutor: Executor {
 
   func execute(_ job: @escaping @Sendable () -> Void) {
     turns.state.withLock { $0.queue.append((self, job)) }
+  }
+
+  func executeGivingWay(_ job: @escaping @Sendable () -> Void) {
+    turns.gaveWay.add(1, ordering: .relaxed)
+    execute(job)
   }
 
   func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void) -> ScheduledJob {

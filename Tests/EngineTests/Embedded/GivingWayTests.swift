@@ -1,0 +1,34 @@
+// Checkpoints leave the processors to appends only while they can afford to.
+import Engine
+import Glibc
+import Synchronization
+import Testing
+
+@Suite struct `Giving way` {
+  @Test func `a checkpoint of few shards does, one of many does not`() throws {
+    let bench = StoreBench()
+    try bench.open { $0.walFileBytes = 1 << 20 }
+    let owners = try (1...100).map { try bench.owner($0) }
+    for (count, gaveWay) in [(100, 0), (3, 1), (100, 0)] {
+      for owner in owners.prefix(count) { #expect(bench.append(owner, ["1"]) == nil) }
+      let before = bench.turns.gaveWay.load(ordering: .relaxed)
+      bench.makeCheckpoint()
+      #expect(bench.turns.gaveWay.load(ordering: .relaxed) == before + gaveWay)
+    }
+  }
+
+  @Test func `the jobs behind one that does wait for it, and have their priority`() async {
+    let thread = ThreadExecutor(name: "giving way")
+    defer { thread.stop() }
+    let (priorities, told) = AsyncStream.makeStream(of: Int32.self)
+    let tell: @Sendable () -> Void = {
+      told.yield(getpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0))
+    }
+    thread.execute(tell)
+    thread.executeGivingWay(tell)
+    thread.execute(tell)
+    var seen: [Int32] = []
+    for await priority in priorities.prefix(3) { seen.append(priority) }
+    #expect(seen[1] >= 10 && seen[2] == seen[0])
+  }
+}
