@@ -50,12 +50,6 @@ final class MessageReader: LiveReader {
   func start() {
     hub.add(self)
     exchange.onClose = { [self] in leave() }
-    exchange.onInputEnd = { [self] in
-      // Nobody half-closes an event stream and still reads it.
-      guard case .attaching = phase else { return }
-      leave()
-      request.fail(.stopping)
-    }
     var options = ConsumerOptions(
       name: query.consumer, kind: .sse, share: query.share, credit: Self.deliveriesMax)
     options.bytesMax = Self.deliveryBytesMax
@@ -83,7 +77,6 @@ final class MessageReader: LiveReader {
   }
 
   private func begin() {
-    exchange.onInputEnd = nil
     request.start(200, ReadForm.events.liveHeaders)
     exchange.onDrain = { [self] in proceed() }
     let name = subscription.name
@@ -189,7 +182,6 @@ final class MessageReader: LiveReader {
     hub.remove(self)
     exchange.onDrain = nil
     exchange.onClose = nil
-    exchange.onInputEnd = nil
   }
 }
 

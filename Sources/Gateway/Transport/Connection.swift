@@ -1,19 +1,10 @@
-// The socket's side of a connection: bytes between a channel, TLS and the protocol above, and nothing they should know.
-import Glibc
+// One client connection: moves bytes between a channel, TLS and an HTTP session, and closes without losing output.
 import NIOCore
 
+/// `ConnectionState` describes the lifecycle and its invariants.
 final class Connection: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
   typealias OutboundOut = ByteBuffer
-
-  /// Why a connection is not read.
-  struct Pause: OptionSet {
-    let rawValue: UInt8
-    /// The peer does not take what is sent.
-    static let output = Pause(rawValue: 1)
-    /// Enough of its requests wait for answers.
-    static let requests = Pause(rawValue: 2)
-  }
 
   private enum Session {
     /// The first bytes, from which it will be seen what the peer speaks.
@@ -23,31 +14,22 @@ final class Connection: ChannelInboundHandler {
     case gone
   }
 
-  private enum Closing {
-    case no
-    /// Once what is written has been sent.
-    case afterFlush
-    /// Nothing more is sent; what comes is dropped until the peer closes or time is up.
-    case lingering
-    case closed
-  }
-
   let loop: LoopState
   let id: UInt64
   private var context: ChannelHandlerContext?
   /// The context's, three objects nearer.
   private var channel: (any Channel)?
-  /// The channel's, which closes it. Asking for it takes longer than an answer does.
-  private var socket: NIOBSDSocket.Handle?
+  /// The channel's descriptor, cached because looking it up costs more than sending a small response.
+  private var descriptor: NIOBSDSocket.Handle?
   private var session = Session.sniffing(ByteBuffer())
   private var tls: TLSSession?
-  private var closing = Closing.no
-  var isClosed: Bool { if case .closed = closing { true } else { false } }
-  private var hasInputEnded = false
-  /// An answer was given before the request was read to its end: the peer gets time to read it.
-  var lingers = false
+  private var state = ConnectionState.open
+  /// Whether the session may still process requests.
+  var isServing: Bool { state.isServing }
   private var isRefused = false
-  private var paused: Pause = []
+  /// The channel holds more than its high watermark, because the peer is not reading fast enough.
+  private(set) var isOutputBlocked = false
+  private var isReadingPaused = false
   /// Read in this tick, and not looked at yet.
   private var incoming: ByteBuffer?
   /// Small writes, together.
@@ -61,12 +43,9 @@ final class Connection: ChannelInboundHandler {
   private var wakeTick = UInt64.max
   private var wakeStamp: UInt64 = 0
   private var openTick: UInt64 = 0
-  private var lingerEnd: UInt64 = 0
-  /// Bytes given to the channel, and how many of them had been sent when the clock was last looked at.
+  /// The total of bytes given to the channel or straight to the socket.
   private var queuedBytes = 0
-  private var sentBytesSeen = 0
-  private var queuedBytesSeen = 0
-  private var sentSeenTick: UInt64 = 0
+  private var progress = SendProgress()
   /// This connection's part of the loop's `heldAnswerBytes`.
   private var heldAnswerBytes = 0
 
@@ -80,13 +59,16 @@ final class Connection: ChannelInboundHandler {
   private(set) lazy var clientName = tls?.peerName
   var remoteAddress: SocketAddress? { context?.channel.remoteAddress }
 
+  /// nil once the channel has closed the descriptor, and for channels without one.
+  var socket: TCPSocket? {
+    guard let descriptor, let channel, channel.isActive else { return nil }
+    return TCPSocket(descriptor: descriptor)
+  }
+
   /// See `Exchange.hasHungUp`.
   var hasHungUp: Bool {
-    guard let context, context.channel.isActive, !hasInputEnded else { return true }
-    guard let socket else { return false }
-    // POLLRDHUP, which Glibc's module hides: known before what is still to be read has been.
-    var asked = pollfd(fd: socket, events: 0x2000, revents: 0)
-    return poll(&asked, 1, 0) == 1
+    guard state.acceptsInput, let channel, channel.isActive else { return true }
+    return socket?.hasPeerFinished ?? false
   }
 
   /// See `Caller.binding`.
@@ -99,11 +81,10 @@ final class Connection: ChannelInboundHandler {
   func channelActive(context: ChannelHandlerContext) {
     self.context = context
     channel = context.channel
-    socket = try? context.pipeline.syncOperations.withUnsafeTransportIfAvailable { $0 }
+    descriptor = try? context.pipeline.syncOperations.withUnsafeTransportIfAvailable { $0 }
     openTick = loop.tick
-    sentSeenTick = loop.tick
     let isAdmitted = loop.opened(self)
-    wake(at: loop.tick + loop.ticks(loop.limits.headTime))
+    wake(at: loop.tick + loop.ticks(min(loop.limits.headTime, loop.limits.writeStallTime)))
     if !isAdmitted { refuse() }
   }
 
@@ -142,7 +123,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   private func take(_ bytes: ByteBuffer) {
-    guard case .no = closing else { return }
+    guard state.acceptsInput else { return }
     guard let tls else {
       received(bytes)
       return
@@ -158,10 +139,11 @@ final class Connection: ChannelInboundHandler {
     case .handshaking, .established: break
     case .ended: inputEnded()
     case .failed:
-      if case .sniffing = session { loop.counters.tlsHandshakesFailed += 1 }
-      loop.logger.debug("TLS ended", metadata: ["reason": "\(TLSContext.lastError())"])
-      // An alert may be waiting.
-      closeAfterFlush()
+      loop.logger.debug("TLS failed", metadata: ["reason": "\(TLSContext.lastError())"])
+      guard case .sniffing = session else { return abort() }
+      loop.counters.tlsHandshakesFailed += 1
+      // The alert that explains the failure is still to be sent.
+      close()
     }
   }
 
@@ -214,13 +196,16 @@ final class Connection: ChannelInboundHandler {
   func channelReadComplete(context: ChannelHandlerContext) {}
 
   func channelWritabilityChanged(context: ChannelHandlerContext) {
-    let isWritable = context.channel.isWritable
-    if isWritable { recountHeld() }
-    setPaused(.output, !isWritable)
-    guard isWritable, case .no = closing else { return }
+    isOutputBlocked = !context.channel.isWritable
+    if !isOutputBlocked { recountHeld() }
+    notifyWritability()
+  }
+
+  private func notifyWritability() {
+    guard state.isServing else { return }
     switch session {
-    case .http1(let session): session.drained()
-    case .http2(let session): session.drained()
+    case .http1(let session): session.writabilityChanged()
+    case .http2(let session): session.writabilityChanged()
     case .sniffing, .gone: break
     }
   }
@@ -232,17 +217,14 @@ final class Connection: ChannelInboundHandler {
   }
 
   private func inputEnded() {
-    if hasInputEnded { return }
-    hasInputEnded = true
-    switch closing {
-    case .lingering: abort()
-    case .afterFlush, .closed: break
-    case .no:
-      switch session {
-      case .http1(let session): session.inputEnded()
-      case .http2(let session): session.inputEnded()
-      case .sniffing, .gone: abort()
-      }
+    guard state.endInput() else {
+      if state.isOutputComplete { closeIfDelivered() }
+      return
+    }
+    switch session {
+    case .http1(let session): session.inputEnded()
+    case .http2(let session): session.inputEnded()
+    case .sniffing, .gone: close()
     }
   }
 
@@ -253,7 +235,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   func channelInactive(context: ChannelHandlerContext) {
-    closing = .closed
+    state.channelClosed()
     incoming = nil
     outgoing = ByteBuffer()
     holdAnswer(-heldAnswerBytes)
@@ -273,7 +255,7 @@ final class Connection: ChannelInboundHandler {
 
   /// Appends to what will be sent at the end of the loop's tick.
   func write(_ body: (inout ByteBuffer) -> Void) {
-    if isClosed { return }
+    guard state.acceptsOutput else { return }
     if isOutgoingShared { pushOutgoing() }
     append(body)
     markDirty()
@@ -289,12 +271,12 @@ final class Connection: ChannelInboundHandler {
 
   /// Whether the peer takes what is sent, and less than `bytes` wait to be tried.
   func mayWrite(upTo bytes: Int) -> Bool {
-    !paused.contains(.output) && outgoing.readableBytes < bytes
+    !isOutputBlocked && outgoing.readableBytes < bytes
   }
 
   /// Sends a buffer that others may share, without copying it.
   func send(_ buffer: ByteBuffer) {
-    if isClosed { return }
+    guard state.acceptsOutput else { return }
     pushOutgoing()
     if buffer.readableBytes > Self.smallBytes {
       if let bytes = encrypted(buffer) { queue(bytes) }
@@ -335,11 +317,7 @@ final class Connection: ChannelInboundHandler {
   /// Gives a small answer straight to the socket: the channel's own bookkeeping would cost as much as the answer. What
   /// is not taken, and whatever is wrong with the socket, is left to the channel.
   private func writeThrough(_ buffer: inout ByteBuffer) {
-    // A channel that is active has not closed its socket.
-    guard let socket, let channel, channel.isActive else { return }
-    let sent = buffer.withUnsafeReadableBytes {
-      Glibc.send(socket, $0.baseAddress, $0.count, CInt(MSG_NOSIGNAL))
-    }
+    let sent = socket?.send(buffer) ?? 0
     guard sent > 0 else { return }
     buffer.moveReaderIndex(forwardBy: sent)
     queuedBytes += sent
@@ -364,17 +342,18 @@ final class Connection: ChannelInboundHandler {
     loop.markDirty(self)
   }
 
-  /// Called once at the end of a tick in which something was written.
+  /// Sends what was written. Called once at the end of each event-loop iteration that marked the connection dirty.
   func flush() {
     isDirty = false
-    guard let context else { return }
-    var isFull = false
+    guard let context, state.acceptsOutput else { return }
+    var batchBytesMax = loop.limits.unsentBytesMax
     if case .http2(let session) = session {
       session.pump()
-      isFull = outgoing.readableBytes >= HTTP2Session.pumpBytesMax
+      batchBytesMax = session.pumpBytesMax
     }
+    let wasFull = outgoing.readableBytes >= batchBytesMax
     let isOwn = !isOutgoingShared && tls == nil
-    // Also what TLS has to say by itself.
+    // TLS may have output of its own, such as handshake messages.
     if var last = takeOutgoing() ?? tls?.takeOutgoing() {
       if !isChannelHolding { writeThrough(&last) }
       if last.readableBytes > 0 { queue(last) } else if isOwn { loop.keep(last) }
@@ -384,8 +363,10 @@ final class Connection: ChannelInboundHandler {
       recountHeld()
       isChannelHolding = channelUnsentBytes > 0
     }
-    if isFull, !paused.contains(.output) { markDirty() }
-    if case .afterFlush = closing { finishClosing() }
+    // The session stopped at a full batch. If the socket took it all, no channel event will resume the session.
+    if wasFull, !isOutputBlocked { notifyWritability() }
+    // Flushing can make the session write more. That marks the connection dirty, and the next flush sends it.
+    if !isDirty, state.drain != nil { finishOutput() }
   }
 
   private var channelUnsentBytes: Int {
@@ -398,7 +379,7 @@ final class Connection: ChannelInboundHandler {
   /// Bytes that the peer's side has not taken. What the channel holds below its watermark, a quarter of what a
   /// connection may leave unsent, does not count: asking for it costs a fan-out a part of every delivery.
   var unsentBytes: Int {
-    outgoing.readableBytes + (paused.contains(.output) ? channelUnsentBytes : 0)
+    outgoing.readableBytes + (isOutputBlocked ? channelUnsentBytes : 0)
   }
 
   /// Runs `job` later in this tick, outside whatever is running now.
@@ -406,68 +387,95 @@ final class Connection: ChannelInboundHandler {
     loop.eventLoop.assumeIsolated().execute(job)
   }
 
-  func setPaused(_ why: Pause, _ isPaused: Bool) {
-    let was = paused.isEmpty
-    if isPaused { paused.insert(why) } else { paused.remove(why) }
-    if paused.isEmpty == was { return }
-    guard let context else { return }
-    try? context.channel.syncOptions?.setOption(.autoRead, value: paused.isEmpty)
-  }
-
-  /// Has the system ask a silent peer whether it is still there: a minute after its last word, then every ten seconds.
-  /// One that never answers is gone after two minutes.
-  func keepAlive() {
-    guard let options = context?.channel.syncOptions else { return }
-    for (option, value) in [(TCP_KEEPIDLE, 60), (TCP_KEEPINTVL, 10), (TCP_KEEPCNT, 6)] {
-      try? options.setOption(
-        .tcpOption(NIOBSDSocket.Option(rawValue: option)), value: SocketOptionValue(value))
-    }
-    try? options.setOption(.socketOption(.so_keepalive), value: 1)
+  /// Stops or resumes reading from the socket. A connection that is closing always reads, to discard its input.
+  func setReadingPaused(_ isWanted: Bool) {
+    let isPaused = isWanted && state.isServing
+    if isPaused == isReadingPaused { return }
+    isReadingPaused = isPaused
+    try? context?.channel.syncOptions?.setOption(.autoRead, value: !isPaused)
   }
 
   // MARK: Closing
 
-  /// Closes when all that was written has been sent; if `lingers`, gives the peer time to read it.
-  func closeAfterFlush() {
-    guard case .no = closing else { return }
-    closing = .afterFlush
+  /// Closes gracefully: the peer receives everything that was written, however slowly it reads.
+  /// - Parameter expectsInput: the peer may still be sending, so it also gets `lingerTime` to read the response.
+  func close(expectsInput: Bool = false) {
+    guard state.beginDrain(expectsInput: expectsInput) else { return }
+    setReadingPaused(false)
     markDirty()
   }
 
-  private func finishClosing() {
-    guard let context else { return }
-    closing = .lingering
-    if let tls {
-      tls.end()
-      if let ciphertext = tls.takeOutgoing() { queue(ciphertext) }
-      context.flush()
-    }
-    lingerEnd =
-      loop.tick + loop.ticks(lingers ? loop.limits.lingerTime : loop.limits.writeStallTime)
-    wake(at: lingerEnd)
-    let sent = context.eventLoop.makePromise(of: Void.self)
-    sent.futureResult.assumeIsolated().whenComplete { _ in
-      if self.hasInputEnded || !self.lingers { self.abort() }
-    }
-    // What comes from here on is dropped, not held back.
-    paused = []
-    try? context.channel.syncOptions?.setOption(.autoRead, value: true)
-    context.close(mode: .output, promise: sent)
-  }
-
-  /// Closes now, whatever is unsent.
+  /// Closes now. The peer gets a reset unless all output has already reached the kernel.
   func abort() {
-    if isClosed { return }
-    closing = .closed
+    if state.isFinal { return }
+    state.terminate()
+    if case .aborted = state { socket?.setResetsOnClose(true) }
     context?.close(mode: .all, promise: nil)
   }
 
+  /// Ends the output and waits until the channel has handed all of it to the kernel.
+  private func finishOutput() {
+    guard let context else { return }
+    assert(outgoing.readableBytes == 0, "output was left behind by the last flush")
+    state.advanceDrain(to: .sending)
+    tls?.end()
+    if let closeNotify = tls?.takeOutgoing() { queue(closeNotify) }
+    guard isChannelHolding else { return outputReachedKernel() }
+    // The channel completes writes in order, so an empty write completes after all others.
+    context.writeAndFlush(wrapOutboundOut(ByteBuffer())).assumeIsolated().whenSuccess {
+      self.later { self.outputReachedKernel() }
+    }
+  }
+
+  private func outputReachedKernel() {
+    guard let context, let drain = state.drain else { return }
+    state.advanceDrain(to: .delivering)
+    socket?.setResetsOnClose(false)
+    // SwiftNIO closes a socket once both directions have ended, so a half-closed peer gets its FIN after delivery.
+    let isDelivered = undeliveredBytes(drain) == 0
+    if !drain.hasInputEnded { context.close(mode: .output, promise: nil) }
+    if isDelivered { outputDelivered() } else { awaitDelivery(after: .milliseconds(2)) }
+  }
+
+  /// The bytes in the kernel that closing the socket could still lose. Once the peer's input has ended, nothing can
+  /// provoke a reset, and the kernel retransmits reliably by itself.
+  private func undeliveredBytes(_ drain: ConnectionState.Drain) -> Int {
+    (drain.hasInputEnded ? socket?.untransmittedBytes : socket?.unacknowledgedBytes) ?? 0
+  }
+
+  /// Polls with backoff, because the kernel has no event for an empty send buffer.
+  private func awaitDelivery(after delay: Duration) {
+    loop.eventLoop.assumeIsolated().scheduleTask(in: .nanoseconds(delay.nanoseconds)) {
+      [weak self] in
+      guard let self else { return }
+      closeIfDelivered()
+      if case .delivering = state.drain?.step {
+        awaitDelivery(after: min(delay * 2, loop.limits.tick))
+      }
+    }
+  }
+
+  private func closeIfDelivered() {
+    if let drain = state.drain, undeliveredBytes(drain) == 0 { outputDelivered() }
+  }
+
+  private func outputDelivered() {
+    guard let drain = state.drain else { return }
+    guard drain.expectsInput, !drain.hasInputEnded else { return abort() }
+    guard case .delivering = drain.step else { return }
+    let end = loop.tick + loop.ticks(loop.limits.lingerTime)
+    state.advanceDrain(to: .lingering(untilTick: end))
+    wake(at: end)
+  }
+
+  /// The server is stopping: the session finishes the requests in flight and then closes.
   func drain() {
     takeIncoming()
+    guard state.isServing else { return }
     switch session {
     case .http1(let session): session.drain()
     case .http2(let session): session.drain()
-    case .sniffing, .gone: abort()
+    case .sniffing, .gone: close()
     }
   }
 
@@ -485,46 +493,42 @@ final class Connection: ChannelInboundHandler {
     guard stamp == wakeStamp, context != nil else { return }
     wakeTick = .max
     let now = loop.tick
-    switch closing {
-    case .closed: return
-    case .lingering:
-      if now >= lingerEnd { abort() } else { wake(at: lingerEnd) }
-      return
-    case .no, .afterFlush: break
+    if state.isFinal { return }
+    if case .lingering(let end) = state.drain?.step {
+      return now >= end ? abort() : wake(at: end)
     }
-    if isWriteStalled(now) {
+    if isOutputStalled(now) {
       loop.counters.connectionsBroken += 1
-      abort()
-      return
+      return abort()
     }
-    var next = now + loop.ticks(loop.limits.writeStallTime)
-    switch session {
-    case .http1(let session): next = min(next, session.due())
-    case .http2(let session): next = min(next, session.due())
-    case .sniffing:
-      let end = openTick + loop.ticks(loop.limits.headTime)
-      if now >= end { abort() }
-      next = min(next, end)
-    case .gone: break
-    }
+    var next = min(progress.deadlineTick, now + loop.ticks(loop.limits.writeStallTime))
+    if state.isServing { next = min(next, checkSessionTimeouts(now)) }
     wake(at: max(next, now + 1))
   }
 
-  /// Whether bytes wait and too few have gone within the time limit.
-  private func isWriteStalled(_ now: UInt64) -> Bool {
-    recountHeld()
-    let unsent = channelUnsentBytes
-    let sent = queuedBytes - unsent
-    let time = loop.limits.writeStallTime
-    // What waited at the last look has all gone, or enough of it.
-    let moves =
-      sent >= queuedBytesSeen || sent - sentBytesSeen >= loop.limits.bytesWanted(within: time)
-    if unsent == 0 || moves {
-      sentBytesSeen = sent
-      queuedBytesSeen = queuedBytes
-      sentSeenTick = now
-      return false
+  /// Returns the tick of the session's next timeout.
+  private func checkSessionTimeouts(_ now: UInt64) -> UInt64 {
+    switch session {
+    case .http1(let session): return session.due()
+    case .http2(let session): return session.due()
+    case .sniffing:
+      let end = openTick + loop.ticks(loop.limits.headTime)
+      if now >= end { close() }
+      return end
+    case .gone: return .max
     }
-    return now - sentSeenTick >= loop.ticks(time)
+  }
+
+  /// Progress is what the peer has acknowledged. The channel's own count moves only once per third of the kernel's send
+  /// buffer, which can be more than a megabyte.
+  private func isOutputStalled(_ now: UInt64) -> Bool {
+    recountHeld()
+    let channelBytes = channelUnsentBytes
+    let kernelBytes = socket?.unacknowledgedBytes ?? 0
+    // Output that is entirely in the kernel costs the server no memory, so it only limits how long a close waits.
+    let isWaiting = channelBytes > 0 || state.isOutputComplete
+    return progress.isStalled(
+      deliveredBytes: queuedBytes - channelBytes - kernelBytes,
+      waitingBytes: isWaiting ? channelBytes + kernelBytes : 0, now: now, limits: loop.limits)
   }
 }

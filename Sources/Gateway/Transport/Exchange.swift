@@ -251,8 +251,8 @@ public protocol Exchange: AnyObject {
   func write(_ chunk: BodyChunk)
   /// Ends a streamed answer.
   func finish()
-  /// Breaks a streamed answer off so that the client sees it is not whole: HTTP/1.1 closes without the last chunk,
-  /// HTTP/2 resets the stream.
+  /// Ends a streamed response so that the client sees that it is incomplete. HTTP/1.0 resets the connection, HTTP/1.1
+  /// closes it without the last chunk, and HTTP/2 resets the stream.
   func abort()
 
   /// Why a large answer would be refused by now: so many wait to be taken. Asked by whoever is about to make one.
@@ -361,9 +361,7 @@ public final class OpenBody {
   }
 
   /// Bodies hold much of what they may together.
-  var isMemoryShort: Bool {
-    loop.map { $0.counters.heldBodyBytes > $0.heldBodyBytesMax / 2 } ?? false
-  }
+  var isMemoryShort: Bool { loop?.isBodyMemoryShort ?? false }
 
   func add(_ piece: ByteBuffer) {
     let bytes = piece.readableBytes

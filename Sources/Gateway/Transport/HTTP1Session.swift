@@ -24,6 +24,8 @@ final class HTTP1Session {
   private(set) var isInputOver = false
   private(set) var hasInputEnded = false
   private(set) var isDraining = false
+  /// A request was rejected before its end, so the client may still be sending it.
+  private var hasUnreadInput = false
   /// When the phase that `due` looks at began, and what had come by then.
   private var phaseStart: UInt64
   private var bodyBytesSeen = 0
@@ -98,7 +100,7 @@ final class HTTP1Session {
   private func rest() {
     loop.eventLoop.assumeIsolated().execute { [self] in
       isProcessing = false
-      if !connection.isClosed { process() }
+      if connection.isServing { process() }
     }
   }
 
@@ -112,7 +114,8 @@ final class HTTP1Session {
   }
 
   private var mayTakeMore: Bool {
-    if let receiving { return receiving.openBody?.hasRoom ?? true }
+    // After the end of input, the rest of an upload is in memory already, and backpressure has no purpose.
+    if let receiving { return hasInputEnded || receiving.openBody?.hasRoom ?? true }
     // Answers that nobody takes are waited for, or one read's requests could ask for any number of pages.
     let bytesMax = loop.limits.unsentBytesMax
     guard connection.mayWrite(upTo: bytesMax), heldBytes < bytesMax else { return false }
@@ -169,12 +172,13 @@ final class HTTP1Session {
     body.onRoom = { [weak self] in
       guard let self else { return }
       connection.later { [weak self] in
-        guard let self, !connection.isClosed else { return }
-        if inbound.readableBytes > 0 || hasInputEnded { process() } else { updateReading() }
+        guard let self, connection.isServing else { return }
+        // Even without input: the parser may not have reported the end of the body yet.
+        process()
       }
     }
-    // It may say nothing for days: whether it is still there is asked below HTTP.
-    connection.keepAlive()
+    // An upload may be silent for days, so only TCP can detect that its client is gone.
+    connection.socket?.enableKeepAlive()
     return body
   }
 
@@ -193,7 +197,7 @@ final class HTTP1Session {
     isInputOver = true
     receiving = nil
     exchange.closes = true
-    connection.lingers = true
+    hasUnreadInput = true
   }
 
   private func bodyPiece(_ range: Range<Int>) {
@@ -335,10 +339,7 @@ final class HTTP1Session {
       count -= 1
       if exchange.closes {
         dropAll()
-        isInputOver = true
-        inbound = ByteBuffer()
-        connection.closeAfterFlush()
-        return
+        return close()
       }
       if let next = first {
         for buffer in next.held { connection.send(buffer) }
@@ -353,35 +354,44 @@ final class HTTP1Session {
     if first == nil {
       phaseStart = loop.tick
       if (hasInputEnded && inbound.readableBytes == 0) || (isDraining && !parser.isMidRequest) {
-        connection.closeAfterFlush()
-        return
+        return close()
       }
     }
     if inbound.readableBytes > 0 { process() } else { updateReading() }
   }
 
   private func updateReading() {
-    connection.setPaused(.requests, !isInputOver && !mayTakeMore)
+    connection.setReadingPaused(!isInputOver && !mayTakeMore)
   }
 
-  // MARK: The connection's fate
+  // MARK: Connection lifecycle
 
-  /// The peer took what was unsent.
-  func drained() {
+  private func close() {
+    let expectsInput = hasUnreadInput || inbound.readableBytes > 0
+    isInputOver = true
+    inbound = ByteBuffer()
+    connection.close(expectsInput: expectsInput)
+  }
+
+  func writabilityChanged() {
+    if connection.isOutputBlocked { return updateReading() }
+    // The time in which the server did not read must not count against the client's next request.
+    if receiving == nil { phaseStart = loop.tick }
     if let exchange = first, exchange.phase == .streaming { exchange.onDrain?() }
     if inbound.readableBytes > 0 || hasInputEnded { process() } else { updateReading() }
   }
 
-  /// The peer will send no more, but may still read.
+  /// The peer will send no more, but may still read. The requests that it sent before get their responses.
   func inputEnded() {
     hasInputEnded = true
-    if let exchange = first, exchange.phase == .streaming, exchange.isEventStream {
-      connection.abort()
-    } else {
-      // Requests that wait for their turn came before the end, and are still answered.
-      if isInputOver { cutOff() } else { process() }
-      notifyInputEnd()
+    // A client that has closed its socket looks the same until it is sent something, to which it replies with a reset.
+    if let exchange = first, exchange.phase == .streaming, exchange.isEventStream,
+      exchange.isAtLineStart
+    {
+      write(exchange, BodyChunk { $0.writeStaticString(":\n") })
     }
+    if isInputOver { cutOff() } else { process() }
+    notifyInputEnd()
   }
 
   private func notifyInputEnd() {
@@ -418,14 +428,12 @@ final class HTTP1Session {
       return
     }
     // The last answer may still be on its way to the socket.
-    if first == nil { connection.closeAfterFlush() }
+    if first == nil { close() }
   }
 
   func drain() {
     isDraining = true
-    if first == nil, !parser.isMidRequest, inbound.readableBytes == 0 {
-      connection.closeAfterFlush()
-    }
+    if first == nil, !parser.isMidRequest, inbound.readableBytes == 0 { close() }
   }
 
   /// The connection is gone.
@@ -489,7 +497,9 @@ final class HTTP1Session {
       phaseStart = now
       return now + loop.ticks(limits.bodyStallTime)
     }
-    if first != nil || isInputOver { return now + loop.ticks(limits.idleTime) }
+    if first != nil || isInputOver || connection.isOutputBlocked {
+      return now + loop.ticks(limits.idleTime)
+    }
     if inbound.readableBytes > 0 || parser.isMidRequest {
       let end = phaseStart + loop.ticks(limits.headTime)
       if now < end { return end }
@@ -498,7 +508,7 @@ final class HTTP1Session {
     }
     let end = phaseStart + loop.ticks(limits.idleTime)
     if now < end { return end }
-    connection.closeAfterFlush()
+    close()
     return now + 1
   }
 }
@@ -591,19 +601,28 @@ extension HTTP1Session {
     let hasLength = headers["content-length"] != nil
     var framing = HTTP1AnswerFraming.none
     if !hasLength, status != 204, status != 304 {
-      if exchange.isHTTP10 { exchange.closes = true } else { framing = .chunked }
+      if exchange.isHTTP10 {
+        exchange.closes = true
+        // A FIN ends this body, so the kernel must not send one if the process is killed midway.
+        connection.socket?.setResetsOnClose(true)
+      } else {
+        framing = .chunked
+      }
     }
     if case .chunked = framing { exchange.isChunked = true }
     exchange.isEventStream =
       exchange.sendsBody && (headers["content-type"]?.hasPrefix("text/event-stream") ?? false)
     writeHead(exchange, status, headers, framing)
     exchange.phase = .streaming
-    if exchange.isEventStream, hasInputEnded { connection.abort() }
   }
 
   func write(_ exchange: HTTP1Exchange, _ chunk: BodyChunk) {
     if !exchange.sendsBody { return }
     exchange.bodyBytesSent += chunk.bytes.readableBytes
+    if exchange.isEventStream {
+      let lastByte = chunk.bytes.getInteger(at: chunk.bytes.writerIndex - 1, as: UInt8.self)
+      exchange.isAtLineStart = lastByte == UInt8(ascii: "\n")
+    }
     send(exchange.isChunked ? chunk.chunked : chunk.bytes, of: exchange)
   }
 
@@ -612,9 +631,8 @@ extension HTTP1Session {
     complete(exchange)
   }
 
-  /// Ends the connection behind what was written, without the last chunk.
+  /// Makes the failure visible: a chunked body lacks its last chunk, and any other body ends with a reset.
   func breakOff(_ exchange: HTTP1Exchange) {
-    // An answer that ends with the connection anyway can only be cut.
     if !exchange.isChunked { return connection.abort() }
     exchange.closes = true
     complete(exchange)
@@ -631,119 +649,5 @@ extension HTTP1Session {
       exchange.requestID
     }
     advance()
-  }
-}
-
-// MARK: - One exchange
-//
-// A request that came by HTTP/1.x and its answer, held back while earlier ones of its connection are unanswered.
-
-final class HTTP1Exchange: Exchange {
-  enum Phase {
-    /// Its body is still coming in.
-    case receiving
-    /// With its handler.
-    case handling
-    case streaming
-    case finished
-  }
-
-  private(set) var request: RequestHead
-  var body = ByteBuffer()
-  let eventLoop: any EventLoop
-  var phase = Phase.receiving
-  /// The one behind it on its connection.
-  var next: HTTP1Exchange?
-  /// Nil once the answer is finished or the client is gone.
-  var session: HTTP1Session?
-  let requestIDBits: UInt64
-  let keepsAlive: Bool
-  let isHTTP10: Bool
-  let isHEAD: Bool
-  /// Answered before its body came, which is dropped.
-  var isAnsweredEarly = false
-  var openBody: OpenBody?
-  /// It sends its body only when told to.
-  var owesContinue = false
-  /// This answer is the connection's last.
-  var closes = false
-  var isChunked = false
-  var sendsBody = true
-  /// An event stream: nobody half-closes one and still reads it.
-  var isEventStream = false
-  /// Written while earlier answers were not finished.
-  var held: [ByteBuffer] = []
-  var heldBytes = 0
-  /// Counted in the loop's budget.
-  var heldBodyBytes = 0
-  let receivedAt: NIODeadline
-  var status = 0
-  var bodyBytesSent = 0
-
-  var onDrain: (() -> Void)?
-  var onClose: (() -> Void)? {
-    didSet { if onClose != nil, session == nil, phase != .finished { closeLater() } }
-  }
-  var onInputEnd: (() -> Void)?
-
-  init(_ head: HTTP1Head, session: HTTP1Session, requestIDBits: UInt64, receivedAt: NIODeadline) {
-    request = head.request
-    keepsAlive = head.keepsAlive
-    isHTTP10 = head.isHTTP10
-    isHEAD = head.request.isHEAD
-    eventLoop = session.loop.eventLoop
-    self.session = session
-    self.requestIDBits = requestIDBits
-    self.receivedAt = receivedAt
-  }
-
-  /// The client's own name for the request, if it is sane.
-  var clientRequestID: String? { request.requestID }
-
-  var requestID: String { keptRequestID ?? clientRequestID ?? RequestID.text(requestIDBits) }
-  private var keptRequestID: String?
-
-  private(set) lazy var isBulk = session?.loop.hooks.isBulk(request) ?? false
-  var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
-  var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
-  var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
-  var unsentBytes: Int {
-    guard let session else { return 0 }
-    return session.unsentBytes(of: self)
-  }
-
-  @discardableResult
-  func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
-    guard let session else { return false }
-    precondition(phase == .handling || phase == .receiving, "an exchange was answered twice")
-    return session.respond(self, status, headers, body)
-  }
-
-  func start(_ status: Int, _ headers: Headers) {
-    guard let session else { return }
-    precondition(phase == .handling, "an exchange was answered twice")
-    session.start(self, status, headers)
-    // A stream may last for days: what it was asked with is let go.
-    keptRequestID = clientRequestID
-    request.headers = Headers()
-    session.release(self)
-  }
-
-  func write(_ chunk: BodyChunk) {
-    guard let session else { return }
-    precondition(phase == .streaming, "a piece was written outside a streamed answer")
-    session.write(self, chunk)
-  }
-
-  func finish() {
-    guard let session else { return }
-    precondition(phase == .streaming, "a streamed answer was ended twice, or before it began")
-    session.finish(self)
-  }
-
-  func abort() {
-    guard let session else { return }
-    precondition(phase == .streaming, "only a streamed answer can break off")
-    session.breakOff(self)
   }
 }

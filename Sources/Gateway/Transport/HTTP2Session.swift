@@ -2,6 +2,11 @@
 import CNghttp2
 import NIOCore
 
+/// Invariants, which keep one stream from blocking another:
+/// - Received bytes go back to the connection's flow-control window at once. Only a stream's own window holds it back.
+/// - The oldest incomplete request is never held back, so some request can always complete.
+/// - Responses take turns frame by frame, and little output is buffered below the session.
+/// - Input is read while output is blocked, so new requests and window updates always arrive.
 final class HTTP2Session: HTTP2Endpoint {
   let loop: LoopState
   /// Which lets go of this when it closes.
@@ -17,7 +22,7 @@ final class HTTP2Session: HTTP2Endpoint {
   private var headStart: UInt64 = 0
   /// Bytes of bodies that are being received or not yet answered, for this connection's share.
   var heldBytes = 0
-  private var maxWait: HTTP2Patience
+  private var floodBudget: HTTP2FloodBudget
   private var isReceiving = false
   private var isPumping = false
   private(set) var isOver = false
@@ -29,19 +34,31 @@ final class HTTP2Session: HTTP2Endpoint {
   private(set) var isNode = false
   /// When a node whose key was removed is cut off, whatever it still does.
   private var outdatedEndTick = UInt64.max
+  /// The peer has finished sending, so no window will open again.
+  private var hasInputEnded = false
+  private var isResumeScheduled = false
+  /// The total of response body bytes given to the connection.
+  private var dataBytesSent = 0
+  private var progress = SendProgress()
 
-  /// Unconsumed above it, only the oldest incomplete request's windows are opened.
+  /// Above this many buffered body bytes, the oldest incomplete request gets a head start over the others.
   static let heldBytesSoftMax = 1 << 20
+  /// How long that head start lasts while memory is plentiful. It is short because the oldest request may be slow.
+  private static let headStartTime = TimeAmount.milliseconds(100)
   static let streamWindowBytes = 128 << 10
   static let connectionWindowBytes = 1 << 20
-  /// What is handed to the connection before its socket is tried.
-  static let pumpBytesMax = 256 << 10
+  /// Input is paused while output is blocked and this many frames are queued, which only a flood achieves.
+  private static let queuedFramesMax = 1024
+
+  /// The output that one flush hands to the connection, and that the kernel may hold untransmitted. A small response
+  /// waits behind that much of a large one. Nodes have fast links and get larger batches.
+  var pumpBytesMax: Int { isNode ? 256 << 10 : 64 << 10 }
 
   init(connection: Connection, loop: LoopState) {
     self.connection = connection
     self.loop = loop
     incoming = HTTP2HeadReader(limits: loop.limits)
-    maxWait = HTTP2Patience(tick: loop.tick)
+    floodBudget = HTTP2FloodBudget(tick: loop.tick)
     idleStart = loop.tick
     super.init(loop.http2)
     submit(
@@ -51,6 +68,7 @@ final class HTTP2Session: HTTP2Endpoint {
         (NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, loop.limits.headBytesMax),
         (NGHTTP2_SETTINGS_NO_RFC7540_PRIORITIES, 1),
       ], windowBytes: Self.connectionWindowBytes)
+    connection.socket?.limitUntransmitted(to: pumpBytesMax)
     connection.markDirty()
     if loop.isDraining { drain() }
   }
@@ -77,13 +95,20 @@ final class HTTP2Session: HTTP2Endpoint {
       terminate(taken == Int(NGHTTP2_ERR_FLOODED.rawValue) ? .enhanceYourCalm : .protocolError)
       return
     }
-    if maxWait.isExhausted, !isNode {
-      loop.logger.debug("an HTTP/2 peer was told to calm down")
+    if floodBudget.isExhausted, !isNode {
+      loop.logger.debug("closed an HTTP/2 connection that sent too many control frames")
       terminate(.enhanceYourCalm)
       return
     }
     if isMidHead { connection.wake(at: headStart + loop.ticks(loop.limits.headTime)) }
+    updateReading()
     connection.markDirty()
+  }
+
+  private func updateReading() {
+    connection.setReadingPaused(
+      connection.isOutputBlocked
+        && nghttp2_session_get_outbound_queue_size(session) > Self.queuedFramesMax)
   }
 
   enum GoAwayCode: UInt32 {
@@ -94,15 +119,13 @@ final class HTTP2Session: HTTP2Endpoint {
   /// Says why, and closes.
   private func terminate(_ why: GoAwayCode) {
     _ = nghttp2_session_terminate_session(session, why.rawValue)
+    connection.close(expectsInput: true)
     pump()
-    isOver = true
-    connection.lingers = true
-    connection.closeAfterFlush()
     closed()
   }
 
   override func frameBegins(_ header: nghttp2_frame_hd) {
-    maxWait.received(
+    floodBudget.received(
       type: header.type, bytes: header.length,
       endsStream: header.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0, tick: loop.tick)
   }
@@ -121,7 +144,7 @@ final class HTTP2Session: HTTP2Endpoint {
     if isTrailer {
       // Dropped, as HTTP/1.1's are; but the peer pays for a flood of them.
       trailerBytes += name.count + value.count + 32
-      if trailerBytes > loop.limits.headBytesMax { maxWait.spend(100) }
+      if trailerBytes > loop.limits.headBytesMax { floodBudget.spend(100) }
       return
     }
     incoming.add(name, value)
@@ -196,7 +219,7 @@ final class HTTP2Session: HTTP2Endpoint {
       openWindow(for: exchange)
       connection.markDirty()
     }
-    connection.keepAlive()
+    connection.socket?.enableKeepAlive()
   }
 
   private func requestComplete(_ exchange: HTTP2Exchange) {
@@ -223,7 +246,6 @@ final class HTTP2Session: HTTP2Endpoint {
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
     current = nil
     guard let exchange = streams.removeValue(forKey: stream) else { return }
-    consumeRest(exchange)
     drop(exchange)
     if streams.isEmpty {
       idleStart = loop.tick
@@ -251,7 +273,7 @@ final class HTTP2Session: HTTP2Endpoint {
     if isReceiving || isPumping || isOver { return }
     isPumping = true
     defer { isPumping = false }
-    while connection.mayWrite(upTo: Self.pumpBytesMax) {
+    while maySend {
       var bytes: UnsafePointer<UInt8>?
       let count = nghttp2_session_mem_send(session, &bytes)
       if count <= 0 { break }
@@ -259,10 +281,12 @@ final class HTTP2Session: HTTP2Endpoint {
     }
     if nghttp2_session_want_read(session) == 0, nghttp2_session_want_write(session) == 0 {
       isOver = true
-      connection.lingers = true
-      connection.closeAfterFlush()
+      connection.close(expectsInput: true)
     }
   }
+
+  /// A closing connection has only its last control frames to send, and it does not flush again.
+  private var maySend: Bool { connection.mayWrite(upTo: pumpBytesMax) || !connection.isServing }
 
   override func dataAvailable(_ stream: Int32, room: Int) -> (count: Int, isLast: Bool) {
     guard let exchange = exchange(of: stream) else { return (0, true) }
@@ -274,7 +298,7 @@ final class HTTP2Session: HTTP2Endpoint {
 
   /// Copies one DATA frame behind what the connection will send.
   override func sendData(_ stream: Int32, header: UnsafeRawBufferPointer, count: Int) -> Int32 {
-    if !connection.mayWrite(upTo: Self.pumpBytesMax) { return NGHTTP2_ERR_WOULDBLOCK.rawValue }
+    if !maySend { return NGHTTP2_ERR_WOULDBLOCK.rawValue }
     // An answer may break off between a frame's promise and its turn; nghttp2 then resets the stream.
     let exchange = exchange(of: stream)
     let pending = exchange?.pendingBytes ?? 0
@@ -282,6 +306,8 @@ final class HTTP2Session: HTTP2Endpoint {
     connection.append(header)
     guard let exchange else { return 0 }
     if count > 0 { connection.append { exchange.consume(count, into: &$0) } }
+    dataBytesSent += count
+    floodBudget.sentData(bytes: count)
     if exchange.owesDrain, exchange.pendingBytes < loop.limits.unsentBytesMax / 4 {
       exchange.owesDrain = false
       connection.later { [weak exchange] in exchange?.onDrain?() }
@@ -290,12 +316,13 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 
   override func frameSent(_ frame: nghttp2_frame) {
-    maxWait.sent(type: frame.hd.type)
     let type = nghttp2_frame_type(UInt32(frame.hd.type))
-    if type == NGHTTP2_RST_STREAM, frame.rst_stream.error_code != NGHTTP2_NO_ERROR.rawValue {
+    if type == NGHTTP2_RST_STREAM, frame.rst_stream.error_code != NGHTTP2_NO_ERROR.rawValue,
+      frame.rst_stream.error_code != NGHTTP2_INTERNAL_ERROR.rawValue
+    {
       // "MadeYouReset" (CVE-2025-8671): a peer whose mistakes make the server reset streams costs as much as one that
       // resets them.
-      maxWait.spend(20)
+      floodBudget.spend(20)
     }
     let endsStream = frame.hd.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0
     guard endsStream, type == NGHTTP2_HEADERS || type == NGHTTP2_DATA,
@@ -315,7 +342,8 @@ final class HTTP2Session: HTTP2Endpoint {
   /// The other end is a node: it passes on what many clients ask, and sends what it has at once.
   func trust() {
     isNode = true
-    connection.keepAlive()
+    connection.socket?.limitUntransmitted(to: Self.nodeStreamWindowBytes)
+    connection.socket?.enableKeepAlive()
     submit(
       [
         (NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, loop.limits.connectionsMax),
@@ -338,25 +366,29 @@ final class HTTP2Session: HTTP2Endpoint {
     listener?()
   }
 
-  // MARK: The connection's fate
+  // MARK: Connection lifecycle
 
-  func drained() { connection.markDirty() }
+  func writabilityChanged() {
+    updateReading()
+    if !connection.isOutputBlocked { connection.markDirty() }
+  }
 
-  /// As on HTTP/1.1, what was asked in full is still answered; but the reader of a live stream is gone.
+  /// As on HTTP/1.1, complete requests still get their responses. A client that has closed its socket replies to the
+  /// GOAWAY frame with a TCP reset, which ends the connection.
   func inputEnded() {
-    let isAnswerable = streams.values.allSatisfy { $0.isRequestComplete && $0.phase != .streaming }
-    if isOver || !isAnswerable {
-      isOver = true
-      connection.abort()
-    } else {
-      if drainStage < 2 { finishDraining() }
-      let waiting = streams.values.sorted { $0.stream < $1.stream }
-      for exchange in waiting where exchange.phase == .handling {
-        let listener = exchange.onInputEnd
-        exchange.onInputEnd = nil
-        listener?()
+    if isOver { return }
+    hasInputEnded = true
+    finishDraining()
+    for exchange in streams.values.sorted(by: { $0.stream < $1.stream }) {
+      if exchange.isRequestComplete {
+        endInput(of: exchange.stream)
+      } else if exchange.isOpen {
+        exchange.openBody?.finish(.cut)
+      } else if exchange.phase == .receiving {
+        reset(exchange)
       }
     }
+    connection.wake(at: loop.tick + 1)
   }
 
   /// RFC 9113 §6.8: first a notice, then, a round trip later, the last stream that will be answered.
@@ -373,10 +405,7 @@ final class HTTP2Session: HTTP2Endpoint {
     let last = nghttp2_session_get_last_proc_stream_id(session)
     _ = nghttp2_submit_goaway(session, Self.noFlags, last, NGHTTP2_NO_ERROR.rawValue, nil, 0)
     connection.markDirty()
-    if streams.isEmpty {
-      connection.lingers = true
-      connection.closeAfterFlush()
-    }
+    if streams.isEmpty { connection.close(expectsInput: true) }
   }
 
   /// The connection is gone, or will say nothing more.
@@ -420,7 +449,10 @@ final class HTTP2Session: HTTP2Endpoint {
       }
       return min(next, end)
     }
-    for exchange in Array(streams.values) { next = min(next, look(at: exchange, now)) }
+    for exchange in Array(streams.values) {
+      next = min(next, checkRequest(of: exchange, now), checkResponse(of: exchange, now))
+    }
+    next = min(next, checkConnectionWindow(now))
     connection.markDirty()
     return next
   }
@@ -434,51 +466,56 @@ final class HTTP2Session: HTTP2Endpoint {
     return outdatedEndTick == .max ? nil : outdatedEndTick
   }
 
-  /// Ends a stream that has made no progress, either way. Returns when to look again.
-  private func look(at exchange: HTTP2Exchange, _ now: UInt64) -> UInt64 {
+  /// Ends a stream whose request body has stalled or is no longer wanted. Returns the tick of the next check.
+  private func checkRequest(of exchange: HTTP2Exchange, _ now: UInt64) -> UInt64 {
+    if exchange.isRequestComplete || exchange.isOpen { return .max }
+    if exchange.restEndTick <= now {
+      _ = nghttp2_submit_rst_stream(
+        session, Self.noFlags, exchange.stream, NGHTTP2_NO_ERROR.rawValue)
+      return .max
+    }
     let limits = loop.limits
-    var next = UInt64.max
-    if !exchange.isRequestComplete {
-      if exchange.restEndTick <= now {
-        _ = nghttp2_submit_rst_stream(
-          session, Self.noFlags, exchange.stream, NGHTTP2_NO_ERROR.rawValue)
-        return next
+    let interval = loop.ticks(limits.bodyStallTime)
+    if now >= exchange.bodyCheckedTick + interval {
+      let grownBytes = exchange.bodyBytesSeen - exchange.bodyBytesChecked
+      if exchange.phase == .receiving, exchange.windowOwed == 0,
+        grownBytes < limits.bytesWanted(within: limits.bodyStallTime)
+      {
+        refuse(exchange, .bodyTimeout(after: limits.bodyStallTime))
       }
-      next = exchange.restEndTick
+      exchange.bodyBytesChecked = exchange.bodyBytesSeen
+      exchange.bodyCheckedTick = now
     }
-    if !exchange.isRequestComplete, exchange.unconsumedBytes == 0, !exchange.isOpen {
-      let interval = loop.ticks(limits.bodyStallTime)
-      if now >= exchange.bodyCheckedTick + interval {
-        if exchange.bodyBytesSeen - exchange.bodyBytesChecked
-          < limits.bytesWanted(within: limits.bodyStallTime)
-        {
-          if exchange.phase == .receiving, !exchange.isAnsweredEarly {
-            refuse(exchange, .bodyTimeout(after: limits.bodyStallTime))
-          } else {
-            reset(exchange)
-          }
-        }
-        exchange.bodyBytesChecked = exchange.bodyBytesSeen
-        exchange.bodyCheckedTick = now
-      }
-      next = min(next, exchange.bodyCheckedTick + interval)
-    }
-    if exchange.pendingBytes > 0 || exchange.isLast {
-      let wanted = limits.bytesWanted(within: limits.writeStallTime)
-      if exchange.hasMoved(by: wanted) { exchange.noteMoved(at: now) }
-      let end = exchange.takenSeenTick + loop.ticks(limits.writeStallTime)
-      if now >= end { reset(exchange) }
-      next = min(next, max(end, now + 1))
-    } else {
-      exchange.noteMoved(at: now)
-      next = min(next, now + loop.ticks(limits.writeStallTime))
-    }
-    return next
+    return min(exchange.restEndTick, exchange.bodyCheckedTick + interval)
   }
 
-  func reset(_ exchange: HTTP2Exchange) {
+  /// Resets a stream whose own window has stayed closed. A stream that only waits for its turn is not stalled.
+  private func checkResponse(of exchange: HTTP2Exchange, _ now: UInt64) -> UInt64 {
+    let isClosed = nghttp2_session_get_stream_remote_window_size(session, exchange.stream) <= 0
+    let waitingBytes = isClosed ? exchange.waitingBytes : 0
+    let isStalled = exchange.progress.isStalled(
+      deliveredBytes: exchange.bytesTaken, waitingBytes: waitingBytes, now: now, limits: loop.limits
+    )
+    if isStalled || (hasInputEnded && waitingBytes > 0) { reset(exchange) }
+    return exchange.progress.deadlineTick
+  }
+
+  /// Resets all waiting streams if none of them can send although the socket has room.
+  private func checkConnectionWindow(_ now: UInt64) -> UInt64 {
+    let waiting = connection.isOutputBlocked ? [] : streams.values.filter { $0.waitingBytes > 0 }
+    let isStalled = progress.isStalled(
+      deliveredBytes: dataBytesSent, waitingBytes: waiting.reduce(0) { $0 + $1.waitingBytes },
+      now: now, limits: loop.limits)
+    if isStalled || (hasInputEnded && nghttp2_session_get_remote_window_size(session) <= 0) {
+      for exchange in waiting { reset(exchange) }
+    }
+    return hasInputEnded ? now + 1 : progress.deadlineTick
+  }
+
+  /// Uses INTERNAL_ERROR because some clients, such as Node.js, report CANCEL as a normal end of the response.
+  private func reset(_ exchange: HTTP2Exchange) {
     _ = nghttp2_submit_rst_stream(
-      session, Self.noFlags, exchange.stream, NGHTTP2_CANCEL.rawValue)
+      session, Self.noFlags, exchange.stream, NGHTTP2_INTERNAL_ERROR.rawValue)
   }
 }
 
@@ -490,25 +527,16 @@ extension HTTP2Session {
   // MARK: Bodies and their windows
 
   private func addToBody(of stream: Int32, _ bytes: UnsafeRawBufferPointer) {
-    guard let exchange = exchange(of: stream) else {
-      // The stream is gone, its bytes still count against the connection's window.
-      _ = nghttp2_session_consume_connection(session, bytes.count)
-      return
-    }
+    _ = nghttp2_session_consume_connection(session, bytes.count)
+    guard let exchange = exchange(of: stream) else { return }
     exchange.bodyBytesSeen += bytes.count
+    exchange.windowOwed += bytes.count
     if exchange.isOpen, let body = exchange.openBody {
-      // The connection's window is everybody's, this one's own holds it back.
-      _ = nghttp2_session_consume_connection(session, bytes.count)
-      exchange.windowOwed += bytes.count
       body.add(ByteBuffer(bytes: bytes))
       if body.hasRoom { openWindow(for: exchange) }
       return
     }
-    exchange.unconsumedBytes += bytes.count
-    if exchange.isAnsweredEarly || exchange.phase != .receiving {
-      consumeRest(exchange)
-      return
-    }
+    if exchange.isAnsweredEarly || exchange.phase != .receiving { return openWindow(for: exchange) }
     if exchange.body.readableBytes + bytes.count > bodyBytesMax {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
       return
@@ -527,15 +555,15 @@ extension HTTP2Session {
           max(exchange.bodyExpected ?? 0, bytes.count), isNode ? bodyBytesMax : 64 << 10))
     }
     exchange.body.writeBytes(bytes)
-    openWindows(for: exchange)
+    if mustWait(exchange) { scheduleResume() } else { openWindow(for: exchange) }
   }
 
-  /// Windows open at once while little is held, and for the oldest incomplete request always, so that some request can
-  /// end.
-  private func openWindows(for exchange: HTTP2Exchange) {
-    if isNode || heldBytes <= Self.heldBytesSoftMax || isOldestIncomplete(exchange) {
-      consumeRest(exchange)
-    }
+  /// Whether a request body must wait for an older one. Bodies that complete one after another need less memory than
+  /// bodies that all grow at once.
+  private func mustWait(_ exchange: HTTP2Exchange) -> Bool {
+    if heldBytes <= Self.heldBytesSoftMax || isNode { return false }
+    if exchange.hasWaited, !loop.isBodyMemoryShort { return false }
+    return streams.values.contains { $0.phase == .receiving && $0.stream < exchange.stream }
   }
 
   private func openWindow(for exchange: HTTP2Exchange) {
@@ -544,35 +572,43 @@ extension HTTP2Session {
     exchange.windowOwed = 0
   }
 
-  private func isOldestIncomplete(_ exchange: HTTP2Exchange) -> Bool {
-    !streams.values.contains {
-      !$0.isRequestComplete && !$0.isOpen && $0.stream < exchange.stream
+  /// The requests whose windows `mustWait` has kept closed.
+  private var waitingRequests: [HTTP2Exchange] {
+    streams.values.filter { $0.phase == .receiving && $0.windowOwed > 0 }
+  }
+
+  private func scheduleResume() {
+    if isResumeScheduled { return }
+    isResumeScheduled = true
+    loop.eventLoop.assumeIsolated().scheduleTask(in: Self.headStartTime) { [weak self] in
+      guard let self else { return }
+      isResumeScheduled = false
+      for exchange in waitingRequests { exchange.hasWaited = true }
+      resumeWaitingRequests()
     }
   }
 
-  /// Gives back to the peer's windows what this exchange has received.
-  func consumeRest(_ exchange: HTTP2Exchange) {
-    if exchange.unconsumedBytes == 0 { return }
-    _ = nghttp2_session_consume(session, exchange.stream, exchange.unconsumedBytes)
-    exchange.unconsumedBytes = 0
+  private func resumeWaitingRequests() {
+    if isOver { return }
+    for exchange in waitingRequests {
+      // The time in which the server held the body back does not count against the client.
+      exchange.bodyCheckedTick = loop.tick
+      if mustWait(exchange) { scheduleResume() } else { openWindow(for: exchange) }
+    }
+    connection.markDirty()
   }
 
-  /// Lets go of an exchange's body, and opens the windows that waited for it.
+  /// Frees a request's body, and resumes the requests that waited for the memory.
   func release(_ exchange: HTTP2Exchange) {
-    let wasFull = heldBytes > Self.heldBytesSoftMax
-    heldBytes -= exchange.heldBodyBytes
-    loop.counters.heldBodyBytes -= exchange.heldBodyBytes
+    let freedBytes = exchange.heldBodyBytes
+    heldBytes -= freedBytes
+    loop.counters.heldBodyBytes -= freedBytes
     exchange.heldBodyBytes = 0
     if exchange.body.capacity > 0 {
       loop.keep(exchange.body)
       exchange.body = ByteBuffer()
     }
-    guard wasFull, !isOver else { return }
-    for other in streams.values.sorted(by: { $0.stream < $1.stream })
-    where other.unconsumedBytes > 0 {
-      openWindows(for: other)
-    }
-    connection.markDirty()
+    if isResumeScheduled, freedBytes > 0 { resumeWaitingRequests() }
   }
 
   // MARK: Answers
@@ -600,6 +636,7 @@ extension HTTP2Session {
   func start(_ exchange: HTTP2Exchange, _ status: Int, _ headers: Headers) {
     exchange.sendsBody = !exchange.isHEAD && status != 204 && status != 304
     exchange.phase = .streaming
+    exchange.isPacedByNode = isNode && !exchange.isPlain
     submit(exchange, status, headers, contentLength: nil, hasBody: exchange.sendsBody)
   }
 
@@ -639,14 +676,13 @@ extension HTTP2Session {
     exchange.onInputEnd = nil
     exchange.onDrain = nil
     release(exchange)
-    consumeRest(exchange)
     openWindow(for: exchange)
     loop.log(exchange.request, exchange.status, exchange.bodyBytesSent, exchange.receivedAt) {
       exchange.requestID
     }
   }
 
-  func submitContinue(_ exchange: HTTP2Exchange) {
+  private func submitContinue(_ exchange: HTTP2Exchange) {
     let fields = loop.http2Fields
     fields.add(":status", decimal: 100)
     fields.submit { list, count in
@@ -662,6 +698,9 @@ extension HTTP2Session {
   ) {
     precondition((200...599).contains(status), "\(status) is no final HTTP status")
     exchange.status = status
+    // By default nghttp2 sends one response to its end before the next. Equal, incremental priorities take turns.
+    var priority = nghttp2_extpri(urgency: UInt32(NGHTTP2_EXTPRI_DEFAULT_URGENCY), inc: 1)
+    _ = nghttp2_session_change_extpri_stream_priority(session, exchange.stream, &priority, 1)
     let fields = loop.http2Fields
     fields.add(":status", decimal: status)
     for field in headers.fields { fields.add(field.name, field.value) }
@@ -681,246 +720,5 @@ extension HTTP2Session {
           || result == NGHTTP2_ERR_PROTO.rawValue, "nghttp2: error \(result)")
     }
     connection.markDirty()
-  }
-}
-
-// MARK: - One exchange
-//
-// A request that came as an HTTP/2 stream, and its answer, whose pieces wait here until the stream's window opens.
-
-final class HTTP2Exchange: Exchange {
-  enum Phase {
-    case receiving
-    case handling
-    case streaming
-    case finished
-  }
-
-  let stream: Int32
-  private(set) var request: RequestHead
-  var body = ByteBuffer()
-  let eventLoop: any EventLoop
-  private let loop: LoopState
-  var phase = Phase.receiving
-  /// Nil once the stream is closed.
-  var session: HTTP2Session?
-  let requestIDBits: UInt64
-  let isHEAD: Bool
-  let receivedAt: NIODeadline
-  private var keptRequestID: String?
-  /// Between nodes: the answer's head says no more than it must.
-  var isPlain = false
-  /// The node that passed it on says that its client will send no more.
-  var hasInputEnded = false
-
-  // The request's body.
-  var isRequestComplete = false
-  /// Answered before its body came, which is dropped.
-  var isAnsweredEarly = false
-  var openBody: OpenBody?
-  /// Its handler takes the body while it arrives.
-  var isOpen: Bool { openBody != nil && phase == .handling }
-  var windowOwed = 0
-  var heldBodyBytes = 0
-  /// Received, and not given back to the peer's windows.
-  var unconsumedBytes = 0
-  var bodyExpected: Int?
-  var bodyBytesSeen = 0
-  var bodyBytesChecked = 0
-  var bodyCheckedTick: UInt64 = 0
-  /// Answered in full while the body still comes: how long the rest of it is taken and dropped.
-  var restEndTick = UInt64.max
-
-  // The answer.
-  /// The piece whose turn it is, and those behind it: most answers are one.
-  private var piece: ByteBuffer?
-  private var pieces: [ByteBuffer] = []
-  private var piecesTaken = 0
-  private(set) var pendingBytes = 0
-  /// No more pieces will come.
-  var isLast = false
-  /// nghttp2 has been told that there is nothing to send at the moment.
-  var isDeferred = false
-  var owesDrain = false
-  var status = 0
-  var bodyBytesSent = 0
-  var sendsBody = true
-  var bytesTaken = 0
-  private var bytesTakenSeen = 0
-  private var bytesGivenSeen = 0
-  private(set) var takenSeenTick: UInt64 = 0
-
-  var onDrain: (() -> Void)?
-  var onClose: (() -> Void)? {
-    didSet { if onClose != nil, session == nil, phase != .finished { closeLater() } }
-  }
-  var onInputEnd: (() -> Void)?
-
-  init(
-    _ request: RequestHead, stream: Int32, session: HTTP2Session, requestIDBits: UInt64,
-    receivedAt: NIODeadline
-  ) {
-    self.request = request
-    self.stream = stream
-    self.session = session
-    self.requestIDBits = requestIDBits
-    self.receivedAt = receivedAt
-    loop = session.loop
-    eventLoop = session.loop.eventLoop
-    isHEAD = request.isHEAD
-    bodyCheckedTick = session.loop.tick
-    takenSeenTick = session.loop.tick
-  }
-
-  var clientRequestID: String? { keptRequestID ?? request.requestID }
-
-  var requestID: String { clientRequestID ?? RequestID.text(requestIDBits) }
-
-  var caller: Caller? { session?.caller }
-
-  var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
-  var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
-  var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
-  /// What waits for this stream's turn; what the connection has taken is bounded for all its streams together.
-  var unsentBytes: Int { pendingBytes }
-
-  @discardableResult
-  func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
-    guard let session else { return false }
-    precondition(phase == .handling || phase == .receiving, "an exchange was answered twice")
-    return session.respond(self, status, headers, body)
-  }
-
-  func start(_ status: Int, _ headers: Headers) {
-    guard let session else { return }
-    precondition(phase == .handling, "an exchange was answered twice")
-    session.start(self, status, headers)
-    keptRequestID = clientRequestID
-    request.headers = Headers()
-    session.release(self)
-  }
-
-  func write(_ chunk: BodyChunk) {
-    guard let session else { return }
-    precondition(phase == .streaming, "a piece was written outside a streamed answer")
-    session.write(self, chunk.bytes)
-  }
-
-  func finish() {
-    guard let session else { return }
-    precondition(phase == .streaming, "a streamed answer was ended twice, or before it began")
-    session.finish(self)
-  }
-
-  func abort() {
-    guard let session else { return }
-    precondition(phase == .streaming, "only a streamed answer can break off")
-    session.breakOff(self)
-  }
-
-  // MARK: Pieces
-
-  func append(_ piece: ByteBuffer) {
-    if self.piece == nil { self.piece = piece } else { pieces.append(piece) }
-    hold(piece.readableBytes)
-  }
-
-  private func hold(_ bytes: Int) {
-    pendingBytes += bytes
-    loop.counters.heldAnswerBytes += bytes
-  }
-
-  /// Whether all that waited at the last look has gone, or `wanted` bytes of it.
-  func hasMoved(by wanted: Int) -> Bool {
-    (bytesTaken > bytesTakenSeen && bytesTaken >= bytesGivenSeen)
-      || bytesTaken - bytesTakenSeen >= wanted
-  }
-
-  func noteMoved(at tick: UInt64) {
-    bytesTakenSeen = bytesTaken
-    bytesGivenSeen = bytesTaken + pendingBytes
-    takenSeenTick = tick
-  }
-
-  /// Moves `count` bytes to `buffer`.
-  func consume(_ count: Int, into buffer: inout ByteBuffer) {
-    precondition(count <= pendingBytes, "\(count) bytes asked of \(pendingBytes)")
-    var left = count
-    while left > 0 {
-      let bytes = min(left, piece!.readableBytes)
-      buffer.writeImmutableBuffer(piece!.readSlice(length: bytes)!)
-      left -= bytes
-      if piece!.readableBytes == 0 { takeNextPiece() }
-    }
-    hold(-count)
-    bytesTaken += count
-  }
-
-  private func takeNextPiece() {
-    piece = nil
-    if pieces.isEmpty { return }
-    piece = pieces[piecesTaken]
-    pieces[piecesTaken] = ByteBuffer()
-    piecesTaken += 1
-    if piecesTaken == pieces.count {
-      pieces.removeAll(keepingCapacity: pieces.count <= 4)
-      piecesTaken = 0
-    } else if piecesTaken >= 64 {
-      pieces.removeFirst(piecesTaken)
-      piecesTaken = 0
-    }
-  }
-
-  func dropPieces() {
-    guard piece != nil else { return }
-    piece = nil
-    pieces = []
-    piecesTaken = 0
-    hold(-pendingBytes)
-  }
-}
-
-// MARK: - Idle frames
-//
-// How many idle frames an HTTP/2 peer may send: a bucket that honest work fills and floods empty.
-
-/// PING, SETTINGS, PRIORITY, WINDOW_UPDATE, RST_STREAM, unknown frames and empty DATA each cost a point; requests, data
-/// and the passing of time earn them. An honest peer sends a few for each frame of data; a flood sends nothing else
-/// (CVE-2019-9511 … -9518).
-struct HTTP2Patience {
-  private static let pointsMax = 4000
-  private static let pointsAtStart = 2000
-  private static let pointsPerTick = 50
-
-  private var points = pointsAtStart
-  private var tick: UInt64
-
-  init(tick: UInt64) { self.tick = tick }
-
-  var isExhausted: Bool { points < 0 }
-
-  mutating func received(type: UInt8, bytes: Int, endsStream: Bool, tick now: UInt64) {
-    if now != tick {
-      earn(Int(min(now - tick, 100)) * Self.pointsPerTick)
-      tick = now
-    }
-    switch nghttp2_frame_type(UInt32(type)) {
-    case NGHTTP2_HEADERS: earn(2)
-    case NGHTTP2_DATA:
-      if bytes > 0 || endsStream { earn(2) } else { spend(1) }
-    default: spend(1)
-    }
-  }
-
-  /// DATA invites WINDOW_UPDATE frames for the stream and for the connection.
-  mutating func sent(type: UInt8) {
-    if nghttp2_frame_type(UInt32(type)) == NGHTTP2_DATA { earn(3) }
-  }
-
-  mutating func spend(_ count: Int) { points -= count }
-
-  private mutating func earn(_ count: Int) {
-    // What is exhausted stays so, until the session has seen it.
-    if points >= 0 { points = min(points + count, Self.pointsMax) }
   }
 }

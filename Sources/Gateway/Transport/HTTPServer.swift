@@ -115,7 +115,7 @@ public final class HTTPServer: Sendable {
     let most = Int(clamping: files.rlim_cur) - spare
     if limits.connectionsMax > most {
       logger.notice(
-        "fewer connections than asked for: the limit of open files is too low",
+        "reduced the connection limit because the open-file limit is too low",
         metadata: ["connections_max": "\(most)", "open_files": "\(files.rlim_cur)"])
       limits.connectionsMax = most
     }
@@ -175,9 +175,13 @@ public final class HTTPServer: Sendable {
   private func reloadCertificates(isForced: Bool) {
     guard let certificates else { return }
     do {
-      if try certificates.reload(isForced: isForced) { logger.notice("certificates loaded anew") }
+      if try certificates.reload(isForced: isForced) {
+        logger.notice("reloaded the TLS certificates")
+      }
     } catch {
-      logger.error("the old certificates stay in force", metadata: ["reason": "\(error)"])
+      logger.error(
+        "could not reload the TLS certificates; the previous ones remain in use",
+        metadata: ["reason": "\(error)"])
     }
   }
 

@@ -121,6 +121,9 @@ final class LoopState {
     return .tooManyAnswers(bytesMax: heldAnswerBytesMax)
   }
 
+  /// Whether request bodies use more than half of their budget.
+  var isBodyMemoryShort: Bool { counters.heldBodyBytes > heldBodyBytesMax / 2 }
+
   // MARK: Connections
 
   func nextConnectionID() -> UInt64 {
@@ -229,10 +232,7 @@ final class LoopState {
 
   // MARK: Time
 
-  /// Ticks within which `duration` has passed for certain: the first may come at once.
-  func ticks(_ duration: Duration) -> UInt64 {
-    UInt64(max(1, (duration.nanoseconds + tickNanoseconds - 1) / tickNanoseconds)) + 1
-  }
+  func ticks(_ duration: Duration) -> UInt64 { limits.ticks(duration) }
 
   var tick: UInt64 { wheel.now }
 

@@ -85,7 +85,7 @@ final class TLSContext: @unchecked Sendable {
 
   private static func day(_ time: UnsafePointer<ASN1_TIME>?) -> String {
     var parts = tm()
-    guard ASN1_TIME_to_tm(time, &parts) == 1 else { return "an unknown day" }
+    guard ASN1_TIME_to_tm(time, &parts) == 1 else { return "an unknown date" }
     func padded(_ number: Int32) -> String { number < 10 ? "0\(number)" : "\(number)" }
     return "\(parts.tm_year + 1900)-\(padded(parts.tm_mon + 1))-\(padded(parts.tm_mday))"
   }
@@ -152,8 +152,8 @@ public enum TLSError: Error, Equatable, CustomStringConvertible {
     case .notInForce(let file, let reason): "the certificate \(file) \(reason)"
     case .key(let file, let reason): "cannot use the private key \(file): \(reason)"
     case .clientAuthority(let file, let reason):
-      "cannot use the client authorities \(file): \(reason)"
-    case .authority(let file, let reason): "cannot use the authorities \(file): \(reason)"
+      "cannot use the client CA certificates in \(file): \(reason)"
+    case .authority(let file, let reason): "cannot use the CA certificates in \(file): \(reason)"
     }
   }
 }

@@ -31,7 +31,7 @@ public struct TransportLimits: Sendable, Equatable {
   public var bytesPerSecondMin = 64
   /// A connection without a request is closed after it.
   public var idleTime = Duration.seconds(75)
-  /// Unsent bytes of which the peer took too few in so long end the connection (slow readers).
+  /// How long output may wait for a peer that has not been reading; see `SendProgress`.
   public var writeStallTime = Duration.seconds(30)
   /// How long the peer may go on sending after an answer that closes, so that it can read that answer.
   public var lingerTime = Duration.seconds(5)
@@ -39,6 +39,12 @@ public struct TransportLimits: Sendable, Equatable {
   public var tick = Duration.milliseconds(500)
 
   public init() {}
+
+  /// The number of ticks after which `duration` has certainly passed. The first tick may come at once.
+  func ticks(_ duration: Duration) -> UInt64 {
+    let tickNanoseconds = tick.nanoseconds
+    return UInt64(max(1, (duration.nanoseconds + tickNanoseconds - 1) / tickNanoseconds)) + 1
+  }
 
   /// What must have moved within `time`.
   func bytesWanted(within time: Duration) -> Int {
@@ -63,29 +69,29 @@ public struct Answer: Sendable {
   }
 }
 
-/// How a message breaks HTTP; the raw value completes "the request is malformed: …".
+/// How a request violates HTTP. The raw value is a clause for the problem's detail.
 public enum Malformation: String, Error, Sendable, CaseIterable {
   case bareLF = "a line ends in LF without CR"
-  case emptyLines = "empty lines before the request line"
+  case emptyLines = "there are too many empty lines before the request line"
   case requestLine = "the request line is not METHOD SP TARGET SP VERSION"
   case method = "the method is not a token of at most 24 characters"
-  case target = "the request target is not a path, or holds characters that a URI cannot"
-  case obsoleteFolding = "a header line begins with white space (obsolete folding)"
-  case fieldName = "a header name is empty or holds characters that a token cannot"
-  case whitespaceBeforeColon = "white space between a header's name and its colon"
-  case fieldValue = "a header's value holds a control character or is not UTF-8"
+  case target = "the request target is not a path, or contains characters that a URI does not allow"
+  case obsoleteFolding = "a header line begins with whitespace (obsolete line folding)"
+  case fieldName = "a header name is empty or contains invalid characters"
+  case whitespaceBeforeColon = "there is whitespace between a header name and its colon"
+  case fieldValue = "a header value contains a control character or is not UTF-8"
   case expect = "the Expect header is not UTF-8"
   case connection = "the Connection header is not UTF-8"
-  case hostMissing = "HTTP/1.1 asks for a Host header"
-  case hostRepeated = "more than one Host header"
+  case hostMissing = "HTTP/1.1 requires a Host header"
+  case hostRepeated = "there is more than one Host header"
   case hostInvalid = "the Host header is not HOST or HOST:PORT"
   case hostConflict = "the Host header differs from the host in the request target"
-  case contentLengthRepeated = "more than one Content-Length header"
+  case contentLengthRepeated = "there is more than one Content-Length header"
   case contentLength = "Content-Length is not a decimal number"
-  case bothLengths = "Content-Length and Transfer-Encoding together"
-  case transferEncoding = "Transfer-Encoding does not end in one plain chunked"
-  case transferEncodingRepeated = "more than one Transfer-Encoding header"
-  case transferEncodingInHTTP10 = "Transfer-Encoding in HTTP/1.0"
+  case bothLengths = "Content-Length and Transfer-Encoding cannot be used together"
+  case transferEncoding = "Transfer-Encoding must end with a single chunked coding"
+  case transferEncodingRepeated = "there is more than one Transfer-Encoding header"
+  case transferEncodingInHTTP10 = "HTTP/1.0 does not allow Transfer-Encoding"
   case chunkSize = "a chunk size is not hexadecimal"
   case chunkExtension = "chunk extensions are malformed or too long"
   case chunkEnd = "a chunk is not followed by CRLF"

@@ -63,6 +63,8 @@ final class PullAnswer: RosterMember {
   private let hub: MessageHub
   private var ticket: PullTicket?
   private var isOver = false
+  /// A client that half-closes right after its request still gets the messages that are available within this time.
+  private static let halfCloseGrace = Duration.milliseconds(250)
 
   init(_ request: Request, _ subscription: Subscription, _ query: PullQuery) {
     self.request = request
@@ -74,9 +76,17 @@ final class PullAnswer: RosterMember {
   func start() {
     let answer = Confined(self, to: request.executor)
     request.exchange.onClose = { [self] in abandon() }
-    // Most who say no more are gone, and would take a lease with them. Who still reads is told that there is nothing.
-    request.exchange.onInputEnd = { [self] in if query.wait > .zero { end() } }
-    if query.wait > .zero { request.staysOpen() }
+    if query.wait > .zero {
+      let clock = request.loop.gateway.clock
+      let graceEnd = clock.monotonic + Self.halfCloseGrace
+      // A client that stops sending has usually left, and messages leased to it would be stuck until the lease expires.
+      request.exchange.onInputEnd = { [self] in
+        let grace = graceEnd - clock.monotonic
+        if grace <= .zero { return end() }
+        request.executor.schedule(after: grace) { answer.value.end() }
+      }
+      request.staysOpen()
+    }
     hub.add(self)
     ticket = request.engine.pull(
       subscription, consumer: query.consumer, max: query.recordsMax, bytesMax: query.bytesMax,

@@ -1,0 +1,188 @@
+// One HTTP/2 request and its response, whose chunks wait here until flow control lets them be sent.
+import NIOCore
+
+final class HTTP2Exchange: Exchange {
+  enum Phase {
+    case receiving
+    case handling
+    case streaming
+    case finished
+  }
+
+  let stream: Int32
+  private(set) var request: RequestHead
+  var body = ByteBuffer()
+  let eventLoop: any EventLoop
+  private let loop: LoopState
+  var phase = Phase.receiving
+  /// Nil once the stream is closed.
+  var session: HTTP2Session?
+  let requestIDBits: UInt64
+  let isHEAD: Bool
+  let receivedAt: NIODeadline
+  private var keptRequestID: String?
+  /// Between nodes: the answer's head says no more than it must.
+  var isPlain = false
+  /// The node that passed it on says that its client will send no more.
+  var hasInputEnded = false
+
+  // The request's body.
+  var isRequestComplete = false
+  /// Answered before its body came, which is dropped.
+  var isAnsweredEarly = false
+  var openBody: OpenBody?
+  /// Its handler takes the body while it arrives.
+  var isOpen: Bool { openBody != nil && phase == .handling }
+  /// Bytes that were received and not yet returned to the stream's flow-control window.
+  var windowOwed = 0
+  /// The body has already waited once for an older request.
+  var hasWaited = false
+  var heldBodyBytes = 0
+  var bodyExpected: Int?
+  var bodyBytesSeen = 0
+  var bodyBytesChecked = 0
+  var bodyCheckedTick: UInt64 = 0
+  /// Answered in full while the body still comes: how long the rest of it is taken and dropped.
+  var restEndTick = UInt64.max
+
+  // The answer.
+  /// The piece whose turn it is, and those behind it: most answers are one.
+  private var piece: ByteBuffer?
+  private var pieces: [ByteBuffer] = []
+  private var piecesTaken = 0
+  private(set) var pendingBytes = 0
+  /// No more pieces will come.
+  var isLast = false
+  /// nghttp2 has been told that there is nothing to send at the moment.
+  var isDeferred = false
+  var owesDrain = false
+  var status = 0
+  var bodyBytesSent = 0
+  var sendsBody = true
+  var bytesTaken = 0
+  var progress = SendProgress()
+  /// A streamed response that another node relays to a client. That node enforces the write timeout.
+  var isPacedByNode = false
+
+  /// The output that counts towards the write timeout. An unsent end of the response counts as one byte.
+  var waitingBytes: Int {
+    if isPacedByNode || restEndTick != .max { return 0 }
+    return isLast ? max(1, pendingBytes) : pendingBytes
+  }
+
+  var onDrain: (() -> Void)?
+  var onClose: (() -> Void)? {
+    didSet { if onClose != nil, session == nil, phase != .finished { closeLater() } }
+  }
+  var onInputEnd: (() -> Void)?
+
+  init(
+    _ request: RequestHead, stream: Int32, session: HTTP2Session, requestIDBits: UInt64,
+    receivedAt: NIODeadline
+  ) {
+    self.request = request
+    self.stream = stream
+    self.session = session
+    self.requestIDBits = requestIDBits
+    self.receivedAt = receivedAt
+    loop = session.loop
+    eventLoop = session.loop.eventLoop
+    isHEAD = request.isHEAD
+    bodyCheckedTick = session.loop.tick
+  }
+
+  var clientRequestID: String? { keptRequestID ?? request.requestID }
+
+  var requestID: String { clientRequestID ?? RequestID.text(requestIDBits) }
+
+  var caller: Caller? { session?.caller }
+
+  var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
+  var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
+  var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
+  /// What waits for this stream's turn; what the connection has taken is bounded for all its streams together.
+  var unsentBytes: Int { pendingBytes }
+
+  @discardableResult
+  func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
+    guard let session else { return false }
+    precondition(phase == .handling || phase == .receiving, "an exchange was answered twice")
+    return session.respond(self, status, headers, body)
+  }
+
+  func start(_ status: Int, _ headers: Headers) {
+    guard let session else { return }
+    precondition(phase == .handling, "an exchange was answered twice")
+    session.start(self, status, headers)
+    keptRequestID = clientRequestID
+    request.headers = Headers()
+    session.release(self)
+  }
+
+  func write(_ chunk: BodyChunk) {
+    guard let session else { return }
+    precondition(phase == .streaming, "a piece was written outside a streamed answer")
+    session.write(self, chunk.bytes)
+  }
+
+  func finish() {
+    guard let session else { return }
+    precondition(phase == .streaming, "a streamed answer was ended twice, or before it began")
+    session.finish(self)
+  }
+
+  func abort() {
+    guard let session else { return }
+    precondition(phase == .streaming, "only a streamed answer can break off")
+    session.breakOff(self)
+  }
+
+  // MARK: Pieces
+
+  func append(_ piece: ByteBuffer) {
+    if self.piece == nil { self.piece = piece } else { pieces.append(piece) }
+    hold(piece.readableBytes)
+  }
+
+  private func hold(_ bytes: Int) {
+    pendingBytes += bytes
+    loop.counters.heldAnswerBytes += bytes
+  }
+
+  /// Moves `count` bytes to `buffer`.
+  func consume(_ count: Int, into buffer: inout ByteBuffer) {
+    precondition(count <= pendingBytes, "\(count) bytes asked of \(pendingBytes)")
+    var left = count
+    while left > 0 {
+      let bytes = min(left, piece!.readableBytes)
+      buffer.writeImmutableBuffer(piece!.readSlice(length: bytes)!)
+      left -= bytes
+      if piece!.readableBytes == 0 { takeNextPiece() }
+    }
+    hold(-count)
+    bytesTaken += count
+  }
+
+  private func takeNextPiece() {
+    piece = nil
+    if pieces.isEmpty { return }
+    piece = pieces[piecesTaken]
+    pieces[piecesTaken] = ByteBuffer()
+    piecesTaken += 1
+    if piecesTaken == pieces.count {
+      pieces.removeAll(keepingCapacity: pieces.count <= 4)
+      piecesTaken = 0
+    } else if piecesTaken >= 64 {
+      pieces.removeFirst(piecesTaken)
+      piecesTaken = 0
+    }
+  }
+
+  func dropPieces() {
+    guard piece != nil else { return }
+    piece = nil
+    pieces = []
+    piecesTaken = 0
+    hold(-pendingBytes)
+  }
+}
