@@ -155,6 +155,8 @@ final class UploadReader: Sendable {
 struct UploadLines: Sendable {
   /// Of a batch, unless one line is longer.
   private static let batchBytes = 256 << 10
+  /// A byte order mark and a carriage return belong to a line but not to its record.
+  private static let lineOverheadBytes = 4
 
   private let form: UploadForm
   private let stream: Stream
@@ -190,7 +192,8 @@ struct UploadLines: Sendable {
     self.marks = marks
   }
 
-  /// Makes a batch of the next lines, as many as fit.
+  /// Makes a batch of the next lines, as many as fit. A call that sets `hasMore` has consumed a line or compressed input,
+  /// so a loop over it ends.
   /// - Parameter isLast: nothing comes behind `pieces`, so that the last line may lack its end.
   mutating func next(_ pieces: [ByteBuffer], isLast: Bool) -> UploadBatch {
     var batch = UploadBatch()
@@ -199,7 +202,10 @@ struct UploadLines: Sendable {
     if let gzip {
       gzip.add(pieces)
       do throws(GzipFault) {
-        if text.readableBytes < Self.batchBytes { try gzip.read(Self.batchBytes, into: &text) }
+        // A line that is longer than a batch needs more text, or no call would ever make progress.
+        if text.readableBytes < Self.batchBytes || !text.readableBytesView.contains(10) {
+          try gzip.read(Self.batchBytes, into: &text)
+        }
       } catch {
         isCorrupt = true
       }
@@ -219,9 +225,10 @@ struct UploadLines: Sendable {
     batch.endLine = line
     batch.keptBytes = rest.count + (gzip?.count ?? 0)
     if batch.fault != nil { return batch }
-    batch.hasMore = rest.hasLine || (gzip?.isEmpty == false && !isCorrupt)
+    let isLineTooLong = !rest.hasLine && rest.count > limits.recordBytesMax + Self.lineOverheadBytes
+    batch.hasMore = rest.hasLine || (gzip?.isEmpty == false && !isCorrupt && !isLineTooLong)
     if batch.hasMore { return batch }
-    if rest.count > limits.recordBytesMax {
+    if isLineTooLong {
       batch.fault = fault(Problem(recordOver: limits, bytes: rest.count, facts: []))
     } else if isCorrupt || (isLast && !isWhole) {
       batch.fault = Problem(.badEncoding, "The body is not whole, valid gzip.")

@@ -108,10 +108,8 @@ final class AppendUpload {
     let isWhole = if case .whole = body.end { true } else { false }
     if !isWhole, request.exchange.hasHungUp {
       // Its client may have begun anew already, and must not be shut out by what it has given up.
-      guard body.end == nil, body.hasRoom else {
-        fault =
-          ending
-          ?? Problem(.malformedRequest, "The connection's other side was closed in the middle.")
+      if let ending {
+        fault = ending
         isReading = false
         return step()
       }
@@ -178,8 +176,7 @@ final class AppendUpload {
   /// Has what came read, if there is enough of it. Returns whether that is done already.
   private func read() -> Bool {
     guard !isReading, !isResting, ready == nil, fault == nil, !isBodyRead else { return false }
-    let hasEnded = body.end != nil
-    if !hasMore, !hasEnded, body.count < Self.eagerBytes {
+    if !hasMore, body.end == nil, body.count < Self.eagerBytes {
       if body.count == 0 { return false }
       guard hasLingered, !isAppending else {
         wait()
@@ -187,11 +184,13 @@ final class AppendUpload {
       }
     }
     hasLingered = false
-    let pieces = body.take()
+    // New input stays with the body until the earlier input is used up, so that backpressure reaches the client.
+    let pieces = hasMore ? [] : body.take()
+    let hasEnded = body.end != nil && body.count == 0
     let bytes = pieces.reduce(0) { $0 + $1.readableBytes }
     slowDown(after: bytes)
     isReading = true
-    let isLast = if case .whole = body.end { true } else { false }
+    let isLast = if case .whole = body.end { hasEnded } else { false }
     let reader = reader
     guard bytes > Self.shortBytes || hasMore || form.isCompressed else {
       taken(reader.lines.withLock { $0.next(pieces, isLast: isLast) }, hasEnded)
