@@ -10,6 +10,7 @@ import pytest
 from chromium import Chromium
 from connectors import PostgreSQL
 from every_node import ON_CLUSTER, EveryNode, choose, others
+from offline import loopback_only
 from receiver import Hook
 from server import Server
 from shims import compiled
@@ -29,7 +30,7 @@ def pytest_collection_modifyitems(config, items):
     choose(config, items)
     for item in items:
         if item.get_closest_marker("single"):
-            item.add_marker(pytest.mark.skip(reason="about a machine alone"))
+            item.add_marker(pytest.mark.skip(reason="applies only to a single server"))
 
 
 @pytest.fixture(scope="session")
@@ -103,7 +104,7 @@ def name():
 def fresh(tmp_path):
     """Makes servers over directories of their own; they are killed at the end."""
     if ON_CLUSTER:
-        pytest.skip("about a machine alone")
+        pytest.skip("applies only to a single server")
     made = []
 
     def make(*arguments, **options):
@@ -124,8 +125,9 @@ def shims(tmp_path_factory):
 
 @pytest.fixture
 def stored(shims):
-    """Unpacks what earlier releases stored; all of it is gone when the test is over."""
-    with contextlib.ExitStack() as made:
+    """Unpacks what earlier releases stored; all of it is gone when the test is over. The test runs in a network
+    namespace with only loopback, because some stores have an active webhook to an external host name."""
+    with loopback_only(), contextlib.ExitStack() as made:
 
         def unpack(archive):
             folder = made.enter_context(tempfile.TemporaryDirectory(prefix="millrace-stored-"))

@@ -3,11 +3,14 @@
 import datetime
 import json
 import pathlib
+import subprocess
 import tarfile
 import time
 
 from consumers import pull, settle
-from server import PATIENCE, Server
+from offline import require_loopback_only
+from server import BINARY, PATIENCE, Server
+from token_server import TokenServer
 
 STORES = pathlib.Path(__file__).with_name("stores")
 MENDED = "mended"
@@ -15,16 +18,21 @@ MENDED = "mended"
 RECORD = ("shard", "offset", "timestamp", "key", "headers", "content_type", "value", "value_base64")
 """What version 1 tells of a record. Later ones may tell more."""
 HOOK = "https://hook.example.org/x"
+AUDIT = "_audit"
+"""Only the server appends to this stream, and it may do so at any time."""
 
 
 class Stored:
     """One archive in a folder of its own, and what a server that opens it has to give: more with each append."""
 
     def __init__(self, archive: str, folder: pathlib.Path, shims: list[pathlib.Path]):
+        require_loopback_only()
         with tarfile.open(STORES / f"{archive}.tar.xz") as packed:
             packed.extractall(folder, filter="data")
         (self.folder,) = folder.iterdir()
-        want = json.loads((self.folder / "want.json").read_text())
+        if (backup := self.folder / "backup.tar").exists():
+            subprocess.run([BINARY, "restore", backup, "--data", self.folder / "data"], check=True, timeout=PATIENCE)
+        self.want = want = json.loads((self.folder / "want.json").read_text())
         self.shims = shims
         self.gone: list = want.get("gone", [])
         self.acknowledged = {(shard, offset) for shard, offset in want["acked"]}
@@ -33,6 +41,7 @@ class Stored:
         self.records: dict[tuple[str, int], list[dict]] = {
             (stream, int(shard)): records
             for stream, shards in want["streams"].items() for shard, records in shards.items()}
+        self.fields = {*RECORD, *(name for records in self.records.values() for record in records for name in record)}
         last = max(record["timestamp"] for records in self.records.values() for record in records)
         self.written = datetime.datetime.fromisoformat(last).timestamp()
         self.rounds = 0
@@ -40,7 +49,9 @@ class Stored:
 
     def server(self, *arguments: str) -> Server:
         """One over this store, not started yet."""
-        self.servers.append(Server(self.folder, arguments, environment=self.environment()))
+        require_loopback_only()
+        self.servers.append(
+            TokenServer(self.folder, arguments, environment=self.environment(), token=self.want.get("token")))
         return self.servers[-1]
 
     def close(self) -> None:
@@ -55,11 +66,15 @@ class Stored:
 
     # Reading
 
+    def known_fields(self, record: dict) -> dict:
+        """Drops the fields that were added to responses after this store was written."""
+        return {name: value for name, value in record.items() if name in self.fields}
+
     def check(self, server: Server) -> None:
         """Everything that was stored is there, in its place, and nothing else."""
         for (stream, shard), wanted in self.records.items():
-            found = [version_1(record) for record in server.read_all(stream, shard)]
-            assert found == wanted, (stream, shard)
+            found = [self.known_fields(record) for record in server.read_all(stream, shard)]
+            assert (found[:len(wanted)] if stream == AUDIT else found) == wanted, (stream, shard)
         gone = [(record["offset"], record["value"]) for record in server.read_all("gone")]
         assert gone == [(str(offset), value) for offset, value in enumerate(self.gone)]
         self.check_repeats(server)
@@ -76,7 +91,7 @@ class Stored:
 
     def check_hook(self, server: Server) -> None:
         hook = server.get("/v1/subscriptions/hook").json
-        assert hook["stream"] == "plain" and hook["delivery"]["url"] == HOOK, hook
+        assert hook["stream"] == "plain" and hook["delivery"]["url"] == self.want.get("hook", HOOK), hook
         attempts = server.get("/v1/subscriptions/hook/attempts").json["items"]
         assert all("no address is known" in one.get("error", "") for one in attempts), attempts
 
@@ -106,6 +121,8 @@ class Stored:
         """Some more behind everything; it is to be there from now on."""
         self.rounds += 1
         for (stream, shard), records in self.records.items():
+            if stream == AUDIT:
+                continue
             value = {"behind": self.rounds, "of": stream}
             answer = server.append(stream, value, {"Record-Key": "late"}, shard)
             assert answer.status == 200, answer
@@ -113,7 +130,7 @@ class Stored:
             assert int(place["start"]) == int(records[-1]["offset"]) + 1
             (record,) = server.read(stream, shard, from_=place["start"]).json["records"]
             assert record["value"] == value
-            records.append(version_1(record))
+            records.append(self.known_fields(record))
         assert server.append("gone", self.rounds).status == 200
         self.gone.append(self.rounds)
 
@@ -141,7 +158,3 @@ class Stored:
 def archives(*, of_clusters: bool) -> list[str]:
     names = sorted(path.name.removesuffix(".tar.xz") for path in STORES.glob("*.tar.xz"))
     return [name for name in names if ("cluster" in name) == of_clusters]
-
-
-def version_1(record: dict) -> dict:
-    return {name: record[name] for name in RECORD if name in record}

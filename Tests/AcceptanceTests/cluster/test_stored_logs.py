@@ -21,8 +21,9 @@ ACCESS = ("--store-replicas", "1", "--allow-unsynced")
 
 
 @pytest.fixture
-def nats(tmp_path):
+def nats(stored, tmp_path):
     """Starts a server of NATS, over what is in a folder already; gives how nodes name their store there."""
+    # Depends on `stored` so that NATS starts in the same network namespace as the node.
     sys.path.append(str(ROOT / "scripts"))
     from cluster import Cluster
 
