@@ -39,7 +39,7 @@ def nats_server():
     for place in filter(None, places):
         if os.access(place, os.X_OK):
             return str(place)
-    raise Fault("there is no nats-server here; `scripts/deps.sh cluster` fetches one, or set NATS_SERVER=/path/to/it")
+    raise Fault("nats-server is not installed. Run `scripts/deps.sh cluster`, or set NATS_SERVER to its path.")
 
 
 def scratch(prefix="millrace-cluster-"):

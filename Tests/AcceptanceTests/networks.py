@@ -86,8 +86,12 @@ class Namespace(Loopback):
     def run(self, *command, text=None):
         path = os.environ.get("PATH", "") + ":/usr/sbin:/sbin"
         with self.entered():
-            done = subprocess.run(
-                command, input=text, capture_output=True, text=True, env={**os.environ, "PATH": path})
+            try:
+                done = subprocess.run(
+                    command, input=text, capture_output=True, text=True, env={**os.environ, "PATH": path})
+            except FileNotFoundError:
+                # Callers treat an OSError as a missing privilege and skip the test.
+                pytest.fail(f"{command[0]} is not installed. Run `make deps-test`.", pytrace=False)
         if done.returncode != 0:
             raise OSError(f"{' '.join(command)}: {done.stderr.strip()}")
         return done.stdout
@@ -155,15 +159,15 @@ def isolated(make=Namespace):
     try:
         return make()
     except OSError as error:
-        pytest.skip(f"networks of a test's own are not permitted here: {error}")
+        pytest.skip(f"creating a network namespace is not permitted: {error}")
 
 
 def losing(network, what):
-    """`network.lose(what)`; skips the test where nftables is not there."""
+    """`network.lose(what)`; skips the test where the kernel does not allow it."""
     try:
         network.lose(what)
     except OSError as error:
-        pytest.skip(f"losing packets by nftables is not possible here: {error}")
+        pytest.skip(f"nftables cannot drop packets on this machine: {error}")
 
 
 def anywhere():

@@ -11,6 +11,8 @@ import pytest
 
 from connectors import ConnectorServer, wait
 
+pytestmark = pytest.mark.long
+
 IMAGE = "localhost/source-shell"
 # Containers want more of a machine than some have: here a service manager, a network of their own and their limits are
 # done without. A runtime may be any program that takes docker's arguments.
@@ -43,7 +45,7 @@ def runtime():
     """The path of a program that runs images, with the connector's among them."""
     missing = [name for name in ("podman", "buildah", "runc", "catatonit") if not shutil.which(name)]
     if missing:
-        pytest.skip(f"not installed: {', '.join(missing)} (scripts/deps.sh images)")
+        pytest.fail(f"Required tools are not installed: {', '.join(missing)}. Run `scripts/deps.sh images`.")
     # Podman takes no path of more than 50 characters.
     place = pathlib.Path(tempfile.mkdtemp(prefix="podman-", dir="/tmp"))
     script = place / "podman"

@@ -17,9 +17,7 @@ from run import play, scenarios  # noqa: E402
 CLIENT = ROOT / "clients/erlang"
 # What depends on the client most. The others are played by `make test-long`.
 QUICK = ("produce", "killed", "resume", "workers", "drain", "revoked")
-pytestmark = [
-    pytest.mark.single, pytest.mark.xdist_group("erlang"),
-    pytest.mark.skipif(shutil.which("rebar3") is None, reason="there is no rebar3")]
+pytestmark = [pytest.mark.single, pytest.mark.xdist_group("erlang"), pytest.mark.tools("rebar3")]
 
 
 def rebar3(folder: pathlib.Path, *words: str) -> None:
@@ -51,6 +49,6 @@ def test_parts_and_the_whole(tmp_path):
     rebar3(tmp_path, "do", "eunit,", "ct")
 
 
-@pytest.mark.skipif(not LONG, reason="what it has to know of OTP takes minutes")
+@pytest.mark.skipif(not LONG, reason="runs only in `make test-long`")
 def test_types(tmp_path):
     rebar3(tmp_path, "do", "xref,", "dialyzer")

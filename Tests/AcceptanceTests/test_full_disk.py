@@ -36,7 +36,7 @@ def small_disk(request, tmp_path):
             file.truncate(SIZE)
         made = shutil.which("mkfs.ext4", path=os.environ["PATH"] + ":/sbin:/usr/sbin")
         if made is None:
-            pytest.skip("there is no mkfs.ext4 here")
+            pytest.fail("mkfs.ext4 is not installed. Run `make deps-test`.")
         subprocess.run([made, "-q", "-m", "0", str(image)], check=True)
         command = ["mount", "-o", "loop", str(image), str(place)]
     mounted = subprocess.run(command, capture_output=True, text=True)

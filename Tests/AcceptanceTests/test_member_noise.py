@@ -191,7 +191,7 @@ def open_descriptors(member):
 def many_descriptors(count):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard < count:
-        pytest.skip(f"only {hard} descriptors are permitted here")
+        pytest.skip(f"the limit of {hard} open files is too low")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count), hard))
     try:
         yield

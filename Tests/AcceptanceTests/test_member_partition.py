@@ -32,7 +32,7 @@ class Cut:
         try:
             self.network.cut(self.kind)
         except OSError as error:
-            pytest.skip(f"cutting by nftables is not possible here: {error}")
+            pytest.skip(f"nftables cannot drop packets on this machine: {error}")
 
     def hold(self, seconds):
         """At least so long; a minute when the whole is run."""

@@ -62,7 +62,7 @@ def test_ipv6_works_as_ipv4_does():
             with contextlib.closing(network.socket(socket.AF_INET6)) as one:
                 one.bind(("::1", 0))
         except OSError as error:
-            pytest.skip(f"there is no IPv6 here: {error}")
+            pytest.skip(f"IPv6 is not available: {error}")
         for _ in range(5):
             crowd.add(host="::1", port=free_port_of_two(network))
         last = crowd.start()
@@ -109,7 +109,7 @@ def test_a_name_that_is_not_known_yet_is_looked_up_again(tmp_path):
     inside = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', str(hosts)]
     tried = subprocess.run([*inside, "true"], capture_output=True, text=True)
     if tried.returncode != 0:
-        pytest.skip(f"a hosts file of its own is not permitted here: {tried.stderr.strip()}")
+        pytest.skip(f"creating a mount namespace is not permitted: {tried.stderr.strip()}")
     with crowd_of(isolated(), 2, started=False) as crowd:
         seed, member = crowd
         seed.start()

@@ -20,7 +20,6 @@ import os
 import random
 import re
 import selectors
-import shutil
 import signal
 import subprocess
 import sys
@@ -148,10 +147,10 @@ def pages():
         if marked := [block for block in blocks(path.read_text(encoding="utf-8")) if block.is_run]:
             # Connectors that others wrote take minutes to install.
             foreign = any("$ROOT/.connectors/" in block.code for block in marked)
-            lacks = path.name == "erlang.md" and shutil.which("rebar3") is None
+            tools = ["rebar3"] if path.name == "erlang.md" else []
             yield pytest.param(
                 marked, 2 if path in FOR_USERS else 1, id=str(path.relative_to(ROOT)),
-                marks=[pytest.mark.long] if foreign else [pytest.mark.skip("there is no rebar3")] if lacks else [])
+                marks=[pytest.mark.long] if foreign else [pytest.mark.tools(*tools)] if tools else [])
 
 
 def run_page(found, times, binary, environment):

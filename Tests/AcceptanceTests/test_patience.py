@@ -255,7 +255,7 @@ def test_connections_over_the_limit_are_refused_and_the_rest_is_served(fresh):
     count = 10_500 if LONG else 1500
     wanted = count + 500
     if hard != resource.RLIM_INFINITY and hard < wanted:
-        pytest.skip(f"this test may open {hard} files only")
+        pytest.skip(f"the limit of {hard} open files is too low")
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
     server = fresh("--connections-max", "500", "--loops", "2").start()
     server.create("calm")

@@ -3,7 +3,6 @@
 import os
 import pathlib
 import re
-import shutil
 import signal
 import threading
 import time
@@ -18,7 +17,7 @@ APPENDS = 100 if LONG else 30
 # A checkpoint writes all of a shard's records at once, and the trace keeps only so much of a write.
 SHARDS = 32
 
-pytestmark = pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
+pytestmark = pytest.mark.tools("strace")
 
 
 def test_what_was_answered_had_been_synced(tmp_path):

@@ -13,7 +13,7 @@ from peer import HEADERS, HTTP2Peer, Peer, wait_until
 from cli import Cli
 from server import BINARY, Server, free_port
 
-needs_openssl = pytest.mark.skipif(not shutil.which("openssl"), reason="openssl makes the certificates")
+needs_openssl = pytest.mark.tools("openssl")
 pytestmark = needs_openssl
 
 

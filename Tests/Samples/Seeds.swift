@@ -7,7 +7,7 @@ public let isLong = getenv("MILLRACE_LONG").map { String(cString: $0) } == "1"
 
 extension Trait where Self == ConditionTrait {
   /// Of the long form only.
-  public static var long: Self { .enabled(if: isLong, "it is long: MILLRACE_LONG=1") }
+  public static var long: Self { .enabled(if: isLong, "runs only in `make test-long`") }
 }
 
 /// `many` in the long form, a quarter of them in the short one; with SEEDS in the environment as many as it says:

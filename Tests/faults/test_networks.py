@@ -15,7 +15,7 @@ NODES, SERVERS = ["n1", "n2", "n3"], ["s1", "s2", "s3"]
 @pytest.fixture
 def cut(wires):
     if wires is None:
-        pytest.skip("networks of a test's own are not permitted here")
+        pytest.skip("creating a network namespace is not permitted")
     return wires.cut
 
 

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import shutil
 import subprocess
 import time
 
@@ -25,7 +24,7 @@ def slow_syncs(server, seconds_each):
         stdin=subprocess.DEVNULL, stderr=subprocess.PIPE)
     time.sleep(0.5)
     if tracer.poll() is not None:
-        pytest.skip(f"strace cannot do it here: {tracer.stderr.read().decode().strip()}")
+        pytest.skip(f"strace cannot attach to the process: {tracer.stderr.read().decode().strip()}")
     try:
         yield
     finally:
@@ -55,7 +54,7 @@ def ballast(server):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(shutil.which("strace") is None, reason="strace is not installed")
+@pytest.mark.tools("strace")
 def test_a_slow_disk(cluster):
     with Load(cluster, "slow-disk", SEED) as load:
         leader = load.leader()

@@ -24,7 +24,7 @@ def packages() -> dict[str, pathlib.Path]:
 def root() -> None:
     """Who may change to another system's files, and start it."""
     if os.geteuid() != 0:
-        pytest.skip("only root may start systems of its own")
+        pytest.skip("booting a test system requires root")
 
 
 @pytest.fixture

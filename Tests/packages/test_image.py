@@ -31,7 +31,7 @@ def store() -> Iterator[pathlib.Path]:
 def test_image(
         packages: dict[str, pathlib.Path], machine: Callable[[str], Debian], store: pathlib.Path) -> None:
     if missing := [name for name in ("podman", "buildah", "runc") if not shutil.which(name)]:
-        pytest.skip(f"not installed: {', '.join(missing)} (scripts/deps.sh images)")
+        pytest.fail(f"Required tools are not installed: {', '.join(missing)}. Run `scripts/deps.sh images`.")
     places = ["--root", str(store / "root"), "--runroot", str(store / "run"), "--storage-driver", "vfs"]
 
     def podman(*words: str) -> str:

@@ -156,7 +156,7 @@ def empty_disk(file: pathlib.Path) -> Iterator[int]:
         disk.truncate(DISK_BYTES)
     made = subprocess.run(["losetup", "--find", "--show", file], capture_output=True, text=True)
     if made.returncode:
-        pytest.skip(f"no disk can be made here: {made.stderr}")
+        pytest.skip(f"cannot create a loop device: {made.stderr}")
     device = made.stdout.strip()
     try:
         yield os.stat(device).st_rdev
@@ -173,7 +173,7 @@ def package(file: pathlib.Path) -> dict[str, str]:
 def image(packages: dict[str, pathlib.Path], tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
     """What clouds' images of Debian have beside the least that starts, and the packages: it will reach nobody."""
     if os.geteuid() != 0:
-        pytest.skip("only root may start systems of its own")
+        pytest.skip("booting a test system requires root")
     folder = tmp_path_factory.mktemp("image")
     made = Debian("bookworm", folder)
     settings = folder / "upper/etc/cloud/cloud.cfg.d/99.cfg"

@@ -7,7 +7,7 @@ import pytest
 def server():
     """A PostgreSQL server for all tests; a test that stops it starts it again."""
     if postgres.binaries() is None:
-        pytest.skip("PostgreSQL's server is not installed")
+        pytest.fail("The PostgreSQL server is not installed. Run `make deps-test`.", pytrace=False)
     server = postgres.Server()
     server.start()
     yield server

@@ -15,7 +15,7 @@ def running():
     try:
         nats_server()
     except Fault as fault:
-        pytest.skip(str(fault))
+        pytest.fail(str(fault), pytrace=False)
     folder = scratch()
     made = Cluster(folder, BINARY, settings=["--log-format", "json"])
     try:

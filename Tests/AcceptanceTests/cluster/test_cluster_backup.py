@@ -30,7 +30,7 @@ def make() -> Iterator[Any]:
     try:
         nats_server()
     except Fault as fault:
-        pytest.skip(str(fault))
+        pytest.fail(str(fault), pytrace=False)
     made = []
 
     def new() -> Any:

@@ -13,6 +13,6 @@ def test_records_come_back_as_they_were_sent_whichever_node_is_asked_or_killed()
     try:
         nats_server()
     except Fault as fault:
-        pytest.skip(str(fault))
+        pytest.fail(str(fault), pytrace=False)
     with EveryNode(*round_trip.SETTINGS) as nodes:
         round_trip.together(nodes, seed=1, batches=1500 if LONG else 300)

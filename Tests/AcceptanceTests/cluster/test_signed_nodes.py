@@ -21,7 +21,7 @@ def signed(tmp_path_factory):
     try:
         nats_server()
     except Fault as fault:
-        pytest.skip(str(fault))
+        pytest.fail(str(fault), pytrace=False)
     folder, signer = scratch(), Signer("HS256")
     secret = tmp_path_factory.mktemp("signer") / "secret"
     secret.write_text(signer.key)

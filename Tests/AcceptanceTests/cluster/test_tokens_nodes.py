@@ -23,7 +23,7 @@ def guarded():
     try:
         nats_server()
     except Fault as fault:
-        pytest.skip(str(fault))
+        pytest.fail(str(fault), pytrace=False)
     folder = scratch()
     made = Cluster(folder, BINARY)
     try:

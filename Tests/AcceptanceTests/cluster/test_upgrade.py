@@ -262,7 +262,7 @@ def replace(load: UpgradeLoad, node: Node, binary: str) -> None:
     time.sleep(SETTLE)
 
 
-@pytest.mark.skipif(not BEFORE, reason="make upgrade-test BEFORE=COMMIT")
+@pytest.mark.skipif(not BEFORE, reason="runs only in `make upgrade-test BEFORE=COMMIT`")
 def test_an_upgrade_node_by_node_and_the_way_back_lose_nothing(older: Cluster) -> None:
     until(lambda: all(len(view(node)) == 3 for node in older.nodes), "all nodes see all")
     for path, body in (

@@ -19,7 +19,7 @@ struct LogStoreKind: Sendable, CustomTestStringConvertible {
   var isAlone = true
   let make: @Sendable () async throws -> any LogStoreFixture
 
-  static let all = NatsCluster.program == nil ? inProcess : inProcess + [jetStream]
+  static let all = inProcess + [jetStream]
 
   private static let jetStream = LogStoreKind(testDescription: "JetStream", isAlone: false) {
     JetStreamFixture(try await NatsPlace.cluster())

@@ -14,12 +14,10 @@ struct MetaStoreKind: Sendable, CustomTestStringConvertible {
   let testDescription: String
   let make: @Sendable () async throws -> any MetaStoreFixture
 
-  static let all =
-    [
-      MetaStoreKind(testDescription: "SQLite") { SQLiteMetaFixture() }
-    ]
-    + (NatsCluster.program == nil
-      ? [] : [MetaStoreKind(testDescription: "JetStream") { try await JetStreamMetaFixture() }])
+  static let all = [
+    MetaStoreKind(testDescription: "SQLite") { SQLiteMetaFixture() },
+    MetaStoreKind(testDescription: "JetStream") { try await JetStreamMetaFixture() },
+  ]
 }
 
 final class SQLiteMetaFixture: MetaStoreFixture {
