@@ -1,0 +1,34 @@
+"""`make lint` finds defects in new files and ignores exempt ones."""
+
+import shutil
+import subprocess
+
+import pytest
+
+import lint
+
+pytestmark = pytest.mark.tools("shellcheck")
+UNUSED_IMPORT = "import os\n"
+UNTYPED = "def double(number):\n    return 2 * number\n"
+UNQUOTED = "#!/bin/sh\nls $1\n"
+
+
+@pytest.mark.parametrize("name, source, exempt, failure", [
+    ("scripts/new.py", UNUSED_IMPORT, "", "ruff"),
+    ("Tests/test_new.py", UNUSED_IMPORT, "", "ruff"),
+    ("scripts/new.py", UNTYPED, "", "mypy"),
+    ("Tests/test_new.py", UNTYPED, "", None),
+    ("scripts/new.sh", UNQUOTED, "", "shellcheck"),
+    ("scripts/new", UNQUOTED, "", "shellcheck"),
+    ("scripts/old.py", UNUSED_IMPORT + UNTYPED, "scripts/old.py", None),
+    ("scripts/new.py", "", "scripts/deleted.py", "exemption list"),
+], ids=lambda value: repr(value)[:24])
+def test_each_file_gets_the_right_linters(tmp_path, capfd, name, source, exempt, failure):
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+    for settings in ("ruff.toml", "mypy.ini"):
+        shutil.copy(lint.ROOT / settings, tmp_path)
+    for path, text in ((name, source), (lint.EXEMPTIONS, exempt)):
+        (tmp_path / path).parent.mkdir(exist_ok=True)
+        (tmp_path / path).write_text(text)
+    assert lint.lint(tmp_path) == (1 if failure else 0)
+    assert (f"lint: failed ({failure})" if failure else "lint: passed") in capfd.readouterr().out

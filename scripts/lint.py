@@ -1,0 +1,102 @@
+#!/usr/bin/env python3
+"""Runs ruff on Python files, mypy on Python files other than tests, and shellcheck on shell scripts (`make lint`).
+
+Every file that Git tracks or would track is checked unless it is listed in scripts/lint-exempt.txt.
+"""
+
+from __future__ import annotations
+
+import collections
+import pathlib
+import re
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+ROOT = pathlib.Path(__file__).resolve().parents[1]
+EXEMPTIONS = "scripts/lint-exempt.txt"
+PYTHON_CLIENT = "clients/python"
+"""This package has its own ruff and mypy settings, which also name the files that mypy checks."""
+
+
+@dataclass(frozen=True)
+class Check:
+    """One run of a linter. `directory` is relative to the repository root."""
+
+    tool: str
+    arguments: list[str]
+    directory: str = "."
+
+
+def language(path: pathlib.Path) -> str | None:
+    """Returns "python" or "shell" according to the file's suffix or `#!` line, and None for any other file."""
+    if path.suffix:
+        return {".py": "python", ".pyi": "python", ".sh": "shell", ".bash": "shell"}.get(path.suffix)
+    with path.open("rb") as file:
+        first_line = file.readline(200)
+    if re.match(rb"#!.*\bpython", first_line):
+        return "python"
+    return "shell" if re.match(rb"#!.*\b(ba|da)?sh\b", first_line) else None
+
+
+def is_test(name: str) -> bool:
+    return any(part.lower() == "tests" for part in pathlib.PurePosixPath(name).parent.parts)
+
+
+def repository_files(root: pathlib.Path) -> set[str]:
+    listed = subprocess.run(
+        ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"],
+        cwd=root, check=True, capture_output=True, text=True).stdout
+    return {name for name in listed.split("\0") if (root / name).is_file()}
+
+
+def exempt_files(root: pathlib.Path) -> set[str]:
+    lines = (root / EXEMPTIONS).read_text(encoding="utf-8").splitlines()
+    return {line for line in lines if line and not line.startswith("#")}
+
+
+def checks(root: pathlib.Path, files: Iterable[str]) -> Iterator[Check]:
+    """Yields the linter runs that cover `files`."""
+    languages = {name: language(root / name) for name in sorted(files)}
+    python = [name for name, found in languages.items() if found == "python"]
+    if python:
+        yield Check("ruff", ["check", "--quiet", "--no-cache", "--output-format=concise", *python])
+    if shell := [name for name, found in languages.items() if found == "shell"]:
+        yield Check("shellcheck", ["--format=gcc", *shell])
+    mypy_options = ["--cache-dir", str(root / ".build/mypy"), "--no-error-summary"]
+    if any(name.startswith(f"{PYTHON_CLIENT}/") for name in python):
+        yield Check("mypy", mypy_options, PYTHON_CLIENT)
+    # One run per directory, because scripts in different directories may have the same module name.
+    by_directory = collections.defaultdict(list)
+    for name in python:
+        if not is_test(name) and not name.startswith(f"{PYTHON_CLIENT}/src/"):
+            by_directory[name.rpartition("/")[0]].append(name)
+    for names in by_directory.values():
+        yield Check("mypy", [*mypy_options, "--config-file", "mypy.ini", *names])
+
+
+def passes(root: pathlib.Path, check: Check) -> bool:
+    """Runs the linter, which prints its own findings. A linter that is not installed counts as a failure."""
+    program = [check.tool] if check.tool == "shellcheck" else [sys.executable, "-m", check.tool]
+    try:
+        return subprocess.run([*program, *check.arguments], cwd=root / check.directory).returncode == 0
+    except FileNotFoundError:
+        print(f"{check.tool} is not installed. Run `make deps-test`.")
+        return False
+
+
+def lint(root: pathlib.Path) -> int:
+    """Checks the repository at `root` and returns the exit code."""
+    files, exempt = repository_files(root), exempt_files(root)
+    failed = {check.tool for check in checks(root, files - exempt) if not passes(root, check)}
+    # A leftover entry would exempt a new file that is later created under the same name.
+    for name in sorted(exempt - files):
+        print(f"{EXEMPTIONS}: {name} no longer exists. Remove it from the list.")
+        failed.add("exemption list")
+    print(f"lint: failed ({', '.join(sorted(failed))})" if failed else "lint: passed")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(lint(ROOT))
