@@ -1,4 +1,4 @@
-# Everything one does with the sources; `make` alone lists it. Debian 12 with Swift 6.3 is enough: the rest is fetched.
+# Run `make` to list the targets. They need Debian 12 with Swift 6.3 and install their other dependencies.
 .DEFAULT_GOAL := help
 SHELL := /bin/bash
 LISTEN ?= 127.0.0.1:8420
@@ -16,52 +16,52 @@ RELEASE := TERM=dumb swift build -c release --static-swift-stdlib -Xswiftc -enfo
 MILLRACE := .build/release/millrace
 OLDER = .build/older/$(BEFORE)
 
-help: ## this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-deps: ## the Debian packages that building needs
+deps: ## Install the Debian packages needed to build
 	@scripts/deps.sh build
 
 deps-python:
 	@scripts/deps.sh python
 
-deps-test: ## and those that testing needs, with a Python venv
+deps-test: ## Install the Debian packages and the Python environment needed to test
 	@scripts/deps.sh test
 
-build: deps ## the release build: .build/release/millrace
-	@[ -x $(MILLRACE) ] || echo "Building Millrace and what it is made of; the first time takes a few minutes."
+build: deps ## Build the release binary, .build/release/millrace
+	@[ -x $(MILLRACE) ] || echo "Building Millrace and its dependencies. The first build takes a few minutes."
 	$(RELEASE) --product millrace
 
-package: build ## a Debian package and an archive of the release build, in .build/packages
+package: build ## Build a Debian package and a tar archive in .build/packages
 	@scripts/deps.sh package
 	@scripts/package.py
 
-image: package ## a container's image of it, by docker or podman: `millrace`
+image: package ## Build the container image `millrace` with Docker or Podman
 	BUILDAH_FORMAT=docker $(firstword $(shell command -v docker podman) docker) build -t millrace .
 
-run: build ## build and serve on http://127.0.0.1:8420 with ./data
+run: build ## Build and serve on http://127.0.0.1:8420, storing data in ./data (LISTEN=, DATA=)
 	$(MILLRACE) serve --data $(DATA) --listen $(LISTEN)
 
-cluster: build ## three NATS servers and three nodes on this machine, until Ctrl-C; DATA= keeps what they have
+cluster: build ## Run three nodes and three NATS servers locally until Ctrl-C (DATA=DIR keeps their data)
 	@scripts/deps.sh cluster
 	@python3 scripts/cluster.py $(if $(filter-out file,$(origin DATA)),--data $(DATA))
 
-test: deps-python ## everything that must pass; on a fresh clone most of the time is building
+test: deps-python ## Run all required tests and checks; on a fresh clone, most of the time goes to building
 	@scripts/tests.py
 
-test-one: deps-python ## the tests whose name or file holds a text: TEST="a watch tells", TEST=test_pull
+test-one: deps-python ## Run the tests whose name or file contains TEST, for example TEST=test_pull
 	@scripts/tests.py --only "$(TEST)"
 
-test-changed: deps-python ## the tests of what this branch changes; SINCE=HEAD for what is not committed
+test-changed: deps-python ## Run the tests affected by this branch (SINCE=HEAD for uncommitted changes only)
 	@scripts/tests.py --changed $(SINCE)
 
-test-often: deps-python ## what fails by chance: TIMES=20 rounds on a busy machine, of all tests (hours) or of TEST=
+test-often: deps-python ## Find flaky tests by repeating them under CPU load (TIMES=20; takes hours without TEST=)
 	@scripts/tests.py --times $(TIMES) $(if $(TEST),--only "$(TEST)")
 
-test-long: deps-python ## also planted bugs, whole fault plans and soaks: an hour
+test-long: deps-python ## Run the long suite, which adds fault injection, soak and compatibility tests (over an hour)
 	@scripts/tests.py --long
 
-sim: deps ## the simulator: SEED=42, or SEEDS=1000 from there on; CLUSTER=1, TURNS=, BUG=, VERBOSE=1 (docs/contributing.md)
+sim: deps ## Run the deterministic simulator (SEED=42, SEEDS=1, CLUSTER=1, TURNS=, BUG=, VERBOSE=1)
 	$(RELEASE) --product millrace-sim
 	.build/release/millrace-sim --seed $(SEED) --seeds $(SEEDS) $(if $(TURNS),--turns $(TURNS)) \
 	  $(if $(BUG),--bug $(BUG)) $(if $(DAMAGE),--damage $(DAMAGE)) $(if $(VERBOSE),--verbose) $(if $(CLUSTER),--cluster)
@@ -70,69 +70,75 @@ simulators: deps
 	$(RELEASE) --product millrace-sim
 	$(RELEASE) --product millrace-member-sim
 
-simulations: simulators ## both simulators at length: many seeds, every planted bug, the same in every process
+simulations: simulators ## Run both simulators with many seeds and every injected bug, and check determinism
 	python3 Tests/simulations.py
 
-member-sim: deps ## the membership's: SEED=42, SEEDS=, N=1000, BUG=, VERBOSE=1, LIFEGUARD=plot.svg (docs/contributing.md)
+member-sim: deps ## Run the membership simulator (SEED=42, SEEDS=1, N=1000, BUG=, VERBOSE=1, LIFEGUARD=plot.svg)
 	$(RELEASE) --product millrace-member-sim
 	.build/release/millrace-member-sim --seed $(SEED) --seeds $(SEEDS) $(if $(N),--members $(N)) \
 	  $(if $(BUG),--bug $(BUG)) $(if $(VERBOSE),--verbose) $(if $(LIFEGUARD),--lifeguard $(LIFEGUARD)) \
 	  $(if $(FORGETTING),--forgetting)
 
-tidy: ## what the sources promise beside compiling
+tidy: ## Check source conventions: module imports, size limits, banned APIs and links
 	python3 Tests/test_tidy.py
 	python3 Tests/tidy.py
 
-fmt: ## format the Swift sources
+lint: deps-test ## Run ruff, mypy and shellcheck on all files except those in scripts/lint-exempt.txt
+	.venv/bin/python scripts/lint.py
+
+fmt: ## Format the Swift sources
 	scripts/fmt.sh
 
-api: deps-test build ## openapi.yaml against the code and the running server
+api: deps-test build ## Check openapi.yaml against the code and a running server
 	.venv/bin/python -m pytest -q Tests/AcceptanceTests/test_openapi.py Tests/AcceptanceTests/test_contract.py
 
-api-long: deps-test build ## the same with requests that were not sent before, for ten minutes
+api-long: deps-test build ## Test the server for ten minutes with new random requests generated from openapi.yaml
 	.venv/bin/python scripts/contract.py --seconds 600
 
-faults: deps-test build ## a cluster under load while its processes, links and disks fail; SEED=42, or TEST=plans SECONDS=600
+faults: deps-test build ## Inject process, network and disk faults into a loaded cluster (SEED=42, TEST=plans, SECONDS=600)
 	MILLRACE_LONG=1 SEED=$(SEED) FAULTS_SECONDS=$(SECONDS) .venv/bin/python -m pytest -q -rP --durations=0 Tests/faults $(if $(TEST),-k "$(TEST)")
 
-upgrade-test: deps-test build ## a cluster under load from an older release to this one and back: BEFORE=d647a56, any commit
-	@[ -n "$(BEFORE)" ] || { echo "Which commit? As in: make upgrade-test BEFORE=d647a56"; exit 64; }
+upgrade-test: deps-test build ## Upgrade a loaded cluster from an older commit and roll it back (BEFORE=d647a56)
+	@[ -n "$(BEFORE)" ] || { echo "BEFORE must name the commit to upgrade from, for example: make upgrade-test BEFORE=d647a56"; exit 64; }
 	git worktree prune
 	[ -e $(OLDER) ] || git worktree add --detach $(OLDER) $(BEFORE)
 	$(MAKE) -C $(OLDER) build
 	MILLRACE_LONG=1 MILLRACE_BEFORE=$(OLDER)/$(MILLRACE) .venv/bin/python -m pytest -q -rP --durations=0 \
 	  Tests/AcceptanceTests/cluster/test_upgrade.py
 
-round-trip: deps-test build ## random batches, read back in every form: SEED=42, SECONDS=60 or more, CLUSTER=1
+compat-test: deps-test $(if $(BINARY),,build) ## Compare behaviour and the Swift API with commit 2cacb39 (TEST=test_read, BINARY=)
+	.venv/bin/python scripts/compat/compare.py $(if $(BINARY),--binary "$(BINARY)" --only tests) $(TEST)
+
+round-trip: deps-test build ## Append random batches and read them back in every format (SEED=42, SECONDS=60, CLUSTER=1)
 	.venv/bin/python Tests/AcceptanceTests/round_trip.py --seed $(SEED) --seconds $(SECONDS) $(if $(CLUSTER),--cluster)
 
-soak: deps-test build ## random requests of every route, and what grows in the server: SEED=42, SECONDS=60 or hours of them
+soak: deps-test build ## Send random requests to every route and check for resource leaks (SEED=42, SECONDS=60)
 	.venv/bin/python Tests/AcceptanceTests/soak.py --seed $(SEED) --seconds $(SECONDS)
 
-member-long: deps-test build ## the tests of membership with real processes, whole
+member-long: deps-test build ## Run the long membership tests with real processes
 	MILLRACE_LONG=1 .venv/bin/python -m pytest -q -rP --durations=0 Tests/AcceptanceTests -k test_member
 
-connectors-long: deps-test build ## the tests of connectors, whole, with those that take minutes to install
+connectors-long: deps-test build ## Run all connector tests, including third-party connectors that take minutes to install
 	scripts/connectors.sh whole
 	MILLRACE_LONG=1 .venv/bin/python -m pytest -q -rP --durations=0 Tests/AcceptanceTests -k test_connector
 
-fuzz: deps ## the fuzzers, FUZZ_SECONDS=600 for each target
+fuzz: deps ## Run each fuzz target for FUZZ_SECONDS=600
 	fuzz/run.sh $(FUZZ_SECONDS)
 
-pictures: deps-test build ## the pictures of the console in docs/pictures, anew
+pictures: deps-test build ## Regenerate the console screenshots in docs/pictures
 	scripts/pictures.py
 
-bench: deps ## ours beside the peers': see bench/README.md
+bench: deps ## Benchmark Millrace against comparable systems (see bench/README.md)
 	bench/run.sh all
 
-demo: build ## this machine's package index through a stream, read back and compared
+demo: build ## Send this machine's package index through a stream, read it back and compare
 	python3 scripts/demo.py $(DEMO)
 
-demo-connectors: build ## a source that others wrote, a stream, and PostgreSQL; DEMO=--kill ends the server in the middle
+demo-connectors: build ## Load a third-party source into PostgreSQL through a stream (DEMO=--kill crashes the server midway)
 	@scripts/deps.sh connectors
 	@scripts/connectors.sh airbyte-source-faker millrace-connectors
 	.connectors/millrace-connectors/bin/python scripts/demo-connectors.py $(DEMO)
 
 .PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
-  connectors-long fuzz pictures bench demo demo-connectors
+  connectors-long lint compat-test fuzz pictures bench demo demo-connectors

@@ -1,7 +1,7 @@
 """For pytest runs of scripts/tests.py (`-p pool`): what stays together on a worker, and what became of each test.
 
 `--results FILE` takes a line of JSON for each test: its name, as pytest takes it again, its seconds, its outcome, and
-what it said when it failed.
+its failure output or the reason why it was skipped.
 """
 
 from __future__ import annotations
@@ -48,6 +48,12 @@ def without_groups(name: str) -> str:
     return head + bracket if bracket else name.partition("@")[0]
 
 
+def skip_reason(report: pytest.TestReport | pytest.CollectReport) -> str:
+    if isinstance(report.longrepr, tuple):
+        return report.longrepr[2].removeprefix("Skipped: ")
+    return f"expected failure: {getattr(report, 'wasxfail', '')}"
+
+
 class Results:
     """Notes the tests' ends as they come."""
 
@@ -55,7 +61,7 @@ class Results:
         self.file: TextIO = path.open("w", encoding="utf-8")
         self.seconds: dict[str, float] = {}
         self.failures: dict[str, list[str]] = {}
-        self.skipped: set[str] = set()
+        self.skipped: dict[str, str] = {}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         name = without_groups(report.nodeid)
@@ -64,7 +70,7 @@ class Results:
             said = [report.longreprtext, *(f"{title}\n{text}" for title, text in report.sections)]
             self.failures.setdefault(name, []).append("\n".join(said))
         elif report.skipped:
-            self.skipped.add(name)
+            self.skipped[name] = skip_reason(report)
         # A worker that died in the middle of a test reports it with no phase's name, and nothing after it.
         if report.when not in ("setup", "call"):
             self.note(name)
@@ -73,12 +79,15 @@ class Results:
         if report.failed:
             self.failures[report.nodeid] = [report.longreprtext]
             self.note(report.nodeid)
+        elif report.skipped:
+            self.skipped[report.nodeid] = skip_reason(report)
+            self.note(report.nodeid)
 
     def note(self, name: str) -> None:
         failures = self.failures.pop(name, [])
         outcome = "failed" if failures else "skipped" if name in self.skipped else "passed"
         line = {"name": name, "seconds": round(self.seconds.pop(name, 0), 3), "outcome": outcome,
-                "output": "\n".join(failures)}
+                "output": "\n".join(failures) or self.skipped.get(name, "")}
         self.file.write(json.dumps(line) + "\n")
         self.file.flush()
 

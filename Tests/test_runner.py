@@ -54,14 +54,14 @@ def test_good(): pass
 """)
     said = capsys.readouterr().out
     assert code == 0 and "2 passed, 0 failed, 0 skipped" in said
-    assert "Unsteady" in said and "test_it.py::test_by_chance" in said
+    assert "Flaky" in said and "test_it.py::test_by_chance" in said
     assert "not yet" in stage.log.read_text() and "1 passed" in (folder / "it-again.log").read_text()
 
 
 def test_what_fails_twice_fails_the_run_and_shows_why(folder, capsys):
     code, _ = ended(folder, "def test_bad(): assert 6 * 7 == 43, 'the sum is wrong'\n")
     said = capsys.readouterr().out
-    assert code == 1 and "0 passed, 1 failed" in said and "the sum is wrong" in said and "Unsteady" not in said
+    assert code == 1 and "0 passed, 1 failed" in said and "the sum is wrong" in said and "Flaky" not in said
 
 
 @pytest.mark.parametrize("source", ["import nothing_of_this_name\n", "import os\ndef test_end(): os._exit(0)\n"])
@@ -111,7 +111,7 @@ def test_rounds_count_how_often_a_test_failed_and_give_no_second_chance(folder, 
     assert tests.report(plan, 1, times=3) == 1
     said = capsys.readouterr().out
     assert "4 passed, 2 failed" in said and "again" not in said
-    assert said.partition("of 3 times\n")[2].split()[0] == "2"
+    assert said.partition("in 3 rounds\n")[2].split()[0] == "2"
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM])

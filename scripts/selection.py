@@ -35,6 +35,9 @@ TOUCHED = {
     "scripts/demo.py": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/test_contract.py"],
     "scripts/tests.py": ["Tests/test_runner.py"],
     "scripts/selection.py": ["Tests/test_runner.py"],
+    **dict.fromkeys(
+        ["scripts/skips.py", "scripts/lint", "scripts/compat/", "Tests/compat/", "ruff.toml", "mypy.ini"],
+        ["Tests/tooling/test_*.py"]),
     "scripts/cluster.py": [
         f"{ACCEPTANCE}/cluster/test_*.py", "Tests/faults/test_*.py", f"{ACCEPTANCE}/test_pages.py",
         f"{ACCEPTANCE}/test_contract.py"],

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the tests: all that must pass (`make test`), one alone, or what a change touches.
+"""Runs the required tests (`make test`), the tests that match a name, or the tests that a change affects.
 
 Usage: scripts/tests.py [STAGE…]           all stages, or those named
        scripts/tests.py --only TEXT        the tests whose name or file holds TEXT
@@ -35,6 +35,7 @@ import traceback
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+import skips
 from cluster import scratch
 from selection import Selection, changed, named
 
@@ -79,6 +80,7 @@ class Test:
     seconds: float
     outcome: str
     output: str = ""
+    """The failure output, or the reason why the test was skipped."""
 
 
 @dataclass
@@ -190,12 +192,12 @@ class Stage:
             elif kind in ("testCaseEnded", "testEnded") and unit in begun:
                 test.seconds += now - max(begun.pop(unit), heapq.heapreplace(free, now))
             elif kind == "testSkipped":
-                test.outcome = "skipped"
+                test.outcome, test.output = "skipped", skips.swift_skip_reason(event["messages"])
             elif kind == "issueRecorded" and not event["issue"].get("isKnown"):
                 said = "\n".join(message["text"] for message in event["messages"])
                 test.outcome, test.output = "failed", f"{test.output}{said}\n"
         for name, _ in begun:
-            found[name].outcome, found[name].output = "failed", "the run ended in the middle of it\n"
+            found[name].outcome, found[name].output = "failed", "The test process exited in the middle of this test.\n"
         yield from found.values()
 
     def again(self) -> Stage:
@@ -216,7 +218,7 @@ class Stage:
 
 POOL = ["-n", "6", "--dist", "loadgroup", "--no-loadscope-reorder"]
 PLACES = ["Tests/AcceptanceTests", "connectors/tests", "clients/python/tests", "Tests/test_runner.py",
-          "Tests/test_tidy.py"]
+          "Tests/test_tidy.py", "Tests/tooling"]
 running: dict[str, subprocess.Popen[bytes]] = {}
 starting = threading.Lock()
 """Held while a stage's process is made, and for good once the run is broken off."""
@@ -239,6 +241,7 @@ def stages() -> list[Stage]:
         Stage("format", ["scripts/fmt.sh", "check"], is_patient=True),
         Stage("tidy", ["python3", "Tests/tidy.py"], is_patient=True),
         Stage("tools", ["scripts/deps.sh", "test"]),
+        Stage("lint", [".venv/bin/python", "scripts/lint.py"], needs=["tools"], is_patient=True),
         Stage("release", ["make", "--no-print-directory", "build"]),
         # Most tests in Python wait most of the time. So there are more of them than processors, and the other build and
         # the tests in Swift, which compute, go on beside them.
@@ -249,7 +252,7 @@ def stages() -> list[Stage]:
         Stage("packages", [*PYTEST, "Tests/packages"], needs=built),
         # To a terminal as to a file: see RELEASE in the Makefile.
         Stage("debug", ["swift", "build", "--build-tests", *SWIFT], is_patient=True, environment={"TERM": "dumb"}),
-        Stage("swift", SWIFT_TEST, needs=["debug"]),
+        Stage("swift", SWIFT_TEST, needs=["debug", "tools"]),
     ]
 
 
@@ -263,12 +266,13 @@ def long_stages() -> list[Stage]:
     plan = [
         Stage("connectors", ["scripts/connectors.sh", "whole"], needs=["tools"]),
         Stage("simulations", ["make", "--no-print-directory", "simulations"], needs=["release"]),
-        Stage("swift", SWIFT_TEST, needs=["debug"], environment=everything),
+        Stage("swift", SWIFT_TEST, needs=["debug", "tools"], environment=everything),
         Stage("measured", [*PYTEST, *measuring], needs=["release", "tools"], environment=everything),
         Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in measuring), *PLACES],
               needs=["release", "connectors"], environment=everything),
         Stage("cluster", [*PYTEST, *POOL, str(acceptance)], needs=["release", "tools"],
               environment={**everything, "MILLRACE_TESTS_ON": "cluster"}),
+        Stage("compat", [".venv/bin/python", "scripts/compat/compare.py"], needs=["release", "tools"]),
         Stage("faults", [*PYTEST, "Tests/faults"], needs=["release", "tools"], environment=everything),
         Stage("packages", [*PYTEST, "Tests/packages"], needs=["release", "tools"], environment=everything),
         Stage("contract", [".venv/bin/python", "scripts/contract.py", "--seconds", "600"], needs=["release", "tools"]),
@@ -318,7 +322,7 @@ def run(plan: Sequence[Stage]) -> None:
             if name in ended:
                 ended[name].wait()
         if missing := [name for name in stage.needs if name in by_name and by_name[name].code != 0]:
-            say(f"{stage.name}: not run, for it needs {' and '.join(missing)}")
+            say(f"{stage.name}: not run because {' and '.join(missing)} did not pass")
         else:
             say(f"{stage.name}: {shlex.join(stage.command)}")
             try:
@@ -387,29 +391,39 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
         for test in stage.failures:
             print(f"\n== {stage.name}: {test.name}\n{test.output[-6000:]}")
         if not stage.failures and stage.code is not None:
-            print(f"\n== {stage.name}: its last words\n{stage.log.read_text(errors='replace')[-6000:]}")
+            print(f"\n== {stage.name}: end of the log\n{stage.log.read_text(errors='replace')[-6000:]}")
     if lines:
-        print(f"\n== The slowest tests; all of them: {os.path.relpath(RESULTS / 'times.txt', ROOT)}")
+        print(f"\n== Slowest tests (all times are in {os.path.relpath(RESULTS / 'times.txt', ROOT)})")
         print("\n".join(lines[:SLOWEST]))
-    print("\n== Stages: time, and that of one processor")
+    print("\n== Stages: elapsed time and CPU time")
     for stage in sorted(plan, key=lambda stage: -stage.seconds):
         size = f"{len(stage.tests):6} tests" if stage.tests else ""
         spent = f"{clock(stage.seconds):>12} {clock(stage.processor_seconds):>10}"
         print(f"{spent}  {stage.name:8} {size}{'' if stage.code == 0 else '  FAILED'}")
+    report_skipped(tests)
     if unsteady:
-        print("\n== Unsteady: failed, and passed when run again by themselves. That is a fault all the same.")
+        print("\n== Flaky tests: these failed, then passed when retried alone. They still need to be fixed.")
         for test in unsteady:
             print(f"{test.name}\n  {test.stage}.log and {test.stage}-again.log in {os.path.relpath(RESULTS, ROOT)}")
     if times > 1 and (counts := collections.Counter(test.name for stage in failed for test in stage.failures)):
-        print(f"\n== How often they failed, of {times} times")
+        print(f"\n== Failures per test in {times} rounds")
         print("\n".join(f"{count:4}  {name[:NAME_MAX]}" for name, count in counts.most_common()))
     outcomes = collections.Counter(test.outcome for test in tests)
     print(f"\n{outcomes['passed'] + outcomes['unsteady']} passed, {outcomes['failed']} failed, "
           f"{outcomes['skipped']} skipped")
     if tests and outcomes["skipped"] == len(tests):
-        print("None ran. Those of `make test-long` run with MILLRACE_LONG=1 in the environment.")
+        print("Every selected test was skipped. Set MILLRACE_LONG=1 to run the tests of `make test-long`.")
     print(f"FAILED: {', '.join(stage.name for stage in failed)}" if failed else "All passed", f"in {clock(seconds)}.")
     return 1 if failed else 0
+
+
+def report_skipped(tests: Sequence[Test]) -> None:
+    skipped = [(test.name[:NAME_MAX], test.output) for test in tests if test.outcome == "skipped"]
+    file = RESULTS / "skipped.txt"
+    file.write_text(skips.summary(skipped, list_tests=True) + "\n", encoding="utf-8")
+    if skipped:
+        print(f"\n== Skipped tests by reason (all names are in {os.path.relpath(file, ROOT)})")
+        print(skips.summary(skipped))
 
 
 def selected(found: Selection) -> list[Stage]:
@@ -446,20 +460,20 @@ def clock(seconds: float) -> str:
 def main() -> int:
     parser = argparse.ArgumentParser(
         description=(__doc__ or "").split("\n")[0], epilog=f"Stages: {', '.join(stage.name for stage in stages())}")
-    parser.add_argument("stages", nargs="*", metavar="STAGE", help="run these alone, over what is built already")
-    parser.add_argument("--only", metavar="TEXT", help="run the tests whose name, suite or file holds it")
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help="run only these stages, using the existing build")
+    parser.add_argument("--only", metavar="TEXT", help="run the tests whose name, suite or file contains TEXT")
     parser.add_argument(
-        "--changed", metavar="REF", nargs="?", const="", help="run the tests of what differs from a commit")
-    parser.add_argument("--long", action="store_true", help="also what takes too long for every change")
+        "--changed", metavar="REF", nargs="?", const="", help="run the tests affected by changes since REF")
+    parser.add_argument("--long", action="store_true", help="run the long suite (`make test-long`)")
     parser.add_argument(
         "--times", metavar="N", type=int, default=1,
-        help="run the tests so often on a busy machine, and give none a second chance")
+        help="run the tests N times under CPU load, without retrying failures")
     options = parser.parse_args()
     if options.times < 1 or options.times > 1 and options.long:
-        parser.error("--times takes a number from 1 on, and not --long, whose tests need the machine to themselves")
+        parser.error("--times must be at least 1 and cannot be combined with --long, which needs an idle machine")
     plan = long_stages() if options.long else stages()
     if unknown := set(options.stages) - {stage.name for stage in plan}:
-        parser.error(f"no stage {' '.join(sorted(unknown))}; {parser.epilog}")
+        parser.error(f"unknown stage {' '.join(sorted(unknown))}. {parser.epilog}")
     if options.stages:
         plan = [stage for stage in plan if stage.name in options.stages]
     if options.only:
@@ -469,11 +483,11 @@ def main() -> int:
     elif options.changed is not None:
         plan = selected(changed(options.changed))
     if not plan and options.only:
-        print("No test fits that. Names are searched as they stand in the sources under Tests, connectors/tests and "
-              "clients.")
+        print(f"No test matches {options.only!r}. The search covers file, suite and test names under Tests, "
+              "connectors/tests and clients.")
         return 64
     if not plan:
-        print("What changed is touched by no test.")
+        print("No tests are affected by the changes.")
         return 0
     # Two rounds of the whole pool keep a machine busy by themselves.
     has_whole_pool = not options.only and options.changed is None and any(stage.name == "tests" for stage in plan)
@@ -493,7 +507,7 @@ def main() -> int:
             run(plan)
         return report(plan, time.monotonic() - started, options.times)
     except KeyboardInterrupt:
-        say(f"broken off; what has ended is in {os.path.relpath(RESULTS, ROOT)}")
+        say(f"Interrupted. The results of finished stages are in {os.path.relpath(RESULTS, ROOT)}")
         return 130
     finally:
         break_off()
