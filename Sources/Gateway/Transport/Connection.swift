@@ -405,11 +405,11 @@ final class Connection: ChannelInboundHandler {
     markDirty()
   }
 
-  /// Closes now. The peer gets a reset unless all output has already reached the kernel.
+  /// Closes now. A peer that has been sent only a part of its output gets a reset.
   func abort() {
     if state.isFinal { return }
     state.terminate()
-    if case .aborted = state { socket?.setResetsOnClose(true) }
+    if case .aborted = state, queuedBytes > 0 { socket?.setResetsOnClose(true) }
     context?.close(mode: .all, promise: nil)
   }
 

@@ -10,7 +10,7 @@
 /// - Input reaches the HTTP session only while the connection is `open`.
 /// - Output is accepted until the last flush of `draining`, and none of it is dropped on the way to `closed`.
 /// - The server sends a FIN only after the kernel has every byte of output. Any earlier end is `aborted`, which sends
-///   a TCP reset, so a client never mistakes a truncated response for a complete one.
+///   a TCP reset if output has begun, so a client never mistakes a truncated response for a complete one.
 /// - Only a lack of progress (see `SendProgress`) or the server's stop timeout limits how long `draining` lasts.
 /// - `closed` and `aborted` are final.
 enum ConnectionState: Equatable {
