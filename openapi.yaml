@@ -3772,8 +3772,9 @@ components:
               end: { $ref: "#/components/schemas/Offset" }
               code: { $ref: "#/components/schemas/ProblemCode" }
       examples:
-        - { type: "urn:millrace:problem:tail_moved", title: The shard's tail is elsewhere,
-            status: 412, code: tail_moved, detail: The shard's tail is 1046., retryable: false,
+        - { type: "urn:millrace:problem:tail_moved", title: Shard tail does not match If-Match,
+            status: 412, code: tail_moved, retryable: false,
+            detail: "The tail of the shard is 1046, which is not the offset in If-Match.",
             applied: "no", request_id: 5f2c1a9b0d3e4f60, tail: "1046" }
     ProblemCode:
       type: string
@@ -3869,92 +3870,92 @@ components:
         - internal
 
 x-problem-codes:
-  malformed_request: { status: 400, title: "The request is not well-formed HTTP", retryable: false }
-  tls_required: { status: 400, title: "This port speaks TLS", retryable: false }
-  bad_name: { status: 400, title: "The name is not allowed", retryable: false }
-  unknown_field: { status: 400, title: "There is no such field or parameter", retryable: false }
-  missing_field: { status: 400, title: "A required field is missing", retryable: false }
-  wrong_type: { status: 400, title: "A field has the wrong type", retryable: false }
-  bad_value: { status: 400, title: "A field has a value that is not allowed", retryable: false }
-  bad_parameter: { status: 400, title: "A query parameter has a value that is not allowed", retryable: false }
-  bad_header: { status: 400, title: "A header has a value that is not allowed", retryable: false }
-  bad_json: { status: 400, title: "The body is not valid JSON", retryable: false }
-  bad_encoding: { status: 400, title: "The body does not match its encoding", retryable: false }
-  bad_cloudevent: { status: 400, title: "The body is not a valid CloudEvent", retryable: false }
-  bad_cursor: { status: 400, title: "The cursor is damaged or belongs elsewhere", retryable: false }
-  bad_page_token: { status: 400, title: "The page token is damaged", retryable: false }
-  empty_body: { status: 400, title: "The body holds nothing", retryable: false }
-  key_not_found: { status: 400, title: "A record has no key at key_pointer", retryable: false }
-  too_many_shards: { status: 400, title: "The stream has too many shards to read at once", retryable: false }
-  unauthenticated: { status: 401, title: "It is not known who asks", retryable: false }
-  forbidden: { status: 403, title: "The token does not allow this", retryable: false }
-  foreign_origin: { status: 403, title: "Web pages of this origin may not call this server", retryable: false }
-  foreign_host: { status: 403, title: "The Host is not this machine's loopback", retryable: false }
-  not_found: { status: 404, title: "There is nothing at this path", retryable: false }
-  method_not_allowed: { status: 405, title: "The path does not take this method", retryable: false }
-  not_acceptable: { status: 406, title: "No form of the answer is acceptable", retryable: false }
-  opaque_values: { status: 406, title: "Newline framing cannot carry opaque bytes", retryable: false }
-  request_timeout: { status: 408, title: "The request took too long to arrive", retryable: true }
-  unsupported_media_type: { status: 415, title: "The content type is not taken here", retryable: false }
-  unsupported_encoding: { status: 415, title: "The content encoding is not taken here", retryable: false }
-  unknown_expectation: { status: 417, title: "The expectation cannot be met", retryable: false }
-  unsupported_method: { status: 501, title: "The method is not known", retryable: false }
-  unsupported_transfer_coding: { status: 501, title: "The transfer coding is not known", retryable: false }
-  unsupported_http_version: { status: 505, title: "The HTTP version is not spoken here", retryable: false }
-  record_too_large: { status: 413, title: "A record is too large", retryable: false }
-  body_too_large: { status: 413, title: "The body is too large", retryable: false }
-  batch_too_large: { status: 413, title: "The batch has too many records", retryable: false }
-  uri_too_long: { status: 414, title: "The request line is too long", retryable: false }
-  headers_too_large: { status: 431, title: "The request's headers are too large", retryable: false }
-  stream_not_found: { status: 404, title: "There is no such stream", retryable: false }
-  shard_not_found: { status: 404, title: "The stream has no such shard", retryable: false }
-  exists_differently: { status: 409, title: "It exists with other settings", retryable: false }
-  already_exists: { status: 412, title: "There is one of this name, and only creating was asked for", retryable: false }
-  revision_mismatch: { status: 412, title: "It has changed since", retryable: false }
-  fixed_field: { status: 409, title: "The field cannot be changed", retryable: false }
-  catalog_full: { status: 409, title: "The catalog is full", retryable: false }
-  catalog_failed: { status: 503, title: "The catalog cannot be used", retryable: true }
-  stream_replaced: { status: 410, title: "The stream was deleted, and perhaps made again", retryable: false }
-  stream_in_use: { status: 409, title: "The stream is in use", retryable: false }
-  subscription_not_found: { status: 404, title: "There is no such subscription", retryable: false }
-  wrong_delivery: { status: 409, title: "The subscription delivers in another way", retryable: false }
-  too_many_consumers: { status: 429, title: "The subscription has too many consumers", retryable: true }
-  bad_ack_id: { status: 400, title: "An ack_id is damaged or belongs elsewhere", retryable: false }
-  attempt_not_found: { status: 404, title: "There is no such attempt, or it is forgotten", retryable: false }
-  connector_not_found: { status: 404, title: "There is no such connector", retryable: false }
-  connector_type_not_found: { status: 404, title: "There is no such connector type", retryable: false }
-  connector_refused: { status: 422, title: "The connector does not work with this configuration", retryable: false }
-  connector_program_failed: { status: 502, title: "The connector's program failed", retryable: true }
-  secret_missing: { status: 422, title: "A secret is to be kept, and there is none", retryable: false }
-  token_not_found: { status: 404, title: "There is no such token", retryable: false }
-  last_admin: { status: 409, title: "Nobody would be left who may make tokens", retryable: false }
-  trimmed: { status: 410, title: "The records asked for are gone", retryable: false }
-  beyond_tail: { status: 416, title: "The offset is beyond the tail", retryable: false }
-  tail_moved: { status: 412, title: "The shard's tail is elsewhere", retryable: false }
-  sequence_reused: { status: 422, title: "The sequence was used for another body", retryable: false }
-  sequence_too_old: { status: 409, title: "The sequence is too old to be told apart", retryable: false }
-  sequence_gap: { status: 409, title: "A request before it has not come", retryable: true }
-  stale_producer: { status: 403, title: "A newer epoch of this producer has taken over", retryable: false }
-  producers_full: { status: 429, title: "The shard remembers too many producers", retryable: true }
-  idempotency_mismatch: { status: 422, title: "The idempotency key was used for another body", retryable: false }
-  idempotency_in_progress: { status: 409, title: "The first request with this key is still in progress", retryable: true }
-  idempotency_full: { status: 429, title: "The shard remembers too many idempotency keys", retryable: true }
-  backup_running: { status: 409, title: "A backup is being taken already", retryable: true }
-  kept_elsewhere: { status: 409, title: "The records are not kept on this server", retryable: false }
-  node_not_found: { status: 404, title: "There is no such node", retryable: false }
-  last_node: { status: 409, title: "No other node could take over", retryable: false }
-  node_unreachable: { status: 503, title: "The node does not answer", retryable: true }
-  overloaded: { status: 429, title: "Too much is waiting to be written", retryable: true }
-  rate_limited: { status: 429, title: "Its limit for a second is used up", retryable: true }
-  quota_full: { status: 429, title: "Its quota is full", retryable: true }
-  too_many_connections: { status: 503, title: "There are too many connections", retryable: true }
-  owner_moved: { status: 503, title: "The shard has another owner now", retryable: true }
-  owner_unavailable: { status: 503, title: "Its owner does not answer at the moment", retryable: true }
-  deadline_exceeded: { status: 504, title: "The client's time was over before the answer came", retryable: true }
-  stopping: { status: 503, title: "The server is stopping", retryable: true }
-  not_ready: { status: 503, title: "The server cannot take an append now", retryable: true }
-  disk_full: { status: 507, title: "The disk is full", retryable: true }
-  storage_failed: { status: 500, title: "The storage failed", retryable: true }
-  damaged: { status: 500, title: "Stored records are damaged", retryable: false }
-  partly_applied: { status: 503, title: "Some shards took their records, others not", retryable: true }
-  internal: { status: 500, title: "Something went wrong here", retryable: false }
+  malformed_request: { status: 400, title: "Malformed HTTP request", retryable: false }
+  tls_required: { status: 400, title: "TLS required", retryable: false }
+  bad_name: { status: 400, title: "Invalid name", retryable: false }
+  unknown_field: { status: 400, title: "Unknown field or parameter", retryable: false }
+  missing_field: { status: 400, title: "Missing required field", retryable: false }
+  wrong_type: { status: 400, title: "Invalid field type", retryable: false }
+  bad_value: { status: 400, title: "Invalid field value", retryable: false }
+  bad_parameter: { status: 400, title: "Invalid query parameter", retryable: false }
+  bad_header: { status: 400, title: "Invalid header", retryable: false }
+  bad_json: { status: 400, title: "Invalid JSON", retryable: false }
+  bad_encoding: { status: 400, title: "Body does not match its content encoding", retryable: false }
+  bad_cloudevent: { status: 400, title: "Invalid CloudEvent", retryable: false }
+  bad_cursor: { status: 400, title: "Invalid cursor", retryable: false }
+  bad_page_token: { status: 400, title: "Invalid page token", retryable: false }
+  empty_body: { status: 400, title: "Empty request body", retryable: false }
+  key_not_found: { status: 400, title: "Record key not found at key_pointer", retryable: false }
+  too_many_shards: { status: 400, title: "Too many shards to read in one request", retryable: false }
+  unauthenticated: { status: 401, title: "Authentication required", retryable: false }
+  forbidden: { status: 403, title: "Permission denied", retryable: false }
+  foreign_origin: { status: 403, title: "Origin not allowed", retryable: false }
+  foreign_host: { status: 403, title: "Host not allowed", retryable: false }
+  not_found: { status: 404, title: "Path not found", retryable: false }
+  method_not_allowed: { status: 405, title: "Method not allowed", retryable: false }
+  not_acceptable: { status: 406, title: "No acceptable response format", retryable: false }
+  opaque_values: { status: 406, title: "Newline framing does not support non-JSON values", retryable: false }
+  request_timeout: { status: 408, title: "Request timed out", retryable: true }
+  unsupported_media_type: { status: 415, title: "Unsupported content type", retryable: false }
+  unsupported_encoding: { status: 415, title: "Unsupported content encoding", retryable: false }
+  unknown_expectation: { status: 417, title: "Unsupported Expect header", retryable: false }
+  unsupported_method: { status: 501, title: "Unsupported method", retryable: false }
+  unsupported_transfer_coding: { status: 501, title: "Unsupported transfer coding", retryable: false }
+  unsupported_http_version: { status: 505, title: "Unsupported HTTP version", retryable: false }
+  record_too_large: { status: 413, title: "Record too large", retryable: false }
+  body_too_large: { status: 413, title: "Request body too large", retryable: false }
+  batch_too_large: { status: 413, title: "Batch too large", retryable: false }
+  uri_too_long: { status: 414, title: "Request line too long", retryable: false }
+  headers_too_large: { status: 431, title: "Request headers too large", retryable: false }
+  stream_not_found: { status: 404, title: "Stream not found", retryable: false }
+  shard_not_found: { status: 404, title: "Shard not found", retryable: false }
+  exists_differently: { status: 409, title: "Resource already exists with different settings", retryable: false }
+  already_exists: { status: 412, title: "Resource already exists", retryable: false }
+  revision_mismatch: { status: 412, title: "ETag does not match", retryable: false }
+  fixed_field: { status: 409, title: "Field cannot be changed", retryable: false }
+  catalog_full: { status: 409, title: "Resource limit reached", retryable: false }
+  catalog_failed: { status: 503, title: "Metadata catalog unavailable", retryable: true }
+  stream_replaced: { status: 410, title: "Stream was deleted or recreated", retryable: false }
+  stream_in_use: { status: 409, title: "Stream is in use", retryable: false }
+  subscription_not_found: { status: 404, title: "Subscription not found", retryable: false }
+  wrong_delivery: { status: 409, title: "Operation not supported for this delivery type", retryable: false }
+  too_many_consumers: { status: 429, title: "Too many consumers", retryable: true }
+  bad_ack_id: { status: 400, title: "Invalid ack_id", retryable: false }
+  attempt_not_found: { status: 404, title: "Webhook attempt not found", retryable: false }
+  connector_not_found: { status: 404, title: "Connector not found", retryable: false }
+  connector_type_not_found: { status: 404, title: "Connector type not found", retryable: false }
+  connector_refused: { status: 422, title: "Connector rejected the configuration", retryable: false }
+  connector_program_failed: { status: 502, title: "Connector program failed", retryable: true }
+  secret_missing: { status: 422, title: "No stored secret to keep", retryable: false }
+  token_not_found: { status: 404, title: "Token not found", retryable: false }
+  last_admin: { status: 409, title: "Cannot remove the last admin token", retryable: false }
+  trimmed: { status: 410, title: "Requested records were trimmed", retryable: false }
+  beyond_tail: { status: 416, title: "Offset is beyond the tail", retryable: false }
+  tail_moved: { status: 412, title: "Shard tail does not match If-Match", retryable: false }
+  sequence_reused: { status: 422, title: "Sequence number reused for a different request", retryable: false }
+  sequence_too_old: { status: 409, title: "Sequence number too old to deduplicate", retryable: false }
+  sequence_gap: { status: 409, title: "Sequence number out of order", retryable: true }
+  stale_producer: { status: 403, title: "Producer fenced by a newer epoch", retryable: false }
+  producers_full: { status: 429, title: "Too many producers", retryable: true }
+  idempotency_mismatch: { status: 422, title: "Idempotency key reused for a different request", retryable: false }
+  idempotency_in_progress: { status: 409, title: "Request with this idempotency key is still in progress", retryable: true }
+  idempotency_full: { status: 429, title: "Too many idempotency keys", retryable: true }
+  backup_running: { status: 409, title: "Backup already in progress", retryable: true }
+  kept_elsewhere: { status: 409, title: "Records are not stored on this node", retryable: false }
+  node_not_found: { status: 404, title: "Node not found", retryable: false }
+  last_node: { status: 409, title: "No other node can take over", retryable: false }
+  node_unreachable: { status: 503, title: "Node unreachable", retryable: true }
+  overloaded: { status: 429, title: "Server overloaded", retryable: true }
+  rate_limited: { status: 429, title: "Rate limit exceeded", retryable: true }
+  quota_full: { status: 429, title: "Quota exceeded", retryable: true }
+  too_many_connections: { status: 503, title: "Too many connections", retryable: true }
+  owner_moved: { status: 503, title: "Owner node changed", retryable: true }
+  owner_unavailable: { status: 503, title: "Owner node unavailable", retryable: true }
+  deadline_exceeded: { status: 504, title: "Deadline exceeded", retryable: true }
+  stopping: { status: 503, title: "Server is shutting down", retryable: true }
+  not_ready: { status: 503, title: "Server is not ready", retryable: true }
+  disk_full: { status: 507, title: "Disk full", retryable: true }
+  storage_failed: { status: 500, title: "Storage failure", retryable: true }
+  damaged: { status: 500, title: "Stored data is corrupt", retryable: false }
+  partly_applied: { status: 503, title: "Batch was only partially appended", retryable: true }
+  internal: { status: 500, title: "Internal server error", retryable: false }

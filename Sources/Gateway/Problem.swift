@@ -133,99 +133,96 @@ extension ProblemCode {
 
   var row: Row {
     switch self {
-    case .malformedRequest: Row(400, "The request is not well-formed HTTP")
-    case .tlsRequired: Row(400, "This port speaks TLS")
-    case .badName: Row(400, "The name is not allowed")
-    case .unknownField: Row(400, "There is no such field or parameter")
-    case .missingField: Row(400, "A required field is missing")
-    case .wrongType: Row(400, "A field has the wrong type")
-    case .badValue: Row(400, "A field has a value that is not allowed")
-    case .badParameter: Row(400, "A query parameter has a value that is not allowed")
-    case .badHeader: Row(400, "A header has a value that is not allowed")
-    case .badJSON: Row(400, "The body is not valid JSON")
-    case .badEncoding: Row(400, "The body does not match its encoding")
-    case .badCloudEvent: Row(400, "The body is not a valid CloudEvent")
-    case .badCursor: Row(400, "The cursor is damaged or belongs elsewhere")
-    case .badPageToken: Row(400, "The page token is damaged")
-    case .emptyBody: Row(400, "The body holds nothing")
-    case .keyNotFound: Row(400, "A record has no key at key_pointer")
-    case .tooManyShards: Row(400, "The stream has too many shards to read at once")
-    case .unauthenticated: Row(401, "It is not known who asks")
-    case .forbidden: Row(403, "The token does not allow this")
-    case .foreignOrigin: Row(403, "Web pages of this origin may not call this server")
-    case .foreignHost: Row(403, "The Host is not this machine's loopback")
-    case .notFound: Row(404, "There is nothing at this path")
-    case .methodNotAllowed: Row(405, "The path does not take this method")
-    case .notAcceptable: Row(406, "No form of the answer is acceptable")
-    case .opaqueValues: Row(406, "Newline framing cannot carry opaque bytes")
-    case .requestTimeout: Row(408, "The request took too long to arrive", retryable: true)
-    case .unsupportedMediaType: Row(415, "The content type is not taken here")
-    case .unsupportedEncoding: Row(415, "The content encoding is not taken here")
-    case .unknownExpectation: Row(417, "The expectation cannot be met")
-    case .unsupportedMethod: Row(501, "The method is not known")
-    case .unsupportedTransferCoding: Row(501, "The transfer coding is not known")
-    case .unsupportedHTTPVersion: Row(505, "The HTTP version is not spoken here")
-    case .recordTooLarge: Row(413, "A record is too large")
-    case .bodyTooLarge: Row(413, "The body is too large")
-    case .batchTooLarge: Row(413, "The batch has too many records")
-    case .uriTooLong: Row(414, "The request line is too long")
-    case .headersTooLarge: Row(431, "The request's headers are too large")
-    case .streamNotFound: Row(404, "There is no such stream")
-    case .shardNotFound: Row(404, "The stream has no such shard")
-    case .existsDifferently: Row(409, "It exists with other settings")
-    case .alreadyExists: Row(412, "There is one of this name, and only creating was asked for")
-    case .revisionMismatch: Row(412, "It has changed since")
-    case .fixedField: Row(409, "The field cannot be changed")
-    case .catalogFull: Row(409, "The catalog is full")
-    case .catalogFailed: Row(503, "The catalog cannot be used", retryable: true)
-    case .streamReplaced: Row(410, "The stream was deleted, and perhaps made again")
-    case .streamInUse: Row(409, "The stream is in use")
-    case .subscriptionNotFound: Row(404, "There is no such subscription")
-    case .attemptNotFound: Row(404, "There is no such attempt, or it is forgotten")
-    case .wrongDelivery: Row(409, "The subscription delivers in another way")
-    case .tooManyConsumers: Row(429, "The subscription has too many consumers", retryable: true)
-    case .badAckID: Row(400, "An ack_id is damaged or belongs elsewhere")
-    case .connectorNotFound: Row(404, "There is no such connector")
-    case .connectorTypeNotFound: Row(404, "There is no such connector type")
-    case .connectorRefused: Row(422, "The connector does not work with this configuration")
-    case .connectorProgramFailed:
-      Row(502, "The connector's program failed", retryable: true)
-    case .secretMissing: Row(422, "A secret is to be kept, and there is none")
-    case .tokenNotFound: Row(404, "There is no such token")
-    case .lastAdmin: Row(409, "Nobody would be left who may make tokens")
-    case .trimmed: Row(410, "The records asked for are gone")
-    case .beyondTail: Row(416, "The offset is beyond the tail")
-    case .tailMoved: Row(412, "The shard's tail is elsewhere")
-    case .sequenceReused: Row(422, "The sequence was used for another body")
-    case .sequenceTooOld: Row(409, "The sequence is too old to be told apart")
-    case .sequenceGap: Row(409, "A request before it has not come", retryable: true)
-    case .staleProducer: Row(403, "A newer epoch of this producer has taken over")
-    case .producersFull: Row(429, "The shard remembers too many producers", retryable: true)
-    case .idempotencyMismatch: Row(422, "The idempotency key was used for another body")
+    case .malformedRequest: Row(400, "Malformed HTTP request")
+    case .tlsRequired: Row(400, "TLS required")
+    case .badName: Row(400, "Invalid name")
+    case .unknownField: Row(400, "Unknown field or parameter")
+    case .missingField: Row(400, "Missing required field")
+    case .wrongType: Row(400, "Invalid field type")
+    case .badValue: Row(400, "Invalid field value")
+    case .badParameter: Row(400, "Invalid query parameter")
+    case .badHeader: Row(400, "Invalid header")
+    case .badJSON: Row(400, "Invalid JSON")
+    case .badEncoding: Row(400, "Body does not match its content encoding")
+    case .badCloudEvent: Row(400, "Invalid CloudEvent")
+    case .badCursor: Row(400, "Invalid cursor")
+    case .badPageToken: Row(400, "Invalid page token")
+    case .emptyBody: Row(400, "Empty request body")
+    case .keyNotFound: Row(400, "Record key not found at key_pointer")
+    case .tooManyShards: Row(400, "Too many shards to read in one request")
+    case .unauthenticated: Row(401, "Authentication required")
+    case .forbidden: Row(403, "Permission denied")
+    case .foreignOrigin: Row(403, "Origin not allowed")
+    case .foreignHost: Row(403, "Host not allowed")
+    case .notFound: Row(404, "Path not found")
+    case .methodNotAllowed: Row(405, "Method not allowed")
+    case .notAcceptable: Row(406, "No acceptable response format")
+    case .opaqueValues: Row(406, "Newline framing does not support non-JSON values")
+    case .requestTimeout: Row(408, "Request timed out", retryable: true)
+    case .unsupportedMediaType: Row(415, "Unsupported content type")
+    case .unsupportedEncoding: Row(415, "Unsupported content encoding")
+    case .unknownExpectation: Row(417, "Unsupported Expect header")
+    case .unsupportedMethod: Row(501, "Unsupported method")
+    case .unsupportedTransferCoding: Row(501, "Unsupported transfer coding")
+    case .unsupportedHTTPVersion: Row(505, "Unsupported HTTP version")
+    case .recordTooLarge: Row(413, "Record too large")
+    case .bodyTooLarge: Row(413, "Request body too large")
+    case .batchTooLarge: Row(413, "Batch too large")
+    case .uriTooLong: Row(414, "Request line too long")
+    case .headersTooLarge: Row(431, "Request headers too large")
+    case .streamNotFound: Row(404, "Stream not found")
+    case .shardNotFound: Row(404, "Shard not found")
+    case .existsDifferently: Row(409, "Resource already exists with different settings")
+    case .alreadyExists: Row(412, "Resource already exists")
+    case .revisionMismatch: Row(412, "ETag does not match")
+    case .fixedField: Row(409, "Field cannot be changed")
+    case .catalogFull: Row(409, "Resource limit reached")
+    case .catalogFailed: Row(503, "Metadata catalog unavailable", retryable: true)
+    case .streamReplaced: Row(410, "Stream was deleted or recreated")
+    case .streamInUse: Row(409, "Stream is in use")
+    case .subscriptionNotFound: Row(404, "Subscription not found")
+    case .attemptNotFound: Row(404, "Webhook attempt not found")
+    case .wrongDelivery: Row(409, "Operation not supported for this delivery type")
+    case .tooManyConsumers: Row(429, "Too many consumers", retryable: true)
+    case .badAckID: Row(400, "Invalid ack_id")
+    case .connectorNotFound: Row(404, "Connector not found")
+    case .connectorTypeNotFound: Row(404, "Connector type not found")
+    case .connectorRefused: Row(422, "Connector rejected the configuration")
+    case .connectorProgramFailed: Row(502, "Connector program failed", retryable: true)
+    case .secretMissing: Row(422, "No stored secret to keep")
+    case .tokenNotFound: Row(404, "Token not found")
+    case .lastAdmin: Row(409, "Cannot remove the last admin token")
+    case .trimmed: Row(410, "Requested records were trimmed")
+    case .beyondTail: Row(416, "Offset is beyond the tail")
+    case .tailMoved: Row(412, "Shard tail does not match If-Match")
+    case .sequenceReused: Row(422, "Sequence number reused for a different request")
+    case .sequenceTooOld: Row(409, "Sequence number too old to deduplicate")
+    case .sequenceGap: Row(409, "Sequence number out of order", retryable: true)
+    case .staleProducer: Row(403, "Producer fenced by a newer epoch")
+    case .producersFull: Row(429, "Too many producers", retryable: true)
+    case .idempotencyMismatch: Row(422, "Idempotency key reused for a different request")
     case .idempotencyInProgress:
-      Row(409, "The first request with this key is still in progress", retryable: true)
-    case .idempotencyFull:
-      Row(429, "The shard remembers too many idempotency keys", retryable: true)
-    case .backupRunning: Row(409, "A backup is being taken already", retryable: true)
-    case .keptElsewhere: Row(409, "The records are not kept on this server")
-    case .nodeNotFound: Row(404, "There is no such node")
-    case .lastNode: Row(409, "No other node could take over")
-    case .nodeUnreachable: Row(503, "The node does not answer", retryable: true)
-    case .overloaded: Row(429, "Too much is waiting to be written", retryable: true)
-    case .rateLimited: Row(429, "Its limit for a second is used up", retryable: true)
-    case .quotaFull: Row(429, "Its quota is full", retryable: true)
-    case .tooManyConnections: Row(503, "There are too many connections", retryable: true)
-    case .ownerMoved: Row(503, "The shard has another owner now", retryable: true)
-    case .ownerUnavailable: Row(503, "Its owner does not answer at the moment", retryable: true)
-    case .deadlineExceeded:
-      Row(504, "The client's time was over before the answer came", retryable: true)
-    case .stopping: Row(503, "The server is stopping", retryable: true)
-    case .notReady: Row(503, "The server cannot take an append now", retryable: true)
-    case .diskFull: Row(507, "The disk is full", retryable: true)
-    case .storageFailed: Row(500, "The storage failed", retryable: true)
-    case .damaged: Row(500, "Stored records are damaged")
-    case .partlyApplied: Row(503, "Some shards took their records, others not", retryable: true)
-    case .internalError: Row(500, "Something went wrong here")
+      Row(409, "Request with this idempotency key is still in progress", retryable: true)
+    case .idempotencyFull: Row(429, "Too many idempotency keys", retryable: true)
+    case .backupRunning: Row(409, "Backup already in progress", retryable: true)
+    case .keptElsewhere: Row(409, "Records are not stored on this node")
+    case .nodeNotFound: Row(404, "Node not found")
+    case .lastNode: Row(409, "No other node can take over")
+    case .nodeUnreachable: Row(503, "Node unreachable", retryable: true)
+    case .overloaded: Row(429, "Server overloaded", retryable: true)
+    case .rateLimited: Row(429, "Rate limit exceeded", retryable: true)
+    case .quotaFull: Row(429, "Quota exceeded", retryable: true)
+    case .tooManyConnections: Row(503, "Too many connections", retryable: true)
+    case .ownerMoved: Row(503, "Owner node changed", retryable: true)
+    case .ownerUnavailable: Row(503, "Owner node unavailable", retryable: true)
+    case .deadlineExceeded: Row(504, "Deadline exceeded", retryable: true)
+    case .stopping: Row(503, "Server is shutting down", retryable: true)
+    case .notReady: Row(503, "Server is not ready", retryable: true)
+    case .diskFull: Row(507, "Disk full", retryable: true)
+    case .storageFailed: Row(500, "Storage failure", retryable: true)
+    case .damaged: Row(500, "Stored data is corrupt")
+    case .partlyApplied: Row(503, "Batch was only partially appended", retryable: true)
+    case .internalError: Row(500, "Internal server error")
     }
   }
 }
@@ -267,7 +264,8 @@ public struct Problem: Error, Sendable {
       "only a server's failure leaves a request undecided")
   }
 
-  static let stopping = Problem(.stopping, "The server is stopping; nothing was done.")
+  static let stopping = Problem(
+    .stopping, "The server is shutting down. The request was not applied; retry it.")
 
   public var status: Int { code.row.status }
   public var retryable: Bool { code.row.retryable && !isFinal }
@@ -344,60 +342,78 @@ extension Problem {
     switch error {
     case .tailMoved(let tail):
       self.init(
-        .tailMoved, "The shard's tail is \(tail).", facts: [("tail", .long(tail.rawValue))])
+        .tailMoved, "The tail of the shard is \(tail), which is not the offset in If-Match.",
+        facts: [("tail", .long(tail.rawValue))])
     case .sequenceReused:
       self.init(
         .sequenceReused,
-        "This producer sent another body under the same epoch and sequence.")
+        "This producer already sent a different request with the same epoch and sequence number. "
+          + "Use a new Producer-Seq for each new request.")
     case .sequenceTooOld(let oldest):
       self.init(
-        .sequenceTooOld, "The oldest sequence remembered is \(oldest).",
+        .sequenceTooOld,
+        "The server cannot check whether this request is a duplicate. "
+          + "The oldest sequence number that it still tracks for this producer is \(oldest).",
         facts: [("oldest_seq", .long(oldest))])
     case .sequenceGap(let expected):
       self.init(
         .sequenceGap,
-        "The request with sequence \(expected) belongs before it. "
-          + "Send that one, then this one again.",
+        "The server has not received the request with sequence number \(expected). "
+          + "Send that request first, then retry this one.",
         facts: [("expected_seq", .long(expected))])
     case .staleProducer(let current):
       self.init(
-        .staleProducer, "This producer's epoch is \(current).",
+        .staleProducer,
+        "The current epoch of this producer is \(current). Requests with a lower Producer-Epoch "
+          + "are rejected, because a newer instance of the producer has taken over.",
         facts: [("current_epoch", .long(current))])
     case .producersFull:
       self.init(
         .producersFull,
-        "A producer makes room a day after its last request. "
-          + "--producers-max says how many there may be."
+        "The shard has reached its limit on producer IDs. An ID expires one day after "
+          + "its last request. Retry later, reuse an existing ID, or raise --producers-max."
       )
     case .idempotencyMismatch:
-      self.init(.idempotencyMismatch, "Use a new Idempotency-Key for a new body.")
+      self.init(
+        .idempotencyMismatch,
+        "This Idempotency-Key was already used for a different request. "
+          + "Use a new key for each new request.")
     case .idempotencyInProgress:
-      self.init(.idempotencyInProgress, "Its answer is not known yet; ask again.")
+      self.init(
+        .idempotencyInProgress,
+        "An earlier request with this Idempotency-Key has not finished. Retry to get its result.")
     case .idempotencyFull:
       self.init(
         .idempotencyFull,
-        "A key makes room ten minutes after its request. "
-          + "--idempotency-keys-max says how many there may be."
+        "The shard has reached its limit on idempotency keys. A key expires ten minutes "
+          + "after its request. Retry later, or raise --idempotency-keys-max."
       )
     case .tooLarge(let bytes, let bytesMax):
       self.init(
         .batchTooLarge,
-        "One shard's records take \(bytes) bytes in its log; a request's may take \(bytesMax).",
+        "The records for one shard need \(bytes) bytes of storage, but the limit per request is "
+          + "\(bytesMax) bytes. Send smaller batches.",
         facts: Self.limit("frame_bytes_max", bytesMax))
     case .fenced:
-      self.init(.ownerMoved, "Another owner has the shard; nothing was appended.")
+      self.init(
+        .ownerMoved, "The shard has moved to another node. Nothing was appended; retry the request."
+      )
     case .busy:
-      self.init(.overloaded, "The queue to the disk is full; nothing was appended.")
+      self.init(.overloaded, "The disk write queue is full. Nothing was appended; retry later.")
     case .diskFull:
-      self.init(.diskFull, "No space is left in the data directory; nothing was appended.")
+      self.init(
+        .diskFull,
+        "No space is left in the data directory. Nothing was appended. "
+          + "Free some disk space, then retry.")
     case .device(let reason, let applied):
-      self.init(.storageFailed, "The storage failed: \(reason)", applied: applied)
+      self.init(.storageFailed, "A storage operation failed: \(reason)", applied: applied)
     case .unavailable(let reason, let applied):
-      self.init(.ownerMoved, "The shard's owner was not reached: \(reason).", applied: applied)
+      self.init(
+        .ownerMoved, "The node that owns the shard is unavailable: \(reason).", applied: applied)
     case .gone:
-      self.init(.streamNotFound, "The stream was deleted; nothing was appended.")
+      self.init(.streamNotFound, "The stream was deleted. Nothing was appended.")
     case .stopping:
-      self.init(.stopping, "The server is stopping; nothing was appended.")
+      self.init(.stopping, "The server is shutting down. Nothing was appended; retry the request.")
     }
   }
 
@@ -405,17 +421,18 @@ extension Problem {
   public init(_ error: LogError) {
     switch error {
     case .fenced:
-      self.init(.ownerMoved, "Another owner has the shard.")
+      self.init(.ownerMoved, "The shard has moved to another node. Retry the request.")
     case .full:
-      self.init(.diskFull, "No space is left in the data directory.")
+      self.init(
+        .diskFull, "No space is left in the data directory. Free some disk space, then retry.")
     case .device(let reason):
-      self.init(.storageFailed, "The storage failed: \(reason)")
+      self.init(.storageFailed, "A storage operation failed: \(reason)")
     case .damaged(let file, let position, let reason):
       self.init(
-        .damaged, "\(file) is damaged at byte \(position): \(reason). Run millrace verify.",
+        .damaged, "\(file) is corrupt at byte \(position): \(reason). Run millrace verify.",
         facts: [("file", .text(file)), ("position", .text(String(position)))])
     case .lost(let reason):
-      self.init(.storageFailed, "The store did not answer: \(reason)")
+      self.init(.storageFailed, "The storage backend did not respond: \(reason)")
     case .gone:
       self.init(.streamNotFound, "The stream was deleted.")
     }
@@ -428,49 +445,60 @@ extension Problem {
       self.init(.malformedRequest, "The request is malformed: \(how.rawValue).")
     case .requestLineTooLong(let bytesMax):
       self.init(
-        .uriTooLong, "A request line has at most \(bytesMax) bytes.",
+        .uriTooLong, "The request line exceeds the limit of \(bytesMax) bytes. Shorten the URL.",
         facts: Self.limit("request_line_bytes_max", bytesMax))
     case .headersTooLarge(let bytesMax):
       self.init(
-        .headersTooLarge, "A request's headers have at most \(bytesMax) bytes.",
+        .headersTooLarge,
+        "The request headers exceed the limit of \(bytesMax) bytes. "
+          + "Send smaller headers, or raise --header-bytes-max.",
         facts: Self.limit("header_bytes_max", bytesMax))
     case .tooManyHeaders(let countMax):
       self.init(
-        .headersTooLarge, "A request has at most \(countMax) headers.",
+        .headersTooLarge,
+        "The request exceeds the limit of \(countMax) headers. Send fewer headers.",
         facts: Self.limit("header_fields_max", countMax))
     case .bodyTooLarge(let bytesMax):
       self.init(
-        .bodyTooLarge, "A body has at most \(bytesMax) bytes.",
+        .bodyTooLarge,
+        "The request body exceeds the limit of \(bytesMax) bytes. Send a smaller body.",
         facts: Self.limit("body_bytes_max", bytesMax))
     case .unknownExpectation:
-      self.init(.unknownExpectation, "The only expectation known is 100-continue.")
+      self.init(
+        .unknownExpectation, "The only supported value of the Expect header is 100-continue.")
     case .unsupportedVersion:
-      self.init(.unsupportedHTTPVersion, "HTTP/1.1, HTTP/1.0 and HTTP/2 are spoken here.")
+      self.init(.unsupportedHTTPVersion, "The server supports HTTP/1.0, HTTP/1.1 and HTTP/2.")
     case .unsupportedTransferCoding:
-      self.init(.unsupportedTransferCoding, "The only transfer coding known is chunked.")
+      self.init(.unsupportedTransferCoding, "The only supported transfer coding is chunked.")
     case .unsupportedMethod:
-      self.init(.unsupportedMethod, "This server is no proxy: it knows no CONNECT.")
+      self.init(.unsupportedMethod, "CONNECT is not supported, because this server is not a proxy.")
     case .headTimeout(let after):
       self.init(
-        .requestTimeout, "The request's head was not whole after \(DurationText.format(after)).")
+        .requestTimeout,
+        "The server did not receive all request headers within \(DurationText.format(after)).")
     case .bodyTimeout(let after):
       self.init(
         .requestTimeout,
-        "The request's body made too little progress in \(DurationText.format(after)).")
+        "The server received too little of the request body in \(DurationText.format(after)).")
     case .tooManyConnections(let countMax):
       self.init(
-        .tooManyConnections, "\(countMax) connections are open; try again later.",
+        .tooManyConnections,
+        "The server has reached its limit of \(countMax) connections. "
+          + "Retry later, or raise --connections-max.",
         facts: Self.limit("connections_max", countMax))
     case .tooManyBodies(let bytesMax):
       self.init(
-        .overloaded, "Requests in flight hold \(bytesMax) bytes; try again later.",
+        .overloaded,
+        "Buffered request bodies have reached the memory limit of \(bytesMax) bytes. Retry later.",
         facts: Self.limit("held_body_bytes_max", bytesMax))
     case .tooManyAnswers(let bytesMax):
       self.init(
-        .overloaded, "Answers that nobody takes hold \(bytesMax) bytes; try again later.",
+        .overloaded,
+        "Responses that clients have not read yet have reached the memory limit of "
+          + "\(bytesMax) bytes. Retry later.",
         facts: Self.limit("held_answer_bytes_max", bytesMax))
     case .plainTextOnTLSPort:
-      self.init(.tlsRequired, "This port speaks TLS: use https.")
+      self.init(.tlsRequired, "This port requires TLS. Use https:// instead of http://.")
     }
   }
 }
@@ -495,40 +523,48 @@ extension Problem {
   init(missing kind: Engine.CatalogKind, _ name: String) {
     let thing = kind.rawValue
     let advice =
-      kind == .stream ? Self.advice(onMissing: name) : "PUT /v1/\(thing)s/\(name) makes it"
+      kind == .stream ? Self.advice(onMissing: name) : "create it with PUT /v1/\(thing)s/\(name)"
     self.init(
-      kind.notFound, "There is no \(thing) \(name); \(advice).", facts: [(thing, .text(name))])
+      kind.notFound, "The \(thing) \(name) does not exist; \(advice).",
+      facts: [(thing, .text(name))])
   }
 
   init(_ error: CatalogError, of kind: Engine.CatalogKind) {
     let thing = kind.rawValue
     switch error {
     case .notFound:
-      self.init(kind.notFound, "There is no \(thing) of this name.")
+      self.init(kind.notFound, "The \(thing) does not exist.")
     case .alreadyExists:
-      self.init(.alreadyExists, "If-None-Match: * creates only; leave it out to compare.")
+      self.init(
+        .alreadyExists,
+        "The \(thing) already exists, and the request has If-None-Match: * (create only). "
+          + "Omit that header to accept an existing \(thing) with the same settings.")
     case .existsDifferently(let fields):
       self.init(
-        .existsDifferently, "The \(thing) exists and differs in \(fields.joined(separator: ", ")).",
+        .existsDifferently,
+        "The \(thing) already exists with different values for: "
+          + "\(fields.joined(separator: ", ")).",
         facts: [("fields", .list(fields))])
     case .revisionMismatch(let version):
       let tag = EntityTags.tag(of: version)
       self.init(
-        .revisionMismatch, "The \(thing)'s ETag is \(tag) now.", facts: [("etag", .text(tag))])
+        .revisionMismatch,
+        "If-Match does not match the current ETag of the \(thing), which is \(tag). "
+          + "Get the \(thing) again before you retry.", facts: [("etag", .text(tag))])
     case .fixed(let field):
       self.init(
-        .fixedField, "\(field) is fixed when the \(thing) is made.",
+        .fixedField, "The field \(field) cannot be changed after the \(thing) is created.",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .missing(let field):
       self.init(
-        .missingField, "A new \(thing) names its \(field).",
+        .missingField, "The field \(field) is required for this \(thing).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .invalid(let field, let reason):
       self = JSONFields.badValue(Self.pointer(to: field), reason)
     case .noStream(let stream, let field):
       self.init(
         .streamNotFound,
-        "\(field): there is no stream \(stream); \(Self.advice(onMissing: stream)).",
+        "\(field): the stream \(stream) does not exist; \(Self.advice(onMissing: stream)).",
         facts: [("stream", .text(stream)), ("pointer", .text(Self.pointer(to: field)))])
     case .inUse(let subscriptions, let connectors):
       let users = [
@@ -536,8 +572,8 @@ extension Problem {
       ]
       self.init(
         .streamInUse,
-        "It is used by \(users.compactMap { $0 }.joined(separator: " and by ")); "
-          + "?force=true deletes it all the same.",
+        "The stream is used by \(users.compactMap { $0 }.joined(separator: " and by ")). "
+          + "To delete the stream anyway, add ?force=true.",
         facts: [
           ("subscriptions", .list(subscriptions.names)),
           ("subscription_count", .number(subscriptions.count)),
@@ -546,22 +582,24 @@ extension Problem {
     case .streamReplaced(let stream):
       self.init(
         .streamReplaced,
-        "The stream \(stream) that it reads was deleted; a new one of the name is another. "
-          + "Delete the subscription and make it again.",
+        "The stream \(stream) was deleted, and a subscription does not switch to a new stream "
+          + "with the same name. Delete the subscription and create it again.",
         facts: [("stream", .text(stream))])
     case .notWebhook:
-      self.init(.wrongDelivery, "Only webhooks are signed; this subscription is pulled from.")
+      self.init(
+        .wrongDelivery,
+        "This is a pull subscription. Only webhook subscriptions have a signing secret.")
     case .lastAdmin:
       self.init(
         .lastAdmin,
-        "It is the last token with the scope admin: make another first. "
-          + "DELETE with ?force=true deletes it all the same.")
+        "This is the last token with the scope admin. Create another admin token first, "
+          + "or use DELETE with ?force=true to revoke this one anyway.")
     case .limit(let reason):
       self.init(.catalogFull, reason)
     case .failed(let reason, let applied):
       self.init(.catalogFailed, reason, applied: applied)
     case .stopping:
-      self.init(.stopping, "The server is stopping; nothing was changed.")
+      self.init(.stopping, "The server is shutting down. Nothing was changed; retry the request.")
     }
   }
 
