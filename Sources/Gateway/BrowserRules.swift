@@ -22,7 +22,7 @@ struct BrowserRules: Sendable {
     if !byAnyName { try checkHost(head) }
     for (name, value) in head.sharedHeaders.fields {
       if value.utf8.count == 1, value == FieldText.undecodable {
-        throw AppendHeaders.refusal(name, "It is not UTF-8.")
+        throw AppendHeaders.refusal(name, "The value is not valid UTF-8.")
       }
       switch name.utf8.count {
       case 6 where name == "origin": try checkOrigin(value, head)
@@ -41,9 +41,9 @@ struct BrowserRules: Sendable {
     guard isOwnHost(head) else {
       throw Problem(
         .foreignHost,
-        "This server answers to localhost, 127.0.0.1 and [::1] only, not to \(head.authority). "
-          + "Make a token (millrace tokens create), and it answers to any name; "
-          + "or behind a proxy, have that send Host: 127.0.0.1.",
+        "The host \(head.authority) is not allowed. Until a token exists, this server accepts only "
+          + "localhost, 127.0.0.1 and [::1]. Create a token (millrace tokens create) to allow any "
+          + "host name, or configure your proxy to send Host: 127.0.0.1.",
         facts: [("host", .text(head.authority))])
     }
   }
@@ -51,7 +51,9 @@ struct BrowserRules: Sendable {
   private func checkOrigin(_ origin: String, _ head: RequestHead) throws(Problem) {
     guard isSameOrigin(origin, head) || isNamed(origin) else {
       throw Problem(
-        .foreignOrigin, "Pages of \(origin) may call once the operator names that origin.",
+        .foreignOrigin,
+        "Cross-origin requests from \(origin) are not allowed. The operator can allow this origin "
+          + "with --cors-origins.",
         facts: [("origin", .text(origin))])
     }
   }
@@ -60,8 +62,9 @@ struct BrowserRules: Sendable {
     guard contentType != "application/json", Self.isForm(contentType) else { return }
     throw Problem(
       .unsupportedMediaType,
-      "A form type, which curl -d sends by itself, is never taken. Use curl --json, or "
-        + "--data-binary with a Content-Type: application/x-ndjson for lines of JSON.",
+      "Form content types are not accepted; curl -d sends one by default. Use curl --json for "
+        + "JSON, or --data-binary with Content-Type: application/x-ndjson for one JSON value per "
+        + "line.",
       facts: [("content_type", .text(contentType)), ("hint", .text("curl --json"))])
   }
 

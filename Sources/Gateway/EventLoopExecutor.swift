@@ -139,7 +139,7 @@ public final class LoopWatch: NIOEventLoopMetricsDelegate {
       return stalls[work]!.count
     }
     guard time >= Self.toldFrom, count.nonzeroBitCount == 1 else { return }
-    notice("an event loop stood still for \(time) ms, or this machine was busy: \(work)")
+    notice("an event loop stalled for \(time) ms, or the machine was overloaded: \(work)")
   }
 
   public var samples: [MetricSample] {
@@ -149,10 +149,11 @@ public final class LoopWatch: NIOEventLoopMetricsDelegate {
       return [
         MetricSample(
           "millrace_loop_stalls_total", .counter,
-          "How often an event loop did one thing for more than 10 ms, by what it did.",
+          "Event loop stalls longer than 10 ms, by type of work.",
           labels: labels, value: Double(stall.count)),
         MetricSample(
-          "millrace_loop_stall_longest_seconds", .gauge, "The longest of these since start.",
+          "millrace_loop_stall_longest_seconds", .gauge,
+          "Longest event loop stall since the server started, by type of work.",
           labels: labels, value: Double(stall.longest) / 1000),
       ]
     }

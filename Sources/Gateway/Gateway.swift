@@ -110,7 +110,7 @@ public final class Gateway: Sendable {
   public func leave() { isLeaving.store(true, ordering: .releasing) }
   /// Why nothing should be sent here, or nil.
   var leaving: String? {
-    isLeaving.load(ordering: .acquiring) ? "the server is about to stop" : nil
+    isLeaving.load(ordering: .acquiring) ? "the server is about to shut down" : nil
   }
 
   /// Sends live readers away with a problem that says when to come back, answers long polls, and refuses what comes
@@ -319,7 +319,7 @@ public final class GatewayLoop {
   /// Serves `request` again once the catalog was asked for what it names.
   func learn(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
     guard let name = try? request.name() else {
-      return request.fail(Problem(kind.notFound, "There is no \(kind.rawValue) of this name."))
+      return request.fail(Problem(kind.notFound, "No \(kind.rawValue) with this name exists."))
     }
     learn(kind, named: name, for: request, route)
   }
@@ -364,7 +364,7 @@ public final class GatewayLoop {
         if isInputOver { request.exchange.onInputEnd?() }
       }, to: executor)
     let timer = executor.schedule(after: min(Self.maxWait, request.timeLeft ?? Self.maxWait)) {
-      resume.value(.failed("the cluster's store does not answer", applied: .no))
+      resume.value(.failed("the cluster store is not responding", applied: .no))
     }
     return { unknown in
       timer.cancel()

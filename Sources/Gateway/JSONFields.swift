@@ -27,7 +27,7 @@ struct JSONFields {
 
   static func unknown(_ pointer: String, known: [String]) -> Problem {
     Problem(
-      .unknownField, "\(pointer) is not known; known here: \(known.joined(separator: ", ")).",
+      .unknownField, "Unknown field \(pointer). Valid fields: \(known.joined(separator: ", ")).",
       facts: [("pointer", .text(pointer))])
   }
 
@@ -70,11 +70,11 @@ struct JSONFields {
     guard let value = self[name] else { return nil }
     let pointer = Self.pointer(pointer, name)
     guard case .integer(let number) = value else {
-      throw Self.wrongType(pointer, "a whole number", isNull: value == .null)
+      throw Self.wrongType(pointer, "an integer", isNull: value == .null)
     }
     guard range.contains(Int(number)) else {
       throw Self.badValue(
-        pointer, "it is a number from \(range.lowerBound) to \(range.upperBound).")
+        pointer, "the value must be an integer from \(range.lowerBound) to \(range.upperBound).")
     }
     return Int(number)
   }
@@ -91,7 +91,8 @@ struct JSONFields {
     guard let bytes = Int(decimal: text) ?? ByteCount.parse(text), bytes > 0 else {
       throw Self.badValue(
         pointer,
-        "it is a decimal string from \"1\" to \"9223372036854775807\", or one such as \"10GiB\".")
+        "the value must be a decimal string from \"1\" to \"9223372036854775807\", or a size such "
+          + "as \"10GiB\".")
     }
     return .set(bytes)
   }
@@ -106,7 +107,8 @@ struct JSONFields {
     }
     guard let duration = DurationText.parse(text), duration > .zero else {
       throw Self.badValue(
-        pointer, "it is a duration such as \"500ms\", \"30s\", \"12h\" or \"7d\".")
+        pointer,
+        "the value must be a positive duration such as \"500ms\", \"30s\", \"12h\" or \"7d\".")
     }
     return .set(duration)
   }
@@ -127,7 +129,7 @@ struct JSONFields {
       throw Self.wrongType(pointer, "an array of durations", isNull: value == .null)
     }
     guard elements.count <= countMax else {
-      throw Self.badValue(pointer, "it has at most \(countMax) durations.")
+      throw Self.badValue(pointer, "the array can have at most \(countMax) durations.")
     }
     var durations: [Duration] = []
     for (index, element) in elements.enumerated() {
@@ -145,7 +147,7 @@ struct JSONFields {
     guard let duration = DurationText.parse(text), range.contains(duration) else {
       throw badValue(
         pointer,
-        "it is a duration from \(DurationText.format(range.lowerBound)) to "
+        "the value must be a duration from \(DurationText.format(range.lowerBound)) to "
           + "\(DurationText.format(range.upperBound)), such as \"30s\".")
     }
     return duration
@@ -158,7 +160,7 @@ struct JSONFields {
     guard let text = try text(name) else { return nil }
     guard let choice = Choice(rawValue: text) else {
       let words = Choice.allCases.map(\.rawValue).joined(separator: ", ")
-      throw Self.badValue(Self.pointer(pointer, name), "it is one of \(words).")
+      throw Self.badValue(Self.pointer(pointer, name), "the value must be one of \(words).")
     }
     return choice
   }
@@ -170,7 +172,8 @@ struct JSONFields {
     guard reads ? ResourceName.isStream(text) : ResourceName.isValid(text) else {
       throw Self.badValue(
         Self.pointer(pointer, name),
-        "a name has 1 to 255 of A-Z a-z 0-9 . _ ~ - and begins with a letter or digit.")
+        "a name must have 1 to 255 characters from A-Z a-z 0-9 . _ ~ - and start with a letter or "
+          + "digit.")
     }
     return text
   }
@@ -204,7 +207,9 @@ struct RequestJSON: Sendable {
     guard body.readableBytes > 0 else { return nil }
     if let type, !types.contains(MediaType(type).essence) {
       throw Problem(
-        .unsupportedMediaType, "\(type) is not taken here; \(types.joined(separator: ", ")) is.",
+        .unsupportedMediaType,
+        "The content type \(type) is not supported here. Supported types: "
+          + "\(types.joined(separator: ", ")).",
         facts: [("content_type", .text(type))])
     }
     return body
@@ -264,7 +269,7 @@ extension RequestLimits {
       } catch .tooLarge {
         throw Problem(bodyOver: self, bytesMax)
       } catch {
-        throw Problem(.badEncoding, "The body is not whole, valid gzip.")
+        throw Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
       }
     case .some(let other): throw Problem(unsupportedEncoding: other)
     }
@@ -293,8 +298,9 @@ struct JSONBody {
     guard fault.follows, bytes.indices.contains(fault.position),
       "{[\"".utf8.contains(bytes[fault.position])
     else { return "" }
-    return " Several values are sent as lines: Content-Type: application/x-ndjson, and "
-      + "--data-binary, since curl -d takes out the line breaks."
+    return
+      " To send several values, put one on each line and set Content-Type: application/x-ndjson. "
+      + "With curl, use --data-binary, because -d removes line breaks."
   }
 }
 
@@ -308,7 +314,8 @@ extension Problem {
 
   init(unsupportedEncoding name: String) {
     self.init(
-      .unsupportedEncoding, "\(name) is not taken; gzip is.",
+      .unsupportedEncoding,
+      "The content encoding \(name) is not supported. Use gzip or no encoding.",
       facts: [("content_encoding", .text(name))])
     headers = [("accept-encoding", "gzip")]
   }
@@ -316,7 +323,9 @@ extension Problem {
   fileprivate init(bodyOver limits: RequestLimits, _ bytesMax: Int) {
     let isDocument = bytesMax < limits.bodyBytesMax
     self.init(
-      .bodyTooLarge, "\(isDocument ? "This" : "A") body has at most \(bytesMax) bytes, inflated.",
+      .bodyTooLarge,
+      "\(isDocument ? "The body of this request" : "A request body") can be at most \(bytesMax) "
+        + "bytes after decompression.",
       facts: Self.limit(isDocument ? "document_bytes_max" : "body_bytes_max", bytesMax))
   }
 
@@ -371,7 +380,8 @@ extension ByteBuffer {
     moveReaderIndex(forwardBy: UTF8Check.markLength(readableBytesView))
     if withUnsafeReadableBytes({ UTF16Guess.isLikely($0) }) {
       throw Problem(
-        .badJSON, "The body is UTF-16, as PowerShell and Excel write it: send it as UTF-8.",
+        .badJSON,
+        "The body is encoded as UTF-16, which PowerShell and Excel often use. Convert it to UTF-8.",
         facts: [("position", .text("0"))])
     }
   }

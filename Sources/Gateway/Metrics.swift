@@ -73,8 +73,8 @@ final class GatewayMetrics: Sendable {
   func write(_ others: [MetricSample], into buffer: inout ByteBuffer) {
     let all = loops.withLock { $0 }.map { $0.read() }
     buffer.writeString(
-      "# HELP millrace_http_requests_total Answers by operation and status.\n"
-        + "# TYPE millrace_http_requests_total counter\n")
+      "# HELP millrace_http_requests_total Responses by operation and status.\n# TYPE "
+        + "millrace_http_requests_total counter\n")
     let width = LoopMetrics.statuses.count
     for route in 0...routes.count {
       let operation = route < routes.count ? routes[route].operation : "none"
@@ -91,15 +91,16 @@ final class GatewayMetrics: Sendable {
     let ownSamples =
       [
         MetricSample(
-          "millrace_append_duration_seconds", "From a whole request to its durable answer.",
+          "millrace_append_duration_seconds",
+          "Time from receiving a complete append request to acknowledging it as durable.",
           appends),
         MetricSample(
-          "millrace_records_read_total", .counter, "Records given to readers.",
+          "millrace_records_read_total", .counter, "Records returned to readers.",
           value: Double(all.reduce(0) { $0 + $1.recordsRead })),
       ]
       + LiveForm.allCases.map { form in
         MetricSample(
-          "millrace_live_readers", .gauge, "Answers that wait for records, by form.",
+          "millrace_live_readers", .gauge, "Open responses that are waiting for records, by form.",
           labels: [("form", form.rawValue)],
           value: Double(all.reduce(0) { $0 + ($1.liveReaders[form] ?? 0) }))
       }

@@ -17,17 +17,21 @@ struct Query {
         let value = PercentCoding.decoded(rawValue, plusIsSpace: true)
       else {
         throw Problem(
-          .badParameter, "The query's percent-encoding is broken or not UTF-8.",
+          .badParameter, "The query string has invalid percent-encoding or is not valid UTF-8.",
           facts: [("parameter", .text(String(rawName)))])
       }
       guard known.contains(name) else {
         let hint =
-          known.isEmpty ? "It takes none." : "It takes \(known.joined(separator: ", "))."
+          known.isEmpty
+          ? "This endpoint has no query parameters."
+          : "Valid parameters: \(known.joined(separator: ", "))."
         throw Problem(
-          .unknownField, "There is no query parameter \(name) here. \(hint)",
+          .unknownField, "Unknown query parameter \(name). \(hint)",
           facts: [("parameter", .text(name))])
       }
-      guard self[name] == nil else { throw Self.refusal(name, "It comes more than once.") }
+      guard self[name] == nil else {
+        throw Self.refusal(name, "The parameter appears more than once.")
+      }
       items.append((name, value))
     }
   }
@@ -44,7 +48,7 @@ struct Query {
     guard let text = self[name] else { return nil }
     guard let value = Int(decimal: text), range.contains(value) else {
       throw Self.refusal(
-        name, "It is a number from \(range.lowerBound) to \(range.upperBound).")
+        name, "The value must be an integer from \(range.lowerBound) to \(range.upperBound).")
     }
     return value
   }
@@ -55,7 +59,7 @@ struct Query {
     case nil: nil
     case "true": true
     case "false": false
-    default: throw Self.refusal(name, "It is true or false.")
+    default: throw Self.refusal(name, "The value must be true or false.")
     }
   }
 
@@ -64,7 +68,7 @@ struct Query {
     guard let text = self[name] else { return nil }
     guard let value = DurationText.parse(text), value >= .zero, value <= max else {
       throw Self.refusal(
-        name, "It is a duration such as 30s, at most \(DurationText.format(max)).")
+        name, "The value must be a duration such as 30s, up to \(DurationText.format(max)).")
     }
     return value
   }
@@ -114,13 +118,15 @@ extension Request {
   func createsOnly() throws(Problem) -> Bool {
     guard try header("if-match") == nil else {
       throw Problem(
-        .badHeader, "PUT ensures and never changes; If-Match goes with PATCH and DELETE.",
+        .badHeader,
+        "If-Match is not supported on PUT, which never modifies an existing resource. Use it with "
+          + "PATCH or DELETE.",
         facts: [("header", .text("if-match"))])
     }
     guard let condition = try header("if-none-match") else { return false }
     guard condition.trimmed() == "*" else {
       throw Problem(
-        .badHeader, "On PUT If-None-Match is *: create only.",
+        .badHeader, "On PUT, If-None-Match must be *, which means create only.",
         facts: [("header", .text("if-none-match"))])
     }
     return true
@@ -179,7 +185,7 @@ struct Page {
   private static let version = "p1:"
 
   static let damaged = Problem(
-    .badPageToken, "page_token is what next_page_token of the page before was.",
+    .badPageToken, "page_token must be the next_page_token of the previous page.",
     facts: [("parameter", .text("page_token"))])
 
   init(_ query: Query) throws(Problem) {

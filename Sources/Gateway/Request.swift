@@ -68,7 +68,9 @@ final class Request {
 
   private func deadlinePassed(_ maxWait: ClientDeadline) {
     let problem = Problem(
-      .deadlineExceeded, "There was no answer within \(DurationText.format(maxWait.time)).",
+      .deadlineExceeded,
+      "The request did not complete within the client's deadline of "
+        + "\(DurationText.format(maxWait.time)).",
       applied: isSafe ? .no : .maybe)
     // Its client waits no longer.
     audited?.end(access, problem.status, code: problem.code.rawValue)
@@ -97,7 +99,9 @@ final class Request {
     for field in head.sharedHeaders.fields where field.name == name {
       if let found {
         throw Problem(
-          .badHeader, "\(name) comes more than once, as \(found) and as \(field.value): send one.",
+          .badHeader,
+          "The header \(name) appears more than once, as \(found) and as \(field.value). Send it "
+            + "once.",
           facts: [("header", .text(name))])
       }
       found = field.value
@@ -163,7 +167,7 @@ final class Request {
     guard let index = Int(decimal: raw), stream.shards.indices.contains(index) else {
       throw Problem(
         .shardNotFound,
-        "\(stream.name) has the shards 0 to \(stream.shards.count - 1).",
+        "The shards of stream \(stream.name) are numbered 0 to \(stream.shards.count - 1).",
         facts: [("shard", .text(raw))])
     }
     return stream.shards[index]

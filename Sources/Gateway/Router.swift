@@ -210,12 +210,13 @@ struct Router: Sendable {
     case .preflight: return nil
     case .method(let allow):
       var problem = Problem(
-        .methodNotAllowed, "\(head.method) is not taken here; these are: \(allow).")
+        .methodNotAllowed, "\(head.method) is not allowed for this path. Allowed methods: \(allow)."
+      )
       problem.headers = [("allow", allow)]
       throw problem
     case .none:
       let meant = nearest(to: head.path).map { "Did you mean \($0)? " } ?? ""
-      throw Problem(.notFound, "There is no route for this path. \(meant)GET /docs lists them.")
+      throw Problem(.notFound, "No route matches this path. \(meant)GET /docs lists all routes.")
     }
   }
 

@@ -41,11 +41,12 @@ public final class StatusPages {
     try rules.admit(head)
     guard let page = pages.first(where: { $0.path == head.path }) else {
       let known = pages.map(\.path).joined(separator: ", ")
-      throw Problem(.notFound, "There is nothing at this path; these there are: \(known).")
+      throw Problem(.notFound, "No route matches this path. Available paths: \(known).")
     }
     guard ["GET", "HEAD"].contains(head.method) else {
       var problem = Problem(
-        .methodNotAllowed, "\(head.method) is not taken here; GET and HEAD are.")
+        .methodNotAllowed,
+        "\(head.method) is not allowed for this path. Allowed methods: GET, HEAD.")
       problem.headers = [("allow", "GET, HEAD")]
       throw problem
     }

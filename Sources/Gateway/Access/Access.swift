@@ -87,7 +87,7 @@ extension Request {
       isNamed ? "\(word):\(name ?? "*")" : word
     }
     var problem = Problem(
-      .forbidden, "It takes the scope \(wanted.joined(separator: " or ")).",
+      .forbidden, "This request requires the scope \(wanted.joined(separator: " or ")).",
       facts: [("scopes", .list(wanted))])
     problem.headers = [
       (
@@ -201,7 +201,7 @@ final class AccessControl {
 
   /// Sees to it that a ticket is used once, and goes on if this is the first time.
   func use(_ ticket: AccessSeal, for request: Request, then proceed: @escaping () -> Void) {
-    let used = Problem(unauthenticated: "The ticket was used before, or has expired.")
+    let used = Problem(unauthenticated: "The ticket was already used or has expired.")
     if ticket.node == gateway.ownName {
       guard gateway.tickets.use(ticket.nonce, at: gateway.clock.now) else {
         return request.fail(used)
@@ -224,7 +224,9 @@ final class AccessControl {
   func watch(_ answer: OpenAnswer) {
     open.add(answer) { [unowned self] access throws(Problem) in
       guard let credential = access.credential else {
-        if gateway.asksWhoCalls { throw Problem(unauthenticated: "It takes a token by now.") }
+        if gateway.asksWhoCalls {
+          throw Problem(unauthenticated: "The server now requires a token.")
+        }
         return access
       }
       return access.holds(at: gateway.clock.now)
@@ -264,14 +266,15 @@ private enum AccessText {
     guard let found else {
       throw Problem(
         unauthenticated: head.query?.contains(TokenSecret.prefix) == true
-          ? "A token in a URL ends up in logs. Send it as a header: Authorization: Bearer TOKEN."
-          : "It takes a token: Authorization: Bearer TOKEN.")
+          ? "Tokens are not accepted in the URL, because URLs are often logged. Send the header "
+            + "Authorization: Bearer TOKEN."
+          : "This request requires a token. Send the header Authorization: Bearer TOKEN.")
     }
     self = found
   }
 
   private static let several = Problem(
-    unauthenticated: "It says twice who sends it: one token or ticket, please.")
+    unauthenticated: "The request has more than one credential. Send one token or one ticket.")
 
   /// Most queries have none, and are only looked through.
   private static func ticket(in query: String) -> String? {
@@ -342,13 +345,15 @@ extension Gateway {
       }
       let access = try access(by: .ticket(ticket, path: head.path), isReturning: mark != nil)
       guard mark.map({ TokenSecret.areEqual($0, access.mark ?? "") }) != false else {
-        throw Problem(unauthenticated: "Last-Event-ID is not of a stream that a ticket opened.")
+        throw Problem(
+          unauthenticated:
+            "Last-Event-ID does not belong to an event stream that was opened with this ticket.")
       }
       return access
     case .authorization(let authorization):
       let parts = authorization.split(separator: " ", maxSplits: 1)
       guard parts.count == 2, parts[0].lowercased() == "bearer" else {
-        throw Problem(unauthenticated: "Authorization is Bearer and a token.")
+        throw Problem(unauthenticated: "The Authorization header must have the form: Bearer TOKEN.")
       }
       let secret = parts[1].trimmed()
       let hash = TokenSecret.hash(of: secret)
@@ -360,7 +365,7 @@ extension Gateway {
         secret.hasPrefix(TokenSecret.prefix)
           ? TokenSecret.isWellFormed(secret)
           : (TokenSecret.foreignBytesMin...1024).contains(secret.utf8.count)
-      else { throw Problem(unauthenticated: "This is no token, or not a whole one.") }
+      else { throw Problem(unauthenticated: "The token is malformed or incomplete.") }
       return try access(by: .secret(hash: hash))
     }
   }
@@ -378,25 +383,25 @@ extension Gateway {
     case .secret(let hash):
       let signed = signedTokens?.known(hash).map { ($0, $0.spec.keys[0]) }
       guard let (token, key) = engine.token(ofHash: hash) ?? signed else {
-        throw Problem(unauthenticated: "There is no such token, or it was revoked.", isGuess: true)
+        throw Problem(unauthenticated: "The token does not exist or was revoked.", isGuess: true)
       }
       access = Access(token, key, by: credential)
     case .certificate(let name):
       guard let token = engine.token(named: name), var key = token.spec.keys.first else {
-        throw Problem(unauthenticated: "There is no token of the name in the certificate.")
+        throw Problem(unauthenticated: "No token matches the name in the client certificate.")
       }
       // It stands for the token, not for a secret.
       key.expiresAt = nil
       access = Access(token, key, by: credential)
     case .session(let session):
       guard let (seal, token, key) = basis(of: session, .session) else {
-        throw Problem(unauthenticated: "The session is over: sign in again.")
+        throw Problem(unauthenticated: "The session has ended. Sign in again.")
       }
       access = Access(token, key, by: credential, until: seal.expiresAt)
     case .ticket(let ticket, let path):
       guard let (seal, token, key) = basis(of: ticket, .ticket, for: path) else {
         throw Problem(
-          unauthenticated: "The ticket is not for this path, or its token was revoked.",
+          unauthenticated: "The ticket is not valid for this path, or its token was revoked.",
           isGuess: true)
       }
       let end = isReturning ? seal.expiresAt + Self.ticketSession : seal.expiresAt
@@ -537,7 +542,9 @@ private final class OpenAnswers {
         guard
           answer.name.map({ access.scopes.allow(answer.needed, on: $0) })
             ?? access.scopes.allow(answer.needed)
-        else { throw Problem(.forbidden, "The token does not allow this any more.") }
+        else {
+          throw Problem(.forbidden, "The token no longer has the scope that this request requires.")
+        }
         answer.access = access
       } catch {
         answer.end(error, retry: .seconds(5))

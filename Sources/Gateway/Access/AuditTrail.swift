@@ -260,7 +260,8 @@ final class AuditTrail: Sendable {
 
   private func log(_ text: ByteBuffer) {
     logger.warning(
-      "an administrative call is not in _audit yet", metadata: ["entry": "\(String(buffer: text))"])
+      "an audit entry has not been written to _audit yet",
+      metadata: ["entry": "\(String(buffer: text))"])
   }
 
   // MARK: Writing
@@ -278,7 +279,7 @@ final class AuditTrail: Sendable {
     }
     guard let batch else { return }
     let timer = executor.schedule(after: Self.maxWait) { [self] in
-      fallBehind("it takes long")
+      fallBehind("the write is taking too long")
     }
     findStream(on: executor) { [self] found in
       switch found {
@@ -340,14 +341,14 @@ final class AuditTrail: Sendable {
       defer { state.isBehind = false }
       return (entries, state.isBehind)
     }
-    if wasBehind { logger.notice("administrative calls are written to _audit again") }
+    if wasBehind { logger.notice("writing to the audit log _audit has resumed") }
     for entry in entries { entry.answer?() }
     write(on: executor)
   }
 
   /// - Parameter reason: nil if the server stops: then there is no other time.
   private func tryAgain(_ reason: String?, on executor: any Executor) {
-    fallBehind(reason ?? "the server is stopping")
+    fallBehind(reason ?? "the server is shutting down")
     guard reason != nil else { return }
     executor.schedule(after: Self.retryDelay) { [weak self] in self?.write(on: executor) }
   }
@@ -360,7 +361,10 @@ final class AuditTrail: Sendable {
     }
     if isNews {
       logger.error(
-        "administrative calls cannot be written to _audit; they go on, and are written later",
+        """
+        cannot write to the audit log _audit; administrative requests are still served, and their \
+        entries will be written later
+        """,
         metadata: ["reason": "\(reason)"])
     }
     for entry in entries {
@@ -378,15 +382,16 @@ final class AuditTrail: Sendable {
     func missing(_ reason: String, _ count: Int) -> MetricSample {
       MetricSample(
         "millrace_audit_missing_total", .counter,
-        "Administrative calls that are not in _audit: refusals above the limit, or no room.",
+        "Administrative requests missing from _audit: rejected requests over the logging limit, or "
+          + "entries dropped because the buffer was full.",
         labels: [("reason", reason)], value: Double(count))
     }
     return [
       MetricSample(
-        "millrace_audit_entries_total", .counter, "Administrative calls written to _audit.",
+        "millrace_audit_entries_total", .counter, "Administrative requests written to _audit.",
         value: Double(totals.written)),
       MetricSample(
-        "millrace_audit_waiting", .gauge, "Administrative calls not yet written to _audit.",
+        "millrace_audit_waiting", .gauge, "Administrative requests not yet written to _audit.",
         value: Double(waiting)),
       missing("refused", totals.refusalsOmitted), missing("unwritten", totals.entriesLost),
     ]
@@ -407,14 +412,14 @@ extension Gateway {
 extension Problem {
   static let auditIsOurs = Problem(
     .forbidden,
-    "Only the server makes \(ResourceName.auditStream) and writes to it. "
-      + "PATCH says how long it is kept.")
+    "Only the server can create or write to \(ResourceName.auditStream). Use PATCH to change its "
+      + "retention.")
 
   /// How there comes to be a stream of this name.
   static func advice(onMissing stream: String) -> String {
     stream == ResourceName.auditStream
-      ? "the server makes it with the next administrative call, once there is a token"
-      : "PUT /v1/streams/\(stream) makes it"
+      ? "the server creates it on the next administrative request, once a token exists"
+      : "create it with PUT /v1/streams/\(stream)"
   }
 }
 

@@ -63,7 +63,7 @@ public final class KeyFetcher: Sendable {
       IPAddress(target.host).map { address in thisMachine.contains { $0.contains(address) } }
       ?? (target.host.lowercased() == "localhost")
     guard isHere else {
-      throw OutboundURLFault(reason: "it is http, which others could change on its way")
+      throw OutboundURLFault(reason: "the URL uses http, so the keys could be modified in transit")
     }
     return target
   }
@@ -106,7 +106,7 @@ public final class KeyFetcher: Sendable {
     return [
       MetricSample(
         "millrace_jwt_keys_age_seconds", .gauge,
-        "How long ago the keys of those who sign tokens were fetched.",
+        "Seconds since the JWT signing keys were last fetched.",
         value: Double(age.milliseconds) / 1000)
     ]
   }
@@ -153,13 +153,13 @@ public final class KeyFetcher: Sendable {
       let (keys, agreed) = try Self.read(result)
       state.withLock { $0.take }(keys)
       age = min(max(agreed ?? Self.usualAge, Self.ages.lowerBound), Self.ages.upperBound)
-      logger.info("the keys of signed tokens were fetched", metadata: ["keys": "\(keys.count)"])
+      logger.info("fetched the JWT signing keys", metadata: ["keys": "\(keys.count)"])
     } catch {
       age = nil
       // Once for each time of trouble; those from before go on.
       if state.withLock({ $0.failures }) == 0 {
         logger.warning(
-          "the keys of signed tokens were not fetched, and are tried again",
+          "could not fetch the JWT signing keys; retrying",
           metadata: ["from": "\(target.origin)", "reason": "\(error)"])
       }
     }
@@ -195,16 +195,18 @@ public final class KeyFetcher: Sendable {
     case .failure(let failure): throw SignatureKeyFault(reason: failure.text)
     }
     guard answer.status == 200 else {
-      throw SignatureKeyFault(reason: "the answer was \(answer.status)")
+      throw SignatureKeyFault(reason: "the response has status \(answer.status)")
     }
     guard !answer.isCut else {
-      throw SignatureKeyFault(reason: "the answer is longer than \(answerBytesMax) bytes")
+      throw SignatureKeyFault(reason: "the response is larger than \(answerBytesMax) bytes")
     }
     guard let set = try? JSONValue.parse(answer.body) else {
-      throw SignatureKeyFault(reason: "the answer is not JSON")
+      throw SignatureKeyFault(reason: "the response is not valid JSON")
     }
     let keys = try SignatureKey.keys(set: set, skipsWeak: true)
-    guard !keys.isEmpty else { throw SignatureKeyFault(reason: "no key in it can be used here") }
+    guard !keys.isEmpty else {
+      throw SignatureKeyFault(reason: "the key set contains no usable key")
+    }
     return (keys, answer.cacheControl.flatMap(age))
   }
 

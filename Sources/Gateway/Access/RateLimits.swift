@@ -125,19 +125,20 @@ extension Problem {
     let isStream = owner.kind == "stream"
     let detail =
       switch refusal.limit {
-      case .requestsPerSecond: "takes \(max) \(isStream ? "appends" : "requests") a second"
-      case .bytesPerSecond: "takes \(max) bytes a second"
-      case .liveConnections: "has \(max) live connections at most: close one"
-      case .streams: "may make streams while there are fewer than \(max) that it may manage"
+      case .requestsPerSecond:
+        "is limited to \(max) \(isStream ? "appends" : "requests") per second"
+      case .bytesPerSecond: "is limited to \(max) bytes per second"
+      case .liveConnections: "is limited to \(max) live connections; close one first"
+      case .streams: "cannot create a stream while it can manage \(max) or more streams"
       case .storedBytes:
         isStream
-          ? "holds \(max) bytes at most: trim it, or wait for its retention"
-          : "may append while its streams hold \(max) bytes at most: trim them"
+          ? "is limited to \(max) stored bytes; trim it or wait for retention to remove records"
+          : "is limited to \(max) stored bytes in its streams; trim them to append again"
       }
     let isRate = refusal.limit == .requestsPerSecond || refusal.limit == .bytesPerSecond
     self.init(
       isRate ? .rateLimited : .quotaFull,
-      "The \(owner.kind) \(owner.name) \(detail). Nothing was done; send it again later.",
+      "The \(owner.kind) \(owner.name) \(detail). The request was not applied; retry later.",
       facts: Self.limit(refusal.limit.rawValue, max) + [(owner.kind, .text(owner.name))])
     retryAfter = refusal.wait
   }

@@ -48,12 +48,12 @@ struct SignedText {
 
   init(_ text: String) throws(SignedTokenFault) {
     guard text.utf8.count <= Self.bytesMax else {
-      throw .malformed("A signed token has at most \(Self.bytesMax) bytes.")
+      throw .malformed("The JWT exceeds the limit of \(Self.bytesMax) bytes.")
     }
     let parts = text.split(separator: ".", omittingEmptySubsequences: false)
     guard parts.count == 3, let header = Self.object(parts[0]),
       let signature = Base64.decode(String(parts[2]), .url)
-    else { throw .malformed("This is no signed token, or not a whole one.") }
+    else { throw .malformed("The JWT is malformed or incomplete.") }
     // "none" is no algorithm here, and no extension is known that a token could insist on (RFC 7515 §4.1.11).
     guard let algorithm = header["alg"]?.asString.flatMap(SignatureAlgorithm.init(name:)),
       header["crit"] == nil
@@ -61,7 +61,7 @@ struct SignedText {
     if let type = header["typ"] {
       guard let type = type.asString, Self.types.contains(type.lowercased()) else {
         throw .malformed(
-          "It is signed for something else than access: its typ is not at+jwt or JWT.")
+          "The JWT is not an access token: its typ header must be at+jwt or JWT.")
       }
     }
     self.algorithm = algorithm
@@ -108,24 +108,29 @@ struct SignedClaims: Equatable {
 extension SignedTokenRules {
   func read(_ claims: JSONValue, at now: Timestamp) throws(SignedTokenFault) -> SignedClaims {
     guard let end = try time("exp", in: claims) else {
-      throw .refused("The token has no end (exp).")
+      throw .refused("The token has no expiration time (exp).")
     }
     let expiresAt = end + leeway
     guard now < expiresAt else { throw .refused("The token has expired (exp).") }
     for name in ["nbf", "iat"] {
       guard let begin = try time(name, in: claims) else { continue }
       guard begin <= now + leeway else {
-        throw .refused("The token is not valid yet (\(name)): are both clocks right?")
+        throw .refused(
+          "The token is not valid yet (\(name)). Check the clocks of the issuer and the server.")
       }
     }
     if let issuer, claims["iss"]?.asString != issuer {
-      throw .refused("The token is of another issuer (iss).")
+      throw .refused("The token's issuer (iss) does not match the configured issuer.")
     }
-    guard isForUs(claims) else { throw .refused("The token is for another audience (aud).") }
+    guard isForUs(claims) else {
+      throw .refused("The token's audience (aud) does not match the configured audience.")
+    }
     // Keycloak and Cognito say so in claims of their own; what is bound to a client's key is worth nothing by itself.
     let kind = claims["token_use"] ?? claims["typ"]
     guard kind != "id", kind != "ID", claims["cnf"] == nil else {
-      throw .refused("It takes an access token that whoever has it may use (Bearer).")
+      throw .refused(
+        "A bearer access token is required. ID tokens and tokens bound to a client key (cnf) are "
+          + "not accepted.")
     }
     return SignedClaims(
       holder: Self.holder(claims), scopes: try scopes(claims), expiresAt: expiresAt)
@@ -134,7 +139,7 @@ extension SignedTokenRules {
   private func time(_ name: String, in claims: JSONValue) throws(SignedTokenFault) -> Timestamp? {
     guard let value = claims[name] else { return nil }
     guard let seconds = value.asReal, (0...Self.lastSecond).contains(seconds) else {
-      throw .refused("The token's \(name) is not a time in seconds.")
+      throw .refused("The token's \(name) claim must be a Unix time in seconds.")
     }
     return Timestamp(milliseconds: Int64(seconds * 1000))
   }
@@ -177,7 +182,7 @@ extension SignedTokenRules {
   }
 
   private static let tooMany = SignedTokenFault.refused(
-    "The token has more than \(Scopes.countMax) scopes, or \(Scopes.bytesMax) bytes of them.")
+    "The token's scopes exceed the limit of \(Scopes.countMax) scopes or \(Scopes.bytesMax) bytes.")
 
   private func value(at place: String, in claims: JSONValue) -> JSONValue? {
     guard place.hasPrefix("/"), let pointer = JSONPointer(place) else { return claims[place] }
@@ -339,7 +344,7 @@ extension Token {
 
 extension Problem {
   private static let unknownKey =
-    "Bearer error=\"invalid_token\", error_description=\"not signed with a key that is known here\""
+    "Bearer error=\"invalid_token\", error_description=\"not signed with a known key\""
 
   init(_ fault: SignedTokenFault, comeBackAfter pause: Duration?) {
     switch fault {
@@ -347,7 +352,8 @@ extension Problem {
       self.init(unauthenticated: detail)
     case .unknownKey:
       self.init(
-        unauthenticated: "The token is not signed with a key that is known here.", isGuess: true)
+        unauthenticated: "The token is not signed with a key that this server trusts.",
+        isGuess: true)
       headers = [("www-authenticate", Self.unknownKey)]
       retryAfter = pause
     }
@@ -369,9 +375,9 @@ extension Gateway {
     guard token.signer != nil else { return (token.name, key) }
     guard let signedTokens, let reference = signedTokens.reference(to: token, scopes),
       let key = signedTokens.keys(of: reference, nodeKeys).first
-    else { throw Problem(unauthenticated: "The key that has signed the token is gone.") }
+    else { throw Problem(unauthenticated: "The key that signed the token is no longer trusted.") }
     guard reference.utf8.count <= AccessSeal.tokenBytesMax else {
-      throw Problem(.forbidden, "The token has too many scopes to fit into a cookie.")
+      throw Problem(.forbidden, "The token has too many scopes to fit in a session cookie.")
     }
     return (reference, key)
   }

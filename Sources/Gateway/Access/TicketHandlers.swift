@@ -12,18 +12,18 @@ enum TicketHandlers {
     _ = try request.query([])
     guard let body = try request.jsonBody() else {
       throw Problem(
-        .missingField, "It takes the path to read.", facts: [("pointer", .text("/path"))])
+        .missingField, "The field path is required.", facts: [("pointer", .text("/path"))])
     }
     let object = try JSONFields(body, known: ["path", "ttl"])
     guard let path = try object.text("path") else {
       throw Problem(
-        .missingField, "It takes the path to read.", facts: [("pointer", .text("/path"))])
+        .missingField, "The field path is required.", facts: [("pointer", .text("/path"))])
     }
     let ttl = try object.duration("ttl", in: Self.ttl) ?? .seconds(60)
     let router = request.loop.gateway.router
     guard let (route, name) = router.find("GET", path), paths.contains(route.operation) else {
       throw JSONFields.badValue(
-        "/path", "it is that of a stream's records, without a query: /v1/streams/NAME/records.")
+        "/path", "the path must have the form /v1/streams/NAME/records, without a query string.")
     }
     try request.require(.readStreams, on: name)
     request.audited?.target = path
@@ -93,7 +93,7 @@ extension Gateway {
     let (token, key) = try sealed(basis.token, basis.key, scopes)
     let seal = AccessSeal(.ticket, until: end, node: ownName, token: token)
     guard tickets.add(seal, at: now) else {
-      throw Problem(.overloaded, "Too many tickets wait to be used.")
+      throw Problem(.overloaded, "Too many unused tickets are outstanding. Retry later.")
     }
     return seal.text(key.sealing, for: path)
   }

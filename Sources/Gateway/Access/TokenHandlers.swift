@@ -170,7 +170,7 @@ enum TokenDocument {
       }
       guard let time = value.asString.flatMap({ RFC3339.parse($0) }) else {
         throw JSONFields.badValue(
-          "/expires_at", "it is a time such as \"2026-01-01T00:00:00Z\", or null.")
+          "/expires_at", "the value must be a time such as \"2026-01-01T00:00:00Z\", or null.")
       }
       fields.expiresAt = .set(time)
     }
@@ -189,14 +189,16 @@ enum TokenDocument {
 
   private static func scopes(_ value: JSONValue) throws(Problem) -> Scopes {
     guard let texts = value.asTexts, !texts.isEmpty else {
-      throw JSONFields.wrongType("/scopes", "a list of scopes such as [\"streams:read:orders.*\"]")
+      throw JSONFields.wrongType(
+        "/scopes", "an array of scopes such as [\"streams:read:orders.*\"]")
     }
     guard texts.count <= Scopes.countMax,
       texts.reduce(0, { $0 + $1.utf8.count + 1 }) <= Scopes.bytesMax
     else {
       throw JSONFields.badValue(
         "/scopes",
-        "a token has at most \(Scopes.countMax) scopes, and \(Scopes.bytesMax) bytes of them.")
+        "a token can have at most \(Scopes.countMax) scopes, with a total size of at most "
+          + "\(Scopes.bytesMax) bytes.")
     }
     var scopes: [Scope] = []
     for (index, text) in texts.enumerated() {
@@ -204,7 +206,7 @@ enum TokenDocument {
         let words = Rights.words.map { $0.isNamed ? "\($0.word):NAME" : $0.word }
         throw JSONFields.badValue(
           "/scopes/\(index)",
-          "it is one of \(words.joined(separator: ", ")); NAME may end with *.")
+          "a scope must be one of \(words.joined(separator: ", ")). NAME may end with *.")
       }
       if !scopes.contains(scope) { scopes.append(scope) }
     }

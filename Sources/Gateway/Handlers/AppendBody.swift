@@ -34,13 +34,15 @@ enum AppendFormat: Equatable {
     guard type.isValid else {
       throw Problem(
         .unsupportedMediaType,
-        "\(text) is no media type; JSON is application/json, lines are application/x-ndjson.",
+        "\(text) is not a valid media type. Use application/json for JSON or application/x-ndjson "
+          + "for one JSON value per line.",
         facts: [("content_type", .text(text))])
     }
     if type.isSequence {
       throw Problem(
         .unsupportedMediaType,
-        "\(text) (RFC 7464) is not taken; a JSON value a line is, as application/x-ndjson.",
+        "\(text) (RFC 7464) is not supported. Send one JSON value per line as "
+          + "application/x-ndjson.",
         facts: [("content_type", .text(text))])
     }
     return switch type.essence {
@@ -144,7 +146,7 @@ struct AppendBody {
   }
 
   static let empty = Problem(
-    .emptyBody, "An append carries at least one record; the body has none.")
+    .emptyBody, "The body contains no records. An append requires at least one.")
 
   // MARK: One JSON value
 
@@ -191,7 +193,7 @@ struct AppendBody {
       }
       return true
     }
-    guard isArray else { throw JSONFields.wrongType("", "an array, since split=true") }
+    guard isArray else { throw JSONFields.wrongType("", "an array when split=true") }
   }
 
   // MARK: Lines
@@ -277,7 +279,7 @@ struct AppendBody {
   ) throws(Problem) {
     guard let range = JSONScanner.locate(pointer, in: value) else {
       throw Problem(
-        .keyNotFound, "\(place)there is nothing at key_pointer \(pointer).", facts: facts)
+        .keyNotFound, "\(place)no value was found at key_pointer \(pointer).", facts: facts)
     }
     let found = UnsafeRawBufferPointer(rebasing: value[range])
     switch found[0] {
@@ -290,7 +292,7 @@ struct AppendBody {
     case UInt8(ascii: "{"), UInt8(ascii: "["), UInt8(ascii: "n"):
       throw Problem(
         .keyNotFound,
-        "\(place)a key is a string, a number, true or false, which key_pointer \(pointer) is not.",
+        "\(place)the value at key_pointer \(pointer) must be a string, a number or a boolean.",
         facts: facts)
     default: try body(found)
     }
@@ -319,7 +321,7 @@ struct AppendBody {
       try parts.addHeader(
         "ce-\(name)".utf8, value.utf8,
         repeated: AppendHeaders.refusal(
-          "record-header-ce-\(name)", "The event has this attribute."))
+          "record-header-ce-\(name)", "The event already has this attribute."))
     }
     if let key = attributes.first(where: { $0.name == "partitionkey" })?.value {
       try EventReader.refuseSecondKey(headers)
@@ -342,7 +344,8 @@ extension Problem {
       self.init(
         .badJSON,
         "Line \(line), byte \(fault.position): \(fault.reason)."
-          + (fault.follows ? " curl -d takes out line breaks; --data-binary keeps them." : ""),
+          + (fault.follows
+            ? " Note that curl -d removes line breaks; use --data-binary to keep them." : ""),
         facts: [("line", .number(line)), ("position", .text(String(fault.position)))])
     case .recordTooLarge(let line, let bytes, _):
       self.init(recordOver: limits, bytes: bytes, facts: [("line", .number(line))])

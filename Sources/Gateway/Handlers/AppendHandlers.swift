@@ -96,7 +96,7 @@ enum AppendHandlers {
       try Query(raw, known: ["key_pointer", "split", "stream"])
     }
     if try query?.flag("stream") == true {
-      throw Query.refusal("stream", "It is written stream=true, without an escape.")
+      throw Query.refusal("stream", "Write stream=true literally, without percent-encoding.")
     }
     var headers = plan.headers
     let (stream, shard, limits) = (plan.stream, plan.shard, plan.limits)
@@ -107,7 +107,7 @@ enum AppendHandlers {
     guard body.readableBytes > 0 || format == .binaryEvent else { throw AppendBody.empty }
     let isSplit = try isSplit(query, format)
     if !format.isSingle || isSplit {
-      try headers.refuseSingleRecordHeaders(isSplit ? "an array that is split" : format.name)
+      try headers.refuseSingleRecordHeaders(isSplit ? "an array with split=true" : format.name)
     }
     let keyPointer = try keyPointer(query, format, headers)
     var condition = try condition(headers, shard, until: plan.deadline)
@@ -169,7 +169,8 @@ enum AppendHandlers {
   private static func isSplit(_ query: Query?, _ format: AppendFormat) throws(Problem) -> Bool {
     guard let isSplit = try query?.flag("split") else { return false }
     guard format == .json || !isSplit else {
-      throw Query.refusal("split", "It goes with a JSON array, not \(format.name).")
+      throw Query.refusal(
+        "split", "This parameter applies only to a JSON array, not to \(format.name).")
     }
     return isSplit
   }
@@ -179,13 +180,16 @@ enum AppendHandlers {
   ) throws(Problem) -> JSONPointer? {
     guard let text = query?["key_pointer"] else { return nil }
     guard format == .json || format == .ndjson else {
-      throw Query.refusal("key_pointer", "It goes with JSON and NDJSON, not \(format.name).")
+      throw Query.refusal(
+        "key_pointer", "This parameter applies only to JSON and NDJSON, not to \(format.name).")
     }
     guard headers.key == nil else {
-      throw Query.refusal("key_pointer", "Record-Key gives the key already.")
+      throw Query.refusal(
+        "key_pointer", "This parameter cannot be combined with the Record-Key header.")
     }
     guard let pointer = JSONPointer(text) else {
-      throw Query.refusal("key_pointer", "It is a JSON pointer (RFC 6901) such as /user/id.")
+      throw Query.refusal(
+        "key_pointer", "The value must be a JSON pointer (RFC 6901) such as /user/id.")
     }
     return pointer
   }
@@ -196,7 +200,8 @@ enum AppendHandlers {
     let tail = try headers.expectedTail()
     guard shard != nil || tail == nil else {
       throw AppendHeaders.refusal(
-        "if-match", "It names the tail of one shard: append to …/shards/{shard}/records.")
+        "if-match", "A conditional append applies to one shard. Append to …/shards/{shard}/records."
+      )
     }
     return AppendCondition(
       expectedTail: tail, refusesGap: shard != nil && headers.producerID != nil,
@@ -520,10 +525,10 @@ struct JoinedAppend {
       problem = Problem(
         .partlyApplied,
         final.map {
-          "\(appended.count) of \(shards.count) shards took their records; shard \($0.shard) "
-            + "never will: \($0.problem.detail)"
-        } ?? "\(appended.count) of \(shards.count) shards took their records; send the same "
-          + "request again under the same producer fields or idempotency key.",
+          "Records were appended to \(appended.count) of \(shards.count) shards. Shard \($0.shard) "
+            + "failed with an error that a retry cannot fix: \($0.problem.detail)"
+        } ?? "Records were appended to \(appended.count) of \(shards.count) shards. Retry the same "
+          + "request with the same producer headers or idempotency key.",
         applied: .maybe)
       problem.isFinal = final != nil
     }

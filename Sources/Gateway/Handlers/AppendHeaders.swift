@@ -66,7 +66,9 @@ struct AppendHeaders {
         try Self.add(short, name, value, to: &eventAttributes)
       case .recordHeader:
         let short = String(name.dropFirst(Field.recordPrefix.count))
-        guard !short.isEmpty else { throw Self.refusal(name, "A name follows record-header-.") }
+        guard !short.isEmpty else {
+          throw Self.refusal(name, "A header name must follow the prefix record-header-.")
+        }
         try Self.add(short, name, value, to: &recordHeaders)
       }
     }
@@ -87,7 +89,8 @@ struct AppendHeaders {
     _ field: inout String?, _ name: String, _ value: String
   ) throws(Problem) {
     if let field {
-      throw refusal(name, "It comes more than once, as \(field) and as \(value): send one.")
+      throw refusal(
+        name, "The header appears more than once, as \(field) and as \(value). Send it once.")
     }
     field = value
   }
@@ -96,7 +99,7 @@ struct AppendHeaders {
     _ short: String, _ name: String, _ value: String, to list: inout [(name: String, value: String)]
   ) throws(Problem) {
     guard !list.contains(where: { $0.name == short }) else {
-      throw refusal(name, "It comes more than once.")
+      throw refusal(name, "The header appears more than once.")
     }
     list.append((short, value))
   }
@@ -189,7 +192,8 @@ struct AppendHeaders {
     ]
     guard all.contains(where: { $0.1 != nil }) else { return nil }
     for (name, value) in all where value == nil {
-      throw Self.refusal(name, "Producer-Id, Producer-Epoch and Producer-Seq go together.")
+      throw Self.refusal(
+        name, "Producer-Id, Producer-Epoch and Producer-Seq must be sent together.")
     }
     try Self.check(producerID!, "producer-id", limits)
     return ProducerStamp(
@@ -201,13 +205,13 @@ struct AppendHeaders {
     _ text: String, _ name: String, _ limits: RequestLimits
   ) throws(Problem) {
     guard (1...limits.stampBytesMax).contains(text.utf8.count) else {
-      throw refusal(name, "It has 1 to \(limits.stampBytesMax) bytes.")
+      throw refusal(name, "The value must be 1 to \(limits.stampBytesMax) bytes long.")
     }
   }
 
   private static func number(_ text: String, _ name: String) throws(Problem) -> UInt64 {
     guard let number = UInt64(decimal: text) else {
-      throw refusal(name, "It is a decimal number of at most 64 bits.")
+      throw refusal(name, "The value must be an unsigned 64-bit decimal integer.")
     }
     return number
   }
@@ -219,16 +223,24 @@ struct AppendHeaders {
     let text = ifMatch.trimmed()
     guard text.utf8.count > 2, text.hasPrefix("\""), text.hasSuffix("\""),
       let tail = UInt64(decimal: text.dropFirst().dropLast())
-    else { throw Self.refusal("if-match", "On an append it is a tail in quotes: \"1044\".") }
+    else {
+      throw Self.refusal(
+        "if-match",
+        "For an append, the value must be the expected tail offset in quotes, such as \"1044\".")
+    }
     return Offset(tail)
   }
 
   /// Refuses what goes with a single record only.
   func refuseSingleRecordHeaders(_ body: String) throws(Problem) {
-    if key != nil { throw Self.refusal("record-key", "It goes with a single record, not \(body).") }
+    if key != nil {
+      throw Self.refusal(
+        "record-key", "This header applies only to a single record, not to \(body).")
+    }
     if let header = recordHeaders.first {
       throw Self.refusal(
-        "record-header-\(header.name)", "It goes with a single record, not \(body).")
+        "record-header-\(header.name)",
+        "This header applies only to a single record, not to \(body).")
     }
   }
 }

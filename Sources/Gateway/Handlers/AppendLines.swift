@@ -23,7 +23,8 @@ struct UploadForm: Sendable {
     let headers = try AppendHeaders(request.head.headers)
     let query = try request.query(["stream", "key_pointer"])
     guard try query.flag("stream") != false else {
-      throw Query.refusal("stream", "PUT appends while it arrives; POST can do without.")
+      throw Query.refusal(
+        "stream", "PUT always streams the upload. Use POST to append without streaming.")
     }
     try Self.refuse(headers)
     kind = try Self.kind(of: headers.contentType)
@@ -52,14 +53,17 @@ struct UploadForm: Sendable {
       ("producer-seq", headers.producerSequence),
     ] where value != nil {
       throw AppendHeaders.refusal(
-        name, "An upload is many requests in one: it takes an Idempotency-Key instead.")
+        name,
+        "Producer headers are not supported on a streaming upload, which is appended in several "
+          + "batches. Use Idempotency-Key instead.")
     }
     if headers.ifMatch != nil {
-      throw AppendHeaders.refusal("if-match", "It goes with a request that is appended at once.")
+      throw AppendHeaders.refusal("if-match", "This header is not supported on a streaming upload.")
     }
     if let attribute = headers.eventAttributes.first {
       throw AppendHeaders.refusal(
-        "ce-\(attribute.name)", "It goes with a single event, not with an upload.")
+        "ce-\(attribute.name)",
+        "This header applies only to a single event, not to a streaming upload.")
     }
   }
 
@@ -72,11 +76,11 @@ struct UploadForm: Sendable {
     if media.essence == textType { return .text }
     let advice =
       media.essence == "application/json" || media.isNamedJSON
-      ? " An array becomes lines by jq -c '.[]', any other JSON by jq -c . before it is sent." : ""
+      ? " To convert to NDJSON, use jq -c '.[]' for an array or jq -c . for other JSON." : ""
     throw Problem(
       .unsupportedMediaType,
-      "\(type) is not taken while it arrives. Lines are: of JSON as application/x-ndjson, of text "
-        + "as text/plain.\(advice)",
+      "\(type) is not supported for a streaming upload. Use application/x-ndjson for lines of JSON "
+        + "or text/plain for lines of text.\(advice)",
       facts: [("content_type", .text(type))])
   }
 
@@ -224,7 +228,7 @@ struct UploadLines: Sendable {
     if rest.count > limits.recordBytesMax {
       batch.fault = fault(Problem(recordOver: limits, bytes: rest.count, facts: []))
     } else if isCorrupt || (isLast && !isWhole) {
-      batch.fault = Problem(.badEncoding, "The body is not whole, valid gzip.")
+      batch.fault = Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
     } else if isWhole {
       batch.fault = missing
     }
@@ -256,8 +260,8 @@ struct UploadLines: Sendable {
   private static func mismatch(_ line: Int) -> Problem {
     Problem(
       .idempotencyMismatch,
-      "Up to line \(line) it is not what came under this Idempotency-Key before: "
-        + "another body takes another key.", facts: [("line", .number(line))])
+      "The body up to line \(line) differs from the earlier upload with this Idempotency-Key. Use "
+        + "a new key for a different body.", facts: [("line", .number(line))])
   }
 
   // MARK: One batch
@@ -302,7 +306,8 @@ struct UploadLines: Sendable {
   private mutating func begin(_ bytes: UnsafeRawBufferPointer) -> Problem? {
     if UTF16Guess.isLikely(bytes) {
       return Problem(
-        .badEncoding, "The body is UTF-16, as PowerShell and Excel write it: send it as UTF-8.")
+        .badEncoding,
+        "The body is encoded as UTF-16, which PowerShell and Excel often use. Convert it to UTF-8.")
     }
     hasBegun = true
     return nil
@@ -409,8 +414,12 @@ struct UploadLines: Sendable {
     let isBegun = line == 0 && fault.isCutShort
     guard form.kind == .json || isBegun else { return }
     var problem = Problem(fault: .line(line + 1, fault), limits)
-    if isBegun { problem.detail += " Each value takes one line: jq -c . makes it so." }
-    if form.kind == .either { problem.detail += " Text is sent as text/plain." }
+    if isBegun {
+      problem.detail += " Each JSON value must be on one line; use jq -c . to convert the input."
+    }
+    if form.kind == .either {
+      problem.detail += " To send plain text, use Content-Type: text/plain."
+    }
     throw problem
   }
 

@@ -91,7 +91,7 @@ final class AppendUpload {
     request.staysOpen()?.onEnd = { [weak self] in self?.end($0) }
     guard let left = request.timeLeft else { return }
     deadline = request.executor.schedule(after: left) {
-      held.value.end(Problem(.deadlineExceeded, "The time that the client gave it is over."))
+      held.value.end(Problem(.deadlineExceeded, "The deadline set by the client was exceeded."))
     }
   }
 
@@ -111,7 +111,8 @@ final class AppendUpload {
       guard body.end == nil, body.hasRoom else {
         fault =
           ending
-          ?? Problem(.malformedRequest, "The connection's other side was closed in the middle.")
+          ?? Problem(
+            .malformedRequest, "The client closed the connection before the upload was complete.")
         isReading = false
         return step()
       }
@@ -156,7 +157,7 @@ final class AppendUpload {
   }
 
   private static let overtaken = Problem(
-    .staleProducer, "A later upload under the same Idempotency-Key has taken over.")
+    .staleProducer, "A newer upload with the same Idempotency-Key has replaced this one.")
 
   // MARK: Reading
 
@@ -244,7 +245,9 @@ final class AppendUpload {
       isBodyRead = true
       fault = ending
     } else if batch.keptBytes > Self.eagerBytes, ready == nil, body.isMemoryShort {
-      fault = Problem(.overloaded, "Requests in flight hold too much for so long a line.")
+      fault = Problem(
+        .overloaded,
+        "The server does not have enough request memory to buffer a line this long. Retry later.")
     }
   }
 
@@ -254,7 +257,8 @@ final class AppendUpload {
     case .whole, nil: nil
     case .broken(let problem): Problem(problem)
     case .cut:
-      Problem(.malformedRequest, "The body ended in the middle. A line that was begun is left out.")
+      Problem(
+        .malformedRequest, "The body ended unexpectedly. Any incomplete last line was discarded.")
     }
   }
 
@@ -371,11 +375,11 @@ final class AppendUpload {
     problem.facts += [("appended", .number(appended)), ("lines", .number(lines))]
     if lines > 0 {
       // As a request that is appended at once is told.
-      let nothing = " Nothing was done; send it again later."
+      let nothing = " The request was not applied; retry later."
       if problem.detail.hasSuffix(nothing) { problem.detail.removeLast(nothing.count) }
       problem.detail =
-        "\(lines == 1 ? "Line 1 is" : "Lines 1 to \(lines) are") done. \(advice(problem)) "
-        + "What ended it: \(problem.detail)"
+        "\(lines == 1 ? "Line 1 was" : "Lines 1 to \(lines) were") processed. \(advice(problem)) "
+        + "Cause: \(problem.detail)"
     }
     if appended > repeated, problem.applied == .no {
       problem.applied = .yes
@@ -387,10 +391,11 @@ final class AppendUpload {
 
   private func advice(_ problem: Problem) -> String {
     if form.key != nil {
-      return "Send it all again under the same Idempotency-Key: what is there is passed over."
+      return
+        "Resend the entire body with the same Idempotency-Key; lines already stored are skipped."
     }
     return problem.applied == .maybe
-      ? "It is not known whether those behind are." : "Go on with line \(lines + 1)."
+      ? "Later lines may or may not have been appended." : "Resume from line \(lines + 1)."
   }
 }
 

@@ -10,8 +10,8 @@ enum BackupHandler {
       throw Problem(
         .keptElsewhere,
         """
-        This node keeps no records: the servers of NATS do. Back up their streams that begin with \
-        millrace_ by NATS' own tools, as docs/cluster.md says.
+        This node stores its records in NATS. Use the NATS tools to back up the NATS streams whose \
+        names start with millrace_. See docs/cluster.md.
         """)
     }
     BackupAnswer(request).start(backups)
@@ -115,10 +115,13 @@ private final class BackupAnswer {
     // Whoever has it to its end may ask for the next one at once.
     backup?.end { answer.executor.execute { answer.value.exchange.finish() } }
     let logger = request.loop.gateway.logger
-    logger.notice("a backup was taken", metadata: ["bytes": "\(bytes)"])
+    logger.notice("backup completed", metadata: ["bytes": "\(bytes)"])
     guard !damaged.isEmpty else { return }
     logger.warning(
-      "the backup has the damage that is here: millrace verify tells which records are lost",
+      """
+      the backup includes corrupt files from the data directory; run millrace verify to see which \
+      records are lost
+      """,
       metadata: ["files": "\(damaged.count)", "first": "\(damaged[0])"])
   }
 
@@ -128,7 +131,7 @@ private final class BackupAnswer {
     leave()
     guard isStarted else { return request.fail(problem) }
     request.loop.gateway.logger.warning(
-      "a backup was broken off: \(problem.detail)", metadata: ["bytes": "\(bytes)"])
+      "backup aborted: \(problem.detail)", metadata: ["bytes": "\(bytes)"])
     exchange.abort()
   }
 
@@ -145,16 +148,18 @@ extension Problem {
   fileprivate init(_ failure: BackupFailure) {
     switch failure {
     case .isRunning:
-      self.init(.backupRunning, "Another backup is being taken; this one can begin after it.")
+      self.init(.backupRunning, "Another backup is in progress. Retry after it finishes.")
       retryAfter = .seconds(10)
     case .stopping: self = .stopping
     case .noQuiet:
-      self.init(.overloaded, "The disk is too busy for a backup to begin; nothing was changed.")
+      self.init(.overloaded, "The disk is too busy to start a backup. Retry later.")
     case .noSpace:
       self.init(
-        .diskFull, "What was deleted since the backup began is kept for it, and the disk fills up.")
+        .diskFull,
+        "The disk is running out of space, because files deleted during a backup are kept until "
+          + "the backup finishes.")
     case .failed(let reason):
-      self.init(.storageFailed, "The backup could not be taken: \(reason)")
+      self.init(.storageFailed, "The backup failed: \(reason)")
     }
   }
 }

@@ -102,7 +102,7 @@ enum ClusterHandlers {
     _ = try request.query([])
     guard ReadForm.takesEvents(request.head.headers.all("accept")) else {
       throw Problem(
-        .notAcceptable, "What happens comes as \(ReadForm.eventStream).",
+        .notAcceptable, "Cluster events are available only as \(ReadForm.eventStream).",
         facts: [("offered", .text(ReadForm.eventStream))])
     }
     let last = try request.header("last-event-id")
@@ -122,15 +122,18 @@ extension Problem {
     switch error {
     case .unknown:
       self.init(
-        .nodeNotFound, "No node is called \(node); GET /v1/cluster/nodes lists them.", facts: facts)
+        .nodeNotFound, "Node \(node) does not exist. GET /v1/cluster/nodes lists the nodes.",
+        facts: facts)
     case .notThere:
-      self.init(.nodeNotFound, "\(node) is not there any more: it serves nothing.", facts: facts)
+      self.init(
+        .nodeNotFound,
+        "Node \(node) is no longer an active member of the cluster and owns nothing.", facts: facts)
     case .noHeir:
       self.init(
-        .lastNode, "There is no other node that could take what \(node) serves.", facts: facts)
+        .lastNode, "No other node is available to take over from \(node).", facts: facts)
     case .unreachable(let reason):
       self.init(
-        .nodeUnreachable, "\(node) did not answer: \(reason)", applied: .maybe, facts: facts)
+        .nodeUnreachable, "Node \(node) did not respond: \(reason)", applied: .maybe, facts: facts)
     }
   }
 }

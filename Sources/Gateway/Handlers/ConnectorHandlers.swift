@@ -211,8 +211,8 @@ enum ConnectorReader {
       guard let schedule = Schedule(text) else {
         throw JSONFields.badValue(
           "/schedule",
-          "it is continuous, once, every and a duration such as \"every 1h\", "
-            + "or five fields of cron in UTC.")
+          "the value must be continuous, once, an interval such as \"every 1h\", or a five-field "
+            + "cron expression in UTC.")
       }
       fields.schedule = .set(schedule)
     }
@@ -238,7 +238,7 @@ enum ConnectorReader {
   private static func streams(_ object: JSONFields) throws(Problem) -> Field<[SourceStream]> {
     guard let value = object["streams"] else { return .absent }
     guard let elements = value.asArray, !elements.isEmpty else {
-      throw JSONFields.wrongType("/streams", "a list of one stream at least")
+      throw JSONFields.wrongType("/streams", "an array of at least one stream")
     }
     var streams: [SourceStream] = []
     for (index, element) in elements.enumerated() {
@@ -250,7 +250,9 @@ enum ConnectorReader {
   private static func stream(_ object: JSONFields) throws(Problem) -> SourceStream {
     func missing(_ name: String) -> Problem {
       Problem(
-        .missingField, "A source's stream has a name, and a stream that takes its records.",
+        .missingField,
+        "Each source stream requires name (its name in the source) and stream (the Millrace stream "
+          + "that receives its records).",
         facts: [("pointer", .text(JSONFields.pointer(object.pointer, name)))])
     }
     guard let name = try object.text("name") else { throw missing("name") }
@@ -263,7 +265,7 @@ enum ConnectorReader {
     if let field = object["cursor_field"] {
       guard let path = field.asTexts else {
         throw JSONFields.wrongType(
-          JSONFields.pointer(object.pointer, "cursor_field"), "a list of member names")
+          JSONFields.pointer(object.pointer, "cursor_field"), "an array of field names")
       }
       stream.cursorField = path
     }
@@ -282,7 +284,7 @@ enum ConnectorReader {
     guard let value = object[name], value != .null else { return nil }
     guard let paths = value.asPaths, !paths.contains(where: \.isEmpty) else {
       throw JSONFields.wrongType(
-        JSONFields.pointer(object.pointer, name), "a list of paths such as [[\"id\"]]")
+        JSONFields.pointer(object.pointer, name), "an array of paths such as [[\"id\"]]")
     }
     return paths
   }
@@ -471,19 +473,19 @@ extension Problem {
     case .unknownType(let name):
       self.init(
         .connectorTypeNotFound,
-        "The operator of this server has registered no connector type \(name); "
-          + "GET /v1/connector_types lists those that there are.",
+        "The connector type \(name) is not registered on this server. GET /v1/connector_types "
+          + "lists the registered types.",
         facts: [("connector_type", .text(name))])
     case .busy:
-      self.init(.overloaded, "Other connectors' programs are being asked; try again in a moment.")
+      self.init(.overloaded, "Too many connector commands are running. Retry shortly.")
     case .program(let fault):
       self.init(.connectorProgramFailed, fault.message)
       isFinal = fault.kind == .configuration
     case .secretMissing(let pointer):
       self.init(
         .secretMissing,
-        "\(pointer) is \"\(Specification.mask)\", which keeps a secret: "
-          + "there is none yet.",
+        "\(pointer) is \"\(Specification.mask)\", which means \"keep the existing secret\", but no "
+          + "secret is stored. Provide the value.",
         facts: [("pointer", .text(pointer))])
     }
   }

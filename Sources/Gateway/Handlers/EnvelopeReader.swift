@@ -33,7 +33,8 @@ struct EnvelopeReader {
     guard isObject else { throw JSONFields.wrongType("", "an object") }
     guard let records else {
       throw Problem(
-        .missingField, "The body is {\"records\":[…]}.", facts: [("pointer", .text("/records"))])
+        .missingField, "The body must have the form {\"records\":[…]}.",
+        facts: [("pointer", .text("/records"))])
     }
     let list = UnsafeRawBufferPointer(rebasing: bytes[records])
     var index = 0
@@ -101,7 +102,7 @@ struct EnvelopeReader {
     if let json {
       guard base64 == nil, contentType == nil else {
         throw JSONFields.badValue(
-          pointer, "value is JSON; it excludes value_base64 and content_type.")
+          pointer, "value cannot be combined with value_base64 or content_type.")
       }
       if !hasLineBreaks {
         return parts.isEmpty ? try sorter.addPlain(json) : try sorter.add(json, parts)
@@ -114,19 +115,19 @@ struct EnvelopeReader {
     }
     guard let base64 else {
       throw Problem(
-        .missingField, "\(pointer) needs value or value_base64.",
+        .missingField, "\(pointer) requires value or value_base64.",
         facts: [("pointer", .text(pointer + "/value"))])
     }
     let text = try Self.string(base64, index, "value_base64")
     guard let value = text.withUnsafeBytes({ Base64.decode($0) }) else {
       throw JSONFields.badValue(
-        pointer + "/value_base64", "it is base64 of RFC 4648 §4, padded with =.")
+        pointer + "/value_base64", "the value must be base64 (RFC 4648 §4), padded with =.")
     }
     var type = Array(AppendBody.unknownType.utf8)
     if let contentType { type = try Self.string(contentType, index, "content_type") }
     // It goes out again as a header's value.
     guard !type.isEmpty, type.allSatisfy({ (0x20...0x7e).contains($0) }) else {
-      throw JSONFields.badValue(pointer + "/content_type", "it is a media type.")
+      throw JSONFields.badValue(pointer + "/content_type", "the value must be a media type.")
     }
     parts.setContentType(type)
     try value.withUnsafeBufferPointer { value throws(Problem) in
@@ -145,6 +146,6 @@ struct EnvelopeReader {
 
   private static func twice(_ pointer: String) -> Problem {
     Problem(
-      .badJSON, "\(pointer) comes more than once.", facts: [("pointer", .text(pointer))])
+      .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
   }
 }

@@ -55,7 +55,9 @@ struct EventReader {
 
   static func refuseSecondKey(_ headers: AppendHeaders) throws(Problem) {
     guard headers.key == nil else {
-      throw AppendHeaders.refusal("record-key", "The event's partitionkey is the key already.")
+      throw AppendHeaders.refusal(
+        "record-key",
+        "This header cannot be used when the event has a partitionkey, which sets the record key.")
     }
   }
 
@@ -91,7 +93,7 @@ struct EventReader {
     var decoded: [(name: String, value: String)] = []
     for (name, value) in attributes {
       guard let text = PercentCoding.decoded(value, plusIsSpace: false), !text.isEmpty else {
-        throw refusal(name, "must be text, percent-encoded, and not empty")
+        throw refusal(name, "must be non-empty, percent-encoded text")
       }
       decoded.append((name, text))
     }

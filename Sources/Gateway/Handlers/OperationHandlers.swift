@@ -69,20 +69,22 @@ enum OperationHandlers {
     }
     return NodeReport.Status.allCases.map { status in
       MetricSample(
-        "millrace_cluster_nodes", .gauge, "Nodes that this one knows, by status; itself too.",
+        "millrace_cluster_nodes", .gauge, "Nodes known to this node, including itself, by status.",
         labels: [("status", status.rawValue)],
         value: Double(report.nodes.count { $0.status == status }))
     } + [
       MetricSample(
-        "millrace_cluster_view_nodes", .gauge, "Nodes that shards are shared out among.",
+        "millrace_cluster_view_nodes", .gauge, "Nodes that shards are distributed across.",
         value: Double(report.view?.nodes.count ?? 0)),
       MetricSample(
-        "millrace_cluster_view_changes_total", .counter, "Views taken since the start.",
+        "millrace_cluster_view_changes_total", .counter,
+        "Cluster view changes since the server started.",
         value: Double(report.viewChanges)),
     ]
-      + kinds("millrace_cluster_owned", "What this node serves, by kind.", homes[report.node])
       + kinds(
-        "millrace_cluster_without_owner", "What no node serves at the moment, by kind.",
+        "millrace_cluster_owned", "Resources owned by this node, by kind.", homes[report.node])
+      + kinds(
+        "millrace_cluster_without_owner", "Resources that currently have no owner node, by kind.",
         homes.nowhere)
   }
 
@@ -109,19 +111,25 @@ extension TransportCounters {
     }
     return [
       MetricSample(
-        "millrace_connections", .gauge, "Connections open.", value: Double(connectionsOpen)),
+        "millrace_connections", .gauge, "Open connections.", value: Double(connectionsOpen)),
       MetricSample(
-        "millrace_held_body_bytes", .gauge, "Bytes of request bodies not yet answered.",
+        "millrace_held_body_bytes", .gauge,
+        "Bytes of request bodies held in memory while awaiting a response.",
         value: Double(heldBodyBytes)),
       MetricSample(
-        "millrace_held_answer_bytes", .gauge, "Bytes of large answers that clients have not taken.",
+        "millrace_held_answer_bytes", .gauge,
+        "Bytes of large responses that clients have not read yet.",
         value: Double(heldAnswerBytes)),
       counter("connections_accepted", "Connections accepted.", connectionsTotal),
-      counter("connections_refused", "Connections over the limit.", connectionsRefused),
-      counter("connections_broken", "Connections that ended unanswered.", connectionsBroken),
-      counter("tls_handshakes_failed", "TLS handshakes that failed.", tlsHandshakesFailed),
+      counter(
+        "connections_refused", "Connections rejected because of the connection limit.",
+        connectionsRefused),
+      counter(
+        "connections_broken", "Connections closed before a response was complete.",
+        connectionsBroken),
+      counter("tls_handshakes_failed", "Failed TLS handshakes.", tlsHandshakesFailed),
       requests("1", requestsHTTP1), requests("2", requestsHTTP2),
-      counter("requests_refused", "Requests refused by the transport.", requestsRefused),
+      counter("requests_refused", "Requests rejected by the HTTP transport.", requestsRefused),
       counter("streams_reset", "HTTP/2 streams reset by the peer.", streamsReset),
       counter("received_bytes", "Bytes received.", bytesIn),
       counter("sent_bytes", "Bytes sent.", bytesOut),

@@ -412,6 +412,6 @@ enum RawText {
 
   static let opaque = Problem(
     .opaqueValues,
-    "There are opaque values among these records, which may hold line feeds: ask for "
-      + "\(ReadForm.octets);framing=length.")
+    "These records include opaque values, which may contain line feeds. Request "
+      + "\(ReadForm.octets);framing=length instead.")
 }

@@ -201,7 +201,7 @@ enum ReadForm: Equatable, Sendable {
     case "ndjson":
       self = .lines
       return
-    default: throw Query.refusal("live", "It is sse or ndjson.")
+    default: throw Query.refusal("live", "The value must be sse or ndjson.")
     }
     let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
     if ranges.isEmpty {
@@ -217,7 +217,7 @@ enum ReadForm: Equatable, Sendable {
     }
     guard let best else {
       throw Problem(
-        .notAcceptable, "Records come as \(Self.offered).",
+        .notAcceptable, "Records are available as \(Self.offered).",
         facts: [("offered", .text(Self.offered))])
     }
     self = best.form

@@ -20,8 +20,8 @@ struct ReadTarget {
     guard shards.count <= Self.shardsMax else {
       throw Problem(
         .tooManyShards,
-        "The stream has \(shards.count) shards; at most \(Self.shardsMax) can be read at once. "
-          + "Read each by /shards/{shard}/records.",
+        "The stream has \(shards.count) shards, but a whole-stream read supports at most "
+          + "\(Self.shardsMax). Read each shard from /shards/{shard}/records.",
         facts: [("shard_count", .number(shards.count)), ("shards_max", .number(Self.shardsMax))])
     }
     if shards.count > 1 { try refuseOffsets(query) }
@@ -31,16 +31,19 @@ struct ReadTarget {
   private func refuseOffsets(_ query: ReadQuery) throws(Problem) {
     switch query.start {
     case .offset:
-      throw Query.refusal("from", "Offsets are those of one shard: read /shards/{shard}/records.")
+      throw Query.refusal(
+        "from", "An offset applies to one shard. Read from /shards/{shard}/records.")
     default: break
     }
     if case .offset = query.until {
-      throw Query.refusal("until", "Offsets are those of one shard: read /shards/{shard}/records.")
+      throw Query.refusal(
+        "until", "An offset applies to one shard. Read from /shards/{shard}/records.")
     }
     if case .raw = query.form {
       throw Problem(
         .notAcceptable,
-        "Values alone come from one shard: read /shards/{shard}/records as \(ReadForm.octets).")
+        "Raw values (\(ReadForm.octets)) can be read from only one shard at a time. Read from "
+          + "/shards/{shard}/records.")
     }
   }
 
@@ -51,8 +54,8 @@ struct ReadTarget {
   private func replaced(by asked: UInt64) -> Problem {
     Problem(
       .streamReplaced,
-      "\(stream.name) is another stream than it was: incarnation \(stream.incarnation), "
-        + "not \(asked).",
+      "The stream \(stream.name) was deleted and recreated. Its incarnation is "
+        + "\(stream.incarnation), but the request specified \(asked).",
       facts: [("incarnation", .text(String(stream.incarnation)))])
   }
 
@@ -64,7 +67,7 @@ struct ReadTarget {
     }
     guard cursor.shardIndex == shardIndex, cursor.positions.count == shards.count else {
       let whose = cursor.shardIndex.map { "shard \($0)" } ?? "all shards"
-      throw Problem(.badCursor, "The cursor is one of \(whose): it was given for another URL.")
+      throw Problem(.badCursor, "The cursor was issued for \(whose) and is not valid for this URL.")
     }
     return cursor.positions
   }
@@ -193,7 +196,7 @@ final class ReadPlacesFinder {
 enum ReadProblem {
   static func beyondTail(_ place: Offset, tail: Offset, shard: Int) -> Problem {
     Problem(
-      .beyondTail, "Shard \(shard) ends at \(tail); \(place) is not given yet.",
+      .beyondTail, "Offset \(place) is beyond the tail of shard \(shard), which is \(tail).",
       facts: [("shard", .number(shard)), ("tail", .text(tail.description))])
   }
 
@@ -206,7 +209,8 @@ enum ReadProblem {
     rest[slot] = max(rest[slot], earliest)
     return Problem(
       .trimmed,
-      "Shard \(shards[slot].index) begins at \(rest[slot]) by now, after \(places[slot]).",
+      "Offset \(places[slot]) of shard \(shards[slot].index) has been trimmed. The earliest "
+        + "available offset is \(rest[slot]).",
       facts: [
         ("shard", .number(shards[slot].index)), ("earliest", .text(rest[slot].description)),
         ("cursor", .text(target.scope.cursor(at: rest).encoded())),

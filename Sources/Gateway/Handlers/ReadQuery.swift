@@ -50,7 +50,9 @@ struct ReadQuery {
     if let text = query["until"] { until = try Self.until(text) }
     if let text = query["incarnation"] {
       guard let number = UInt64(decimal: text) else {
-        throw Query.refusal("incarnation", "It is the number that GET of the stream shows.")
+        throw Query.refusal(
+          "incarnation",
+          "The value must be the incarnation number returned by GET /v1/streams/NAME.")
       }
       incarnation = number
     }
@@ -58,7 +60,7 @@ struct ReadQuery {
     // `wait=0s` says what holds anyway.
     for (name, isSet) in [("max_bytes", bytesMax != nil), ("wait", wait ?? .zero != .zero)]
     where isLive && isSet {
-      throw Query.refusal(name, "A live answer has no end that it could set.")
+      throw Query.refusal(name, "This parameter does not apply to a live read.")
     }
   }
 
@@ -81,8 +83,8 @@ struct ReadQuery {
       throw Problem(
         .badCursor,
         error == .damaged
-          ? "\(name) is damaged: it is not what the server gave."
-          : "\(name) is of a version that this server does not know.",
+          ? "\(name) is not a valid cursor. Send it exactly as the server returned it."
+          : "\(name) has a cursor version that this server does not support.",
         facts: [("parameter", .text(name))])
     }
   }
@@ -100,7 +102,8 @@ struct ReadQuery {
     if let offset = UInt64(decimal: text) { return .offset(Offset(offset)) }
     throw Query.refusal(
       "from",
-      "It is earliest, tail, @TIME such as @2026-01-01T00:00:00Z, an offset, or -100."
+      "The value must be earliest, tail, a time such as @2026-01-01T00:00:00Z, an offset, or a "
+        + "negative count from the tail such as -100."
         + TimeAdvice.on(text))
   }
 
@@ -117,18 +120,18 @@ struct ReadQuery {
     if let offset = UInt64(decimal: text) { return .offset(Offset(offset)) }
     throw Query.refusal(
       "until",
-      "It is an offset or @TIME such as @2026-01-01T00:00:00Z." + TimeAdvice.on(text))
+      "The value must be an offset or a time such as @2026-01-01T00:00:00Z." + TimeAdvice.on(text))
   }
 
   private mutating func readEventShape(_ query: Query) throws(Problem) {
     // What holds anyway may be said.
     for (name, usual) in [("event", "record"), ("batch", "false")]
     where form != .events && query[name] != nil && query[name] != usual {
-      throw Query.refusal(name, "It goes with server-sent events only: live=sse.")
+      throw Query.refusal(name, "This parameter applies only to server-sent events (live=sse).")
     }
     if let text = query["event"] {
       guard let name = EventShape.Name(rawValue: text) else {
-        throw Query.refusal("event", "It is record or message.")
+        throw Query.refusal("event", "The value must be record or message.")
       }
       events.name = name
     }
@@ -159,6 +162,6 @@ enum TimeAdvice {
   /// A sentence with a space before it, or nothing.
   static func on(_ text: String) -> String {
     guard text.hasPrefix("@"), RFC3339.parse(text.dropFirst() + "Z") != nil else { return "" }
-    return " The time's zone is missing: add Z, or an offset such as +02:00."
+    return " The time zone is missing: add Z or an offset such as +02:00."
   }
 }

@@ -39,7 +39,7 @@ struct RecordParts {
     guard headers.count < limits.recordHeadersMax else {
       throw Problem(
         .recordTooLarge,
-        "Record \(record) has too many headers; at most \(limits.recordHeadersMax) are taken.",
+        "Record \(record) exceeds the limit of \(limits.recordHeadersMax) headers.",
         facts: Problem.limit("record_headers_max", limits.recordHeadersMax)
           + [("record", .number(record))])
     }
@@ -54,7 +54,8 @@ struct RecordParts {
     for (name, value) in request.recordHeaders {
       try addHeader(
         name.utf8, value.utf8,
-        repeated: AppendHeaders.refusal("record-header-\(name)", "It comes more than once."))
+        repeated: AppendHeaders.refusal(
+          "record-header-\(name)", "The header appears more than once."))
     }
   }
 
@@ -194,13 +195,16 @@ extension Problem {
   init(recordOver limits: RequestLimits, bytes: Int, facts: [(name: String, value: Fact)]) {
     self.init(
       .recordTooLarge,
-      "A record with its key and headers has at most \(limits.recordBytesMax) bytes, not \(bytes).",
+      "The record is \(bytes) bytes, including its key and headers. The limit is "
+        + "\(limits.recordBytesMax) bytes.",
       facts: Self.limit("record_bytes_max", limits.recordBytesMax) + facts)
   }
 
   init(batchOver limits: RequestLimits) {
     self.init(
-      .batchTooLarge, "A request has at most \(limits.batchRecordsMax) records.",
+      .batchTooLarge,
+      "A request can contain at most \(limits.batchRecordsMax) records. Split it into smaller "
+        + "batches.",
       facts: Self.limit("batch_records_max", limits.batchRecordsMax))
   }
 }

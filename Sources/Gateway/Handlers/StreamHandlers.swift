@@ -33,7 +33,7 @@ enum StreamHandlers {
 
   private static func checkCount(_ labels: Int, _ limits: RequestLimits) throws(Problem) {
     guard labels <= limits.labelsMax else {
-      throw JSONFields.badValue("/labels", "a stream has at most \(limits.labelsMax) labels.")
+      throw JSONFields.badValue("/labels", "a stream can have at most \(limits.labelsMax) labels.")
     }
   }
 
@@ -241,13 +241,14 @@ enum StreamDocument {
     try object.forEach { name, value, pointer throws(Problem) in
       guard (1...labelNameBytesMax).contains(name.utf8.count), ResourceName.isValid(name) else {
         throw JSONFields.badValue(
-          pointer, "a label's name is a name of at most \(labelNameBytesMax) bytes.")
+          pointer,
+          "a label name must be a valid resource name of at most \(labelNameBytesMax) bytes.")
       }
       switch value {
       case .string(let text):
         guard text.unicodeScalars.count <= labelValueCharactersMax else {
           throw JSONFields.badValue(
-            pointer, "a label's value has at most \(labelValueCharactersMax) characters.")
+            pointer, "a label value can have at most \(labelValueCharactersMax) characters.")
         }
         labels[name] = .some(text)
       case .null where mayRemove: labels[name] = .some(nil)

@@ -52,7 +52,7 @@ final class StreamedAnswer: HistoryAnswer, HistoryConsumer {
     case .trimmed(let earliest): trimmed(slot, earliest)
     case .atTail, .beyondTail:
       // The tail was past the stop when the answer began, and never goes back.
-      fail(Problem(.internalError, "The log of shard \(shards[slot].index) ends too early."))
+      fail(Problem(.internalError, "The log of shard \(shards[slot].index) ended unexpectedly."))
     case .failed(let error): fail(Problem(error))
     }
   }

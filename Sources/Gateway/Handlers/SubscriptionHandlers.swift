@@ -327,7 +327,8 @@ enum SubscriptionDocument {
       guard let start = SubscriptionStart(text) else {
         throw JSONFields.badValue(
           "/start",
-          "it is earliest, tail or @TIME such as \"@2026-01-01T00:00:00Z\"." + TimeAdvice.on(text))
+          "the value must be earliest, tail or a time such as \"@2026-01-01T00:00:00Z\"."
+            + TimeAdvice.on(text))
       }
       fields.start = .set(start)
     }
@@ -362,7 +363,7 @@ enum SubscriptionDocument {
     }
     guard let stream = try deadLetter.name("stream") else {
       throw Problem(
-        .missingField, "A dead_letter names its stream.",
+        .missingField, "dead_letter requires the field stream.",
         facts: [("pointer", .text("/dead_letter/stream"))])
     }
     return .set(stream)
@@ -388,7 +389,7 @@ enum DeliveryReader {
       fields.kind = .set(kind)
     } else if !isPatch {
       throw Problem(
-        .missingField, "A delivery names its type: pull or webhook.",
+        .missingField, "delivery requires the field type: pull or webhook.",
         facts: [("pointer", .text("/delivery/type"))])
     }
     fields.webhook = try webhook(object, isPatch: isPatch, policy)
@@ -456,7 +457,9 @@ enum DeliveryReader {
     if mayKeep, text == SubscriptionDocument.hidden { return nil }
     guard let secret = SigningSecret(text) else {
       throw JSONFields.badValue(
-        pointer, "it is \"whsec_\" and 24 to 64 bytes in Base64, as Standard Webhooks has it.")
+        pointer,
+        "the secret must be \"whsec_\" followed by 24 to 64 bytes in base64, as specified by "
+          + "Standard Webhooks.")
     }
     return secret
   }
@@ -491,7 +494,8 @@ enum WebhookHeaders {
       let name = written.lowercased()
       try checkName(name, pointer)
       guard headers[name] == nil else {
-        throw JSONFields.badValue(pointer, "the header comes twice, but for its capitals.")
+        throw JSONFields.badValue(
+          pointer, "the header appears twice. Header names are case-insensitive.")
       }
       switch value {
       case .string(SubscriptionDocument.hidden) where isCredential(name): headers[name] = .kept
@@ -504,7 +508,7 @@ enum WebhookHeaders {
     }
     let countMax = SubscriptionLimits.headersMax
     guard headers.count <= 2 * countMax, mayRemove || headers.count <= countMax else {
-      throw JSONFields.badValue(object.pointer, "a webhook has at most \(countMax) headers.")
+      throw JSONFields.badValue(object.pointer, "a webhook can have at most \(countMax) headers.")
     }
     return headers
   }
@@ -515,10 +519,11 @@ enum WebhookHeaders {
     else {
       throw JSONFields.badValue(
         pointer,
-        "a header's name is a token of at most \(SubscriptionLimits.headerNameBytesMax) bytes.")
+        "a header name must be a valid HTTP token of at most "
+          + "\(SubscriptionLimits.headerNameBytesMax) bytes.")
     }
     guard !reserved.contains(name), !reservedPrefixes.contains(where: name.hasPrefix) else {
-      throw JSONFields.badValue(pointer, "\(name) is the server's own to set.")
+      throw JSONFields.badValue(pointer, "the header \(name) is reserved for the server.")
     }
   }
 
@@ -529,8 +534,8 @@ enum WebhookHeaders {
     else {
       throw JSONFields.badValue(
         pointer,
-        "a header's value is printable ASCII, without blanks around it, of at most "
-          + "\(SubscriptionLimits.headerValueBytesMax) bytes.")
+        "a header value must be at most \(SubscriptionLimits.headerValueBytesMax) bytes of "
+          + "printable ASCII, without leading or trailing whitespace.")
     }
   }
 }

@@ -43,7 +43,7 @@ enum TrimHandlers {
       if !done.isEmpty {
         problem = Problem(
           .partlyApplied,
-          "\(done.count) of \(stream.shards.count) shards were trimmed; trim again. "
+          "Only \(done.count) of \(stream.shards.count) shards were trimmed. Retry the request. "
             + problem.detail,
           applied: .maybe)
       }
@@ -72,7 +72,7 @@ enum TrimHandlers {
       if case .offset(let offset) = place, offset > shard.tail {
         return request.fail(
           Problem(
-            .beyondTail, "The shard's tail is \(shard.tail).",
+            .beyondTail, "The offset is beyond the tail of the shard, which is \(shard.tail).",
             facts: [("tail", .text(shard.tail.description))]))
       }
       trim(shard, place, request) {
@@ -91,7 +91,8 @@ enum TrimHandlers {
       let text = try JSONFields(body, known: ["before"]).text("before")
     else {
       throw Problem(
-        .missingField, "A trim says before: \(forms).", facts: [("pointer", .text("/before"))])
+        .missingField, "The field before is required. It must be \(forms).",
+        facts: [("pointer", .text("/before"))])
     }
     if text == "tail" { return .tail }
     if text.hasPrefix("@"), let time = RFC3339.parse(String(text.dropFirst())) {
@@ -99,7 +100,8 @@ enum TrimHandlers {
     }
     if takesOffset, let offset = UInt64(decimal: text) { return .offset(Offset(offset)) }
     throw JSONFields.badValue(
-      "/before", "it is \(forms), such as \"@2026-01-01T00:00:00Z\"." + TimeAdvice.on(text))
+      "/before",
+      "the value must be \(forms), for example \"@2026-01-01T00:00:00Z\"." + TimeAdvice.on(text))
   }
 
   private static func trim(

@@ -13,7 +13,7 @@ enum WebhookHandlers {
     if let text = query["status"] {
       status = WebhookAttempt.Status(rawValue: text)
       guard status != nil else {
-        throw Query.refusal("status", "It is succeeded or failed.")
+        throw Query.refusal("status", "The value must be succeeded or failed.")
       }
     }
     let epoch = request.engine.epoch.rawValue
@@ -68,7 +68,8 @@ enum WebhookHandlers {
     let serial = AttemptText.serial(id, epoch: request.engine.epoch.rawValue)
     let missing = Problem(
       .attemptNotFound,
-      "There is no attempt \(id); only the last ones since the server's start are remembered.",
+      "Attempt \(id) was not found. The server keeps only recent attempts and discards them when "
+        + "it restarts.",
       facts: [("attempt", .text(id))])
     guard let serial else { throw missing }
     let confined = request.confined
@@ -133,14 +134,14 @@ enum WebhookHandlers {
   private static func gone(_ subscription: Subscription) -> Problem {
     Problem(
       .streamReplaced,
-      "The stream that \(subscription.name) reads, \(subscription.spec.stream), was deleted.")
+      "The stream \(subscription.spec.stream) of subscription \(subscription.name) was deleted.")
   }
 
   private static func webhook(_ request: Request) throws(Problem) -> Subscription {
     let subscription = try request.subscription()
     guard subscription.spec.webhook != nil else {
       throw Problem(
-        .wrongDelivery, "\(subscription.name) is no webhook.",
+        .wrongDelivery, "The subscription \(subscription.name) is not a webhook.",
         facts: [("subscription", .text(subscription.name))])
     }
     return subscription
@@ -192,7 +193,7 @@ private final class RecordsRead {
       reply(
         .failure(
           Problem(
-            .trimmed, "The records of this attempt are gone.",
+            .trimmed, "The records of this attempt have been trimmed.",
             facts: [("earliest", .text(earliest.description))])))
     case .failed(let error): reply(.failure(Problem(error)))
     case .atTail, .beyondTail:

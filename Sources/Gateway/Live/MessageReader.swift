@@ -156,7 +156,9 @@ final class MessageReader: LiveReader {
     case .streamReplaced: finish("stream_deleted")
     case .wrongDelivery: finish("delivery_changed")
     case .stopping:
-      fail(Problem(.stopping, "The server is stopping; come back after the time in retry."))
+      fail(
+        Problem(
+          .stopping, "The server is shutting down. Reconnect after the delay in the retry field."))
     case .failed(let reason): fail(Problem(.storageFailed, reason))
     }
   }

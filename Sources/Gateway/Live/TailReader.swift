@@ -342,7 +342,9 @@ final class TailReader: RosterMember, HistoryConsumer {
     case .stopping:
       // Lines have no way to say it, but nothing is missing from them either.
       if case .lines = request.shape { return finishStopped() }
-      fail(Problem(.stopping, "The server is stopping; come back after the time in retry."))
+      fail(
+        Problem(
+          .stopping, "The server is shutting down. Reconnect after the delay in the retry field."))
     }
   }
 

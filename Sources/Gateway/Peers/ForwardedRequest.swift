@@ -64,7 +64,8 @@ final class ForwardedRequest: RosterMember {
       self.attempt = attempt
       services.clients.loop(of: request.executor).value.send(attempt, to: node)
     case .nowhere(let reason):
-      goAgain(or: .fail(Problem(.ownerUnavailable, "Nobody owns it at the moment: \(reason)")))
+      goAgain(
+        or: .fail(Problem(.ownerUnavailable, "No node currently owns this resource: \(reason).")))
     }
   }
 
@@ -159,7 +160,7 @@ final class ForwardedRequest: RosterMember {
       leave()
       respond(attempt)
     case let error?:
-      let reason = "Its owner did not answer: \(error.reason)."
+      let reason = "The owner node did not respond: \(error.reason)."
       if error.allowsAnother(ofRepeatable: request.isSafe) {
         return goAgain(or: .fail(Problem(.ownerUnavailable, reason)))
       }

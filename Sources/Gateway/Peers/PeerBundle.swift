@@ -43,7 +43,7 @@ struct PeerBundle {
         else { return }
         calls[Int(place)].answered(by: answer.slice())
       case .ended(let error):
-        for call in calls { call.end(error ?? .lost("it left a message unanswered")) }
+        for call in calls { call.end(error ?? .lost("the peer did not respond to a message")) }
       }
     }
   }

@@ -231,7 +231,7 @@ final class PeerLink {
     }
     guard waiting.count < Self.waitingMax,
       waitingBytes + transfer.bodyBytes <= Self.waitingBytesMax
-    else { return loop.refuse(transfer, "too much waits for a connection to it") }
+    else { return loop.refuse(transfer, "too much data is queued for the connection to the peer") }
     waiting.append(transfer)
     waitingBytes += transfer.bodyBytes
     connect()
@@ -259,7 +259,7 @@ final class PeerLink {
       waiting = all.filter { !$0.isOver && $0.deadline > now }
       waitingBytes = waiting.reduce(0) { $0 + $1.bodyBytes }
       for transfer in all where transfer.deadline <= now {
-        transfer.end(.unreachable("there was no connection to \(node) in time"))
+        transfer.end(.unreachable("timed out connecting to \(node)"))
       }
     }
     connect()
@@ -270,7 +270,7 @@ final class PeerLink {
   func ready(_ connection: PeerConnection) {
     failures = 0
     if loop.book.note(node, isReached: true) {
-      loop.logger.notice("a node's HTTP is reached again", metadata: ["other": "\(node)"])
+      loop.logger.notice("a peer node is reachable over HTTP again", metadata: ["other": "\(node)"])
     }
     for transfer in takeWaiting() where !transfer.isOver { send(transfer) }
   }
@@ -293,8 +293,8 @@ final class PeerLink {
     if failures == 0, loop.book.note(node, isReached: false) {
       loop.logger.warning(
         """
-        a node's HTTP cannot be reached: requests about what it serves fail here. \
-        If it runs, look whether a firewall is between, and whether its --advertise is right
+        a peer node is unreachable over HTTP, so requests for its resources fail on this node; if \
+        the peer is running, check firewalls and its --advertise address
         """, metadata: ["other": "\(node)", "http": "\(address)", "reason": "\(reason)"])
     }
     failures += 1
@@ -347,7 +347,7 @@ final class PeerLoop {
   /// nil: it is refused.
   private func link(for transfer: PeerTransfer, to node: NodeID) -> PeerLink? {
     guard let link = link(to: node) else {
-      refuse(transfer, "nobody knows where \(node) is")
+      refuse(transfer, "the address of \(node) is unknown")
       return nil
     }
     if !isTicking { scheduleTick() }
@@ -371,7 +371,7 @@ final class PeerLoop {
   func knownChanged() {
     for (node, link) in links where book.address(of: node) != link.address {
       links[node] = nil
-      link.close("\(node) is no longer there")
+      link.close("\(node) is no longer at this address")
     }
   }
 
@@ -518,7 +518,7 @@ final class PeerCall: PeerTransfer {
       reply(.success(answer))
     } else {
       // Whoever answers a message says 200: this was refused before it was read.
-      reply(.failure(.unreachable("it refuses messages (status \(status))")))
+      reply(.failure(.unreachable("the peer rejected the message (status \(status))")))
     }
   }
 }
@@ -544,7 +544,7 @@ final class PeerFeed: PeerTransfer {
     {
       guard length <= Self.messageBytesMax else {
         session?.reset(self)
-        return end(.lost("it sent a message of \(length) bytes"))
+        return end(.lost("the peer sent an oversized message of \(length) bytes"))
       }
       let count = Int(length)
       guard answer.readableBytes >= 4 + count else {
@@ -567,9 +567,9 @@ final class PeerFeed: PeerTransfer {
 
   override func ended(_ error: PeerError?) {
     if error == nil, status != 200 {
-      receive(.ended(.unreachable("it refuses streams (status \(status))")))
+      receive(.ended(.unreachable("the peer rejected the streaming request (status \(status))")))
     } else if error == nil, answer.readableBytes > 0 {
-      receive(.ended(.lost("a message was not whole")))
+      receive(.ended(.lost("the peer sent an incomplete message")))
     } else {
       receive(.ended(error))
     }

@@ -32,7 +32,7 @@ final class PeerConnection: ChannelInboundHandler {
   /// Ticks since anything was heard, counted while somebody waits.
   private var silentTicks = 0
   private var greetingTicks = 0
-  private var reason = "it ended the connection"
+  private var reason = "the peer closed the connection"
   let authority: String
   let isTLS: Bool
 
@@ -57,7 +57,7 @@ final class PeerConnection: ChannelInboundHandler {
   func open() {
     if isTLS {
       guard let certificates = loop.book.certificates else {
-        return later { $0.close("it speaks TLS, and this node has no certificate") }
+        return later { $0.close("the peer uses TLS, but this node has no certificate") }
       }
       tls = TLSSession(certificates.peerContext, bio: loop.tlsMethod, isClient: true)
     }
@@ -94,7 +94,7 @@ final class PeerConnection: ChannelInboundHandler {
     let me = loop.book.node
     ask(PeerPath.hello, PeerChallenge.writeHello(me, nonce)) { connection, answer in
       guard answer.readableBytes == PeerChallenge.nonceBytes, let binding = connection.binding
-      else { return connection.close("it does not answer as a node does") }
+      else { return connection.close("the peer did not respond as a Millrace node") }
       connection.prove(
         PeerChallenge(caller: me, callerNonce: nonce, calledNonce: Array(buffer: answer)), binding)
     }
@@ -111,7 +111,7 @@ final class PeerConnection: ChannelInboundHandler {
     let expected = proof(.called)
     ask(PeerPath.proof, ByteBuffer(bytes: proof(.caller))) { connection, answer in
       guard HMACKey.areEqual(Array(buffer: answer), expected) else {
-        return connection.close("it does not hold the cluster's key")
+        return connection.close("the peer does not have the cluster key")
       }
       connection.stage = .ready
       connection.askForBundles()
@@ -132,14 +132,14 @@ final class PeerConnection: ChannelInboundHandler {
     _ answered: @escaping (PeerConnection, ByteBuffer) -> Void
   ) {
     // Its goodbye may come in one read with its last answer.
-    guard !session.isRetiring else { return close("it takes no new connections") }
+    guard !session.isRetiring else { return close("the peer is not accepting new connections") }
     session.send(
       PeerCall(path, body, deadline: .distantFuture) { [weak self] result in
         guard let self, case .greeting = stage else { return }
         switch result {
         case .success(let answer): answered(self, answer)
         case .failure:
-          close("it does not take this node for one of its cluster: do both hold the same key?")
+          close("the peer did not authenticate this node; check that both use the same cluster key")
         }
       })
   }
@@ -154,7 +154,7 @@ final class PeerConnection: ChannelInboundHandler {
     if plaintext.readableBytes > 0 { session.receive(plaintext) }
     switch tls.state {
     case .handshaking, .established: markDirty()
-    case .ended: close("it ended the connection")
+    case .ended: close("the peer closed the connection")
     case .failed: close("TLS failed: \(TLSContext.lastError())")
     }
   }
@@ -216,7 +216,7 @@ final class PeerConnection: ChannelInboundHandler {
     case .connecting, .closed: return
     case .greeting:
       greetingTicks += 1
-      if greetingTicks > Self.greetingTicksMax { close("it does not answer") }
+      if greetingTicks > Self.greetingTicksMax { close("the handshake with the peer timed out") }
     case .ready:
       session.expire(now)
       if session.isIdle {
@@ -227,7 +227,7 @@ final class PeerConnection: ChannelInboundHandler {
       if silentTicks == Self.pingTicks { session.ping() }
       if silentTicks > Self.silentTicksMax {
         dropUnsent()
-        close("it says nothing any more")
+        close("the peer stopped responding")
       }
     }
   }
@@ -235,13 +235,13 @@ final class PeerConnection: ChannelInboundHandler {
   /// Takes no more requests; ends with those it has.
   func retire() {
     if isClosed { return }
-    guard isReady else { return close("it takes no new connections") }
+    guard isReady else { return close("the peer is not accepting new connections") }
     link.retired(self)
     closeIfIdle()
   }
 
   func closeIfIdle() {
-    if session.isIdle { close("it takes no more requests on this connection") }
+    if session.isIdle { close("the peer accepts no more requests on this connection") }
   }
 
   /// What the system still has for the other side must not reach it minutes later, when a network is whole again: by

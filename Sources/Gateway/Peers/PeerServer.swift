@@ -83,7 +83,7 @@ final class PeerServer {
     guard let right else {
       caller.isRefused = true
       loop.gateway.logger.warning(
-        "a node could not prove that it is of this cluster",
+        "a peer failed to authenticate as a node of this cluster",
         metadata: ["node": "\(challenge.caller)"])
       return false
     }
@@ -129,7 +129,8 @@ final class PeerServer {
     guard let journal = request.journal(of: route) else { return false }
     if case .here = services.home(journal) { return false }
     if request.isPassedOn {
-      throw Problem(.ownerMoved, "This node does not own it; nothing was done.")
+      throw Problem(
+        .ownerMoved, "This node does not own the resource. The request was not applied.")
     }
     // Reads refuse by themselves where they are served.
     if loop.tails.isDraining, request.head.method == "GET" { throw Problem.stopping }

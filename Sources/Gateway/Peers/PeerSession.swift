@@ -104,7 +104,7 @@ final class PeerSession: HTTP2Endpoint {
         nextDeadline = min(nextDeadline, transfer.deadline)
       } else {
         reset(transfer)
-        transfer.end(Self.failure(of: transfer, "no answer came in time"))
+        transfer.end(Self.failure(of: transfer, "the request timed out"))
       }
     }
     closeIfDone()
@@ -131,7 +131,7 @@ final class PeerSession: HTTP2Endpoint {
     isReceiving = false
     deliverEvents()
     if taken < 0 {
-      connection.close("it does not speak HTTP/2 as it should (error \(taken))")
+      connection.close("the peer violated the HTTP/2 protocol (error \(taken))")
     } else {
       connection.markDirty()
     }
@@ -187,7 +187,7 @@ final class PeerSession: HTTP2Endpoint {
     transfer.answerBytesSeen += bytes.count
     if transfer.answer.readableBytes + bytes.count > Self.answerBytesMax {
       reset(transfer)
-      transfer.error = .lost("it sent more than \(Self.answerBytesMax) bytes at once")
+      transfer.error = .lost("the peer sent more than \(Self.answerBytesMax) bytes at once")
       return note(transfer, .end)
     }
     if transfer.answer.capacity == 0, let expected = transfer.answerBytesExpected {
@@ -228,8 +228,8 @@ final class PeerSession: HTTP2Endpoint {
     if !transfer.isAnswered {
       transfer.error =
         error == NGHTTP2_REFUSED_STREAM.rawValue
-        ? .unreachable("it takes no more requests on this connection")
-        : Self.failure(of: transfer, "it broke its answer off (HTTP/2 error \(error))")
+        ? .unreachable("the peer accepts no more requests on this connection")
+        : Self.failure(of: transfer, "the peer aborted its response (HTTP/2 error \(error))")
     }
     note(transfer, .end)
   }
@@ -249,7 +249,7 @@ final class PeerSession: HTTP2Endpoint {
     isPumping = false
     deliverEvents()
     if nghttp2_session_want_read(session) == 0, nghttp2_session_want_write(session) == 0 {
-      connection.later { $0.close("it ended the connection") }
+      connection.later { $0.close("the peer closed the connection") }
     }
   }
 
@@ -279,7 +279,7 @@ final class PeerSession: HTTP2Endpoint {
     guard nghttp2_frame_type(UInt32(frame.hd.type)) == NGHTTP2_HEADERS,
       let transfer = transfers.removeValue(forKey: frame.hd.stream_id)
     else { return }
-    transfer.error = .unreachable("it takes no more requests on this connection")
+    transfer.error = .unreachable("the peer accepts no more requests on this connection")
     note(transfer, .end)
   }
 

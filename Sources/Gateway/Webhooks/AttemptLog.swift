@@ -242,16 +242,16 @@ struct AttemptAnswer: Sendable {
     case 300...399:
       // What follows the path may be secret.
       let target = answer.location.map { " to \($0.prefix { $0 != "?" && $0 != "#" }.prefix(500))" }
-      return "the endpoint answered \(status)\(target ?? ""): redirects are not followed"
-    case 410: return "the endpoint answered 410: the webhook is disabled"
-    default: return "the endpoint answered \(status)"
+      return "the endpoint returned \(status)\(target ?? ""); redirects are not followed"
+    case 410: return "the endpoint returned 410, so the webhook is disabled"
+    default: return "the endpoint returned \(status)"
     }
   }
 
   /// The verdict with the last reason in it.
   func explained(_ verdict: UnitVerdict) -> UnitVerdict {
     guard case .exhausted(let reason) = verdict, let error else { return verdict }
-    return .exhausted(reason: "\(reason); the last one: \(error)")
+    return .exhausted(reason: "\(reason); last error: \(error)")
   }
 
   var httpClass: WebhookFigures.StatusClass {

@@ -20,11 +20,11 @@ public struct EgressPolicy: Sendable, Equatable {
     return nil
   }
 
-  static let wayOut = "the server's operator opens ranges by --webhook-allow"
+  static let wayOut = "the operator can allow address ranges with --webhook-allow"
 
   /// What people are told of a refusal, and what they can do.
   static func words(for address: IPAddress, _ kind: String) -> String {
-    "\(address) is \(kind), not public, and not allowed here; \(wayOut)"
+    "\(address) is not a public address (\(kind)) and is blocked; \(wayOut)"
   }
 
   private static func embeddedIPv4(of address: IPAddress) -> IPAddress? {

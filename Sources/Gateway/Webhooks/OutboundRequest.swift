@@ -170,35 +170,39 @@ public struct OutboundTarget: Sendable, Hashable {
   /// - Throws: what is wrong, as a sentence's worth.
   public init(url text: String) throws(OutboundURLFault) {
     guard text.utf8.count <= Self.bytesMax else {
-      throw OutboundURLFault(reason: "it is longer than \(Self.bytesMax) bytes")
+      throw OutboundURLFault(reason: "the URL is longer than \(Self.bytesMax) bytes")
     }
     guard text.utf8.allSatisfy({ $0 > 32 && $0 < 127 }) else {
       throw OutboundURLFault(
-        reason: "it holds a space or what is not ASCII; write such names as xn--…, the rest as %XX")
+        reason:
+          "the URL contains a space or a non-ASCII character; use Punycode (xn--…) in the host "
+          + "name and percent-encoding (%XX) elsewhere")
     }
     let parsed = ParsedURL()
     let result = parsed.set(text)
     if result == CURLUE_USER_NOT_ALLOWED {
       throw OutboundURLFault(
-        reason: "it holds a user or a password; send them by headers, as {\"Authorization\": …}")
+        reason:
+          "the URL contains a user name or password; send credentials in a header instead, such as "
+          + "{\"Authorization\": …}")
     }
     guard result == CURLUE_OK else {
-      throw OutboundURLFault(reason: "it is not an http or https URL with a host")
+      throw OutboundURLFault(reason: "the value must be an http or https URL with a host")
     }
     guard let scheme = parsed.part(CURLUPART_SCHEME), scheme == "http" || scheme == "https" else {
-      throw OutboundURLFault(reason: "its scheme is neither http nor https")
+      throw OutboundURLFault(reason: "the URL scheme must be http or https")
     }
     // libcurl forgives up to three slashes, where others see a path without a host.
     guard text.dropFirst(scheme.count).hasPrefix("://"),
       !text.dropFirst(scheme.count + 3).hasPrefix("/")
-    else { throw OutboundURLFault(reason: "it has no host") }
+    else { throw OutboundURLFault(reason: "the URL has no host") }
     guard parsed.part(CURLUPART_FRAGMENT) == nil, !text.contains("#") else {
-      throw OutboundURLFault(reason: "it has a fragment (#…), which is never sent")
+      throw OutboundURLFault(reason: "the URL must not have a fragment (#…)")
     }
     guard let host = parsed.part(CURLUPART_HOST), !host.isEmpty,
       let port = parsed.part(CURLUPART_PORT, CURLU_DEFAULT_PORT),
       let url = parsed.part(CURLUPART_URL)
-    else { throw OutboundURLFault(reason: "it has no host") }
+    else { throw OutboundURLFault(reason: "the URL has no host") }
     self.url = url
     isTLS = scheme == "https"
     origin = "\(scheme)://\(host.lowercased()):\(port)"
@@ -225,7 +229,7 @@ extension EgressPolicy {
     let loopback = [IPAddress(ipv4: 0x7F00_0001), IPAddress(high: 0, low: 1)]
     guard loopback.allSatisfy({ refusal(of: $0) != nil }) else { return }
     throw OutboundURLFault(
-      reason: "\(target.host) is this machine, and not allowed here; \(Self.wayOut)")
+      reason: "\(target.host) refers to the local machine and is blocked; \(Self.wayOut)")
   }
 }
 
@@ -263,10 +267,10 @@ extension OutboundFailure {
   init(_ reason: Reason) {
     let text =
       switch reason {
-      case .busy: "too many requests wait already"
+      case .busy: "too many requests are already queued"
       case .cancelled: "the request was cancelled"
-      case .stopped: "the server is stopping"
-      default: "the request could not be made"
+      case .stopped: "the server is shutting down"
+      default: "the request could not be sent"
       }
     self.init(reason: reason, text: text, remoteAddress: nil, latency: .zero)
   }
@@ -286,13 +290,15 @@ extension OutboundFailure {
       text = EgressPolicy.words(for: refused!.address, refused!.kind)
     case CURLE_COULDNT_RESOLVE_HOST:
       reason = .resolve
-      text = "no address is known for \(target.host)"
+      text = "could not resolve \(target.host)"
     case CURLE_COULDNT_CONNECT:
       reason = .connect
-      text = "nobody answers at \(target.host)"
+      text = "could not connect to \(target.host)"
     case CURLE_OPERATION_TIMEDOUT:
       reason = .timeout
-      text = remoteAddress == nil ? "no connection in time" : "no complete answer in time"
+      text =
+        remoteAddress == nil
+        ? "the connection attempt timed out" : "timed out waiting for a complete response"
     case CURLE_SSL_CONNECT_ERROR, CURLE_PEER_FAILED_VERIFICATION, CURLE_SSL_CERTPROBLEM,
       CURLE_SSL_CIPHER, CURLE_SSL_ISSUER_ERROR, CURLE_SSL_INVALIDCERTSTATUS,
       CURLE_USE_SSL_FAILED:
@@ -300,21 +306,21 @@ extension OutboundFailure {
       text = libcurlSays.isEmpty ? "TLS: \(Self.words(result))" : "TLS: \(libcurlSays)"
     case CURLE_GOT_NOTHING:
       reason = .closed
-      text = "the connection was closed without an answer"
+      text = "the connection was closed without a response"
     case CURLE_PARTIAL_FILE, CURLE_RECV_ERROR, CURLE_SEND_ERROR:
       reason = .closed
-      text = "the connection was closed before the answer was complete"
+      text = "the connection was closed before the response was complete"
     case CURLE_HTTP2, CURLE_HTTP2_STREAM, CURLE_WEIRD_SERVER_REPLY, CURLE_UNSUPPORTED_PROTOCOL,
       CURLE_BAD_CONTENT_ENCODING, CURLE_WRITE_ERROR:
       reason = .badAnswer
-      text = "the answer is not sound HTTP: \(Self.words(result))"
+      text = "the response is not valid HTTP: \(Self.words(result))"
     case CURLE_OUT_OF_MEMORY, CURLE_FAILED_INIT:
       reason = .internalTrouble
-      text = "the request could not be made: \(Self.words(result))"
+      text = "the request could not be sent: \(Self.words(result))"
     default:
       // Whatever else it is must use up attempts, or it would be tried for ever.
       reason = .badAnswer
-      text = "no answer: \(Self.words(result))"
+      text = "no response: \(Self.words(result))"
     }
     self.init(reason: reason, text: text, remoteAddress: remoteAddress, latency: latency)
   }

@@ -159,7 +159,7 @@ struct WebhookCore: Sendable {
       isDisabled = true
       return Decision(
         verdict: .retry(after: .zero, countsAsFailure: false),
-        disable: "the endpoint answered 410 Gone")
+        disable: "the endpoint returned 410 Gone")
     case .void:
       circuit.void(wasProbe: attempt.isProbe)
       // Whatever it was, it is not over in no time.
@@ -222,7 +222,7 @@ struct WebhookCore: Sendable {
       return nil
     }
     isDisabled = true
-    return "nothing but failures for \(DurationText.format(disableAfter))"
+    return "all attempts have failed for \(DurationText.format(disableAfter))"
   }
 
   private mutating func hold(until time: Duration) {

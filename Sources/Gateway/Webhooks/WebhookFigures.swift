@@ -68,31 +68,33 @@ final class WebhookTotals: Sendable {
     for (name, values) in all.prefix(SubscriptionSeries.namedMax) {
       samples.append(
         MetricSample(
-          "millrace_webhook_concurrency", .gauge, "Requests at once that the endpoint is given.",
+          "millrace_webhook_concurrency", .gauge,
+          "Current limit on concurrent requests to the endpoint.",
           labels: [("subscription", name)], value: Double(values.concurrency)))
     }
     for (name, values) in all.prefix(SubscriptionSeries.namedMax) {
       samples.append(
         MetricSample(
           "millrace_webhook_circuit_open", .gauge,
-          "1 while the endpoint is taken to be down and only probed.",
+          "1 while the circuit breaker is open and only probe requests are sent.",
           labels: [("subscription", name)],
           value: values.circuit == .open || values.circuit == .halfOpen ? 1 : 0))
     }
     for state in [Circuit.State.closed, .open, .halfOpen] {
       samples.append(
         MetricSample(
-          "millrace_webhooks", .gauge, "Webhooks that deliver, by the state of their circuit.",
+          "millrace_webhooks", .gauge, "Active webhooks, by circuit breaker state.",
           labels: [("circuit", state.rawValue)],
           value: Double(all.count { $0.values.circuit == state })))
     }
     samples.append(
       MetricSample(
-        "millrace_webhook_requests_in_flight", .gauge, "Webhook requests under way.",
+        "millrace_webhook_requests_in_flight", .gauge, "Webhook requests in flight.",
         value: Double(all.reduce(0) { $0 + $1.values.inFlight })))
     samples.append(
       MetricSample(
-        "millrace_webhook_delivery_seconds", "From a record's append to the 2xx that it got.",
+        "millrace_webhook_delivery_seconds",
+        "Time from appending a record to receiving a 2xx response for it.",
         latency.withLock { $0 }))
     return samples
   }
@@ -103,7 +105,7 @@ final class WebhookTotals: Sendable {
     WebhookFigures.StatusClass.allCases.enumerated().map { place, status in
       MetricSample(
         "millrace_webhook_attempts_total", .counter,
-        "Webhook requests by subscription and class of the answer's status.",
+        "Webhook requests by subscription and response status class.",
         labels: [("subscription", name), ("status", status.rawValue)],
         value: Double(values.attempts[place]))
     }

@@ -71,7 +71,7 @@ final class WebhookRunner {
     } catch {
       // It was checked when it was taken; a later version may be stricter.
       retire()
-      return disable("its URL cannot be called: \(error)")
+      return disable("the webhook URL cannot be used: \(error)")
     }
     self.setup = setup
     // Another endpoint, or one that somebody says is well again, is not judged by what was.
@@ -154,7 +154,7 @@ final class WebhookRunner {
     attachFailures += 1
     let wait = min(Duration.seconds(1 << min(attachFailures - 1, 5)), .seconds(30))
     services.logger.warning(
-      "a webhook cannot begin",
+      "could not start a webhook",
       metadata: ["subscription": "\(subscription.name)", "error": "\(error)"])
     link = .joining
     let runner = Confined(self, to: executor)
@@ -285,7 +285,7 @@ final class WebhookRunner {
   private func tellCircuit(_ came: AttemptAnswer) {
     let state = core.circuit.state(now: services.clock.monotonic)
     services.logger.notice(
-      state == .closed ? "a webhook's endpoint answers again" : "a webhook's endpoint is down",
+      state == .closed ? "a webhook endpoint has recovered" : "a webhook endpoint is down",
       metadata: ["subscription": "\(subscription.name)", "error": "\(came.error ?? "none")"])
   }
 
@@ -293,7 +293,7 @@ final class WebhookRunner {
     // Said once: the change comes back to `update`.
     if case .disabled = subscription.spec.state { return }
     services.logger.warning(
-      "a webhook is disabled",
+      "a webhook was disabled",
       metadata: ["subscription": "\(subscription.name)", "reason": "\(reason)"])
     let logger = services.logger
     let name = subscription.name
@@ -303,7 +303,7 @@ final class WebhookRunner {
       // Until a restart the core holds everything back all the same.
       if case .failure(let error) = $0 {
         logger.error(
-          "a webhook could not be disabled",
+          "could not disable a webhook",
           metadata: ["subscription": "\(name)", "error": "\(error)"])
       }
     }

@@ -23,7 +23,7 @@ struct PullQuery {
     if let text = try fields.text("max_bytes") {
       guard let bytes = Int(decimal: text), (1...Self.bytesMaxMax).contains(bytes) else {
         throw JSONFields.badValue(
-          "/max_bytes", "it is a decimal string from \"1\" to \"\(Self.bytesMaxMax)\".")
+          "/max_bytes", "the value must be a decimal string from \"1\" to \"\(Self.bytesMaxMax)\".")
       }
       bytesMax = bytes
     }
@@ -191,7 +191,8 @@ enum MessageHandlers {
     let accept = request.head.sharedHeaders.all("accept")
     guard ReadForm.takesEvents(accept) else {
       throw Problem(
-        .notAcceptable, "Messages come as \(ReadForm.eventStream); POST …:pull gives JSON.",
+        .notAcceptable,
+        "This endpoint returns only \(ReadForm.eventStream). Use POST …:pull to receive JSON.",
         facts: [("offered", .text(ReadForm.eventStream))])
     }
   }
@@ -219,7 +220,9 @@ enum AckHandlers {
     try request.withBody(longFrom: 64 << 10) { () throws(Problem) in
       guard let bytes = try body.bytes() else {
         throw Problem(
-          .emptyBody, "The body is {\"ack\":[…],\"nak\":[…],\"extend\":[…],\"term\":[…]}.")
+          .emptyBody,
+          "The body is empty. It must have the form "
+            + "{\"ack\":[…],\"nak\":[…],\"extend\":[…],\"term\":[…]}.")
       }
       return try bytes.withUnsafeReadableBytes { bytes throws(Problem) in
         try SettlementReader.read(bytes, salt: subscription.incarnation, entriesMax: entriesMax)
@@ -361,7 +364,7 @@ struct SettlementReader {
     entries += 1
     guard entries <= entriesMax else {
       throw Problem(
-        .batchTooLarge, "A request settles at most \(entriesMax) messages.",
+        .batchTooLarge, "A request can settle at most \(entriesMax) messages.",
         facts: Problem.limit("settle_entries_max", entriesMax))
     }
   }
@@ -370,13 +373,13 @@ struct SettlementReader {
     guard value[0] == UInt8(ascii: "\"") else { return JSONFields.wrongType(pointer, "an ack_id") }
     return Problem(
       .badAckID,
-      "\(pointer) is damaged, or of another subscription. Nothing of the request was applied.",
+      "\(pointer) is not a valid ack_id for this subscription. No part of the request was applied.",
       facts: [("pointer", .text(pointer))])
   }
 
   private static func twice(_ pointer: String) -> Problem {
     Problem(
-      .badJSON, "\(pointer) comes more than once.", facts: [("pointer", .text(pointer))])
+      .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
   }
 
   // MARK: Entries that say more than an id
@@ -429,7 +432,7 @@ struct SettlementReader {
   }
 
   private static func missing(_ pointer: String) -> Problem {
-    Problem(.missingField, "\(pointer) is missing.", facts: [("pointer", .text(pointer))])
+    Problem(.missingField, "\(pointer) is required.", facts: [("pointer", .text(pointer))])
   }
 
   private mutating func add(
@@ -449,7 +452,7 @@ struct SettlementReader {
       let reason = text ?? ""
       guard reason.unicodeScalars.count <= Self.reasonCharactersMax else {
         throw JSONFields.badValue(
-          pointer, "a reason has at most \(Self.reasonCharactersMax) characters.")
+          pointer, "a reason can have at most \(Self.reasonCharactersMax) characters.")
       }
       settlement.term.append(Settlement.Term(id, reason: reason))
     }
@@ -461,7 +464,7 @@ struct SettlementReader {
     guard let value = DurationText.parse(text), range.contains(value) else {
       throw JSONFields.badValue(
         pointer,
-        "it is a duration from \(DurationText.format(range.lowerBound)) to "
+        "the value must be a duration from \(DurationText.format(range.lowerBound)) to "
           + "\(DurationText.format(range.upperBound)), such as \"30s\".")
     }
     return value

@@ -133,7 +133,8 @@ enum ConsumptionLists {
 /// A consumer's name, for people who look at who consumes.
 enum ConsumerName {
   static let bytesMax = 255
-  static let rule = "it is a name of 1 to \(bytesMax) bytes without control characters."
+  static let rule =
+    "a consumer name must be 1 to \(bytesMax) bytes long and contain no control characters."
 
   static func isGood(_ text: String) -> Bool {
     (1...bytesMax).contains(text.utf8.count)
@@ -149,25 +150,27 @@ extension Problem {
     case .streamReplaced:
       self.init(
         .streamReplaced,
-        "The stream that it reads was deleted; one made again shares nothing with that one."
+        "The subscription's stream was deleted. A new stream with the same name is a different "
+          + "stream, so delete and recreate the subscription."
       )
     case .stopping:
-      self.init(.stopping, "The server is stopping; nothing was done.")
+      self.init(.stopping, "The server is shutting down. The request was not applied.")
     case .busy(let reason):
       self.init(.overloaded, reason)
     case .tooManyConsumers(let max):
       self.init(
-        .tooManyConsumers, "A subscription has at most \(max) consumers at a time.",
+        .tooManyConsumers, "The subscription has reached its limit of \(max) concurrent consumers.",
         facts: Self.limit("consumers_max", max))
     case .wrongDelivery:
       self.init(
         .wrongDelivery,
-        "Messages are taken from subscriptions of delivery type pull, which this one is not."
+        "This request requires a subscription with the delivery type pull."
       )
     case .fenced:
-      self.init(.ownerMoved, "Another owner has the subscription; nothing was done.")
+      self.init(
+        .ownerMoved, "The subscription has moved to another node. The request was not applied.")
     case .diskFull:
-      self.init(.diskFull, "No space is left in the data directory; nothing was done.")
+      self.init(.diskFull, "No space is left in the data directory. The request was not applied.")
     case .storage(let reason, let applied):
       self.init(.storageFailed, reason, applied: applied)
     case .badPlace(let shard, let tail):
@@ -178,7 +181,7 @@ extension Problem {
         return
       }
       self.init(
-        .beyondTail, "The tail of shard \(shard) is \(tail).",
+        .beyondTail, "The offset is beyond the tail of shard \(shard), which is \(tail).",
         facts: [("shard", .text(String(shard))), ("tail", .long(tail.rawValue))])
     }
   }
@@ -228,7 +231,7 @@ enum PlaceHandlers {
     var only = ReplayRequest.Only.all
     if let text = try fields.text("only") {
       guard let known = ReplayRequest.Only(rawValue: text) else {
-        throw JSONFields.badValue("/only", "it is all or failed.")
+        throw JSONFields.badValue("/only", "the value must be all or failed.")
       }
       only = known
     }
@@ -293,35 +296,35 @@ enum PlaceHandlers {
       }
     case .some(let other):
       throw JSONFields.wrongType(
-        "/\(name)", "a string, or an object of offsets", isNull: other == .null)
+        "/\(name)", "a string or an object of offsets", isNull: other == .null)
     }
   }
 
   private static let forms =
-    "it is earliest, tail, a time such as \"@2026-01-01T00:00:00Z\", "
-    + "or offsets such as {\"0\":\"120\"}."
+    "the value must be earliest, tail, a time such as \"@2026-01-01T00:00:00Z\", or offsets by "
+    + "shard such as {\"0\":\"120\"}."
 
   private static func offsets(_ object: JSONFields) throws(Problem) -> [Int: Offset] {
     var offsets: [Int: Offset] = [:]
     try object.forEach { name, value, pointer throws(Problem) in
       guard let shard = Int(decimal: name) else {
-        throw JSONFields.badValue(pointer, "a shard is a number such as \"0\".")
+        throw JSONFields.badValue(pointer, "each key must be a shard number such as \"0\".")
       }
       guard case .string(let text) = value else {
         throw JSONFields.wrongType(pointer, "a decimal string such as \"120\"")
       }
       guard let offset = UInt64(decimal: text) else {
-        throw JSONFields.badValue(pointer, "an offset is a decimal string such as \"120\".")
+        throw JSONFields.badValue(pointer, "an offset must be a decimal string such as \"120\".")
       }
       offsets[shard] = Offset(offset)
     }
     guard !offsets.isEmpty else {
-      throw JSONFields.badValue(object.pointer, "it names at least one shard.")
+      throw JSONFields.badValue(object.pointer, "the object must contain at least one shard.")
     }
     return offsets
   }
 
   private static func missing(_ pointer: String) -> Problem {
-    Problem(.missingField, "\(pointer) is missing: \(forms)", facts: [("pointer", .text(pointer))])
+    Problem(.missingField, "\(pointer) is required: \(forms)", facts: [("pointer", .text(pointer))])
   }
 }

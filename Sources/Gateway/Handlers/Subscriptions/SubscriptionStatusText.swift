@@ -45,7 +45,9 @@ enum SubscriptionStatusText {
     switch block {
     case nil: buffer.writeStaticString("null")
     case .window(let records):
-      let detail = "\(records) records lie between the floor and the newest delivered one."
+      let detail =
+        "The delivery window is full: \(records) records are between the oldest unsettled record "
+        + "and the newest delivered record."
       writeBlock("window", detail, into: &buffer)
     case .deadLetter(let reason): writeBlock("dead_letter", reason, into: &buffer)
     case .journal(let reason): writeBlock("journal", reason, into: &buffer)
