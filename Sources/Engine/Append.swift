@@ -104,7 +104,7 @@ extension AppendError {
     case .full: self = .diskFull
     case .device(let what): self = .device(what, applied: applied)
     case .damaged(let file, let position, let what):
-      self = .device("\(file) is damaged at byte \(position): \(what)", applied: applied)
+      self = .device("\(file) is corrupt at byte \(position): \(what)", applied: applied)
     case .lost(let what): self = .unavailable(what, applied: applied)
     case .gone: self = .gone
     }

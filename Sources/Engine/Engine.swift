@@ -390,7 +390,7 @@ public final class Engine: Sendable {
   /// Whether an append can be taken now: nil, or the reason why not.
   public var unready: String? {
     isStopping.load(ordering: .acquiring)
-      ? "the server is stopping" : services.cluster?.refusal ?? services.log.unready
+      ? "the server is shutting down" : services.cluster?.refusal ?? services.log.unready
   }
 
   /// What is kept cannot be written, whichever node this one is.
@@ -409,25 +409,26 @@ public final class Engine: Sendable {
     let meters = services.meters
     return [
       MetricSample(
-        "millrace_streams", .gauge, "Streams.", value: Double(catalog.streams.count)),
+        "millrace_streams", .gauge, "Number of streams.", value: Double(catalog.streams.count)),
       MetricSample(
-        "millrace_shards", .gauge, "Shards of streams.", value: Double(catalog.ledger.shardCount)),
+        "millrace_shards", .gauge, "Number of shards in all streams.",
+        value: Double(catalog.ledger.shardCount)),
       MetricSample(
-        "millrace_subscriptions", .gauge, "Subscriptions.",
+        "millrace_subscriptions", .gauge, "Number of subscriptions.",
         value: Double(catalog.subscriptions.count)),
       MetricSample(
-        "millrace_streams_created_total", .counter, "Streams created since start.",
+        "millrace_streams_created_total", .counter, "Streams created since the server started.",
         value: Double(meters.streamsCreated.load(ordering: .relaxed))),
       MetricSample(
-        "millrace_streams_deleted_total", .counter, "Streams deleted since start.",
+        "millrace_streams_deleted_total", .counter, "Streams deleted since the server started.",
         value: Double(meters.streamsDeleted.load(ordering: .relaxed))),
       MetricSample(
         "millrace_records_appended_total", .counter,
-        "Records acknowledged since start, duplicates left out.",
+        "Records acknowledged since the server started, excluding duplicates.",
         value: Double(meters.records.load(ordering: .relaxed))),
       MetricSample(
         "millrace_appends_misdescribed_total", .counter,
-        "Batches that the server put together wrongly, and refused. There should be none.",
+        "Batches that the server encoded incorrectly and rejected. Should always be 0.",
         value: Double(meters.misdescribed.load(ordering: .relaxed))),
     ] + subscriptionSamples + balancingSamples + services.log.metrics
   }

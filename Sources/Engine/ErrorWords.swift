@@ -6,22 +6,24 @@ extension AppendError: CustomStringConvertible {
   public var description: String {
     switch self {
     case .tailMoved(let tail): "the shard's tail is \(tail)"
-    case .sequenceReused: "the sequence was used for another body"
-    case .sequenceTooOld(let oldest): "the oldest sequence remembered is \(oldest)"
-    case .sequenceGap(let expected): "the request with sequence \(expected) has not come"
-    case .staleProducer(let current): "the producer has epoch \(current) by now"
-    case .producersFull: "the shard remembers as many producers as it may"
-    case .idempotencyMismatch: "the idempotency key was used for another request"
-    case .idempotencyInProgress: "the first request with this idempotency key is in progress"
-    case .idempotencyFull: "the shard remembers as many idempotency keys as it may"
+    case .sequenceReused: "the sequence number was already used with a different body"
+    case .sequenceTooOld(let oldest):
+      "the sequence number is too old to deduplicate; the oldest one tracked is \(oldest)"
+    case .sequenceGap(let expected):
+      "the request with sequence number \(expected) has not been received"
+    case .staleProducer(let current): "the producer was fenced by its newer epoch \(current)"
+    case .producersFull: "the shard has reached its limit of tracked producers"
+    case .idempotencyMismatch: "the idempotency key was already used for a different request"
+    case .idempotencyInProgress: "the first request with this idempotency key is still in progress"
+    case .idempotencyFull: "the shard has reached its limit of idempotency keys"
     case .tooLarge(let bytes, let bytesMax):
-      "the records take \(bytes) bytes in the log, \(bytesMax) are possible"
+      "the records need \(bytes) bytes in the log, but the limit is \(bytesMax)"
     case .fenced: "another node owns the shard"
-    case .busy: "too much waits to be written"
+    case .busy: "the write queue is full"
     case .diskFull: "the disk is full"
     case .device(let reason, _), .unavailable(let reason, _): reason
     case .gone: "the stream was deleted"
-    case .stopping: "the server is stopping"
+    case .stopping: "the server is shutting down"
     }
   }
 }
@@ -30,7 +32,7 @@ extension CatalogDamage: CustomStringConvertible {
   public var description: String {
     switch self {
     case .store(let error): error.description
-    case .document(let key, let reason): "what is stored of \(key) cannot be read: \(reason)"
+    case .document(let key, let reason): "the catalog entry \(key) cannot be read: \(reason)"
     }
   }
 }
@@ -40,14 +42,15 @@ extension SubscriptionError: CustomStringConvertible {
     switch self {
     case .notFound: "the subscription was deleted"
     case .streamReplaced: "the subscription's stream was deleted"
-    case .stopping: "the server is stopping"
+    case .stopping: "the server is shutting down"
     case .busy(let reason), .storage(let reason, _): reason
-    case .tooManyConsumers(let max): "there are \(max) consumers already"
-    case .wrongDelivery: "the subscription delivers in another way"
+    case .tooManyConsumers(let max): "the subscription has reached its limit of \(max) consumers"
+    case .wrongDelivery: "the subscription has a different delivery type"
     case .fenced: "another node owns the subscription"
     case .diskFull: "the disk is full"
     case .badPlace(let shard, let tail):
-      tail.map { "shard \(shard) ends at \($0)" } ?? "there is no shard \(shard)"
+      tail.map { "the offset is beyond the tail of shard \(shard), which is \($0)" }
+        ?? "shard \(shard) does not exist"
     }
   }
 }

@@ -148,20 +148,24 @@ extension Catalog {
   ) {
     if spec.shardCount > limits.shardsPerStreamMax {
       return reply(
-        .failure(.limit("a stream has at most \(limits.shardsPerStreamMax) shards")))
+        .failure(.limit("A stream can have at most \(limits.shardsPerStreamMax) shards.")))
     }
     // What the server writes itself has room.
     let isOwn = name == ResourceName.auditStream
     if !isOwn, streams.count >= limits.streamsMax {
       return reply(
         .failure(
-          .limit("this node holds at most \(limits.streamsMax) streams; --streams-max raises that"))
+          .limit(
+            "This node has reached its limit of \(limits.streamsMax) streams. Delete a stream or "
+              + "raise --streams-max."))
       )
     }
     if !isOwn, ledger.shardCount + spec.shardCount > limits.shardsMax {
       return reply(
         .failure(
-          .limit("this node holds at most \(limits.shardsMax) shards; --shards-max raises that")))
+          .limit(
+            "The stream would exceed this node's limit of \(limits.shardsMax) shards. Use fewer "
+              + "shards or raise --shards-max.")))
     }
     shardIDs.allocate(spec.shardCount, on: executor) { [time] taken in
       reply(
@@ -339,8 +343,8 @@ extension Catalog {
   ) throws(CatalogError) -> SubscriptionSpec {
     guard subscriptions.count < limits.subscriptionsMax else {
       throw .limit(
-        "this node holds at most \(limits.subscriptionsMax) subscriptions; "
-          + "--subscriptions-max raises that"
+        "This node has reached its limit of \(limits.subscriptionsMax) subscriptions. Delete a "
+          + "subscription or raise --subscriptions-max."
       )
     }
     guard case .set(let stream) = fields.stream else { throw .missing(field: "stream") }
@@ -478,7 +482,10 @@ extension Catalog {
       draft: { [self] reply in
         guard connectors.count < limits.connectorsMax else {
           return reply(
-            .failure(.limit("this node holds at most \(limits.connectorsMax) connectors")))
+            .failure(
+              .limit(
+                "This node has reached its limit of \(limits.connectorsMax) connectors. Delete a "
+                  + "connector first.")))
         }
         let wanted: ConnectorDraft
         do throws(CatalogError) {
@@ -774,7 +781,7 @@ public enum CatalogError: Error, Sendable, Equatable {
 extension CatalogError {
   init(_ error: MetaError) {
     switch error {
-    case .conflict: self = .failed("the catalog was changed by somebody else", applied: .no)
+    case .conflict: self = .failed("the catalog was modified concurrently", applied: .no)
     case .failed(let what): self = .failed(what, applied: .no)
     case .undecided(let what): self = .failed(what, applied: .maybe)
     }

@@ -61,14 +61,14 @@ public struct CatalogContents: Sendable {
     }
     for record in counters {
       guard let value = UInt64(String(decoding: record.value, as: UTF8.self)) else {
-        throw .document(key: record.key, reason: "not a number")
+        throw .document(key: record.key, reason: "the value is not a number")
       }
       switch record.key {
       case ShardIDBlock.key:
         contents.shardIDs = ShardIDBlock(
           next: value, end: value, revision: record.revision)
       case epochKey: break  // claimed anew, whatever it is
-      default: throw .document(key: record.key, reason: "an unknown counter")
+      default: throw .document(key: record.key, reason: "unknown counter")
       }
     }
     return contents
@@ -163,7 +163,7 @@ public struct CatalogContents: Sendable {
       let before = last.map { UInt64(String(decoding: $0.value, as: UTF8.self)) } ?? 0
       // Taken for 0, it would give this node an epoch that others have had.
       guard let before else {
-        return reply(.failure(.unreadable(.failed("the counter of epochs is not a number"))))
+        return reply(.failure(.unreadable(.failed("the epoch counter is not a number"))))
       }
       let next = before + 1
       meta.put(

@@ -126,7 +126,7 @@ final class ShardIDs: Sendable {
         let stored = record.map(ShardIDBlock.init(reserved:)) ?? ShardIDBlock()
         guard let stored else {
           return then(
-            .failure(.unreadable(.failed("the counter of shards is not a number"))))
+            .failure(.unreadable(.failed("the shard ID counter is not a number"))))
         }
         state.withLock { $0 = State(block: stored) }
         then(.success(()))

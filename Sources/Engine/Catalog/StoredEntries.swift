@@ -351,7 +351,7 @@ struct StoredFields {
   subscript(field: String) -> JSONValue? { value[field] }
 
   func damage(_ field: String) -> CatalogDamage {
-    .document(key: name, reason: "\(field) is missing or cannot be read")
+    .document(key: name, reason: "the field \(field) is missing or invalid")
   }
 
   func text(_ field: String) throws(CatalogDamage) -> String {

@@ -42,7 +42,8 @@ public struct TokenFields: Sendable, Equatable {
     if case .set(let changes) = labels {
       for (label, value) in changes { spec.labels[label] = value }
       guard spec.labels.count <= Self.labelsMax else {
-        throw .invalid(field: "labels", reason: "a token has at most \(Self.labelsMax) labels.")
+        throw .invalid(
+          field: "labels", reason: "a token can have at most \(Self.labelsMax) labels.")
       }
     }
   }
@@ -265,7 +266,10 @@ extension Engine {
       draft: { [catalog] reply in
         guard catalog.tokens.count < catalog.limits.tokensMax else {
           return reply(
-            .failure(.limit("this node holds at most \(catalog.limits.tokensMax) tokens")))
+            .failure(
+              .limit(
+                "This node has reached its limit of \(catalog.limits.tokensMax) tokens. Delete a "
+                  + "token first.")))
         }
         guard case .set(let scopes) = fields.scopes else {
           return reply(.failure(.missing(field: "scopes")))
@@ -275,7 +279,9 @@ extension Engine {
             .failure(
               .invalid(
                 field: "scopes",
-                reason: "the first token has the scope admin, or nobody could make another.")))
+                reason:
+                  "the first token must have the scope admin, which is required to create other "
+                  + "tokens.")))
         }
         var spec = TokenSpec(keys: [TokenKey(hash: hash, createdAt: now)])
         do throws(CatalogError) { try fields.patch(&spec) } catch { return reply(.failure(error)) }

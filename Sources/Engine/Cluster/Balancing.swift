@@ -145,11 +145,11 @@ extension Engine {
     return [
       MetricSample(
         "millrace_cluster_load_bytes", .gauge,
-        "Bytes a second that this node appends to what it serves; each request counts 4 KiB more.",
+        "Bytes per second appended to the shards that this node owns, plus 4 KiB per request.",
         value: Double(board.load.withLock { $0.total })),
       MetricSample(
         "millrace_cluster_shards_moved_total", .counter,
-        "Shards that this node has had moved to a node with less to do.",
+        "Shards that this node moved to a less loaded node.",
         value: Double(board.moves.load(ordering: .relaxed))),
     ]
   }
@@ -394,18 +394,20 @@ final class NodePresence: Sendable {
     guard let first = strangers.first else {
       let isOpen = others.contains { $0.value.heard == nil }
       return servingSince == nil && now - startedAt < Self.looksFor && isOpen
-        ? "it looks for some seconds whether other nodes serve this cluster" : nil
+        ? "it is checking whether other nodes already serve this cluster, which takes a few seconds"
+        : nil
     }
     let names = strangers.map(\.key.text).joined(separator: ", ")
     let (serves, has) = strangers.count == 1 ? ("serves", "has") : ("serve", "have")
     guard strangers.allSatisfy({ $0.value.identity.keyMark == identity.keyMark }) else {
-      return "\(names) \(serves) this cluster already and \(has) another --cluster-key: "
-        + "give this node the same file"
+      return
+        "\(names) already \(serves) this cluster and \(has) a different --cluster-key; give this "
+        + "node the same key file"
     }
     return
-      "\(names) \(serves) this cluster already, and this node does not hear from there: --join "
-      + "has to name one of its nodes (\(first.key) gossips at \(first.value.identity.gossip)), "
-      + "and UDP and TCP must reach that port"
+      "\(names) already \(serves) this cluster, but no gossip from the cluster reaches this node; "
+      + "set --join to one of its nodes (the gossip address of \(first.key) is "
+      + "\(first.value.identity.gossip)) and allow UDP and TCP traffic to that port"
   }
 
   func heard(_ change: MetaChange, at now: Duration?) {

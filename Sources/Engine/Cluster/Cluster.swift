@@ -40,7 +40,7 @@ final class Cluster: Sendable {
     var map = PlacementMap(serial: 0, nodes: [])
     var pins = PinnedShards()
     /// Why this node owns nothing, if it does not.
-    var refusal: String? = "the cluster's nodes have not found each other yet"
+    var refusal: String? = "the cluster nodes have not discovered each other yet"
     var watchers: [@Sendable () -> Void] = []
     /// All that can be asked, those that hand over their shards included.
     var present: [NodeID] = []
@@ -74,7 +74,9 @@ final class Cluster: Sendable {
   func home(of shard: Shard) -> Engine.Home {
     let (map, refusal) = state.withLock { ($0.map, $0.refusal) }
     if let refusal { return .nowhere(refusal) }
-    guard let place = map.node(of: shard) else { return .nowhere("no node takes shards") }
+    guard let place = map.node(of: shard) else {
+      return .nowhere("no node is available to own shards")
+    }
     return map.nodes[place] == node ? .here : .node(map.nodes[place])
   }
 
@@ -113,7 +115,8 @@ final class Cluster: Sendable {
       }
       guard state.judge.believes(view) else {
         let refusal =
-          "this node sees \(view.nodes.count) of the cluster's nodes, too few to go on"
+          "this node can reach only \(view.nodes.count) of the cluster's nodes, which is not a "
+          + "quorum"
         defer { state.refusal = refusal }
         return state.refusal == refusal ? nil : state.watchers
       }
@@ -388,7 +391,7 @@ extension Engine {
     guard let cluster = services.cluster else { return }
     let objection = cluster.presence?.objection(to: view, at: services.time.monotonic)
     guard let watchers = cluster.apply(view, objection: objection, isNews: isNews) else { return }
-    if let objection { services.notice("this node does not serve yet: \(objection)") }
+    if let objection { services.notice("this node is not serving requests yet: \(objection)") }
     letGo(in: cluster)
     for watcher in watchers { watcher() }
   }

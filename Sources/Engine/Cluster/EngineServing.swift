@@ -24,7 +24,8 @@ extension Engine: PeerHost {
       question = try PeerCall.read(message)
     } catch {
       // Not "elsewhere": whoever asks would look for the owner until its time is over.
-      let unread = AppendError.device("a node could not read what another asked", applied: .no)
+      let unread = AppendError.device(
+        "a node could not decode a request from another node", applied: .no)
       return executor.execute { reply(PeerAnswer.failed(unread)) }
     }
     let (time, call) = (question.time, question.call)
@@ -123,7 +124,10 @@ extension Engine: PeerHost {
       owner.trace(
         of: producer,
         answer { buffer, trace in buffer.writePeer(optional: trace) { $1.write(into: &$0) } })
-    case .follow: reply(PeerAnswer.failed(.unavailable("it is no stream", applied: .no)))
+    case .follow:
+      reply(
+        PeerAnswer.failed(
+          .unavailable("the call between nodes was not sent as a streaming request", applied: .no)))
     }
   }
 

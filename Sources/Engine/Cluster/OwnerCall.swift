@@ -53,7 +53,7 @@ final class OwnerSearch<Value: Sendable>: Sendable {
       engine.services.mailboxes.post(to: shard.executor) { [self] in
         call.here(engine.owner(of: shard)) { [self] result in
           if case .failure(.fenced) = result {
-            return again("the shard's owner is changing")
+            return again("the shard is moving to another node")
           }
           answer(result)
         }
@@ -89,10 +89,10 @@ final class OwnerSearch<Value: Sendable>: Sendable {
         }
         answer(result)
       } catch {
-        answer(.failure(.unavailable("node \(node) sent an invalid reply", applied: .maybe)))
+        answer(.failure(.unavailable("node \(node) sent an invalid response", applied: .maybe)))
       }
     case .failure(let error):
-      let reason = "node \(node) did not answer: \(error.reason)"
+      let reason = "node \(node) did not respond: \(error.reason)"
       if case .lost = error { isLost.store(true, ordering: .relaxed) }
       if error.allowsAnother(ofRepeatable: call.isRepeatable) { return again(reason) }
       answer(.failure(.unavailable(reason, applied: .maybe)))

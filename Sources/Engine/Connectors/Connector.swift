@@ -175,7 +175,7 @@ extension Engine {
       return grantRun(of: connector, in: epoch, on: executor, reply: reply)
     }
     guard cluster.home(of: connector.journal) == .here else {
-      return executor.execute { reply(.refused(reason: "another node runs the connector")) }
+      return executor.execute { reply(.refused(reason: "the connector runs on another node")) }
     }
     cluster.terms.raise(above: cluster.terms.current, on: executor) { [self] claimed in
       switch claimed {
@@ -191,13 +191,14 @@ extension Engine {
   ) {
     let grant: RunGrant
     if hasStopped {
-      grant = .refused(reason: "the server is stopping")
+      grant = .refused(reason: "the server is shutting down")
     } else if connector.journal.isRemoved {
       grant = .refused(reason: "the connector was deleted")
     } else if let run = connectorChanges.nextRun() {
       grant = .granted(epoch: epoch.rawValue << ConnectorChanges.runBits | run)
     } else {
-      grant = .refused(reason: "the server has started too many runs; it has to be restarted")
+      grant = .refused(
+        reason: "the server has reached its limit of connector runs and must be restarted")
     }
     services.mailboxes.post(to: executor) { reply(grant) }
   }

@@ -23,7 +23,7 @@ public final class StoreInspector {
     do {
       disk = try PosixDisk(directory, access: .readOnly)
       guard try disk.exists(StoreManifest.path) || disk.exists(LaneFiles.root) else {
-        throw InspectionFailure(description: "\(directory) holds no store")
+        throw InspectionFailure(description: "\(directory) is not a Millrace data directory")
       }
     } catch let failure as InspectionFailure {
       throw failure
@@ -122,12 +122,12 @@ public final class StoreInspector {
       let size = try size(of: path)
       guard size < segment.bytes else { return nil }
       return .damage(
-        path, at: size, "the file ends there, it should have \(segment.bytes) bytes")
+        path, at: size, "the file is truncated; its expected size is \(segment.bytes) bytes")
     } catch  where error.kind == .notFound {
       missing.append(segment)
       return nil
     } catch {
-      return .damage(path, "it cannot be read: \(String(cString: strerror(error.code)))")
+      return .damage(path, "the file cannot be read: \(String(cString: strerror(error.code)))")
     }
   }
 
@@ -141,7 +141,7 @@ public final class StoreInspector {
     } catch {
       switch error {
       case .store(let error):
-        findings.append(.damage(DatabaseCopies.catalog, "it cannot be read: \(error)"))
+        findings.append(.damage(DatabaseCopies.catalog, "the database cannot be read: \(error)"))
       case .document(let key, let reason):
         findings.append(.damage(DatabaseCopies.catalog, "entry \(key): \(reason)"))
       }
@@ -187,7 +187,8 @@ public final class StoreInspector {
     var first = StoreFinding.damage(
       damage.file, at: damage.position, damage.reason, damage.losses)
     if damage.unknownBytes > 0 {
-      first.what += "; \(damage.unknownBytes) bytes there cannot be told for records of any shard"
+      first.what +=
+        "; \(damage.unknownBytes) bytes at this position cannot be attributed to any shard"
     }
     return [first]
       + damage.further.map { .damage($0.file, at: $0.position, $0.reason) }
@@ -198,13 +199,13 @@ public final class StoreInspector {
     switch error {
     case .foreign(let file, let what), .mismatched(let file, let what): return .damage(file, what)
     case .checkpoint(let lane, let error):
-      return .damage(DatabaseCopies.checkpoint(lane), "it cannot be read: \(error)")
+      return .damage(DatabaseCopies.checkpoint(lane), "the database cannot be read: \(error)")
     case .disk(let error):
       return .damage(
         error.path.isEmpty ? directory : error.path,
-        "it cannot be read: \(String(cString: strerror(error.code)))")
+        "cannot be read: \(String(cString: strerror(error.code)))")
     case .damaged(let damages): return damages.flatMap(findings).first!
-    case .locked: return .damage(directory, "another process has it")
+    case .locked: return .damage(directory, "the directory is locked by another process")
     }
   }
 
@@ -291,9 +292,9 @@ public struct StoreFinding: Sendable, Equatable {
     return StoreFinding(
       severity: .note, file: file, position: nil,
       what: """
-        version 0.1.0 noted wrong lengths for some records. They are whole and read as they were \
-        sent; whatever read them from that version (webhooks, connectors, clients) may have got \
-        broken values
+        version 0.1.0 stored incorrect lengths for some records. The records are intact and are \
+        now returned as they were sent. Webhooks, connectors and clients that read them from \
+        version 0.1.0 may have received corrupt values
         """, mended: mended)
   }
 }
@@ -391,7 +392,7 @@ final class DatabaseCopies {
     var template = Array("\(parent)/millrace-look-XXXXXX".utf8CString)
     guard mkdtemp(&template) != nil else {
       throw InspectionFailure(
-        description: "no directory can be made in \(parent): \(String(cString: strerror(errno)))")
+        description: "cannot create a directory in \(parent): \(String(cString: strerror(errno)))")
     }
     directory = String(decoding: template.dropLast().map { UInt8(bitPattern: $0) }, as: UTF8.self)
     do {

@@ -51,7 +51,7 @@ extension StoreInspector {
       defer { database.close() }
       findings += try database.faults().map { .damage(name, $0) }
     } catch {
-      findings.append(.damage(name, "it cannot be checked: \(error)"))
+      findings.append(.damage(name, "the database cannot be checked: \(error)"))
     }
   }
 
@@ -65,7 +65,7 @@ extension StoreInspector {
         findings.append(
           .note(
             SegmentFiles.directory(shard.id),
-            "what it belonged to was deleted; the next start of a server removes it"))
+            "this shard belongs to a deleted resource; the server removes it at the next start"))
       }
       let directory = SegmentFiles.directory(shard.id)
       for (one, other) in zip(shard.segments, shard.segments.dropFirst())
@@ -73,18 +73,24 @@ extension StoreInspector {
         findings.append(
           .damage(
             directory,
-            "a segment ends with offset \(one.endOffset), the next begins with \(other.baseOffset)")
+            "a segment ends at offset \(one.endOffset), but the next one starts at "
+              + "\(other.baseOffset)")
         )
       }
       let logStart = shard.recent.first?.base ?? shard.tail
       if let last = shard.segments.last, last.endOffset != logStart {
         findings.append(
-          .damage(directory, "segments end with \(last.endOffset), the log goes on at \(logStart)"))
+          .damage(
+            directory,
+            "the segments end at offset \(last.endOffset), but the write-ahead log starts at "
+              + "\(logStart)"))
       }
       if let first = shard.segments.first, first.baseOffset > shard.earliest {
         findings.append(
           .damage(
-            directory, "records \(shard.earliest) to \(first.baseOffset) are in no segment"))
+            directory,
+            "no segment contains the records from offset \(shard.earliest) up to "
+              + "\(first.baseOffset)"))
       }
     }
   }
@@ -116,7 +122,7 @@ extension StoreInspector {
     } catch {
       guard error.kind != .notFound else { return missing.append(segment) }
       verification.findings.append(
-        .damage(path, "it cannot be read: errno \(error.code)"))
+        .damage(path, "the file cannot be read: errno \(error.code)"))
     }
   }
 }
@@ -176,9 +182,11 @@ struct SegmentCheck {
       progress(position - start)
     }
     if end < segment.bytes {
-      note("the file ends at byte \(end), it should have \(segment.bytes)", upTo: segment.endOffset)
+      note(
+        "the file is truncated at byte \(end); its expected size is \(segment.bytes) bytes",
+        upTo: segment.endOffset)
     } else if next != segment.endOffset {
-      note("the segment ends with offset \(next)", upTo: max(next, segment.endOffset))
+      note("the segment ends unexpectedly at offset \(next)", upTo: max(next, segment.endOffset))
     }
   }
 
@@ -210,7 +218,9 @@ struct SegmentCheck {
         continue
       }
       guard position + header.frameBytes <= segment.bytes else {
-        guard skip(rest, "a frame reaches past the segment's end") else { return Self.pieceBytes }
+        guard skip(rest, "a frame extends past the end of the segment") else {
+          return Self.pieceBytes
+        }
         continue
       }
       guard position + header.frameBytes <= end else {
@@ -239,14 +249,17 @@ struct SegmentCheck {
     }
     guard header.kind == .records, header.shard == segment.shard, header.baseOffset >= next else {
       return note(
-        "a frame of shard \(header.shard), offset \(header.baseOffset), where \(next) should be",
+        "expected offset \(next), but found a frame of shard \(header.shard) with offset "
+          + "\(header.baseOffset)",
         upTo: next)
     }
     if header.baseOffset > next {
-      note("the frame there begins with offset \(header.baseOffset)", upTo: header.baseOffset)
+      note(
+        "records are missing before this frame, which starts at offset \(header.baseOffset)",
+        upTo: header.baseOffset)
     }
     if header.timestamp < lastTimestamp {
-      note("the frame there is older than the one before it", upTo: next)
+      note("this frame has an earlier timestamp than the previous frame", upTo: next)
     }
     lastTimestamp = max(lastTimestamp, header.timestamp)
     frames += 1

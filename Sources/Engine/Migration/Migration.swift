@@ -158,7 +158,8 @@ public final class Migration: Sendable {
         case .log(.lost) where vainTries < 5: await executor.pause(.seconds(1))
         case .log(let error): throw failure(error, shard.id)
         case .stale:
-          throw failure(.lost("its log holds what this directory never had"), shard.id)
+          throw failure(
+            .lost("the target log contains data that did not come from this directory"), shard.id)
         }
       }
     }
@@ -244,16 +245,16 @@ public final class Migration: Sendable {
     switch error {
     case .fenced:
       MigrationFailure(
-        "somebody else writes to the target: another migration has begun, or a node runs there",
-        "Let one of them end; then run this again, and it goes on.")
+        "another process is writing to the target: a second migration or a running node",
+        "Stop the other process or wait for it to finish, then run this command again to resume.")
     case .full:
       MigrationFailure(
-        "the servers of NATS have no room left",
-        "Give them a larger disk or max_file_store; then run this again, and it goes on.")
+        "the NATS servers are out of storage space",
+        "Add disk space or raise max_file_store, then run this command again to resume.")
     default:
       MigrationFailure(
         "shard \(shard) cannot be written: \(error)",
-        "See that the servers of NATS are well; then run this again, and it goes on.")
+        "Check that the NATS servers are healthy, then run this command again to resume.")
     }
   }
 }
@@ -388,8 +389,8 @@ extension Migration {
     else {
       throw difference(
         shard,
-        "it has records \(found.summary.earliest) up to \(found.summary.tail) there, "
-          + "\(shard.earliest) up to \(shard.tail) here")
+        "the target has offsets \(found.summary.earliest) up to \(found.summary.tail), and the "
+          + "source has \(shard.earliest) up to \(shard.tail)")
     }
     for offset in samples(of: shard) {
       guard !Task.isCancelled else { break }
@@ -398,9 +399,9 @@ extension Migration {
           .frames(under: Epoch(0))
       }
       guard case .frames(let chunk) = await target.read(from: offset, bytesMax: Self.sampleBytes)
-      else { throw difference(shard, "record \(offset) cannot be read there") }
+      else { throw difference(shard, "record \(offset) cannot be read from the target") }
       for (one, other) in zip(here, chunk.frames(under: Epoch(0))) where one.bytes != other.bytes {
-        throw difference(shard, "the batch with record \(one.baseOffset) is another there")
+        throw difference(shard, "the batch that contains record \(one.baseOffset) is different")
       }
     }
     await target.release()
@@ -417,8 +418,9 @@ extension Migration {
 
   private func difference(_ shard: MigrationPlan.Shard, _ what: String) -> MigrationFailure {
     MigrationFailure(
-      "shard \(shard.id) is not in the target as it is here: \(what)",
-      "Nothing here was changed, and no node starts there. Move into a fresh NAME, and report this."
+      "shard \(shard.id) differs between the source and the target: \(what)",
+      "The source is unchanged, and no node will start on this target. Migrate to a new cluster "
+        + "NAME, and report this as a bug."
     )
   }
 }

@@ -19,7 +19,8 @@ extension Migration {
     do { mark = try MigrationMark(record) } catch { throw broken("\(error)") }
     guard mark.source == (try await identity) else {
       throw MigrationFailure(
-        "the target is filled from another place: \(mark.origin)", "Choose another NAME for this.")
+        "the target contains a migration from a different source: \(mark.origin)",
+        "Choose a different cluster NAME for this migration.")
     }
     return mark
   }
@@ -51,8 +52,8 @@ extension Migration {
   }
 
   private static let isInUse = MigrationFailure(
-    "the target is not empty: a cluster has it, or had it",
-    "Choose a NAME that no node was started with. Two stores cannot be joined.")
+    "the target is not empty: a cluster uses it or has used it",
+    "Choose a cluster NAME that no node has been started with. Two stores cannot be merged.")
 
   private func checkIsEmpty() async throws(MigrationFailure) {
     for bucket in CatalogContents.buckets {
@@ -103,7 +104,7 @@ extension Migration {
         for await sequence in group { highest = max(highest ?? 0, sequence ?? 0) }
         return highest
       }
-      guard let highest, highest > 0 else { throw broken("no change goes through") }
+      guard let highest, highest > 0 else { throw broken("no write succeeded") }
       (sent, reached) = (sent + count, max(reached, highest))
     }
   }
@@ -187,8 +188,8 @@ extension Migration {
 
   private func broken(_ reason: String) -> MigrationFailure {
     MigrationFailure(
-      "the target's catalog fails: \(reason)",
-      "See that the servers of NATS are well; then run this again, and it goes on.")
+      "the catalog of the target failed: \(reason)",
+      "Check that the NATS servers are healthy, then run this command again to resume.")
   }
 
   private func list(_ bucket: String) throws(MigrationFailure) -> [MetaRecord] {

@@ -22,13 +22,14 @@ public final class MigrationSource {
     do throws(InspectionFailure) {
       inspector = try StoreInspector(directory)
     } catch {
-      throw MigrationFailure("\(error)", "Give --from the directory that the server has as --data.")
+      throw MigrationFailure(
+        "\(error)", "Set --from to the directory that the server uses as --data.")
     }
     if let server = inspector.server {
       let process = server.process.map { ", process \($0)" } ?? ""
       throw MigrationFailure(
         "a server is running on \(directory)\(process)",
-        "Stop it first: what it takes in meanwhile would be left behind.")
+        "Stop the server first. Records that it accepts during the migration would not be copied.")
     }
     var findings: [StoreFinding] = []
     let catalog = inspector.loadCatalog(&findings)
@@ -36,8 +37,9 @@ public final class MigrationSource {
     guard let catalog, !findings.contains(where: { $0.severity == .damage }) else {
       let first = findings.first { $0.severity == .damage }
       throw MigrationFailure(
-        "\(directory) is damaged: \(first.map { "\($0.file): \($0.what)" } ?? "no catalog")",
-        "millrace verify \(directory) shows everything. Mend it first, or restore a backup.")
+        "\(directory) is corrupt: \(first.map { "\($0.file): \($0.what)" } ?? "no catalog")",
+        "Run millrace verify \(directory) for a full report. Repair the data or restore a backup "
+          + "before you migrate.")
     }
     do {
       identity = try StoreManifest.read(inspector.disk).map { String($0.salt, radix: 16) } ?? ""
@@ -48,7 +50,8 @@ public final class MigrationSource {
       }
       self.documents = documents
     } catch {
-      throw MigrationFailure("\(directory) cannot be read: \(error)", "Check who may read there.")
+      throw MigrationFailure(
+        "\(directory) cannot be read: \(error)", "Check the permissions of the directory.")
     }
     reader = SegmentReader(disk: inspector.disk, options: StoreOptions(salt: 0))
     var places: [ShardID: Int] = [:]
@@ -109,11 +112,12 @@ public final class MigrationSource {
       return MigrationFailure("\(directory) cannot be read: \(error)", verify(directory))
     }
     return MigrationFailure(
-      "\(directory)/\(file) is damaged at byte \(position): \(what)", verify(directory))
+      "\(directory)/\(file) is corrupt at byte \(position): \(what)", verify(directory))
   }
 
   private static func verify(_ directory: String) -> String {
-    "millrace verify \(directory) shows everything. Mend it, or restore a backup; then go on."
+    "Run millrace verify \(directory) for a full report. Repair the data or restore a backup, then "
+      + "run this command again."
   }
 
   // MARK: Records
@@ -179,7 +183,8 @@ public final class MigrationSource {
       return stored + (try lane.log.reader.stamps(log.stamped))
     } catch {
       throw MigrationFailure(
-        "the stamps of shard \(shard) cannot be read: \(error)", Self.verify(directory))
+        "the deduplication metadata of shard \(shard) cannot be read: \(error)",
+        Self.verify(directory))
     }
   }
 }

@@ -84,7 +84,7 @@ final class ShardOwner: LogClient, StoppableOwner {
       }
     }
     if let deadline = condition.deadline, services.time.monotonic >= deadline {
-      let late = AppendError.unavailable("the request's deadline had passed", applied: .no)
+      let late = AppendError.unavailable("the request deadline was exceeded", applied: .no)
       return answer(executor, reply, .failure(late))
     }
     if let order = condition.order, let stamp = draft.extras.producer,
@@ -224,7 +224,9 @@ final class ShardOwner: LogClient, StoppableOwner {
       // Not a mistake of ours to trap on: servers that lost their disks may have forgotten what they acknowledged.
       opened(
         .failure(
-          .device("the log ends at \(recovery.summary.tail); it was at \(shard.tail) before")),
+          .device(
+            "the log ends at offset \(recovery.summary.tail), but it previously ended at "
+              + "\(shard.tail)")),
         asked: asked)
     case .success(let recovery):
       if let cluster = services.cluster {
@@ -343,10 +345,10 @@ final class ShardOwner: LogClient, StoppableOwner {
     let stream = services.cluster?.shards[shard]?.stream
     services.notice(
       """
-      mended: \(stream ?? "a shard of no stream"), shard \(self.shard.index) (id \(shard)): \
-      version 0.1.0 noted wrong lengths for records \(offsets.lowerBound) and \
-      \(offsets.lowerBound + 1), and perhaps for more there. They are read as they were sent; \
-      whatever read them before may have got broken values
+      repaired record lengths in \(stream ?? "an internal log"), shard \(self.shard.index) (id \
+      \(shard)): version 0.1.0 stored incorrect lengths for records \(offsets.lowerBound) and \
+      \(offsets.lowerBound + 1), and possibly others. The records are now returned as they were \
+      sent, but earlier readers may have received corrupt values
       """)
   }
 
@@ -500,13 +502,14 @@ struct OwnerServices: Sendable {
     } catch {
       let refused = meters.misdescribed.wrappingAdd(1, ordering: .relaxed).newValue
       let reason =
-        "the server put a batch of \(draft.count) records together wrongly (\(error))"
+        "the server encoded a batch of \(draft.count) records incorrectly (\(error))"
       // The 1st, 2nd, 4th, 8th …: a client that tries for ever fills no log.
       if refused.nonzeroBitCount == 1 {
         notice(
-          "\(reason) and refused it; shard \(shard.index), id \(shard.id), \(refused) since start")
+          "\(reason) and rejected it; shard \(shard.index), id \(shard.id), \(refused) rejected "
+            + "since the server started")
       }
-      return .device("\(reason), and its log did not take it", applied: .no)
+      return .device("\(reason), so the batch was not written", applied: .no)
     }
   }
 }

@@ -339,7 +339,9 @@ extension SubscriptionFields {
       guard wanted != spec.stream else {
         throw .invalid(
           field: "dead_letter.stream",
-          reason: "records would come round again: it is the subscription's own stream.")
+          reason:
+            "the dead-letter stream must differ from the subscription's own stream, or records "
+            + "would be redelivered in a loop.")
       }
       spec.deadLetter = wanted
     }
@@ -354,7 +356,9 @@ extension SubscriptionFields {
     func check(_ field: String) throws(CatalogError) {
       guard spec.webhook == nil else {
         throw .invalid(
-          field: field, reason: "a webhook's retry and timeout take the place of this.")
+          field: field,
+          reason: "this field does not apply to webhooks. Use delivery.retry and delivery.timeout "
+            + "instead.")
       }
     }
     if case .set(let wanted) = ackDeadline {
@@ -399,14 +403,16 @@ extension DeliveryFields {
     case (.pull, _):
       guard let field = webhook.firstPresent else { return delivery = .pull }
       throw .invalid(
-        field: "delivery.\(field)", reason: "only deliveries of the type webhook have this.")
+        field: "delivery.\(field)", reason: "this field applies only to the delivery type webhook.")
     case (.webhook, .webhook(var spec)):
       try webhook.patch(&spec, now: now)
       delivery = .webhook(spec)
     case (.webhook, .pull):
       guard case .set(let url) = webhook.url else { throw .missing(field: "delivery.url") }
       if case .set(nil) = webhook.secret {
-        throw .invalid(field: "delivery.secret", reason: "there is none yet that could be kept.")
+        throw .invalid(
+          field: "delivery.secret",
+          reason: "there is no existing secret to keep. Provide a secret or omit the field.")
       }
       var spec = WebhookSpec(
         url: url, secrets: [WebhookSecret(key: freshSecret, createdAt: now)])
@@ -453,14 +459,16 @@ extension WebhookFields {
         case .value(let value): spec.headers[name] = value
         case .removed: spec.headers[name] = nil
         case .kept where spec.headers[name] == nil:
-          throw .invalid(field: "delivery.headers", reason: "there is no \(name) yet to be kept.")
+          throw .invalid(
+            field: "delivery.headers",
+            reason: "the header \(name) has no existing value to keep. Provide its value.")
         case .kept: break
         }
       }
       guard spec.headers.count <= SubscriptionLimits.headersMax else {
         throw .invalid(
           field: "delivery.headers",
-          reason: "a webhook has at most \(SubscriptionLimits.headersMax) headers of its own.")
+          reason: "a webhook can have at most \(SubscriptionLimits.headersMax) custom headers.")
       }
     }
   }

@@ -353,28 +353,30 @@ extension Engine {
     if let backlog = sums.backlog {
       samples.append(
         sample(
-          "backlog_records", .gauge, "Records not settled, up to the tail.",
+          "backlog_records", .gauge, "Unsettled records up to the tail (consumer lag).",
           Double(backlog.records)))
       // A record whose time is just being looked up has none: no age is better than a wrong one.
       if let age = backlog.records == 0 ? .zero : backlog.oldestAge {
         samples.append(
           sample(
-            "backlog_seconds", .gauge, "Age of the oldest record that is not settled.",
+            "backlog_seconds", .gauge, "Age of the oldest unsettled record.",
             Double(age.milliseconds) / 1000))
       }
     }
     samples += [
-      sample("in_flight", .gauge, "Records delivered and not settled.", Double(sums.inFlight)),
+      sample("in_flight", .gauge, "Records delivered but not yet settled.", Double(sums.inFlight)),
       sample(
-        "acked_total", .counter, "Records acknowledged since start.", Double(sums.counts.acked)),
+        "acked_total", .counter, "Records acknowledged since the server started.",
+        Double(sums.counts.acked)),
       sample(
-        "redeliveries_total", .counter, "Deliveries that were not a record's first, since start.",
+        "redeliveries_total", .counter, "Redeliveries since the server started.",
         Double(sums.counts.redeliveries)),
       sample(
         "dead_letters_total", .counter, "Records appended to the dead-letter stream.",
         Double(sums.counts.deadLetters)),
       sample(
-        "dropped_total", .counter, "Records given up without a dead-letter stream.",
+        "dropped_total", .counter,
+        "Undeliverable records dropped because no dead-letter stream is configured.",
         Double(sums.counts.dropped)),
       sample(
         "missed_total", .counter, "Records trimmed before they were settled.",

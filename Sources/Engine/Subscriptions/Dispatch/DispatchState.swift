@@ -138,18 +138,20 @@ extension DispatchState {
       own.enumerated().allSatisfy({ index, track in
         track.track.rawValue == UInt32(index) && track.shardIndex == index && track.only == nil
       })
-    else { return "it is of a stream with other shards" }
+    else { return "the saved state does not match the shards of the stream" }
     let shards = 0..<shardCount
     guard
       tracks.dropFirst(shardCount).allSatisfy({ track in
         track.end != nil && track.track.rawValue < nextTrack && shards.contains(track.shardIndex)
       }), nextTrack >= UInt32(shardCount), nextTrack < .max >> 1
-    else { return "its replays are none of this stream" }
+    else { return "the saved replays do not match the stream" }
     guard
       undeliverable.allSatisfy({ shards.contains($0.shardIndex) && $0.serial < nextDeadLetter }),
       history.failed.count <= shardCount
-    else { return "its dead letters are none of this stream" }
-    guard units.allSatisfy({ $0.id < nextUnit }) else { return "a batch has another's number" }
+    else { return "the saved dead letters do not match the stream" }
+    guard units.allSatisfy({ $0.id < nextUnit }) else {
+      return "a saved delivery batch has an invalid ID"
+    }
     return nil
   }
 

@@ -430,7 +430,7 @@ extension SubscriptionError {
     case .diskFull: self = .diskFull
     case .gone: self = .notFound
     case .stopping: self = .stopping
-    case .busy: self = .busy("the queue to disk is full")
+    case .busy: self = .busy("the disk write queue is full")
     case .device(let what, let applied), .unavailable(let what, let applied):
       self = .storage(
         "the journal of subscription \(subscription.name) failed: \(what)", applied: applied)

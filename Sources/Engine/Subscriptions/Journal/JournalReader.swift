@@ -16,7 +16,7 @@ struct JournalReader: FormatReader {
   static func entry(_ bytes: UnsafeRawBufferPointer) throws(FormatFault) -> JournalEntry {
     var reader = JournalReader(bytes)
     guard try reader.byte() == JournalFormat.version else {
-      throw reader.fault("not of version \(JournalFormat.version)")
+      throw reader.fault("unsupported format version (expected \(JournalFormat.version))")
     }
     switch try reader.byte() {
     case JournalFormat.changesKind:
@@ -24,9 +24,9 @@ struct JournalReader: FormatReader {
     case JournalFormat.snapshotKind:
       let index = try reader.number()
       let count = try reader.number()
-      guard index < count else { throw reader.fault("a part that is not one of its snapshot") }
+      guard index < count else { throw reader.fault("snapshot part number out of range") }
       return .snapshotPart(index: index, count: count, bytes: Array(bytes[reader.position...]))
-    default: throw reader.fault("an unknown kind of record")
+    default: throw reader.fault("unknown record type")
     }
   }
 
@@ -55,7 +55,7 @@ struct JournalReader: FormatReader {
     for _ in 0..<settled {
       let track = try track()
       if let last = changes.settled.last, last.track >= track {
-        throw fault("settled tracks out of order")
+        throw fault("settled delivery cursors out of order")
       }
       changes.settled.append(DispatchChanges.Settled(track: track, offsets: try ranges()))
     }
@@ -66,7 +66,7 @@ struct JournalReader: FormatReader {
   private mutating func event() throws(FormatFault) -> DispatchEvent {
     let raw = try byte()
     guard let tag = JournalFormat.EventTag(rawValue: raw) else {
-      throw fault("an unknown change")
+      throw fault("unknown change type")
     }
     switch tag {
     case .attempted: return .attempted(try track(), try attempt())
@@ -95,7 +95,7 @@ struct JournalReader: FormatReader {
     for _ in 0..<tracks {
       let track = try trackState()
       if let last = state.tracks.last, last.track >= track.track {
-        throw fault("tracks out of order")
+        throw fault("delivery cursors out of order")
       }
       state.tracks.append(track)
     }
@@ -114,7 +114,7 @@ struct JournalReader: FormatReader {
     let id = try track()
     let shardIndex = try shardIndex()
     let parts = try byte()
-    guard parts <= 3 else { throw fault("unknown parts of a track") }
+    guard parts <= 3 else { throw fault("unknown delivery cursor flags") }
     let end = parts & 1 == 0 ? nil : try offset()
     let only = parts & 2 == 0 ? nil : try ranges()
     var state = TrackState(
@@ -124,7 +124,7 @@ struct JournalReader: FormatReader {
     for _ in 0..<attempts {
       let attempt = try attempt()
       if let last = state.attempts.last, last.offset >= attempt.offset {
-        throw fault("attempts out of order")
+        throw fault("delivery attempts out of order")
       }
       state.attempts.append(attempt)
     }
@@ -187,29 +187,31 @@ struct JournalReader: FormatReader {
   // MARK: Words
 
   private func end() throws(FormatFault) {
-    guard position == bytes.count else { throw fault("more than there should be") }
+    guard position == bytes.count else { throw fault("unexpected trailing bytes") }
   }
 
   private mutating func flag() throws(FormatFault) -> Bool {
     let value = try byte()
-    guard value <= 1 else { throw fault("neither yes nor no") }
+    guard value <= 1 else { throw fault("invalid boolean") }
     return value == 1
   }
 
   private mutating func track() throws(FormatFault) -> TrackID {
-    guard let value = UInt32(exactly: try varint()) else { throw fault("not a track") }
+    guard let value = UInt32(exactly: try varint()) else {
+      throw fault("invalid delivery cursor ID")
+    }
     return TrackID(value)
   }
 
   private mutating func shardIndex() throws(FormatFault) -> Int {
-    guard let value = UInt16(exactly: try varint()) else { throw fault("not a shard of a stream") }
+    guard let value = UInt16(exactly: try varint()) else { throw fault("invalid shard index") }
     return Int(value)
   }
 
   private func end(of start: Offset, length: Int) throws(FormatFault) -> Offset {
     // Both are below 2^62: the sum is a number, but perhaps too large for an offset that goes on.
     let end = start + length
-    guard end.rawValue < 1 << 62 else { throw fault("an offset too large") }
+    guard end.rawValue < 1 << 62 else { throw fault("offset out of range") }
     return end
   }
 
@@ -223,7 +225,9 @@ struct JournalReader: FormatReader {
     for index in 0..<count {
       let distance = try number()
       let length = try number()
-      guard length > 0, distance > 0 || index == 0 else { throw fault("ranges that touch") }
+      guard length > 0, distance > 0 || index == 0 else {
+        throw fault("empty or adjacent offset ranges")
+      }
       let start = try end(of: last, length: distance)
       last = try end(of: start, length: length)
       found.append(start..<last)
@@ -276,7 +280,7 @@ struct JournalReplay {
   /// What the whole of it says.
   func state() throws(JournalDamage) -> DispatchState {
     guard let replay else {
-      throw JournalDamage(offset: place, reason: "it was trimmed, and no snapshot is left")
+      throw JournalDamage(offset: place, reason: "the journal was trimmed and contains no snapshot")
     }
     return replay.state
   }
@@ -289,14 +293,14 @@ struct JournalReplay {
       // A snapshot that was not finished is none; what it would have held is known from before.
       nextPart = 0
       guard replay != nil else {
-        throw FormatFault(position: 0, what: "changes of a state that is not there")
+        throw FormatFault(position: 0, what: "state changes without a preceding snapshot")
       }
       replay!.apply(changes)
       bytesSinceSnapshot += frameBytes
     case .snapshotPart(let index, let count, let bytes):
       if index == 0 { (parts, nextPart, partsBytes) = ([], 0, 0) }
       guard index == nextPart else {
-        throw FormatFault(position: 0, what: "a part of a snapshot out of its order")
+        throw FormatFault(position: 0, what: "snapshot part out of order")
       }
       parts += bytes
       nextPart += 1

@@ -114,7 +114,7 @@ final class Activation {
       replay = Self.beginning(subscription, source)
       readOn()
     case .beyondTail(let tail):
-      fail(JournalDamage(offset: replay.place, reason: "it ends before, at \(tail)"))
+      fail(JournalDamage(offset: replay.place, reason: "the journal ends early, at offset \(tail)"))
     case .failed(.gone): reply(.failure(.notFound))
     case .failed(let error):
       let applied = Applied.no
@@ -173,7 +173,7 @@ final class Activation {
       .failure(
         .storage(
           "the journal of subscription \(subscription.name) (shard \(subscription.journal.id)) is "
-            + "damaged at offset \(damage.offset): \(damage.reason)", applied: .no)))
+            + "corrupt at offset \(damage.offset): \(damage.reason)", applied: .no)))
   }
 }
 

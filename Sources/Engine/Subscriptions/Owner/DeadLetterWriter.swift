@@ -86,7 +86,7 @@ extension SubscriptionOwner {
       return batchIsOver(batch)
     }
     guard let target = engine?.stream(named: name) else {
-      return deadLettersFailed("there is no stream \(name)")
+      return deadLettersFailed("the dead-letter stream \(name) does not exist")
     }
     gather(batch, for: target)
   }
@@ -122,7 +122,8 @@ extension SubscriptionOwner {
           && batch.undeliverable[batch.done].shardIndex == first.shardIndex
       }
       guard batch.done > before else {
-        return deadLettersFailed("shard \(first.shardIndex) has nothing at offset \(first.offset)")
+        return deadLettersFailed(
+          "shard \(first.shardIndex) has no record at offset \(first.offset)")
       }
     }
     guard !batch.parts.isEmpty else { return batchIsOver(batch) }
@@ -163,7 +164,8 @@ extension SubscriptionOwner {
         owner.deadLettersFailed("shard \(shard.index) ends before offset \(undeliverable.offset)")
       case .failed(let error):
         if shard.isRemoved { return owner.streamRemoved() }
-        owner.deadLettersFailed("offset \(undeliverable.offset) of shard \(shard.index): \(error)")
+        owner.deadLettersFailed(
+          "offset \(undeliverable.offset) of shard \(shard.index) cannot be read: \(error)")
       }
     }
   }

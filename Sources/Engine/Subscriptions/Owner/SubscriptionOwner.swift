@@ -125,7 +125,7 @@ final class SubscriptionOwner: SubscriptionService {
     case .ended(let error): then(error)
     case .resting, .asleep, .activating, .active:
       guard waiters.count < Self.waitersMax else {
-        return then(.busy("too many calls wait for the subscription's journal"))
+        return then(.busy("too many requests are waiting for the subscription's journal"))
       }
       waiters.append(then)
       activate()
@@ -792,7 +792,8 @@ extension SubscriptionOwner {
     case .atTail: break
     case .trimmed(let earliest): missing(track, below: earliest)
     case .beyondTail(let tail):
-      readFailed("shard \(shard.index) ends at \(tail), before what was delivered")
+      readFailed(
+        "shard \(shard.index) ends at offset \(tail), before records that were already delivered")
     case .failed(let error): readFailed(error, shard)
     }
     scheduleTurn()
@@ -1143,7 +1144,7 @@ extension SubscriptionOwner {
       findChunks(handover)
     case .atTail, .beyondTail:
       core!.giveBack(handover.lease.serial, now: now)
-      readFailed("shard \(shard.index) ends before what was delivered")
+      readFailed("shard \(shard.index) ends before records that were already delivered")
       drop(handover)
     case .failed(let error):
       core!.giveBack(handover.lease.serial, now: now)
@@ -1301,7 +1302,7 @@ extension SubscriptionOwner {
     guard engine?.home(of: subscription.journal) == .here else { return refuse(.fenced) }
     guard takes(.pull) else { return refuse(.wrongDelivery) }
     guard line.pullCount < Self.pullsMax else {
-      return refuse(.busy("too many pulls wait on this subscription"))
+      return refuse(.busy("too many pull requests are waiting on this subscription"))
     }
     let now = now
     let consumer: OwnerConsumer
@@ -1690,7 +1691,7 @@ extension SubscriptionOwner {
   ) throws(SubscriptionError) {
     let shards = stream!.shards
     guard replayTracks.count + shards.count <= (Self.replaysMax + 1) * shards.count else {
-      throw .busy("\(Self.replaysMax) replays are under way")
+      throw .busy("the limit of \(Self.replaysMax) concurrent replays has been reached")
     }
     let own = core!.summary.tracks
     var begun: [TrackID] = []
@@ -1844,7 +1845,9 @@ extension SubscriptionOwner {
       return .deadLetter(failure)
     }
     if summary.deadLettersWaiting >= core!.policy.undeliverableMax {
-      return .deadLetter("\(summary.deadLettersWaiting) records wait to be appended to it")
+      return .deadLetter(
+        "\(summary.deadLettersWaiting) records are waiting to be appended to the dead-letter stream"
+      )
     }
     if summary.isWindowFull { return .window(core!.policy.windowMax) }
     return nil
