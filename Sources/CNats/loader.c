@@ -107,14 +107,14 @@ static bool load(void) {
   if (!library) {
     snprintf(
         complaint, sizeof complaint,
-        "a cluster needs libnats " RELEASE ", which cannot be loaded (%s). Millrace's packages bring it; for a program "
-        "that you built, install libnats-dev as where it was built",
+        "a cluster requires libnats " RELEASE ", which cannot be loaded (%s). The Millrace packages include it. "
+        "If you built from source, install the same version of libnats-dev as on the build machine",
         dlerror());
     return false;
   }
 #define FIND(Result, name, parameters, arguments)                                                          \
   if (!(found_##name = (__typeof__(found_##name))dlsym(library, #name))) {                                 \
-    snprintf(complaint, sizeof complaint, FILE_NAME " is another library: it has no function " #name);     \
+    snprintf(complaint, sizeof complaint, FILE_NAME " is incompatible: it has no function " #name);        \
     dlclose(library);                                                                                      \
     return false;                                                                                          \
   }

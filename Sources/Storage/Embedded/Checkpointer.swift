@@ -252,8 +252,8 @@ extension LogError {
     case .full: "the disk is full"
     case .device(let reason), .lost(let reason): reason
     case .damaged(let file, let position, let what):
-      "\(file) is damaged at byte \(position): \(what)"
-    case .fenced(let epoch): "epoch \(epoch) owns the shard"
+      "\(file) is corrupt at byte \(position): \(what)"
+    case .fenced(let epoch): "the shard is owned by epoch \(epoch)"
     case .gone: "the shard was removed"
     }
   }

@@ -130,7 +130,7 @@ public final class EmbeddedStore: LogStore {
       if lane.isFull.load(ordering: .relaxed) != 0 { return "the disk is full" }
       if lane.isStuck.load(ordering: .relaxed) != 0 {
         let reason = lane.lastCheckpointFailure.withLock { $0 }
-        return "the write-ahead log is full, and no checkpoint succeeds: \(reason)"
+        return "the write-ahead log is full because checkpoints are failing: \(reason)"
       }
     }
     return nil
@@ -139,7 +139,8 @@ public final class EmbeddedStore: LogStore {
   public var warnings: [String] {
     counters.compactMap { lane in
       guard lane.checkpointsGoOnFailing.load(ordering: .relaxed) != 0 else { return nil }
-      return "checkpoints fail, and appends are refused once the write-ahead log is full: "
+      return
+        "checkpoints are failing, and appends will be rejected when the write-ahead log is full: "
         + lane.lastCheckpointFailure.withLock { $0 }
     }
   }
@@ -150,7 +151,7 @@ public final class EmbeddedStore: LogStore {
     return counters.enumerated().flatMap { $1.samples(lane: $0) } + [
       MetricSample(
         "millrace_store_commit_duration_seconds",
-        "A group commit: what is staged is written and synced.", commits),
+        "Time to write and sync one group commit.", commits),
       MetricSample(
         "millrace_store_open_segments", .gauge, "Segment files held open for reading.",
         value: Double(reader.openFiles)),

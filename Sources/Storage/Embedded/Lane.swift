@@ -675,7 +675,7 @@ extension Lane {
     guard isStalled, flight == nil, !staged.isEmpty else { return }
     dropStaged(
       isFull
-        ? .full : .device("the write-ahead log is full, and no checkpoint succeeds: \(reason)"))
+        ? .full : .device("the write-ahead log is full because checkpoints are failing: \(reason)"))
   }
 
   private func endTrouble() {
@@ -1048,7 +1048,7 @@ extension Lane {
     guard flight == nil, !checkpointing.isRunning, !log.isMakingFile else { return }
     if !staged.isEmpty {
       // The log is full and the checkpoint that should make room has failed.
-      dropStaged(.device("the log is full and cannot be emptied"))
+      dropStaged(.device("the write-ahead log is full and its space cannot be reclaimed"))
     }
     if !closing.hasTriedCheckpoint {
       closing.hasTriedCheckpoint = true
@@ -1112,34 +1112,38 @@ final class LaneCounters: Sendable {
     }
     func read(_ atomic: borrowing Atomic<Int>) -> Double { Double(atomic.load(ordering: .relaxed)) }
     return [
-      counter("frames_total", "Frames made durable.", read(frames)),
-      counter("bytes_total", "Bytes of frames made durable.", read(bytes)),
-      counter("commits_total", "Group commits, a sync each.", read(commits)),
+      counter("frames_total", "Frames written durably.", read(frames)),
+      counter("bytes_total", "Bytes of frames written durably.", read(bytes)),
+      counter("commits_total", "Group commits. Each performs one sync.", read(commits)),
       counter(
         "commit_seconds_total", "Time spent writing and syncing group commits.",
         read(commitNanoseconds) / 1e9),
-      counter("failed_commits_total", "Group commits that failed.", read(failedCommits)),
-      gauge("log_bytes", "Write-ahead log that waits for a checkpoint.", read(logBytesInUse)),
-      gauge("log_files", "Write-ahead log files, free ones included.", read(logFiles)),
-      gauge("staged_bytes", "Frames that wait for a commit.", read(stagedBytes)),
-      gauge("cached_bytes", "Recent frames in memory.", read(cachedBytes)),
-      counter("checkpoints_total", "Checkpoints made.", read(checkpoints)),
+      counter("failed_commits_total", "Failed group commits.", read(failedCommits)),
+      gauge(
+        "log_bytes", "Bytes in the write-ahead log awaiting a checkpoint.", read(logBytesInUse)),
+      gauge("log_files", "Write-ahead log files, including free ones.", read(logFiles)),
+      gauge("staged_bytes", "Bytes of frames awaiting a commit.", read(stagedBytes)),
+      gauge("cached_bytes", "Bytes of recent frames cached in memory.", read(cachedBytes)),
+      counter("checkpoints_total", "Completed checkpoints.", read(checkpoints)),
       counter(
         "checkpoint_seconds_total", "Time spent on checkpoints.",
         read(checkpointNanoseconds) / 1e9),
       counter(
-        "checkpoint_bytes_total", "Bytes laid into segments.", read(checkpointBytes)),
-      counter("failed_checkpoints_total", "Checkpoints that failed.", read(failedCheckpoints)),
+        "checkpoint_bytes_total", "Bytes written to segments by checkpoints.", read(checkpointBytes)
+      ),
+      counter("failed_checkpoints_total", "Failed checkpoints.", read(failedCheckpoints)),
       gauge(
-        "checkpoints_failing", "1 while the last checkpoint failed: the log is not emptied.",
+        "checkpoints_failing",
+        "1 if the last checkpoint failed, so write-ahead log space is not being reclaimed.",
         read(checkpointsFail)),
-      counter("reads_from_memory_total", "Reads answered from memory.", read(readsFromMemory)),
-      counter("reads_from_log_total", "Reads answered from log files.", read(readsFromLog)),
+      counter("reads_from_memory_total", "Reads served from memory.", read(readsFromMemory)),
       counter(
-        "reads_from_segments_total", "Reads answered from segments.", read(readsFromSegments)),
-      gauge("free_bytes", "Free space on the disk, as of the last checkpoint.", read(freeBytes)),
-      gauge("full", "1 while appends are refused for want of disk space.", read(isFull)),
-      gauge("shards", "Shards known.", read(shards)),
+        "reads_from_log_total", "Reads served from write-ahead log files.", read(readsFromLog)),
+      counter(
+        "reads_from_segments_total", "Reads served from segments.", read(readsFromSegments)),
+      gauge("free_bytes", "Free disk space at the last checkpoint.", read(freeBytes)),
+      gauge("full", "1 while appends are rejected because the disk is full.", read(isFull)),
+      gauge("shards", "Number of known shards.", read(shards)),
     ]
   }
 }

@@ -187,7 +187,7 @@ public final class SQLiteMeta: MetaStore {
   /// One counter for all keys: a key that was deleted and made again never repeats a revision.
   private func nextRevision() throws(MetaError) -> Revision {
     let row = try database.prepare("UPDATE counter SET revision = revision + 1 RETURNING revision")
-    guard try row.step() else { throw .failed("the revision counter is gone") }
+    guard try row.step() else { throw .failed("the revision counter is missing") }
     let revision = Revision(row.unsigned(0))
     try row.run()
     return revision

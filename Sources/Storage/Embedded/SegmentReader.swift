@@ -265,7 +265,8 @@ private final class OpenSegment: Sendable {
       }
       guard header.shard == segment.shard, header.baseOffset == place.offset else {
         throw damage(
-          at: place.position, "a frame of shard \(header.shard), offset \(header.baseOffset)")
+          at: place.position,
+          "unexpected frame of shard \(header.shard) with offset \(header.baseOffset)")
       }
       if stop(header, place.position) { return }
       place.position += header.frameBytes
@@ -289,7 +290,7 @@ private final class OpenSegment: Sendable {
         return hasStopped
       }
       if place.position == start, !hasStopped {
-        throw damage(at: start, "a header reaches past the segment's end")
+        throw damage(at: start, "a frame header extends past the end of the segment")
       }
     }
   }

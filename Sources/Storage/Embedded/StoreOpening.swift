@@ -86,7 +86,7 @@ package struct StoreOpening {
     readsLogs: Bool, _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [(number: Int, lane: Result<RecoveredLane, StoreOpenError>)] {
     guard let manifest = try StoreManifest.read(disk) else {
-      throw .foreign(file: StoreManifest.path, "it is missing")
+      throw .foreign(file: StoreManifest.path, "the file is missing")
     }
     salt = manifest.salt
     var lanes: [(number: Int, lane: Result<RecoveredLane, StoreOpenError>)] = []
@@ -131,7 +131,7 @@ package struct StoreOpening {
     }
     guard isNew else {
       throw .mismatched(
-        file: StoreManifest.path, "it is missing, but there are lanes or shards beside it")
+        file: StoreManifest.path, "the file is missing, but the directory contains lanes or shards")
     }
     let manifest = StoreManifest(
       salt: options.salt, firstLane: 0, laneCount: laneCount, isReady: false)
@@ -149,13 +149,13 @@ package struct StoreOpening {
       try disk.list(LaneFiles.directory(number)).compactMap(LaneFiles.slot)
     }
     guard !manifest.isReady || !slots.isEmpty else {
-      throw .mismatched(file: LaneFiles.directory(number), "its log files are missing")
+      throw .mismatched(file: LaneFiles.directory(number), "the write-ahead log files are missing")
     }
     var lane = try load(number, checkpoints)
     guard !manifest.isReady || !lane.isWithoutCheckpoints else {
       throw .mismatched(
         file: "\(LaneFiles.directory(number))/checkpoint.db",
-        "it is missing or empty: what lies in segments is not known")
+        "the file is missing or empty, so the contents of the segments are unknown")
     }
     for shard in lane.order {
       if let error = strange(shard.id) { throw error }
@@ -170,8 +170,9 @@ package struct StoreOpening {
         unknown = unknown ?? strange(frame.header.shard)
         let tail = tails[frame.header.shard] ?? .zero
         guard frame.header.baseOffset == tail else {
-          return "shard \(frame.header.shard) goes on at \(frame.header.baseOffset) at byte "
-            + "\(frame.address.position), its tail is \(tail)"
+          return
+            "the frame at byte \(frame.address.position) has offset \(frame.header.baseOffset), "
+            + "but the tail of shard \(frame.header.shard) is \(tail)"
         }
         tails[frame.header.shard] = frame.header.endOffset
       }
@@ -197,7 +198,8 @@ package struct StoreOpening {
     guard let bound = options.shardsBelow, shard >= bound else { return nil }
     return .mismatched(
       file: "catalog.db",
-      "it never gave out shard \(shard), which has records here: it is older than they are")
+      "the catalog is older than the stored records: it never allocated shard \(shard), which has "
+        + "records in this directory")
   }
 
   /// What goes with the damage, shard by shard; `tails` are what will be left.
@@ -556,17 +558,19 @@ package struct StoreManifest: Equatable {
     let lines = String(decoding: bytes.readableBytesView, as: UTF8.self)
       .split(separator: "\n", omittingEmptySubsequences: false)
     guard lines.count == 6, lines[0].hasPrefix("millrace store ") else {
-      throw .foreign(file: path, "it is not a Millrace store's")
+      throw .foreign(file: path, "the file is not a Millrace store manifest")
     }
     guard lines[0] == title else {
-      throw .foreign(file: path, "this version reads \"\(title)\", the file says \"\(lines[0])\"")
+      throw .foreign(
+        file: path,
+        "this version supports the format \"\(title)\", but the file has \"\(lines[0])\"")
     }
     func value<T>(_ line: Int, _ name: String, _ parse: (Substring) -> T?) throws(StoreOpenError)
       -> T
     {
       guard lines[line].hasPrefix(name + " "),
         let value = parse(lines[line].dropFirst(name.count + 1))
-      else { throw .foreign(file: path, "line \(line + 1) should name \(name)") }
+      else { throw .foreign(file: path, "line \(line + 1) must contain \(name)") }
       return value
     }
     let manifest = StoreManifest(
@@ -575,7 +579,7 @@ package struct StoreManifest: Equatable {
       laneCount: try value(3, "lanes") { Int($0).flatMap { $0 > 0 ? $0 : nil } },
       isReady: try value(4, "ready") { Bool(String($0)) })
     guard manifest.text == lines.joined(separator: "\n") else {
-      throw .mismatched(file: path, "its checksum is wrong: it was changed or damaged")
+      throw .mismatched(file: path, "checksum mismatch: the file was edited or is corrupt")
     }
     return manifest
   }

@@ -110,14 +110,14 @@ package struct GroupHeader: Equatable {
   /// Why the group that this header begins is not whole, or nil if it is.
   package func flaw(in file: ByteBuffer, at position: Int, block: Int) -> String? {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
-    guard position + size <= file.writerIndex else { return "the group is cut off" }
+    guard position + size <= file.writerIndex else { return "the commit group is truncated" }
     let trailer = position + size - Self.trailerBytes
     guard file.getInteger(at: trailer, endianness: .little) == generation,
       file.getInteger(at: trailer + 8, endianness: .little) == sequence
-    else { return "the group has no end" }
+    else { return "the commit group has no valid trailer" }
     let payload = file.viewBytes(at: position + Self.bytes, length: payloadBytes)
     guard payload?.withUnsafeBytes({ CRC32C.checksum($0) }) == payloadChecksum else {
-      return "the group's checksum is wrong"
+      return "checksum mismatch in the commit group"
     }
     return nil
   }

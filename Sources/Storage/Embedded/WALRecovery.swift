@@ -86,7 +86,8 @@ struct WALRecovery {
         // Nothing here is damaged, so nothing here may be cut: the checkpoints are an older copy.
         throw .mismatched(
           file: path(file),
-          "it begins with log entry \(file.first), the lane's checkpoints end with \(checkpointed)")
+          "the file starts at log entry \(file.first), but the lane's checkpoints end at entry "
+            + "\(checkpointed)")
       }
       outcome.damage = try read(file, limit: limit, &walk, &outcome, refuse, replay)
       if outcome.damage != nil {
@@ -98,8 +99,8 @@ struct WALRecovery {
       outcome.damage = Damage(
         file: LaneFiles.log(lane, slot: slot), position: 0,
         reason:
-          "the file is missing; it may have held the last records. If version 0.1 ran here since, "
-          + "remove the file log-files beside it")
+          "the file is missing and may have contained the most recent records. If version 0.1 was "
+          + "the last to use this directory, delete the file log-files in the same directory")
     }
     outcome.nextSequence = max(walk.expected ?? 0, checkpointed + 1)
     outcome.last = walk.last
@@ -161,7 +162,7 @@ struct WALRecovery {
     outcome.files.sort { $0.generation < $1.generation }
     for (one, next) in zip(outcome.files, outcome.files.dropFirst())
     where one.generation == next.generation {
-      throw .mismatched(file: path(next), "it has the generation of \(path(one))")
+      throw .mismatched(file: path(next), "the file has the same generation as \(path(one))")
     }
   }
 
@@ -228,7 +229,7 @@ struct WALRecovery {
     var expected = file.first
     defer { walk.expected = max(walk.expected ?? 0, expected) }
     while expected < limit {
-      var flaw = "no group begins here"
+      var flaw = "no commit group starts at this position"
       if let header = GroupHeader(in: bytes, at: position, lane: lane, salt: salt),
         header.generation == file.generation, header.sequence == expected
       {
@@ -306,7 +307,7 @@ struct WALRecovery {
         group.frames.append(frame)
         done += frame.header.frameBytes
       } catch {
-        return .unreadable("the frame at \(start + done): \(error)")
+        return .unreadable("invalid frame at byte \(start + done): \(error)")
       }
     }
     return .whole(group)

@@ -43,7 +43,7 @@ extension MetaError: CustomStringConvertible {
   /// For people.
   public var description: String {
     switch self {
-    case .conflict: "somebody else changed it meanwhile"
+    case .conflict: "the entry was modified concurrently"
     case .failed(let reason), .undecided(let reason): reason
     }
   }

@@ -58,7 +58,11 @@ public final class JetStreamLogs: ReplicatedLogs {
     let reply = carried(to: executor, reply)
     let bytes = payload.reduce(0) { $0 + $1.readableBytes }
     guard bytes + JetStreamHeader.bytesMax <= messageBytesMax else {
-      return reply(.failure(.refused("\(bytes) bytes; the servers take \(messageBytesMax)")))
+      return reply(
+        .failure(
+          .refused(
+            "the message is \(bytes) bytes, but the NATS servers accept at most \(messageBytesMax)")
+        ))
     }
     var headers = [
       (name: JetStreamHeader.messageID, value: messageID),
@@ -112,7 +116,7 @@ public final class JetStreamLogs: ReplicatedLogs {
       switch result {
       case .success(let answer):
         guard let message = JetStreamAnswer.message(in: answer, names) else {
-          return reply(.failure(.undecided("JetStream answered with a message of unknown form")))
+          return reply(.failure(.undecided("JetStream returned a message in an unknown format")))
         }
         reply(.success(message))
       case .failure(let failure) where failure.code == JetStreamFailure.noMessage:
@@ -198,8 +202,8 @@ public final class JetStreamLogs: ReplicatedLogs {
       let remark =
         others.isEmpty
         ? nil
-        : "the cluster \(own) was new at this start, on NATS servers that have "
-          + others.joined(separator: ", ") + "; if one of them is meant, correct NAME in --store"
+        : "this start created the new cluster \(own), but the NATS servers already store: "
+          + others.joined(separator: ", ") + "; to join one of them, correct NAME in --store"
       health.withLock { $0.neighbours = remark }
       executor.execute { reply(remark) }
     }
@@ -361,7 +365,7 @@ extension JetStreamLogs {
     // Without a leader there may be no answer; the sooner the same is sent again, the better.
     writing.call("STREAM.INFO.\(names.stream(log))", [:], maxWait: .seconds(1)) { result in
       if case .failure(let failure) = result, failure.meaning == .noLog { return then(failure) }
-      then(.silence("the log has no leader at the moment"))
+      then(.silence("the log currently has no leader"))
     }
   }
 
@@ -448,7 +452,7 @@ final class JetStreamBatch: Sendable {
     }
     guard let sequence = answer.header("Nats-Sequence").flatMap({ UInt64($0) }),
       let subject = answer.header("Nats-Subject")
-    else { return .refused("a message without a number") }
+    else { return .refused("a message has no sequence number") }
     let before = answer.header("Nats-Last-Sequence").flatMap { UInt64($0) } ?? 0
     let message = LoggedMessage(answer, sequence: sequence, subject: names.ownSubject(subject))
     return messages.withLock { messages in
@@ -518,13 +522,14 @@ enum JetStreamAnswer {
   /// What an answer says, or the error in it.
   static func parse(_ payload: ByteBuffer) -> Result<JSONValue, JetStreamFailure> {
     guard let document = try? JSONValue.parse(payload) else {
-      return .failure(.silence("JetStream answered no JSON"))
+      return .failure(.silence("the JetStream response is not valid JSON"))
     }
     guard let error = document["error"] else { return .success(document) }
     return .failure(
       JetStreamFailure(
         code: error["err_code"]?.asInteger ?? 0, status: error["code"]?.asInteger ?? 500,
-        text: error["description"]?.asString ?? "JetStream failed without a reason"))
+        text: error["description"]?.asString ?? "JetStream returned an error without a description")
+    )
   }
 
   /// The number that an acknowledged message got in `stream`.
@@ -533,7 +538,7 @@ enum JetStreamAnswer {
   {
     parse(payload).flatMap { answer in
       guard answer["stream"]?.asString == stream, let number = answer["seq"]?.asInteger, number > 0
-      else { return .failure(.silence("an acknowledgement of something else: \(answer.text())")) }
+      else { return .failure(.silence("unexpected acknowledgement: \(answer.text())")) }
       return .success(UInt64(number))
     }
   }
@@ -580,7 +585,7 @@ extension NatsExchange {
         reply(
           answer.status == nil
             ? JetStreamAnswer.parse(answer.payload)
-            : .failure(.silence("JetStream has no leader at the moment")))
+            : .failure(.silence("JetStream currently has no leader")))
         return true
       }, fail: { reply(.failure(.silence($0))) })
   }
@@ -657,10 +662,10 @@ public enum ReplicatedLogError: Error, Sendable, Equatable {
 extension ReplicatedLogError: CustomStringConvertible {
   public var description: String {
     switch self {
-    case .sequenceMoved: "somebody else has written to the log"
+    case .sequenceMoved: "another writer has appended to the log"
     case .undecided(let reason), .refused(let reason): reason
-    case .full(let reason): "the NATS servers have no room: \(reason)"
-    case .noLog: "the NATS servers do not have this log"
+    case .full(let reason): "the NATS servers are out of storage space: \(reason)"
+    case .noLog: "the log does not exist on the NATS servers"
     }
   }
 }

@@ -186,7 +186,7 @@ final class MetaClient {
         place.schedule(after: .milliseconds(200)) {
           own.value.open(triesLeft: triesLeft - 1, reply)
         }
-      case .failure(let error): reply(.failure(.failed("the cluster's catalog: \(error)")))
+      case .failure(let error): reply(.failure(.failed("the cluster catalog failed: \(error)")))
       }
     }
   }
@@ -358,7 +358,7 @@ extension MetaClient {
     marks.catchUp { [own] result in
       // Had ours come, it would have ended the change. It may have come and been replaced before we saw it; either way
       // it cannot come any more.
-      let reason: MetaError = .undecided("somebody else changed it meanwhile")
+      let reason: MetaError = .undecided("the entry was modified concurrently")
       switch result {
       case .success: own.value.end(number, .failure(reason))
       case .failure: own.value.giveUp(number)
@@ -368,7 +368,7 @@ extension MetaClient {
 
   private func giveUp(_ number: UInt64) {
     guard let change = changes[number] else { return }
-    let reason = "the cluster's store does not answer"
+    let reason = "the cluster store is not responding"
     guard change.messageID != nil else { return end(number, .failure(.failed(reason))) }
     doubtful.insert(change.subject)
     end(number, .failure(.undecided(reason)))
@@ -456,7 +456,7 @@ final class MetaMarks {
     send(number)
     let marks = Confined(self, to: place)
     place.schedule(after: JetStreamMeta.maxWait) {
-      marks.value.end(number, .failure(.failed("the cluster's store does not answer")))
+      marks.value.end(number, .failure(.failed("the cluster store is not responding")))
     }
   }
 
@@ -481,7 +481,7 @@ final class MetaMarks {
     case .failure(.undecided), .failure(.noLog):
       let marks = Confined(self, to: place)
       place.schedule(after: .milliseconds(50)) { marks.value.send(number) }
-    case .failure(let error): end(number, .failure(.failed("the cluster's store: \(error)")))
+    case .failure(let error): end(number, .failure(.failed("the cluster store failed: \(error)")))
     }
   }
 

@@ -123,8 +123,8 @@ public final class JetStreamStore: LogStore {
     let absent = logs.absentServers
     guard !absent.isEmpty else { return [] }
     return [
-      "of the NATS servers that keep the records, \(absent.joined(separator: ", ")) "
-        + "\(absent.count == 1 ? "is" : "are") away; nothing can be written once most of them are"
+      "\(absent.joined(separator: ", ")) \(absent.count == 1 ? "is" : "are") unreachable; writes "
+        + "fail if a majority of the NATS servers that store the records is unreachable"
     ]
   }
 
@@ -136,7 +136,8 @@ public final class JetStreamStore: LogStore {
     counters.samples + [
       MetricSample(
         "millrace_cluster_log_absent_servers", .gauge,
-        "NATS servers that keep records and are away.", value: Double(logs.absentServers.count))
+        "NATS servers that store records and are unreachable.",
+        value: Double(logs.absentServers.count))
     ]
   }
 }
@@ -300,29 +301,33 @@ final class JetStreamCounters: Sendable {
         "millrace_cluster_log_" + name, .gauge, help, value: Double(value.load(ordering: .relaxed)))
     }
     return [
-      counter("messages_total", "Messages of frames appended.", messages),
-      counter("frames_total", "Frames in them.", frames),
-      counter("bytes_total", "Bytes of frames in them.", bytes),
-      gauge("queued_bytes", "Frames that wait for their shard's next message.", queuedBytes),
-      counter("retries_total", "Requests to the servers that were made again.", retries),
+      counter("messages_total", "NATS messages appended that contain frames.", messages),
+      counter("frames_total", "Frames appended.", frames),
+      counter("bytes_total", "Bytes of frames appended.", bytes),
+      gauge(
+        "queued_bytes", "Bytes of frames queued for their shard's next NATS message.", queuedBytes),
+      counter("retries_total", "Retried requests to the NATS servers.", retries),
       counter(
         "foreign_messages_total",
-        "Messages in shards' logs that no owner of that time wrote. There should be none.",
+        "Messages in shard logs that were not written by the shard's owner at the time. Should "
+          + "always be 0.",
         foreignMessages),
       counter(
-        "lost_shards_total", "Shards given up because the servers did not answer in time.",
+        "lost_shards_total", "Shards released because the NATS servers did not respond in time.",
         lostShards),
-      counter("reads_from_memory_total", "Reads answered from memory.", readsFromMemory),
-      counter("reads_from_servers_total", "Pieces of history asked of the servers.", readsFromLog),
-      gauge("open_shards", "Shards that this node writes.", openShards),
-      counter("failed_takeovers_total", "Shards that could not be taken over.", failedTakeovers),
+      counter("reads_from_memory_total", "Reads served from memory.", readsFromMemory),
+      counter(
+        "reads_from_servers_total", "Reads of older records sent to the NATS servers.", readsFromLog
+      ),
+      gauge("open_shards", "Shards that this node has open for writing.", openShards),
+      counter("failed_takeovers_total", "Failed shard takeovers.", failedTakeovers),
       MetricSample(
         "millrace_cluster_log_append_duration_seconds",
-        "A message is appended and synced by most of its replicas.",
+        "Time until a majority of replicas has appended and synced a message.",
         appendLatency.withLock { $0 }),
       MetricSample(
         "millrace_cluster_log_takeover_duration_seconds",
-        "A shard is taken over, from the first request to the last.",
+        "Time to take over a shard, from the first request to the last.",
         takeoverLatency.withLock { $0 }),
     ]
   }
@@ -457,7 +462,9 @@ extension JetStreamLogs {
   {
     guard let names = JetStreamNames(cluster: settings.name) else {
       throw JetStreamStartError(
-        description: "The cluster's name is 1 to 64 of a-z, 0-9 and -, not \"\(settings.name)\".")
+        description:
+          "The cluster name \"\(settings.name)\" is invalid. Use 1 to 64 characters from a-z, 0-9 "
+          + "and -.")
     }
     precondition((1...5).contains(settings.replicas), "\(settings.replicas) replicas")
     do throws(NatsFault) {
@@ -507,8 +514,9 @@ extension JetStreamLogs {
     } catch {
       throw JetStreamStartError(
         description: """
-          No connection to NATS at \(address.servers.joined(separator: ", ")): \(error.reason). \
-          Is it running there, and do user and password or credentials belong to it?
+          Cannot connect to NATS at \(address.servers.joined(separator: ", ")): \(error.reason). \
+          Check that NATS is running at this address and that the user and password or the \
+          credentials are correct.
           """, mayPass: !error.isFinal)
     }
   }
@@ -520,8 +528,8 @@ extension JetStreamLogs {
     guard connection.messageBytesMax >= messageBytesNeeded else {
       throw JetStreamStartError(
         description: """
-          NATS takes messages of \(connection.messageBytesMax) bytes only. \
-          Write max_payload: 8MB into the configuration of each server.
+          NATS accepts messages of at most \(connection.messageBytesMax) bytes, which is too \
+          small. Set max_payload: 8MB in the configuration of each NATS server.
           """)
     }
     switch try ask(connection, "INFO") {
@@ -531,14 +539,17 @@ extension JetStreamLogs {
     case .failure(let failure):
       throw JetStreamStartError(
         description: """
-          This account of NATS has no JetStream: \(failure.text). Enable it in the servers' \
-          configuration: jetstream { … } at the top, jetstream: enabled in the account.
+          JetStream is not enabled for this NATS account: \(failure.text). In the configuration of \
+          each NATS server, add jetstream { … } at the top level and jetstream: enabled in the \
+          account.
           """)
     case .success(let answer):
       // Level 1 came with 2.11, whose batched reads we need.
       guard answer["api"]?["level"]?.asInteger ?? 0 >= 1 else {
         throw JetStreamStartError(
-          description: "These NATS servers are too old: 2.11 is needed, 2.15 recommended.")
+          description:
+            "The NATS servers are too old. Version 2.11 or later is required, and 2.15 is "
+            + "recommended.")
       }
     }
     return try checkSync(connection, settings)
@@ -562,7 +573,8 @@ extension JetStreamLogs {
 
   private static func broken(_ fault: NatsFault) -> JetStreamStartError {
     JetStreamStartError(
-      description: "The connection to NATS broke at once: \(fault.reason).", mayPass: true)
+      description: "The connection to NATS was lost during startup: \(fault.reason).", mayPass: true
+    )
   }
 
   /// Makes sure that a log can be kept on as many servers as asked for.
@@ -577,8 +589,8 @@ extension JetStreamLogs {
     }
     throw JetStreamStartError(
       description: """
-        NATS cannot keep a log on \(settings.replicas) servers: \(failure.text). \
-        Are so many there, with JetStream, in one cluster? Fewer replicas are possible.
+        NATS cannot create a log with \(settings.replicas) replicas: \(failure.text). Check that \
+        the NATS cluster has that many servers with JetStream enabled, or configure fewer replicas.
         """, mayPass: failure.status >= 500 || failure.code == JetStreamFailure.noPeers)
   }
 
@@ -588,9 +600,11 @@ extension JetStreamLogs {
     do throws(NatsFault) {
       let answers = try connection.ask(
         "$JS.API.\(operation)", body?.bytes ?? ByteBuffer(), within: .seconds(5))
-      guard let answer = answers.first else { return .failure(.silence("no answer in 5 seconds")) }
+      guard let answer = answers.first else {
+        return .failure(.silence("no response within 5 seconds"))
+      }
       guard answer.status == nil else {
-        return .failure(JetStreamFailure(code: 0, status: 404, text: "nobody answers for it"))
+        return .failure(JetStreamFailure(code: 0, status: 404, text: "no responders"))
       }
       return JetStreamAnswer.parse(answer.payload)
     } catch {
@@ -663,19 +677,22 @@ struct JetStreamSync {
   var complaint: String? {
     if !unsynced.isEmpty {
       return """
-        NATS acknowledges before it syncs on \(unsynced.sorted().joined(separator: ", ")): \
-        a loss of power can cost acknowledged records. \
-        Write sync_interval: always into jetstream { … } of each server's configuration.
+        NATS acknowledges writes before syncing them on \
+        \(unsynced.sorted().joined(separator: ", ")), so a power failure can lose acknowledged \
+        records. Set sync_interval: always in the jetstream { … } block of each server's \
+        configuration.
         """
     }
-    if isSilent { return "The NATS servers do not answer the question whether they sync." }
+    if isSilent { return "The NATS servers did not respond to the request for their sync setting." }
     if servers == 0, !off.isEmpty {
-      return "No NATS server has answered whose JetStream is on, to say whether it syncs."
+      return "The sync setting cannot be checked, because no NATS server with JetStream enabled "
+        + "responded."
     }
     if servers == 0 {
       return """
-        NATS does not say whether it syncs what it acknowledges. Let this account ask: export the \
-        service \(Self.question) (response_type: stream) from the system account and import it here.
+        This account cannot check whether NATS syncs writes before acknowledging them. Export the \
+        service \(Self.question) (response_type: stream) from the system account and import it \
+        into this account.
         """
     }
     return nil
@@ -687,8 +704,9 @@ struct JetStreamSync {
       ? []
       : [
         """
-        JetStream is off on \(off.sorted().joined(separator: ", ")), which keeps no records \
-        meanwhile; the log there says why. After a full disk: make room, then restart it.
+        JetStream is disabled on \(off.sorted().joined(separator: ", ")), so no records are being \
+        stored there. See the NATS server log for the cause. If the disk was full, free some space \
+        and restart that server.
         """
       ]
   }
@@ -697,7 +715,7 @@ struct JetStreamSync {
   var remarks: [String] {
     syncing.count >= servers
       ? []
-      : ["Only \(syncing.count) of \(servers) NATS servers have said that they always sync."]
+      : ["Only \(syncing.count) of \(servers) NATS servers confirmed that they sync every write."]
   }
 }
 
@@ -717,17 +735,18 @@ public struct JetStreamRoom: Sendable, Equatable {
   /// What speaks against keeping `bytes` more, in `logs` logs, each on `replicas` servers; nil: nothing that is known.
   public func complaint(bytes: Int, logs: Int, replicas: Int) -> String? {
     if let left = self.logs, logs > left {
-      return "\(logs) logs are needed, and this account of NATS may have \(left) more"
+      return "\(logs) logs are needed, but this NATS account can create only \(left) more"
     }
     if let account, bytes * replicas > account {
-      return "\(bytes * replicas) bytes are needed, and this account of NATS has \(account) left"
+      return "\(bytes * replicas) bytes are needed, but this NATS account has only \(account) left"
     }
     let isTight =
       servers.count > replicas
       ? bytes * replicas > servers.reduce(0, +) : bytes > servers.min() ?? .max
     guard isTight else { return nil }
     let free = servers.map(String.init).joined(separator: ", ")
-    return "\(bytes) bytes are needed on each of \(replicas) servers, which have \(free) left"
+    return "\(bytes) bytes are needed on each of \(replicas) servers, but the servers have \(free) "
+      + "bytes free"
   }
 }
 

@@ -107,11 +107,13 @@ final class NatsConnection: @unchecked Sendable {
     // The library would keep it, and send it when nobody expects it any more.
     guard isConnected else { throw NatsFault(reason: "there is no connection to NATS") }
     let count = payload.reduce(0) { $0 + $1.readableBytes }
-    guard let length = CInt(exactly: count) else { throw NatsFault(reason: "\(count) bytes") }
+    guard let length = CInt(exactly: count) else {
+      throw NatsFault(reason: "a message of \(count) bytes is too large")
+    }
     var created: OpaquePointer?
     // Without data the library leaves room for it.
     try check(natsMsg_Create(&created, subject, reply, nil, length))
-    guard let message = created else { throw NatsFault(reason: "no memory") }
+    guard let message = created else { throw NatsFault(reason: "out of memory") }
     defer { natsMsg_Destroy(message) }
     var target = UnsafeMutableRawPointer(mutating: natsMsg_GetData(message))!
     for part in payload {
@@ -427,7 +429,7 @@ final class NatsExchange: Sendable {
       withExtendedLifetime(former) {}
       waiters.connectedAgain()
     } catch {
-      fault.withLock { $0 = "NATS does not let this node in: \(error.reason)" }
+      fault.withLock { $0 = "NATS rejected the connection from this node: \(error.reason)" }
       connectAnew()
     }
   }
@@ -527,7 +529,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
     guard !waiters.isEmpty else { return }
     place.schedule(after: NatsExchange.pause) {
       for (_, waiter) in waiters.sorted(by: { $0.key < $1.key }) {
-        waiter.fail("the connection to NATS broke")
+        waiter.fail("the connection to NATS was lost")
       }
     }
   }
@@ -559,7 +561,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
       return late
     }
     for (_, waiter) in late.sorted(by: { $0.key < $1.key }) {
-      waiter.fail("NATS did not answer in \(waiter.maxWait)")
+      waiter.fail("NATS did not respond within \(waiter.maxWait)")
     }
   }
 

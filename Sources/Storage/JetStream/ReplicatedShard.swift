@@ -472,7 +472,7 @@ extension ReplicatedShard {
       guard loop.time.monotonic - fetch.since < Self.maxWait else {
         reading.fetches.remove(at: index)
         return failWaiters(
-          fetch, error ?? fetch.damage ?? .lost("no replica has what was appended"))
+          fetch, error ?? fetch.damage ?? .lost("no replica has the appended records"))
       }
       askAgain(index)
     }

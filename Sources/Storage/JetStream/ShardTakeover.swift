@@ -138,7 +138,9 @@ struct ShardTakeover {
     case .failure(.undecided) where !hasTriedCreating && !isNoted: return lookUp()
     case .failure(.undecided(let reason)): return again(.append(claim), reason, now)
     case .failure(let error):
-      return again(.append(claim), after: error, "nothing was expected", now)
+      return again(
+        .append(claim), after: error, "unexpected sequence conflict on an unconditional append", now
+      )
     }
   }
 
@@ -146,7 +148,7 @@ struct ShardTakeover {
   private mutating func lookAgain(_ now: Duration) -> Step {
     let since = missingSince ?? now
     missingSince = since
-    let reason = "its log \(names.log.text) is gone from the NATS servers"
+    let reason = "the shard's log \(names.log.text) is missing from the NATS servers"
     guard now - since < Self.missingAfter else { return .failed(.lost(reason)) }
     return again(.append(claim), reason, now)
   }
@@ -168,7 +170,7 @@ struct ShardTakeover {
       stage = .creating
       return .ask(.create)
     case .failure(let error):
-      return again(.wasMade, "nobody says whether there is a log: \(error)", now)
+      return again(.wasMade, "cannot determine whether the log exists: \(error)", now)
     }
   }
 
@@ -182,7 +184,7 @@ struct ShardTakeover {
     case .failure(let error):
       // It may be there all the same.
       stage = .claiming
-      return again(.append(claim), after: error, "no log can be made: \(error)", now)
+      return again(.append(claim), after: error, "cannot create the log: \(error)", now)
     }
   }
 
@@ -192,7 +194,7 @@ struct ShardTakeover {
       isNoted = true
       return claimNow()
     case .failure(let error):
-      return again(.noteMade, after: error, "no log can be noted: \(error)", now)
+      return again(.noteMade, after: error, "cannot record that the log was created: \(error)", now)
     }
   }
 
@@ -234,9 +236,13 @@ struct ShardTakeover {
       return restart("message \(message.sequence): \(error.what)", now)
     }
     isLeft = part.isFarewell
-    guard part.shard == account.shard else { return restart("another shard's state", now) }
+    guard part.shard == account.shard else {
+      return restart("the state snapshot belongs to another shard", now)
+    }
     guard part.epoch <= epoch else { return .failed(.fenced(by: part.epoch)) }
-    guard message.sequence < end else { return restart("a state behind the epoch frame", now) }
+    guard message.sequence < end else {
+      return restart("a state snapshot follows the epoch frame", now)
+    }
     if part.isLast {
       if part.count == 1 {
         return adopt(part.bytes, first: message.sequence, last: message.sequence, now)
@@ -265,12 +271,12 @@ struct ShardTakeover {
     case .failure(let error): return again(.read(from: next, statesOnly: true), "\(error)", now)
     }
     if last == 0, let message = messages.first {
-      guard message.sequence == next else { return restart("a state is missing", now) }
+      guard message.sequence == next else { return restart("a state snapshot is missing", now) }
       return begin(with: message, now)
     }
     for message in messages where message.sequence <= last {
       guard let part = try? StatePart(reading: message.payload), part.number == parts else {
-        return restart("message \(message.sequence) is not part \(parts) of a state", now)
+        return restart("message \(message.sequence) is not part \(parts) of a state snapshot", now)
       }
       bytes.writeImmutableBuffer(part.bytes)
       parts += 1
@@ -279,7 +285,8 @@ struct ShardTakeover {
     }
     stage = .gathering(first: first, last: last, next: next, bytes: bytes, parts: parts)
     guard messages.isEmpty else { return .ask(.read(from: next, statesOnly: true)) }
-    return again(.read(from: next, statesOnly: true), "parts of a state cannot be read", now)
+    return again(
+      .read(from: next, statesOnly: true), "parts of a state snapshot cannot be read", now)
   }
 
   private mutating func adopt(
@@ -288,7 +295,8 @@ struct ShardTakeover {
     do throws(FormatFault) {
       account = try ShardAccount(account.shard, state: state, sequence: last)
     } catch {
-      return restart("the state up to message \(last): \(error.what)", now)
+      return restart(
+        "the state snapshot that ends at message \(last) is invalid: \(error.what)", now)
     }
     account.hasFormerOwner = !isLeft
     account.state = ShardAccount.LeftState(

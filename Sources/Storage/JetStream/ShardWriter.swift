@@ -244,7 +244,8 @@ struct ShardWriter {
       return [.ask(request)]
     case .appended(.success(let sequence)):
       guard sequence == account.sequence + 1 else {
-        return give(up: .lost("message \(account.sequence + 1) was numbered \(sequence)"))
+        return give(
+          up: .lost("message \(account.sequence + 1) was stored with sequence number \(sequence)"))
       }
       return acknowledged(at: sequence, now)
     case .appended(.failure(let error)): return failed(error, flight, now)
@@ -407,7 +408,9 @@ struct ShardWriter {
         return give(up: .fenced(by: account.epoch))
       }
     }
-    guard account.sequence > last else { return lookAgain("the log's end cannot be read", now) }
+    guard account.sequence > last else {
+      return lookAgain("the end of the log cannot be read", now)
+    }
     // Its place is taken by another one, so this message never was appended and never will be.
     return [resend(flight)]
   }

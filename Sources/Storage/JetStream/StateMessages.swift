@@ -72,7 +72,7 @@ package struct StatePart: Sendable {
       let number = rest.readInteger(endianness: .little, as: UInt32.self),
       let word = rest.readInteger(endianness: .little, as: UInt32.self),
       case let count = word & ~Self.farewell, number < count, (number == 0) == (first == 0)
-    else { throw FormatFault(position: 0, what: "no part of a state") }
+    else { throw FormatFault(position: 0, what: "invalid state snapshot part") }
     self.init(
       shard: ShardID(shard), epoch: Epoch(epoch), previous: previous, first: first,
       number: Int(number), count: Int(count), isFarewell: count != word, bytes: rest)
@@ -178,7 +178,7 @@ private struct StateReader: FormatReader {
   mutating func account(_ shard: ShardID, _ sequence: UInt64) throws(FormatFault) -> ShardAccount {
     let earliest = try offset()
     let tail = try offset()
-    guard earliest <= tail else { throw fault("an earliest offset behind the tail") }
+    guard earliest <= tail else { throw fault("earliest offset beyond the tail") }
     let epoch = Epoch(try varint())
     let lastTimestamp = try time()
     let position = try number()
@@ -186,15 +186,15 @@ private struct StateReader: FormatReader {
     let entries = try entries()
     if let last = entries.last {
       guard last.position <= position, last.offset < tail, last.sequence <= sequence else {
-        throw fault("an index that goes on behind the tail")
+        throw fault("index extends beyond the tail")
       }
     }
     guard entries.isEmpty == (earliest == tail), (entries.first?.offset ?? earliest) <= earliest
-    else { throw fault("an index that begins too late") }
+    else { throw fault("index starts after the earliest offset") }
     var void: [UInt64] = []
     for _ in 0..<(try count()) { void.append(try varint()) }
     let stamps = try stamps()
-    guard self.position == bytes.count else { throw fault("more than there should be") }
+    guard self.position == bytes.count else { throw fault("unexpected trailing bytes") }
     return ShardAccount(
       shard, sequence: sequence, epoch: epoch, earliest: earliest, tail: tail,
       lastTimestamp: lastTimestamp, position: position,
@@ -220,7 +220,7 @@ private struct StateReader: FormatReader {
     var last: UInt64 = 0
     for _ in 0..<(try count()) {
       let flags = try byte()
-      guard (1...3).contains(flags) else { throw fault("a stamp of nothing") }
+      guard (1...3).contains(flags) else { throw fault("invalid deduplication metadata flags") }
       last = try sum(last, try varint())
       let end = try sum(last, try varint())
       let timestamp = try time()
@@ -240,12 +240,12 @@ private struct StateReader: FormatReader {
 
   private func sum(_ left: UInt64, _ right: UInt64) throws(FormatFault) -> UInt64 {
     let (sum, overflow) = left.addingReportingOverflow(right)
-    guard !overflow, sum < 1 << 62 else { throw fault("a number too large") }
+    guard !overflow, sum < 1 << 62 else { throw fault("number out of range") }
     return sum
   }
 
   private mutating func integer() throws(FormatFault) -> UInt64 {
-    guard bytes.count - position >= 8 else { throw fault("cut off") }
+    guard bytes.count - position >= 8 else { throw fault("truncated data") }
     defer { position += 8 }
     return UInt64(littleEndian: bytes.loadUnaligned(fromByteOffset: position, as: UInt64.self))
   }
