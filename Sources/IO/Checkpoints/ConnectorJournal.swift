@@ -134,7 +134,8 @@ extension ConnectorJournal.Entry {
         guard CheckpointNote.generation(ofUnreadable: document) >= generation else { return }
         damage = .damaged(
           file: "shard \(header.shard)", position: Int(clamping: header.baseOffset.rawValue),
-          "a connector's checkpoint that this version cannot read; to reset it begins anew")
+          "this version cannot read the connector's checkpoint; reset the connector to start from "
+            + "the beginning")
         return
       }
       if note.part == nil { damage = nil }

@@ -12,8 +12,9 @@ public enum VaultFault: Error, Equatable, Sendable, CustomStringConvertible {
   public var description: String {
     switch self {
     case .otherKey(let sealed, let here):
-      "it was sealed with key \(sealed), and the key here is \(here): put the key file back"
-    case .damaged: "it is damaged, or another connector's: give the configuration again"
+      "it was encrypted with key \(sealed), but this server has key \(here); restore the original "
+        + "key file"
+    case .damaged: "it is corrupt or belongs to another connector; submit the configuration again"
     }
   }
 }
@@ -121,7 +122,7 @@ public struct VaultKeyFault: Error, Equatable, Sendable, CustomStringConvertible
 extension ConfigurationVault {
   private static let keyFileBytesMax = 4096
   private static let keyFileHead =
-    "# Connectors' configurations are sealed with this key. Keep a copy: they are lost without.\n"
+    "# This key encrypts connector configurations. Back it up: they cannot be read without it.\n"
 
   /// With the key in the file at `path`, which is made if it is not there.
   public init(keyFile path: String) throws(VaultKeyFault) {
@@ -135,10 +136,10 @@ extension ConfigurationVault {
     guard lines.count == 1, let key = Base64.decode(lines[0].text), key.count == AES256GCM.keyBytes
     else {
       throw VaultKeyFault(
-        reason: "\(path) is damaged: it should hold one line, base64 of 32 bytes",
+        reason: "\(path) is corrupt: it must contain one line with 32 bytes in base64",
         remedy: """
-          Put it back from a copy. If there is none, remove the file: a new key is made, and every \
-          connector needs its configuration again.
+          Restore the file from a backup. If there is no backup, delete the file. The server then \
+          creates a new key, and you must submit every connector's configuration again.
           """)
     }
     self.init(key: key)
@@ -171,13 +172,13 @@ extension VaultKeyFault {
     switch fault {
     case .exposed(let mode):
       reason =
-        "\(path) can be read or written by others than its owner (0\(String(mode, radix: 8)))"
-      remedy = "Keep it to its owner: chmod 600 \(path)"
+        "\(path) is accessible to users other than its owner (mode 0\(String(mode, radix: 8)))"
+      remedy = "Restrict its permissions: chmod 600 \(path)"
     case .file(.system(let operation, let code)):
       reason = "\(path) cannot be used: \(operation): \(String(cString: strerror(code)))"
-      remedy = "Check the path, and who may read and write there."
+      remedy = "Check the path and its read and write permissions."
     case .file(.tooLarge):
-      reason = "\(path) is larger than any file of a key"
+      reason = "\(path) is too large to be a key file"
       remedy = "Check the path."
     }
   }

@@ -102,7 +102,9 @@ final class ConnectorProcess {
     if plan.limits.processors != nil, case .command = plan.program {
       eventLoop.assumeIsolated().execute {
         self.client?.process(
-          self, complains: "the limit on processors holds for images only: this program has none")
+          self,
+          complains:
+            "the processors limit applies only to container images and is ignored for this command")
       }
     }
   }
@@ -418,14 +420,14 @@ struct GuardStart {
 
   private static func pipe() throws(SystemFault) -> (read: CInt, write: CInt) {
     var ends: [CInt] = [-1, -1]
-    guard Glibc.pipe(&ends) == 0 else { throw SystemFault("make a pipe") }
+    guard Glibc.pipe(&ends) == 0 else { throw SystemFault("create a pipe") }
     return try raised(ends)
   }
 
   private static func socketPair() throws(SystemFault) -> (CInt, CInt) {
     var ends: [CInt] = [-1, -1]
     guard socketpair(AF_UNIX, CInt(SOCK_STREAM.rawValue), 0, &ends) == 0 else {
-      throw SystemFault("make a socket for the guard")
+      throw SystemFault("create a socket for the guard process")
     }
     return try raised(ends)
   }

@@ -29,7 +29,7 @@ public struct ProcessGuard {
   /// - Parameter settled: called once the program was started, for nothing much will happen from then on.
   public static func run(folder: String, settled: () -> Void) -> Never {
     guard isOurs(folder) else {
-      let words = "millrace guard is started by the server only\n"
+      let words = "millrace guard is an internal command that only the server can start\n"
       _ = write(2, words, words.utf8.count)
       _exit(64)
     }

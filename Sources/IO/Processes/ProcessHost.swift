@@ -67,7 +67,7 @@ public struct ProcessHost: Sendable {
       // around keeps others of this machine out.
       let files = folder.path + "/files"
       guard mkdir(files, 0o755) == 0, chmod(files, 0o755) == 0 else {
-        throw SystemFault("make \(files)")
+        throw SystemFault("create \(files)")
       }
       let arguments = try Self.arguments(plan, filesIn: files, seenAs: "/millrace", mode: 0o666)
       let name = String(folder.path[folder.path.index(after: folder.path.lastIndex(of: "/")!)...])
@@ -82,7 +82,8 @@ public struct ProcessHost: Sendable {
     }
     order.environment = environment.sorted { $0.key < $1.key }.map { "\($0.key)=\($0.value)" }
     guard (order.command + order.environment).allSatisfy({ !$0.utf8.contains(0) }) else {
-      throw SystemFault("pass on an argument or a variable that holds a zero byte", code: EINVAL)
+      throw SystemFault(
+        "pass an argument or environment variable that contains a NUL byte", code: EINVAL)
     }
     return order
   }
@@ -203,7 +204,7 @@ struct RunFolder {
   init(in parent: String) throws(SystemFault) {
     while true {
       var template = Array("\(parent)/\(Self.prefix)XXXXXX".utf8CString)
-      guard mkdtemp(&template) != nil else { throw SystemFault("make a folder in \(parent)") }
+      guard mkdtemp(&template) != nil else { throw SystemFault("create a directory in \(parent)") }
       let path = Self.absolute(
         template.withUnsafeBufferPointer { String(cString: $0.baseAddress!) })
       let lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
@@ -234,10 +235,10 @@ struct RunFolder {
     _ contents: ByteBuffer, to path: String, mode: mode_t
   ) throws(SystemFault) {
     let file = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode)
-    guard file >= 0 else { throw SystemFault("make \(path)") }
+    guard file >= 0 else { throw SystemFault("create \(path)") }
     defer { close(file) }
     // The server's umask keeps others out.
-    guard fchmod(file, mode) == 0 else { throw SystemFault("make \(path)") }
+    guard fchmod(file, mode) == 0 else { throw SystemFault("create \(path)") }
     var rest = contents
     while rest.readableBytes > 0 {
       let count = rest.withUnsafeReadableBytes { Glibc.write(file, $0.baseAddress, $0.count) }

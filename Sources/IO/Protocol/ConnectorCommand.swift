@@ -88,8 +88,8 @@ struct ConfiguredCatalog: Equatable {
       let names = streams.prefix(20).map(\.name.description).joined(separator: ", ")
       throw CatalogMismatch(
         description: found.isEmpty
-          ? "The source has no stream \(wanted.name). It has: \(names)."
-          : "Several namespaces have a stream \(wanted.name): give its namespace.")
+          ? "The source has no stream \(wanted.name). Available streams: \(names)."
+          : "The stream \(wanted.name) exists in several namespaces. Specify its namespace.")
     }
   }
 
@@ -109,8 +109,8 @@ struct ConfiguredCatalog: Equatable {
       ?? (supported.contains("incremental") && hasCursor ? .incremental : .fullRefresh)
     guard supported.isEmpty || supported.contains(mode.rawValue) else {
       throw CatalogMismatch(
-        description: "The stream \(name) cannot be synced as \(mode.rawValue); "
-          + "it can as \(supported.joined(separator: " or ")).")
+        description: "The stream \(name) does not support the sync mode \(mode.rawValue). Use "
+          + "\(supported.joined(separator: " or ")).")
     }
     if mode == .fullRefresh { wholeStreams.insert(name) }
     let key = wanted.primaryKey ?? stream["source_defined_primary_key"]?.asPaths ?? []

@@ -42,7 +42,7 @@ extension ConnectorFault {
   init(trace error: JSONValue) {
     let kind = error["failure_type"]?.asString.flatMap { Kind(rawValue: $0) } ?? .system
     let message = error["message"]?.asString ?? error["internal_message"]?.asString
-    self.init(kind, message ?? "The connector failed without saying why.")
+    self.init(kind, message ?? "The connector failed without an error message.")
   }
 
   /// All that such an error says, for the log.
@@ -63,16 +63,17 @@ extension ConnectorFault {
     switch end.cause {
     case .exited(let code):
       self.init(
-        .system, "The connector ended with exit code \(code) and no word why; see its logs.")
+        .system, "The connector exited with code \(code) without an error message. Check its logs.")
     case .signalled(let signal):
-      self.init(.system, "The connector was ended by signal \(signal).")
+      self.init(.system, "The connector was terminated by signal \(signal).")
     // It may have lacked memory or descriptors, so it is worth another try.
     case .notStarted(let reason): self.init(.system, reason)
     case .overLimit(let limit):
-      self.init(.system, "The connector went over its limit of \(limit) and was ended.")
+      self.init(.system, "The connector exceeded its \(limit) limit and was terminated.")
     case .lineTooLong:
       let mebibytes = ProcessPlan.lineBytesMaxDefault >> 20
-      self.init(.system, "The connector wrote a line of over \(mebibytes) MiB and was ended.")
+      self.init(
+        .system, "The connector wrote a line longer than \(mebibytes) MiB and was terminated.")
     }
   }
 }

@@ -256,8 +256,8 @@ struct LostMessage: Error, Equatable, CustomStringConvertible {
   var reason: String
 
   var description: String {
-    "Line \(line) of the source's output was meant as a record or a state and cannot be read: "
-      + "\(reason). A message is JSON in UTF-8, on a line of its own."
+    "Line \(line) of the source's output looks like a record or state message but cannot be "
+      + "parsed: \(reason). Each message must be UTF-8 JSON on its own line."
   }
 }
 
@@ -283,7 +283,7 @@ struct SourceOutput {
   /// - Parameter isUnended: its last line lacks the line break: whoever wrote it was ended meanwhile.
   mutating func end(isUnended: Bool, _ say: Say) throws(LostMessage) {
     guard let torn else { return }
-    try giveUp(isUnended && torn.lines == 1 ? nil : "it has no end", say)
+    try giveUp(isUnended && torn.lines == 1 ? nil : "the message is incomplete", say)
   }
 
   private mutating func readOdd(
@@ -294,12 +294,13 @@ struct SourceOutput {
         torn?.add(line)
         return try settle(say)
       }
-      try giveUp("it has no end before line \(self.line), which is another message", say)
+      try giveUp(
+        "the message is still incomplete when another one starts on line \(self.line)", say)
     }
     guard case .other(_?) = read else { return say(read, line) }
     if LooseJSON.isWide(line) {
       say(.other(nil), line)
-      throw LostMessage(line: self.line, reason: "it is UTF-16")
+      throw LostMessage(line: self.line, reason: "the line is encoded as UTF-16")
     }
     guard let text = LooseJSON.message(in: line) else { return say(read, line) }
     torn = TornMessage(text, line: self.line)
@@ -320,7 +321,7 @@ struct SourceOutput {
     guard let torn else { return }
     guard !torn.isOpen else {
       if torn.text.readableBytes <= ProcessPlan.lineBytesMaxDefault { return }
-      return try giveUp("it has no end", say)
+      return try giveUp("the message is incomplete", say)
     }
     let text: ByteBuffer
     do throws(JSONFault) {

@@ -47,8 +47,8 @@ extension ConnectorFault {
   /// To take it for none would give everything a second time.
   static let unreadablePlace = ConnectorFault(
     .configuration,
-    "The checkpoint is there, and this version cannot read it. Go on with the version that wrote "
-      + "it, or reset the connector, which begins anew.")
+    "This version cannot read the connector's checkpoint. Run the version that wrote it, or reset "
+      + "the connector to start from the beginning.")
 }
 
 extension CheckpointFailure {
@@ -61,13 +61,13 @@ extension CheckpointFailure {
       .failed(
         ConnectorFault(
           .configuration,
-          "A stream that the connector uses was deleted; a new one of its name is another. "
-            + "Delete the connector and make it again."))
+          "A stream that the connector uses was deleted. A new stream with the same name is a "
+            + "different stream, so delete and recreate the connector."))
     case .append(.tooLarge(let bytes, let bytesMax)):
       .failed(
         ConnectorFault(
           .configuration,
-          "A record of \(bytes) bytes is larger than any that can be kept, \(bytesMax)."))
+          "A record of \(bytes) bytes exceeds the limit of \(bytesMax) bytes."))
     case .append(let error):
       .failed(ConnectorFault(.transient, "Records could not be appended: \(error)."))
     case .read(let error):
@@ -76,8 +76,8 @@ extension CheckpointFailure {
       .failed(
         ConnectorFault(
           .transient,
-          "Shard \(shard) of the stream ends at \(tail) and was read up to \(place): it has lost "
-            + "its last records."))
+          "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
+            + "\(tail), but was already read up to \(place)."))
     }
   }
 }

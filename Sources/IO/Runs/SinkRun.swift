@@ -155,8 +155,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
       case .gap(let shard, let lost):
         client.run(
           logs: .warn,
-          "Retention was quicker: records \(lost.lowerBound) to \(lost.upperBound) of shard "
-            + "\(shard) were gone before they were read.")
+          "Records \(lost.lowerBound) to \(lost.upperBound) of shard \(shard) were removed by "
+            + "retention before they were read.")
       case .level:
         isLevel = true
         feed.wait { [self] in
@@ -197,8 +197,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
     isOutgrown = !isReplacing
     client.run(
       logs: .info,
-      "A record has something that the schema lacks. The program ends in order; another gets a "
-        + "wider schema.")
+      "A record does not fit the current schema. The destination will stop cleanly and restart "
+        + "with an extended schema.")
     finish()
   }
 
@@ -248,7 +248,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
       services.clock.monotonic - lastMoved > Self.silenceMax
     else { return }
     fault = ConnectorFault(
-      .transient, "The destination said and took nothing for 15 minutes.")
+      .transient, "The destination produced no output and read no input for 15 minutes.")
     process.stop()
   }
 

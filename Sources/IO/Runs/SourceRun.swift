@@ -106,14 +106,15 @@ final class SourceRun: ConnectorRun, ProcessClient {
     switch read {
     case .record(let record):
       if !batches.add(record) {
-        client.runSentInvalidLine("a record of \(record.stream), which was not asked for")
+        client.runSentInvalidLine(
+          "ignored a record of stream \(record.stream), which was not requested")
       }
     case .state(let state):
       guard SourceStates.canBeKept(state) else {
         fault = ConnectorFault(
           .configuration,
-          "The source's state is nested too deep to be read again; with what stands around it "
-            + "\(JSONScanner.depthMax) levels are possible.")
+          "The source's state is nested too deeply to be stored. The limit is "
+            + "\(JSONScanner.depthMax) levels, including the enclosing checkpoint.")
         return process.stop()
       }
       states.apply(state)
@@ -138,8 +139,8 @@ final class SourceRun: ConnectorRun, ProcessClient {
       isAtLeastOnce = true
       client.run(
         logs: .warn,
-        "More than \(Self.uncoveredBytesMax >> 20) MiB came without a state. They are appended "
-          + "now; if the run fails they will come again.")
+        "The source sent more than \(Self.uncoveredBytesMax >> 20) MiB of records without a state "
+          + "message. They are being appended now, and will be duplicated if the run fails.")
     }
     writer.commit(batches.takeAll(), states.array)
   }
@@ -157,7 +158,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
       let run = run.value
       guard !run.hasEnded else { return }
       if !run.isReadingPaused, run.services.clock.monotonic - run.lastHeard > Self.silenceMax {
-        run.fault = ConnectorFault(.transient, "The source said nothing for 15 minutes.")
+        run.fault = ConnectorFault(.transient, "The source produced no output for 15 minutes.")
         run.process?.stop()
       } else {
         run.watchSilence()

@@ -191,7 +191,8 @@ extension Connectors {
             let old = try vault.config(of: connector, settings)
             guard let new = try? specification.unmasked(old.merging(patch), keeping: old) else {
               throw .invalid(
-                field: "config", reason: "a secret is ****, and there is none to keep.")
+                field: "config",
+                reason: "a secret is set to ****, but there is no existing secret to keep.")
             }
             if new != old {
               settings.sealedConfig = vault.seal(

@@ -143,7 +143,7 @@ final class ConnectorPrograms: Sendable {
         result.flatMap { message in
           let status = message["connectionStatus"]
           if status?["status"]?.asString == "SUCCEEDED" { return .success(()) }
-          let reason = status?["message"]?.asString ?? "The connector does not say why."
+          let reason = status?["message"]?.asString ?? "The connector did not give a reason."
           return .failure(ConnectorFault(.configuration, asked.value.scrubber.scrub(reason)))
         })
     }
@@ -228,13 +228,13 @@ private final class MessageListener {
     guard case .ended(let end) = end else {
       return .failure(
         ConnectorFault(
-          .transient, "The connector gave no answer within \(DurationText.format(time))."))
+          .transient, "The connector did not respond within \(DurationText.format(time))."))
     }
     var fault = ConnectorFault(end)
     if case .exited = end.cause {
       fault.message =
-        "The connector gave no \(wanted)"
-        + (lastLine.isEmpty ? "." : "; its last line was: \(lastLine)")
+        "The connector exited without sending a \(wanted) message"
+        + (lastLine.isEmpty ? "." : "; its last output line was: \(lastLine)")
     }
     return .failure(fault)
   }

@@ -73,7 +73,7 @@ final class ConnectorRunner {
           ConnectorFault(.transient, "The checkpoint could not be read: \(error)."), runner.now
         )
         runner.services.logger.error(
-          "a connector's journal cannot be read; it is tried again",
+          "could not read a connector's journal; retrying",
           metadata: ["connector": "\(runner.connector.name)", "error": "\(error)"])
         runner.timer = runner.place.executor.schedule(after: .seconds(5)) {
           confined.value.start()
@@ -319,7 +319,8 @@ final class ConnectorRunner {
       opened, routes, states, isRepeating: isRepeating == true, runServices, client: self)
     self.run = run
     log.write(
-      .info, opened.place == nil ? "Reading from the beginning." : "Going on from the last state.")
+      .info,
+      opened.place == nil ? "Reading from the beginning." : "Resuming from the last saved state.")
     run.start(
       ProcessPlan(
         type,
@@ -356,8 +357,9 @@ final class ConnectorRunner {
     for (shard, was) in lost {
       log.write(
         .warn,
-        "Shard \(shard) of the stream ends at \(stream.shards[shard].tail) and was read up to "
-          + "\(was): it has lost its last records. Going on from its end.")
+        "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
+          + "\(stream.shards[shard].tail), but was already read up to \(was). Resuming from the "
+          + "end of the shard.")
     }
     let start =
       place.stream
@@ -463,7 +465,7 @@ extension ConnectorRunner: RunClient {
       log.write(.error, message)
       services.totals.countFailure()
       services.logger.warning(
-        "a connector's run failed",
+        "a connector run failed",
         metadata: ["connector": "\(connector.name)", "error": "\(message)"])
     } else {
       hidden = end
@@ -472,8 +474,8 @@ extension ConnectorRunner: RunClient {
       let pause = DurationText.format(Schedule.repeatingPause)
       log.write(
         .info,
-        "Some streams are read whole by each run, so the next one begins in \(pause). A schedule "
-          + "such as \"every 10m\" says otherwise.")
+        "Some streams are read in full on every run, so the next run starts in \(pause). To change "
+          + "this interval, set a schedule such as \"every 10m\".")
     }
     let actions =
       life?.ended(hidden, isRepeating: isRepeating == true, now: now, random: &random) ?? []
@@ -546,7 +548,9 @@ final class ConnectorLog {
   private func flush() {
     guard !isWriting else { return }
     if leftOut > 0 {
-      append(.warn, "\(leftOut) lines were left out: they came faster than a log is written.")
+      append(
+        .warn,
+        "\(leftOut) log lines were dropped because they arrived faster than they could be written.")
       leftOut = 0
     }
     guard var full = builder else {

@@ -271,7 +271,8 @@ extension ConnectorFields {
     throw .invalid(
       field: field,
       reason: kind == .source
-        ? "a source has streams, each with its own settings." : "a destination has one stream.")
+        ? "this field applies only to destinations. Configure a source in streams."
+        : "this field applies only to sources. A destination reads one stream.")
   }
 
   /// The fields present here that `settings` has otherwise, but for the configuration.

@@ -91,7 +91,7 @@ public struct ConnectorTypes: Sendable {
       TypeFault(
         file: directory, field: nil,
         reason: "the directory cannot be read: \(String(cString: strerror(code)))",
-        remedy: "Check the path and who may read there.")
+        remedy: "Check the path and its read permissions.")
     ])
   }
 }
@@ -162,7 +162,7 @@ struct ProgramSearch {
       let path = "\(place)/\(name)"
       if Self.fault(of: path) == nil { return .program(path: path) }
     }
-    return .nothing(reason: "there is no program \(name) in PATH, which is \"\(searchPath)\"")
+    return .nothing(reason: "the program \(name) was not found in PATH (\"\(searchPath)\")")
   }
 
   private static func fault(of path: String) -> String? {
@@ -170,8 +170,8 @@ struct ProgramSearch {
     guard stat(path, &status) == 0 else {
       return "cannot be found: \(String(cString: strerror(errno)))"
     }
-    guard status.st_mode & S_IFMT == S_IFREG else { return "is not a program's file" }
-    return access(path, X_OK) == 0 ? nil : "may not be run by this user"
+    guard status.st_mode & S_IFMT == S_IFREG else { return "is not a regular file" }
+    return access(path, X_OK) == 0 ? nil : "is not executable by this user"
   }
 }
 
@@ -246,7 +246,8 @@ struct TypeFileReader {
   /// nil: `faults` say why.
   mutating func read(name: String) -> ConnectorType? {
     if !ResourceName.isValid(name) {
-      refuse(nil, "\(name) is no name for a type", "\(ResourceName.rule) Rename the file.")
+      refuse(
+        nil, "\(name) is not a valid connector type name", "\(ResourceName.rule) Rename the file.")
     }
     guard let document = document() else { return nil }
     refuseUnknown(in: document, at: "", known: Self.fields)
@@ -270,15 +271,15 @@ struct TypeFileReader {
   private mutating func refuseUnknown(in object: JSONObject, at parent: String, known: [String]) {
     for name in object.names where !known.contains(name) {
       refuse(
-        "\(parent)\(JSONPointer(tokens: [name]))", "there is no such field",
-        "Fields here are \(known.joined(separator: ", ")).")
+        "\(parent)\(JSONPointer(tokens: [name]))", "unknown field",
+        "Valid fields: \(known.joined(separator: ", ")).")
     }
   }
 
   // MARK: Fields
 
   private mutating func document() -> JSONObject? {
-    let remedy = #"Write one object, as in {"command": ["/opt/faker/bin/source-faker"]}."#
+    let remedy = #"Write one JSON object, such as {"command": ["/opt/faker/bin/source-faker"]}."#
     let bytes: [UInt8]
     do throws(FileFault) {
       bytes = try SmallFile.read(file, bytesMax: Self.bytesMax)
@@ -286,23 +287,23 @@ struct TypeFileReader {
       switch error {
       case .system(_, let code):
         refuse(
-          nil, "it cannot be read: \(String(cString: strerror(code)))",
-          "Check who may read the file.")
-      case .tooLarge: refuse(nil, "it is larger than any type's file", remedy)
+          nil, "the file cannot be read: \(String(cString: strerror(code)))",
+          "Check the file's read permissions.")
+      case .tooLarge: refuse(nil, "the file is too large to be a connector type definition", remedy)
       }
       return nil
     }
     guard String(validating: bytes, as: UTF8.self) != nil else {
-      refuse(nil, "it is not UTF-8 text", "Save it as UTF-8.")
+      refuse(nil, "the file is not valid UTF-8", "Save it as UTF-8.")
       return nil
     }
     do throws(JSONFault) {
       let text = bytes.dropFirst(UTF8Check.markLength(bytes))
       let value = try JSONValue.parse(ByteBuffer(bytes: text))
       if case .object(let object) = value { return object }
-      refuse(nil, "it is not a JSON object", remedy)
+      refuse(nil, "the file does not contain a JSON object", remedy)
     } catch {
-      refuse(nil, "it is not JSON: \(error.reason) at byte \(error.position)", remedy)
+      refuse(nil, "the file is not valid JSON: \(error.reason) at byte \(error.position)", remedy)
     }
     return nil
   }
@@ -312,13 +313,14 @@ struct TypeFileReader {
     let kinds = ConnectorType.Kind.allCases
     if let value = document["kind"] {
       if let kind = value.asString.flatMap(ConnectorType.Kind.init) { return kind }
-      refuse("/kind", "\(value.text()) is no kind", "Say \"source\" or \"destination\".")
+      refuse("/kind", "\(value.text()) is not a valid kind", "Use \"source\" or \"destination\".")
     } else if let kind = kinds.first(where: { name.hasPrefix($0.rawValue + "-") }) {
       return kind
     } else {
       refuse(
-        nil, "nothing says whether \(name) is a source or a destination",
-        #"Add "kind": "source" or "kind": "destination", or begin the file's name with it."#)
+        nil, "cannot determine whether \(name) is a source or a destination",
+        "Add \"kind\": \"source\" or \"kind\": \"destination\", or start the file name with "
+          + "source- or destination-.")
     }
     return nil
   }
@@ -327,15 +329,16 @@ struct TypeFileReader {
     switch (document["command"], document["image"]) {
     case (let command?, nil):
       if document["runtime"] != nil {
-        refuse("/runtime", "a command has no runtime", "Leave it out.")
+        refuse(
+          "/runtime", "runtime applies only to an image, not to a command", "Remove the field.")
       }
       return self.command(command)
     case (nil, let image?):
       return self.image(image, runtime: document["runtime"] ?? "docker")
     case (nil, nil):
-      refuse(nil, "it names no program", #"Give "command" or "image"."#)
+      refuse(nil, "no program is specified", #"Set "command" or "image"."#)
     case (_?, _?):
-      refuse("/image", "there is a command too", "Give one of them.")
+      refuse("/image", "image cannot be combined with command", "Set only one of them.")
     }
     return nil
   }
@@ -346,8 +349,8 @@ struct TypeFileReader {
       words.allSatisfy(Self.isText)
     else {
       refuse(
-        "/command", "\(value.text()) is no command",
-        #"Write the program and its arguments as strings, as in ["/opt/faker/bin/source-faker"]."#)
+        "/command", "\(value.text()) is not a valid command",
+        #"Use an array of the program and its arguments, such as ["/opt/faker/bin/source-faker"]."#)
       return nil
     }
     guard let path = path(of: name, at: "/command/0") else { return nil }
@@ -358,11 +361,12 @@ struct TypeFileReader {
     let image = value.asString.flatMap { Self.isWord($0) && !$0.hasPrefix("-") ? $0 : nil }
     if image == nil {
       refuse(
-        "/image", "\(value.text()) is no image",
-        #"Write its name, as in "airbyte/source-faker:7.2.1"."#)
+        "/image", "\(value.text()) is not a valid image name",
+        #"Use a name such as "airbyte/source-faker:7.2.1"."#)
     }
     guard let name = runtime.asString, Self.isWord(name) else {
-      refuse("/runtime", "\(runtime.text()) is no program", #"Say "docker" or "podman"."#)
+      refuse(
+        "/runtime", "\(runtime.text()) is not a valid program name", #"Use "docker" or "podman"."#)
       return nil
     }
     guard let path = path(of: name, at: "/runtime"), let image else { return nil }
@@ -373,7 +377,9 @@ struct TypeFileReader {
     switch programs.find(name) {
     case .program(let path): return path
     case .nothing(let reason):
-      refuse(field, reason, "Install it, or give the path of a program that this user may run.")
+      refuse(
+        field, reason, "Install the program, or specify the path of one that this user can execute."
+      )
       return nil
     }
   }
@@ -384,9 +390,11 @@ struct TypeFileReader {
 
   private mutating func environment(_ document: JSONObject) -> [(name: String, value: String)] {
     guard let value = document["environment"] else { return [] }
-    let example = #"as in {"DO_NOT_TRACK": "1"}."#
+    let example = #"such as {"DO_NOT_TRACK": "1"}."#
     guard case .object(let variables) = value else {
-      refuse("/environment", "it is not an object", "Write variables and their texts, \(example)")
+      refuse(
+        "/environment", "the value is not an object",
+        "Use an object of variable names and string values, \(example)")
       return []
     }
     return variables.compactMap { name, value in
@@ -394,8 +402,9 @@ struct TypeFileReader {
         return (name, text)
       }
       refuse(
-        "/environment\(JSONPointer(tokens: [name]))", "it is not a variable with a text",
-        "Write it \(example)")
+        "/environment\(JSONPointer(tokens: [name]))",
+        "the variable name is invalid or its value is not a valid string",
+        "Use a name and a string value, \(example)")
       return nil
     }
   }
@@ -404,16 +413,18 @@ struct TypeFileReader {
     var limits = ProcessLimits()
     guard let value = document["limits"] else { return limits }
     guard case .object(let fields) = value else {
-      refuse("/limits", "it is not an object", #"Write it as in {"memory_bytes": "2000000000"}."#)
+      refuse(
+        "/limits", "the value is not an object",
+        #"Use an object such as {"memory_bytes": "2000000000"}."#)
       return limits
     }
     refuseUnknown(in: fields, at: "/limits", known: Self.limitFields)
     limits.memoryBytes = limit(
-      fields, "memory_bytes", #"a decimal string above zero, as in "2000000000""#
+      fields, "memory_bytes", #"a positive decimal string, such as "2000000000""#
     ) { $0.asString.flatMap(Self.decimal) }
-    limits.processes = limit(fields, "processes", "a whole number above zero", Self.count)
-    limits.openFiles = limit(fields, "open_files", "a whole number above zero", Self.count)
-    limits.processors = limit(fields, "processors", "a number above zero, as in 1.5") {
+    limits.processes = limit(fields, "processes", "a positive integer", Self.count)
+    limits.openFiles = limit(fields, "open_files", "a positive integer", Self.count)
+    limits.processors = limit(fields, "processors", "a positive number, such as 1.5") {
       $0.asReal.flatMap { $0 > 0 ? $0 : nil }
     }
     return limits
@@ -424,7 +435,7 @@ struct TypeFileReader {
   ) -> Value? {
     guard let value = fields[name] else { return nil }
     if let limit = read(value) { return limit }
-    refuse("/limits/\(name)", "\(value.text()) is no limit", "Write \(wanted).")
+    refuse("/limits/\(name)", "\(value.text()) is not a valid limit", "Use \(wanted).")
     return nil
   }
 
@@ -439,14 +450,15 @@ struct TypeFileReader {
 
   private mutating func secretPaths(_ document: JSONObject) -> [JSONPointer] {
     guard let value = document["secret_paths"] else { return [] }
-    let remedy = #"Write JSON pointers, * for any member, as in ["/credentials/*/token"]."#
+    let remedy =
+      #"Use JSON pointers in which * matches any field, such as ["/credentials/*/token"]."#
     guard case .array(let elements) = value else {
-      refuse("/secret_paths", "it is not a list", remedy)
+      refuse("/secret_paths", "the value is not an array", remedy)
       return []
     }
     return elements.enumerated().compactMap { index, element in
       if let path = element.asString.flatMap({ JSONPointer($0) }) { return path }
-      refuse("/secret_paths/\(index)", "\(element.text()) is no JSON pointer", remedy)
+      refuse("/secret_paths/\(index)", "\(element.text()) is not a valid JSON pointer", remedy)
       return nil
     }
   }

@@ -61,7 +61,7 @@ public final class Connectors: Sendable {
   public func start() {
     for file in types.unread {
       services.logger.warning(
-        "a file among the connector types is not read: a type's file is called NAME.json",
+        "ignoring a file in the connector types directory because it is not named NAME.json",
         metadata: ["file": "\(file)"])
     }
     services.engine.watchConnectors { [weak self] before, now in
@@ -80,7 +80,7 @@ public final class Connectors: Sendable {
   private func update(_ connector: Connector) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {
       return services.logger.error(
-        "a connector's settings cannot be read; it does not run",
+        "could not read a connector's settings; the connector will not run",
         metadata: ["connector": "\(connector.name)"])
     }
     let slot = slots.withLock { slots in
@@ -203,7 +203,7 @@ struct ConnectorServices: Sendable {
     } reply: { [logger] result in
       guard case .failure(let error) = result else { return }
       logger.error(
-        "a connector's new configuration could not be kept",
+        "could not save a connector's updated configuration",
         metadata: ["connector": "\(connector.name)", "error": "\(error)"])
     }
   }
@@ -217,14 +217,15 @@ extension ConfigurationVault {
     do throws(VaultFault) {
       return try open(settings.sealedConfig, for: connector.name)
     } catch {
-      throw .failed("the connector's configuration cannot be opened: \(error)", applied: .no)
+      throw .failed("the connector's configuration cannot be decrypted: \(error)", applied: .no)
     }
   }
 }
 
 extension CatalogError {
   static let unreadableSettings = failed(
-    "its settings cannot be read: a later version wrote them, or they are damaged", applied: .no)
+    "the connector's settings cannot be read: they are corrupt or were written by a newer version",
+    applied: .no)
 }
 
 /// Configurations that programs renewed while clients asked them something, by what the clients had given. A token that
@@ -312,21 +313,22 @@ final class ConnectorTotals: Sendable {
       Double(counter.load(ordering: .relaxed))
     }
     return [
-      MetricSample("millrace_connectors", .gauge, "Connectors.", value: Double(connectors)),
       MetricSample(
-        "millrace_connector_records_total", .counter, "Records that connectors moved.",
+        "millrace_connectors", .gauge, "Number of connectors.", value: Double(connectors)),
+      MetricSample(
+        "millrace_connector_records_total", .counter, "Records transferred by connectors.",
         labels: [("direction", "in")], value: value(recordsIn)),
       MetricSample(
-        "millrace_connector_records_total", .counter, "Records that connectors moved.",
+        "millrace_connector_records_total", .counter, "Records transferred by connectors.",
         labels: [("direction", "out")], value: value(recordsOut)),
       MetricSample(
-        "millrace_connector_bytes_total", .counter, "Bytes of records that connectors moved.",
+        "millrace_connector_bytes_total", .counter, "Bytes of records transferred by connectors.",
         labels: [("direction", "in")], value: value(bytesIn)),
       MetricSample(
-        "millrace_connector_bytes_total", .counter, "Bytes of records that connectors moved.",
+        "millrace_connector_bytes_total", .counter, "Bytes of records transferred by connectors.",
         labels: [("direction", "out")], value: value(bytesOut)),
       MetricSample(
-        "millrace_connector_failures_total", .counter, "Runs that failed.",
+        "millrace_connector_failures_total", .counter, "Failed connector runs.",
         value: value(failures)),
     ]
   }
