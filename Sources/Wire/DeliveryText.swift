@@ -322,7 +322,7 @@ public enum StructuredEvent {
     var seen: Set<String> = []
     let isObject = try JSONScanner.forEachMember(in: event) { name, range throws(Fault) in
       guard seen.insert(name).inserted else {
-        throw Fault(member: name, reason: "comes more than once")
+        throw Fault(member: name, reason: "appears more than once")
       }
       let value = UnsafeRawBufferPointer(rebasing: event[range])
       let isText = value[0] == UInt8(ascii: "\"")
@@ -334,7 +334,7 @@ public enum StructuredEvent {
           return true
         }
         guard isText, value.count > 2 else {
-          throw Fault(member: name, reason: "must be a string that is not empty")
+          throw Fault(member: name, reason: "must be a non-empty string")
         }
         if name == "partitionkey" { key = JSONScanner.unescaped(value) }
         if name == "specversion", JSONScanner.text(of: value) != "1.0" {
@@ -350,7 +350,7 @@ public enum StructuredEvent {
       throw Fault(member: name, reason: "is missing")
     }
     guard !seen.contains("data") || !seen.contains("data_base64") else {
-      throw Fault(member: "data_base64", reason: "excludes data")
+      throw Fault(member: "data_base64", reason: "cannot be combined with data")
     }
     return key
   }

@@ -181,12 +181,12 @@ public enum FrameDamage: Error, Equatable, Sendable, CustomStringConvertible {
 
   public var description: String {
     switch self {
-    case .cutOff(let have, let need): "only \(have) of \(need) bytes are there"
-    case .magic: "no frame begins there"
-    case .length(let bytes): "a frame of \(bytes) bytes cannot be"
-    case .headerChecksum: "the checksum of its head does not match"
-    case .payloadChecksum: "the checksum of its records does not match"
-    case .field(let name): "its \(name) cannot be"
+    case .cutOff(let have, let need): "only \(have) of \(need) bytes are present"
+    case .magic: "no frame starts at this position"
+    case .length(let bytes): "invalid frame length of \(bytes) bytes"
+    case .headerChecksum: "frame header checksum mismatch"
+    case .payloadChecksum: "frame payload checksum mismatch"
+    case .field(let name): "invalid frame field: \(name)"
     }
   }
 }

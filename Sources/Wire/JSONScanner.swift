@@ -16,10 +16,10 @@ public struct JSONFault: Error, Equatable, Sendable, CustomStringConvertible {
 
   public var description: String { "\(reason) at byte \(position)" }
 
-  static let endsEarly = "the text ends too early"
+  static let endsEarly = "unexpected end of input"
   /// The value is cut short.
   public var isCutShort: Bool { reason == Self.endsEarly }
-  static let somethingFollows = "something follows the value"
+  static let somethingFollows = "unexpected data after the value"
   /// The value is whole, and there is more behind it.
   public var follows: Bool { reason == Self.somethingFollows }
 }
@@ -132,18 +132,18 @@ struct JSONScan {
     let reason =
       switch Reason(rawValue: ~failure & 15)! {
       case .ended: JSONFault.endsEarly
-      case .unexpected: "a value was expected"
-      case .word: "only true, false and null are words"
-      case .number: "not a JSON number"
-      case .control: "a control character in a string must be escaped"
-      case .utf8: "not UTF-8"
-      case .escape: "an unknown escape"
-      case .surrogate: "an escaped surrogate without its other half"
-      case .name: "a member's name was expected"
-      case .colon: "a colon was expected"
-      case .comma: "a comma or the end of the container was expected"
-      case .depth: "containers are nested more than \(JSONScanner.depthMax) deep"
-      case .lineBreak: "the line ends within the value"
+      case .unexpected: "expected a value"
+      case .word: "invalid literal; expected true, false or null"
+      case .number: "invalid number"
+      case .control: "unescaped control character in a string"
+      case .utf8: "invalid UTF-8"
+      case .escape: "invalid escape sequence"
+      case .surrogate: "unpaired surrogate escape"
+      case .name: "expected a field name"
+      case .colon: "expected a colon"
+      case .comma: "expected a comma or a closing bracket"
+      case .depth: "nesting exceeds \(JSONScanner.depthMax) levels"
+      case .lineBreak: "the line ends before the value is complete"
       }
     return JSONFault(position: ~failure >> 4 - start, reason: reason)
   }

@@ -42,7 +42,7 @@ public final class SignatureKey: Sendable {
   public init(secret: [UInt8]) throws(SignatureKeyFault) {
     // Everybody may know that one, and could sign with it.
     guard !Self.isPublicKey(secret) else {
-      throw SignatureKeyFault(reason: "is a public key: no secret")
+      throw SignatureKeyFault(reason: "is a public key, not a secret")
     }
     guard secret.count >= Self.secretBytesMin else {
       throw SignatureKeyFault(reason: "is shorter than \(Self.secretBytesMin) bytes")
@@ -67,14 +67,15 @@ public final class SignatureKey: Sendable {
       let bits = Int(EVP_PKEY_get_bits(pointer))
       guard Self.modulusBits.contains(bits) else {
         throw SignatureKeyFault(
-          reason: "is an RSA key of \(bits) bits; it has to have \(Self.modulusBits.lowerBound) to "
-            + "\(Self.modulusBits.upperBound)")
+          reason:
+            "is an RSA key of \(bits) bits; the size must be \(Self.modulusBits.lowerBound) to "
+            + "\(Self.modulusBits.upperBound) bits")
       }
     default:
       throw SignatureKeyFault(
-        reason: "is of a kind that is not taken here: Ed25519, P-256 and RSA are")
+        reason: "has an unsupported type; the supported types are Ed25519, P-256 and RSA")
     }
-    guard key.isSound else { throw SignatureKeyFault(reason: "has numbers that no key has") }
+    guard key.isSound else { throw SignatureKeyFault(reason: "has invalid parameters") }
     fingerprint = key.fingerprint
     check = .publicKey(key)
   }
@@ -184,20 +185,21 @@ extension SignatureKey {
     while let (kind, bytes) = nextBlock(source) {
       guard !kind.contains("PRIVATE") else {
         throw SignatureKeyFault(
-          reason: "holds a private key, which belongs to the signer alone; "
-            + "openssl pkey -in FILE -pubout gives the public one")
+          reason:
+            "contains a private key, which only the token issuer should have; extract the public "
+            + "key with openssl pkey -in FILE -pubout")
       }
       guard let key = publicKey(kind, bytes) else {
-        throw SignatureKeyFault(reason: "holds a \(kind) that cannot be read")
+        throw SignatureKeyFault(reason: "contains a \(kind) that cannot be parsed")
       }
       do throws(SignatureKeyFault) {
         keys.append(try SignatureKey(key, id: nil))
       } catch {
-        throw SignatureKeyFault(reason: "holds a key that \(error)")
+        throw SignatureKeyFault(reason: "contains a key that \(error)")
       }
     }
     guard ERR_GET_REASON(ERR_peek_last_error()) == PEM_R_NO_START_LINE else {
-      throw SignatureKeyFault(reason: "holds something that is not whole")
+      throw SignatureKeyFault(reason: "contains an incomplete or invalid PEM block")
     }
     return keys
   }
@@ -245,7 +247,7 @@ extension SignatureKey {
     set: JSONValue, skipsWeak: Bool
   ) throws(SignatureKeyFault) -> [SignatureKey] {
     let all = set["keys"]?.asArray ?? (set["kty"] == nil ? nil : [set])
-    guard let all else { throw SignatureKeyFault(reason: "is no set of JSON Web Keys") }
+    guard let all else { throw SignatureKeyFault(reason: "is not a JSON Web Key Set") }
     guard all.count <= setKeysMax else {
       throw SignatureKeyFault(reason: "has more than \(setKeysMax) keys")
     }
@@ -257,7 +259,7 @@ extension SignatureKey {
         made = try SignatureKey(pointer, id: key["kid"]?.asString)
       } catch {
         if skipsWeak { continue }
-        throw SignatureKeyFault(reason: "holds a key that \(error)")
+        throw SignatureKeyFault(reason: "contains a key that \(error)")
       }
       if key["alg"].map({ $0.asString.flatMap(SignatureAlgorithm.init(name:)) == made.algorithm })
         != false

@@ -77,14 +77,14 @@ extension FormatReader {
 
   @inlinable
   public mutating func byte() throws(FormatFault) -> UInt8 {
-    guard position < bytes.count else { throw fault("cut off") }
+    guard position < bytes.count else { throw fault("truncated data") }
     defer { position += 1 }
     return bytes[position]
   }
 
   @inlinable
   public mutating func varint() throws(FormatFault) -> UInt64 {
-    guard let value = Varint.read(bytes, at: &position) else { throw fault("not a number") }
+    guard let value = Varint.read(bytes, at: &position) else { throw fault("invalid varint") }
     return value
   }
 
@@ -92,7 +92,7 @@ extension FormatReader {
   @inlinable
   public mutating func number() throws(FormatFault) -> Int {
     let value = try varint()
-    guard value < 1 << 62 else { throw fault("a number too large") }
+    guard value < 1 << 62 else { throw fault("number out of range") }
     return Int(value)
   }
 
@@ -100,7 +100,7 @@ extension FormatReader {
   @inlinable
   public mutating func count() throws(FormatFault) -> Int {
     let value = try number()
-    guard value <= bytes.count - position else { throw fault("more announced than there is") }
+    guard value <= bytes.count - position else { throw fault("length exceeds the remaining data") }
     return value
   }
 
@@ -116,9 +116,9 @@ extension FormatReader {
 
   /// The next `length` bytes.
   public mutating func text(_ length: Int) throws(FormatFault) -> String {
-    guard length <= bytes.count - position else { throw fault("cut off") }
+    guard length <= bytes.count - position else { throw fault("truncated data") }
     let slice = UnsafeRawBufferPointer(rebasing: bytes[position..<(position + length)])
-    guard let text = String(validating: slice, as: UTF8.self) else { throw fault("not UTF-8") }
+    guard let text = String(validating: slice, as: UTF8.self) else { throw fault("invalid UTF-8") }
     position += length
     return text
   }
