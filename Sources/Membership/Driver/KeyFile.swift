@@ -16,12 +16,15 @@ public enum KeyFileFault: Error, Equatable, CustomStringConvertible {
     switch self {
     case .system(let operation, let code): "\(operation): \(String(cString: strerror(code)))"
     case .exposed(let mode):
-      "its mode is 0\(String(mode, radix: 8)), so others than its owner can get at the keys"
-    case .tooLarge: "it is larger than any file of keys"
+      "its mode is 0\(String(mode, radix: 8)), so users other than its owner can access the keys"
+    case .tooLarge: "the file is too large to be a key file"
     case .badLine(let number):
-      "line \(number) is not a key: a key is base64 of \(MemberKey.byteCount) bytes, 44 characters"
+      "line \(number) is not a valid key: expected \(MemberKey.byteCount) bytes in base64 (44 "
+        + "characters)"
     case .badCount(let keys):
-      keys == 0 ? "there is no key in it" : "there are \(keys) keys in it, or one of them twice"
+      keys == 0
+        ? "the file contains no keys"
+        : "the file contains too many keys or a duplicate key (\(keys) in total)"
     }
   }
 }

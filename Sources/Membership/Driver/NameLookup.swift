@@ -113,11 +113,11 @@ final class SeedNames {
       known[target] = endpoints
       if endpoints.isEmpty {
         logger.warning(
-          "the name is not known; it is looked up again until somebody is found there",
+          "could not resolve a join address; retrying until a member is found",
           metadata: ["join": "\(target)"])
       } else {
         logger.info(
-          "looked up",
+          "resolved a join address",
           metadata: ["join": "\(target)", "addresses": "\(endpoints.map(\.description))"])
         found(endpoints)
       }

@@ -16,7 +16,7 @@ public enum SnapshotFault: Error, Equatable, CustomStringConvertible {
     switch self {
     case .system(let operation, let code): "\(operation): \(String(cString: strerror(code)))"
     case .unreadable(let reason): reason
-    case .foreign(let id): "it is the state of member \(id)"
+    case .foreign(let id): "the file contains the state of member \(id)"
     }
   }
 }
@@ -47,7 +47,7 @@ public struct SnapshotFile: Sendable {
       switch error {
       case .system(_, ENOENT): return nil
       case .system(let operation, let code): throw .system(operation: operation, code: code)
-      case .tooLarge: throw .unreadable("it has more than \(Self.bytesMax) bytes")
+      case .tooLarge: throw .unreadable("the file is larger than \(Self.bytesMax) bytes")
       }
     }
     return try parse(bytes)
@@ -83,15 +83,15 @@ public struct SnapshotFile: Sendable {
     do throws(JSONFault) {
       json = try JSONValue.parse(ByteBuffer(bytes: bytes))
     } catch {
-      throw .unreadable("it is not JSON: \(error.reason) at byte \(error.position)")
+      throw .unreadable("the file is not valid JSON: \(error.reason) at byte \(error.position)")
     }
     guard json["version"]?.asInteger == 1 else {
-      throw .unreadable("it is not of version 1")
+      throw .unreadable("the file's format version is not 1")
     }
     guard let owner = json["id"]?.asString.flatMap({ MemberID($0) }),
       let generation = json["generation"]?.asInteger.flatMap({ UInt64(exactly: $0) }),
       let peers = json["peers"]?.asArray, let keys = json["keys"]?.asArray
-    else { throw .unreadable("a field is missing or of another type") }
+    else { throw .unreadable("a field is missing or has the wrong type") }
     guard owner == id else { throw .foreign(owner) }
     return Snapshot(
       generation: generation,
@@ -195,7 +195,7 @@ public final class SnapshotKeeper {
     if fault == nil, snapshot.generation >= written.generation { written = snapshot }
     if let fault, fault != lastFault {
       logger.error(
-        "the member's state cannot be kept; a restart will do without",
+        "could not save the member state; it will not be available after a restart",
         metadata: ["file": "\(gate.file.path)", "reason": "\(fault)"])
     }
     lastFault = fault
