@@ -5,87 +5,101 @@ import Wire
 
 struct AppendCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "append", abstract: "Append files, or what comes through a pipe, to a stream.",
+    commandName: "append", abstract: "Append records to a stream from files or standard input.",
     discussion: """
         millrace append orders orders.ndjson
         millrace append orders export.csv --key .customer
         millrace append orders 2026-*.json.gz
         tail -F app.log | millrace append logs --lines
 
-      What it takes: a JSON value a line, a JSON array, CSV and TSV with a header, lines of text \
-      (--lines); compressed by gzip or not; in UTF-8, UTF-16 or what --encoding names.
+      The input can be NDJSON (one JSON value per line), a JSON array, CSV or TSV with a header, \
+      or plain text (--lines). It may be compressed with gzip. UTF-8 and UTF-16 are detected \
+      automatically; use --encoding for other encodings.
 
-      Each record is appended once, whatever fails on the way. If an append of files breaks off, \
-      the same command goes on where it was.
+      Failed requests are retried and deduplicated, so each record is appended exactly once. If \
+      the command is interrupted while it appends files, run it again to resume.
 
-      In tables a cell that reads as a number becomes one (12.50), unless that would change it \
-      (007, more than 15 digits) or it may mean another one (1.200 between semicolons); --text \
-      keeps a column as text. Empty cells are null, empty rows are left out.
+      In CSV and TSV input, a numeric cell such as 12.50 becomes a JSON number. The cell stays a \
+      string if conversion would change it (007, or more than 15 digits) or if it is ambiguous \
+      (1.200 in a semicolon-separated file). Use --text to keep a whole column as strings. Empty \
+      cells become null, and empty rows are skipped.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "The stream.") var stream: String
-  @Argument(help: "What to append; - or none is standard input.", completion: .file())
+  @Argument(help: "Stream name.") var stream: String
+  @Argument(
+    help: "Files to append. Use - or omit this argument to read standard input.",
+    completion: .file())
   var files: [String] = []
 
   @Option(
     help: ArgumentHelp(
-      "Each record's key: a member, or a column. Equal keys keep their order.",
+      "JSON field or column to use as the record key. Records with the same key stay in order.",
       valueName: ".user.id"))
   var key: String?
   @Option(
     help: ArgumentHelp(
-      "ndjson, json, csv, tsv or lines [by the file's name and contents].", valueName: "FORMAT"))
+      """
+      Input format: ndjson, json, csv, tsv or lines. By default, the format is detected from the \
+      file name and contents.
+      """,
+      valueName: "FORMAT"))
   var format: InputFormat?
-  @Flag(help: "Each line of text is a record.") var lines = false
-  @Flag(help: "Make the stream if there is none, with one shard.") var create = false
-  @Flag(help: "Begin anew, though an earlier run broke off half way.") var restart = false
+  @Flag(help: "Append each line of text as one record.") var lines = false
+  @Flag(help: "Create the stream, with one shard, if it does not exist.") var create = false
+  @Flag(help: "Start from the beginning instead of resuming an interrupted run.") var restart =
+    false
   @Option(
     help: ArgumentHelp(
-      "How long to go on trying while the server is away.", valueName: "10m"))
+      "How long to keep retrying while the server is unavailable.", valueName: "10m"))
   var retryFor = "10m"
 
   @Option(
     help: ArgumentHelp(
-      "\(TextEncoding.names) [utf-8, or as the text says].",
+      "Input encoding: \(TextEncoding.names). By default, UTF-8 or UTF-16 is detected.",
       valueName: "NAME"))
   var encoding: String?
   @Option(
-    help: ArgumentHelp("Tables: what stands between cells [, ; tab or |].", valueName: "SIGN"))
+    help: ArgumentHelp(
+      "CSV/TSV: the field separator. By default, comma, semicolon, tab or | is detected.",
+      valueName: "CHAR"))
   var separator: String?
   @Option(
-    help: ArgumentHelp("Tables: names of the columns, if there is no header.", valueName: "A,B,…"))
+    help: ArgumentHelp("CSV/TSV: column names, for input that has no header.", valueName: "A,B,…"))
   var header: String?
-  @Option(help: ArgumentHelp("Tables: lines above the header to leave out.", valueName: "N"))
+  @Option(help: ArgumentHelp("CSV/TSV: number of lines to skip before the header.", valueName: "N"))
   var skip = 0
   @Option(
-    help: ArgumentHelp("Tables: columns that stay text; * is all.", valueName: "A,B,…"))
+    help: ArgumentHelp(
+      "CSV/TSV: columns to keep as strings. Use * for all columns.", valueName: "A,B,…"))
   var text: String?
-  @Flag(help: "Tables: 12,5 is a number.") var decimalComma = false
+  @Flag(help: "CSV/TSV: treat the comma as the decimal separator, as in 12,5.") var decimalComma =
+    false
 
-  @Flag(help: "Print the number of records as JSON.") var json = false
+  @Flag(help: "Print the number of appended records as JSON.") var json = false
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func validate() throws {
     if lines, format != nil, format != .lines {
-      throw ValidationError("--lines and --format say different things.")
+      throw ValidationError("--lines conflicts with --format. Use only one of them.")
     }
     if key != nil, lines || format == .lines {
-      throw ValidationError("--key finds nothing in lines of text.")
+      throw ValidationError(
+        "--key cannot be used with plain text lines, because they have no fields.")
     }
     if DurationText.parse(retryFor) == nil {
-      throw ValidationError("--retry-for is a duration such as 30s or 10m.")
+      throw ValidationError("--retry-for must be a duration such as 30s or 10m.")
     }
     if let encoding, TextEncoding(rawValue: encoding.lowercased()) == nil {
       throw ValidationError(
-        "--encoding is one of \(TextEncoding.names). "
-          + "For another one: iconv -f \(encoding) -t UTF-8 FILE | millrace append \(stream)")
+        "--encoding must be one of \(TextEncoding.names). Convert other encodings first: iconv "
+          + "-f \(encoding) -t UTF-8 FILE | millrace append \(stream)")
     }
     if let separator, Self.sign(separator) == nil {
-      throw ValidationError("--separator is one character, or tab.")
+      throw ValidationError("--separator must be a single ASCII character or the word `tab`.")
     }
-    if skip < 0 { throw ValidationError("--skip is a number of lines.") }
+    if skip < 0 { throw ValidationError("--skip must be 0 or greater.") }
   }
 
   private static func sign(_ text: String) -> UInt8? {
@@ -97,7 +111,7 @@ struct AppendCommand: ClientCommand {
     let paths = files.isEmpty ? ["-"] : files
     let sizes = try paths.map { path throws(Fault) in try Self.size(path) }
     if paths == ["-"], isatty(STDIN_FILENO) == 1 {
-      Terminal.error.write("millrace: type records, and Ctrl-D at the end\n")
+      Terminal.error.write("millrace: reading records from the terminal; press Ctrl-D to finish\n")
     }
     let client = Client(try place.server())
     let incarnation = try find(client)
@@ -124,7 +138,7 @@ struct AppendCommand: ClientCommand {
     var status = stat()
     guard (path == "-" ? fstat(STDIN_FILENO, &status) : stat(path, &status)) == 0 else {
       throw Fault(
-        "\(path) cannot be read: \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
+        "cannot read \(path): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
     }
     return status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
@@ -175,31 +189,36 @@ struct AppendCommand: ClientCommand {
     if restart || place.incarnation != incarnation || hasSentNothing { return resumption.forget() }
     guard place.options == fingerprint else {
       throw Fault(
-        "an earlier run, with other flags, broke off after "
+        "an earlier run with different options was interrupted after "
           + Words.count(place.start.records, "record"),
-        remedy: "The same flags go on there; --restart appends everything, those once more.")
+        remedy:
+          "Use the same options to resume. Or use --restart to append everything, which "
+          + "duplicates the records that were already appended.")
     }
     let late = resumption.age > .seconds(86_000) && !place.ends.isEmpty
     Terminal.error.write(
-      "millrace: going on behind record \(Words.number(place.start.records)), "
-        + "where the last run broke off"
-        + (late ? "; that was long ago, so the next few may come twice\n" : "\n"))
+      "millrace: resuming an interrupted run after record \(Words.number(place.start.records))"
+        + (late
+          ? "; that run is too old for deduplication, so the next few records may be duplicated\n"
+          : "\n"))
   }
 
   private func report(_ appender: Appender) {
     if appender.damagedLines > 0 {
       Terminal.error.write(
-        "millrace: \(Words.count(appender.damagedLines, "line")) held bytes that are not UTF-8; "
-          + "\u{fffd} stands for them\n")
+        "millrace: \(Words.count(appender.damagedLines, "line")) contained invalid UTF-8; the "
+          + "invalid bytes were replaced with \u{fffd}\n")
     }
     if appender.hasCommaNumbers {
       Terminal.error.write(
-        "millrace: cells such as 12,50 stayed text; --decimal-comma makes numbers of them\n")
+        "millrace: cells such as 12,50 were kept as strings; use --decimal-comma to convert them "
+          + "to numbers\n")
     }
     if let column = appender.mixedColumn {
       Terminal.error.write(
-        "millrace: the column \"\(Terminal.error.harmless(column))\" has numbers, and text such as "
-          + "007; --text '\(Terminal.error.harmless(column))' keeps all of it as text\n")
+        "millrace: column \"\(Terminal.error.harmless(column))\" contains both numbers and "
+          + "strings such as 007; use --text '\(Terminal.error.harmless(column))' to keep the "
+          + "whole column as strings\n")
     }
     if json {
       let counts: JSONValue = [

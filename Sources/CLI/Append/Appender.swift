@@ -147,7 +147,7 @@ final class Appender {
     if uploader.isIdle, uploader.failure == nil { save(batch.start) }
     Terminal.error.write(
       "millrace: interrupted: \(Words.count(appended, "record")) appended"
-        + (resumption == nil ? "\n" : "; the same command goes on there\n"))
+        + (resumption == nil ? "\n" : "; run the same command again to resume\n"))
     throw signal
   }
 
@@ -156,14 +156,16 @@ final class Appender {
     var fault = fault
     if fault.problem?.code == "sequence_reused" {
       return Fault(
-        "the files or the flags are not what they were when the last run broke off",
-        remedy: "--restart appends everything, also the records that are there.")
+        "cannot resume: the files or options have changed since the interrupted run",
+        remedy:
+          "Use --restart to append everything, which duplicates the records that were already "
+          + "appended.")
     }
     if let refused = uploader.refused, fault.problem?.status == 413 {
       let file = settings.files[min(refused.start.file, settings.files.count - 1)]
       let last = max(refused.start.line, refused.end.line - 1)
       fault.reason =
-        "\(file == "-" ? "standard input" : file), in lines \(refused.start.line) to \(last): "
+        "\(file == "-" ? "standard input" : file), lines \(refused.start.line) to \(last): "
         + fault.reason
     }
     if uploader.failure == nil {
@@ -173,8 +175,9 @@ final class Appender {
     }
     let count = uploader.confirmed + recordsBefore
     guard count > 0 else { return fault }
-    var note = "\(Words.count(count, "record")) before it \(count == 1 ? "is" : "are") appended."
-    if resumption != nil { note += " Once it is mended, the same command goes on there." }
+    var note =
+      "\(Words.count(count, "record")) \(count == 1 ? "was" : "were") appended before this error."
+    if resumption != nil { note += " Fix the problem, then run the same command again to resume." }
     fault.remedy = (fault.remedy.map { $0 + "\n" } ?? "") + note
     return fault
   }
@@ -244,8 +247,8 @@ final class Appender {
     }
     guard !isKey else { return }
     throw text.fault(
-      "there is no key at \(key)", line: reader.line,
-      remedy: "--key wants a text, a number, true or false there, in every record.")
+      "the record has no valid key at \(key)", line: reader.line,
+      remedy: "The --key field must be a string, a number or a boolean in every record.")
   }
 
   private func opened() throws(Fault) -> InputText? {
@@ -314,10 +317,10 @@ final class Appender {
       ? try text.skip(to: place.offset, line: place.line) : false
     guard isThere, text.checksum == place.checksum else {
       throw Fault(
-        "\(text.name) is no longer what it was when the last run broke off",
+        "cannot resume: \(text.name) has changed since the interrupted run",
         remedy:
-          "--restart appends all of it, also what is there already."
-      )
+          "Use --restart to append everything, which duplicates the records that were already "
+          + "appended.")
     }
     reader?.leap()
   }

@@ -60,11 +60,12 @@ final class InputText {
     var status = stat()
     guard descriptor >= 0, fstat(descriptor, &status) == 0 else {
       throw Fault(
-        "\(path) cannot be read: \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
+        "cannot read \(path): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
     }
     guard status.st_mode & S_IFMT != S_IFDIR else {
       throw Fault(
-        "\(path) is a directory", remedy: "Name its files: \(path)/*", code: ExitCodes.noInput)
+        "\(path) is a directory", remedy: "Specify the files in it: \(path)/*",
+        code: ExitCodes.noInput)
     }
     fileBytes = status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
@@ -134,8 +135,8 @@ final class InputText {
       // Too short to tell what it is by the first few bytes.
       if !isOpened { return try open(takeRaw()) }
       isEnded = true
-      if gunzip?.isWhole == false { throw fault("the compressed file is cut off") }
-      if !raw.isEmpty { throw fault("the text ends within a character") }
+      if gunzip?.isWhole == false { throw fault("the compressed file is truncated") }
+      if !raw.isEmpty { throw fault("the input ends in the middle of a character") }
       return
     }
     // Straight to where it belongs, if that is as it stays.
@@ -165,7 +166,7 @@ final class InputText {
       if count < 0, errno == EINTR { continue }
       guard count >= 0 else {
         throw Fault(
-          "\(name) cannot be read: \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
+          "cannot read \(name): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
       }
       rawIsEnded = count == 0
       bytesRead += count
@@ -194,23 +195,28 @@ final class InputText {
   private static func foreign(_ bytes: [UInt8]) -> (String, String)? {
     if bytes.starts(with: [0x50, 0x4b, 3, 4]) {
       return (
-        "a ZIP archive or a spreadsheet", "Save the table as CSV, or unpack the archive first."
+        "a ZIP archive or a spreadsheet",
+        "Export the spreadsheet as CSV, or extract the archive first."
       )
     }
     if bytes.starts(with: [0xd0, 0xcf, 0x11, 0xe0]) {
-      return ("an old spreadsheet", "Save the table as CSV.")
+      return ("a spreadsheet in a legacy binary format", "Export the spreadsheet as CSV.")
     }
     if bytes.starts(with: [0x28, 0xb5, 0x2f, 0xfd]) {
-      return ("compressed by zstd", "Unpack it on the way: zstdcat FILE | millrace append STREAM")
+      return (
+        "compressed with zstd", "Decompress it in a pipe: zstdcat FILE | millrace append STREAM"
+      )
     }
     if bytes.starts(with: [0xfd, 0x37, 0x7a, 0x58]) {
-      return ("compressed by xz", "Unpack it on the way: xzcat FILE | millrace append STREAM")
+      return ("compressed with xz", "Decompress it in a pipe: xzcat FILE | millrace append STREAM")
     }
     if bytes.starts(with: Array("BZh".utf8)) {
-      return ("compressed by bzip2", "Unpack it on the way: bzcat FILE | millrace append STREAM")
+      return (
+        "compressed with bzip2", "Decompress it in a pipe: bzcat FILE | millrace append STREAM"
+      )
     }
     if bytes.starts(with: Array("PAR1".utf8)) {
-      return ("a Parquet file", "Write it as NDJSON or CSV first.")
+      return ("a Parquet file", "Convert it to NDJSON or CSV first.")
     }
     return nil
   }
@@ -239,7 +245,7 @@ final class InputText {
       raw += piece[..<count]
     } catch {
       throw Fault(
-        "\(name) is damaged: its compressed data cannot be read", code: ExitCodes.badInput)
+        "\(name) is corrupt and cannot be decompressed", code: ExitCodes.badInput)
     }
     if raw.count >= 4 { try open(takeRaw()) }
   }

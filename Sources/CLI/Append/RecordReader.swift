@@ -48,7 +48,8 @@ extension RecordReader {
   /// What to say to a window that holds no whole record: that more is wanted, unless it is too much already.
   func wait(_ text: InputText, for what: String) throws(Fault) -> Reading {
     guard text.window.count <= InputText.windowBytesMax else {
-      throw text.fault("\(what) is longer than \(ByteCount.format(InputText.windowBytesMax))")
+      throw text.fault(
+        "\(what) exceeds the size limit of \(ByteCount.format(InputText.windowBytesMax))")
     }
     return .wantsMore
   }
@@ -113,8 +114,8 @@ extension InputText {
   func notUTF8(_ byte: UInt8, line: Int) -> Fault {
     let digits = String(byte, radix: 16, uppercase: true)
     return fault(
-      "the byte 0x\(digits) is not UTF-8", line: line,
-      remedy: "If the file comes from a program on Windows, try --encoding windows-1252.")
+      "byte 0x\(digits) is not valid UTF-8", line: line,
+      remedy: "If the file was created on Windows, try --encoding windows-1252.")
   }
 }
 
@@ -142,8 +143,9 @@ enum FormatGuess {
       if error.isCutShort || (error.follows && lineEnd == nil) { return .json }
       if line.first == UInt8(ascii: "{") || line.first == UInt8(ascii: "[") { return .ndjson }
       throw text.fault(
-        "this is no JSON",
-        remedy: "For a table say --format csv; for text, a record a line, --lines.")
+        "the input is not valid JSON",
+        remedy:
+          "Use --format csv for CSV input, or --lines to append each line of text as one record.")
     }
     guard line.first == UInt8(ascii: "["), let lineEnd else {
       return line.first == UInt8(ascii: "[") ? .json : .ndjson
@@ -181,7 +183,7 @@ final class LineValueReader: RecordReader {
       } catch {
         guard value.isBlank else {
           if let damage = value.damage { throw text.notUTF8(value[damage], line: line) }
-          throw text.fault("not JSON: \(error)", line: line)
+          throw text.fault("invalid JSON: \(error)", line: line)
         }
         text.take(min(end + 1, window.count), lines: 1)
         continue
@@ -228,12 +230,15 @@ final class ValueReader: RecordReader {
       let window = text.window
       guard let first = window.first else {
         guard text.isEnded else { return .wantsMore }
-        if isArray, !isClosed { throw text.fault("the array is not closed: the file is cut off") }
+        if isArray, !isClosed {
+          throw text.fault("the JSON array has no closing bracket; the input may be truncated")
+        }
         return .ended
       }
       if isClosed {
         throw text.fault(
-          "something follows the array", remedy: "If each line is a record, say --format ndjson.")
+          "unexpected data after the end of the JSON array",
+          remedy: "If each line is one record, use --format ndjson.")
       }
       if isArray, first == UInt8(ascii: "]") {
         isClosed = true
@@ -242,7 +247,7 @@ final class ValueReader: RecordReader {
       }
       if wantsComma {
         guard first == UInt8(ascii: ",") else {
-          throw text.fault("not JSON: a comma or the end of the array was expected")
+          throw text.fault("invalid JSON: expected a comma or the end of the array")
         }
         wantsComma = false
         text.take(1, lines: 0)
@@ -262,7 +267,7 @@ final class ValueReader: RecordReader {
           throw text.notUTF8(window[place], line: line + window.lineBreaks(in: 0..<place))
         }
         throw text.fault(
-          "not JSON: \(error.reason)", line: line + window.lineBreaks(in: 0..<place))
+          "invalid JSON: \(error.reason)", line: line + window.lineBreaks(in: 0..<place))
       }
       // More digits may follow.
       if extent.range.upperBound == window.count, !text.isEnded { return .wantsMore }

@@ -47,13 +47,14 @@ final class Resumption {
     guard descriptor >= 0 else {
       let reason = String(cString: strerror(errno))
       Terminal.error.write(
-        "millrace: \(path): \(reason); if this run breaks off, another cannot go on there\n")
+        "millrace: cannot save progress in \(path): \(reason); this run cannot be resumed if it "
+          + "is interrupted\n")
       return nil
     }
     guard flock(descriptor, LOCK_EX | LOCK_NB) == 0 else {
       throw Fault(
-        "another command is appending the same to \(stream)",
-        remedy: "Wait for it, or end it and run this again.")
+        "another process is already appending the same files to \(stream)",
+        remedy: "Wait for that process to finish, or stop it and run this command again.")
     }
     read()
   }
@@ -86,7 +87,7 @@ final class Resumption {
       "start": place.start.json, "ends": .array(place.ends.map(\.json)),
     ]
     var text = Array(document.text().utf8)
-    precondition(text.count <= Self.pageBytes, "the place fits a page")
+    precondition(text.count <= Self.pageBytes, "the resume state must fit in one page")
     text += Array(repeating: 0x20, count: Self.pageBytes - text.count)
     // Nothing is to be done about a full disk: then there is no going on, which costs no record.
     _ = pwrite(descriptor, text, text.count, 0)

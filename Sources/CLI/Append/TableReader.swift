@@ -58,7 +58,9 @@ final class TableReader: RecordReader {
   func prepare(_ text: InputText) throws(Fault) -> Bool {
     while skipped < options.skipped {
       guard let end = text.window.place(of: 0x0a) else {
-        if text.isEnded { throw text.fault("--skip goes beyond the end") }
+        if text.isEnded {
+          throw text.fault("--skip is greater than the number of lines in the input")
+        }
         return false
       }
       text.take(end + 1, lines: 1)
@@ -125,8 +127,9 @@ final class TableReader: RecordReader {
   private func name(_ names: [String], _ text: InputText) throws(Fault) {
     if names.count > 2, names.count(where: { !$0.isEmpty }) == 1 {
       throw text.fault(
-        "only one of \(names.count) columns has a name",
-        remedy: "If the header is further down, leave out the lines above it: --skip 1")
+        "only one of the \(names.count) columns in the header has a name",
+        remedy:
+          "If the header is on a later line, skip the lines before it, for example with --skip 1.")
     }
     var taken = Set<String>()
     let isAllText = options.text.contains("*")
@@ -150,7 +153,7 @@ final class TableReader: RecordReader {
     }
     for name in options.text where name != "*" && !taken.contains(name) {
       let meant = Spelling.nearest(to: name, among: taken).map { "Did you mean \"\($0)\"?" }
-      throw text.fault("there is no column \"\(name)\", which --text names", remedy: meant)
+      throw text.fault("--text refers to column \"\(name)\", which does not exist", remedy: meant)
     }
   }
 
@@ -181,12 +184,13 @@ final class TableReader: RecordReader {
     if cells.count > columns.count,
       cells[columns.count...].contains(where: { !window[slice: $0.range].isBlank })
     {
-      let place = headerLine > 0 ? "the header in line \(headerLine)" : "the header"
+      let place = headerLine > 0 ? "the header on line \(headerLine)" : "the header"
       throw text.fault(
-        "\(Words.count(cells.count, "cell")), but \(place) names \(columns.count)",
+        "the row has \(Words.count(cells.count, "cell")), but \(place) has \(columns.count)",
         remedy: """
-          A cell with a separator in it needs quotes. If the header is further down, leave out the \
-          lines above it (--skip 1); if the separator is another one, name it (--separator ';').
+          Put quotes around cells that contain the separator. If the header is on a later line, \
+          skip the lines before it (--skip 1). If the file uses another separator, specify it \
+          (--separator ';').
           """)
     }
     var isFirst = true
@@ -325,7 +329,7 @@ final class TableReader: RecordReader {
       guard let found = window.place(of: quote, from: at) else {
         guard text.isEnded else { return nil }
         throw text.fault(
-          "a quote is not closed", line: text.line + window.lineBreaks(in: 0..<start))
+          "a quoted cell has no closing quote", line: text.line + window.lineBreaks(in: 0..<start))
       }
       if found + 1 < window.count, window[found + 1] == quote {
         cell.hasQuotes = true
@@ -340,9 +344,9 @@ final class TableReader: RecordReader {
     while at < window.count, window[at] == 0x20 { at += 1 }
     guard at == window.count || [separator, 0x0a, 0x0d].contains(window[at]) else {
       throw text.fault(
-        "something stands between a closing quote and the separator",
+        "unexpected text between a closing quote and the separator",
         line: text.line + window.lineBreaks(in: 0..<at),
-        remedy: "A quote within a cell is written twice: \"5\"\" pipe\".")
+        remedy: "To include a quote in a cell, write it twice: \"5\"\" pipe\".")
     }
     return (cell, at)
   }

@@ -55,7 +55,7 @@ struct Child {
     var process: pid_t = 0
     let code = posix_spawn(&process, "/bin/sh", &actions, &attributes, &arguments, &all)
     guard code == 0 else {
-      throw Fault("the command cannot be started: \(String(cString: strerror(code)))")
+      throw Fault("cannot start the command: \(String(cString: strerror(code)))")
     }
     self.process = process
     seat = Ends.sit(process)
@@ -98,8 +98,8 @@ struct Child {
       let reason = String(cString: strerror(errno))
       if file >= 0 { close(file) }
       throw Fault(
-        "\(folder) takes no file for the command's input: \(reason)",
-        remedy: "TMPDIR names another directory.")
+        "cannot write a temporary file for the command's input in \(folder): \(reason)",
+        remedy: "Set TMPDIR to a writable directory.")
     }
     return file
   }
@@ -126,7 +126,8 @@ struct Child {
 
     private static func arm() -> CInt {
       var ends: [CInt] = [-1, -1]
-      precondition(pipe(&ends) == 0, "no pipe for the ends of commands: errno \(errno)")
+      precondition(
+        pipe(&ends) == 0, "cannot create the pipe for child process exits: errno \(errno)")
       for end in ends {
         _ = fcntl(end, F_SETFD, FD_CLOEXEC)
         _ = fcntl(end, F_SETFL, O_NONBLOCK)

@@ -5,68 +5,84 @@ import Wire
 
 struct ConsumeCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "consume", abstract: "Run a command for each record, until one has succeeded.",
+    commandName: "consume",
+    abstract: "Run a shell command for each record of a subscription, with retries.",
     discussion: """
         millrace consume billing --exec './handle.sh'
         millrace consume billing --stream orders --exec './handle.sh'
         millrace consume images --exec 'convert - "$MILLRACE_OFFSET.png"' --parallel 8
         millrace consume billing --exec './handle.sh' --until-empty
 
-      The command gets the value on its standard input, and facts as variables: MILLRACE_KEY, \
-      MILLRACE_STREAM, MILLRACE_SHARD, MILLRACE_OFFSET, MILLRACE_TIMESTAMP, MILLRACE_DELIVERY \
-      (1 at the first attempt), MILLRACE_CONTENT_TYPE, MILLRACE_HEADERS (a JSON object) and \
-      MILLRACE_SUBSCRIPTION.
+      Your command receives the record's value on standard input and its metadata in environment \
+      variables: MILLRACE_KEY, MILLRACE_STREAM, MILLRACE_SHARD, MILLRACE_OFFSET, \
+      MILLRACE_TIMESTAMP, MILLRACE_DELIVERY (1 for the first attempt), MILLRACE_CONTENT_TYPE, \
+      MILLRACE_HEADERS (a JSON object) and MILLRACE_SUBSCRIPTION.
 
-      Exit code 0: done, never again. 65: never to be done, to the dead letters at once. \
-      Anything else: tried again, as the subscription's back-off says. While a command runs, \
-      nobody else gets its record, nor the next ones of its key.
+      If your command exits with 0, the record is acknowledged. If it exits with 65, the record is \
+      dead-lettered immediately. After any other exit code, the record is redelivered according to \
+      the subscription's backoff. While your command runs, no other consumer receives that record \
+      or, with ordering by key, later records with the same key.
 
-      Ctrl-C and SIGTERM wait for the commands that run; a second one ends them.
+      After Ctrl-C or SIGTERM, millrace waits for the running commands to finish. A second signal \
+      terminates them.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "The subscription: a place in a stream that the server keeps.")
+  @Argument(help: "Name of the subscription (consumer group).")
   var subscription: String
   @Option(
     name: [.customShort("x"), .long],
-    help: ArgumentHelp("For the shell, once for each record.", valueName: "COMMAND"))
+    help: ArgumentHelp("Shell command to run for each record.", valueName: "COMMAND"))
   var exec: String
   @Option(
     help: ArgumentHelp(
-      "Make the subscription if there is none, from this stream's first record on.",
+      """
+      If the subscription does not exist, create it on this stream, starting at the earliest record.
+      """,
       valueName: "STREAM"))
   var stream: String?
   @Option(
     name: [.customShort("P"), .long],
-    help: ArgumentHelp("How many commands run at once; records of one key wait.", valueName: "N"))
+    help: ArgumentHelp(
+      """
+      Number of commands to run concurrently. With ordering by key, records with the same key are \
+      processed one at a time.
+      """,
+      valueName: "N"))
   var parallel = 1
   @Option(
     help: ArgumentHelp(
-      "How long one command may take; `none` is for ever. After it, it counts as failed.",
+      """
+      Time limit for each command, or `none` for no limit. A command that exceeds it is terminated \
+      and counts as failed.
+      """,
       valueName: "1h"))
   var timeout = "1h"
   @Option(
-    help: ArgumentHelp("The exit code that means: never to be done.", valueName: "CODE"))
+    help: ArgumentHelp("Exit code that dead-letters the record without a retry.", valueName: "CODE")
+  )
   var refusalCode: Int32 = 65
-  @Flag(help: "Give the command the whole record as JSON, not only its value.") var record = false
-  @Option(name: [.short, .long], help: ArgumentHelp("End after so many records.", valueName: "N"))
+  @Flag(help: "Pass the whole record to the command as JSON, instead of only its value.")
+  var record = false
+  @Option(
+    name: [.short, .long], help: ArgumentHelp("Exit after this many records.", valueName: "N"))
   var limit: Int?
-  @Flag(help: "End when nothing is left to be done.") var untilEmpty = false
+  @Flag(help: "Exit when the subscription has no backlog.") var untilEmpty = false
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func validate() throws {
     if !(1...Child.countMax).contains(parallel) {
-      throw ValidationError("--parallel is from 1 to \(Child.countMax).")
+      throw ValidationError("--parallel must be between 1 and \(Child.countMax).")
     }
-    if let limit, limit < 1 { throw ValidationError("--limit is at least 1.") }
+    if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
     if !(1...255).contains(refusalCode) {
-      throw ValidationError("--refusal-code is from 1 to 255.")
+      throw ValidationError("--refusal-code must be between 1 and 255.")
     }
     if timeout != "none", DurationText.parse(timeout).map({ $0 > .zero }) != true {
-      throw ValidationError("--timeout is a duration such as 30s or 2h, or none.")
+      throw ValidationError("--timeout must be a duration such as 30s or 2h, or `none`.")
     }
-    if exec.allSatisfy(\.isWhitespace) { throw ValidationError("--exec names no command.") }
+    if exec.allSatisfy(\.isWhitespace) { throw ValidationError("--exec must not be empty.") }
   }
 
   func act() throws(Fault) {
@@ -82,11 +98,11 @@ struct ConsumeCommand: ClientCommand {
       deadline: deadline ?? .seconds(30))
     defer {
       if Terminal.error.isTerminal {
-        var words = ["\(Words.number(consumer.succeeded)) done"]
+        var words = ["\(Words.number(consumer.succeeded)) acknowledged"]
         if consumer.failed > 0 {
-          words.append("\(Words.number(consumer.failed)) to be tried again")
+          words.append("\(Words.number(consumer.failed)) returned for retry")
         }
-        if consumer.refused > 0 { words.append("\(Words.number(consumer.refused)) given up") }
+        if consumer.refused > 0 { words.append("\(Words.number(consumer.refused)) dead-lettered") }
         Terminal.error.write("millrace: \(words.joined(separator: ", "))\n")
       }
     }
@@ -103,23 +119,26 @@ struct ConsumeCommand: ClientCommand {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       guard let stream else {
         throw Fault(
-          "there is no subscription \(subscription)",
-          remedy: "--stream STREAM makes it here, from that stream's first record on.",
+          "subscription \(subscription) does not exist",
+          remedy:
+            "Add --stream STREAM to create it, starting at the earliest record of that stream.",
           code: ExitCodes.absent)
       }
       found = try client.json(Request("PUT", path, json: ["stream": .string(stream)]))
-      Terminal.error.write("millrace: made the subscription \(subscription) of \(stream)\n")
+      Terminal.error.write("millrace: created subscription \(subscription) on stream \(stream)\n")
     }
     let reads = found["stream"]?.asString ?? ""
     if let stream, reads != stream {
       throw Fault(
-        "\(subscription) reads \(reads), not \(stream)",
-        remedy: "Leave out --stream, or name another subscription.")
+        "subscription \(subscription) reads stream \(reads), not \(stream)",
+        remedy: "Omit --stream, or use another subscription.")
     }
     if found["delivery"]?["type"]?.asString == "webhook" {
       throw Fault(
-        "\(subscription) is a webhook: the server itself delivers its records",
-        remedy: "Take another subscription's name, and --stream \(reads) makes it.")
+        "subscription \(subscription) delivers its records to a webhook, so you cannot consume "
+          + "from it",
+        remedy:
+          "Use a new subscription name, and add --stream \(reads) to create that subscription.")
     }
     return found
   }

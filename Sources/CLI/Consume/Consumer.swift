@@ -88,7 +88,9 @@ final class Consumer {
     try? client.turn(for: .zero)
     let running = workers.count { $0.run != nil }
     if fault.signal != nil, running > 0 {
-      say("waiting for \(Words.count(running, "command")); interrupt again to end at once")
+      say(
+        "waiting for \(Words.count(running, "command")) to finish; interrupt again to exit "
+          + "immediately")
     }
     for worker in workers {
       if case .asking(let transfer) = worker.state {
@@ -269,8 +271,10 @@ final class Consumer {
       settle(Settlement(.back, run.id, run.place), worker)
       return finish(
         because: Fault(
-          "the command cannot be run: \(settings.command)",
-          remedy: "Its message was given back. Does the file exist, and is it executable?"))
+          "cannot run the command: \(settings.command)",
+          remedy:
+            "The record was returned to the subscription. Check that the file exists and is "
+            + "executable."))
     }
     hasStarted = true
     switch end {
@@ -278,16 +282,19 @@ final class Consumer {
       if done.count < Self.rememberedMax { done.insert(run.place) }
       settle(Settlement(.ack, run.id, run.place), worker)
     case .code(settings.refusal):
-      say("\(what): the command refused it (exit code \(settings.refusal)); it is given up")
+      say(
+        "\(what): the command rejected the record (exit code \(settings.refusal)); "
+          + "dead-lettering it")
       settle(Settlement(.never, run.id, run.place), worker)
     default:
       let words =
         switch end {
-        case _ where run.isTimedOut: "took longer than --timeout"
-        case .code(let code): "ended with \(code)"
-        case .signal(let signal): "was ended by signal \(signal)"
+        case _ where run.isTimedOut: "exceeded --timeout"
+        case .code(let code): "exited with code \(code)"
+        case .signal(let signal): "was terminated by signal \(signal)"
         }
-      say("\(what): the command \(words) at delivery \(run.delivery); it is tried again")
+      say(
+        "\(what): the command \(words) on delivery \(run.delivery); returning the record for retry")
       settle(Settlement(.again, run.id, run.place), worker)
     }
   }
@@ -304,7 +311,7 @@ final class Consumer {
       case .never:
         [
           "term": [
-            ["ack_id": id, "reason": .string("the command ended with \(settings.refusal)")]
+            ["ack_id": id, "reason": .string("the command exited with code \(settings.refusal)")]
           ]
         ]
       }

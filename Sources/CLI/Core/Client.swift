@@ -108,7 +108,9 @@ final class Client {
 
   init(_ server: Server) {
     self.server = server
-    guard let multi = curl_multi_init() else { preconditionFailure("no memory for libcurl") }
+    guard let multi = curl_multi_init() else {
+      preconditionFailure("libcurl could not allocate memory")
+    }
     self.multi = multi
     _ = Interruption.watched
   }
@@ -136,7 +138,7 @@ final class Client {
     transfer.load(request, receive: receive, then: then)
     running[transfer.easy] = transfer
     let result = curl_multi_add_handle(multi, transfer.easy)
-    precondition(result == CURLM_OK, "libcurl refuses a request: \(result.rawValue)")
+    precondition(result == CURLM_OK, "libcurl rejected a request: \(result.rawValue)")
     return transfer
   }
 
@@ -241,8 +243,8 @@ final class Client {
   func parsed(_ answer: Answer) throws(Fault) -> JSONValue {
     if let document = answer.body.withUnsafeBytes({ try? JSONValue.parse($0) }) { return document }
     throw Fault(
-      "\(server.url) answers, but not as a millrace server does",
-      remedy: "Does --url (or MILLRACE_URL) name the right port?")
+      "the response from \(server.url) is not from a Millrace server",
+      remedy: "Check that --url (or MILLRACE_URL) has the correct host and port.")
   }
 
   /// Every item of a list, page by page.
@@ -271,7 +273,7 @@ final class Client {
     guard pause >= .milliseconds(500) else { return }
     willSpeak?()
     let reason = Terminal.error.harmless(trouble.fault.reason, breakable: false)
-    Terminal.error.write("millrace: \(reason); trying again in \(Words.time(pause))\n")
+    Terminal.error.write("millrace: \(reason); retrying in \(Words.time(pause))\n")
   }
 }
 
@@ -307,7 +309,11 @@ struct Trouble {
       transfer = failure
       let remedy =
         failure.isUnsent && !failure.isLasting
-        ? "Is the server running there? --url, MILLRACE_URL or a profile names another." : nil
+        ? """
+        Check that the server is running. To use another server, set --url, MILLRACE_URL or \
+        --profile.
+        """
+        : nil
       fault = Fault(
         "\(server.url): \(failure.reason)", remedy: remedy, code: ExitCodes.unreachable)
     }

@@ -23,9 +23,9 @@ enum ExitCodes {
   static let configuration = EX_CONFIG
 
   static let help = """
-    Exit codes: 0 done; 1 refused or failed; 2 no server answers; 3 there is nothing of that name; \
-    4 the token is missing or does not allow it; 64 wrong flags; 65 a wrong line in the input; \
-    66 a file cannot be read; 78 the profiles are wrong; 130 interrupted.
+    Exit codes: 0 success; 1 request rejected or failed; 2 server unreachable or unavailable; 3 \
+    not found; 4 authentication failed or permission denied; 64 invalid arguments; 65 invalid \
+    input data; 66 cannot read a file; 78 invalid profile configuration; 130 interrupted.
     """
 }
 
@@ -79,8 +79,8 @@ struct Problem: Sendable {
     code = document["code"]?.asString ?? ""
     let words = document["detail"]?.asString ?? document["title"]?.asString
     detail =
-      words ?? answer["location"].map { "the server points elsewhere: \($0)" }
-      ?? "something answers \(answer.status), but not as a millrace server does"
+      words ?? answer["location"].map { "the server responded with a redirect to \($0)" }
+      ?? "received HTTP status \(answer.status), but the response is not from a Millrace server"
     // A proxy's word that the server is not there.
     isRetryable = document["retryable"]?.asBool ?? [429, 502, 503, 504].contains(status)
     applied = document["applied"]?.asString.flatMap(Applied.init) ?? (status < 500 ? .no : .maybe)
@@ -92,20 +92,24 @@ struct Problem: Sendable {
     var text = detail
     for (parameter, flag) in [
       ("DELETE with ?force=true", "--force"), ("?force=true", "--force"),
-      ("read /shards/{shard}/records", "name it by --shard"),
-      ("by /shards/{shard}/records", "by --shard"),
+      ("Read from /shards/{shard}/records", "Select a shard with --shard"),
+      ("from /shards/{shard}/records", "with --shard"),
     ] {
       if let place = text.firstRange(of: parameter) { text.replaceSubrange(place, with: flag) }
     }
-    if let route = text.firstRange(of: "; PUT /v1/") { text.removeSubrange(route.lowerBound...) }
+    if let route = text.firstRange(of: "; create it with PUT /v1/") {
+      text.removeSubrange(route.lowerBound...)
+    }
     return text
   }
 
   /// Of what was not found.
   private var whatThereIs: String? {
     ["stream", "subscription", "connector", "token"].first { code == "\($0)_not_found" }.map {
-      "millrace \($0)s list shows what there is; "
-        + "millrace \($0)s create \(document[$0]?.asString ?? "NAME") makes it."
+      """
+      Run `millrace \($0)s list` to see what exists, or `millrace \($0)s create \
+      \(document[$0]?.asString ?? "NAME")` to create it.
+      """
     }
   }
 
@@ -114,13 +118,21 @@ struct Problem: Sendable {
     let (code, remedy): (Int32, String?) =
       switch status {
       case 300...399:
-        (ExitCodes.failed, "Nothing was sent there. If that is the server, name it with --url.")
+        (
+          ExitCodes.failed,
+          """
+          The redirect was not followed. If it points to the correct server, pass that address \
+          with --url.
+          """
+        )
       case 401:
         (
           ExitCodes.forbidden,
           server.token == nil
-            ? "Set MILLRACE_TOKEN, or keep a token in a profile: millrace profiles set --help."
-            : "Its token may have ended or been deleted; ask for another one."
+            ? """
+            Set MILLRACE_TOKEN, or save a token in a profile (see `millrace profiles set --help`).
+            """
+            : "The token may have expired or been deleted. Ask an administrator for a new token."
         )
       case 403: (ExitCodes.forbidden, nil)
       case 404: (ExitCodes.absent, whatThereIs)

@@ -22,7 +22,7 @@ enum Interruption {
   private static func arm() -> CInt {
     _ = groups
     var ends: [CInt] = [-1, -1]
-    precondition(pipe(&ends) == 0, "no pipe for signals: errno \(errno)")
+    precondition(pipe(&ends) == 0, "cannot create the signal pipe: errno \(errno)")
     for end in ends { _ = fcntl(end, F_SETFD, FD_CLOEXEC) }
     _ = fcntl(ends[1], F_SETFL, O_NONBLOCK)
     pipeEnd.store(ends[1], ordering: .releasing)
@@ -77,7 +77,7 @@ struct ProcessGroups: ~Copyable, Sendable {
 
   private var all: UnsafeMutablePointer<pid_t> {
     guard let all = UnsafeMutablePointer<pid_t>(bitPattern: seats) else {
-      preconditionFailure("the seats have an address")
+      preconditionFailure("the process group table must have an address")
     }
     return all
   }
@@ -85,7 +85,7 @@ struct ProcessGroups: ~Copyable, Sendable {
   /// - Returns: what `remove` takes.
   func add(_ leader: pid_t) -> Int {
     guard let seat = (0..<Self.countMax).first(where: { all[$0] == 0 }) else {
-      preconditionFailure("more commands at once than there are seats")
+      preconditionFailure("the process group table is full")
     }
     all[seat] = leader
     return seat

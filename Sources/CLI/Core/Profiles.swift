@@ -26,10 +26,11 @@ struct Profiles {
       case .file(.system(_, ENOENT)), .file(.system(_, ENOTDIR)):
         return Profiles(path: path, members: [:])
       case .file(let fault):
-        throw Fault("\(path) cannot be read: \(fault.words)", code: ExitCodes.configuration)
+        throw Fault("cannot read \(path): \(fault.words)", code: ExitCodes.configuration)
       case .exposed:
         throw Fault(
-          "\(path) holds tokens, and others may read it", remedy: "Do: chmod 600 '\(path)'",
+          "\(path) contains tokens, but other users have access to it",
+          remedy: "Restrict its permissions: chmod 600 '\(path)'",
           code: ExitCodes.configuration)
       }
     }
@@ -37,8 +38,10 @@ struct Profiles {
     guard let members = document?.asObject, members.allSatisfy({ $0.value["url"]?.asString != nil })
     else {
       throw Fault(
-        "\(path) is not as `millrace profiles set` writes it",
-        remedy: "Mend it, or delete it and make the profiles anew.", code: ExitCodes.configuration)
+        "\(path) is not a valid profiles file",
+        remedy:
+          "Fix the file, or delete it and recreate the profiles with `millrace profiles set`.",
+        code: ExitCodes.configuration)
     }
     return Profiles(path: path, members: members)
   }
@@ -50,8 +53,8 @@ struct Profiles {
     if let profile = members[name] { return Self.server(profile) }
     let meant = Spelling.nearest(to: name, among: members.names).map { "Did you mean \"\($0)\"?" }
     throw Fault(
-      "there is no profile \"\(name)\"",
-      remedy: meant ?? "Make it: millrace profiles set \(name) --url URL",
+      "profile \"\(name)\" does not exist",
+      remedy: meant ?? "Create it with: millrace profiles set \(name) --url URL",
       code: ExitCodes.configuration)
   }
 
@@ -76,7 +79,7 @@ struct Profiles {
         let text = JSONValue.object(profiles.members).text() + "\n"
         try SmallFile.replace(path, with: text.utf8, mode: 0o600)
       } catch {
-        throw Fault("\(path) cannot be written: \(error.words)", code: ExitCodes.configuration)
+        throw Fault("cannot write \(path): \(error.words)", code: ExitCodes.configuration)
       }
     }
   }
@@ -95,11 +98,11 @@ struct Profiles {
 
 struct ProfilesCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "profiles", abstract: "Keep servers and tokens under names.",
+    commandName: "profiles", abstract: "Save server URLs and tokens as named profiles.",
     discussion: """
-      They lie in ~/.config/millrace/profiles.json (or below XDG_CONFIG_HOME), which only you may \
-      read. Commands take one by --profile or MILLRACE_PROFILE, and the one that is called \
-      "default" when nothing else says where the server is.
+      Profiles are stored in ~/.config/millrace/profiles.json (or under XDG_CONFIG_HOME), which \
+      only your user can read. Select a profile with --profile or MILLRACE_PROFILE. If you specify \
+      neither a profile nor a URL, commands use the profile named "default".
 
         millrace profiles set staging --url https://staging.example.com --token @token
         millrace streams list --profile staging
@@ -124,24 +127,29 @@ struct ProfilesList: ClientCommand {
 
 struct ProfilesSet: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "set", abstract: "Make a profile, or change what is given of it.",
+    commandName: "set", abstract: "Create a profile, or update the specified fields of a profile.",
     discussion: """
-      The token is asked for if you are at a terminal and give neither --token nor MILLRACE_TOKEN; \
-      an empty one means none.
+      On a terminal, the command prompts for the token unless --token or MILLRACE_TOKEN is set. \
+      Leave the prompt empty if you do not need a token.
 
         millrace profiles set default --url http://localhost:8420
         millrace profiles set prod --url https://streams.example.com --token @token
       """)
 
-  @Argument(help: "What it is called.") var name: String
-  @Option(help: ArgumentHelp("The server.", valueName: "URL")) var url: String?
-  @Option(help: ArgumentHelp("The token; @PATH reads it from a file.", valueName: "TOKEN"))
+  @Argument(help: "Profile name.") var name: String
+  @Option(help: ArgumentHelp("Server URL.", valueName: "URL")) var url: String?
+  @Option(help: ArgumentHelp("Access token. Use @PATH to read it from a file.", valueName: "TOKEN"))
   var token: String?
-  @Option(help: ArgumentHelp("Authorities (PEM) of the server's certificate.", valueName: "PATH"))
+  @Option(
+    help: ArgumentHelp(
+      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
   var cacert: String?
-  @Option(help: ArgumentHelp("Your own certificate (PEM).", valueName: "PATH"))
+  @Option(
+    help: ArgumentHelp(
+      "Client certificate (PEM), for servers that require mutual TLS.", valueName: "PATH"))
   var clientCert: String?
-  @Option(help: ArgumentHelp("Its key (PEM).", valueName: "PATH")) var clientKey: String?
+  @Option(help: ArgumentHelp("Private key (PEM) of the client certificate.", valueName: "PATH"))
+  var clientKey: String?
 
   func act() throws(Fault) {
     let url = try self.url.map { text throws(Fault) in try Server.checked(url: text, from: "--url")
@@ -150,7 +158,9 @@ struct ProfilesSet: ClientCommand {
     if token == nil, let variable = Variables["MILLRACE_TOKEN"] {
       token = try Server.checked(token: variable, from: "MILLRACE_TOKEN")
     }
-    if token == nil, isatty(STDIN_FILENO) == 1, let line = Self.ask("Token (none): ") {
+    if token == nil, isatty(STDIN_FILENO) == 1,
+      let line = Self.ask("Token (leave empty for none): ")
+    {
       token = line.isEmpty ? nil : try Server.checked(token: line, from: "the token")
     }
     let files = [
@@ -160,7 +170,7 @@ struct ProfilesSet: ClientCommand {
       var profile = members[name]?.asObject ?? JSONObject()
       let before = profile["url"]?.asString
       guard let now = url ?? before else {
-        throw Fault("a new profile needs --url", code: ExitCodes.usage)
+        throw Fault("--url is required to create a profile", code: ExitCodes.usage)
       }
       profile["url"] = .string(now)
       // The token of one server is not for another.
@@ -196,14 +206,14 @@ struct ProfilesSet: ClientCommand {
 
 struct ProfilesDelete: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "delete", abstract: "Forget a profile.")
+    commandName: "delete", abstract: "Delete a profile.")
 
-  @Argument(help: "What it is called.") var name: String
+  @Argument(help: "Profile name.") var name: String
 
   func act() throws(Fault) {
     try Profiles.change { members throws(Fault) in
       guard members[name] != nil else {
-        throw Fault("there is no profile \"\(name)\"", code: ExitCodes.absent)
+        throw Fault("profile \"\(name)\" does not exist", code: ExitCodes.absent)
       }
       members[name] = .none
     }

@@ -40,9 +40,9 @@ struct Server: Sendable {
       url.utf8.allSatisfy({ $0 > 0x20 && $0 != 0x7f }), !url.contains("?"), !url.contains("#")
     else {
       throw Fault(
-        "\(source): that is no server's URL",
+        "\(source): invalid server URL",
         remedy:
-          "One looks like \(standardURL) or https://streams.example.com.",
+          "Use a URL such as \(standardURL) or https://streams.example.com.",
         code: ExitCodes.usage)
     }
     return scheme + String(url.dropFirst(scheme.count))
@@ -54,7 +54,9 @@ struct Server: Sendable {
     while let last = token.last, last.isWhitespace { token.removeLast() }
     guard !token.isEmpty, token.utf8.allSatisfy({ $0 > 0x20 && $0 < 0x7f }) else {
       throw Fault(
-        "\(source): a token is one line of letters, digits and signs", code: ExitCodes.usage)
+        "\(source): a token must be one non-empty line of printable ASCII characters without "
+          + "spaces",
+        code: ExitCodes.usage)
     }
     return String(token)
   }
@@ -64,35 +66,43 @@ struct Server: Sendable {
 public struct ServerOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "The server [MILLRACE_URL, or the profile's, or \(Server.standardURL)].", valueName: "URL"))
+      "Server URL. Defaults to MILLRACE_URL, then the profile's URL, then \(Server.standardURL).",
+      valueName: "URL"))
   var url: String?
 
   @Option(
     help: ArgumentHelp(
       """
-      What the server knows you by [MILLRACE_TOKEN, or the profile's]. Others on this machine can \
-      read flags; @PATH reads it from a file.
+      Access token. Defaults to MILLRACE_TOKEN or the profile's token. Other users of this machine \
+      can see command-line arguments, so prefer @PATH, which reads the token from a file.
       """, valueName: "TOKEN"))
   var token: String?
 
   @Option(
     help: ArgumentHelp(
-      "Server and token as kept by `millrace profiles set` [MILLRACE_PROFILE, or \"default\"].",
+      """
+      Profile to use (see `millrace profiles set`). Defaults to MILLRACE_PROFILE, then "default".
+      """,
       valueName: "NAME"))
   var profile: String?
 
   @Option(
     help: ArgumentHelp(
-      "Authorities (PEM) that its certificate may be signed by, too.", valueName: "PATH"))
+      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
   var cacert: String?
 
   @Option(
     help: ArgumentHelp(
-      "Your own certificate (PEM), for servers that ask for one.", valueName: "PATH"))
+      "Client certificate (PEM), for servers that require mutual TLS.", valueName: "PATH"))
   var clientCert: String?
 
   @Option(
-    help: ArgumentHelp("Its key (PEM) [in the same file].", valueName: "PATH"))
+    help: ArgumentHelp(
+      """
+      Private key (PEM) of the client certificate. By default, the key is read from the \
+      --client-cert file.
+      """,
+      valueName: "PATH"))
   var clientKey: String?
 
   public init() {}
@@ -142,7 +152,7 @@ public struct ServerOptions: ParsableArguments {
     do throws(FileFault) {
       bytes = try SmallFile.read(path, bytesMax: 64 << 10)
     } catch {
-      throw Fault("--token: \(path) cannot be read: \(error.words)", code: ExitCodes.noInput)
+      throw Fault("--token: cannot read \(path): \(error.words)", code: ExitCodes.noInput)
     }
     return try Server.checked(token: String(decoding: bytes, as: UTF8.self), from: path)
   }
@@ -152,7 +162,7 @@ extension FileFault {
   var words: String {
     switch self {
     case .system(_, let code): String(cString: strerror(code))
-    case .tooLarge: "it is too large"
+    case .tooLarge: "the file is too large"
     }
   }
 }

@@ -65,7 +65,7 @@ struct Terminal: Sendable {
       default:
         let reason = String(cString: strerror(errno))
         if descriptor == STDOUT_FILENO {
-          Terminal.error.write("millrace: standard output cannot be written: \(reason)\n")
+          Terminal.error.write("millrace: cannot write to standard output: \(reason)\n")
         }
         _exit(ExitCodes.failed)
       }

@@ -26,7 +26,9 @@ final class Transfer {
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
   init(_ server: Server) {
-    guard let easy = curl_easy_init() else { preconditionFailure("no memory for libcurl") }
+    guard let easy = curl_easy_init() else {
+      preconditionFailure("libcurl could not allocate memory")
+    }
     self.easy = easy
     (home, self.server) = (server, server)
   }
@@ -40,17 +42,17 @@ final class Transfer {
 
   private func set(_ option: CURLoption, _ value: Int) {
     let result = millrace_curl_set_long(easy, option, value)
-    precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
+    precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
   private func set(_ option: CURLoption, _ text: String) {
     let result = millrace_curl_set_text(easy, option, text)
-    precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
+    precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
   private func set(_ option: CURLoption, pointer: UnsafeRawPointer?) {
     let result = millrace_curl_set_pointer(easy, option, pointer)
-    precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
+    precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
   // MARK: - A request
@@ -221,7 +223,7 @@ final class Transfer {
     let lasting = unsent.dropFirst(4)
     var reason = String(cString: errorText)
     if reason.isEmpty { reason = String(cString: curl_easy_strerror(result)) }
-    if result == CURLE_WRITE_ERROR { reason = "the answer is too large" }
+    if result == CURLE_WRITE_ERROR { reason = "the response is too large" }
     return .failure(
       TransferFault(
         reason: reason, isUnsent: unsent.contains(result), isLasting: lasting.contains(result)))

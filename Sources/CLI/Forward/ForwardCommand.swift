@@ -6,53 +6,56 @@ import Wire
 struct ForwardCommand: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "forward",
-    abstract: "Post new records to a URL of your own machine, signed as a webhook's.",
+    abstract: "Forward new records to a local URL as signed webhook requests.",
     discussion: """
         millrace forward billing --to http://localhost:3000/hook
         millrace forward billing --to http://localhost:3000/hook --since 1h
 
-      The requests are those that a webhook of the subscription gets (docs/guides/webhooks.md). \
-      They are sent from here, so the server need not reach your machine.
+      The requests have the same format as the subscription's webhook deliveries (see \
+      docs/guides/webhooks.md). This command sends them, so the server does not need to reach your \
+      machine.
 
-      The subscription itself loses nothing: the command reads its stream beside it, keeps its \
-      own place, and leaves nothing on the server when it ends, however it ends.
+      The subscription is not affected. The command reads the stream directly, tracks its own \
+      position, and stores nothing on the server.
 
-      An answer of 2xx is success. Anything else is tried again, while the next records of the \
-      same key wait.
+      A 2xx response counts as success. Any other result is retried, and later records with the \
+      same key wait in the meantime.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "The subscription whose records are sent.") var subscription: String
-  @Option(help: ArgumentHelp("Where they go.", valueName: "URL")) var to: String
+  @Argument(help: "Name of the subscription whose records to forward.") var subscription: String
+  @Option(help: ArgumentHelp("URL to send the requests to.", valueName: "URL")) var to: String
   @Option(
     help: ArgumentHelp(
-      "Begin with what came after that, not with what is still to come: 10m ago, or a time.",
+      "Also forward existing records, starting at a timestamp or a duration ago, such as 10m.",
       valueName: "10m"))
   var since: String?
   @Option(
     help: ArgumentHelp(
       """
-      The key to sign with, whsec_…; @PATH reads it from a file [a new one, which is printed].
+      Signing secret (whsec_…). Use @PATH to read it from a file. By default, a new secret is \
+      generated and printed.
       """, valueName: "SECRET"))
   var secret: String?
-  @Option(help: ArgumentHelp("How many answers but 2xx a record may get.", valueName: "N"))
+  @Option(help: ArgumentHelp("Skip a record after this many non-2xx responses.", valueName: "N"))
   var attempts = 5
   @Option(
     help: ArgumentHelp(
-      "How long an answer may take [as the webhook has it, or 15s].", valueName: "15s"))
+      "Timeout for each request. Defaults to the webhook's timeout, or 15s.", valueName: "15s"))
   var timeout: String?
   @Option(
     name: [.short, .long],
-    help: ArgumentHelp("End when so many records are accepted or given up.", valueName: "N"))
+    help: ArgumentHelp(
+      "Exit after this many records have been delivered or skipped.", valueName: "N"))
   var limit: Int?
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func validate() throws {
-    if attempts < 1 { throw ValidationError("--attempts is at least 1.") }
-    if let limit, limit < 1 { throw ValidationError("--limit is at least 1.") }
+    if attempts < 1 { throw ValidationError("--attempts must be at least 1.") }
+    if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
     if let timeout, DurationText.parse(timeout).map({ $0 > .zero }) != true {
-      throw ValidationError("--timeout is a duration such as 15s or 10m.")
+      throw ValidationError("--timeout must be a duration such as 15s or 10m.")
     }
   }
 
@@ -81,8 +84,8 @@ struct ForwardCommand: ClientCommand {
     let forwarder = Forwarder(client, settings)
     Terminal.output.write(
       """
-      Records of \(stream), as \(subscription) gets them, go to \(to)
-      Verify them with \(secret.text)
+      Forwarding records of stream \(stream) (subscription \(subscription)) to \(to)
+      Verify signatures with the secret \(secret.text)
 
       """)
     let forever = Duration.seconds(100 * 365 * 86400)
@@ -115,8 +118,9 @@ struct ForwardCommand: ClientCommand {
     } catch {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       throw Fault(
-        "there is no subscription \(subscription)",
-        remedy: "Those that there are: millrace subscriptions list", code: ExitCodes.absent)
+        "subscription \(subscription) does not exist",
+        remedy: "Run `millrace subscriptions list` to see the existing subscriptions.",
+        code: ExitCodes.absent)
     }
   }
 
@@ -130,8 +134,8 @@ struct ForwardCommand: ClientCommand {
       url.utf8.allSatisfy({ $0 > 0x20 && $0 < 0x7f })
     else {
       throw Fault(
-        "--to: \(text) is no URL that takes requests",
-        remedy: "One looks like http://localhost:3000/hook", code: ExitCodes.usage)
+        "--to: \(text) is not a valid HTTP or HTTPS URL",
+        remedy: "Use a URL such as http://localhost:3000/hook", code: ExitCodes.usage)
     }
     return Server(url: url)
   }
@@ -143,14 +147,14 @@ struct ForwardCommand: ClientCommand {
       do throws(FileFault) {
         text = String(decoding: try SmallFile.read(path, bytesMax: 4096), as: UTF8.self)
       } catch {
-        throw Fault("--secret: \(path) cannot be read: \(error.words)", code: ExitCodes.noInput)
+        throw Fault("--secret: cannot read \(path): \(error.words)", code: ExitCodes.noInput)
       }
     }
     while text.last?.isWhitespace == true { text.removeLast() }
     guard let secret = SigningSecret(text) else {
       throw Fault(
-        "--secret is whsec_ and 24 to 64 bytes in base64",
-        remedy: "Without --secret, the command makes one and prints it.", code: ExitCodes.usage)
+        "--secret must be whsec_ followed by 24 to 64 bytes encoded in base64",
+        remedy: "Omit --secret to generate a new secret and print it.", code: ExitCodes.usage)
     }
     return secret
   }

@@ -166,14 +166,14 @@ final class Forwarder {
       }
       if delivery.refusals >= settings.attemptsMax {
         givenUp += 1
-        report(delivery, "\(answer.status)", .red, time, "given up")
+        report(delivery, "\(answer.status)", .red, time, "skipped after the last attempt")
         waiting.removeAll { $0 === delivery }
         return
       }
-      report(delivery, "\(answer.status)", .red, time, "again in \(Words.time(pause))")
+      report(delivery, "\(answer.status)", .red, time, "retrying in \(Words.time(pause))")
     // Nobody is there, or stuck at a breakpoint: that uses up no attempts.
     case .failure(let failure):
-      report(delivery, "---", .red, time, "\(failure.reason); again in \(Words.time(pause))")
+      report(delivery, "---", .red, time, "\(failure.reason); retrying in \(Words.time(pause))")
     }
     delivery.due = now + pause
   }

@@ -195,7 +195,9 @@ final class PageReader {
     switch problem?.code {
     case "trimmed":
       guard let cursor = problem?.document["cursor"]?.asString else { throw trouble.fault }
-      say("\(source.name): records were removed by its retention before they were read")
+      say(
+        "\(source.name): some records were deleted by retention or trimming before they could be "
+          + "read")
       source.place = ("cursor", cursor)
       source.state = .due(.zero)
       return
@@ -204,7 +206,7 @@ final class PageReader {
       split(source, into: Int(count))
       return
     case "stream_replaced" where settings.follows:
-      say("\(source.name) was deleted and made anew; this is the new one")
+      say("\(source.name) was deleted and recreated; reading the new stream from the beginning")
       source.place = ("from", "earliest")
       source.state = .due(.zero)
       return

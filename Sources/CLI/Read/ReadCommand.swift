@@ -14,8 +14,9 @@ enum Moment {
     let time = text.hasPrefix("@") ? String(text.dropFirst()) : text
     guard let moment = RFC3339.parse(time) ?? RFC3339.parse("\(time)T00:00:00Z") else {
       throw Fault(
-        "\(flag): \"\(text)\" is neither a duration nor a time",
-        remedy: "Such as 10m, 2h, 7d, 2026-01-01, or 2026-01-01T12:00:00Z.", code: ExitCodes.usage)
+        "\(flag): \"\(text)\" is not a valid duration or timestamp",
+        remedy: "Use a value such as 10m, 2h, 7d, 2026-01-01 or 2026-01-01T12:00:00Z.",
+        code: ExitCodes.usage)
     }
     return "@" + RFC3339.text(moment)
   }
@@ -23,42 +24,49 @@ enum Moment {
 
 struct ReadCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "read", abstract: "Print a stream's records, up to now.",
+    commandName: "read", abstract: "Print the existing records of a stream and exit.",
     discussion: """
         millrace read orders
         millrace read orders --since 1h --key ada
         millrace read orders --values | jq .total
         millrace read orders --from -100 --json > last.ndjson
 
-      A broken connection, or a server that starts anew, does not matter: reading goes on where it \
-      was, and no record comes twice.
+      If the connection fails or the server restarts, the command reconnects and resumes without \
+      printing any record twice.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "The stream.") var stream: String
+  @Argument(help: "Stream name.") var stream: String
   @Option(
     parsing: .unconditional,
     help: ArgumentHelp(
-      "Where to begin: earliest, -100 (the last hundred of each shard), or with --shard an offset.",
-      valueName: "PLACE"))
+      """
+      Start position: `earliest`, a negative count such as -100 (the last 100 records of each \
+      shard), or an offset (requires --shard).
+      """,
+      valueName: "POSITION"))
   var from: String?
-  @Option(help: ArgumentHelp("Only what came after that: 10m ago, or a time.", valueName: "10m"))
+  @Option(
+    help: ArgumentHelp("Start at a timestamp or a duration ago, such as 10m.", valueName: "10m"))
   var since: String?
-  @Option(help: ArgumentHelp("Only what came before that: 10m ago, or a time.", valueName: "10m"))
+  @Option(
+    help: ArgumentHelp("Stop at a timestamp or a duration ago, such as 10m.", valueName: "10m"))
   var until: String?
-  @Option(name: [.short, .long], help: ArgumentHelp("At most so many records.", valueName: "N"))
+  @Option(
+    name: [.short, .long], help: ArgumentHelp("Maximum number of records to print.", valueName: "N")
+  )
   var limit: Int?
-  @Option(help: ArgumentHelp("Only this shard.", valueName: "N")) var shard: Int?
+  @Option(help: ArgumentHelp("Read only this shard.", valueName: "N")) var shard: Int?
   @OptionGroup var choice: RecordChoice
   @OptionGroup var form: RecordForm
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func validate() throws {
     if from != nil, since != nil {
-      throw ValidationError("--from and --since both say where to begin.")
+      throw ValidationError("--from conflicts with --since. Use only one of them.")
     }
-    if let limit, limit < 1 { throw ValidationError("--limit is at least 1.") }
+    if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
   }
 
   func act() throws(Fault) {
@@ -101,28 +109,29 @@ struct ReadCommand: ClientCommand {
 
 struct TailCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "tail", abstract: "Print the last records of streams, and go on with new ones.",
+    commandName: "tail",
+    abstract: "Print the latest records of one or more streams, then follow new records.",
     discussion: """
         millrace tail orders
         millrace tail orders payments --since 10m
         millrace tail logs --grep 'error|timeout' -i
         millrace tail orders -n 0 --json | jq .value
 
-      It goes on by itself after a broken connection or a restart of the server; each record comes \
-      once. Ctrl-C ends it.
+      If the connection fails or the server restarts, the command reconnects and resumes without \
+      printing any record twice. Press Ctrl-C to stop.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "One stream or several.") var streams: [String]
+  @Argument(help: "One or more stream names.") var streams: [String]
   @Option(
     name: [.customShort("n"), .long],
-    help: ArgumentHelp("How many of the last records come first [10].", valueName: "N"))
+    help: ArgumentHelp("Number of existing records to print first. (default: 10)", valueName: "N"))
   var last: Int?
   @Option(
-    help: ArgumentHelp("Begin with what came after that: 10m ago, or a time.", valueName: "10m"))
+    help: ArgumentHelp("Start at a timestamp or a duration ago, such as 10m.", valueName: "10m"))
   var since: String?
-  @Option(help: ArgumentHelp("End after so many records.", valueName: "N")) var limit: Int?
+  @Option(help: ArgumentHelp("Exit after this many records.", valueName: "N")) var limit: Int?
   @Flag(name: [.customShort("f"), .customLong("follow")], help: .hidden) var follow = false
   @OptionGroup var choice: RecordChoice
   @OptionGroup var form: RecordForm
@@ -132,13 +141,16 @@ struct TailCommand: ClientCommand {
 
   func validate() throws {
     if last != nil, since != nil {
-      throw ValidationError("--last and --since both say where to begin.")
+      throw ValidationError("--last conflicts with --since. Use only one of them.")
     }
     if let last, !(0...Self.lastMax).contains(last) {
-      throw ValidationError("--last is from 0 to \(Self.lastMax); --since has no such limit.")
+      throw ValidationError(
+        "--last must be between 0 and \(Self.lastMax). Use --since to start further back.")
     }
-    if let limit, limit < 1 { throw ValidationError("--limit is at least 1.") }
-    if Set(streams).count < streams.count { throw ValidationError("A stream is named twice.") }
+    if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
+    if Set(streams).count < streams.count {
+      throw ValidationError("The same stream is specified more than once.")
+    }
   }
 
   func act() throws(Fault) {

@@ -5,28 +5,36 @@ import Wire
 
 /// How records are written.
 struct RecordForm: ParsableArguments {
-  @Flag(help: "Records as JSON, a line each; so it is in pipes and files, too.") var json = false
-  @Flag(help: "Only the values, a line each, as they were sent.") var values = false
-  @Flag(help: "For people, as on a terminal: time, key and value.") var text = false
+  @Flag(
+    help:
+      """
+      Print each record as one line of JSON. This is the default when the output is a pipe or a \
+      file.
+      """) var json = false
+  @Flag(help: "Print only the record values, one per line.") var values = false
+  @Flag(
+    help:
+      "Print the time, key and value in a human-readable format. This is the default on a terminal."
+  ) var text = false
 
   func validate() throws {
     if [json, values, text].filter(\.self).count > 1 {
-      throw ValidationError("Only one of --json, --values and --text.")
+      throw ValidationError("Use only one of --json, --values and --text.")
     }
   }
 }
 
 /// What a record has to hold to be shown.
 struct RecordChoice: ParsableArguments {
-  @Option(help: "Only records with this key.") var key: String?
+  @Option(help: "Print only records with this key.") var key: String?
   @Option(
     help: ArgumentHelp(
       """
-      Only records whose value, as text, matches this extended regular expression (that of \
-      `grep -E`); given several times, one is enough.
+      Print only records whose value matches this extended regular expression (as in `grep -E`). \
+      If you repeat the option, a record must match at least one pattern.
       """, valueName: "PATTERN"))
   var grep: [String] = []
-  @Flag(name: [.short, .long], help: "For --grep, small and capital letters are the same.")
+  @Flag(name: [.short, .long], help: "Make --grep case-insensitive.")
   var ignoreCase = false
 
   func patterns() throws(Fault) -> [TextPattern] {
@@ -49,8 +57,8 @@ final class TextPattern {
       let words = String(
         decoding: reason.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
       throw Fault(
-        "--grep: \(text) is no regular expression: \(words)",
-        remedy: "A sign that stands for itself has a backslash before it: \\(, \\[, \\+",
+        "--grep: \(text) is not a valid regular expression: \(words)",
+        remedy: "To match a special character literally, escape it with a backslash: \\(, \\[, \\+",
         code: ExitCodes.usage)
     }
   }
@@ -88,7 +96,9 @@ final class RecordPrinter {
       return true
     }
     guard let record = StoredRecord(text) else {
-      throw Fault("the server sent a record that has no place", code: ExitCodes.unreachable)
+      throw Fault(
+        "the server returned a record without a valid shard and offset", code: ExitCodes.unreachable
+      )
     }
     if !patterns.isEmpty {
       guard let value = record.text, patterns.contains(where: { $0.matches(value) }) else {

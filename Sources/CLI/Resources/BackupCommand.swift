@@ -4,10 +4,12 @@ import Glibc
 
 struct BackupCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "backup", abstract: "Take a backup of a running server.",
+    commandName: "backup", abstract: "Back up a running server.",
     discussion: """
-      All of it at one moment, while it goes on. FILE is made, or replaced, once the backup is \
-      whole. It holds secrets: keep it like a key. With tokens it takes one with the scope admin.
+      The backup is a consistent snapshot of all data, and the server keeps running while it is \
+      taken. FILE is created or replaced only when the backup is complete. The backup contains \
+      secrets, so store it securely. If authentication is enabled, this command requires a token \
+      with the scope `admin`.
 
         millrace backup millrace.tar
         millrace backup - | zstd > millrace.tar.zst
@@ -16,7 +18,7 @@ struct BackupCommand: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: ArgumentHelp("Where it goes; - is standard output.")) var file: String
+  @Argument(help: ArgumentHelp("Output file, or - for standard output.")) var file: String
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func act() throws(Fault) {
@@ -24,7 +26,8 @@ struct BackupCommand: ClientCommand {
     guard file != "-" else {
       guard !Terminal.output.isTerminal else {
         throw Fault(
-          "a backup is no text for a terminal", remedy: "Name a file.", code: ExitCodes.usage)
+          "cannot write a binary backup to a terminal",
+          remedy: "Specify a file name, or redirect standard output.", code: ExitCodes.usage)
       }
       return try take(client) {
         Terminal.output.write($0)
@@ -34,7 +37,7 @@ struct BackupCommand: ClientCommand {
     // Nobody takes half a backup for a whole one, nor loses the last one for it.
     let draft = "\(file).part"
     let target = open(draft, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o600)
-    guard target >= 0 else { throw failure("made", errno) }
+    guard target >= 0 else { throw failure("created", errno) }
     defer { close(target) }
     var trouble: CInt = 0
     do throws(Fault) {
@@ -53,7 +56,7 @@ struct BackupCommand: ClientCommand {
       }
       if trouble == 0, fsync(target) != 0 || rename(draft, file) != 0 { trouble = errno }
       guard trouble == 0 else { throw failure("written", trouble) }
-      if Terminal.output.isTerminal { Terminal.output.write("\(file) has it all\n") }
+      if Terminal.output.isTerminal { Terminal.output.write("Backup saved to \(file)\n") }
     } catch {
       unlink(draft)
       throw error

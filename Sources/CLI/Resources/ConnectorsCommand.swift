@@ -5,7 +5,10 @@ import Wire
 struct ConnectorsCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "connectors",
-    abstract: "Fill streams from APIs and databases, and databases from streams.",
+    abstract:
+      """
+      Manage connectors, which import records from APIs and databases or export them to databases.
+      """,
     discussion: """
         millrace connectors types
         millrace connectors create items --type source-faker \\
@@ -27,34 +30,39 @@ struct ConnectorsCommand: ParsableCommand {
 enum PauseConnector: Action {
   typealias Of = ConnectorKind
   static let name = "pause"
-  static let abstract = "End the run that there is, and begin none."
+  static let abstract =
+    "Stop the current run, and start no new runs until the connector is resumed."
 }
 
 enum ResumeConnector: Action {
   typealias Of = ConnectorKind
   static let name = "resume"
-  static let abstract = "Run again, from where it was."
+  static let abstract = "Resume a paused connector from its last checkpoint."
 }
 
 enum RestartConnector: Action {
   typealias Of = ConnectorKind
   static let name = "restart"
-  static let abstract = "Begin a new run now."
+  static let abstract = "Start a new run immediately."
 }
 
 enum ResetConnector: Action {
   typealias Of = ConnectorKind
   static let name = "reset"
-  static let abstract = "Begin at the beginning again. What was moved stays, and comes once more."
+  static let abstract =
+    "Restart a connector from the beginning. Data that was already copied is kept and will be "
+    + "copied again."
   static let isRepeatable = false
 }
 
 struct ConnectorsList: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "list", abstract: "List the connectors, and how they are doing.",
+    commandName: "list", abstract: "List the connectors and their status.",
     discussion: ExitCodes.help)
 
-  @Option(help: ArgumentHelp("Only those whose names begin so.", valueName: "TEXT"))
+  @Option(
+    help: ArgumentHelp(
+      "List only connectors whose names start with this prefix.", valueName: "TEXT"))
   var prefix: String?
   @OptionGroup var answer: AnswerOptions
 
@@ -73,23 +81,31 @@ struct ConnectorsList: ClientCommand {
 struct ConnectorFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "Its configuration, as `millrace connectors type` describes it; @PATH reads a file.",
+      "Connector configuration (see `millrace connectors type`). Use @PATH to read it from a file.",
       valueName: "JSON"))
   var config: String?
   @Option(
     help: ArgumentHelp(
-      "Sources: what to read, and the stream that takes it; may be given several times.",
+      """
+      Sources: the name of a source stream or table, and the Millrace stream to append it to. Can \
+      be repeated.
+      """,
       valueName: "NAME=STREAM"))
   var read: [Pair] = []
-  @Option(help: ArgumentHelp("Destinations: the stream to carry out.", valueName: "NAME"))
+  @Option(help: ArgumentHelp("Destinations: the stream to export.", valueName: "NAME"))
   var stream: String?
   @Option(
     help: ArgumentHelp(
-      "Destinations: append, append_dedup or overwrite [append].", valueName: "WORD"))
+      "Destinations: the write mode, which is append, append_dedup or overwrite. (default: append)",
+      valueName: "MODE"))
   var mode: String?
   @Option(
     help: ArgumentHelp(
-      "continuous, once, `every 1h`, or cron's five fields [continuous].", valueName: "TEXT"))
+      """
+      When to run: continuous, once, an interval such as `every 1h`, or a five-field cron \
+      expression. (default: continuous)
+      """,
+      valueName: "TEXT"))
   var schedule: String?
   @OptionGroup var others: SettingOptions
 
@@ -116,11 +132,14 @@ private func asksProgram(_ request: Request) -> Request {
 
 struct ConnectorsCreate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "create", abstract: "Make a connector, or make sure that it is so already.",
+    commandName: "create",
+    abstract: "Create a connector. Also succeeds if it already exists with the same settings.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "What it is called.") var name: String
-  @Option(help: ArgumentHelp("Its type, as `types` lists them.", valueName: "NAME")) var type:
+  @Argument(help: "Connector name.") var name: String
+  @Option(
+    help: ArgumentHelp(
+      "Connector type, as listed by `millrace connectors types`.", valueName: "NAME")) var type:
     String
   @OptionGroup var fields: ConnectorFields
   @OptionGroup var answer: AnswerOptions
@@ -135,7 +154,7 @@ struct ConnectorsChange: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "change", abstract: "Change a connector's settings.", discussion: ExitCodes.help)
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Connector name.") var name: String
   @OptionGroup var fields: ConnectorFields
   @OptionGroup var answer: AnswerOptions
 
@@ -148,10 +167,10 @@ struct ConnectorsChange: ClientCommand {
 
 struct ConnectorsState: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "state", abstract: "Show where a connector goes on from, as JSON.",
+    commandName: "state", abstract: "Print a connector's checkpoint state as JSON.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Connector name.") var name: String
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func act() throws(Fault) {
@@ -165,13 +184,13 @@ struct ConnectorsLogs: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "logs", abstract: "Show a connector's log.", discussion: ExitCodes.help)
 
-  @Argument(help: "Its name.") var name: String
-  @Option(help: ArgumentHelp("Only the last lines [100].", valueName: "N")) var last = 100
-  @Flag(help: "Wait for more, until Ctrl-C.") var follow = false
+  @Argument(help: "Connector name.") var name: String
+  @Option(help: ArgumentHelp("Number of recent lines to print.", valueName: "N")) var last = 100
+  @Flag(help: "Keep printing new lines until you press Ctrl-C.") var follow = false
   @OptionGroup var answer: AnswerOptions
 
   func validate() throws {
-    if last < 0 { throw ValidationError("--last is a number of lines.") }
+    if last < 0 { throw ValidationError("--last must be 0 or greater.") }
   }
 
   func act() throws(Fault) {
@@ -221,7 +240,7 @@ struct ConnectorsLogs: ClientCommand {
 
 struct ConnectorsTypes: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "types", abstract: "List the types that may run there.",
+    commandName: "types", abstract: "List the connector types that are registered on the server.",
     discussion: ExitCodes.help)
 
   @OptionGroup var answer: AnswerOptions
@@ -229,16 +248,17 @@ struct ConnectorsTypes: ClientCommand {
   func act() throws(Fault) {
     try answer.list(
       Request.path("connector_types"), [Column("NAME", "name"), Column("KIND", "kind")],
-      none: "None may run there: whoever starts the server registers them (--connectors).")
+      none:
+        "No connector types are registered. Start the server with --connectors to register them.")
   }
 }
 
 struct ConnectorsType: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "type", abstract: "Show what a type's configuration may hold.",
+    commandName: "type", abstract: "Show the configuration schema of a connector type.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Connector type.") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -248,11 +268,13 @@ struct ConnectorsType: ClientCommand {
 
 struct ConnectorsCheck: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "check", abstract: "Ask a type's program whether a configuration works.",
-    discussion: "It ends with 1 if it does not.\n\n\(ExitCodes.help)")
+    commandName: "check", abstract: "Test a connector configuration without creating a connector.",
+    discussion: "The command exits with 1 if the check fails.\n\n\(ExitCodes.help)")
 
-  @Argument(help: "The type.") var type: String
-  @Option(help: ArgumentHelp("The configuration; @PATH reads a file.", valueName: "JSON"))
+  @Argument(help: "Connector type.") var type: String
+  @Option(
+    help: ArgumentHelp(
+      "Connector configuration. Use @PATH to read it from a file.", valueName: "JSON"))
   var config: String
   @OptionGroup var answer: AnswerOptions
 
@@ -264,19 +286,22 @@ struct ConnectorsCheck: ClientCommand {
     let document = try client.parsed(said)
     if answer.json { Terminal.output.write(json: said.body) }
     guard document["status"] == "succeeded" else {
-      throw Fault(document["message"]?.words ?? "it does not work")
+      throw Fault(document["message"]?.words ?? "the configuration check failed")
     }
-    if !answer.json { Terminal.output.write("It works.\n") }
+    if !answer.json { Terminal.output.write("The configuration check succeeded.\n") }
   }
 }
 
 struct ConnectorsDiscover: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "discover", abstract: "Ask a source what it has to read, as JSON.",
+    commandName: "discover",
+    abstract: "Print the streams or tables that a source can read, as JSON.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "The type.") var type: String
-  @Option(help: ArgumentHelp("The configuration; @PATH reads a file.", valueName: "JSON"))
+  @Argument(help: "Connector type.") var type: String
+  @Option(
+    help: ArgumentHelp(
+      "Connector configuration. Use @PATH to read it from a file.", valueName: "JSON"))
   var config: String
   @OptionGroup(title: "Server") var place: ServerOptions
 

@@ -21,27 +21,28 @@ extension Kind {
 enum StreamKind: Kind {
   static let collection = "streams"
   static let thing = "stream"
-  static let loss = "and its records"
-  static let protection: String? = "Even while subscriptions or connectors need it."
+  static let loss = "and all its records"
+  static let protection: String? = "Delete the stream even if subscriptions or connectors use it."
 }
 
 enum SubscriptionKind: Kind {
   static let collection = "subscriptions"
   static let thing = "subscription"
-  static let loss = "and its place in the stream; the records stay"
+  static let loss = "and its position. The stream's records are kept"
 }
 
 enum ConnectorKind: Kind {
   static let collection = "connectors"
   static let thing = "connector"
-  static let loss = "with its checkpoints and logs; the records stay"
+  static let loss = "with its checkpoints and logs. The records in streams are kept"
 }
 
 enum TokenKind: Kind {
   static let collection = "tokens"
   static let thing = "token"
-  static let loss = "at once: whoever uses it is refused"
-  static let protection: String? = "Even if nobody is left who may make others."
+  static let loss = "immediately. Requests that use it are then rejected"
+  static let protection: String? =
+    "Delete the token even if it is the last one that can create other tokens."
 }
 
 struct ShowCommand<K: Kind>: ClientCommand {
@@ -50,7 +51,7 @@ struct ShowCommand<K: Kind>: ClientCommand {
       commandName: "show", abstract: "Show a \(K.thing).", discussion: ExitCodes.help)
   }
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Name of the \(K.thing).") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) { try answer.show(Request("GET", Request.path(K.collection, name))) }
@@ -63,7 +64,7 @@ struct DeleteCommand<K: Kind>: ClientCommand {
       discussion: ExitCodes.help)
   }
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Name of the \(K.thing).") var name: String
   @Flag(
     help: ArgumentHelp(K.protection ?? "", visibility: K.protection == nil ? .private : .default))
   var force = false
@@ -74,7 +75,7 @@ struct DeleteCommand<K: Kind>: ClientCommand {
     try answer.done(
       // Twice it would say that there is none.
       Request("DELETE", Request.path(K.collection, name), query: query, isRepeatable: false),
-      "\(name) is deleted")
+      "Deleted \(K.thing) \(name)")
   }
 }
 
@@ -97,7 +98,7 @@ struct ActionCommand<A: Action>: ClientCommand {
       commandName: A.name, abstract: A.abstract, discussion: ExitCodes.help)
   }
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Name of the \(A.Of.thing).") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {

@@ -5,7 +5,7 @@ import Wire
 
 /// The flags of a command that shows what a server answers.
 struct AnswerOptions: ParsableArguments {
-  @Flag(help: "Print what the server answers, as JSON.") var json = false
+  @Flag(help: "Print the server's response as JSON.") var json = false
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func client() throws(Fault) -> Client { Client(try place.server()) }
@@ -15,7 +15,10 @@ struct AnswerOptions: ParsableArguments {
 struct SettingOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "All other fields, as the API has them; @PATH reads a file, @- standard input.",
+      """
+      Additional API fields as a JSON object. Use @PATH to read a file, or @- to read standard \
+      input.
+      """,
       valueName: "JSON"))
   var settings: String?
 
@@ -33,7 +36,7 @@ struct SettingOptions: ParsableArguments {
       do throws(FileFault) {
         text = String(decoding: try SmallFile.read(path, bytesMax: 16 << 20), as: UTF8.self)
       } catch {
-        throw Fault("\(flag): \(path) cannot be read: \(error.words)", code: ExitCodes.noInput)
+        throw Fault("\(flag): cannot read \(path): \(error.words)", code: ExitCodes.noInput)
       }
     }
     do throws(JSONFault) {
@@ -42,7 +45,7 @@ struct SettingOptions: ParsableArguments {
     } catch {
       throw Fault("\(flag): \(error)", code: ExitCodes.usage)
     }
-    throw Fault("\(flag) wants an object, such as '{\"labels\":{}}'", code: ExitCodes.usage)
+    throw Fault("\(flag) must be a JSON object, such as '{\"labels\":{}}'", code: ExitCodes.usage)
   }
 }
 
@@ -142,7 +145,7 @@ extension AnswerOptions {
   /// A table with a column for each member.
   private static func show(_ items: [JSONValue]) {
     guard let names = items.first?.asObject?.names else {
-      return Terminal.error.write("There is nothing to do.\n")
+      return Terminal.error.write("The server returned no items.\n")
     }
     var table = Table(names.map { $0.uppercased() })
     for item in items { table.add(names.map { item[$0]?.words ?? "" }) }

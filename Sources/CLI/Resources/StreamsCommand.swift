@@ -4,7 +4,7 @@ import Wire
 
 struct StreamsCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "streams", abstract: "Make, list, change and delete streams.",
+    commandName: "streams", abstract: "Create, list, change and delete streams.",
     discussion: """
         millrace streams create orders --shards 4 --keep 30d
         millrace streams list
@@ -21,7 +21,8 @@ struct StreamsList: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "list", abstract: "List the streams.", discussion: ExitCodes.help)
 
-  @Option(help: ArgumentHelp("Only those whose names begin so.", valueName: "TEXT"))
+  @Option(
+    help: ArgumentHelp("List only streams whose names start with this prefix.", valueName: "TEXT"))
   var prefix: String?
   @OptionGroup var answer: AnswerOptions
 
@@ -30,23 +31,28 @@ struct StreamsList: ClientCommand {
       Request.path("streams"), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column(">SHARDS", "shards"),
-        Column("KEPT FOR") { $0.at("retention.age")?.asString ?? "ever" },
-        Column("KEPT BYTES") { $0.at("retention.bytes")?.asString ?? "all" },
+        Column("RETENTION") { $0.at("retention.age")?.asString ?? "forever" },
+        Column("MAX BYTES") { $0.at("retention.bytes")?.asString ?? "unlimited" },
         Column("LABELS", "labels"), Column("CREATED", "created_at"),
-      ], none: "There are no streams. Make one: millrace streams create NAME")
+      ], none: "There are no streams. Create one with: millrace streams create NAME")
   }
 }
 
 /// What `create` and `change` take.
 struct StreamFields: ParsableArguments {
   @Option(
-    help: ArgumentHelp("How long records are kept [7d]; `none` is for ever.", valueName: "30d"))
+    help: ArgumentHelp(
+      "Retention period, or `none` to keep records forever. (default: 7d)", valueName: "30d"))
   var keep: String?
   @Option(
     help: ArgumentHelp(
-      "How many bytes are kept; the oldest records go first [none].", valueName: "50GiB"))
+      """
+      Retention limit in bytes, or `none` for no limit. The oldest records are deleted first. \
+      (default: none)
+      """,
+      valueName: "50GiB"))
   var keepBytes: String?
-  @Option(help: ArgumentHelp("A label; may be given several times.", valueName: "NAME=VALUE"))
+  @Option(help: ArgumentHelp("Label to set. Can be repeated.", valueName: "NAME=VALUE"))
   var label: [Pair] = []
   @OptionGroup var others: SettingOptions
 
@@ -63,7 +69,8 @@ struct StreamFields: ParsableArguments {
 
 struct StreamsCreate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "create", abstract: "Make a stream, or make sure that it is so already.",
+    commandName: "create",
+    abstract: "Create a stream. Also succeeds if it already exists with the same settings.",
     discussion: """
         millrace streams create orders
         millrace streams create orders --shards 4 --keep 90d --label team=shop
@@ -71,10 +78,14 @@ struct StreamsCreate: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "What it is called.") var name: String
+  @Argument(help: "Stream name.") var name: String
   @Option(
     help: ArgumentHelp(
-      "Into how many parts it is cut, each with an order of its own; for good [1].", valueName: "N")
+      """
+      Number of shards (partitions). Records are ordered within each shard. Cannot be changed \
+      later. (default: 1)
+      """,
+      valueName: "N")
   )
   var shards: Int?
   @OptionGroup var fields: StreamFields
@@ -96,7 +107,7 @@ struct StreamsChange: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "The stream.") var name: String
+  @Argument(help: "Stream name.") var name: String
   @OptionGroup var fields: StreamFields
   @OptionGroup var answer: AnswerOptions
 
@@ -109,7 +120,7 @@ struct StreamsChange: ClientCommand {
 
 struct StreamsTrim: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "trim", abstract: "Drop old records.",
+    commandName: "trim", abstract: "Delete old records from a stream.",
     discussion: """
         millrace streams trim orders --before 30d
         millrace streams trim orders --before 2026-01-01T00:00:00Z
@@ -118,13 +129,16 @@ struct StreamsTrim: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "The stream.") var name: String
+  @Argument(help: "Stream name.") var name: String
   @Option(
     help: ArgumentHelp(
-      "Up to where: 30d ago, a time, or `tail` for all there are; with --shard also an offset.",
-      valueName: "PLACE"))
+      """
+      Delete the records before this position: a duration ago such as 30d, a timestamp, `tail` \
+      (all records), or an offset (requires --shard).
+      """,
+      valueName: "POSITION"))
   var before: String
-  @Option(help: ArgumentHelp("Only this shard.", valueName: "N")) var shard: Int?
+  @Option(help: ArgumentHelp("Trim only this shard.", valueName: "N")) var shard: Int?
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -140,10 +154,11 @@ struct StreamsTrim: ClientCommand {
 
 struct StreamsShards: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "shards", abstract: "Show a stream's shards: records, bytes, and who serves them.",
+    commandName: "shards",
+    abstract: "List a stream's shards with their offsets, sizes and owner nodes.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "The stream.") var name: String
+  @Argument(help: "Stream name.") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -158,6 +173,6 @@ struct StreamsShards: ClientCommand {
         Column("KEYS") { item in
           (item["key_range"]?.asArray ?? []).map(\.words).joined(separator: "…")
         },
-      ], none: "It has no shards.")
+      ], none: "The stream has no shards.")
   }
 }

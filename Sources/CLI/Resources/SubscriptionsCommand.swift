@@ -5,7 +5,7 @@ import Wire
 struct SubscriptionsCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "subscriptions",
-    abstract: "Make subscriptions, see how they are doing, send them elsewhere.",
+    abstract: "Manage subscriptions (consumer groups and webhooks).",
     discussion: """
         millrace subscriptions create billing --stream orders
         millrace subscriptions create mailer --stream orders \\
@@ -27,19 +27,20 @@ struct SubscriptionsCommand: ParsableCommand {
 enum PauseSubscription: Action {
   typealias Of = SubscriptionKind
   static let name = "pause"
-  static let abstract = "Stop delivering."
+  static let abstract = "Pause delivery."
 }
 
 enum ResumeSubscription: Action {
   typealias Of = SubscriptionKind
   static let name = "resume"
-  static let abstract = "Deliver again, after a pause or after the server gave up a webhook."
+  static let abstract =
+    "Resume delivery after a pause, or after the server disabled a failing webhook."
 }
 
 enum TestWebhook: Action {
   typealias Of = SubscriptionKind
   static let name = "test"
-  static let abstract = "Send a webhook's endpoint a test event, and show what it answers."
+  static let abstract = "Send a test event to a webhook endpoint and show the response."
   static let isRepeatable = false
 }
 
@@ -47,9 +48,12 @@ struct SubscriptionsList: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "list", abstract: "List the subscriptions.", discussion: ExitCodes.help)
 
-  @Option(help: ArgumentHelp("Only those whose names begin so.", valueName: "TEXT"))
+  @Option(
+    help: ArgumentHelp(
+      "List only subscriptions whose names start with this prefix.", valueName: "TEXT"))
   var prefix: String?
-  @Option(help: ArgumentHelp("Only those of this stream.", valueName: "NAME")) var stream: String?
+  @Option(help: ArgumentHelp("List only subscriptions on this stream.", valueName: "NAME"))
+  var stream: String?
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -61,7 +65,8 @@ struct SubscriptionsList: ClientCommand {
         Column("DELIVERY") { $0.at("delivery.url")?.words ?? $0.at("delivery.type")?.words ?? "" },
       ],
       none:
-        "There are no subscriptions. Make one: millrace subscriptions create NAME --stream STREAM")
+        "There are no subscriptions. Create one with: millrace subscriptions create NAME "
+        + "--stream STREAM")
   }
 }
 
@@ -69,26 +74,39 @@ struct SubscriptionsList: ClientCommand {
 struct SubscriptionFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "After so long without an answer a record comes again [30s].", valueName: "TIME"))
+      "Redeliver a record if it is not acknowledged within this time. (default: 30s)",
+      valueName: "TIME"))
   var ackDeadline: String?
-  @Option(help: ArgumentHelp("Records delivered and not done, at most [1000].", valueName: "N"))
+  @Option(
+    help: ArgumentHelp(
+      "Maximum number of delivered but unacknowledged records. (default: 1000)", valueName: "N"))
   var maxInFlight: Int?
-  @Option(help: ArgumentHelp("How often a record is delivered, at most [16].", valueName: "N"))
+  @Option(
+    help: ArgumentHelp(
+      "Maximum number of delivery attempts per record. (default: 16)", valueName: "N"))
   var maxDeliveries: Int?
   @Option(
     help: ArgumentHelp(
-      "The stream that takes what cannot be delivered; `none` drops it [none].", valueName: "STREAM"
-    ))
+      """
+      Dead-letter stream for records that cannot be delivered. With `none`, they are not copied to \
+      any stream. (default: none)
+      """,
+      valueName: "STREAM"))
   var deadLetter: String?
-  @Option(help: ArgumentHelp("Post the records there.", valueName: "URL")) var webhook: String?
+  @Option(help: ArgumentHelp("Deliver records to this URL with HTTP POST.", valueName: "URL"))
+  var webhook: String?
   @Option(
-    help: ArgumentHelp("Webhooks: record, cloudevents or batch [record].", valueName: "FORMAT"))
+    help: ArgumentHelp(
+      "Webhooks: the payload format, which is record, cloudevents or batch. (default: record)",
+      valueName: "FORMAT"))
   var format: String?
-  @Option(help: ArgumentHelp("Webhooks: requests at once, at most [8].", valueName: "N"))
+  @Option(
+    help: ArgumentHelp(
+      "Webhooks: maximum number of concurrent requests. (default: 8)", valueName: "N"))
   var concurrency: Int?
   @Option(
     help: ArgumentHelp(
-      "Webhooks: a header to send along; may be given several times.", valueName: "NAME=VALUE"))
+      "Webhooks: an additional request header. Can be repeated.", valueName: "NAME=VALUE"))
   var header: [Pair] = []
   @OptionGroup var others: SettingOptions
 
@@ -116,26 +134,31 @@ struct SubscriptionFields: ParsableArguments {
 
 struct SubscriptionsCreate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "create", abstract: "Make a subscription, or make sure that it is so already.",
+    commandName: "create",
+    abstract: "Create a subscription. Also succeeds if it already exists with the same settings.",
     discussion: """
         millrace subscriptions create billing --stream orders --dead-letter dead
         millrace subscriptions create mailer --stream orders --start tail \\
           --webhook https://example.com/hook
 
-      A webhook's secret is shown here, and never again.
+      A webhook's signing secret is shown only once, in the output of this command.
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "What it is called.") var name: String
-  @Option(help: ArgumentHelp("The stream.", valueName: "NAME")) var stream: String
+  @Argument(help: "Subscription name.") var name: String
+  @Option(help: ArgumentHelp("Stream to subscribe to.", valueName: "NAME")) var stream: String
   @Option(
-    help: ArgumentHelp("Where it begins: earliest, tail or @TIME [earliest].", valueName: "PLACE"))
+    help: ArgumentHelp(
+      "Start position: earliest, tail or @TIME. (default: earliest)", valueName: "POSITION"))
   var start: String?
   @Option(
     help: ArgumentHelp(
-      "What waits for what came before it: records of one `key`, of one `shard`, or `none` [key].",
-      valueName: "WORD"))
+      """
+      Delivery order: `key` (in order per key), `shard` (in order per shard) or `none`. (default: \
+      key)
+      """,
+      valueName: "ORDERING"))
   var ordering: String?
   @OptionGroup var fields: SubscriptionFields
   @OptionGroup var answer: AnswerOptions
@@ -158,7 +181,7 @@ struct SubscriptionsChange: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Subscription name.") var name: String
   @OptionGroup var fields: SubscriptionFields
   @OptionGroup var answer: AnswerOptions
 
@@ -189,7 +212,7 @@ struct SeekPlace: ExpressibleByArgument {
 
 struct SubscriptionsSeek: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "seek", abstract: "Send a subscription elsewhere in its stream, back or ahead.",
+    commandName: "seek", abstract: "Move a subscription backward or forward in its stream.",
     discussion: """
         millrace subscriptions seek billing --to earliest
         millrace subscriptions seek billing --to 2h
@@ -198,9 +221,13 @@ struct SubscriptionsSeek: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Subscription name.") var name: String
   @Option(
-    help: ArgumentHelp("earliest, tail, 10m ago, a time, or offsets by shard.", valueName: "PLACE"))
+    help: ArgumentHelp(
+      """
+      New position: earliest, tail, a duration ago such as 10m, a timestamp, or SHARD=OFFSET pairs.
+      """,
+      valueName: "POSITION"))
   var to: SeekPlace
   @OptionGroup var answer: AnswerOptions
 
@@ -212,7 +239,7 @@ struct SubscriptionsSeek: ClientCommand {
 
 struct SubscriptionsReplay: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "replay", abstract: "Deliver records once more, beside what goes on.",
+    commandName: "replay", abstract: "Redeliver past records while normal delivery continues.",
     discussion: """
         millrace subscriptions replay billing --failed
         millrace subscriptions replay billing --from 2026-01-01T00:00:00Z
@@ -220,15 +247,19 @@ struct SubscriptionsReplay: ClientCommand {
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "Its name.") var name: String
-  @Option(help: ArgumentHelp("From where: as --to of seek [earliest].", valueName: "PLACE"))
+  @Argument(help: "Subscription name.") var name: String
+  @Option(
+    help: ArgumentHelp(
+      "Start position, in the same format as `seek --to`. (default: earliest)",
+      valueName: "POSITION"))
   var from: SeekPlace?
-  @Option(help: ArgumentHelp("Up to where [tail].", valueName: "PLACE")) var to: SeekPlace?
-  @Flag(help: "Only those that were given up.") var failed = false
+  @Option(help: ArgumentHelp("End position. (default: tail)", valueName: "POSITION")) var to:
+    SeekPlace?
+  @Flag(help: "Redeliver only dead-lettered records.") var failed = false
   @OptionGroup var answer: AnswerOptions
 
   func validate() throws {
-    if from == nil, !failed { throw ValidationError("Say --from where, or --failed.") }
+    if from == nil, !failed { throw ValidationError("Specify --from or --failed.") }
   }
 
   func act() throws(Fault) {
@@ -243,10 +274,10 @@ struct SubscriptionsReplay: ClientCommand {
 
 struct SubscriptionsDeadLetters: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "dead-letters", abstract: "List the records that were given up.",
-    discussion: "`replay --failed` delivers them once more.\n\n\(ExitCodes.help)")
+    commandName: "dead-letters", abstract: "List the dead-lettered records.",
+    discussion: "Use `replay --failed` to redeliver them.\n\n\(ExitCodes.help)")
 
-  @Argument(help: "The subscription.") var name: String
+  @Argument(help: "Subscription name.") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -254,34 +285,35 @@ struct SubscriptionsDeadLetters: ClientCommand {
       Request.path("subscriptions", name, "dead_letters"),
       [
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERIES", "deliveries"),
-        Column("WHEN", "at"), Column("WHY", "reason"), Column("KEPT AT", "place"),
-      ], none: "No record was given up.")
+        Column("TIME", "at"), Column("REASON", "reason"), Column("STORED AT", "place"),
+      ], none: "There are no dead letters.")
   }
 }
 
 struct SubscriptionsConsumers: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "consumers", abstract: "List who consumes now.", discussion: ExitCodes.help)
+    commandName: "consumers", abstract: "List the active consumers.", discussion: ExitCodes.help)
 
-  @Argument(help: "The subscription.") var name: String
+  @Argument(help: "Subscription name.") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
     try answer.list(
       Request.path("subscriptions", name, "consumers"),
       [
-        Column("CONSUMER", "consumer"), Column("BY", "kind"), Column(">IN FLIGHT", "in_flight"),
+        Column("CONSUMER", "consumer"), Column("KIND", "kind"), Column(">IN FLIGHT", "in_flight"),
         Column("WAITING", "waiting"), Column("SINCE", "since"), Column("LAST SEEN", "last_seen"),
-      ], none: "Nobody consumes.")
+      ], none: "There are no active consumers.")
   }
 }
 
 struct SubscriptionsInFlight: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "in-flight", abstract: "List what was delivered and is not done.",
+    commandName: "in-flight",
+    abstract: "List the records that were delivered but are not yet acknowledged.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "The subscription.") var name: String
+  @Argument(help: "Subscription name.") var name: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -289,18 +321,20 @@ struct SubscriptionsInFlight: ClientCommand {
       Request.path("subscriptions", name, "in_flight"),
       [
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERY", "delivery"),
-        Column("CONSUMER", "consumer"), Column("UNTIL", "deadline"),
-      ], none: "Nothing is in flight.")
+        Column("CONSUMER", "consumer"), Column("DEADLINE", "deadline"),
+      ], none: "No records are in flight.")
   }
 }
 
 struct SubscriptionsAttempts: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "attempts", abstract: "List a webhook's last attempts, the newest first.",
+    commandName: "attempts", abstract: "List a webhook's recent delivery attempts, newest first.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "The subscription.") var name: String
-  @Option(help: ArgumentHelp("Only those: succeeded or failed.", valueName: "WORD"))
+  @Argument(help: "Subscription name.") var name: String
+  @Option(
+    help: ArgumentHelp(
+      "List only attempts with this status: succeeded or failed.", valueName: "STATUS"))
   var status: String?
   @OptionGroup var answer: AnswerOptions
 
@@ -308,20 +342,21 @@ struct SubscriptionsAttempts: ClientCommand {
     try answer.list(
       Request.path("subscriptions", name, "attempts"), query: [("status", status)],
       [
-        Column("ID", "id"), Column("WHEN", "started_at"), Column("STATUS", "status"),
-        Column(">HTTP", "http_status"), Column(">TOOK", "latency"),
+        Column("ID", "id"), Column("TIME", "started_at"), Column("STATUS", "status"),
+        Column(">HTTP", "http_status"), Column(">LATENCY", "latency"),
         Column(">DELIVERY", "delivery"), Column("ERROR", "error"),
-      ], none: "There was no attempt since the server's start.")
+      ], none: "There have been no delivery attempts since the server started.")
   }
 }
 
 struct SubscriptionsResend: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "resend", abstract: "Send an attempt's message again, and show what comes back.",
+    commandName: "resend",
+    abstract: "Resend the message of a webhook delivery attempt and show the response.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "The subscription.") var name: String
-  @Argument(help: "The attempt, as `attempts` lists it.") var attempt: String
+  @Argument(help: "Subscription name.") var name: String
+  @Argument(help: "Attempt ID, as listed by `millrace subscriptions attempts`.") var attempt: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
@@ -332,12 +367,18 @@ struct SubscriptionsResend: ClientCommand {
 
 struct SubscriptionsRotateSecret: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "rotate-secret", abstract: "Sign a webhook with a new secret, which is shown.",
+    commandName: "rotate-secret",
+    abstract: "Rotate a webhook's signing secret and print the new secret.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "The subscription.") var name: String
+  @Argument(help: "Subscription name.") var name: String
   @Option(
-    help: ArgumentHelp("How long the old one signs, too [until the next one].", valueName: "24h"))
+    help: ArgumentHelp(
+      """
+      How long requests are also signed with the old secret. By default, the old secret is used \
+      until the next rotation.
+      """,
+      valueName: "24h"))
   var expireAfter: String?
   @OptionGroup var answer: AnswerOptions
 

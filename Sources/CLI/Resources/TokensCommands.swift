@@ -4,7 +4,7 @@ import Wire
 
 struct TokensList: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "list", abstract: "List the tokens. No secret is shown.",
+    commandName: "list", abstract: "List the tokens. Secrets are not shown.",
     discussion: ExitCodes.help)
 
   @OptionGroup var answer: AnswerOptions
@@ -13,30 +13,37 @@ struct TokensList: ClientCommand {
     try answer.list(
       Request.path("tokens"),
       [
-        Column("NAME", "id"), Column("MAY", "scopes"),
-        Column("UNTIL") { $0["expires_at"]?.asString ?? "deleted" },
+        Column("NAME", "id"), Column("SCOPES", "scopes"),
+        Column("EXPIRES") { $0["expires_at"]?.asString ?? "never" },
         Column("LABELS", "labels"), Column("CREATED", "created_at"),
-      ], none: "There are no tokens: whoever reaches the server may do everything.")
+      ],
+      none:
+        "There are no tokens. Unless an admin token file or JWT authentication is configured, "
+        + "any client that can reach the server has full access.")
   }
 }
 
 struct TokensChange: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "change", abstract: "Change what a token may do. Its secret stays.",
+    commandName: "change",
+    abstract: "Change a token's scopes, expiry or labels. The secret does not change.",
     discussion: """
         millrace tokens change ci --scope 'streams:append:*' --scope 'streams:read:*'
 
       \(ExitCodes.help)
       """)
 
-  @Argument(help: "Its name.") var name: String
+  @Argument(help: "Token name.") var name: String
   @Option(
     parsing: .singleValue,
-    help: ArgumentHelp("What it may do, in place of all before.", valueName: "SCOPE"))
+    help: ArgumentHelp(
+      "Scope to grant. Can be repeated. Replaces all existing scopes.", valueName: "SCOPE"))
   var scope: [String] = []
-  @Option(help: ArgumentHelp("When it ends, from now on; `none` is never.", valueName: "30d"))
+  @Option(
+    help: ArgumentHelp(
+      "Time from now until the token expires, or `none` for no expiry.", valueName: "30d"))
   var expireAfter: String?
-  @Option(help: ArgumentHelp("A label; may be given several times.", valueName: "NAME=VALUE"))
+  @Option(help: ArgumentHelp("Label to set. Can be repeated.", valueName: "NAME=VALUE"))
   var label: [Pair] = []
   @OptionGroup var others: SettingOptions
   @OptionGroup var answer: AnswerOptions
@@ -57,11 +64,12 @@ struct TokensChange: ClientCommand {
 
 struct TokensRotate: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "rotate", abstract: "Give a token a new secret, and print it.",
+    commandName: "rotate", abstract: "Rotate a token's secret and print the new secret.",
     discussion: ExitCodes.help)
 
-  @Argument(help: "Its name.") var name: String
-  @Option(help: ArgumentHelp("How long the old one holds, too [24h].", valueName: "1h"))
+  @Argument(help: "Token name.") var name: String
+  @Option(
+    help: ArgumentHelp("How long the old secret remains valid. (default: 24h)", valueName: "1h"))
   var expireAfter: String?
   @OptionGroup var answer: AnswerOptions
 
@@ -78,7 +86,7 @@ struct TokensRotate: ClientCommand {
 enum TokenEnd {
   static func json(after text: String) throws(Fault) -> JSONValue {
     guard let duration = DurationText.parse(text), duration > .zero else {
-      throw Fault("--expire-after is a duration such as 12h or 30d.", code: ExitCodes.usage)
+      throw Fault("--expire-after must be a duration such as 12h or 30d.", code: ExitCodes.usage)
     }
     return .string(RFC3339.text(Clock.today + duration))
   }
@@ -98,7 +106,7 @@ extension ClientCommands {
       request.headers.append(("if-none-match", "*"))
       let client = Client(try place.server())
       let secret = try client.json(request)["secret"]?.words ?? ""
-      Terminal.error.write("\(name) counts from now on.\n")
+      Terminal.error.write("Token \(name) was created and is now valid.\n")
       Terminal.output.write(secret + "\n")
     }
   }
