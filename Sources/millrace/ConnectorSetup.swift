@@ -9,8 +9,8 @@ extension Configuration {
       return try ConnectorTypes(directory: connectors)
     } catch {
       throw StartFailure(
-        reason: "--connectors: \(connectors) cannot be used as it is:\n\(error)",
-        remedy: "Mend what is named, or move it out of the directory.")
+        reason: "--connectors: cannot load the connector types in \(connectors):\n\(error)",
+        remedy: "Fix the files listed above, or move them out of the directory.")
     }
   }
 

@@ -51,7 +51,8 @@ enum Suggestion {
         "Did you mean '\($0)'?"
       }
       return ValidationError(
-        "There is no command '\(word)'. " + (meant ?? "There are \(names.joined(separator: ", ")).")
+        "Unknown command '\(word)'. "
+          + (meant ?? "Available commands: \(names.joined(separator: ", ")).")
       )
     }
     return nil

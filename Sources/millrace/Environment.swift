@@ -43,8 +43,8 @@ enum Environment {
     var description: String {
       switch self {
       case .system(let code): String(cString: strerror(code))
-      case .tooLarge(let bytesMax): "it is larger than \(ByteCount.format(bytesMax))"
-      case .notUTF8: "it is not UTF-8 text"
+      case .tooLarge(let bytesMax): "the file is larger than \(ByteCount.format(bytesMax))"
+      case .notUTF8: "the file is not valid UTF-8"
       }
     }
   }

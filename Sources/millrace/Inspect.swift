@@ -6,17 +6,17 @@ import Wire
 
 struct Inspect: ParsableCommand {
   static let configuration = CommandConfiguration(
-    abstract: "Show what a data directory holds: streams, shards, sizes, logs, damage.",
+    abstract: "Show the streams, shards, sizes, logs and detected corruption in a data directory.",
     discussion: """
-      Nothing in DIR is written. Beside a running server the numbers are those of the last \
-      checkpoints, a few seconds old; without one, records that are still in the write-ahead logs \
-      count too, and no server can start meanwhile.
+      This command does not modify DIR. With a running server, the numbers come from the latest \
+      checkpoints and are a few seconds old. If no server is running, they include records that \
+      are still in the write-ahead logs, and no server can start until the command finishes.
 
-      Damage is told as far as it shows without reading every record: logs that a server would \
-      not start from, missing and short files, databases that cannot be read. \
-      `millrace verify DIR` reads everything.
+      The command reports only corruption that it can detect without reading every record: logs \
+      that would prevent the server from starting, missing or truncated files, and unreadable \
+      databases. Use `millrace verify DIR` to check every record.
 
-      Exit codes: 0 nothing is damaged; 1 something is; 2 DIR could not be looked at.
+      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected.
 
       Examples:
         millrace inspect /var/lib/millrace
@@ -24,9 +24,10 @@ struct Inspect: ParsableCommand {
         millrace inspect --json /var/lib/millrace | jq '.streams[] | {name, bytes}'
       """)
 
-  @Argument(help: "The data directory, as given to serve --data.") var dir: String
-  @Flag(help: "A line for each shard, not only for each stream.") var shards = false
-  @Flag(help: "One JSON object; 64-bit numbers are strings.") var json = false
+  @Argument(help: "Data directory, as passed to `serve --data`.") var dir: String
+  @Flag(help: "Print one line per shard instead of one per stream.") var shards = false
+  @Flag(help: "Print the result as one JSON object. 64-bit numbers are encoded as strings.")
+  var json = false
 
   func run() throws {
     let inspector = try StoreInspector.opened(dir)
@@ -71,7 +72,7 @@ enum InspectionText {
           table.add(row(stream.name, "\(index)", [shard]))
         }
       } else {
-        table.add(row(stream.name, "\(stream.shards.count) in all", stream.shards))
+        table.add(row(stream.name, "\(stream.shards.count) total", stream.shards))
       }
     }
     for stray in inspection.strays { table.add(row("(deleted)", "id \(stray.id)", [stray])) }
@@ -104,15 +105,15 @@ enum InspectionText {
         """
       if let waiting = lane.waiting {
         text += """
-          , \(count(waiting.frames, "batch", "batches")) \
-          (\(ByteCount.readable(waiting.bytes))) not in segments yet
+          , \(count(waiting.frames, "batch", "batches")) (\(ByteCount.readable(waiting.bytes))) \
+          not yet written to segments
           """
       }
       text += "\n"
     }
     text += "\n" + findings(inspection.findings, inspection.shardNames)
     if !inspection.isDamaged {
-      text += "No damage shows. millrace verify \(directory) reads everything.\n"
+      text += "No corruption found. Run `millrace verify \(directory)` to check every record.\n"
     }
     return text
   }
@@ -133,12 +134,12 @@ enum InspectionText {
     text +=
       damages == 0
       ? verification.server == nil
-        ? "Everything is whole.\n"
-        : "What was read is whole. The write-ahead logs are read when no server runs.\n"
+        ? "No corruption found.\n"
+        : "No corruption found. The write-ahead logs were skipped because a server is running.\n"
       : """
-      \(count(damages, "place is", "places are")) damaged. Look at the disk (dmesg, smartctl); \
-      restore the directory from a backup; or go on without what is lost: \
-      docs/operating.md, "Damage, and the way out".
+      Found corruption in \(count(damages, "location")). Check the disk (dmesg, smartctl). Then \
+      restore the directory from a backup, or continue without the lost records. See \
+      docs/troubleshooting.md#repair-corrupt-data.
 
       """
     return text
@@ -146,8 +147,8 @@ enum InspectionText {
 
   private static func server(_ holder: PosixDisk.Holder?) -> String {
     guard let holder else { return "no server is running" }
-    return "beside a running server" + (holder.process.map { ", process \($0)" } ?? "")
-      + ", as of its last checkpoints"
+    return "a server is running" + (holder.process.map { " (process \($0))" } ?? "")
+      + "; results are as of its latest checkpoints"
   }
 
   private static func row(_ stream: String, _ shard: String, _ shards: [StoreInspection.Shard])
@@ -165,7 +166,7 @@ enum InspectionText {
 
   /// Each has one shard of its own, its journal.
   private static func subscriptions(_ inspection: StoreInspection) -> TextTable {
-    var table = TextTable(["SUBSCRIPTION", "OF", "FROM", "TO", "SIZE", "SEGMENTS", "LAST"])
+    var table = TextTable(["SUBSCRIPTION", "STREAM", "FROM", "TO", "SIZE", "SEGMENTS", "LAST"])
     for subscription in inspection.subscriptions {
       let journal = subscription.journal
       table.add([
@@ -217,7 +218,9 @@ extension [RecordLoss] {
     let linesMax = 20
     let lines = prefix(linesMax).map { $0.words(names) }
     return count > linesMax
-      ? lines + ["and \(count - linesMax) more places: millrace verify --json lists all"] : lines
+      ? lines + [
+        "and \(count - linesMax) more ranges; run `millrace verify --json` to list them all"
+      ] : lines
   }
 }
 
@@ -234,8 +237,9 @@ extension RecordLoss {
       }
     let count = offsets.upperBound.distance(from: offsets.lowerBound)
     let last = Offset(max(offsets.upperBound.rawValue, 1) - 1)
-    return "\(name ?? "a shard of no stream (id \(shard))"): records \(offsets.lowerBound) to "
-      + "\(last) (\(count) records, \(ByteCount.readable(bytes)))"
+    return
+      "\(name ?? "an orphaned shard (id \(shard))"): records \(offsets.lowerBound) to \(last) "
+      + "(\(count) records, \(ByteCount.readable(bytes)))"
   }
 }
 
@@ -420,30 +424,33 @@ enum InspectionJSON {
 
 struct Verify: ParsableCommand {
   static let configuration = CommandConfiguration(
-    abstract: "Read everything in a data directory and check every checksum.",
+    abstract: "Read all data in a data directory and verify every checksum.",
     discussion: """
-      Every frame of every segment, every group of the write-ahead logs that is not in segments \
-      yet, the checkpoints and the catalog, and whether they agree with each other and with the \
-      files. Each damage is named with its file, the byte in it, and the records that are lost. \
-      Nothing in DIR is written.
+      The command checks every frame of every segment, all write-ahead log data that is not yet in \
+      segments, the checkpoints and the catalog. It also checks that these are consistent with \
+      each other and with the files on disk. For each corruption, it reports the file, the byte \
+      position and the lost records. It does not modify DIR.
 
-      Beside a running server the write-ahead logs are left out, because they change all the \
-      time: the server checks them itself when it starts. Everything else is checked as of the \
-      last checkpoints. Without a server, none can start until verify has ended. The index files \
-      beside segments are not checked: a server does not believe them and makes them anew.
+      With a running server, the command skips the write-ahead logs because they change \
+      constantly; the server checks them at startup. All other data is checked as of the latest \
+      checkpoints. If no server is running, none can start until the command finishes. Segment \
+      index files are not checked, because the server validates them and rebuilds them when \
+      necessary.
 
-      The end of a log that a crash cut short is not damage: nobody was told that it was stored.
+      An incomplete write at the end of a log after a crash is not corruption, because that write \
+      was never acknowledged.
 
-      Exit codes: 0 everything is whole; 1 something is damaged; 2 DIR could not be looked at.
+      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected.
 
       Examples:
         millrace verify /var/lib/millrace
         millrace verify --json --quiet /backup/millrace | jq '.findings'
       """)
 
-  @Argument(help: "The data directory, as given to serve --data.") var dir: String
-  @Flag(help: "One JSON object; 64-bit numbers are strings.") var json = false
-  @Flag(name: .shortAndLong, help: "No progress on standard error.") var quiet = false
+  @Argument(help: "Data directory, as passed to `serve --data`.") var dir: String
+  @Flag(help: "Print the result as one JSON object. 64-bit numbers are encoded as strings.")
+  var json = false
+  @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
 
   func run() throws {
     let inspector = try StoreInspector.opened(dir)

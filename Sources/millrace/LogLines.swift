@@ -130,8 +130,8 @@ final class StoreLines: Sendable {
     case .commitFailed(let lane, let error):
       logger.error(
         """
-        records could not be written, and their senders were told. \
-        Look at the disk: dmesg may know more
+        failed to write records; the clients received an error. Check the disk and the kernel log \
+        (dmesg)
         """, metadata: ["log": "\(data)/lanes/\(lane)", "reason": "\(error.reason)"])
     case .full(let lane):
       let isFirst = fullLanes.withLock { lanes in
@@ -141,12 +141,12 @@ final class StoreLines: Sendable {
       guard isFirst else { return }
       logger.error(
         """
-        the disk is full: appends are refused until there is room. \
-        Free or add space, or trim streams
+        the disk is full: appends are rejected until space is available. Free or add disk space, \
+        or trim streams
         """, metadata: ["data": "\(data)"])
     case .room(let lane):
       let isLast = fullLanes.withLock { $0.remove(lane) != nil && $0.isEmpty }
-      if isLast { logger.notice("the disk has room again: appends are taken") }
+      if isLast { logger.notice("disk space is available again: accepting appends") }
     }
   }
 
@@ -156,25 +156,27 @@ final class StoreLines: Sendable {
       "seconds": "\(news.lasting.milliseconds / 1000)",
     ]
     guard let failure = news.failure else {
-      return logger.notice("checkpoints succeed again", metadata: facts)
+      return logger.notice("checkpoints are succeeding again", metadata: facts)
     }
     facts["reason"] = "\(failure.reason)"
     logger.error(
       """
-      checkpoints fail: the files of this log cannot be used again, and once all are full its \
-      appends are refused. \(Self.remedy(failure))
+      checkpoints are failing: the files of this write-ahead log cannot be reused, and its appends \
+      will be rejected when all of them are full. \(Self.remedy(failure))
       """, metadata: facts)
   }
 
   private static func remedy(_ failure: LogError) -> String {
     switch failure {
-    case .full: "Free or add space, or trim streams."
+    case .full: "Free or add disk space, or trim streams."
     case .damaged:
       """
-      Do not restart before you have copied what you need: docs/operating.md, \
-      "When checkpoints fail".
+      Copy the data that you need before you restart the server. See \
+      docs/troubleshooting.md#checkpoints-fail.
       """
-    default: "Look at the disk, and at who may write in the data directory or has a lock there."
+    default:
+      "Check the disk, the permissions of the data directory, and whether another process holds "
+        + "a lock in it."
     }
   }
 }

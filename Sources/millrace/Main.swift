@@ -38,7 +38,7 @@ enum Program {
   private static func runAsynchronously() async {
     do {
       guard var command = try Millrace.parseAsRoot() as? any AsyncParsableCommand else {
-        preconditionFailure("the same flags are another command")
+        preconditionFailure("the same arguments were parsed as a different command")
       }
       try await command.run()
     } catch {
@@ -53,15 +53,15 @@ enum Program {
 struct Millrace: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "millrace",
-    abstract: "Durable, partitioned event streams that need nothing but HTTP.",
+    abstract: "Durable, partitioned event streams over plain HTTP.",
     version: Version.text,
     groupedSubcommands: [
-      CommandGroup(name: "Records", subcommands: ClientCommands.records),
+      CommandGroup(name: "Record", subcommands: ClientCommands.records),
       CommandGroup(
-        name: "What a server keeps",
+        name: "Resource",
         subcommands: ClientCommands.resources + [TokensCommand.self]),
       CommandGroup(
-        name: "Running a server",
+        name: "Server",
         subcommands: [Serve.self] + ClientCommands.operation + [
           RestoreCommand.self, Inspect.self, Verify.self, ClusterCommand.self, Migrate.self,
           MemberCommand.self, VersionCommand.self,

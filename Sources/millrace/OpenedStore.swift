@@ -77,12 +77,12 @@ struct OpenedStore {
       // Said before it is done: what is dropped now is nowhere else.
       for damage in damages {
         logger.warning(
-          "--truncate-damaged: the log is cut where it is damaged",
+          "--truncate-damaged: truncating the write-ahead log at the corruption",
           metadata: [
             "file": "\(data)/\(damage.file)", "byte": "\(damage.position)",
             "reason": "\(damage.reason)",
           ])
-        for line in damage.words(names) { logger.warning("to be dropped: \(line)") }
+        for line in damage.words(names) { logger.warning("about to discard: \(line)") }
       }
       options.truncatesDamaged = true
       do throws(StoreOpenError) {

@@ -12,23 +12,27 @@ enum ProcessMetrics {
     // Fields of proc(5)'s stat, counted from the state, which is the third.
     return [
       MetricSample(
-        "process_cpu_seconds_total", .counter, "User and system time spent.",
+        "process_cpu_seconds_total", .counter, "Total user and system CPU time, in seconds.",
         value: (field(status, 14) + field(status, 15)) / ticks),
       MetricSample(
-        "process_resident_memory_bytes", .gauge, "Resident memory.",
+        "process_resident_memory_bytes", .gauge, "Resident memory size, in bytes.",
         value: field(status, 24) * pageBytes),
       MetricSample(
-        "process_virtual_memory_bytes", .gauge, "Virtual memory.", value: field(status, 23)),
+        "process_virtual_memory_bytes", .gauge, "Virtual memory size, in bytes.",
+        value: field(status, 23)),
       MetricSample(
-        "process_threads", .gauge, "Threads.", value: field(status, 20)),
+        "process_threads", .gauge, "Number of threads.", value: field(status, 20)),
       MetricSample(
-        "process_start_time_seconds", .gauge, "When it started, since 1970.",
+        "process_start_time_seconds", .gauge,
+        "Process start time, in seconds since the Unix epoch.",
         value: bootTime + field(status, 22) / ticks),
-      MetricSample("process_open_fds", .gauge, "Files open.", value: Double(openFiles)),
       MetricSample(
-        "process_max_fds", .gauge, "Files that may be open.", value: Double(files.rlim_cur)),
+        "process_open_fds", .gauge, "Number of open file descriptors.", value: Double(openFiles)),
       MetricSample(
-        "millrace_build_info", .gauge, "1, with the version.",
+        "process_max_fds", .gauge, "Maximum number of open file descriptors.",
+        value: Double(files.rlim_cur)),
+      MetricSample(
+        "millrace_build_info", .gauge, "Always 1. The label contains the Millrace version.",
         labels: [("version", Version.number)], value: 1),
     ]
   }

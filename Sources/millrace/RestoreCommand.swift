@@ -6,15 +6,16 @@ import Wire
 
 struct RestoreCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "restore", abstract: "Make a data directory from a backup.",
+    commandName: "restore", abstract: "Restore a backup into a new data directory.",
     discussion: """
-      ARCHIVE is what GET /v1/backup gave; - reads it from standard input. DIR is made, or is \
-      there and empty; run by root, its files belong to whoever owns DIR. An archive that is cut \
-      off or damaged leaves nothing behind.
+      ARCHIVE is a backup from `millrace backup` or GET /v1/backup. DIR must be empty, and is \
+      created if it does not exist. When you run the command as root, the restored files belong to \
+      the owner of DIR. If the archive is truncated or corrupt, nothing is restored.
 
-      A server on the copy does what the first one did: it calls webhooks and runs connectors.
+      A server that you start on the restored directory behaves like the original: it delivers \
+      webhooks and runs connectors.
 
-      Exit codes: 0 DIR is whole; 1 it was not restored, and the message says why.
+      Exit codes: 0 the backup was restored; 1 the restore failed.
 
       Examples:
         curl -sSf localhost:8420/v1/backup -o backup.tar
@@ -22,15 +23,15 @@ struct RestoreCommand: ParsableCommand {
         zstd -dc backup.tar.zst | millrace restore - --data ./copy
       """)
 
-  @Argument(help: ArgumentHelp("The backup, or - for standard input.")) var archive: String
-  @Option(help: ArgumentHelp("The directory to make.", valueName: "DIR")) var data: String
-  @Flag(name: .shortAndLong, help: "No progress on standard error.") var quiet = false
+  @Argument(help: ArgumentHelp("Backup archive, or - for standard input.")) var archive: String
+  @Option(help: ArgumentHelp("Data directory to create.", valueName: "DIR")) var data: String
+  @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
 
   func run() throws {
     let isInput = archive == "-"
     let file = isInput ? STDIN_FILENO : open(archive, O_RDONLY | O_CLOEXEC)
     guard file >= 0 else {
-      throw failure("\(archive) cannot be read: \(String(cString: strerror(errno)))")
+      throw failure("cannot read \(archive): \(String(cString: strerror(errno)))")
     }
     var status = stat()
     let total = fstat(file, &status) == 0 && status.st_size > 0 ? Int(status.st_size) : nil
@@ -48,10 +49,11 @@ struct RestoreCommand: ParsableCommand {
       progress.end()
       Console.output(
         """
-        \(data) is the server as it was at \(RFC3339.text(restorer.time)) \
+        Restored the backup taken at \(RFC3339.text(restorer.time)) to \(data) \
         (\(ByteCount.readable(restorer.bytes))).
-        Next: millrace verify \(data), which reads everything; then millrace serve --data \(data).
-        Clients that had read further than the backup begin anew before producers start again.
+        Next, run `millrace verify \(data)` to check the data, then `millrace serve --data \(data)`.
+        Before you restart producers, reset the cursors of clients that had read past the end of \
+        the backup.
 
         """)
     } catch {
@@ -84,26 +86,28 @@ struct RestoreCommand: ParsableCommand {
     case .notEmpty:
       return """
         \(data) is not empty.
-        Nothing was changed. Choose another directory, or move away what is there: a backup is \
-        never mixed with something else.
+        Nothing was changed. A backup can only be restored into an empty directory. Choose another \
+        directory, or move the existing files away.
         """
     case .cutOff(let bytes):
       return """
-        \(source) is cut off after \(bytes) bytes: the backup did not end, or was not copied whole.
-        \(nothing) Take it again, or copy it again.
+        \(source) is truncated after \(bytes) bytes: the backup did not finish or was not copied \
+        completely.
+        \(nothing) Create the backup again, or copy it again.
         """
     case .foreign(let byte):
       return """
-        \(source) is no backup of a version that this one knows: byte \(byte).
-        \(nothing) GET /v1/backup makes one; other archives may be for `tar x`.
+        \(source) is not in a backup format that this version supports (at byte \(byte)).
+        \(nothing) Create a backup with `millrace backup` or GET /v1/backup. To extract other tar \
+        archives, use `tar x`.
         """
     case .damaged:
       return """
-        \(source) is not as the server sent it: its checksum is wrong.
-        \(nothing) Copy it again, or use another backup. `tar x` unpacks it all the same, and \
-        millrace verify then names what is damaged.
+        \(source) is corrupt: its checksum does not match.
+        \(nothing) Copy it again, or use another backup. To find out which data is corrupt, \
+        extract it with `tar x` and run `millrace verify`.
         """
-    case .unreadable(let reason): return "\(source) cannot be read: \(reason)\n\(nothing)"
+    case .unreadable(let reason): return "cannot read \(source): \(reason)\n\(nothing)"
     }
   }
 }

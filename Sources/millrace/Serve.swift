@@ -7,10 +7,10 @@ import Wire
 
 struct Serve: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
-    abstract: "Serve streams over HTTP.",
+    abstract: "Run the Millrace server.",
     discussion: """
-      Every setting is a flag, a MILLRACE_ variable and a line of the --config file; \
-      a flag wins over the variable, that over the file, that over the default.
+      You can specify each setting as a flag, as a MILLRACE_ environment variable, or in the \
+      --config file. Flags override environment variables, which override the file.
       """)
 
   @OptionGroup var options: ServeOptions
@@ -28,7 +28,7 @@ struct Serve: AsyncParsableCommand {
     for name in SettingLayer.unknownVariables(environment) {
       let meant = Spelling.nearest(to: name, among: Setting.all.map(\.environmentName))
       logger.warning(
-        "\(name) is set, but is no setting\(meant.map { "; did you mean \($0)?" } ?? "")")
+        "\(name) is set but is not a known setting\(meant.map { "; did you mean \($0)?" } ?? "")")
     }
     let server: Server
     do throws(StartFailure) {
@@ -46,7 +46,7 @@ struct Serve: AsyncParsableCommand {
         continue
       }
       manager.notifyStopping()
-      logger.notice("stopping: finishing what is in flight")
+      logger.notice("stopping: waiting for in-flight requests to finish")
       await server.stop()
       logger.notice("stopped")
       if server.isSuperseded { throw ExitCode(MemberProcess.superseded) }
@@ -91,7 +91,7 @@ struct Serve: AsyncParsableCommand {
     Console.error(
       """
 
-        \(Version.text) keeps its data in \(data) and listens on \(url)
+        \(Version.text) stores its data in \(data) and listens on \(url)
 
         Try it:    curl\(clientFlags) -X PUT \(url)/v1/streams/hello
                    curl\(clientFlags) \(url)/v1/streams/hello/records \\
@@ -99,7 +99,7 @@ struct Serve: AsyncParsableCommand {
                    curl\(clientFlags) -N '\(url)/v1/streams/hello/records?live=sse'
         Browser:   \(url)/?stream=hello
         Reference: \(url)/docs
-        Ctrl-C stops it.
+        Press Ctrl-C to stop the server.
 
 
       """)
@@ -113,16 +113,19 @@ struct Serve: AsyncParsableCommand {
 struct ServeOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "A file of settings: a JSON object, names with _ for -. MILLRACE_CONFIG names one too.",
+      """
+      Configuration file: a JSON object whose keys are the flag names with _ instead of -. [env: \
+      MILLRACE_CONFIG]
+      """,
       valueName: "PATH"))
   var config: String?
 
-  @Flag(help: "Print the settings that hold, as a configuration file, and exit.")
+  @Flag(help: "Print the effective settings in the configuration file format and exit.")
   var printConfig = false
 
   @OptionGroup(title: "Settings") var machine: MachineOptions
-  @OptionGroup(title: "Settings of tokens that others sign") var signed: SignedTokenOptions
-  @OptionGroup(title: "Settings of a cluster's node") var cluster: ClusterOptions
+  @OptionGroup(title: "JWT authentication settings") var signed: SignedTokenOptions
+  @OptionGroup(title: "Cluster settings") var cluster: ClusterOptions
 
   /// The settings that flags were given for.
   var given: [(setting: String, text: String)] {
@@ -248,7 +251,7 @@ extension ArgumentHelp {
     let setting = Setting.named(name)
     let shown = setting.show(Configuration())
     let value = shown == .array([]) ? nil : shown.map { $0.asString ?? $0.text() }
-    let details = [value, setting.environmentName].compactMap { $0 }.joined(separator: "; ")
+    let details = (value.map { "default: \($0); " } ?? "") + "env: \(setting.environmentName)"
     return ArgumentHelp("\(setting.help) [\(details)]", valueName: setting.placeholder)
   }
 }

@@ -93,7 +93,7 @@ final class Server: Sendable {
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
       http = try await HTTPServer.start(transport, on: group) { loop in
         guard let executor = executors[ObjectIdentifier(loop)] else {
-          preconditionFailure("a connection on a foreign loop")
+          preconditionFailure("a connection arrived on an unknown event loop")
         }
         return gateway.handler(on: loop, executor: executor)
       }
@@ -173,7 +173,7 @@ final class Server: Sendable {
     let logger = logger
     let watchdog = lanes[0].schedule(after: configuration.stopTimeout + Self.closingTime) {
       // Everything acknowledged is on disk; the next start recovers what was not tidied up.
-      logger.error("the store could not be closed in time: ending all the same")
+      logger.error("timed out while closing the store; exiting anyway")
       _exit(EXIT_FAILURE)
     }
     defer { watchdog.cancel() }
@@ -181,7 +181,8 @@ final class Server: Sendable {
     gateway.leave()
     if cluster != nil { await pause(Self.farewellTime) }
     if let cluster, await !cluster.handOver(engine, within: configuration.stopTimeout / 2) {
-      logger.warning("some shards were not handed over in time; other nodes take them all the same")
+      logger.warning(
+        "some shards were not handed over in time; other nodes will take them over by failover")
     }
     await gateway.drain()
     async let atRest: Void = connectors.drain()
@@ -220,7 +221,7 @@ final class Server: Sendable {
     do {
       try await http.drain(within: time)
     } catch {
-      logger.warning("connections were not closed in order", metadata: ["error": "\(error)"])
+      logger.warning("could not close all connections gracefully", metadata: ["error": "\(error)"])
     }
   }
 
@@ -228,7 +229,7 @@ final class Server: Sendable {
     let openFilesMax = HTTPServer.raiseOpenFilesLimit()
     guard openFilesMax < configuration.connectionsMax + 1024 else { return }
     logger.warning(
-      "fewer files may be open than connections are allowed: raise ulimit -n or LimitNOFILE=",
+      "the open file limit is too low for --connections-max; increase `ulimit -n` or LimitNOFILE=",
       metadata: [
         "open_files_max": "\(openFilesMax)", "connections_max": "\(configuration.connectionsMax)",
       ])
@@ -239,15 +240,15 @@ final class Server: Sendable {
     _ report: RecoveryReport, _ names: [ShardID: ShardName], _ logger: Logger
   ) {
     for damage in report.dropped {
-      for line in damage.words(names) { logger.error("dropped: \(line)") }
+      for line in damage.words(names) { logger.error("discarded: \(line)") }
     }
     if !report.mended.isEmpty {
       logger.notice(
         """
-        read as they were sent from now on: records for which version 0.1.0 noted wrong lengths; \
-        whatever read them before may have got broken values
+        repaired records that version 0.1.0 stored with incorrect lengths; clients that read them \
+        earlier may have received corrupt values
         """)
-      for line in report.mended.lines(names) { logger.notice("mended: \(line)") }
+      for line in report.mended.lines(names) { logger.notice("repaired: \(line)") }
     }
     if report.replayedFrames > 0 {
       logger.notice(
@@ -255,11 +256,13 @@ final class Server: Sendable {
         metadata: ["frames": "\(report.replayedFrames)", "bytes": "\(report.replayedBytes)"])
     }
     if let before = report.lanesBefore {
-      logger.notice("the number of lanes changed", metadata: ["before": "\(before)"])
+      logger.notice(
+        "the number of lanes (write-ahead log partitions) changed",
+        metadata: ["before": "\(before)"])
     }
     if !report.removedShards.isEmpty {
       logger.notice(
-        "removed what deleted streams had left",
+        "removed leftover data of deleted streams",
         metadata: ["shards": "\(report.removedShards.count)"])
     }
   }

@@ -14,7 +14,7 @@ enum Signals {
   /// waits in libdispatch with every signal let through, and a signal without a handler would end the process there.
   static func pipe() -> CInt {
     var ends: [CInt] = [-1, -1]
-    precondition(Glibc.pipe(&ends) == 0, "no pipe for signals: errno \(errno)")
+    precondition(Glibc.pipe(&ends) == 0, "cannot create the signal pipe: errno \(errno)")
     for end in ends { _ = fcntl(end, F_SETFD, FD_CLOEXEC) }
     // A handler must never wait, however many signals come.
     _ = fcntl(ends[1], F_SETFL, O_NONBLOCK)
@@ -29,7 +29,8 @@ enum Signals {
     sigfillset(&action.sa_mask)
     action.sa_flags = SA_RESTART
     for signal in [SIGTERM, SIGINT, SIGHUP] {
-      precondition(sigaction(signal, &action, nil) == 0, "signal \(signal) cannot be handled")
+      precondition(
+        sigaction(signal, &action, nil) == 0, "cannot install a handler for signal \(signal)")
     }
     signal(SIGPIPE, SIG_IGN)
     return ends[0]
@@ -70,11 +71,13 @@ enum Signals {
     let failure = pthread_create(
       &thread, nil,
       { argument in
-        guard let argument else { preconditionFailure("the thread got its argument") }
+        guard let argument else {
+          preconditionFailure("the signal thread must receive its argument")
+        }
         Unmanaged<Watch>.fromOpaque(argument).takeRetainedValue().run()
         return nil
       }, Unmanaged.passRetained(watch).toOpaque())
-    precondition(failure == 0, "the thread for signals cannot be made: \(failure)")
+    precondition(failure == 0, "cannot create the signal thread: \(failure)")
     pthread_detach(thread)
     return stream
   }

@@ -18,75 +18,87 @@ extension StartFailure {
   init(_ error: StoreOpenError, data: String, names: [ShardID: ShardName] = [:]) {
     switch error {
     case .locked(let process):
-      reason = "\(data) is in use by another millrace" + (process.map { ", process \($0)" } ?? "")
+      reason =
+        "\(data) is in use by another millrace process" + (process.map { " (process \($0))" } ?? "")
       remedy = """
-        Stop that one first (a server; or inspect or verify, which let none start meanwhile), \
-        or choose another directory with --data.
+        A server, `millrace inspect` or `millrace verify` holds the lock on this directory. Stop \
+        that process first, or choose another directory with --data.
         """
     case .disk(let error):
-      reason = "--data: \(data) cannot be used: \(error)"
-      remedy = "Check that the directory can be written by this user, and that the disk has room."
+      reason = "--data: cannot use \(data): \(error)"
+      remedy = "Check that this user can write to the directory and that the disk has free space."
     case .checkpoint(let lane, let error):
-      reason = "\(data)/lanes/\(lane)/checkpoint.db cannot be read: \(error)"
+      reason = "cannot read \(data)/lanes/\(lane)/checkpoint.db: \(error)"
       remedy = Self.restore(data)
     case .foreign(let file, let what):
       reason = "\(data)/\(file): \(what)"
-      remedy = "Choose the directory of a millrace of this version, or an empty one, with --data."
+      remedy =
+        "Set --data to an empty directory, or to a data directory that this version of Millrace "
+        + "supports."
     case .mismatched(let file, let what):
       reason = "\(data)/\(file): \(what)"
       remedy = """
-        What is in \(data) does not belong together; nothing was changed. \
-        Put back what is missing, or restore the whole directory from one backup. \
-        millrace inspect \(data) shows what is there.
+        The files in \(data) are inconsistent with each other. Nothing was changed. Put back the \
+        missing files, or restore the whole directory from a single backup. Run `millrace inspect \
+        \(data)` to see its contents.
         """
     case .damaged(let damages):
       reason = damages.map { damage in
         """
-        \(data)/\(damage.file) is damaged at byte \(damage.position): \(damage.reason). \
-        Records there were acknowledged, so they are not dropped in silence.
+        \(data)/\(damage.file) is corrupt at byte \(damage.position): \(damage.reason). The server \
+        will not discard the affected records automatically, because they were acknowledged.
 
         """
       }.joined()
       remedy = """
-        --truncate-damaged would start without what lies behind the damage in the log:
+        Starting with --truncate-damaged would discard the following data after the corruption:
         \(damages.flatMap { $0.words(names) }.map { "  \($0)\n" }.joined())\
-        Nothing was changed. millrace verify \(data) shows everything that is damaged. \
-        Restore the directory from a backup; \
-        or, after making a copy of it, start with --truncate-damaged.
+        Nothing was changed. Run `millrace verify \(data)` to list all corruption. Then restore \
+        the directory from a backup, or copy the directory and start with --truncate-damaged.
         """
     }
   }
 
   init(_ damage: CatalogDamage, data: String) {
-    reason = "the catalog in \(data) cannot be read: \(damage)"
+    reason = "cannot read the catalog in \(data): \(damage)"
     remedy = Self.restore(data)
   }
 
   init(_ error: MetaError, data: String) {
-    reason = "\(data)/catalog.db cannot be opened: \(error)"
-    remedy = "Check who may write there. " + Self.restore(data)
+    reason = "cannot open \(data)/catalog.db: \(error)"
+    remedy = "Check the permissions of the data directory. " + Self.restore(data)
   }
 
   init(_ error: CatalogError, data: String) {
-    reason = "the catalog in \(data) cannot be written: \(error)"
-    remedy = "Check that the disk has room and takes writes, then start again."
+    reason = "cannot write the catalog in \(data): \(error)"
+    remedy = "Check that the disk is writable and has free space, then start the server again."
   }
 
   init(_ error: TLSError) {
     let (setting, advice) =
       switch error {
-      case .certificate: ("tls-cert", "It is a PEM file: the certificate, then those above it.")
-      case .notInForce: ("tls-cert", "Have it renewed, and check this machine's clock.")
-      case .key: ("tls-key", "It is a PEM file without a passphrase: the key of that certificate.")
-      case .clientAuthority: ("tls-client-ca", "It is a PEM file of one or more authorities.")
-      case .authority: ("webhook-ca", "It is a PEM file of one or more authorities.")
+      case .certificate:
+        (
+          "tls-cert",
+          "The file must be PEM, with the server certificate first, followed by any intermediate "
+            + "certificates."
+        )
+      case .notInForce: ("tls-cert", "Renew the certificate, and check this machine's clock.")
+      case .key:
+        (
+          "tls-key",
+          "The file must contain the certificate's private key as PEM, without a passphrase."
+        )
+      case .clientAuthority:
+        ("tls-client-ca", "The file must contain one or more CA certificates as PEM.")
+      case .authority: ("webhook-ca", "The file must contain one or more CA certificates as PEM.")
       }
     reason = "--\(setting): \(error)"
     remedy = advice
   }
 
   private static func restore(_ data: String) -> String {
-    "Look at the disk (dmesg), and restore \(data) from a backup."
+    "Check the disk (dmesg), and restore \(data) from a backup."
   }
 
   static func listening(
@@ -96,9 +108,14 @@ extension StartFailure {
     let words = code.map { String(cString: strerror($0)) } ?? "\(error)"
     let remedy =
       switch code {
-      case EADDRNOTAVAIL: "No interface of this machine has this address; `ip address` shows them."
-      case EACCES: "Ports below 1024 need a right (CAP_NET_BIND_SERVICE); choose a higher one."
-      default: "Is another program using the port? `ss -ltnp` shows it; \(flag) chooses another."
+      case EADDRNOTAVAIL:
+        "No network interface on this machine has this address. Run `ip address` to list the "
+          + "addresses."
+      case EACCES:
+        "Ports below 1024 require the CAP_NET_BIND_SERVICE capability. Choose a higher port."
+      default:
+        "Run `ss -ltnp` to check whether another process is using the port, or choose another "
+          + "address with \(flag)."
       }
     return StartFailure(reason: "\(flag): cannot listen on \(address): \(words)", remedy: remedy)
   }
@@ -109,8 +126,8 @@ extension LogDamage {
   func words(_ names: [ShardID: ShardName]) -> [String] {
     var words = losses.map { $0.words(names) }
     if unknownBytes > 0 {
-      words.append("\(unknownBytes) bytes that cannot be told for records of any shard")
+      words.append("\(unknownBytes) bytes that cannot be attributed to any shard")
     }
-    return words.isEmpty ? ["no records: nothing behind the damage can be told for any"] : words
+    return words.isEmpty ? ["no identifiable records after the corruption"] : words
   }
 }

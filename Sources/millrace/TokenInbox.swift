@@ -88,11 +88,12 @@ final class TokenInbox: Sendable {
     engine.adopt(seed, on: thread) { [self] error in
       switch error {
       case nil: end(name, refusal: nil)
-      case .alreadyExists: end(name, refusal: "there is another token of this name")
+      case .alreadyExists: end(name, refusal: "a token with this name already exists")
       // It stays where it is, and is tried again.
       case let error?:
         logger.warning(
-          "a new token was not taken yet", metadata: ["token": "\(name)", "reason": "\(error)"])
+          "could not activate a new token; retrying",
+          metadata: ["token": "\(name)", "reason": "\(error)"])
       }
       take(names.dropFirst(), then: then)
     }
@@ -102,10 +103,10 @@ final class TokenInbox: Sendable {
     let path = "\(folder)/\(name)"
     if let refusal {
       logger.error(
-        "a new token was refused", metadata: ["token": "\(name)", "reason": "\(refusal)"])
+        "rejected a new token", metadata: ["token": "\(name)", "reason": "\(refusal)"])
       try? SmallFile.replace(path + Self.refused, with: refusal.utf8, mode: 0o600)
     } else {
-      logger.notice("a new token counts", metadata: ["token": "\(name)"])
+      logger.notice("activated a new token", metadata: ["token": "\(name)"])
       taken(name)
     }
     unlink(path)
@@ -119,7 +120,8 @@ final class TokenInbox: Sendable {
       StartFailure(
         reason: "--admin-token-file: \(path) \(reason)",
         remedy:
-          "Each line is a token of \(TokenSecret.foreignBytesMin) characters or more.",
+          "Each line must be a token of at least \(TokenSecret.foreignBytesMin) printable ASCII "
+          + "characters, without spaces.",
         code: EX_CONFIG)
     }
     let bytes: [UInt8]
@@ -129,13 +131,13 @@ final class TokenInbox: Sendable {
       throw failure("cannot be read: \(error)")
     }
     let secrets = SmallFile.lines(of: bytes).map(\.text)
-    guard !secrets.isEmpty else { throw failure("holds no token") }
+    guard !secrets.isEmpty else { throw failure("contains no token") }
     guard
       secrets.allSatisfy({
         $0.utf8.count >= TokenSecret.foreignBytesMin
           && $0.utf8.allSatisfy { (33...126).contains($0) }
       })
-    else { throw failure("holds a token that is too short, or has other signs") }
+    else { throw failure("contains a token that is too short or has invalid characters") }
     engine.setOperatorTokens(secrets.map { TokenSecret.hash(of: $0) }, from: "admin-token-file")
   }
 
@@ -148,14 +150,14 @@ final class TokenInbox: Sendable {
 extension StartFailure {
   fileprivate init(notToListenOn address: ListenAddress, data: String) {
     reason = """
-      --listen: \(address) can be reached from other machines, and there are no tokens: \
-      anyone who connects could read, write and delete everything
+      --listen: \(address) is reachable from other machines, but authentication is not configured, \
+      so any client could read, write and delete all data
       """
     remedy = """
-      Make the first token, and start again:
+      Create the first token, then start the server again:
         millrace tokens create --data \(data) --scope admin
-      Or name a file with one by --admin-token-file, or those who sign tokens by --jwt-keys-url; \
-      or, on a network you trust, add --insecure.
+      Alternatively, provide a token with --admin-token-file, or enable JWT authentication with \
+      --jwt-keys-url. To run without authentication on a trusted network, add --insecure.
       """
     code = EX_CONFIG
   }

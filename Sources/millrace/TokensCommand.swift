@@ -7,10 +7,10 @@ import Wire
 
 struct TokensCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "tokens", abstract: "Say who may do what: make, change and delete tokens.",
+    commandName: "tokens", abstract: "Create, list, change and delete access tokens.",
     discussion: """
-      The first token is made beside the server, by whoever may write where it keeps its data; \
-      the others over HTTP, by whoever has a token with the scope admin:
+      Create the first token locally, as a user with write access to the server's data directory. \
+      You can then create more tokens over HTTP, using a token with the scope `admin`:
 
         millrace tokens create --data /var/lib/millrace --scope admin
         millrace tokens create --profile prod --scope streams:append:orders
@@ -22,14 +22,15 @@ struct TokensCommand: ParsableCommand {
 
 struct TokensCreate: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "create", abstract: "Make a token, and print its secret.",
+    commandName: "create", abstract: "Create a token and print its secret.",
     discussion: """
-      Where --url, --profile or MILLRACE_URL names a server, it is asked over HTTP. Otherwise, and \
-      always with --data or --store, the token is written where the server keeps its data: that \
-      takes no token but the right to write there, and the server may be running or not.
+      If --url, --profile or MILLRACE_URL specifies a server, the token is created over HTTP. \
+      Otherwise, or if you use --data or --store, the token is written directly to the server's \
+      storage. This requires write access to the storage instead of a token, and works whether or \
+      not the server is running.
 
-      Exit codes: 0 the secret is on standard output; 1 there is no token, and the message says \
-      why; 78 the settings are wrong.
+      Exit codes: 0 the token was created and its secret printed on standard output; 1 the token \
+      was not created; 78 invalid settings.
 
       Examples:
         millrace tokens create --data /var/lib/millrace --scope admin
@@ -38,26 +39,33 @@ struct TokensCreate: AsyncParsableCommand {
         MILLRACE_STORE=nats://nats-1/prod millrace tokens create --scope admin
       """)
 
-  @Argument(help: "What it is called [drawn].") var name: String?
+  @Argument(help: "Token name. By default, a random name is generated.") var name: String?
   @Option(help: .setting("data")) var data: String?
   @Option(
     help: ArgumentHelp(
-      "A cluster's store, as its nodes get it [MILLRACE_STORE].",
+      "URL of the cluster's store, as passed to `serve --store`. Defaults to MILLRACE_STORE.",
       valueName: "nats://HOST:PORT,…/NAME"))
   var store: String?
   @Option(
     parsing: .singleValue,
-    help: ArgumentHelp("What it may do; may be given several times.", valueName: "SCOPE"))
+    help: ArgumentHelp("Scope to grant. Can be repeated.", valueName: "SCOPE"))
   var scope: [String]
-  @Option(help: ArgumentHelp("The same as NAME.", valueName: "NAME")) var id: String?
-  @Option(help: ArgumentHelp("When it ends [never].", valueName: "30d")) var expireAfter: String?
-  @OptionGroup(title: "As at the nodes of a cluster") var nodes: StoreAccessOptions
-  @OptionGroup(title: "Over HTTP") var place: ServerOptions
+  @Option(
+    help: ArgumentHelp("Token name, as an alternative to the NAME argument.", valueName: "NAME"))
+  var id: String?
+  @Option(
+    help: ArgumentHelp(
+      "Time from now until the token expires. By default, the token never expires.",
+      valueName: "30d")) var expireAfter: String?
+  @OptionGroup(title: "NATS connection (as for serve)") var nodes: StoreAccessOptions
+  @OptionGroup(title: "Server (to create the token over HTTP)") var place: ServerOptions
 
   func validate() throws {
-    if name != nil, id != nil { throw ValidationError("It gets one name: NAME or --id.") }
+    if name != nil, id != nil {
+      throw ValidationError("Specify the token name only once, as NAME or with --id.")
+    }
     if place.isGiven, data != nil || store != nil {
-      throw ValidationError("A token is made at a server's URL or beside it (--data, --store).")
+      throw ValidationError("--url and --profile cannot be combined with --data or --store.")
     }
   }
 
@@ -74,7 +82,7 @@ struct TokensCreate: AsyncParsableCommand {
       guard let scope = Scope(text) else {
         let words = Rights.words.map { $0.isNamed ? "\($0.word):NAME" : $0.word }
         throw ValidationError(
-          "\"\(text)\" is no scope; these are: \(words.joined(separator: ", ")). "
+          "\"\(text)\" is not a valid scope. Valid scopes: \(words.joined(separator: ", ")). "
             + "NAME may end with *."
         )
       }
@@ -82,7 +90,7 @@ struct TokensCreate: AsyncParsableCommand {
     }
     let name = name ?? id ?? "token-\(TokenSecret.generate().text.suffix(8))"
     guard ResourceName.isValid(name) else {
-      throw ValidationError("Its name: \(ResourceName.rule)")
+      throw ValidationError("Invalid token name. \(ResourceName.rule)")
     }
     if isOverHTTP {
       return try ClientCommands.createToken(
@@ -91,7 +99,7 @@ struct TokensCreate: AsyncParsableCommand {
     var end: Duration?
     if let expireAfter {
       guard let time = DurationText.parse(expireAfter), time > .zero else {
-        throw ValidationError("--expire-after is a duration such as 12h or 30d.")
+        throw ValidationError("--expire-after must be a duration such as 12h or 30d.")
       }
       end = time
     }
@@ -142,8 +150,8 @@ struct TokensCreate: AsyncParsableCommand {
       try SmallFile.replace(path, with: seed.encoded, mode: 0o600, suffix: TokenInbox.unfinished)
     } catch {
       throw StartFailure(
-        reason: "\(path) cannot be written: \(error)",
-        remedy: "Run this as the user that the server runs as.")
+        reason: "cannot write \(path): \(error)",
+        remedy: "Run this command as the user that runs the server.")
     }
     // Made by root, it is still the server's.
     var owner = stat()
@@ -151,20 +159,23 @@ struct TokensCreate: AsyncParsableCommand {
       for made in [folder, path] { _ = chown(made, owner.st_uid, owner.st_gid) }
     }
     guard isRunning(in: data) else {
-      return Console.error("\(seed.name) counts from the server's next start on.\n")
+      return Console.error(
+        "Token \(seed.name) was created and becomes valid when the server next starts.\n")
     }
     for _ in 0..<150 where access(path, F_OK) == 0 { usleep(100_000) }
     let refusal = path + TokenInbox.refused
     if let reason = try? SmallFile.read(refusal, bytesMax: 4096) {
       unlink(refusal)
       throw StartFailure(
-        reason: "the server refused it: \(String(decoding: reason, as: UTF8.self))",
-        remedy: "Choose another --id, or none.")
+        reason: "the server rejected the token: \(String(decoding: reason, as: UTF8.self))",
+        remedy: "Choose another name, or omit the name to generate one.")
     }
     guard access(path, F_OK) != 0 else {
-      return Console.error("\(seed.name) was not taken yet; it counts as soon as the server can.\n")
+      return Console.error(
+        "Token \(seed.name) was created, but the server has not loaded it yet. It becomes valid "
+          + "as soon as the server loads it.\n")
     }
-    Console.error("\(seed.name) counts from now on.\n")
+    Console.error("Token \(seed.name) was created and is now valid.\n")
   }
 
   /// Whether somebody has the directory's lock.
@@ -198,10 +209,12 @@ struct TokensCreate: AsyncParsableCommand {
     logs.close()
     thread.stop()
     guard let error else {
-      return Console.error("\(seed.name) counts at every node.\n")
+      return Console.error("Token \(seed.name) was created and is valid on every node.\n")
     }
     throw StartFailure(
-      reason: "the token was not written: \(error)",
-      remedy: "Choose another --id if there is one of this name; else look at the servers' logs.")
+      reason: "cannot save the token: \(error)",
+      remedy:
+        "If a token with this name already exists, choose another name. Otherwise, check the "
+        + "logs of the NATS servers.")
   }
 }

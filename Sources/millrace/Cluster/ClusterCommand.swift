@@ -9,18 +9,18 @@ import Wire
 struct ClusterCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "cluster",
-    abstract: "Look at a cluster, and take nodes out of it and back.",
+    abstract: "Show the status of a cluster, and drain or resume nodes.",
     discussion: """
-      Any node can be asked about all of them:
+      You can send these commands to any node of the cluster:
 
         millrace cluster status --url http://10.0.0.7:8420
-        millrace cluster drain n2 --wait      before stopping or upgrading it
+        millrace cluster drain n2 --wait      # before you stop or upgrade n2
         millrace cluster resume n2
 
-      Where nodes ask for tokens, MILLRACE_TOKEN has one with the scope cluster:admin.
+      If authentication is enabled, set MILLRACE_TOKEN to a token with the scope `cluster:admin`.
 
-      Exit codes: 0 all is well, or done; 1 something is wrong, or was not done; \
-      2 no node could be asked.
+      Exit codes: 0 the cluster is healthy or the operation succeeded; 1 the cluster has a problem \
+      or the operation failed; 2 the node could not be queried.
       """,
     subcommands: [ClusterStatus.self, ClusterDrain.self, ClusterResume.self])
 }
@@ -35,10 +35,10 @@ private enum ClusterExit {
 
 struct ClusterStatus: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "status", abstract: "Show the nodes, who serves how much, and what is wrong.")
+    commandName: "status", abstract: "Show the nodes, their load, and any problems.")
 
   @OptionGroup var options: NodeOptions
-  @Flag(help: "One JSON object, with everything that the node says.") var json = false
+  @Flag(help: "Print the full status as one JSON object.") var json = false
 
   func run() async throws {
     let diagnosis: ClusterDiagnosis
@@ -59,13 +59,15 @@ struct ClusterStatus: AsyncParsableCommand {
 struct ClusterDrain: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "drain",
-    abstract: "Have a node give away all that it serves, and take nothing new.",
+    abstract:
+      "Move all shards, subscriptions and connectors off a node, and assign it no new ones.",
     discussion:
-      "It answers requests as before. It takes part again when it is resumed or restarted.")
+      "A drained node still accepts requests. It is assigned work again after it is resumed or "
+      + "restarted.")
 
   @OptionGroup var options: NodeOptions
-  @Argument(help: "Its name, as `millrace cluster status` shows it.") var node: String
-  @Flag(help: "Return when it serves nothing any more.") var wait = false
+  @Argument(help: "Node name, as shown by `millrace cluster status`.") var node: String
+  @Flag(help: "Wait until the node is fully drained.") var wait = false
 
   func run() async throws {
     do throws(NodeFault) {
@@ -83,7 +85,7 @@ struct ClusterDrain: AsyncParsableCommand {
     while true {
       let nodes = try await client.list("/v1/cluster/nodes")
       guard let found = nodes.first(where: { $0["id"]?.asString == node }) else {
-        throw NodeFault(description: "\(node) is not among the nodes any more", isAnswer: true)
+        throw NodeFault(description: "\(node) is no longer a member of the cluster", isAnswer: true)
       }
       let left = ["shards", "subscriptions", "connectors"].reduce(0) {
         $0 + (found[$1]?.asInteger ?? 0)
@@ -91,22 +93,22 @@ struct ClusterDrain: AsyncParsableCommand {
       if left == 0 { break }
       usleep(500_000)
     }
-    Console.output("\(node) serves nothing any more\n")
+    Console.output("\(node) is drained\n")
   }
 }
 
 struct ClusterResume: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "resume", abstract: "Have a node take part again that was draining.")
+    commandName: "resume", abstract: "Return a draining or drained node to service.")
 
   @OptionGroup var options: NodeOptions
-  @Argument(help: "Its name, as `millrace cluster status` shows it.") var node: String
+  @Argument(help: "Node name, as shown by `millrace cluster status`.") var node: String
 
   func run() async throws {
     do throws(NodeFault) {
       let client = try NodeClient(options)
       try await client.order(node, "resume")
-      Console.output("\(node) takes part again\n")
+      Console.output("\(node) is back in service\n")
     } catch {
       Console.error("millrace: \(error)\n")
       throw ClusterExit.code(of: error)
@@ -147,7 +149,7 @@ struct ClusterDiagnosis {
       ? [
         NextLoss(
           of: "node", spare: 0,
-          text: "While this machine is down nothing is served: there is no other to take over.")
+          text: "There is no failover: the service is unavailable while this machine is down.")
       ] : [nextNode, nextServer].compactMap(\.self)
   }
 
@@ -167,11 +169,12 @@ struct ClusterDiagnosis {
     let spare = max(0, min(serving, present.count - counted / 2) - 1)
     let text =
       if spare > 0 {
-        "\(Self.more(spare, "node")) may die\(spare > 1 ? " at once" : ""); the others take over."
+        "\(Self.more(spare, "node")) can fail\(spare > 1 ? " at the same time" : ""); the "
+          + "remaining nodes will take over."
       } else if serving == 1 {
-        "Only one node takes part: its loss stops everything."
+        "Only one node is in service. If it fails, the cluster becomes unavailable."
       } else {
-        "The loss of one more node stops everything: too few would be left to take over."
+        "If one more node fails, the cluster loses quorum and becomes unavailable."
       }
     return NextLoss(of: "node", spare: spare, text: text)
   }
@@ -186,17 +189,18 @@ struct ClusterDiagnosis {
     guard servers["total"]?.asInteger == copies else {
       return NextLoss(
         of: "nats_server", spare: nil,
-        text: "Each log is kept by \(copies) of the NATS servers, and takes appends while "
-          + "\(needed) of those are there.")
+        text:
+          "Each log is replicated on \(copies) of the NATS servers and accepts appends while "
+          + "\(needed) of them are available.")
     }
     let spare = max(0, Int(copies) - absent - needed)
     let text =
       if spare > 0 {
-        "\(Self.more(spare, "NATS server")) may fail and appends go on; another loss after that "
-          + "stops them."
+        "\(Self.more(spare, "NATS server")) can fail without stopping appends. A further failure "
+          + "would stop them."
       } else {
-        "The loss of \(absent > 0 ? "one more" : copies == 1 ? "the only" : "any") NATS server "
-          + "stops appends."
+        "Appends will stop if \(absent > 0 ? "one more" : copies == 1 ? "the only" : "any") NATS "
+          + "server fails."
       }
     return NextLoss(of: "nats_server", spare: spare, text: text)
   }
@@ -213,28 +217,29 @@ struct ClusterDiagnosis {
     let node = cluster["node"]?.asString ?? "the node"
     if cluster["view"]?.isNull ?? true {
       wrong(
-        "\(node) has not found the others yet. If that lasts, see that --join names one that runs, "
-          + "that UDP and TCP reach its gossip port, and that all have the same --cluster-key.")
+        "\(node) has not found the other nodes yet. If this persists, check that --join points "
+          + "to a running node, that its gossip port is reachable over UDP and TCP, and that all "
+          + "nodes have the same --cluster-key.")
     }
     let nobody = Self.things(cluster["without_owner"])
     if !nobody.isEmpty {
       let reason = cluster["reason"]?.asString.map { ": \($0)" } ?? ""
       wrong(
-        "Nobody serves \(nobody)\(reason). After a node's death this heals within 15 seconds; "
-          + "if it lasts, start the nodes that are missing.")
+        "No node owns \(nobody)\(reason). After a node fails, failover completes within 15 "
+          + "seconds. If this persists, start the missing nodes.")
     }
     if let reason = cluster["unready"]?.asString {
       wrong(
-        "\(node) cannot take appends: \(reason). "
+        "\(node) cannot accept appends: \(reason). "
           + (isAlone
-            ? "Look at its log and its disk."
-            : "Look at its log, and whether most of the NATS servers run."))
+            ? "Check its log and its disk."
+            : "Check its log, and check that a majority of the NATS servers are running."))
     }
     for case let warning? in (cluster["warnings"]?.asArray ?? []).map(\.asString) {
-      wrong("\(node) says: \(warning).")
+      wrong("\(node) reports: \(warning).")
     }
     for case let remark? in (cluster["remarks"]?.asArray ?? []).map(\.asString) {
-      findings.append(Finding(isWrong: false, text: "\(node) says: \(remark)."))
+      findings.append(Finding(isWrong: false, text: "\(node) reports: \(remark)."))
     }
     return findings
   }
@@ -248,14 +253,15 @@ struct ClusterDiagnosis {
         Finding(
           isWrong: true,
           text:
-            "\(id) is dead since \(since). Start it again; if it is gone for good, nothing "
-            + "is lost, and it is forgotten after three days.")
+            "\(id) has been dead since \(since). Restart it. If it was removed permanently, no "
+            + "data is lost, and it is dropped from the member list after three days.")
       ]
     case "suspect":
       return [
         Finding(
           isWrong: true,
-          text: "\(id) did not answer lately. In some seconds it is known to be alive or dead.")
+          text:
+            "\(id) has stopped responding. It will be marked alive or dead within a few seconds.")
       ]
     case "leaving":
       let left = Self.things(node)
@@ -263,16 +269,17 @@ struct ClusterDiagnosis {
         Finding(
           isWrong: false,
           text: left.isEmpty
-            ? "\(id) has given everything away and may be stopped; "
-              + "`millrace cluster resume \(id)` takes it back."
-            : "\(id) is giving away \(left).")
+            ? "\(id) is drained and can be stopped. To return it to service, run `millrace "
+              + "cluster resume \(id)`."
+            : "\(id) is draining and still owns \(left).")
       ]
     case "alive" where node["reaches_store"]?.asBool == false:
       return [
         Finding(
           isWrong: true,
-          text: "\(id) cannot write to NATS, and others serve what it had. Mend the network "
-            + "between them.")
+          text:
+            "\(id) cannot write to NATS, so other nodes have taken over its work. Check the "
+            + "network between this node and NATS.")
       ]
     default: return []
     }
@@ -285,7 +292,9 @@ struct ClusterDiagnosis {
     return [
       Finding(
         isWrong: false,
-        text: "The nodes run versions \(versions.joined(separator: ", ")): finish the upgrade.")
+        text:
+          "The nodes run different versions (\(versions.joined(separator: ", "))). Complete the "
+          + "upgrade.")
     ]
   }
 
@@ -301,8 +310,8 @@ struct ClusterDiagnosis {
 
   var text: String {
     let node = cluster["node"]?.asString ?? "?"
-    let name = cluster["id"]?.asString.map { "Cluster \($0)" } ?? "A machine alone"
-    let store = isAlone ? "on its own disk" : "with NATS JetStream"
+    let name = cluster["id"]?.asString.map { "Cluster \($0)" } ?? "Single server"
+    let store = isAlone ? "on the local disk" : "in NATS JetStream"
     var table = TextTable([
       "NODE", "STATUS", "SHARDS", "SUBSCRIPTIONS", "CONNECTORS", "ZONE", "VERSION", "SINCE",
       "ADDRESS",
@@ -323,10 +332,10 @@ struct ClusterDiagnosis {
     }
     let findings = findings.map { ($0.isWrong ? "! " : "  ") + $0.text + "\n" }.joined()
     return """
-      \(name), streams kept \(store); as \(node) sees it.
+      \(name), with streams stored \(store), as reported by \(node).
 
       \(table.text)
-      \(findings.isEmpty ? "Everything is served.\n" : findings)\
+      \(findings.isEmpty ? "No problems found.\n" : findings)\
       \(nextLosses.map { $0.text + "\n" }.joined())
       """
   }
@@ -357,26 +366,27 @@ struct ClusterDiagnosis {
 struct NodeOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "Any node of the cluster [MILLRACE_URL, or http://127.0.0.1:8420].", valueName: "URL"))
+      "URL of any node in the cluster. Defaults to MILLRACE_URL, then http://127.0.0.1:8420.",
+      valueName: "URL"))
   var url: String?
 
   @Option(
     help: ArgumentHelp(
-      "Authorities (PEM) that its certificate may be signed by.", valueName: "PATH"))
+      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
   var cacert: String?
 
   @Option(
     help: ArgumentHelp(
-      "This command's own certificate with its chain (PEM), for nodes that ask for one.",
+      "Client certificate chain (PEM), for nodes that require mutual TLS.",
       valueName: "PATH"))
   var cert: String?
 
-  @Option(help: ArgumentHelp("The key of --cert (PEM).", valueName: "PATH"))
+  @Option(help: ArgumentHelp("Private key (PEM) for --cert.", valueName: "PATH"))
   var key: String?
 
   func validate() throws {
     if (cert == nil) != (key == nil) {
-      throw ValidationError("--cert and --key are given together, or not at all.")
+      throw ValidationError("--cert and --key must be used together.")
     }
   }
 }
@@ -442,11 +452,14 @@ final class NodeClient {
     case .success(let answer):
       guard let document = try? JSONValue.parse(answer.body) else {
         throw NodeFault(
-          description: "\(url) answers \(answer.status), but not as a millrace server does")
+          description:
+            "\(url) returned HTTP status \(answer.status), but the response is not from a "
+            + "Millrace server")
       }
       guard answer.status == 200 else {
         throw NodeFault(
-          description: document["detail"]?.asString ?? "\(url) answers \(answer.status)",
+          description: document["detail"]?.asString
+            ?? "\(url) returned HTTP status \(answer.status)",
           isAnswer: true)
       }
       return document
@@ -456,7 +469,7 @@ final class NodeClient {
   func order(_ node: String, _ action: String) async throws(NodeFault) {
     guard NodeName.isValid(node) else {
       throw NodeFault(
-        description: "\"\(node)\" is no name of a node. \(NodeName.rule)", isAnswer: true)
+        description: "\"\(node)\" is not a valid node name. \(NodeName.rule)", isAnswer: true)
     }
     _ = try await send("POST", "/v1/cluster/nodes/\(node):\(action)")
   }

@@ -109,8 +109,8 @@ final class ClusterLife {
       events.add("superseded", NodeID(setup.id.text), ["by": .string("\(endpoint)")], at: now)
       logger.error(
         """
-        another process has this node's name, and came later: this one stops. \
-        Give each node a name of its own (--node); if it was moved, this is the old one
+        a newer process is using this node's name, so this process is stopping. Give each node a \
+        unique name (--node). If the node was moved, this is the old instance
         """,
         metadata: [
           "node": "\(setup.id)", "other": "\(endpoint)", "other_generation": "\(claim.generation)",
@@ -155,7 +155,7 @@ final class ClusterLife {
       [
         "id": .string(picture.view?.text ?? ""), "nodes": .array(nodes.map(JSONValue.string)),
       ], at: clock.now)
-    logger.notice("the nodes are", metadata: ["nodes": "\(nodes)"])
+    logger.notice("cluster membership changed", metadata: ["nodes": "\(nodes)"])
   }
 
   // MARK: Once a second
@@ -180,18 +180,18 @@ final class ClusterLife {
     driver.perform(.setMetadata(facts.metadata))
     logger.warning(
       facts.isStoreAway
-        ? "this node does not reach the store: nodes that do take its shards"
-        : "this node reaches the store again")
+        ? "this node cannot reach the store; its shards will fail over to nodes that can"
+        : "this node can reach the store again")
   }
 
   /// Others speak to this node and are not understood: mostly a key that is not the same everywhere.
   private func logRefusals(_ driver: MemberDriver) {
     let refused = driver.core.counters.refused
     let reasons: [(PacketRefusal, String)] = [
-      (.unknownKey, "they have another --cluster-key"),
-      (.forged, "they have another --cluster-key"),
-      (.sealed, "they have a --cluster-key, and this node has none"),
-      (.clear, "they have no --cluster-key"), (.cluster, "they belong to another cluster"),
+      (.unknownKey, "they use a different --cluster-key"),
+      (.forged, "they use a different --cluster-key"),
+      (.sealed, "they use a --cluster-key, but this node has none"),
+      (.clear, "they have no --cluster-key"), (.cluster, "they belong to a different cluster"),
     ]
     let total = reasons.reduce(0) { $0 + refused[$1.0] }
     defer { refusalsSeen = total }
@@ -201,7 +201,7 @@ final class ClusterLife {
     else { return }
     refusalsTold = now
     logger.warning(
-      "packets of other nodes are refused: \(reason)", metadata: ["since_start": "\(total)"])
+      "rejecting packets from other nodes: \(reason)", metadata: ["since_start": "\(total)"])
   }
 
   private func publishOwnership() {
@@ -248,7 +248,9 @@ final class ClusterLife {
       driver.perform(.setMetadata(facts.metadata))
       events.add(isDraining ? "draining" : "resumed", node, at: clock.now)
       logger.notice(
-        isDraining ? "draining: what this node serves goes to others" : "no more draining")
+        isDraining
+          ? "draining: moving this node's work to other nodes"
+          : "draining ended: this node is back in service")
       look()
     }
     answer(.success(()))
@@ -311,7 +313,7 @@ struct NodeFacts: Sendable, Equatable {
     do throws(MetadataError) {
       return try Metadata(pairs: pairs.map { (name: $0.0, value: $0.1) })
     } catch {
-      preconditionFailure("a host, a zone and a version fit: \(error)")
+      preconditionFailure("the host, zone and version must fit in the metadata: \(error)")
     }
   }
 }

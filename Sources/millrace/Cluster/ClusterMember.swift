@@ -48,7 +48,7 @@ final class ClusterMember: ClusterSource {
     _ configuration: Configuration, _ store: NATSPlace, clock: any TimeSource, logger: Logger
   ) throws(StartFailure) {
     guard let id = MemberID(configuration.nodeName) else {
-      preconditionFailure("settings refuse what is no name")
+      preconditionFailure("the node name must have been validated with the settings")
     }
     let keyFile = configuration.cluster.clusterKey.map { KeyFile($0) }
     let keyring = try keyFile.map { file throws(StartFailure) in
@@ -185,7 +185,8 @@ struct ClusterPlaces: Sendable {
       guard Endpoint(host)?.isUnicast == true else {
         throw StartFailure(
           reason: "--advertise: other nodes cannot reach \(http)",
-          remedy: "Give an address of this machine, with the port that reaches its HTTP.")
+          remedy:
+            "Specify an address of this machine, with the port at which its HTTP API is reachable.")
       }
       gossipHost = host
     }
@@ -248,7 +249,7 @@ final class NodeOfCluster: Sendable {
         "moved", shard.node,
         ["stream": .string(shard.stream), "shard": .integer(Int64(shard.index))], at: clock.now)
       logger.notice(
-        "a shard moved to a node with less to do",
+        "moved a shard to a less loaded node",
         metadata: [
           "stream": "\(shard.stream)", "shard": "\(shard.index)", "to": "\(shard.node)",
         ])
@@ -337,7 +338,9 @@ private final class NodeServer: PeerHost {
       switch result {
       case .success(let answer):
         let word = answer.getInteger(at: answer.readerIndex, as: UInt8.self)
-        reply(word.flatMap(DrainAnswer.init)?.result ?? .failure(.unreachable("it says \(answer)")))
+        reply(
+          word.flatMap(DrainAnswer.init)?.result
+            ?? .failure(.unreachable("unexpected response \(answer)")))
       case .failure(.unreachable(let reason)), .failure(.lost(let reason)):
         reply(.failure(.unreachable(reason)))
       }

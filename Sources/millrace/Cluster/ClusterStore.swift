@@ -10,7 +10,7 @@ extension Configuration {
       return try JetStreamLogs.connect(jetStream(place))
     } catch {
       throw StartFailure(
-        reason: "--store: \(error)", remedy: "docs/cluster.md has a section on it.")
+        reason: "--store: \(error)", remedy: "See docs/cluster.md for how to set up NATS.")
     }
   }
 }
@@ -25,10 +25,10 @@ extension OpenedStore {
     for remark in logs.remarks { logger.warning("\(remark)") }
     logs.whenServersChange { absent in
       guard !absent.isEmpty else {
-        return logger.notice("all NATS servers that keep the records are there again")
+        return logger.notice("all NATS servers that store the records are available again")
       }
       logger.warning(
-        "NATS servers are away; nothing can be written once most of them are",
+        "some NATS servers are unavailable; writes will fail if quorum is lost",
         metadata: ["servers": "\(absent.joined(separator: ", "))"])
     }
     let catalogThread = ThreadExecutor(name: "catalog")
@@ -64,8 +64,8 @@ extension OpenedStore {
         // Version 0.1.0 did without this right.
         logger.warning(
           """
-          whether NATS has logs that the catalog does not know was not checked; the node's user \
-          needs the right to publish to $JS.API.STREAM.NAMES
+          could not check whether NATS has logs that are missing from the catalog; the node's NATS \
+          user needs permission to publish to $JS.API.STREAM.NAMES
           """, metadata: ["error": "\(error)"])
       }
     } catch let failure as StartFailure {
@@ -74,8 +74,10 @@ extension OpenedStore {
     } catch {
       logs.close()
       throw StartFailure(
-        reason: "--store: the catalog at \(place.description) cannot be read: \(error)",
-        remedy: "Look at the servers' logs; `nats stream report` shows whether they have a leader.")
+        reason: "--store: cannot read the catalog at \(place.description): \(error)",
+        remedy:
+          "Check the logs of the NATS servers. Run `nats stream report` to see whether the "
+          + "streams have a leader.")
     }
     var options = JetStreamOptions()
     // A message has a few bytes of headers, too.
@@ -118,18 +120,20 @@ extension OpenedStore {
       mark = try found.get()
     } catch {
       throw StartFailure(
-        reason: "--store: the catalog at \(place.description) cannot be read: \(error)",
-        remedy: "Look at the servers' logs; `nats stream report` shows whether they have a leader.")
+        reason: "--store: cannot read the catalog at \(place.description): \(error)",
+        remedy:
+          "Check the logs of the NATS servers. Run `nats stream report` to see whether the "
+          + "streams have a leader.")
     }
     guard let mark else { return }
     throw StartFailure(
       reason: """
-        --store: \(place.description) is being filled by millrace migrate, from \(mark.origin) \
-        since \(RFC3339.text(mark.begunAt)), or that was broken off: not everything is there yet
+        --store: \(place.description) is incomplete: the migration from \(mark.origin) that \
+        started at \(RFC3339.text(mark.begunAt)) is still running or was interrupted
         """,
       remedy: """
-        Wait until it is done. If it does not run any more, run the same command again: it goes on \
-        where it was. To begin without those data, give the store another NAME.
+        Wait for `millrace migrate` to finish. If it is no longer running, run the same command \
+        again to resume it. To start without that data, use a different NAME in the store URL.
         """)
   }
 }
@@ -140,14 +144,14 @@ extension StartFailure {
     lostCatalogOf log: ReplicatedLogName, _ place: NATSPlace, shardsBelow: ShardID
   ) {
     reason = """
-      --store: the catalog at \(place.description) is lost, or an old one: it knows nothing of \
-      \(log.text), whose records are there
+      --store: the catalog at \(place.description) is missing or outdated: NATS has records in \
+      \(log.text), but the catalog has no entry for that log
       """
     remedy = """
-      Stop all nodes and put NATS' stream millrace_\(place.name)_meta back from its newest \
-      backup, in place of the one that is there. To go on without those records, delete NATS' \
-      streams millrace_\(place.name)_made, and millrace_\(place.name)_shard_N from \
-      N = \(shardsBelow) on.
+      Stop all nodes and replace the NATS stream millrace_\(place.name)_meta with its latest \
+      backup. Or, to continue without those records, delete the NATS stream \
+      millrace_\(place.name)_made and every stream millrace_\(place.name)_shard_N where N is \
+      \(shardsBelow) or greater.
       """
   }
 }

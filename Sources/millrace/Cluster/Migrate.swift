@@ -6,18 +6,18 @@ import Wire
 
 struct Migrate: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
-    abstract: "Move everything from one machine's data directory into a cluster's store.",
+    abstract: "Copy all data from a single server's data directory into a cluster's store.",
     discussion: """
-      Streams with their records, subscriptions with what was acknowledged, connectors with their \
-      checkpoints: offsets, times, cursors and producers go on as before. Stop the server first; \
-      nothing in its directory is changed. The NAME at the end of --to must be one that no node \
-      was started with.
+      The command copies streams with their records, subscriptions with their acknowledgements, \
+      and connectors with their checkpoints. Offsets, timestamps, cursors and producer state are \
+      preserved. Stop the server first. Its data directory is not modified. The NAME at the end of \
+      --to must be new: no node may have been started with it.
 
-      It may be ended or killed at any time, and goes on where it was when it is run again. Until \
-      it is done, no node starts on the target.
+      You can interrupt or kill the command at any time, and run it again to resume. Nodes cannot \
+      start on the target until the migration is complete.
 
-      Exit codes: 0 everything is moved (or would fit); 1 it is not, and the message says why; \
-      78 the settings are wrong.
+      Exit codes: 0 the migration is complete (with --dry-run: the data fits); 1 the migration \
+      failed; 78 invalid settings.
 
       Examples:
         millrace migrate --from file:/srv/millrace --to nats://nats-1/prod --dry-run
@@ -26,16 +26,17 @@ struct Migrate: AsyncParsableCommand {
       """)
 
   @Option(
-    help: ArgumentHelp("The data directory of a server that is stopped.", valueName: "file:DIR"))
+    help: ArgumentHelp("Data directory of the stopped server.", valueName: "file:DIR"))
   var from: String
   @Option(
     help: ArgumentHelp(
-      "The cluster's store, as its nodes get it [MILLRACE_STORE].",
+      "URL of the cluster's store, as passed to `serve --store`. Defaults to MILLRACE_STORE.",
       valueName: "nats://HOST:PORT,…/NAME"))
   var to: String?
-  @Flag(help: "Only say what would be moved, and what would not fit.") var dryRun = false
-  @Flag(name: .shortAndLong, help: "No progress on standard error.") var quiet = false
-  @OptionGroup(title: "As at the nodes") var access: StoreAccessOptions
+  @Flag(help: "Report what would be copied and whether it fits, without copying anything.")
+  var dryRun = false
+  @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
+  @OptionGroup(title: "NATS connection (as for serve)") var access: StoreAccessOptions
 
   func run() async throws {
     let (directory, configuration, place) = try settings()
@@ -45,7 +46,7 @@ struct Migrate: AsyncParsableCommand {
       if dryRun {
         let words = try await job.rehearse()
         await job.close()
-        return Console.output("\(words) Nothing was moved.\n")
+        return Console.output("\(words) This was a dry run; nothing was copied.\n")
       }
       try await job.run(isQuiet: quiet)
       await job.close()
@@ -66,15 +67,15 @@ struct Migrate: AsyncParsableCommand {
       guard case .nats(let place) = configuration.storePlace else {
         throw [
           SettingFault(
-            place: "--to", reason: "it names no cluster's store",
-            remedy: "Write it as in nats://nats-1:4222,nats-2:4222/NAME.")
+            place: "--to", reason: "the URL of a cluster's store is required",
+            remedy: "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
         ]
       }
       guard case .file(let directory?) = try Self.place(from) else {
         throw [
           SettingFault(
-            place: "--from", reason: "it names no data directory",
-            remedy: "Write it as in file:/var/lib/millrace.")
+            place: "--from", reason: "the value must be a data directory",
+            remedy: "Use the format file:/var/lib/millrace.")
         ]
       }
       return (directory, configuration, place)
@@ -210,7 +211,7 @@ struct MigrationJob {
     do throws(JetStreamStartError) {
       logs = try JetStreamLogs.connect(configuration.jetStream(place))
     } catch {
-      throw MigrationFailure("--to: \(error)", "docs/cluster.md has a section on it.")
+      throw MigrationFailure("--to: \(error)", "See docs/cluster.md for how to set up NATS.")
     }
     for remark in logs.remarks { Console.error("\(remark)\n") }
   }
@@ -245,19 +246,19 @@ struct MigrationJob {
       names = try found.get()
     } catch {
       throw MigrationFailure(
-        "--to: the target does not say whether it is empty: \(error)",
-        "See that the servers of NATS are well; then run this again.")
+        "--to: cannot determine whether the target is empty: \(error)",
+        "Check that the NATS servers are healthy, then run this command again.")
     }
     var mark: MigrationMark?
     // An empty target is asked no further, so that it stays empty.
     if !names.isEmpty { mark = try await makeMigration().lookAtTarget() }
     guard let mark else {
       try checkRoom()
-      return "The target is empty, and everything fits."
+      return "The target is empty and has enough capacity."
     }
     return mark.isFinished
-      ? "It was moved before, by a run that began \(RFC3339.text(mark.begunAt))."
-      : "A run that began \(RFC3339.text(mark.begunAt)) was broken off, and would go on."
+      ? "The data was already migrated by a run that started at \(RFC3339.text(mark.begunAt))."
+      : "A run that started at \(RFC3339.text(mark.begunAt)) was interrupted and would be resumed."
   }
 
   private func checkRoom() throws(MigrationFailure) {
@@ -265,8 +266,8 @@ struct MigrationJob {
       bytes: plan.bytes, logs: plan.shards.count, replicas: replicas)
     guard let complaint else { return }
     throw MigrationFailure(
-      "it does not fit: \(complaint)",
-      "Raise max_file_store or the account's limits, or trim streams first.")
+      "the data does not fit in the target: \(complaint)",
+      "Increase max_file_store or the NATS account limits, or trim streams first.")
   }
 
   private func checkBatches() async throws(MigrationFailure) {
@@ -283,9 +284,9 @@ struct MigrationJob {
     guard let largest = misfits.max(by: { $0.bytes < $1.bytes }) else { return }
     let mebibytes = (largest.bytes >> 20) + 2
     throw MigrationFailure(
-      "\(misfits.count) batches are larger than a message of these servers may be:\n"
+      "\(misfits.count) batches exceed the maximum message size of the NATS servers:\n"
         + misfits.prefix(10).map { "  \($0.words(plan.names))" }.joined(separator: "\n"),
-      "Write max_payload: \(mebibytes)MB into the configuration of each NATS server.")
+      "Set max_payload: \(mebibytes)MB in the configuration of every NATS server.")
   }
 
   // MARK: Moving
@@ -303,7 +304,7 @@ struct MigrationJob {
     do {
       meta = try opened.get()
     } catch {
-      throw MigrationFailure("--to: \(error)", "See that the servers of NATS are well.")
+      throw MigrationFailure("--to: \(error)", "Check that the NATS servers are healthy.")
     }
     return Migration(
       plan, from: source, to: logs, meta, on: executor, frameBytesMax: frameBytesMax,
@@ -324,10 +325,11 @@ struct MigrationJob {
     }
     report.end()
     switch outcome {
-    case .moved: Console.output("Everything is moved and checked, \(report.total).\n\n")
+    case .moved: Console.output("Migration complete and verified: \(report.total).\n\n")
     case .wasMoved(let time):
       Console.output(
-        "It was moved before, by a run that began \(RFC3339.text(time)). Nothing was changed.\n\n")
+        "The data was already migrated by a run that started at \(RFC3339.text(time)). Nothing "
+          + "was changed.\n\n")
     }
     Console.output(next)
   }
@@ -339,18 +341,19 @@ struct MigrationJob {
           millrace serve --data /var/lib/millrace-node --node n1 --listen 127.0.0.1:8420
       """
     var remarks = """
-      Do not start the old server again: \(directory) is as it was, and knows nothing of the \
-      cluster.
+      Do not start the old server again: \(directory) is unchanged and will not receive the \
+      cluster's writes.
       """
-    if place.password != nil { remarks = "Write the password where the stars are. " + remarks }
+    if place.password != nil { remarks = "Replace the asterisks with the password. " + remarks }
     if plan.connectors > 0 {
       command += " \\\n    --connectors DIR --connector-key PATH"
       remarks += """
 
-        Every node needs the key that connectors' configurations are sealed with: a copy of \
-        \(directory)/connector.key, or of what --connector-key named.
+        Every node needs the key that encrypts connector configurations. Copy \
+        \(directory)/connector.key, or the file that the old server used as --connector-key, to \
+        each node.
         """
     }
-    return "Start the first node, with a data directory of its own:\n\n\(command)\n\n\(remarks)\n"
+    return "Start the first node with a new data directory:\n\n\(command)\n\n\(remarks)\n"
   }
 }

@@ -8,21 +8,23 @@ import Wire
 struct MemberKeys: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "keys",
-    abstract: "Look after a key file: generate, install, use, remove, list.",
+    abstract: "Manage the gossip encryption keys in a key file.",
     discussion: """
-      Members seal what they say with the first key of their file and open with any of them. So a \
-      key is changed in three steps, each on every member before the next begins:
+      A member encrypts its messages with the first key in its key file and can decrypt with any \
+      key in the file. To rotate a key, generate a new one, then run `install`, `use` and \
+      `remove`. Complete each step on every member before you start the next:
 
-        millrace member keys generate --key-file new      once; copy it everywhere
+        millrace member keys generate --key-file new      # once; copy to all members
         millrace member keys install --key-file k --from new
         millrace member keys use 0badc0de --key-file k --http 127.0.0.1:9000
         millrace member keys remove c0ffee00 --key-file k --http 127.0.0.1:9000
 
-      A running member notices within a second (or at once at SIGHUP) and tells the others which \
-      keys it has, by their names; keys themselves are never sent and never shown. With --http, \
-      `use` and `remove` ask a running member first, and refuse what would cut somebody off.
+      A running member reloads the file within one second (immediately on SIGHUP) and announces \
+      its key IDs to the other members. The keys themselves are never sent or printed. With \
+      --http, `use` and `remove` first query a running member, and reject a change that would \
+      disconnect any member.
 
-      Exit codes: 0 done; 1 not done, with the reason; 64 the flags are wrong.
+      Exit codes: 0 success; 1 failure; 64 invalid arguments.
       """,
     subcommands: [
       KeysGenerate.self, KeysInstall.self, KeysUse.self, KeysRemove.self, KeysList.self,
@@ -31,13 +33,15 @@ struct MemberKeys: ParsableCommand {
 
 struct KeysGenerate: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "generate", abstract: "Make a new key file with one new key.")
+    commandName: "generate", abstract: "Create a key file that contains one new key.")
   @OptionGroup var options: MemberKeyOptions
 
   func run() throws {
     let file = try options.file()
     let key = MemberKey.generate()
-    guard let keyring = Keyring([key]) else { preconditionFailure("one key is a ring") }
+    guard let keyring = Keyring([key]) else {
+      preconditionFailure("a single key must be a valid keyring")
+    }
     try attempt(file) { file throws(KeyFileFault) in try file.create(keyring) }
     Console.output("\(key.id)\n")
   }
@@ -46,10 +50,11 @@ struct KeysGenerate: ParsableCommand {
 struct KeysInstall: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "install",
-    abstract: "Add the keys of another file behind those that are there.",
-    discussion: "The key file is made if there is none yet.")
+    abstract: "Add the keys from another file after the existing keys.",
+    discussion: "The key file is created if it does not exist.")
   @OptionGroup var options: MemberKeyOptions
-  @Option(help: ArgumentHelp("The key file with the new keys.", valueName: "FILE")) var from: String
+  @Option(help: ArgumentHelp("Key file that contains the new keys.", valueName: "FILE")) var from:
+    String
 
   func run() throws {
     let file = try options.file()
@@ -62,7 +67,8 @@ struct KeysInstall: ParsableCommand {
 
 struct KeysUse: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "use", abstract: "Put a key first: what is said from now on is sealed with it.")
+    commandName: "use",
+    abstract: "Make a key the primary key, which encrypts all outgoing messages.")
   @OptionGroup var options: MemberKeyOptions
   @OptionGroup var target: KeyTarget
 
@@ -77,7 +83,7 @@ struct KeysUse: ParsableCommand {
 struct KeysRemove: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "remove",
-    abstract: "Take a key out: what is sealed with it is not opened any more.")
+    abstract: "Remove a key. Messages that are encrypted with it are then rejected.")
   @OptionGroup var options: MemberKeyOptions
   @OptionGroup var target: KeyTarget
 
@@ -92,8 +98,10 @@ struct KeysRemove: ParsableCommand {
 struct KeysList: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "list",
-    abstract: "Show the names of the keys, the one in use first.",
-    discussion: "With --http, who has each key and who uses it, as a running member knows.")
+    abstract: "List the key IDs, starting with the primary key.",
+    discussion:
+      "With --http, the command also queries a running member and shows how many members have "
+      + "each key and how many use it.")
   @OptionGroup var options: MemberKeyOptions
 
   func run() throws {
@@ -105,25 +113,28 @@ struct KeysList: ParsableCommand {
     for id in check.members.flatMap(\.keys) where !ids.contains(id) { ids.append(id) }
     for id in ids {
       let place =
-        id == ids.first ? "in use" : keyring[id] == nil ? "not here" : "installed"
+        id == ids.first ? "in use" : keyring[id] == nil ? "not installed locally" : "installed"
       let having = check.members.filter { $0.keys.contains(id) }.count
       let using = check.members.filter { $0.keys.first == id }.count
       Console.output(
-        "\(id) \(place); of \(check.members.count) members \(having) have it, \(using) use it\n")
+        "\(id) \(place); installed on \(having) of \(check.members.count) members, in use on "
+          + "\(using)\n")
     }
   }
 }
 
 struct KeyTarget: ParsableArguments {
-  @Argument(help: ArgumentHelp("Its name, eight digits, as `list` shows it.", valueName: "KEY"))
+  @Argument(
+    help: ArgumentHelp("Key ID (eight hexadecimal digits), as shown by `list`.", valueName: "KEY"))
   var key: String
-  @Flag(help: "Do it although it cuts members off.") var force = false
+  @Flag(help: "Apply the change even if it would disconnect members.") var force = false
 
   func id() throws -> KeyID {
     guard let id = KeyID(hexadecimal: key) else {
       throw complaint(
-        "\"\(key)\" is no name of a key",
-        "Names have eight hexadecimal digits; `millrace member keys list` shows them.", EX_USAGE)
+        "\"\(key)\" is not a valid key ID",
+        "A key ID has eight hexadecimal digits. Run `millrace member keys list` to see the IDs.",
+        EX_USAGE)
     }
     return id
   }
@@ -133,19 +144,21 @@ struct KeyTarget: ParsableArguments {
     guard let check = try options.check() else {
       if !force {
         Console.error(
-          "millrace: nobody was asked whether all members are ready (--http asks one)\n")
+          "millrace: did not check whether all members are ready for this change; use --http to "
+            + "check\n")
       }
       return
     }
     guard let trouble = trouble(check), !force else { return }
-    throw complaint(trouble, "Bring these members along first; --force does it all the same.")
+    throw complaint(
+      trouble, "Update the keys on those members first, or use --force to apply the change anyway.")
   }
 }
 
 extension MemberKeyOptions {
   func file() throws -> KeyFile {
     guard let keyFile else {
-      throw complaint("--key-file is missing", "Name the file of keys.", EX_USAGE)
+      throw complaint("--key-file is required", "Specify the path of the key file.", EX_USAGE)
     }
     return KeyFile(keyFile)
   }
@@ -157,12 +170,14 @@ extension MemberKeyOptions {
     if text.hasSuffix("/") { text.removeLast() }
     guard let address = ListenAddress(text) else {
       throw complaint(
-        "--http: \"\(text)\" is not HOST:PORT", "Write as in 127.0.0.1:9000.", EX_USAGE)
+        "--http: \"\(text)\" is not a valid HOST:PORT address",
+        "Use an address such as 127.0.0.1:9000.", EX_USAGE)
     }
     do throws(QueryFault) {
       return try MemberQuery.keys(at: address)
     } catch {
-      throw complaint("--http: \(error)", "Name a member that runs with --http, or leave it out.")
+      throw complaint(
+        "--http: \(error)", "Specify a member that was started with --http, or omit --http.")
     }
   }
 }
@@ -182,8 +197,8 @@ private func attempt<Value>(
   } catch {
     if case .system(_, EEXIST) = error {
       throw complaint(
-        "--key-file: \(file.path) is there already",
-        "Choose a new file, and `install` its key where it is needed.")
+        "--key-file: \(file.path) already exists",
+        "Generate the key in a new file, then add it with `millrace member keys install`.")
     }
     throw complaint(
       "\(StartFailure(error, path: file.path).reason)",
@@ -217,13 +232,19 @@ private func changed(
     let (reason, remedy): (String, String) =
       switch error {
       case .full(let keysMax):
-        ("there are \(keysMax) keys already", "Remove one that nobody uses.")
+        (
+          "the key file already contains the maximum of \(keysMax) keys",
+          "Remove a key that no member uses."
+        )
       case .idTaken(let id):
-        ("another key is called \(id)", "Generate a new one.")
+        ("a different key already has the ID \(id)", "Generate a new key.")
       case .notInstalled(let id):
-        ("\(id) is not in \(file.path)", "`millrace member keys install` brings it there.")
+        ("key \(id) is not in \(file.path)", "Add it with `millrace member keys install`.")
       case .inUse(let id):
-        ("\(id) is in use", "Use another key first.")
+        (
+          "key \(id) is in use as the primary key",
+          "Switch to another key first with `millrace member keys use`."
+        )
       }
     throw complaint(reason, remedy)
   }
@@ -255,14 +276,16 @@ struct KeyCheck {
     let without = members.filter { !$0.keys.contains(key) }.map(\.id)
     guard !without.isEmpty else { return nil }
     return
-      "\(Self.list(without)) would not hear what is sealed with \(key): it is not installed there"
+      "key \(key) is not installed on \(Self.list(without)), so messages encrypted with it could "
+      + "not be decrypted there"
   }
 
   /// What keeps `key` from being removed; nil if nobody seals with it.
   func trouble(removing key: KeyID) -> String? {
     let users = members.filter { $0.keys.first == key }.map(\.id)
     guard !users.isEmpty else { return nil }
-    return "\(Self.list(users)) would not be heard any more: \(key) is what is used there"
+    return
+      "key \(key) is still in use on \(Self.list(users)), so messages from there would be rejected"
   }
 
   /// What goes wrong for the others when one's keys change.
@@ -317,14 +340,14 @@ final class KeyWatch {
       let own = driver.setup.id
       let old = driver.core.member(own)?.profile.keys ?? []
       guard keyring.ids != old else { return nil }
-      logger.notice("keys read again", metadata: ["keys": "\(keyring.ids.map(\.description))"])
+      logger.notice("reloaded the keys", metadata: ["keys": "\(keyring.ids.map(\.description))"])
       let check = KeyCheck(driver.core.members.filter { $0.status.isPresent && $0.id != own })
       for trouble in check.troubles(from: old, to: keyring.ids) { logger.warning("\(trouble)") }
       driver.perform(.setKeyring(keyring))
       return keyring
     } catch {
       logger.error(
-        "the key file cannot be used; the keys stay as they were",
+        "cannot load the key file; keeping the current keys",
         metadata: ["file": "\(file.path)", "reason": "\(error)"])
       return nil
     }

@@ -10,30 +10,33 @@ import Wire
 struct MemberCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "member",
-    abstract: "Be one member of a cluster and tell, a JSON object a line, who else is.",
+    abstract: "Run a standalone gossip member and print membership events as JSON lines.",
     discussion: """
-      Members find each other, and notice within seconds who is gone, without a coordinator: SWIM \
-      with Lifeguard. Each line on standard output is an event:
+      Members discover each other and detect failures within seconds, without a coordinator. The \
+      protocol is SWIM with the Lifeguard extensions. Each line on standard output is one event:
 
         {"event":"joined","member":"n2","at":"2026-01-01T00:00:00.000Z",…}
         {"event":"view","at":"…","id":"0123456789abcdef","members":["n1","n2"]}
 
-      joined, suspected (with "by"), refuted, died, left and updated are about one member; view \
-      tells who all are, the same everywhere, once nobody is suspect. superseded: another process \
-      has this member's name; this one ends. A restart is a new joined, of a higher generation.
+      The events `joined`, `suspected` (with a "by" field), `refuted`, `died`, `left` and \
+      `updated` each describe one member. A member that restarts produces a new `joined` event \
+      with a higher generation. A `view` event lists all members; it is emitted when no member is \
+      suspected, and is the same on every member. A `superseded` event means that another process \
+      is using this member's name, and this process exits.
 
-      Whoever can send to it can change what it believes, unless there is a key:
+      Without a key, any host that can reach the gossip port can change the member list. To use a \
+      key:
 
         millrace member keys generate --key-file k
         millrace member --id n1 --key-file k
         millrace member --id n2 --key-file k --bind 127.0.0.1:0 --join 127.0.0.1:8421
 
-      Signals: TERM and INT leave, so that nobody takes it for a death (a second one ends at \
-      once); HUP reads the key file and the metadata file again. If nobody reads standard output \
-      any more it leaves, too.
+      On SIGTERM or SIGINT, the member leaves gracefully, so the other members do not report a \
+      failure. A second signal exits immediately. SIGHUP reloads the key file and the metadata \
+      file. The member also leaves if the reader of its standard output closes the pipe.
 
-      Exit codes: 0 it left; 1 it could not start; 3 superseded; 64 the flags are wrong; \
-      130 ended by a second signal.
+      Exit codes: 0 left the cluster; 1 failed to start; 3 superseded; 64 invalid arguments; 130 \
+      terminated by a second signal.
       """,
     subcommands: [MemberKeys.self])
 
@@ -70,15 +73,18 @@ struct MemberCommand: ParsableCommand {
 struct MemberKeyOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "The file of keys: base64 of 32 bytes a line, the one in use first, mode 0600.",
+      """
+      Key file with mode 0600. Each line is a 32-byte key in base64, and the first line is the \
+      primary key.
+      """,
       valueName: "FILE"))
   var keyFile: String?
 
   @Option(
     help: ArgumentHelp(
       """
-      Of member: where it answers GET /members and /metrics; without it there is no HTTP. \
-      Of keys: a running member to ask.
+      For `member`: the address on which to serve GET /members and /metrics (HTTP is off by \
+      default). For `member keys`: the HTTP address of a running member to query.
       """, valueName: "HOST:PORT"))
   var http: String?
 }
@@ -86,58 +92,69 @@ struct MemberKeyOptions: ParsableArguments {
 struct MemberOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "This member's name: 1 to 64 letters, digits, dots, underscores and hyphens. Required.",
+      "Name of this member: 1 to 64 letters, digits, dots, underscores or hyphens. Required.",
       valueName: "NAME"))
   var id: String?
 
   @Option(
     help: ArgumentHelp(
-      "Where it listens, with UDP and TCP; port 0 picks one.", valueName: "HOST:PORT"))
+      "Address to listen on for gossip over UDP and TCP. Port 0 selects a free port.",
+      valueName: "HOST:PORT"))
   var bind = "127.0.0.1:8421"
 
   @Option(
     help: ArgumentHelp(
-      "Where others reach it, if not there; needed with 0.0.0.0 and [::].", valueName: "HOST:PORT"))
+      """
+      Address at which other members reach this one, if it differs from --bind. Required when \
+      binding to 0.0.0.0 or [::].
+      """,
+      valueName: "HOST:PORT"))
   var advertise: String?
 
   @Option(
     parsing: .singleValue,
     help: ArgumentHelp(
       """
-      A member of the cluster, any one; may be given several times. Names are looked up again \
-      until somebody is found there, and so is everybody tried again, for ever.
+      Address of any existing member. Can be repeated. Host names are resolved again until a \
+      member is found, and connection attempts are retried indefinitely.
       """, valueName: "HOST:PORT"))
   var join: [String] = []
 
   @Option(
     help: ArgumentHelp(
-      "A directory of its own, for what its next start should know: generation, where others were.",
+      """
+      Directory in which this member saves its generation and peer addresses across restarts. Each \
+      member needs its own directory.
+      """,
       valueName: "DIR"))
   var state: String?
 
   @Option(
     help: ArgumentHelp(
-      "The cluster's name. Members of another label are not heard.", valueName: "LABEL"))
+      "Cluster name. Messages from members with a different label are rejected.", valueName: "LABEL"
+    ))
   var label = ""
 
   @Option(
     parsing: .singleValue,
     help: ArgumentHelp(
-      "What it tells of itself, 512 bytes in all; may be given several times.",
+      "Metadata to announce to other members, up to 512 bytes in total. Can be repeated.",
       valueName: "NAME=VALUE"))
   var metadata: [String] = []
 
   @Option(
     help: ArgumentHelp(
-      "A file of NAME=VALUE lines beside these, read again at SIGHUP.", valueName: "FILE"))
+      "File with additional metadata as NAME=VALUE lines. Reloaded on SIGHUP.", valueName: "FILE"))
   var metadataFile: String?
 
-  @Option(help: ArgumentHelp("How log lines on standard error look.", valueName: "human|json"))
+  @Option(help: ArgumentHelp("Format of the log on standard error.", valueName: "human|json"))
   var logFormat = LogFormat.human
 
   @Option(
     help: ArgumentHelp(
-      "A bad network on purpose, for tests: loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s",
+      """
+      Simulate an unreliable network for testing: loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s
+      """,
       valueName: "SPEC", visibility: .hidden))
   var impair: String?
 }
@@ -165,13 +182,13 @@ struct MemberSettings {
   init(_ options: MemberOptions, http: String?) throws(FlagFault) {
     guard let text = options.id else {
       throw FlagFault(
-        flag: "--id", reason: "a member needs a name of its own",
-        remedy: "Give one that stays the same over restarts, as in --id n1.")
+        flag: "--id", reason: "a unique member name is required",
+        remedy: "Use a name that stays the same across restarts, such as --id n1.")
     }
     guard let id = MemberID(text) else {
       throw FlagFault(
-        flag: "--id", reason: "\"\(text)\" is no name of a member",
-        remedy: "Use 1 to 64 letters, digits, dots, underscores and hyphens.")
+        flag: "--id", reason: "\"\(text)\" is not a valid member name",
+        remedy: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
     }
     self.id = id
     bind = try Self.address("--bind", options.bind)
@@ -183,8 +200,8 @@ struct MemberSettings {
       let address = try Self.address("--join", text)
       guard let target = JoinTarget(host: address.host, port: address.port) else {
         throw FlagFault(
-          flag: "--join", reason: "\(text) has no port to send to",
-          remedy: "Give the port that the other member listens on.")
+          flag: "--join", reason: "\(text) must have a port other than 0",
+          remedy: "Specify the port that the other member listens on.")
       }
       join.append(target)
     }
@@ -194,8 +211,8 @@ struct MemberSettings {
     impairment = try options.impair.map { text throws(FlagFault) in
       guard let impairment = Impairment(text) else {
         throw FlagFault(
-          flag: "--impair", reason: "\"\(text)\" cannot be read",
-          remedy: "Write as in loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s.")
+          flag: "--impair", reason: "\"\(text)\" is not a valid specification",
+          remedy: "Use the format loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s.")
       }
       return impairment
     }
@@ -204,8 +221,8 @@ struct MemberSettings {
   private static func address(_ flag: String, _ text: String) throws(FlagFault) -> ListenAddress {
     guard let address = ListenAddress(text) else {
       throw FlagFault(
-        flag: flag, reason: "\"\(text)\" is not HOST:PORT",
-        remedy: "Write as in 127.0.0.1:8421, node7.example:8421 or [::1]:8421.")
+        flag: flag, reason: "\"\(text)\" is not a valid HOST:PORT address",
+        remedy: "Use an address such as 127.0.0.1:8421, node7.example:8421 or [::1]:8421.")
     }
     return address
   }
@@ -215,7 +232,8 @@ struct MemberSettings {
   ) throws(FlagFault) -> (name: String, value: String) {
     guard let sign = text.firstIndex(of: "=") else {
       throw FlagFault(
-        flag: flag, reason: "\"\(text)\" is not NAME=VALUE", remedy: "Write as in zone=b.")
+        flag: flag, reason: "\"\(text)\" is not in the format NAME=VALUE",
+        remedy: "Use a pair such as zone=b.")
     }
     return (String(text[..<sign]), String(text[text.index(after: sign)...]))
   }
@@ -229,8 +247,8 @@ struct MemberSettings {
       switch Environment.text(of: file, bytesMax: 64 << 10) {
       case .failure(let fault):
         throw FlagFault(
-          flag: "--metadata-file", reason: "\(file) cannot be read: \(fault)",
-          remedy: "Check the path, and who may read it.")
+          flag: "--metadata-file", reason: "cannot read \(file): \(fault)",
+          remedy: "Check the path and the file's permissions.")
       case .success(let text):
         for line in text.split(whereSeparator: \.isNewline) {
           let line = line.drop { $0.isWhitespace }
@@ -247,15 +265,15 @@ struct MemberSettings {
         switch error {
         case .invalidName(let name):
           (
-            "\"\(name)\" is no name of a value",
-            "Use 1 to 64 letters, digits, dots, underscores and hyphens."
+            "\"\(name)\" is not a valid metadata name",
+            "Use 1 to 64 letters, digits, dots, underscores or hyphens."
           )
         case .repeatedName(let name):
-          ("\(name) comes twice", "Give it once.")
+          ("\(name) is specified more than once", "Specify each name only once.")
         case .tooLarge(let bytes, let bytesMax):
           (
-            "all names and values take \(bytes) bytes, and \(bytesMax) ride along",
-            "Tell less, or tell where more is to be had."
+            "the names and values total \(bytes) bytes, but the limit is \(bytesMax)",
+            "Shorten the metadata, or store large values elsewhere and announce their location."
           )
         }
       throw FlagFault(flag: "--metadata", reason: reason, remedy: remedy)
@@ -342,16 +360,19 @@ struct MemberStart {
     guard let advertise = settings.advertise else {
       guard !bind.isAnyAddress else {
         throw StartFailure(
-          reason: "--bind: others cannot reach \(settings.bind.host), which is every address here",
-          remedy: "Say which one to tell them, as in --advertise 10.0.0.7:\(settings.bind.port).")
+          reason:
+            "--bind: \(settings.bind.host) is a wildcard address, which other members cannot "
+            + "connect to",
+          remedy:
+            "Specify the address to announce, such as --advertise 10.0.0.7:\(settings.bind.port).")
       }
       return nil
     }
     let address = try advertise.resolved(for: "--advertise")
     guard let endpoint = Endpoint(address), endpoint.isUnicast else {
       throw StartFailure(
-        reason: "--advertise: others cannot reach \(advertise)",
-        remedy: "Give an address of one machine, with the port that reaches this member.")
+        reason: "--advertise: other members cannot reach \(advertise)",
+        remedy: "Specify a unicast address and the port at which this member is reachable.")
     }
     return endpoint
   }

@@ -63,15 +63,20 @@ enum MemberMetrics {
     for member in core.members { counts[member.status, default: 0] += 1 }
     var samples = Status.allCases.map { status in
       MetricSample(
-        "millrace_member_members", .gauge, "Members known, by status; this one too.",
+        "millrace_member_members", .gauge,
+        "Number of known members by status, including this member.",
         labels: [("status", "\(status)")], value: Double(counts[status] ?? 0))
     }
     samples += [
-      gauge("view_members", "Members of the last view.", core.view?.members.count ?? 0),
-      gauge("local_health", "0 in good health, to 8.", core.localHealthScore),
-      gauge("queued_rumours", "Rumours that are still being told.", core.queuedRumours),
+      gauge("view_members", "Number of members in the latest view.", core.view?.members.count ?? 0),
+      gauge(
+        "local_health", "Lifeguard local health score, from 0 (healthy) to 8.",
+        core.localHealthScore),
+      gauge(
+        "queued_rumours", "Number of gossip updates queued for transmission.", core.queuedRumours),
       MetricSample(
-        "millrace_member_round_trip_seconds", .gauge, "Of direct pings, smoothed.",
+        "millrace_member_round_trip_seconds", .gauge,
+        "Smoothed round-trip time of direct pings, in seconds.",
         value: Double((core.roundTrip ?? .zero).nanoseconds) / 1e9),
     ]
     return samples
@@ -85,26 +90,31 @@ enum MemberMetrics {
       }
     }
     both(
-      "datagrams", "Datagrams, whatever they held.", counters.datagramsReceived,
+      "datagrams", "Datagrams sent and received, including invalid ones.",
+      counters.datagramsReceived,
       counters.datagramsSent)
     both(
-      "datagram_bytes", "Bytes of datagrams, without the headers of UDP and IP.",
+      "datagram_bytes", "Datagram bytes sent and received, excluding UDP and IP headers.",
       counters.datagramBytesReceived, counters.datagramBytesSent)
-    both("frames", "Frames of streams.", counters.framesReceived, counters.framesSent)
     both(
-      "frame_bytes", "Bytes of frames.", counters.frameBytesReceived, counters.frameBytesSent)
-    both("rumours", "Rumours told.", counters.rumoursReceived, counters.rumoursSent)
+      "frames", "Frames sent and received over TCP.", counters.framesReceived, counters.framesSent)
+    both(
+      "frame_bytes", "Frame bytes sent and received over TCP.", counters.frameBytesReceived,
+      counters.frameBytesSent)
+    both(
+      "rumours", "Gossip updates sent and received.", counters.rumoursReceived, counters.rumoursSent
+    )
     for kind in PacketKind.allCases {
       for (direction, count) in [("in", counters.received[kind]), ("out", counters.sent[kind])] {
         samples.append(
           counter(
-            "packets", "Packets understood, and packets sent, by kind.", count,
+            "packets", "Packets sent and valid packets received, by kind.", count,
             [("direction", direction), ("kind", "\(kind)")]))
       }
     }
     samples += PacketRefusal.allCases.map { reason in
       counter(
-        "refused_packets", "Packets that changed nothing, by reason.", counters.refused[reason],
+        "refused_packets", "Packets rejected, by reason.", counters.refused[reason],
         [("reason", "\(reason)")])
     }
     return samples
@@ -112,40 +122,55 @@ enum MemberMetrics {
 
   private static func doings(_ counters: SwimCounters) -> [MetricSample] {
     EventKind.allCases.map { kind in
-      counter("events", "Events told, by kind.", counters.events[kind], [("event", "\(kind)")])
+      counter(
+        "events", "Membership events emitted, by kind.", counters.events[kind],
+        [("event", "\(kind)")])
     } + [
-      counter("probes", "Probes begun, of all kinds.", counters.probes),
+      counter("probes", "Probes started, of all kinds.", counters.probes),
       counter(
-        "probes_urgent", "Of these, because of evidence or of a suspicion.",
+        "probes_urgent", "Probes started because of a suspicion or other evidence of a failure.",
         counters.probesUrgent),
-      counter("probes_of_the_dead", "Pings to members held for dead.", counters.probesOfTheDead),
-      counter("probes_failed", "Probes without any answer.", counters.probesFailed),
       counter(
-        "probes_helped", "Probes answered only over TCP or by way of others.",
+        "probes_of_the_dead", "Pings sent to members that are marked dead.",
+        counters.probesOfTheDead),
+      counter("probes_failed", "Probes that received no response.", counters.probesFailed),
+      counter(
+        "probes_helped", "Probes that succeeded only over TCP or indirectly through other members.",
         counters.probesHelped),
-      counter("accusations", "Suspicions that this member began.", counters.accusations),
-      counter("refutations", "Claims about itself that it refuted.", counters.refutations),
-      counter("stalls", "Times that it stood still and noticed.", counters.stalls),
-      counter("syncs", "Exchanges of views.", counters.syncs),
-      counter("syncs_failed", "Of these, not finished.", counters.syncsFailed),
-      counter("lifelines_lost", "Idle connections that ended.", counters.lifelinesLost),
+      counter("accusations", "Suspicions raised by this member.", counters.accusations),
+      counter("refutations", "Claims about this member that it refuted.", counters.refutations),
+      counter(
+        "stalls", "Times that this member detected that its own process had stalled.",
+        counters.stalls),
+      counter("syncs", "Full state exchanges with other members.", counters.syncs),
+      counter("syncs_failed", "Full state exchanges that did not complete.", counters.syncsFailed),
+      counter(
+        "lifelines_lost",
+        "Idle TCP connections, kept open to detect process exits, that were closed.",
+        counters.lifelinesLost),
     ]
   }
 
   private static func sockets(_ counters: DriverCounters) -> [MetricSample] {
     [
-      counter("sends_failed", "Datagrams that the system did not take.", counters.sendsFailed),
-      counter("refusals", "Datagrams that nothing listened for.", counters.refusals),
-      counter("impaired", "Datagrams lost or late on purpose.", counters.impaired),
-      counter("timers_late", "Timers more than 100 ms late.", counters.timersLate),
-      gauge("streams_open", "Streams, lifelines among them.", counters.streamsOpen),
+      counter("sends_failed", "Datagrams that the kernel failed to send.", counters.sendsFailed),
+      counter("refusals", "Datagrams sent to a port with no listener.", counters.refusals),
       counter(
-        "streams", "Streams begun, by who opened them.", counters.streamsAccepted,
+        "impaired", "Datagrams dropped or delayed on purpose by --impair.", counters.impaired),
+      counter("timers_late", "Timers that fired more than 100 ms late.", counters.timersLate),
+      gauge(
+        "streams_open",
+        "Number of open TCP connections, including idle ones that detect process exits.",
+        counters.streamsOpen),
+      counter(
+        "streams", "TCP connections opened, by initiator.", counters.streamsAccepted,
         [("opener", "other")]),
       counter(
-        "streams", "Streams begun, by who opened them.", counters.streamsOpened,
+        "streams", "TCP connections opened, by initiator.", counters.streamsOpened,
         [("opener", "self")]),
-      counter("streams_cut_off", "Streams ended by a limit.", counters.streamsCutOff),
+      counter(
+        "streams_cut_off", "TCP connections closed because they exceeded a limit.",
+        counters.streamsCutOff),
     ]
   }
 
@@ -178,13 +203,15 @@ enum MemberQuery {
   static func keys(at address: ListenAddress) throws(QueryFault) -> KeyCheck {
     let text = try get("/members", from: address)
     guard let json = try? JSONValue.parse(text), let members = json["members"]?.asArray else {
-      throw QueryFault(description: "\(address) answers, but not as a member does")
+      throw QueryFault(description: "the response from \(address) is not from a Millrace member")
     }
     var known: [(id: String, keys: [KeyID])] = []
     for member in members {
       guard let id = member["id"]?.asString, let status = member["status"]?.asString,
         let keys = member["keys"]?.asArray
-      else { throw QueryFault(description: "\(address) answers, but not as a member does") }
+      else {
+        throw QueryFault(description: "the response from \(address) is not from a Millrace member")
+      }
       guard ["alive", "suspect"].contains(status) else { continue }
       known.append((id, keys.compactMap { $0.asString.flatMap { KeyID(hexadecimal: $0) } }))
     }
@@ -199,7 +226,7 @@ enum MemberQuery {
       QueryFault(description: "\(address): \(what): \(String(cString: strerror(code)))")
     }
     guard let target = try? address.resolved() else {
-      throw QueryFault(description: "the name \(address.host) cannot be looked up")
+      throw QueryFault(description: "cannot resolve host \(address.host)")
     }
     let family = target.protocol == .inet6 ? AF_INET6 : AF_INET
     let descriptor = socket(family, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
@@ -210,7 +237,7 @@ enum MemberQuery {
       setsockopt(descriptor, SOL_SOCKET, option, &maxWait, socklen_t(MemoryLayout<timeval>.size))
     }
     guard target.withSockAddr({ connect(descriptor, $0, socklen_t($1)) }) == 0 else {
-      throw fault("no member answers there", errno)
+      throw fault("cannot connect to a member", errno)
     }
     let request = Array("GET \(path) HTTP/1.0\r\nHost: \(address)\r\n\r\n".utf8)
     guard send(descriptor, request, request.count, CInt(MSG_NOSIGNAL)) == request.count
@@ -220,15 +247,15 @@ enum MemberQuery {
     while true {
       let count = recv(descriptor, &piece, piece.count, 0)
       if count < 0, errno == EINTR { continue }
-      guard count >= 0 else { throw fault("it stopped answering", errno) }
+      guard count >= 0 else { throw fault("cannot read the response", errno) }
       if count == 0 { break }
       answer += piece[..<count]
-      guard answer.count <= bytesMax else { throw fault("it answers too much", EMSGSIZE) }
+      guard answer.count <= bytesMax else { throw fault("the response is too large", EMSGSIZE) }
     }
     let lineEnd = Array("\r\n".utf8)
     let status = String(decoding: answer.prefix { $0 != lineEnd[0] }, as: UTF8.self)
     guard status.contains(" 200 ") else {
-      throw QueryFault(description: "\(address) answers \(status)")
+      throw QueryFault(description: "\(address) returned \(status)")
     }
     var place = 0
     while place + 4 <= answer.count, Array(answer[place..<(place + 4)]) != lineEnd + lineEnd {

@@ -35,7 +35,7 @@ final class MemberProcess {
       process.listen(to: wishes)
       process.begin()
     }
-    preconditionFailure("a member's loop ends with its process")
+    preconditionFailure("a member's event loop must run until the process exits")
   }
 
   /// A socket must not come by a number that lines are written to.
@@ -52,7 +52,7 @@ final class MemberProcess {
     output = LineOutput(
       STDOUT_FILENO, on: loop, lost: { EventLines.lost($0, at: SystemTime().now) },
       closed: { [unowned self] in
-        leave(because: "nobody reads standard output any more")
+        leave(because: "standard output was closed by its reader")
       })
   }
 
@@ -100,7 +100,7 @@ final class MemberProcess {
       pages = MemberPages.make(for: driver, loopbackHostsOnly: http.isLoopback)
       if !http.isLoopback {
         logger.warning(
-          "everyone who reaches this address may read about the members of the cluster",
+          "any client that can reach this address can read the cluster's member list",
           metadata: ["http": "\(http.description)"])
       }
     }
@@ -120,7 +120,10 @@ final class MemberProcess {
     start.logger.notice("listening", metadata: facts)
     if start.setup.keyring == nil, !address.isLoopback {
       start.logger.warning(
-        "there is no key: whoever can send here can change what the cluster believes (--key-file)")
+        """
+        no key is configured: any host that can reach this address can change the member list; set \
+        --key-file
+        """)
     }
   }
 
@@ -138,8 +141,8 @@ final class MemberProcess {
     if case .superseded(let claim, let endpoint) = event {
       start.logger.error(
         """
-        another process has this member's name, and came later: this one ends. \
-        Give each member a name of its own (--id); if it was moved, this is the old one
+        a newer process is using this member's name, so this process is exiting. Give each member \
+        a unique name (--id). If the member was moved, this is the old instance
         """,
         metadata: [
           "id": "\(start.setup.id)", "other": "\(endpoint)",
@@ -171,7 +174,7 @@ final class MemberProcess {
     let reader = NIOLoopBound(
       SignalReader { [unowned self] wish in
         switch wish {
-        case .stop: leave(because: "asked to by a signal")
+        case .stop: leave(because: "received a stop signal")
         case .reload: reload()
         }
       }, eventLoop: loop)
@@ -182,7 +185,7 @@ final class MemberProcess {
         }
       }
       .takingOwnershipOfDescriptor(input: wishes)
-      .whenFailure { preconditionFailure("signals cannot be listened to: \($0)") }
+      .whenFailure { preconditionFailure("cannot listen for signals: \($0)") }
   }
 
   /// Once a second: what nobody else would tell.
@@ -204,7 +207,9 @@ final class MemberProcess {
           try MemberSettings.metadata(
             start.settings.metadata, file: start.options.metadataFile)))
     } catch {
-      start.logger.error("the metadata stays as it was", metadata: ["reason": "\(error)"])
+      start.logger.error(
+        "cannot reload the metadata; keeping the current metadata", metadata: ["reason": "\(error)"]
+      )
     }
   }
 }

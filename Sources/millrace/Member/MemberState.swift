@@ -47,12 +47,13 @@ struct MemberState {
       case .locked(let process):
         throw StartFailure(
           reason: "\(flag): \(directory) is in use by another member"
-            + (process.map { ", process \($0)" } ?? ""),
-          remedy: "Stop that one first, or give this one a directory of its own.")
+            + (process.map { " (process \($0))" } ?? ""),
+          remedy: "Stop the other member first, or use a separate directory for this one.")
       default:
         throw StartFailure(
-          reason: "\(flag): \(directory) cannot be used: \(error)",
-          remedy: "Check that this user may write there, and that the disk has room.")
+          reason: "\(flag): cannot use \(directory): \(error)",
+          remedy:
+            "Check that this user can write to the directory and that the disk has free space.")
       }
     }
   }
@@ -64,8 +65,8 @@ struct MemberState {
       try file.write(setup.firstSnapshot)
     } catch {
       throw StartFailure(
-        reason: "\(flag): \(file.path) cannot be written: \(error)",
-        remedy: "Check that this user may write there, and that the disk has room.")
+        reason: "\(flag): cannot write \(file.path): \(error)",
+        remedy: "Check that this user can write to the directory and that the disk has free space.")
     }
   }
 
@@ -76,12 +77,13 @@ struct MemberState {
     } catch {
       if case .foreign(let owner) = error {
         throw StartFailure(
-          reason: "\(flag): \(file.path) is that of member \(owner)",
+          reason: "\(flag): \(file.path) belongs to member \(owner)",
           remedy:
-            "Give each member a directory of its own, or remove this one to give up what it holds.")
+            "Use a separate directory for each member, or delete this directory to discard its "
+            + "contents.")
       }
       logger.warning(
-        "the member's state cannot be read; starting without",
+        "cannot read the member's saved state; starting without it",
         metadata: ["file": "\(file.path)", "reason": "\(error)"])
       return nil
     }
@@ -106,23 +108,25 @@ extension ListenAddress {
       return try resolved()
     } catch {
       throw StartFailure(
-        reason: "\(flag): the name \(host) cannot be looked up",
-        remedy: "Give an address of this machine; `ip address` shows them.")
+        reason: "\(flag): cannot resolve host \(host)",
+        remedy: "Use an address of this machine. Run `ip address` to list them.")
     }
   }
 }
 
 extension StartFailure {
   init(_ fault: KeyFileFault, path: String, flag: String = "--key-file") {
-    reason = "\(flag): \(path) cannot be used: \(fault)"
+    reason = "\(flag): cannot use \(path): \(fault)"
     remedy =
       switch fault {
-      case .exposed: "Keep it to its owner: chmod 600 \(path)"
+      case .exposed: "Restrict the file to its owner: chmod 600 \(path)"
       case .system(_, ENOENT):
-        "Make one, and copy it to every member: millrace member keys generate --key-file \(path)"
-      case .system: "Check the path, and who may read it."
+        "Create the file and copy it to every member: millrace member keys generate --key-file "
+          + "\(path)"
+      case .system: "Check the path and the file's permissions."
       case .tooLarge, .badLine, .badCount:
-        "Keys are made by `millrace member keys generate`, one line each; a member has 1 to 8."
+        "A key file must contain 1 to 8 keys, one per line. Create keys with `millrace member "
+          + "keys generate`."
       }
   }
 
@@ -132,11 +136,14 @@ extension StartFailure {
       switch failure.code {
       case EADDRINUSE:
         """
-        Another program has the port (`ss -lntup` shows it), perhaps a member that still runs. \
-        Choose another, or 0 for any.
+        Another process is using the port, possibly a member that is still running. Run `ss \
+        -lntup` to find it. Choose another port, or 0 for any free port.
         """
-      case EADDRNOTAVAIL: "No interface of this machine has this address; `ip address` shows them."
-      case EACCES: "Ports below 1024 need a right (CAP_NET_BIND_SERVICE); choose a higher one."
+      case EADDRNOTAVAIL:
+        "No network interface on this machine has this address. Run `ip address` to list the "
+          + "addresses."
+      case EACCES:
+        "Ports below 1024 require the CAP_NET_BIND_SERVICE capability. Choose a higher port."
       default: "Choose another address or port."
       }
   }

@@ -29,57 +29,75 @@ extension Setting {
   static let cluster: [Setting] = [
     .value(
       "store", "URL",
-      "Where streams are kept: file:DIR on this machine, or nats://HOST:PORT,…/NAME for a cluster.",
+      """
+      Where to store streams: file:DIR for a single server, or nats://HOST:PORT,…/NAME for a \
+      cluster.
+      """,
       \.storePlace, read: StorePlace.read, show: { .string($0.storePlace.text(data: $0.data)) }),
     .path(
-      "store-credentials", "The file with the credentials (.creds) that NATS asks for.",
+      "store-credentials", "NATS credentials file (.creds).",
       \.cluster.storeCredentials),
     .path(
-      "store-ca", "Authorities (PEM) of the NATS servers' certificates: speak TLS with them.",
+      "store-ca", "CA certificates (PEM) for verifying the NATS servers. Enables TLS to NATS.",
       \.cluster.storeCA),
     .count(
-      "store-replicas", "NATS servers that keep each record: 3 survive the loss of one.",
+      "store-replicas",
+      """
+      Replication factor: the number of NATS servers that store each record. With 3, one server \
+      can fail.
+      """,
       \.cluster.storeReplicas, in: 1...5),
     .toggle(
       "allow-unsynced",
-      "Run although NATS acknowledges before it has synced: a power cut may lose records.",
+      """
+      Start even if NATS acknowledges writes before syncing them to disk. A power failure can then \
+      lose acknowledged records.
+      """,
       \.cluster.allowUnsynced),
     .value(
-      "node", "NAME", "This node's name, which no other node has [this machine's].", \.cluster.node,
+      "node", "NAME", "Unique name of this node. Defaults to the host name.", \.cluster.node,
       read: { text throws(Refusal) in
         guard NodeName.isValid(text) else {
-          throw Refusal(reason: "\"\(text)\" is no name of a node", remedy: NodeName.rule)
+          throw Refusal(reason: "\"\(text)\" is not a valid node name", remedy: NodeName.rule)
         }
         return text
       }, show: { $0.cluster.node.map(JSONValue.string) }),
     .address(
-      "gossip", "Where the nodes tell each other who is there [one port above --listen].",
+      "gossip",
+      """
+      Address to listen on for gossip (cluster membership). Defaults to the --listen host and the \
+      next higher port.
+      """,
       \.cluster.gossip),
     .address(
-      "advertise", "Where the other nodes reach this one's HTTP [where it listens].",
+      "advertise", "Address at which other nodes reach this node's HTTP API. Defaults to --listen.",
       \.cluster.advertise),
     .list(
       "join", "HOST:PORT,…",
-      "Where others gossip, any of them; a name may stand for several. Looked for until found.",
+      """
+      Gossip addresses of one or more other nodes. A host name can resolve to several nodes. \
+      Joining is retried until it succeeds.
+      """,
       \.cluster.join
     ) { text throws(Refusal) in
       guard let address = ListenAddress(text), address.port > 0 else {
         throw Refusal(
-          reason: "\"\(text)\" is not a host and a port",
-          remedy: "Write it as in 10.0.0.7:8421 or millrace.default.svc:8421.")
+          reason: "\"\(text)\" is not a valid HOST:PORT address",
+          remedy: "Use an address such as 10.0.0.7:8421 or millrace.default.svc:8421.")
       }
     },
     .path(
-      "cluster-key", "The file of keys that all nodes share; millrace member keys generate.",
+      "cluster-key",
+      "Key file shared by all nodes. Create it with `millrace member keys generate`.",
       \.cluster.clusterKey),
     .value(
-      "zone", "NAME", "What fails together with this node: a rack, an availability zone.",
+      "zone", "NAME", "Failure domain of this node, such as a rack or an availability zone.",
       \.cluster.zone,
       read: { text throws(Refusal) in
         guard ResourceName.isValid(text), text.utf8.count <= 64 else {
           throw Refusal(
-            reason: "\"\(text)\" is no name of a zone",
-            remedy: "Use 1 to 64 letters, digits, dots, underscores and hyphens.")
+            reason: "\"\(text)\" is not a valid zone name",
+            remedy: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
         }
         return text
       }, show: { $0.cluster.zone.map(JSONValue.string) }),
@@ -89,7 +107,7 @@ extension Setting {
 /// What a node may be called: fit for a member, and for a path.
 enum NodeName {
   static let rule =
-    "Use 1 to 64 letters, digits, dots, underscores and hyphens, a letter or digit first."
+    "Use 1 to 64 letters, digits, dots, underscores or hyphens, starting with a letter or digit."
 
   static func isValid(_ text: String) -> Bool {
     MemberID(text) != nil && ResourceName.isValid(text)
@@ -133,18 +151,19 @@ extension Configuration {
     }
     if nats.user != nil, cluster.storeCredentials != nil {
       refuse(
-        "store-credentials", "the store's URL names a user already",
-        "Give the file, or user and password in the URL, not both.")
+        "store-credentials", "the store URL already contains a user name",
+        "Use either a credentials file or a user and password in the URL, not both.")
     }
     if connectors != nil, connectorKey == nil {
       refuse(
-        "connectors", "a connector may run on any node, so all must share one key",
-        "Give connector-key the same file everywhere; a node would make one that no other has.")
+        "connectors", "a cluster requires --connector-key, because a connector can run on any node",
+        "Set --connector-key to a copy of the same key file on every node.")
     }
     if truncateDamaged {
       refuse(
-        "truncate-damaged", "the logs are with NATS, not on this machine",
-        "Leave it out; docs/cluster.md says what to do when a server of NATS has lost its disk.")
+        "truncate-damaged",
+        "this setting does not apply to a cluster, whose logs are stored in NATS",
+        "Remove the setting. If a NATS server has lost its disk, see docs/cluster.md.")
     }
     addressFaults(refuse)
     return faults
@@ -154,32 +173,38 @@ extension Configuration {
     let listening = try? listen.resolved()
     if listening?.isAnyAddress == true, cluster.advertise == nil {
       refuse(
-        "listen", "other nodes cannot reach \(listen.host), which is every address here",
-        "Say which one to tell them, as in --advertise 10.0.0.7:\(listen.port).")
+        "listen", "\(listen.host) is a wildcard address, which other nodes cannot connect to",
+        "Specify the address to announce, such as --advertise 10.0.0.7:\(listen.port).")
     }
     if let advertise = cluster.advertise, advertise.port == 0 {
       refuse(
-        "advertise", "\(advertise) has no port to connect to",
-        "Give the port that reaches this node's HTTP.")
+        "advertise", "\(advertise) must have a port other than 0",
+        "Specify the port at which this node's HTTP API is reachable.")
     }
     guard let gossip = try? gossipAddress.resolved() else {
       return refuse(
-        "gossip", "the host \(gossipAddress.host) is not known here",
-        "Use an address of this machine; `ip address` shows them.")
+        "gossip", "cannot resolve host \(gossipAddress.host)",
+        "Use an address of this machine. Run `ip address` to list them.")
     }
     if gossip.isLoopback { return }
     let http = cluster.advertise ?? listen
     if (try? http.resolved())?.isLoopback == true {
       refuse(
         cluster.advertise == nil ? "listen" : "advertise",
-        "other machines would be told that this node's HTTP is at \(http), which is themselves",
-        "Say where they reach it, as in --advertise 10.0.0.7:\(http.port).")
+        "this node would announce the loopback address \(http), which other machines cannot reach",
+        "Specify an address that they can reach, such as --advertise 10.0.0.7:\(http.port).")
     }
     // Whatever --insecure says of clients: whoever passes for a node is believed everything.
     if cluster.clusterKey == nil {
       refuse(
-        "cluster-key", "whoever can send to \(gossipAddress) could pass for a node",
-        "Make a key once, and copy it to all nodes: millrace member keys generate --key-file PATH.")
+        "cluster-key",
+        """
+        a cluster key is required, because any host that can reach \(gossipAddress) could \
+        otherwise impersonate a node
+        """,
+        """
+        Create a key with `millrace member keys generate --key-file PATH` and copy it to all nodes.
+        """)
     }
   }
 
@@ -196,8 +221,9 @@ extension Configuration {
     return given.filter(\.1).map { setting, _ in
       SettingFault(
         place: place(setting),
-        reason: "it is for a cluster, and streams are kept on this machine alone",
-        remedy: "Give --store nats://HOST:PORT,…/NAME, the same at all nodes; or leave this out.")
+        reason: "this setting applies only to a cluster, but the store is a local directory",
+        remedy: "Set the same --store nats://HOST:PORT,…/NAME on all nodes, or remove this setting."
+      )
     }
   }
 }

@@ -122,17 +122,19 @@ extension Configuration {
     }
     if (tlsCert == nil) != (tlsKey == nil) {
       let (given, missing) = tlsCert == nil ? ("tls-key", "tls-cert") : ("tls-cert", "tls-key")
-      refuse(given, "is given without \(missing)", "Give both, or neither to speak in clear.")
+      refuse(
+        given, "this setting also requires --\(missing)",
+        "Set both to enable TLS, or neither to use plain HTTP.")
     }
     if tlsClientCA != nil, tlsCert == nil {
       refuse(
-        "tls-client-ca", "asks clients for certificates, but there is no TLS",
-        "Give tls-cert and tls-key too.")
+        "tls-client-ca", "client certificates require TLS, which is not enabled",
+        "Also set --tls-cert and --tls-key.")
     }
     if tlsClientTokens, tlsClientCA == nil {
       refuse(
-        "tls-client-tokens", "no client is asked for a certificate",
-        "Name the authority that signs them by tls-client-ca.")
+        "tls-client-tokens", "the server is not configured to request client certificates",
+        "Set --tls-client-ca to the CA that signs them.")
     }
     for (setting, path) in [
       ("tls-cert", tlsCert), ("tls-key", tlsKey), ("tls-client-ca", tlsClientCA),
@@ -143,13 +145,13 @@ extension Configuration {
     ] {
       guard let path, access(path, R_OK) != 0 else { continue }
       refuse(
-        setting, "\(path) cannot be read: \(String(cString: strerror(errno)))",
-        "Check the path and who may read the file.")
+        setting, "cannot read \(path): \(String(cString: strerror(errno)))",
+        "Check the path and the file's permissions.")
     }
     if recordBytesMax > bodyBytesMax {
       refuse(
-        "record-bytes-max", "a record of this size would not fit into a request's body",
-        "Raise body-bytes-max above it, or lower this.")
+        "record-bytes-max", "the record size limit is larger than the request body size limit",
+        "Increase --body-bytes-max, or decrease --record-bytes-max.")
     }
     if let fault = listenFault(place: place("listen")) { faults.append(fault) }
     return faults + signed.faults(place: place) + clusterFaults(place: place)
@@ -158,7 +160,7 @@ extension Configuration {
   private func listenFault(place: String) -> SettingFault? {
     if (try? listen.resolved()) != nil { return nil }
     return SettingFault(
-      place: place, reason: "the host \(listen.host) is not known here",
+      place: place, reason: "cannot resolve host \(listen.host)",
       remedy: "Use an address of this machine, such as 127.0.0.1:\(listen.port).")
   }
 

@@ -40,8 +40,8 @@ struct SettingLayer: Sendable {
     case .failure(let fault):
       throw [
         SettingFault(
-          place: path, reason: "the configuration file cannot be read: \(fault)",
-          remedy: "Check --config or MILLRACE_CONFIG, and who may read the file.")
+          place: path, reason: "cannot read the configuration file: \(fault)",
+          remedy: "Check the path in --config or MILLRACE_CONFIG, and the file's permissions.")
       ]
     }
   }
@@ -53,16 +53,19 @@ struct SettingLayer: Sendable {
       [
         SettingFault(
           place: "\(path):\(places[position])", reason: reason,
-          remedy: "Write one object, as in {\"listen\": \"127.0.0.1:8420\"}.")
+          remedy: "The file must contain one JSON object, such as {\"listen\": \"127.0.0.1:8420\"}."
+        )
       ]
     }
     let value: JSONValue
     do {
       value = try JSONValue.parse(text)
     } catch {
-      throw notAnObject("it is not JSON: \(error.reason)", at: error.position)
+      throw notAnObject("invalid JSON: \(error.reason)", at: error.position)
     }
-    guard case .object(let members) = value else { throw notAnObject("it is not a JSON object") }
+    guard case .object(let members) = value else {
+      throw notAnObject("the configuration is not a JSON object")
+    }
     var layer = SettingLayer()
     var faults: [SettingFault] = []
     for (name, value) in members {
@@ -72,15 +75,15 @@ struct SettingLayer: Sendable {
         let meant = Spelling.nearest(to: name, among: names).map { "Did you mean \"\($0)\"?" }
         faults.append(
           SettingFault(
-            place: place, reason: "there is no such setting",
-            remedy: meant ?? "The settings are \(names.joined(separator: ", "))."))
+            place: place, reason: "unknown setting",
+            remedy: meant ?? "Valid settings: \(names.joined(separator: ", "))."))
         continue
       }
       guard let valueText = Self.text(of: value) else {
         faults.append(
           SettingFault(
-            place: place, reason: "\(value.text()) is not a value it can have",
-            remedy: "Write a string, a whole number, true or false, or a list of strings."))
+            place: place, reason: "\(value.text()) is not a valid value",
+            remedy: "Use a string, an integer, a boolean or an array of strings."))
         continue
       }
       layer.texts[setting.name] = (valueText, place)
@@ -177,8 +180,12 @@ extension Configuration {
       if places["data"] != nil, data != directory, let place = places["store"] {
         faults.append(
           SettingFault(
-            place: place, reason: "it names another directory than data, which is \(data)",
-            remedy: "On one machine all is in one directory: give one of the two."))
+            place: place,
+            reason: "the directory differs from the --data directory, which is \(data)",
+            remedy:
+              """
+              A single server stores all data in one directory. Set only one of --store and --data.
+              """))
       }
       data = directory
       storePlace = .file(nil)

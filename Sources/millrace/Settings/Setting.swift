@@ -78,7 +78,7 @@ extension Setting {
   private static let nonempty: @Sendable (String) throws(Refusal) -> String = {
     text throws(Refusal) in
     guard !text.isEmpty else {
-      throw Refusal(reason: "it is empty", remedy: "Give a path, or leave the setting out.")
+      throw Refusal(reason: "the value is empty", remedy: "Specify a path, or omit the setting.")
     }
     return text
   }
@@ -101,8 +101,8 @@ extension Setting {
     text throws(Refusal) in
     guard let address = ListenAddress(text) else {
       throw Refusal(
-        reason: "\"\(text)\" is not a host and a port",
-        remedy: "Write it as in 127.0.0.1:8420, localhost:8420 or [::1]:8420.")
+        reason: "\"\(text)\" is not a valid HOST:PORT address",
+        remedy: "Use an address such as 127.0.0.1:8420, localhost:8420 or [::1]:8420.")
     }
     return address
   }
@@ -115,7 +115,7 @@ extension Setting {
         case "true", "yes", "on", "1": true
         case "false", "no", "off", "0": false
         default:
-          throw Refusal(reason: "\"\(text)\" is neither yes nor no", remedy: "Say true or false.")
+          throw Refusal(reason: "\"\(text)\" is not a boolean", remedy: "Use true or false.")
         }
       }, show: JSONValue.bool)
   }
@@ -141,8 +141,8 @@ extension Setting {
   private static func number(_ text: String, in range: ClosedRange<Int>) throws(Refusal) -> Int {
     guard let value = Int(text), range.contains(value) else {
       throw Refusal(
-        reason: "\"\(text)\" is not a whole number from \(range.lowerBound) to \(range.upperBound)",
-        remedy: "Choose one within.")
+        reason: "\"\(text)\" is not an integer between \(range.lowerBound) and \(range.upperBound)",
+        remedy: "Use a value in this range.")
     }
     return value
   }
@@ -155,9 +155,12 @@ extension Setting {
       read: { text throws(Refusal) in
         guard let value = ByteCount.parse(text), range.contains(value) else {
           throw Refusal(
-            reason: "\"\(text)\" is not a size from \(ByteCount.format(range.lowerBound))"
-              + " to \(ByteCount.format(range.upperBound))",
-            remedy: "Write bytes, or as in 512KiB, 4MiB, 2GiB.")
+            reason:
+              """
+              "\(text)" is not a size between \(ByteCount.format(range.lowerBound)) and \
+              \(ByteCount.format(range.upperBound))
+              """,
+            remedy: "Use a number of bytes, or a size such as 512KiB, 4MiB or 2GiB.")
         }
         return value
       }, show: { .string(ByteCount.format($0)) })
@@ -172,9 +175,12 @@ extension Setting {
       read: { text throws(Refusal) in
         guard let value = DurationText.parse(text), range.contains(value) else {
           throw Refusal(
-            reason: "\"\(text)\" is not a time from \(DurationText.format(range.lowerBound))"
-              + " to \(DurationText.format(range.upperBound))",
-            remedy: "Write it as in 500ms, 30s, 5m, 2h.")
+            reason:
+              """
+              "\(text)" is not a duration between \(DurationText.format(range.lowerBound)) and \
+              \(DurationText.format(range.upperBound))
+              """,
+            remedy: "Use a duration such as 500ms, 30s, 5m or 2h.")
         }
         return value
       }, show: { .string(DurationText.format($0)) })
@@ -202,7 +208,7 @@ extension Setting {
       name, names, help, path,
       read: { text throws(Refusal) in
         guard let value = Value(rawValue: text) else {
-          throw Refusal(reason: "\"\(text)\" is not known", remedy: "Choose one of \(names).")
+          throw Refusal(reason: "\"\(text)\" is not a valid value", remedy: "Use one of \(names).")
         }
         return value
       }, show: { .string($0.rawValue) })

@@ -7,57 +7,87 @@ extension Setting {
 
   /// Of every server, alone or in a cluster.
   private static let machine: [Setting] = [
-    .path("data", "The directory that holds everything; made if it is not there.", \.data),
-    .address("listen", "Where to listen. Port 0 takes any free one.", \.listen),
-    .path("tls-cert", "The server's certificate chain (PEM): speak TLS only.", \.tlsCert),
-    .path("tls-key", "The private key of the certificate (PEM).", \.tlsKey),
+    .path("data", "Data directory. Created if it does not exist.", \.data),
+    .address("listen", "Address to listen on. Port 0 selects a free port.", \.listen),
     .path(
-      "tls-client-ca", "Admit only clients with a certificate signed by one of these (PEM).",
+      "tls-cert",
+      "Server certificate chain (PEM). When set, the server accepts only TLS connections.",
+      \.tlsCert),
+    .path("tls-key", "Private key (PEM) of the server certificate.", \.tlsKey),
+    .path(
+      "tls-client-ca", "Require client certificates signed by one of these CAs (PEM).",
       \.tlsClientCA),
     .toggle(
       "tls-client-tokens",
-      "A client's certificate stands for the token that is called as its common name.",
+      """
+      Authenticate a client as the token whose name matches the common name (CN) of its certificate.
+      """,
       \.tlsClientTokens),
     .path(
-      "admin-token-file", "A file with a token that may do everything, for containers.",
+      "admin-token-file",
+      "File that contains an admin token with full access. Intended for containers.",
       \.adminTokenFile),
-    .toggle("open-metrics", "Show /metrics without a token, too.", \.openMetrics),
+    .toggle("open-metrics", "Serve /metrics without authentication.", \.openMetrics),
     .toggle(
-      "audit", "Write who did what to the stream _audit without tokens, too.", \.audit),
+      "audit", "Write the audit log to the stream _audit even when authentication is not enabled.",
+      \.audit),
     .toggle(
-      "insecure", "Listen beyond this machine although anyone who connects may do everything.",
+      "insecure",
+      """
+      Allow listening on a non-loopback address without authentication. Any client that connects \
+      then has full access.
+      """,
       \.insecure),
     .toggle(
       "truncate-damaged",
-      "Where a log is damaged, drop what lies behind the damage, say what, and start.",
+      """
+      If a write-ahead log is corrupt, discard everything after the corruption, log what was lost, \
+      and start.
+      """,
       \.truncateDamaged),
     .count(
-      "loops", "Event loops, and lanes to the disk [one for each core].", \.loops, in: 1...256),
+      "loops",
+      "Number of event loops and write-ahead log partitions (lanes). Defaults to one per CPU core.",
+      \.loops, in: 1...256),
     .count(
-      "connections-max", "Connections at a time; more are refused.", \.connectionsMax,
+      "connections-max",
+      "Maximum number of concurrent connections. Additional connections are rejected.",
+      \.connectionsMax,
       in: 1...1_000_000),
     .bytes(
-      "record-bytes-max", "The largest record, with key and headers.", \.recordBytesMax,
+      "record-bytes-max", "Maximum size of a record, including its key and headers.",
+      \.recordBytesMax,
       in: 1...64 << 20),
     .bytes(
-      "body-bytes-max", "The largest request body, inflated.", \.bodyBytesMax, in: 1...64 << 20),
+      "body-bytes-max", "Maximum size of a request body after decompression.", \.bodyBytesMax,
+      in: 1...64 << 20),
     .count(
-      "batch-records-max", "Records in one append.", \.batchRecordsMax, in: 1...1_000_000),
+      "batch-records-max", "Maximum number of records in one append request.", \.batchRecordsMax,
+      in: 1...1_000_000),
     .bytes(
-      "header-bytes-max", "The largest head of a request.", \.headerBytesMax,
+      "header-bytes-max", "Maximum total size of the request line and headers.", \.headerBytesMax,
       in: 1 << 10...1 << 20),
-    .count("streams-max", "Streams.", \.streamsMax, in: 1...1_000_000),
-    .count("shards-max", "Shards of all streams.", \.shardsMax, in: 1...4_000_000),
-    .count("subscriptions-max", "Subscriptions.", \.subscriptionsMax, in: 1...1_000_000),
+    .count("streams-max", "Maximum number of streams.", \.streamsMax, in: 1...1_000_000),
     .count(
-      "idempotency-keys-max", "Idempotency keys that a shard remembers, each for ten minutes.",
+      "shards-max", "Maximum number of shards across all streams.", \.shardsMax, in: 1...4_000_000),
+    .count(
+      "subscriptions-max", "Maximum number of subscriptions.", \.subscriptionsMax, in: 1...1_000_000
+    ),
+    .count(
+      "idempotency-keys-max",
+      "Maximum number of idempotency keys stored per shard. Each key is kept for ten minutes.",
       \.idempotencyKeysMax, in: 1...100_000_000),
     .count(
-      "producers-max", "Producers that a shard remembers, each for a day after its last request.",
+      "producers-max",
+      """
+      Maximum number of producers tracked per shard. Each producer is kept for one day after its \
+      last request.
+      """,
       \.producersMax, in: 1...100_000_000),
     .list(
       "cors-origins", "ORIGIN,…",
-      "Web pages' origins that may use this server; * for every page.", \.corsOrigins
+      "Origins allowed to make cross-origin (CORS) requests. Use * to allow all origins.",
+      \.corsOrigins
     ) { origin throws(Refusal) in
       let isOrigin =
         origin == "*"
@@ -67,54 +97,64 @@ extension Setting {
         }
       if !isOrigin {
         throw Refusal(
-          reason: "\"\(origin)\" is not a web page's origin",
-          remedy: "Write it as a browser sends it, as in https://app.example.org.")
+          reason: "\"\(origin)\" is not a valid origin",
+          remedy: "Use a scheme and host without a path, such as https://app.example.org.")
       }
     },
     .list(
       "webhook-allow", "CIDR,…",
-      "Ranges of addresses that webhooks may reach although they are not public.", \.webhookAllow
+      "Non-public address ranges that webhooks are allowed to connect to.", \.webhookAllow
     ) { range throws(Refusal) in
       if AddressRange(range) == nil {
         throw Refusal(
-          reason: "\"\(range)\" is not a range of addresses",
+          reason: "\"\(range)\" is not a valid CIDR range",
           remedy:
-            "Write its first address and how many bits are fixed, as in 10.0.0.0/8 or ::1/128.")
+            "Use a network address and a prefix length, such as 10.0.0.0/8 or ::1/128.")
       }
     },
     .path(
-      "webhook-ca", "Authorities (PEM) that webhooks trust beside the system's.", \.webhookCA),
+      "webhook-ca", "Additional CA certificates (PEM) to trust for webhooks.", \.webhookCA),
     .path(
-      "connectors", "A directory with a file for each connector type that may run.", \.connectors),
+      "connectors", "Directory that contains one definition file for each allowed connector type.",
+      \.connectors),
     .path(
       "connector-key",
-      "The key that connectors' configurations are sealed with [made in the data directory].",
+      """
+      File with the key that encrypts connector configurations. By default, a key is generated in \
+      the data directory.
+      """,
       \.connectorKey),
     .duration(
-      "heartbeat", "Silence on a live stream after which a sign of life is sent.", \.heartbeat,
+      "heartbeat", "Send a heartbeat when a live stream has been idle for this long.", \.heartbeat,
       in: .milliseconds(100) ... .seconds(3600)),
     .duration(
-      "head-timeout", "How long a request's head, or a TLS handshake, may take.", \.headTimeout,
+      "head-timeout",
+      "Timeout for receiving the request line and headers, and for the TLS handshake.",
+      \.headTimeout,
       in: .seconds(1) ... .seconds(3600)),
     .duration(
-      "body-timeout", "A request's body must grow by 64 bytes a second over this time.",
+      "body-timeout",
+      "Time out a request whose body arrives at less than 64 bytes per second over this period.",
       \.bodyTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(
-      "write-timeout", "An answer must be taken at 64 bytes a second over this time.",
+      "write-timeout",
+      """
+      Time out a response that the client reads at less than 64 bytes per second over this period.
+      """,
       \.writeTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(
-      "idle-timeout", "How long a connection may stay without a request.", \.idleTimeout,
+      "idle-timeout", "Close a connection that has been idle for this long.", \.idleTimeout,
       in: .seconds(1) ... .seconds(86_400)),
     .duration(
-      "stop-timeout", "After SIGTERM, how long requests in flight may take to finish.",
+      "stop-timeout", "How long to wait for in-flight requests to finish after SIGTERM.",
       \.stopTimeout, in: .zero ... .seconds(3600)),
-    .choice("log-level", "How much to log.", \.logLevel),
-    .choice("log-format", "How log lines look, on standard error.", \.logFormat),
+    .choice("log-level", "Minimum level of log messages.", \.logLevel),
+    .choice("log-format", "Format of the log on standard error.", \.logFormat),
   ]
 
   static func named(_ name: String) -> Setting {
     guard let setting = all.first(where: { $0.name == name }) else {
-      preconditionFailure("no setting is called \(name)")
+      preconditionFailure("unknown setting \(name)")
     }
     return setting
   }

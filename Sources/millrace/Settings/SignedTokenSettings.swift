@@ -23,56 +23,69 @@ struct SignedTokenSettings: Sendable, Equatable {
 extension Setting {
   static let signedTokens: [Setting] = [
     .path(
-      "jwt-keys", "Public keys of those who sign tokens: PEM, or a JWK set.", \.signed.keys),
+      "jwt-keys", "File with the public keys for verifying JWTs, as PEM or a JWK set.",
+      \.signed.keys),
     .value(
       "jwt-keys-url", "URL",
-      "Where an identity provider shows its keys (a JWK set); fetched again in time.",
+      "URL of an identity provider's JWK set (JWKS). The keys are refreshed periodically.",
       \.signed.keysURL,
       read: { text throws(Refusal) in
         do throws(OutboundURLFault) {
           _ = try KeyFetcher.target(url: text)
         } catch {
           throw Refusal(
-            reason: "it cannot be fetched: \(error)",
-            remedy: "Write it as in https://id.example.org/keys; http is for this machine only.")
+            reason: "invalid URL: \(error)",
+            remedy:
+              """
+              Use a URL such as https://id.example.org/keys. Plain HTTP is allowed only for \
+              loopback addresses.
+              """)
         }
         return text
       }, show: { $0.signed.keysURL.map(JSONValue.string) }),
     .path(
-      "jwt-secret", "A file with a secret that tokens are signed with by HS256.", \.signed.secret),
+      "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret),
     .value(
-      "jwt-issuer", "TEXT", "Who signed tokens are from (iss), letter by letter.", \.signed.issuer,
+      "jwt-issuer", "TEXT", "Required issuer (the `iss` claim) of JWTs. Must match exactly.",
+      \.signed.issuer,
       read: { text throws(Refusal) in
         guard !text.isEmpty else {
-          throw Refusal(reason: "it is empty", remedy: "Leave it out to take any issuer.")
+          throw Refusal(
+            reason: "the value is empty", remedy: "Omit the setting to accept any issuer.")
         }
         return text
       }, show: { $0.signed.issuer.map(JSONValue.string) }),
     .list(
-      "jwt-audience", "TEXT,…", "Whom signed tokens are for (aud): this server's name there.",
+      "jwt-audience", "TEXT,…",
+      "Accepted audiences (the `aud` claim) of JWTs, which identify this server.",
       \.signed.audience
     ) { _ throws(Refusal) in },
     .list(
       "jwt-scope-claims", "CLAIM,…",
-      "Where signed tokens have their scopes; /a/b is the claim b within a.",
+      "JWT claims that contain scopes. Use a JSON pointer such as /a/b for a nested claim.",
       \.signed.scopeClaims
     ) { text throws(Refusal) in
       guard text.hasPrefix("/"), JSONPointer(text) == nil else { return }
       throw Refusal(
-        reason: "\"\(text)\" is not a JSON pointer", remedy: "Write it as in /realm_access/roles.")
+        reason: "\"\(text)\" is not a valid JSON pointer",
+        remedy: "Use a pointer such as /realm_access/roles.")
     },
     .list(
       "jwt-scope-map", "VALUE=SCOPE,…",
-      "What else may stand there, and the scope it gives, as in ops=admin.", \.signed.scopeMap
+      "Map other values of the scope claims to scopes, as in ops=admin.", \.signed.scopeMap
     ) { text throws(Refusal) in
       if SignedTokenSettings.meaning(text) == nil {
         throw Refusal(
-          reason: "\"\(text)\" is not a value and a scope",
-          remedy: "Write it as in ops=admin or clerk=streams:read:*; without a scope it is none.")
+          reason: "\"\(text)\" is not a valid VALUE=SCOPE mapping",
+          remedy:
+            """
+            Use a mapping such as ops=admin or clerk=streams:read:*. Leave the scope empty to make \
+            a value grant nothing.
+            """)
       }
     },
     .duration(
-      "jwt-leeway", "How far the clocks of those who sign tokens may be off.", \.signed.leeway,
+      "jwt-leeway", "Allowed clock skew between this server and the JWT issuer.", \.signed.leeway,
       in: .zero ... .seconds(600)),
   ]
 }
@@ -108,19 +121,24 @@ extension SignedTokenSettings {
     let given = [("jwt-keys", keys), ("jwt-secret", secret), ("jwt-keys-url", keysURL)]
     if let (setting, _) = given.first(where: { $0.1 != nil }), audience.isEmpty {
       refuse(
-        setting, "tokens that the same keys have signed for others would be taken",
-        "Say by jwt-audience whom those for this server name (aud).")
+        setting,
+        """
+        an audience is required; without one, the server would accept JWTs that were issued for \
+        other services
+        """,
+        "Set --jwt-audience to the `aud` value that identifies this server.")
     }
     if keysURL != nil, issuer == nil {
       refuse(
-        "jwt-keys-url", "a provider may sign for many issuers with the same keys",
-        "Say by jwt-issuer whose tokens count (iss).")
+        "jwt-keys-url",
+        "an issuer is required, because a provider can use the same keys for many issuers",
+        "Set --jwt-issuer to the expected `iss` value.")
     }
     if !isOn, !audience.isEmpty || issuer != nil {
       refuse(
         audience.isEmpty ? "jwt-issuer" : "jwt-audience",
-        "no key is known that tokens are signed with",
-        "Give jwt-keys, jwt-keys-url or jwt-secret.")
+        "no key is configured for verifying JWTs",
+        "Set --jwt-keys, --jwt-keys-url or --jwt-secret.")
     }
     return faults
   }
@@ -160,8 +178,8 @@ extension Configuration {
       StartFailure(
         reason: "--\(setting): \(path) \(reason)",
         remedy: setting == "jwt-keys"
-          ? "It is a file of public keys: PEM, or a JSON Web Key set."
-          : "Each line is a secret of \(SignatureKey.secretBytesMin) bytes or more.",
+          ? "The file must contain public keys as PEM or as a JSON Web Key set."
+          : "Each line must be a secret of at least \(SignatureKey.secretBytesMin) bytes.",
         code: EX_CONFIG)
     }
     let bytes: [UInt8]
@@ -176,7 +194,7 @@ extension Configuration {
     } catch {
       throw failure(error.reason)
     }
-    throw failure("holds no key that can be used here")
+    throw failure("contains no supported key")
   }
 
   private static func publicKeys(_ bytes: [UInt8]) throws(SignatureKeyFault) -> [SignatureKey] {
@@ -184,7 +202,7 @@ extension Configuration {
       return try SignatureKey.keys(pem: bytes)
     }
     guard let set = try? JSONValue.parse(ByteBuffer(bytes: bytes)) else {
-      throw SignatureKeyFault(reason: "is not JSON")
+      throw SignatureKeyFault(reason: "is not valid JSON")
     }
     return try SignatureKey.keys(set: set, skipsWeak: false)
   }
@@ -195,7 +213,7 @@ extension Configuration {
       do throws(SignatureKeyFault) {
         keys.append(try SignatureKey(secret: Array(line)))
       } catch {
-        throw SignatureKeyFault(reason: "holds a secret that \(error)")
+        throw SignatureKeyFault(reason: "contains a secret that \(error)")
       }
     }
     return keys

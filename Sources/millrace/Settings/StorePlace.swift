@@ -42,20 +42,20 @@ struct Secret: Sendable, Equatable, CustomStringConvertible, CustomDebugStringCo
 
 extension StorePlace {
   private static let remedy =
-    "Write it as in file:/var/lib/millrace, or nats://nats-1:4222,nats-2:4222/NAME."
+    "Use the format file:/var/lib/millrace or nats://nats-1:4222,nats-2:4222/NAME."
 
   /// What is wrong is told without repeating the text, which may hold a password.
   static func read(_ text: String) throws(Setting.Refusal) -> StorePlace {
     if text.hasPrefix("file:") {
       let path = String(text.dropFirst("file:".count))
       guard !path.isEmpty else {
-        throw Setting.Refusal(reason: "it names no directory", remedy: remedy)
+        throw Setting.Refusal(reason: "the directory is missing after file:", remedy: remedy)
       }
       return .file(path)
     }
     guard text.hasPrefix("nats://") else {
       throw Setting.Refusal(
-        reason: "it begins neither with file: nor with nats://", remedy: remedy)
+        reason: "the URL must start with file: or nats://", remedy: remedy)
     }
     return .nats(try NATSPlace(text.dropFirst("nats://".count)))
   }
@@ -79,10 +79,10 @@ extension NATSPlace {
       JetStreamSettings.isName(text[text.index(after: slash)...])
     else {
       throw refusal(
-        "behind the servers there is no name of the cluster",
+        "the URL does not end with a valid cluster name",
         """
-        End it with / and 1 to \(JetStreamSettings.nameBytesMax) small letters, digits and -, \
-        as at all nodes.
+        End the URL with /NAME, where NAME has 1 to \(JetStreamSettings.nameBytesMax) lowercase \
+        letters, digits or hyphens and is the same on all nodes.
         """)
     }
     name = String(text[text.index(after: slash)...])
@@ -95,12 +95,12 @@ extension NATSPlace {
       password = colon.map { Secret(String(login[login.index(after: $0)...])) }
       guard user?.isEmpty == false else {
         throw refusal(
-          "there is a @, but no user before it", "Write it as in nats://user:password@….")
+          "the URL has no user name before the @", "Use the format nats://user:password@….")
       }
       guard password?.text != Secret.shown else {
         throw refusal(
-          "its password was hidden when it was printed",
-          "Write the real one, or give --store-credentials a file.")
+          "the password in the URL is a redacted placeholder",
+          "Use the real password, or use --store-credentials.")
       }
     }
     servers = []
@@ -109,8 +109,8 @@ extension NATSPlace {
         server.port > 0
       else {
         throw refusal(
-          "a server in it is not a host and a port",
-          "Write them as in nats://nats-1:4222,nats-2:4222/NAME.")
+          "a server in the URL is not a valid HOST:PORT address",
+          "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
       }
       servers.append(server)
     }
