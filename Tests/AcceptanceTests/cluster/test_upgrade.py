@@ -252,7 +252,7 @@ def older() -> Iterator[Cluster]:
 
 
 def replace(load: UpgradeLoad, node: Node, binary: str) -> None:
-    """As docs/operating.md has it."""
+    """As docs/cluster.md describes it."""
     other = next(one for one in load.cluster.nodes if one is not node)
     with load.trouble(f"{node.name} becomes {binary}"):
         assert node.stop(60) == 0, node.last_words()
