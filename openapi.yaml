@@ -2,65 +2,88 @@ openapi: 3.1.0
 info:
   title: Millrace
   version: "1"
-  summary: Durable, partitioned event streams that need nothing but HTTP.
+  summary: Durable, partitioned event streams over plain HTTP.
   description: |
-    Streams are cut into shards; a shard numbers its records 0, 1, 2, … without holes. A record is a
-    JSON value, kept byte for byte, or opaque bytes with their content type; it may have a key and
-    headers.
+    Millrace stores records in streams. A stream is divided into shards (partitions), and each shard numbers its records
+    with consecutive offsets: 0, 1, 2 and so on. A subscription (consumer group) distributes the records of a stream
+    among consumers and tracks their acknowledgements.
 
-    **Shard of a record.** `xxh64(key, seed 0)` (XXH64 of the key's UTF-8 bytes, as its specification
-    at github.com/Cyan4973/xxHash has it) is a 64-bit number; the shard's index is the high 64 bits of
-    `hash × shards`. So shard 0 has the lowest hashes; `GET …/shards` gives each one's `key_range`.
+    **Records.** A record has a value, an optional key and optional headers. The value is either JSON or opaque bytes
+    with a content type. In a JSON value, numbers, key order, escapes and spaces are preserved, but line breaks between
+    tokens become spaces. Opaque values are stored byte for byte.
 
-    **Numbers.** Offsets, byte counts, epochs and sequences are decimal strings. Durations are `500ms`,
-    `30s`, `5m`, `2h`, `7d`. Times are RFC 3339 in UTC with milliseconds.
+    **Partitioning.** The key of a record determines its shard. The server hashes the UTF-8 bytes of the key with XXH64
+    and seed 0, as specified by [xxHash](https://github.com/Cyan4973/xxHash). The shard index is the high 64 bits of the
+    128-bit product `hash × shards`, so shard 0 has the lowest hashes.
+    [List shards](#/paths/~1v1~1streams~1{stream}~1shards/get) returns the `key_range` of each shard.
 
-    **Methods.** HEAD is taken wherever GET is, and answers with the headers alone. OPTIONS on any path
-    answers 204 with `Allow`, and a browser's preflight where origins are named. Another method is 405.
+    **Numbers and times.** Offsets, byte counts, epochs and sequence numbers are decimal strings. Durations are written
+    as `500ms`, `30s`, `5m`, `2h` or `7d`. Timestamps use RFC 3339, in UTC with milliseconds.
 
-    **Strictness.** A query parameter or body field that is not listed here is refused, and nothing is
-    half-applied.
+    **Methods.** Every path that supports GET also supports HEAD, which returns only the headers. OPTIONS on any path
+    returns 204 with an `Allow` header, and also handles CORS preflight requests if allowed origins are configured. Any
+    other method that is not listed for a path returns 405.
 
-    **Failures.** Every failure is an `application/problem+json` document (RFC 9457). Beside those
-    listed for an operation any of them may answer with the statuses of a server in trouble (500, 503,
-    504, 507), of limits (408, 413, 414, 431, 429), of HTTP itself (400, 405, 417, 501, 505), of tokens (401, 403), and
-    403 to web pages. `x-problem-codes` lists every code. `applied` tells whether the request took effect.
+    **Validation.** The server rejects a request that has an unknown query parameter or body field. No part of such a
+    request is applied.
 
-    **Waiting.** `Prefer: wait=5` (RFC 7240) says that the client waits so many seconds, 1 to 3600. By
-    then an answer has begun: if there is none, it is 504 `deadline_exceeded`, whose `applied` is `maybe`
-    unless the request only reads. Long polls end in time, with what there is.
+    **Errors.** Every error response is an `application/problem+json` document (RFC 9457) with the
+    [Problem](#/components/schemas/Problem) schema. Its `applied` field reports whether the request took effect.
+    `x-problem-codes` lists all error codes. In addition to the statuses listed for it, any operation can return the
+    following:
 
-    **Browsers.** Form types (`application/x-www-form-urlencoded`, `multipart/form-data`) are never
-    taken. A foreign `Origin` is refused unless the operator named it, and without tokens so is a
-    `Host` that is not loopback.
+    - 500, 503, 504 or 507 for a server error.
+    - 408, 413, 414, 429 or 431 when the request exceeds a limit.
+    - 400, 405, 417, 501 or 505 for an HTTP protocol error.
+    - 401 or 403 when authentication or authorization fails.
+    - 403 for a browser request from an origin that is not allowed.
 
-    **Tokens.** Once the first [token](#/paths/~1v1~1tokens~1{token}/put) is made, requests say who sends them:
-    `Authorization: Bearer mr_…`. Without one, or with one that does not hold, it is 401 `unauthenticated`; what the
-    token does not allow is 403 `forbidden`, whether it exists or not, and lists leave it out. An operator may also trust
-    others to sign tokens (JWT): RFC 9068, with the same scopes in a claim. One whose key is not known yet gets its 401
-    with `Retry-After`.
+    **Timeouts.** Send `Prefer: wait=5` (RFC 7240) to specify how many seconds the client will wait, from 1 to 3600. If
+    the response has not started by then, the server returns 504 `deadline_exceeded`. In that error, `applied` is
+    `maybe` unless the request was read-only. A long poll returns before the deadline with the data that is available.
 
-    **Limits.** A token and a stream may have [limits](#/components/schemas/TokenLimits). What passes one is 429
-    `rate_limited` or `quota_full`, has done nothing, and may be sent again after `Retry-After`. All answers to whoever has
-    limits say in `RateLimit-Policy` and `RateLimit` what is left (draft-ietf-httpapi-ratelimit-headers-10).
+    **Browsers.** The server never accepts form content types (`application/x-www-form-urlencoded` and
+    `multipart/form-data`). It rejects cross-origin requests unless the `Origin` is listed in `--cors-origins`. While
+    authentication is off, it also rejects requests whose `Host` is not a loopback name or address.
 
-    **Who did what.** From then on each administrative call is a record of the stream `_audit`, an
-    [AuditEntry](#/components/schemas/AuditEntry): backups, and all but GET, appends, pulls and acks, refused ones too. It is read like
-    any stream, with a scope that names it (`streams:read:_audit`); `admin` and `*` are not enough.
+    **Authentication.** Once you [create the first token](#/paths/~1v1~1tokens~1{token}/put), requests must include the
+    header `Authorization: Bearer mr_…`. A missing or invalid token returns 401 `unauthenticated`. A request outside the
+    scopes of the token returns 403 `forbidden`, whether or not the resource exists. Lists omit the resources that the
+    token cannot access.
 
-    **Every answer** has a `Request-Id`: the client's own if it sent a sane one.
+    **JWT authentication.** The server can also be configured to accept JWTs (RFC 9068) from a trusted issuer. A JWT
+    carries the same scopes in a claim. If the server does not have the signing key of a JWT yet, it returns 401 with
+    `Retry-After`.
+
+    **Rate limits and quotas.** You can set [limits on a token](#/components/schemas/TokenLimits) and
+    [limits on a stream](#/components/schemas/StreamLimits). A request that exceeds a limit returns 429 `rate_limited`
+    or `quota_full` and has no effect. Retry it after the delay in `Retry-After`. If a token has limits, every response
+    to it reports the limits in `RateLimit-Policy` and the remaining quota in `RateLimit`
+    (draft-ietf-httpapi-ratelimit-headers-10).
+
+    **Audit log.** Once a token exists, the server records each administrative request as an
+    [AuditEntry](#/components/schemas/AuditEntry) in the stream `_audit`, even if it rejects the request. Administrative
+    requests are backups and all non-GET requests except appends, pulls and acknowledgements. You read `_audit` like any
+    other stream, but the token needs the explicit scope `streams:read:_audit`. The scope `admin` and the wildcard `*`
+    do not grant access to it.
+
+    **Request IDs.** Every response has a `Request-Id` header. If the request has a valid `Request-Id` (1 to 128
+    letters, digits or the characters `._~-`), the server returns the same value.
   license: { name: Apache-2.0, identifier: Apache-2.0 }
 servers:
   - url: /
 tags:
-  - { name: streams, description: "Streams and their shards." }
-  - { name: records, description: "Appending and reading." }
-  - { name: subscriptions, description: "Durable places in a stream that consumers share." }
-  - { name: consuming, description: "Working off what a subscription delivers." }
-  - { name: connectors, description: "Airbyte connectors: data in from sources, out to destinations." }
-  - { name: cluster, description: "The nodes, and who serves what." }
-  - { name: tokens, description: "Who may do what." }
-  - { name: operation, description: "For those who run the server." }
+  - { name: streams, description: Create and manage streams and their shards (partitions). }
+  - { name: records, description: Append (produce) and read records. }
+  - name: subscriptions
+    description: |
+      Create and manage subscriptions (consumer groups). A subscription durably tracks which records of a stream its
+      consumers have processed.
+  - { name: consuming, description: "Receive, acknowledge and replay the messages of a subscription." }
+  - { name: connectors, description: Run Airbyte connectors to import data from sources and export data to destinations. }
+  - { name: cluster, description: Inspect and drain the nodes of a cluster. }
+  - { name: tokens, description: Manage authentication and authorization. }
+  - { name: operation, description: "Health checks, metrics, backups and browser pages." }
 
 paths:
   /v1/streams:
@@ -68,18 +91,18 @@ paths:
       operationId: listStreams
       security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
       tags: [streams]
-      summary: Lists streams by name.
+      summary: List streams
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
         - name: prefix
           in: query
-          description: Only streams whose names begin so.
+          description: Return only streams whose names start with this prefix.
           schema: { type: string }
           example: orders
       responses:
         "200":
-          description: A page of streams, in name order.
+          description: A page of streams, sorted by name.
           content:
             application/json:
               schema:
@@ -101,15 +124,19 @@ paths:
       operationId: ensureStream
       security: [{ token: [streams:manage] }]
       tags: [streams]
-      summary: Makes the stream, or makes sure that it is so already.
+      summary: Create a stream
       description: |
-        Every field may be left out. If the stream exists, only the fields given are compared:
-        `exists_differently` (409) says which differ. `If-None-Match: *` makes it only, and is refused
-        with `already_exists` (412) if it is there. `If-Match` goes with PATCH.
+        Creates the stream if it does not exist. All fields are optional.
+
+        This operation is idempotent. If the stream already exists, the server compares the fields in the request with
+        the current settings and changes nothing. It returns 200 if they match, or 409 `exists_differently` with the
+        names of the fields that differ. With `If-None-Match: *`, an existing stream always causes 412 `already_exists`.
+
+        To change settings or to use `If-Match`, see [Update a stream](#/paths/~1v1~1streams~1{stream}/patch).
       parameters:
         - name: If-None-Match
           in: header
-          description: "`*`: create only."
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
           schema: { type: string, pattern: "^[*]$" }
       requestBody:
         required: false
@@ -120,17 +147,17 @@ paths:
               { shards: 4, retention: { age: 7d, bytes: "50000000000" }, labels: { team: a } }
       responses:
         "200":
-          description: It exists and is so.
+          description: The stream already exists with the requested settings.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Stream" }
         "201":
-          description: It was made.
+          description: The stream was created.
           headers:
             ETag: { $ref: "#/components/headers/ETag" }
             Location:
-              description: The stream's path.
+              description: The path of the stream.
               schema: { type: string }
           content:
             application/json:
@@ -144,7 +171,7 @@ paths:
       operationId: getStream
       security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
       tags: [streams]
-      summary: Shows the stream.
+      summary: Get a stream
       parameters:
         - $ref: "#/components/parameters/ifNoneMatch"
       responses:
@@ -155,7 +182,7 @@ paths:
             application/json:
               schema: { $ref: "#/components/schemas/Stream" }
         "304":
-          description: It is still as `If-None-Match` says.
+          description: The stream has not changed. Its ETag matches `If-None-Match`.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
@@ -164,10 +191,11 @@ paths:
       operationId: changeStream
       security: [{ token: [streams:manage] }]
       tags: [streams]
-      summary: Changes the stream by a JSON merge patch (RFC 7396).
+      summary: Update a stream
       description: |
-        A label given as null is removed. `retention.age` and `retention.bytes` given as null mean no
-        limit. `shards` is fixed: another number is 409 `fixed_field`.
+        Applies a JSON merge patch (RFC 7396) to the settings of the stream. Set a label to null to remove it. Set
+        `retention.age` or `retention.bytes` to null to remove that limit. The number of shards cannot be changed: a
+        different value for `shards` returns 409 `fixed_field`.
       parameters:
         - $ref: "#/components/parameters/ifMatchStream"
       requestBody:
@@ -181,7 +209,7 @@ paths:
             example: { labels: { team: null, tier: gold } }
       responses:
         "200":
-          description: The stream as it is now.
+          description: The updated stream.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -196,23 +224,25 @@ paths:
       operationId: deleteStream
       security: [{ token: [streams:manage] }]
       tags: [streams]
-      summary: Deletes the stream and its records.
+      summary: Delete a stream
       description: |
-        A stream made again under the name has a new `incarnation` and shares nothing with the old one.
+        Deletes the stream and all of its records. If you later create a stream with the same name, it has a new
+        `incarnation` and shares nothing with the deleted one.
 
-        While a subscription reads from it or buries into it, or a connector uses it, this is 409
-        `stream_in_use` with the first ten of them in `subscriptions` and `connectors`;
-        `GET /v1/subscriptions?stream=` lists all subscriptions. With `force=true` it goes all the same:
-        a subscription that read from it answers 410 `stream_replaced` from then on, whatever stream has
-        its name, and can only be shown and deleted.
+        The request returns 409 `stream_in_use` if a subscription reads from the stream, a subscription uses it as a
+        dead-letter stream, or a connector uses it. The error lists the first ten of each in `subscriptions` and
+        `connectors`. To list all of the subscriptions, call `GET /v1/subscriptions?stream=NAME`.
+
+        Set `force=true` to delete the stream anyway. Subscriptions that read from it then return 410 `stream_replaced`,
+        even if you create a new stream with the same name. You can only get or delete those subscriptions.
       parameters:
         - $ref: "#/components/parameters/ifMatchStream"
         - name: force
           in: query
-          description: Delete it even while subscriptions or connectors need it.
+          description: Delete the stream even if subscriptions or connectors use it.
           schema: { type: boolean, default: false }
       responses:
-        "204": { description: It is gone. }
+        "204": { description: The stream was deleted. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -226,7 +256,8 @@ paths:
       operationId: trimStream
       security: [{ token: [streams:manage] }]
       tags: [streams]
-      summary: Drops the records of every shard that are older than a time.
+      summary: Trim a stream
+      description: Deletes the records that are older than the given time from every shard of the stream.
       requestBody:
         required: true
         content:
@@ -237,14 +268,14 @@ paths:
               additionalProperties: false
               properties:
                 before:
-                  description: "`@TIME`, or `tail` for all there are."
+                  description: Delete the records before this time (`@TIME`). Use `tail` to delete all records.
                   anyOf:
                     - { $ref: "#/components/schemas/AtTime" }
                     - { const: tail }
             example: { before: "@2026-01-01T00:00:00Z" }
       responses:
         "200":
-          description: Where each shard begins now.
+          description: The earliest offset of each shard after the trim.
           content:
             application/json:
               schema:
@@ -267,13 +298,14 @@ paths:
       operationId: listShards
       security: [{ token: [streams:read] }, { token: [streams:append] }, { token: [streams:manage] }]
       tags: [streams]
-      summary: Lists the stream's shards.
+      summary: List shards
+      description: Returns the shards (partitions) of the stream with their key ranges, offsets, sizes and owner nodes.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
       responses:
         "200":
-          description: A page of shards, by index.
+          description: A page of shards, sorted by index.
           content:
             application/json:
               schema:
@@ -297,10 +329,11 @@ paths:
       operationId: trimShard
       security: [{ token: [streams:manage] }]
       tags: [streams]
-      summary: Drops the shard's records below an offset or a time.
+      summary: Trim a shard
       description: |
-        The shard's `earliest` moves at once; space follows. An offset below `earliest` changes nothing;
-        one above the tail is 416 `beyond_tail`.
+        Deletes the records of one shard before the given offset or time. The `earliest` offset of the shard advances
+        immediately, and disk space is reclaimed later. An offset below `earliest` has no effect. An offset beyond the
+        tail returns 416 `beyond_tail`.
       requestBody:
         required: true
         content:
@@ -311,7 +344,8 @@ paths:
               additionalProperties: false
               properties:
                 before:
-                  description: An offset, `@TIME`, or `tail` for all there are.
+                  description: |
+                    Delete the records before this offset or time (`@TIME`). Use `tail` to delete all records.
                   anyOf:
                     - { $ref: "#/components/schemas/Offset" }
                     - { $ref: "#/components/schemas/AtTime" }
@@ -319,7 +353,7 @@ paths:
             example: { before: "500" }
       responses:
         "200":
-          description: Where the shard begins now.
+          description: The earliest offset of the shard after the trim.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Trimmed" }
@@ -336,19 +370,21 @@ paths:
       operationId: appendToStream
       security: [{ token: [streams:append] }]
       tags: [records]
-      summary: Appends records, each to the shard of its key.
+      summary: Append records
       description: |
-        Records with equal keys go to one shard, in order. Those without a key go to one shard for the
-        whole request and to another for the next request; with producer headers or an idempotency key
-        a repeated request takes the same shard again.
+        Appends (produces) one or more records. The server returns 200 only after the records are durable, and readers
+        cannot see them before then.
 
-        A batch is atomic within a shard. If it spans several, it succeeds whole, or the problem's
-        `shards` lists what each one did (`partly_applied`); the same request may then be sent again
-        under the same producer headers or idempotency key.
+        Records with the same key go to the same shard, in order. All records without a key in one request go to a
+        single shard, and the next request uses a different shard. A retry that has producer headers or an idempotency
+        key goes to the same shard as the original request.
 
-        The 200 comes after the records are durable, and only then can anybody read them.
+        A batch is atomic within each shard, but not across shards. If only some shards accept their records, the server
+        returns `partly_applied`, and the `shards` field of the error lists the result for each shard. You can then
+        retry the request with the same producer headers or idempotency key without creating duplicates.
 
-        With `stream=true` lines are appended while they arrive, as `uploadToStream` does.
+        With `stream=true`, the server appends lines as they arrive. See
+        [Upload lines as records](#/paths/~1v1~1streams~1{stream}~1records/put).
       parameters: &append
         - $ref: "#/components/parameters/stream_"
         - $ref: "#/components/parameters/keyPointer"
@@ -363,18 +399,22 @@ paths:
       requestBody: &records
         required: true
         description: |
-          At least one record. With `ce-*` headers (CloudEvents in binary mode) the attributes become
-          the record's headers under their names with `ce-`, `ce-partitionkey` its key, and the body,
-          JSON or not, its value.
+          The body must contain at least one record. The content type determines how the server interprets it:
 
-          Lines of JSON are taken under their other names, too (`application/jsonl` and the like), and JSON
-          under names of its own such as `application/ld+json`, which the record's header `content-type`
-          keeps; text sequences (`application/json-seq`) are 415. Without a type an object or an array is
-          JSON, and objects a line each are NDJSON. Everything else is kept as bytes of its type, and the
-          answer says so (`kept_as`).
+          - Other names for NDJSON, such as `application/jsonl`, are also accepted.
+          - Other JSON media types, such as `application/ld+json`, are treated as JSON. The media type is stored in the
+            `content-type` header of the record.
+          - JSON text sequences (`application/json-seq`) are rejected with 415.
+          - Without a content type, an object or array is treated as JSON, and a body with one object per line is
+            treated as NDJSON.
+          - Any other body is stored as opaque bytes with its content type. The response reports that type in `kept_as`.
+
+          A request with `ce-*` headers is a CloudEvent in binary mode. Its attributes become record headers and keep
+          the `ce-` prefix. `ce-partitionkey` becomes the key, and the body becomes the value, whether or not it is
+          JSON.
         content:
           application/json:
-            # The `allOf`s here say nothing new. Without them openapi-python-client makes an append that fails.
+            # The `allOf` wrappers are redundant, but without them openapi-python-client generates a broken append.
             schema: { description: Any JSON value., allOf: [ {} ] }
             example: { user: u1, total: 12.5 }
           application/x-ndjson:
@@ -403,7 +443,7 @@ paths:
             schema: { type: string, format: binary, minLength: 1 }
       responses: &appended
         "200":
-          description: The records are durable.
+          description: The records were appended and are durable.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Appended" }
@@ -424,15 +464,19 @@ paths:
       operationId: uploadToStream
       security: [{ token: [streams:append] }]
       tags: [records]
-      summary: Appends lines while they arrive.
+      summary: Upload lines as records
       description: |
-        A body of any length, such as `curl -T FILE` and `tail -f FILE | curl -T -` send: every line is a record, appended
-        some milliseconds after it came, in order. `POST` with `stream=true` does the same. Without a type, lines that
-        are a JSON object or array are kept as JSON and others as text.
+        Appends each line of the request body as a record, in order, a few milliseconds after the line arrives. The body
+        can have any length, so you can use `curl -T FILE` or `tail -f FILE | curl -T -`. `POST` with `stream=true` is
+        equivalent. Without a content type, a line that is a JSON object or array is stored as JSON, and any other line
+        is stored as text.
 
-        The answer comes when the body is over. If the upload ends before that, the problem says how far it got: `lines`
-        from the first on are done, of which `appended` were records. Under an `Idempotency-Key` the whole body may then
-        be sent again, for a day: lines that are there are passed over, whatever became of the first request.
+        The server responds when the body ends. If the upload fails before then, the error reports the progress: `lines`
+        is the number of lines processed from the start of the body, and `appended` is the number of records that those
+        lines produced.
+
+        If the upload has an `Idempotency-Key`, you can resend the entire body with the same key for one day. The server
+        skips the lines that it has already appended, regardless of how the first request ended.
       parameters: &upload
         - $ref: "#/components/parameters/stream_"
         - $ref: "#/components/parameters/keyPointer"
@@ -441,7 +485,7 @@ paths:
         - $ref: "#/components/parameters/idempotencyKey"
         - $ref: "#/components/parameters/contentEncoding"
       requestBody: &lines
-        description: Nothing at all is taken, too, for a pipe may have had no line.
+        description: One record per line. An empty body is accepted, because a pipe may produce no lines.
         content:
           application/x-ndjson:
             schema: { type: string }
@@ -455,20 +499,34 @@ paths:
       operationId: readStream
       security: [{ token: [streams:read] }]
       tags: [records]
-      summary: Reads all shards of a stream; ordered within each.
+      summary: Read records
       description: |
-        One URL, four ways: a page of JSON; the same held open until there is something (`wait`);
-        NDJSON, with `live=ndjson` without end; and server-sent events (`Accept: text/event-stream` or
-        `live=sse`). A stream of more than 64 shards is read shard by shard (`too_many_shards`).
+        Reads records from all shards of the stream. Records are ordered within each shard, but not across shards. A
+        stream with more than 64 shards returns 400 `too_many_shards`; read each of its shards separately with
+        [Read records from a shard](#/paths/~1v1~1streams~1{stream}~1shards~1{shard}~1records/get).
 
-        **Server-sent events.** `open` comes first, then a `record` for each record (named `message`
-        with `event=message`; with `batch=true` a `batch` holds an array of them), `gap` where retention
-        overtook the reader, at most every 15 s a `checkpoint` when the place moved but nothing matched,
-        `problem` before the server closes (`retry:` says when to come back), and `end` when there will
-        never be more; whoever comes back after it gets 204. Each event's `id` is a cursor. A comment
-        line is sent after 15 s of silence.
+        The start position comes from `Last-Event-ID` if it is present, then from `cursor`, then from `from`. There
+        are four ways to read:
 
-        The start is `Last-Event-ID`, else `cursor`, else `from`.
+        - **JSON page.** This is the default.
+        - **Long poll.** With `wait`, the server holds the request until records are available and then returns a JSON
+          page.
+        - **NDJSON.** Send `Accept: application/x-ndjson` to get one record per line. With `live=ndjson`, the response
+          stays open and delivers new records.
+        - **Server-sent events (SSE).** Send `Accept: text/event-stream` or set `live=sse`.
+
+        In an SSE response, the `id` of each event is a cursor. The server sends a comment line as a heartbeat after 15
+        seconds of inactivity. The events are:
+
+        - `open` is the first event.
+        - `record` contains one record. With `event=message`, this event is named `message` instead.
+        - `batch` contains an array of records. It replaces `record` if you set `batch=true`.
+        - `gap` reports records that were trimmed before the client could read them.
+        - `checkpoint` reports a new cursor when the position has advanced but no record matched the filter. It is sent
+          at most once every 15 seconds.
+        - `problem` reports an error just before the server closes the connection. Its `retry:` field specifies when to
+          reconnect.
+        - `end` means that no more records will follow. A client that reconnects after this event receives 204.
       parameters: &read
         - $ref: "#/components/parameters/from"
         - $ref: "#/components/parameters/cursor"
@@ -487,25 +545,25 @@ paths:
         - $ref: "#/components/parameters/ifNoneMatch"
       responses: &page
         "200":
-          description: Records, or a stream of them.
+          description: A page of records, or a streaming response.
           headers:
             ETag:
-              description: Of a page below the tail.
+              description: Present if the page ends before the tail.
               schema: { type: string }
             Millrace-Cursor:
-              description: "NDJSON: where this answer stopped."
+              description: For NDJSON responses, the cursor from which to continue reading.
               schema: { type: string }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Page" }
             application/x-ndjson:
-              schema: { description: A record a line., type: string }
+              schema: { description: One record per line., type: string }
             text/event-stream:
               schema: { $ref: "#/components/schemas/Event" }
             application/octet-stream:
-              schema: { description: Values alone; of a stream of one shard., type: string, format: binary }
-        "204": { description: The stream of events has ended for good. }
-        "304": { description: The page is still as `If-None-Match` says. }
+              schema: { description: Record values only. Available only if the stream has a single shard., type: string, format: binary }
+        "204": { description: The event stream has ended permanently. Do not reconnect. }
+        "304": { description: The page has not changed. Its ETag matches `If-None-Match`. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
@@ -521,10 +579,14 @@ paths:
       operationId: appendToShard
       security: [{ token: [streams:append] }]
       tags: [records]
-      summary: Appends records to this shard, whatever their keys.
+      summary: Append records to a shard
       description: |
-        As `appendToStream`, and `If-Match` appends only at the tail that it names. A producer's
-        skipped sequence is 409 `sequence_gap` here however far it is skipped.
+        Works like [Append records](#/paths/~1v1~1streams~1{stream}~1records/post), but appends all records to this
+        shard regardless of their keys.
+
+        Use `If-Match` for a conditional append, which succeeds only if the tail of the shard is at the given offset. If
+        a producer skips sequence numbers, this operation always returns 409 `sequence_gap`, regardless of the size of
+        the gap.
       parameters:
         - $ref: "#/components/parameters/ifMatchTail"
         - $ref: "#/components/parameters/stream_"
@@ -543,8 +605,10 @@ paths:
       operationId: uploadToShard
       security: [{ token: [streams:append] }]
       tags: [records]
-      summary: Appends lines to this shard while they arrive.
-      description: As `uploadToStream`, whatever the records' keys.
+      summary: Upload lines to a shard
+      description: |
+        Works like [Upload lines as records](#/paths/~1v1~1streams~1{stream}~1records/put), but appends all records to
+        this shard regardless of their keys.
       parameters: *upload
       requestBody: *lines
       responses: *appended
@@ -552,34 +616,36 @@ paths:
       operationId: readShard
       security: [{ token: [streams:read] }]
       tags: [records]
-      summary: Reads one shard, in order.
+      summary: Read records from a shard
       description: |
-        As `readStream`, and: `from` and `until` may be offsets, and
-        `Accept: application/octet-stream;framing=newline` (or `length`: four bytes, big-endian, before
-        each) gives the values alone. Newline framing is 406 `opaque_values` where there are opaque
-        bytes.
+        Reads the records of one shard in order. This operation works like
+        [Read records](#/paths/~1v1~1streams~1{stream}~1records/get), and `from` and `until` also accept offsets.
+
+        To receive only the values, send `Accept: application/octet-stream;framing=newline` for one value per line, or
+        use `framing=length` to prefix each value with its length as a four-byte big-endian integer. Newline framing
+        returns 406 `opaque_values` if the records include opaque (non-JSON) values.
       parameters: *read
       responses:
         "200":
-          description: Records, or a stream of them.
+          description: A page of records, or a streaming response.
           headers:
             ETag:
-              description: Of a page below the tail.
+              description: Present if the page ends before the tail.
               schema: { type: string }
             Millrace-Cursor:
-              description: "NDJSON and octet-stream: where this answer stopped."
+              description: For NDJSON and octet-stream responses, the cursor from which to continue reading.
               schema: { type: string }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Page" }
             application/x-ndjson:
-              schema: { description: A record a line., type: string }
+              schema: { description: One record per line., type: string }
             text/event-stream:
               schema: { $ref: "#/components/schemas/Event" }
             application/octet-stream:
-              schema: { description: Values alone., type: string, format: binary }
-        "204": { description: The stream of events has ended for good. }
-        "304": { description: The page is still as `If-None-Match` says. }
+              schema: { description: Record values only., type: string, format: binary }
+        "204": { description: The event stream has ended permanently. Do not reconnect. }
+        "304": { description: The page has not changed. Its ETag matches `If-None-Match`. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
@@ -592,23 +658,23 @@ paths:
       operationId: listSubscriptions
       security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Lists subscriptions by name.
+      summary: List subscriptions
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
         - name: prefix
           in: query
-          description: Only subscriptions whose names begin so.
+          description: Return only subscriptions whose names start with this prefix.
           schema: { type: string }
           example: bill
         - name: stream
           in: query
-          description: Only those that read from the stream of this name or bury into it.
+          description: Return only subscriptions that read from this stream or use it as their dead-letter stream.
           schema: { type: string }
           example: orders
       responses:
         "200":
-          description: A page of subscriptions, in name order.
+          description: A page of subscriptions, sorted by name.
           content:
             application/json:
               schema:
@@ -630,22 +696,28 @@ paths:
       operationId: ensureSubscription
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Makes the subscription, or makes sure that it is so already.
+      summary: Create a subscription
       description: |
-        A new one needs its `stream`, which must exist, and so must `dead_letter.stream` (404
-        `stream_not_found` says which field). If the subscription exists, only the fields given are
-        compared: `exists_differently` (409) says which differ. `If-None-Match: *` makes it only. It is
-        bound to the stream as it is now: once that is deleted, this is 410 `stream_replaced`.
+        Creates the subscription (consumer group) if it does not exist. A new subscription requires `stream`. That
+        stream must exist, and so must `dead_letter.stream` if you set it. Otherwise the server returns 404
+        `stream_not_found` and names the field.
 
-        Where it starts is fixed now: with `tail`, every record that is appended after the answer is
-        delivered.
+        This operation is idempotent. If the subscription already exists, the server compares the fields in the request
+        with the current settings and changes nothing. It returns 200 if they match, or 409 `exists_differently` with
+        the names of the fields that differ.
 
-        A webhook that is given no `secret` has one made. The 201 shows it, and no later answer does.
-        `"****"`, as GET shows it, stands for the secret that there is.
+        The subscription is bound to the current incarnation of the stream. After that stream is deleted, this operation
+        returns 410 `stream_replaced`.
+
+        The start position is determined when the subscription is created. If `start` is `tail`, the subscription
+        delivers every record that is appended after the response.
+
+        If you create a webhook without a `secret`, the server generates one and returns it only in the 201 response.
+        GET shows the secret as `"****"`. You can send that placeholder to refer to the existing secret.
       parameters:
         - name: If-None-Match
           in: header
-          description: "`*`: create only."
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
           schema: { type: string, pattern: "^[*]$" }
       requestBody:
         required: false
@@ -664,17 +736,17 @@ paths:
                     format: record, concurrency: 8, headers: { x-env: prod } } }
       responses:
         "200":
-          description: It exists and is so.
+          description: The subscription already exists with the requested settings.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Subscription" }
         "201":
-          description: It was made.
+          description: The subscription was created.
           headers:
             ETag: { $ref: "#/components/headers/ETag" }
             Location:
-              description: The subscription's path.
+              description: The path of the subscription.
               schema: { type: string }
           content:
             application/json:
@@ -690,10 +762,11 @@ paths:
       operationId: getSubscription
       security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Shows the subscription.
+      summary: Get a subscription
       description: |
-        The `ETag` is that of its settings: it goes with `If-Match` on PATCH and DELETE. What is shown
-        beside them changes without it, so this never answers 304.
+        Returns the settings and the current status of the subscription. The `ETag` covers only the settings; use it in
+        `If-Match` with PATCH and DELETE. Because the status can change while the ETag stays the same, this operation
+        never returns 304.
       responses:
         "200":
           description: The subscription.
@@ -708,17 +781,23 @@ paths:
       operationId: changeSubscription
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Changes the subscription by a JSON merge patch (RFC 7396).
+      summary: Update a subscription
       description: |
-        `stream`, `start` and `ordering` are fixed: another value is 409 `fixed_field`. `dead_letter`
-        given as null drops what cannot be delivered; `rate_limit` and `disable_after` given as null
-        mean no limit and never; one of the webhook's `headers` given as null is removed, and one that is
-        shown as `"****"`, because its name says that it lets somebody in, stays when it is sent so.
-        What is delivered already keeps its deadline.
+        Applies a JSON merge patch (RFC 7396) to the settings of the subscription. Messages that are already in flight
+        keep their deadlines.
 
-        The way of delivery may change: what was acknowledged stays so. A subscription that becomes a
-        webhook needs a `url`; the answer shows its secret if one was made. Another `secret` takes the
-        place of all there are; `secrets:rotate` keeps the old one for a while.
+        - `stream`, `start` and `ordering` cannot be changed. A different value returns 409 `fixed_field`.
+        - Set `dead_letter` to null to discard records that cannot be delivered.
+        - Set `rate_limit` to null to remove the rate limit.
+        - Set `disable_after` to null so that repeated failures never disable the subscription.
+        - Set an entry in the webhook's `headers` to null to remove it. A header whose name suggests a credential is
+          shown as `"****"`. Send that placeholder to keep its value.
+
+        You can switch between pull and webhook delivery. Acknowledged records stay acknowledged. Switching to a webhook
+        requires a `url`, and the response includes the secret if the server generated one.
+
+        Setting a new `secret` immediately replaces all existing secrets. To keep the old secret during a transition,
+        use [Rotate a webhook secret](#/paths/~1v1~1subscriptions~1{subscription}~1secrets:rotate/post).
       parameters:
         - $ref: "#/components/parameters/ifMatchSubscription"
       requestBody:
@@ -732,7 +811,7 @@ paths:
             example: { delivery: { concurrency: 16, headers: { x-env: null } } }
       responses:
         "200":
-          description: The subscription as it is now.
+          description: The updated subscription.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -748,13 +827,14 @@ paths:
       operationId: deleteSubscription
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Deletes the subscription and its place; the records stay.
+      summary: Delete a subscription
       description: |
-        One made again under the name has a new `incarnation` and begins where its own `start` says.
+        Deletes the subscription and its delivery progress. The records in the stream are not affected. If you later
+        create a subscription with the same name, it has a new `incarnation` and begins at its own `start` position.
       parameters:
         - $ref: "#/components/parameters/ifMatchSubscription"
       responses:
-        "204": { description: It is gone. }
+        "204": { description: The subscription was deleted. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
@@ -767,12 +847,14 @@ paths:
       operationId: rotateSecret
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Signs the webhook with a new secret, and for a while with the old one too.
+      summary: Rotate a webhook secret
       description: |
-        Both sign each delivery, the new one first, so that receivers may change over at any time: until
-        `expire_after` is over, or without it until the next rotation. A third, older one is forgotten.
-        On a subscription that is no webhook this is 409 `wrong_delivery`. The secret that is the newest
-        already changes nothing, so that a request with a secret may be repeated.
+        Sets a new signing secret and keeps the previous one for a transition period. During that period, each delivery
+        is signed with both secrets (the new one first), so receivers can switch at any time. The period ends after
+        `expire_after`, or at the next rotation if you omit that field. Any older secret is discarded.
+
+        If `secret` is already the current secret, nothing changes, so a request that specifies a secret is safe to
+        retry. The operation returns 409 `wrong_delivery` if the subscription is not a webhook.
       parameters:
         - $ref: "#/components/parameters/ifMatchSubscription"
       requestBody:
@@ -784,15 +866,15 @@ paths:
               additionalProperties: false
               properties:
                 secret:
-                  description: Made if it is absent.
+                  description: The new secret. If omitted, the server generates one.
                   $ref: "#/components/schemas/Secret"
                 expire_after:
-                  description: How long the old one goes on signing, at most 365d.
+                  description: How long deliveries are also signed with the previous secret. At most 365d.
                   $ref: "#/components/schemas/DurationOrZero"
             example: { expire_after: 24h }
       responses:
         "200":
-          description: The new secret; no later answer shows it.
+          description: The new secret. Later responses do not include it.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -804,7 +886,7 @@ paths:
                   secret: { $ref: "#/components/schemas/Secret" }
                   created_at: { $ref: "#/components/schemas/Time" }
                   previous:
-                    description: The old one, if it still signs.
+                    description: The previous secret's timestamps, or null if it is no longer used for signing.
                     anyOf:
                       - type: "null"
                       - type: object
@@ -813,7 +895,7 @@ paths:
                         properties:
                           created_at: { $ref: "#/components/schemas/Time" }
                           expires_at:
-                            description: null is until the next rotation.
+                            description: When the previous secret expires. If null, it is used until the next rotation.
                             anyOf:
                               - { $ref: "#/components/schemas/Time" }
                               - { type: "null" }
@@ -836,14 +918,16 @@ paths:
       operationId: testWebhook
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Sends the webhook's endpoint a signed test event now, and answers with what came back.
+      summary: Test a webhook
       description: |
-        Also while the subscription is paused or disabled. The event's type is `millrace.test`, its data
-        `{"test":true,"subscription":"…"}`. The answer is 200 whatever the endpoint said, once that is known:
-        `status` tells. Not for a subscription that is no webhook: 409 `wrong_delivery`.
+        Immediately sends a signed test event to the webhook endpoint and returns the result, even if the subscription
+        is paused or disabled. The event has the type `millrace.test` and the data `{"test":true,"subscription":"…"}`.
+
+        The server waits for the attempt to finish and returns 200 whether it succeeded or failed. Check `status` in the
+        response body. The operation returns 409 `wrong_delivery` if the subscription is not a webhook.
       responses:
         "200":
-          description: What came of it.
+          description: The result of the attempt.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Attempt" }
@@ -860,14 +944,15 @@ paths:
       operationId: listAttempts
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: The webhook's last attempts, newest first.
+      summary: List webhook attempts
       description: |
-        Kept in memory since the server's start: the last 100 that succeeded and the last 400 that failed, at most
-        128 KiB of each. `/metrics` counts them all.
+        Returns recent delivery attempts, newest first. The server keeps the last 100 successful attempts and the last
+        400 failed attempts, up to 128 KiB for each of the two groups. This history is held in memory and is lost when
+        the server restarts. The counters in `/metrics` include all attempts.
       parameters:
         - name: status
           in: query
-          description: Only those.
+          description: Return only attempts with this status.
           schema: { enum: [succeeded, failed] }
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
@@ -896,19 +981,20 @@ paths:
       - name: attempt
         in: path
         required: true
-        description: The `id` of one that is still in the list.
+        description: The `id` of an attempt that is still in the list of recent attempts.
         schema: { type: string, minLength: 1, maxLength: 64 }
     post:
       operationId: resendAttempt
       security: [{ token: [subscriptions:manage] }]
       tags: [subscriptions]
-      summary: Sends an attempt's message again now, and answers with what came back.
+      summary: Resend a webhook attempt
       description: |
-        The same records under the same `webhook-id`, signed anew, whatever the state of the subscription and of the
-        circuit, and without regard to order. It settles nothing: a record that waits for its next attempt still gets it.
+        Immediately resends the records of an earlier attempt, with the same `webhook-id` and a new signature, and
+        returns the result. The resend ignores ordering, the state of the subscription and the circuit breaker. It does
+        not acknowledge the records, so any scheduled retry still takes place.
       responses:
         "200":
-          description: What came of it.
+          description: The result of the attempt.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Attempt" }
@@ -925,13 +1011,16 @@ paths:
       operationId: pull
       security: [{ token: [subscriptions:consume] }]
       tags: [consuming]
-      summary: Takes messages to work on, waiting for the first if asked to.
+      summary: Pull messages
       description: |
-        Each message is one consumer's until its `deadline`; until then it is to be settled (`:ack`),
-        else it is delivered again. A pull brings what there is, up to `max_messages`, `max_bytes` and
-        what the consumer may have in flight; with none there, it waits for `wait` and then answers
-        with an empty list. The messages of a client that goes away before its answer go back at once,
-        as if they had not been delivered.
+        Returns the available messages, limited by `max_messages`, `max_bytes` and the consumer's in-flight limit. If no
+        messages are available, the server waits for up to `wait` (long polling), and returns an empty list if none
+        arrive.
+
+        Each message is leased to one consumer until its `deadline`. Settle it before then with
+        [Acknowledge messages](#/paths/~1v1~1subscriptions~1{subscription}:ack/post), or the server redelivers it. If
+        the client disconnects before the response is sent, its messages are released immediately and the delivery is
+        not counted.
       requestBody:
         required: false
         content:
@@ -940,7 +1029,7 @@ paths:
             example: { max_messages: 100, wait: 20s, consumer: w1 }
       responses:
         "200":
-          description: The messages, in their order.
+          description: The messages, in delivery order.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Pulled" }
@@ -967,17 +1056,23 @@ paths:
       operationId: settle
       security: [{ token: [subscriptions:consume] }]
       tags: [consuming]
-      summary: Says what became of messages.
+      summary: Acknowledge messages
       description: |
-        `ack`: done, never again. `nak`: not done; delivered again after `delay`, or the subscription's
-        `backoff`. `extend`: still at it; the new deadline is `by` from now. `term`: not to be done at
-        all; to the dead letters at once. At most 10,000 in a request.
+        Settles messages or extends their deadlines. A request can have at most 10,000 entries in total, in four lists:
 
-        The answer comes when all of it is durable, and tells of each in the order ack, nak, extend,
-        term: `ok`, or `stale` when that delivery was over before (settled, its deadline passed, taken
-        back, or from before a restart, seek or replay); then nothing was done about it. An `ack_id`
-        that is damaged or of another subscription is 400 `bad_ack_id` with its `pointer`, and nothing
-        of the request is applied.
+        - `ack` marks a message as processed. It is not delivered again.
+        - `nak` reports a failure. The message is redelivered after `delay`, or by default after the subscription's
+          `backoff`.
+        - `extend` requests more processing time. The new deadline is the current time plus `by`.
+        - `term` reports a permanent failure. The message is dead-lettered immediately.
+
+        The server responds after all changes are durable. The response has one result per entry, in the order `ack`,
+        `nak`, `extend`, `term`. Each result is `ok` or `stale`. A `stale` entry had no effect because the delivery had
+        already ended: it was settled, its deadline passed, the server released it, or it dates from before a restart,
+        seek or replay.
+
+        If an `ack_id` is malformed or belongs to another subscription, the server returns 400 `bad_ack_id` and applies
+        no part of the request. The `pointer` field of the error identifies the entry.
       requestBody:
         required: true
         content:
@@ -990,7 +1085,7 @@ paths:
               term: [{ ack_id: aAMUIAQcn2A, reason: not an order }]
       responses:
         "200":
-          description: What became of each.
+          description: The result for each entry.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Settled" }
@@ -1012,32 +1107,39 @@ paths:
       operationId: streamMessages
       security: [{ token: [subscriptions:consume] }]
       tags: [consuming]
-      summary: Messages as server-sent events, for consumers that listen.
+      summary: Receive messages over SSE
       description: |
-        `event: open` first; then an `event: message` for each message, with the data that `:pull`
-        gives, as there is room in this connection's share; `: hb` after 15 s of silence. Messages are
-        settled by `:ack`. What is not settled when the connection closes is given back at once, as by
-        `nak`: others get it after the subscription's `backoff`, at once if that is `[]`. A client that
-        reads slowly is given no more until it has read on.
+        Delivers messages as server-sent events (SSE) while the connection is below its in-flight limit. Settle the
+        messages with [Acknowledge messages](#/paths/~1v1~1subscriptions~1{subscription}:ack/post). If the client reads
+        slowly, the server applies backpressure and sends no more messages until the client catches up.
 
-        Events have no ids: where the subscription stands is kept here. `event: problem` tells of a
-        trouble that passes, with `retry:`; `event: end`, that the subscription or its stream was
-        deleted, or delivers in another way now.
+        When the connection closes, its unsettled messages are treated as if the client had sent `nak`. They are
+        redelivered after the subscription's `backoff`, or immediately if `backoff` is `[]`.
+
+        Events have no IDs, because the server tracks the progress of the subscription. The server sends the comment
+        `: hb` as a heartbeat after 15 seconds of inactivity. The events are:
+
+        - `open` is the first event.
+        - `message` contains one message, in the same format as
+          [Pull messages](#/paths/~1v1~1subscriptions~1{subscription}:pull/post).
+        - `problem` reports a transient error. Its `retry:` field specifies when to reconnect.
+        - `end` means that the subscription or its stream was deleted, or that the delivery type changed.
       parameters:
         - name: consumer
           in: query
-          description: A name for `consumers`.
+          description: The name under which this connection appears in the list of consumers.
           schema: { $ref: "#/components/schemas/ConsumerName" }
           example: tab-7
         - name: max_in_flight
           in: query
           description: |
-            What this connection may have in flight; a fair share of the subscription's unless told.
+            The maximum number of unsettled messages on this connection. By default, the connection gets a fair share of
+            the subscription's `max_in_flight`.
           schema: { type: integer, minimum: 1, maximum: 1000000 }
           example: 10
       responses:
         "200":
-          description: Events until the client closes.
+          description: An event stream that stays open until the client disconnects.
           content:
             text/event-stream:
               schema: { $ref: "#/components/schemas/MessageEvent" }
@@ -1055,7 +1157,8 @@ paths:
       operationId: listConsumers
       security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: Who consumes now, or did within the last minute.
+      summary: List consumers
+      description: Returns the consumers that are active now or were active within the last minute.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
@@ -1085,13 +1188,14 @@ paths:
       operationId: listInFlight
       security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: The messages that were delivered and not settled, by shard and offset.
+      summary: List in-flight messages
+      description: Returns the messages that have been delivered but not yet settled, sorted by shard and offset.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
       responses:
         "200":
-          description: A page of them.
+          description: A page of in-flight messages.
           content:
             application/json:
               schema:
@@ -1115,13 +1219,14 @@ paths:
       operationId: listDeadLetters
       security: [{ token: [subscriptions:consume] }, { token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: The records that were given up, the last thousand, in the order in which they were.
+      summary: List dead letters
+      description: Returns the last 1,000 dead-lettered records, in the order in which they were dead-lettered.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
       responses:
         "200":
-          description: A page of them.
+          description: A page of dead letters.
           content:
             application/json:
               schema:
@@ -1145,10 +1250,12 @@ paths:
       operationId: replayDeadLetters
       security: [{ token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: Delivers the records that were given up once more.
-      description: >-
-        As `:replay` with `only` as `failed`; from the earliest to the tail unless told. The last 100,000
-        stretches of such records are remembered.
+      summary: Replay dead letters
+      description: |
+        Redelivers records that were dead-lettered. This is equivalent to
+        [Replay records](#/paths/~1v1~1subscriptions~1{subscription}:replay/post) with `only` set to `failed`. By
+        default, the replay covers the range from the earliest record to the tail. The server tracks the last 100,000
+        offset ranges of dead-lettered records.
       requestBody:
         required: false
         content:
@@ -1162,10 +1269,10 @@ paths:
             example: { from: "@2026-01-01T00:00:00Z" }
       responses: &replay
         "202":
-          description: It has begun; `GET /v1/subscriptions/{subscription}` shows how far it is.
+          description: The replay has started. `GET /v1/subscriptions/{subscription}` shows its progress.
           headers:
             Location:
-              description: The subscription's path.
+              description: The path of the subscription.
               schema: { type: string }
           content:
             application/json:
@@ -1175,7 +1282,7 @@ paths:
                 additionalProperties: false
                 properties:
                   items:
-                    description: One for each shard that has something to deliver again.
+                    description: One entry for each shard that has records to replay.
                     type: array
                     items: { $ref: "#/components/schemas/Replay" }
         "400": { $ref: "#/components/responses/Problem" }
@@ -1192,11 +1299,14 @@ paths:
       operationId: replay
       security: [{ token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: Delivers records again, beside whatever goes on.
+      summary: Replay records
       description: |
-        Those from `from` up to `to` (the tail unless told), all of them or only those that were given
-        up. With offsets, only the shards named are replayed. Records of one key keep their order
-        within the replay, and wait for one another across it and what is new.
+        Redelivers the records between `from` and `to` while normal delivery continues. `to` defaults to the tail. Set
+        `only` to `failed` to replay only dead-lettered records. If you specify offsets, only the listed shards are
+        replayed.
+
+        Records with the same key stay in order within the replay. A replayed record and a new record with the same key
+        also wait for each other, so they are not processed concurrently.
       requestBody:
         required: true
         content:
@@ -1219,10 +1329,11 @@ paths:
       operationId: seek
       security: [{ token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: Sends the subscription elsewhere, back or ahead.
+      summary: Seek a subscription
       description: |
-        From then on it delivers from there, and every `ack_id` from before is `stale`. With offsets,
-        shards that are not named stay where they are.
+        Moves the subscription backward or forward to a new position (resets its offsets). Delivery continues from that
+        position, and every `ack_id` issued before the seek becomes `stale`. If you specify offsets, shards that are not
+        listed keep their positions.
       requestBody:
         required: true
         content:
@@ -1239,7 +1350,7 @@ paths:
               offsets: { value: { to: { "0": "120", "3": "77" } } }
       responses:
         "200":
-          description: Where each shard goes on from.
+          description: The offset at which delivery continues in each shard.
           content:
             application/json:
               schema:
@@ -1270,10 +1381,11 @@ paths:
       operationId: pause
       security: [{ token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: Stops delivering; what is in flight may still be settled.
+      summary: Pause a subscription
+      description: Stops delivery. Consumers can still settle messages that are in flight.
       responses: &state
         "200":
-          description: The subscription as it is now.
+          description: The updated subscription.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -1289,7 +1401,8 @@ paths:
       operationId: resume
       security: [{ token: [subscriptions:manage] }]
       tags: [consuming]
-      summary: Delivers again, after a pause or after the server disabled it.
+      summary: Resume a subscription
+      description: Restarts delivery for a subscription that was paused, or that the server disabled.
       responses: *state
 
   /v1/connector_types:
@@ -1297,16 +1410,16 @@ paths:
       operationId: listConnectorTypes
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Lists the connector types that may run here, by name.
+      summary: List connector types
       description: |
-        The operator registers them, a file each in the directory that `--connectors` names. A client never names a
-        program.
+        Returns the connector types that this server can run, sorted by name. The operator registers each type with a
+        file in the directory specified by `--connectors`. API clients cannot specify a program to run.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
         - name: prefix
           in: query
-          description: Only types whose names begin so.
+          description: Return only connector types whose names start with this prefix.
           schema: { type: string }
           example: source-
       responses:
@@ -1333,10 +1446,13 @@ paths:
       operationId: getConnectorType
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Shows the type, with the specification that its program gives.
+      summary: Get a connector type
       description: |
-        `spec.connectionSpecification` is the JSON Schema of `config`; what it marks `airbyte_secret` is never shown. The
-        program is asked once; one that does not answer is 502 `connector_program_failed`.
+        Returns the connector type and the specification that its program reports. `spec.connectionSpecification` is the
+        JSON Schema for `config`. The API never returns the values of fields that are marked `airbyte_secret`.
+
+        The server requests the specification from the program once and caches it. If the program does not respond, the
+        server returns 502 `connector_program_failed`.
       responses:
         "200":
           description: The type.
@@ -1357,8 +1473,10 @@ paths:
       operationId: checkConfiguration
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Asks the type's program whether it can work with a configuration.
-      description: Answers 200 whatever it says. Some programs take half a minute to find that nobody listens.
+      summary: Check a connector configuration
+      description: |
+        Runs the connector program to test a configuration. The server returns 200 whether the check succeeds or fails,
+        so inspect `status` in the response body. Some programs need 30 seconds to detect that a host is unreachable.
       requestBody: &configuration
         required: false
         content:
@@ -1371,7 +1489,7 @@ paths:
             example: { config: { count: 100 } }
       responses:
         "200":
-          description: What it said.
+          description: The result of the check.
           content:
             application/json:
               schema:
@@ -1380,7 +1498,7 @@ paths:
                 additionalProperties: false
                 properties:
                   status: { enum: [succeeded, failed] }
-                  message: { description: Why it failed., type: [string, "null"] }
+                  message: { description: The reason why the check failed., type: [string, "null"] }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
@@ -1394,14 +1512,15 @@ paths:
       operationId: discoverStreams
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Asks a source which streams it has with a configuration.
+      summary: Discover source streams
       description: |
-        The streams are as the source describes them: name, JSON Schema, sync modes. A configuration that does not work is
-        422 `connector_refused`.
+        Returns the streams that a source offers with the given configuration. Each stream has the name, JSON Schema and
+        sync modes that the source reports. If the configuration does not work, the server returns 422
+        `connector_refused`.
       requestBody: *configuration
       responses:
         "200":
-          description: The streams.
+          description: The streams of the source.
           content:
             application/json:
               schema:
@@ -1422,18 +1541,19 @@ paths:
       operationId: listConnectors
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Lists connectors by name, with how they are doing.
+      summary: List connectors
+      description: Returns the settings and the current status of each connector.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
         - name: prefix
           in: query
-          description: Only connectors whose names begin so.
+          description: Return only connectors whose names start with this prefix.
           schema: { type: string }
           example: items
       responses:
         "200":
-          description: A page of connectors, in name order.
+          description: A page of connectors, sorted by name.
           content:
             application/json:
               schema:
@@ -1455,16 +1575,21 @@ paths:
       operationId: ensureConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Makes the connector, or makes sure that it is so already.
+      summary: Create a connector
       description: |
-        A source has `streams`, a destination has one `stream`; the streams must exist. If the connector exists, only the
-        fields given are compared: `exists_differently` (409) says which differ. `If-None-Match: *` makes it only.
+        Creates the connector if it does not exist. A source requires `streams`, and a destination requires a single
+        `stream`. The Millrace streams that they refer to must exist.
 
-        It begins at once: its program says whether the configuration works, then it runs. `GET` tells how that went.
+        A new connector starts immediately: its program checks the configuration and then runs. Use
+        [Get a connector](#/paths/~1v1~1connectors~1{connector}/get) to see the result.
+
+        This operation is idempotent. If the connector already exists, the server compares the fields in the request
+        with the current settings and changes nothing. It returns 200 if they match, or 409 `exists_differently` with
+        the names of the fields that differ.
       parameters:
         - name: If-None-Match
           in: header
-          description: "`*`: create only."
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
           schema: { type: string, pattern: "^[*]$" }
       requestBody:
         required: false
@@ -1482,17 +1607,17 @@ paths:
                     stream: orders, mode: append_dedup, primary_key: [[id]] }
       responses:
         "200":
-          description: It exists and is so.
+          description: The connector already exists with the requested settings.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Connector" }
         "201":
-          description: It was made.
+          description: The connector was created.
           headers:
             ETag: { $ref: "#/components/headers/ETag" }
             Location:
-              description: The connector's path.
+              description: The path of the connector.
               schema: { type: string }
           content:
             application/json:
@@ -1509,8 +1634,10 @@ paths:
       operationId: getConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Shows what the connector is to do, and how it is doing.
-      description: Figures count since the server's start. Secrets are `"****"`.
+      summary: Get a connector
+      description: |
+        Returns the settings and the current status of the connector. Counters are reset when the server restarts.
+        Secrets are shown as `"****"`.
       responses: &shownConnector
         "200":
           description: The connector.
@@ -1527,10 +1654,12 @@ paths:
       operationId: changeConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Changes the connector by a JSON merge patch (RFC 7396).
+      summary: Update a connector
       description: |
-        `config` is merged, too; a secret given as `"****"` stays. `streams` is replaced whole. `type` is fixed. Where the
-        change matters to it, the run that there is ends and another begins from the last checkpoint.
+        Applies a JSON merge patch (RFC 7396) to the settings of the connector. `config` is also merged, and a secret
+        that is sent as `"****"` keeps its value. `streams` is replaced as a whole. `type` cannot be changed.
+
+        If the change affects the current run, the server stops that run and starts a new one from the last checkpoint.
       parameters:
         - $ref: "#/components/parameters/ifMatchConnector"
       requestBody:
@@ -1544,7 +1673,7 @@ paths:
             example: { schedule: every 1h }
       responses:
         "200":
-          description: The connector as it is now.
+          description: The updated connector.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -1561,12 +1690,14 @@ paths:
       operationId: deleteConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Deletes the connector, its checkpoints and its logs; the records stay.
-      description: Its program is told to end, and ended after ten seconds.
+      summary: Delete a connector
+      description: |
+        Deletes the connector, its checkpoints and its logs. Records that it has already transferred are not affected.
+        The server signals the connector program to stop, and kills it if it is still running after ten seconds.
       parameters:
         - $ref: "#/components/parameters/ifMatchConnector"
       responses:
-        "204": { description: It is gone. }
+        "204": { description: The connector was deleted. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "412": { $ref: "#/components/responses/Problem" }
@@ -1579,8 +1710,10 @@ paths:
       operationId: pauseConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Ends the run that there is and begins none.
-      description: "What was reached stays: `:resume` goes on from there."
+      summary: Pause a connector
+      description: |
+        Stops the current run and starts no new runs. Progress is kept, so the connector continues from its last
+        checkpoint when you resume it.
       responses: *shownConnector
 
   /v1/connectors/{connector}:resume:
@@ -1590,7 +1723,8 @@ paths:
       operationId: resumeConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Lets the connector run again, from where it was.
+      summary: Resume a connector
+      description: Lets a paused connector run again from its last checkpoint.
       responses: *shownConnector
 
   /v1/connectors/{connector}:restart:
@@ -1600,7 +1734,8 @@ paths:
       operationId: restartConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Begins a new run now, whatever the schedule or the last failure says.
+      summary: Restart a connector
+      description: Starts a new run immediately, regardless of the schedule or the last failure.
       responses: *shownConnector
 
   /v1/connectors/{connector}:reset:
@@ -1610,8 +1745,10 @@ paths:
       operationId: resetConnector
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Forgets the connector's checkpoints and begins a new run from the beginning.
-      description: "Records that are in streams or destinations already stay, and come again."
+      summary: Reset a connector
+      description: |
+        Discards the checkpoints of the connector and starts a new run from the beginning. Records that are already in
+        streams or destinations are not removed, and the new run transfers them again.
       responses: *shownConnector
 
   /v1/connectors/{connector}/state:
@@ -1621,7 +1758,8 @@ paths:
       operationId: getCheckpoint
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Shows where the connector goes on from.
+      summary: Get a connector checkpoint
+      description: Returns the position from which the connector will resume.
       responses:
         "200":
           description: The checkpoint.
@@ -1633,7 +1771,9 @@ paths:
                 additionalProperties: false
                 properties:
                   checkpoint:
-                    description: A source's states as it gave them, a destination's offsets and columns; null before the first.
+                    description: |
+                      For a source, the state messages exactly as the source emitted them. For a destination, its
+                      offsets and columns. Null before the first checkpoint.
                     anyOf:
                       - { type: array, items: { type: object } }
                       - { type: object }
@@ -1649,11 +1789,13 @@ paths:
       operationId: readLogs
       security: [{ token: [connectors:admin] }]
       tags: [connectors]
-      summary: Reads the connector's log, or follows it.
+      summary: Read connector logs
       description: |
-        As `readShard`: a log is a stream of one shard, kept for seven days and up to 16 MiB. A line is a record whose value
-        is `{"level":"info","message":"…"}`. `?from=-100` gives the last hundred, `?from=tail&live=ndjson` those to come.
-        Secrets are left out.
+        Works like [Read records from a shard](#/paths/~1v1~1streams~1{stream}~1shards~1{shard}~1records/get), because
+        the log is a stream with one shard. The log is retained for seven days, up to 16 MiB. Each log line is a record
+        with a value such as `{"level":"info","message":"…"}`. Secrets are redacted.
+
+        Use `?from=-100` to read the last 100 lines, or `?from=tail&live=ndjson` to follow new lines.
       parameters: *read
       responses: *page
 
@@ -1662,12 +1804,13 @@ paths:
       operationId: getCluster
       security: [{ token: [cluster:admin] }]
       tags: [cluster]
-      summary: Shows the cluster as this node sees it.
+      summary: Get cluster status
       description: |
-        A server alone answers too: it is one node, which owns everything. Views of two nodes may differ for some seconds.
+        Returns the state of the cluster as this node sees it. Two nodes can report different states for a few seconds.
+        A standalone server reports itself as a single node that owns everything.
       responses:
         "200":
-          description: The cluster.
+          description: The cluster status.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Cluster" }
@@ -1679,7 +1822,10 @@ paths:
       operationId: listNodes
       security: [{ token: [cluster:admin] }]
       tags: [cluster]
-      summary: Lists the nodes by name, with what each serves; those that died or left in the last three days too.
+      summary: List nodes
+      description: |
+        Returns the nodes, sorted by name, with the number of shards, subscriptions and connectors that each one owns.
+        The list includes nodes that failed or left within the last three days.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
@@ -1707,11 +1853,14 @@ paths:
       operationId: drainNode
       security: [{ token: [cluster:admin] }]
       tags: [cluster]
-      summary: Has the node give away all that it serves, and take nothing new.
+      summary: Drain a node
       description: |
-        Any node may be asked. The answer comes once the node knows; `shards` and its like fall to 0 as others take over. It
-        answers requests as before, by the others. That lasts until `:resume` or its next start. 409 `last_node` if nobody else
-        could take over.
+        Moves all shards, subscriptions and connectors off the node, and stops assigning new ones to it. You can send
+        this request to any node. The server responds as soon as the target node has been notified. The counts in
+        `shards`, `subscriptions` and `connectors` then fall to 0 as other nodes take over.
+
+        A drained node still accepts requests and forwards them to other nodes. It stays drained until you resume it or
+        it restarts. The operation returns 409 `last_node` if no other node can take over.
       responses: &node
         "200":
           description: The node.
@@ -1731,7 +1880,8 @@ paths:
       operationId: resumeNode
       security: [{ token: [cluster:admin] }]
       tags: [cluster]
-      summary: Has a node that was draining take its part again.
+      summary: Resume a node
+      description: Ends a drain, so that the node can own shards, subscriptions and connectors again.
       responses: *node
 
   /v1/cluster/events:
@@ -1739,24 +1889,27 @@ paths:
       operationId: followCluster
       security: [{ token: [cluster:admin] }]
       tags: [cluster]
-      summary: Tells what happens among the nodes, as server-sent events.
+      summary: Watch cluster events
       description: |
-        `open` comes first, then what happens from now on. With `Last-Event-ID`, what was missed comes before: the last thousand
-        events are kept, and `gap` tells how many are not. The events of a node are its own: another node's ids, or those
-        of its life before, bring all that it has.
+        Streams membership and ownership changes as server-sent events. The first event is `open`, followed by new
+        events as they occur.
+
+        If you send `Last-Event-ID`, the server first sends the events that you missed. It keeps the last 1,000 events,
+        and a `gap` event reports how many are no longer available. Each node has its own event history. If the ID is
+        from another node, or from before this node restarted, the node sends its entire history.
       parameters:
         - name: Last-Event-ID
           in: header
-          description: The last event that was seen.
+          description: The ID of the last event that the client received.
           schema: { type: string }
           example: 1767225600000-42
       responses:
         "200":
-          description: Events until the client closes.
+          description: An event stream that stays open until the client disconnects.
           content:
             text/event-stream:
               schema: { $ref: "#/components/schemas/ClusterEvent" }
-        "204": { description: This server is alone; nothing will ever happen among its nodes. }
+        "204": { description: "The server is standalone, so it has no cluster events." }
         "400": { $ref: "#/components/responses/Problem" }
         "406": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -1766,18 +1919,19 @@ paths:
       operationId: listTokens
       security: [{ token: [admin] }]
       tags: [tokens]
-      summary: Lists tokens by name, without their secrets.
+      summary: List tokens
+      description: Returns the tokens without their secrets.
       parameters:
         - $ref: "#/components/parameters/pageSize"
         - $ref: "#/components/parameters/pageToken"
         - name: prefix
           in: query
-          description: Only tokens whose names begin so.
+          description: Return only tokens whose names start with this prefix.
           schema: { type: string }
           example: ci-
       responses:
         "200":
-          description: A page of tokens, in name order.
+          description: A page of tokens, sorted by name.
           content:
             application/json:
               schema:
@@ -1799,15 +1953,20 @@ paths:
       operationId: ensureToken
       security: [{ token: [admin] }]
       tags: [tokens]
-      summary: Makes a token, or makes sure that it is so already.
+      summary: Create a token
       description: |
-        The answer to the request that makes it is the only one with its `secret`. If it exists, the fields
-        given are compared, as with streams. Until the first token is made nobody is asked who they are; from
-        then on everybody is. So the first one has the scope `admin`.
+        Creates an API token if it does not exist. The `secret` is returned only in the 201 response, so store it then.
+
+        Creating the first token turns on authentication for all clients. The first token must therefore have the scope
+        `admin`.
+
+        This operation is idempotent. If the token already exists, the server compares the fields in the request with
+        the current settings and changes nothing. It returns 200 if they match, or 409 `exists_differently` with the
+        names of the fields that differ.
       parameters:
         - name: If-None-Match
           in: header
-          description: "`*`: create only."
+          description: Set to `*` to fail with 412 `already_exists` if the resource already exists.
           schema: { type: string, pattern: "^[*]$" }
       requestBody:
         required: false
@@ -1819,17 +1978,17 @@ paths:
                 limits: { requests_per_second: 100, bytes_per_second: "1MiB" } }
       responses:
         "200":
-          description: It exists and is so.
+          description: The token already exists with the requested settings.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Token" }
         "201":
-          description: It was made.
+          description: The token was created.
           headers:
             ETag: { $ref: "#/components/headers/ETag" }
             Location:
-              description: The token's path.
+              description: The path of the token.
               schema: { type: string }
           content:
             application/json:
@@ -1843,7 +2002,8 @@ paths:
       operationId: getToken
       security: [{ token: [admin] }]
       tags: [tokens]
-      summary: Shows the token, without its secrets.
+      summary: Get a token
+      description: Returns the token without its secrets.
       responses:
         "200":
           description: The token.
@@ -1858,8 +2018,10 @@ paths:
       operationId: changeToken
       security: [{ token: [admin] }]
       tags: [tokens]
-      summary: Changes what the token may do, by a JSON merge patch (RFC 7396).
-      description: Its secrets stay. It counts within a second, at every node and for open streams too.
+      summary: Update a token
+      description: |
+        Applies a JSON merge patch (RFC 7396) to the settings of the token. Its secrets do not change. The update takes
+        effect on every node within one second, and also applies to streaming responses that are already open.
       parameters:
         - $ref: "#/components/parameters/ifMatchToken"
       requestBody:
@@ -1873,7 +2035,7 @@ paths:
             example: { expires_at: null }
       responses:
         "200":
-          description: The token as it is now.
+          description: The updated token.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -1888,19 +2050,20 @@ paths:
       operationId: deleteToken
       security: [{ token: [admin] }]
       tags: [tokens]
-      summary: Revokes the token.
+      summary: Revoke a token
       description: |
-        Within a second it is refused at every node, and what was opened with it ends. The last token with the
-        scope `admin` stays (409 `last_admin`) unless `force=true` says otherwise. Once there is no token at
-        all, a server that only its own machine reaches asks nobody who they are any more.
+        Deletes the token. Within one second, every node rejects the token and ends the streaming requests that use it.
+
+        Revoking the last token with the scope `admin` returns 409 `last_admin` unless you set `force=true`. If no
+        tokens remain, a server that is reachable only from its own machine stops requiring authentication.
       parameters:
         - $ref: "#/components/parameters/ifMatchToken"
         - name: force
           in: query
-          description: Revoke it even if nobody is left who may make others.
+          description: Revoke the token even if it is the last one with the scope `admin`.
           schema: { type: boolean, default: false }
       responses:
-        "204": { description: It is gone. }
+        "204": { description: The token was revoked. }
         "400": { $ref: "#/components/responses/Problem" }
         "404": { $ref: "#/components/responses/Problem" }
         "409": { $ref: "#/components/responses/Problem" }
@@ -1914,7 +2077,9 @@ paths:
       operationId: rotateToken
       security: [{ token: [admin] }]
       tags: [tokens]
-      summary: Gives the token a new secret; for a while the old one holds, too.
+      summary: Rotate a token secret
+      description: |
+        Generates a new secret for the token. The previous secret stays valid for the period in `expire_after`.
       parameters:
         - $ref: "#/components/parameters/ifMatchToken"
       requestBody:
@@ -1926,12 +2091,12 @@ paths:
               additionalProperties: false
               properties:
                 expire_after:
-                  description: How long the old one goes on, at most 365d; without it 24h.
+                  description: How long the previous secret stays valid. The default is 24h, and the maximum is 365d.
                   $ref: "#/components/schemas/DurationOrZero"
             example: { expire_after: 1h }
       responses:
         "200":
-          description: The token with its new secret; no later answer shows it.
+          description: The token with its new secret. Later responses do not include the secret.
           headers: { ETag: { $ref: "#/components/headers/ETag" } }
           content:
             application/json:
@@ -1947,11 +2112,16 @@ paths:
       operationId: makeTicket
       security: [{ token: ["streams:read"] }]
       tags: [tokens]
-      summary: Lets a page's EventSource, which cannot send headers, read one stream.
+      summary: Create a ticket
       description: |
-        A service asks for it with its own token, and gives the `url` to its page. It opens one connection; after that it
-        is good for a day with a `Last-Event-ID` that came under it, which browsers send when they come back. It ends
-        with the token that it was made with. Pages of another origin need that in `cors-origins`.
+        Creates a short-lived ticket that lets a browser read one stream with `EventSource`, which cannot send an
+        `Authorization` header. Your backend requests the ticket with its own token and passes the returned `url` to the
+        web page.
+
+        A ticket opens one connection. After that, it is valid for one day, but only for reconnecting with a
+        `Last-Event-ID` that was received with the same ticket. Browsers send that header automatically. The ticket
+        becomes invalid when the token that created it expires or is revoked. If the page has a different origin, add
+        that origin to `--cors-origins`.
       requestBody:
         required: true
         content:
@@ -1962,11 +2132,11 @@ paths:
               additionalProperties: false
               properties:
                 path:
-                  description: Of the records to read, of a stream or one shard, without a query.
+                  description: The records path of the stream or shard to read, without a query string.
                   type: string
                   pattern: "^/v1/streams/([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)(/shards/[0-9]+)?/records$"
                 ttl:
-                  description: Until when it must be used, 1s to 10m; without it 60s.
+                  description: The time within which the ticket must first be used, from 1s to 10m. The default is 60s.
                   $ref: "#/components/schemas/Duration"
             example: { path: /v1/streams/orders/records, ttl: 60s }
       responses:
@@ -1980,7 +2150,7 @@ paths:
                 additionalProperties: false
                 properties:
                   ticket: { type: string }
-                  url: { description: The path with the ticket; a query may go on behind it with `&`., type: string }
+                  url: { description: The path with the ticket as a query parameter. You can append more parameters with `&`., type: string }
                   expires_at: { $ref: "#/components/schemas/Time" }
         "400": { $ref: "#/components/responses/Problem" }
         "415": { $ref: "#/components/responses/Problem" }
@@ -1991,25 +2161,26 @@ paths:
       operationId: signIn
       security: [{ token: [] }]
       tags: [tokens]
-      summary: Signs a browser in to the console.
+      summary: Sign in to the console
       description: |
-        From then on a cookie stands for the token, for twelve hours at most. It counts for requests of this very origin
-        only, where browsers say so (`Sec-Fetch-Site`): over TLS, and on localhost.
+        Sets a session cookie that authenticates the browser in place of the token for up to twelve hours. The server
+        accepts the cookie only on requests that the browser marks as same-origin with `Sec-Fetch-Site`. Browsers send
+        that header only over TLS and to localhost.
       responses:
         "204":
-          description: The cookie is set.
+          description: The session cookie was set.
           headers: &session
-            Set-Cookie: { description: The session., schema: { type: string } }
+            Set-Cookie: { description: The session cookie., schema: { type: string } }
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
     delete:
       operationId: signOut
       security: []
       tags: [tokens]
-      summary: Signs the browser out of the console.
+      summary: Sign out of the console
       responses:
         "204":
-          description: The cookie is gone.
+          description: The session cookie was cleared.
           headers: *session
         "400": { $ref: "#/components/responses/Problem" }
         default: { $ref: "#/components/responses/Problem" }
@@ -2019,10 +2190,11 @@ paths:
       operationId: livez
       security: []
       tags: [operation]
-      summary: Whether the process runs.
+      summary: Check liveness
+      description: Health check that reports whether the server process is running.
       responses:
         "200":
-          description: Yes.
+          description: The server is running.
           content:
             application/json:
               schema:
@@ -2038,10 +2210,11 @@ paths:
       operationId: readyz
       security: []
       tags: [operation]
-      summary: Whether an append can be taken now.
+      summary: Check readiness
+      description: Health check that reports whether the server can accept appends.
       responses:
         "200":
-          description: Yes.
+          description: The server is ready.
           content:
             application/json:
               schema:
@@ -2052,14 +2225,14 @@ paths:
                   status: { const: ok }
                   warnings:
                     description: |
-                      What somebody should see to before it keeps appends from being taken, such as checkpoints that go on
-                      failing; for people. Only there if there is something.
+                      Human-readable descriptions of conditions that an operator should fix before they block appends,
+                      such as checkpoints that keep failing. Omitted if there are none.
                     type: array
                     minItems: 1
                     items: { type: string }
         "400": { $ref: "#/components/responses/Problem" }
         "503":
-          description: No; `detail` gives the reason (`not_ready`).
+          description: The server is not ready (`not_ready`). `detail` gives the reason.
           content:
             application/problem+json:
               schema: { $ref: "#/components/schemas/Problem" }
@@ -2070,10 +2243,10 @@ paths:
       operationId: metrics
       security: [{ token: [metrics:read] }]
       tags: [operation]
-      summary: Counters and gauges for Prometheus.
+      summary: Get Prometheus metrics
       responses:
         "200":
-          description: Text exposition format 0.0.4.
+          description: Metrics in the Prometheus text exposition format, version 0.0.4.
           content:
             text/plain:
               schema: { type: string }
@@ -2085,20 +2258,23 @@ paths:
       operationId: takeBackup
       security: [{ token: [admin] }]
       tags: [operation]
-      summary: Take a backup of the whole server.
+      summary: Download a backup
       description: |
-        A `tar` archive of the server at one moment, while it goes on: every record that was acknowledged before the
-        request is in it, with streams, subscriptions and what they have settled, connectors and tokens. `tar x` makes a
-        data directory of it, `millrace restore` does so with checks. It holds secrets: keep it like a key.
+        Returns a point-in-time backup of the entire server as a `tar` archive. The server keeps handling requests
+        during the backup. The archive contains every record that was acknowledged before the request, and all streams,
+        subscriptions (with their progress), connectors and tokens. It includes secrets, so store it securely.
 
-        An answer that breaks off is no backup. One is taken at a time. A node of a cluster keeps no records, and
-        answers `kept_elsewhere`.
+        To restore, run `millrace restore`, which checks the archive. Extracting the archive with `tar x` also produces
+        a data directory, but without those checks. An interrupted download is not a valid backup.
+
+        Only one backup can run at a time. A cluster node returns 409 `kept_elsewhere`, because a cluster stores its
+        records in NATS.
       responses:
         "200":
-          description: The archive.
+          description: The backup archive.
           headers:
             Content-Disposition:
-              description: A name with the time.
+              description: A file name that includes the time of the backup.
               schema: { type: string }
           content:
             application/x-tar:
@@ -2112,10 +2288,10 @@ paths:
       operationId: openapi
       security: []
       tags: [operation]
-      summary: This document.
+      summary: Get the OpenAPI document
       responses:
         "200":
-          description: OpenAPI 3.1, in YAML.
+          description: This OpenAPI 3.1 document, in YAML.
           content:
             application/yaml:
               schema: { type: object }
@@ -2127,10 +2303,11 @@ paths:
       operationId: docs
       security: []
       tags: [operation]
-      summary: This document as a page for people.
+      summary: View the API reference
+      description: Returns this document as an HTML page.
       responses:
         "200": &html
-          description: The page.
+          description: An HTML page.
           content:
             text/html:
               schema: { type: string }
@@ -2142,7 +2319,8 @@ paths:
       operationId: home
       security: []
       tags: [operation]
-      summary: The console's page, for whoever opens the server's address in a browser.
+      summary: View the home page
+      description: Returns the console, so that opening the server's address in a browser shows it.
       responses:
         "200": *html
         "400": { $ref: "#/components/responses/Problem" }
@@ -2153,8 +2331,10 @@ paths:
       operationId: console
       security: []
       tags: [operation]
-      summary: A page that shows a stream live in a browser.
-      description: A query is the page's own affair.
+      summary: View the console
+      description: |
+        Returns a page that shows the records of a stream live. The server ignores the query string, which only the
+        page's script reads.
       responses:
         "200": *html
         "400": { $ref: "#/components/responses/Problem" }
@@ -2165,7 +2345,8 @@ paths:
       operationId: tailPage
       security: []
       tags: [operation]
-      summary: The same page, under its file's name.
+      summary: View the console by file name
+      description: Returns the same page as `/console`.
       responses:
         "200": *html
         "400": { $ref: "#/components/responses/Problem" }
@@ -2177,278 +2358,304 @@ components:
       type: http
       scheme: bearer
       description: |
-        A token of `/v1/tokens`, needed once there is one; or a JWT that somebody has signed whom the operator trusts.
-        Beside an operation stands the scope that it takes; one of several is enough, and `admin` covers all. Where the
-        path names a stream or a subscription the scope does, too: `streams:read:orders`, or `streams:read:orders.*` for
-        all whose names begin so.
+        A token created with `/v1/tokens`, or a JWT from an issuer that the server is configured to trust.
+        Authentication is required once a token exists.
+
+        Each operation lists the scope that it requires. If it lists several scopes, any one of them is sufficient, and
+        `admin` includes all of them. Scopes for streams and subscriptions also name the resource: `streams:read:orders`
+        applies to one stream, and `streams:read:orders.*` applies to all streams whose names start with `orders.`.
   parameters:
     token:
       name: token
       in: path
       required: true
-      description: A token's name.
+      description: The name of the token.
       schema: { $ref: "#/components/schemas/Name" }
       example: ci
     ifMatchToken:
       name: If-Match
       in: header
-      description: The ETag that the token must still have, else 412 `revision_mismatch`.
+      description: |
+        Apply the request only if the token has this ETag. Otherwise the server returns 412 `revision_mismatch`.
       schema: { type: string }
     stream:
       name: stream
       in: path
       required: true
-      description: A stream's name.
+      description: The name of the stream.
       schema: { $ref: "#/components/schemas/StreamName" }
       example: orders
     subscription:
       name: subscription
       in: path
       required: true
-      description: A subscription's name.
+      description: The name of the subscription.
       schema: { $ref: "#/components/schemas/Name" }
       example: billing
     connector:
       name: connector
       in: path
       required: true
-      description: A connector's name.
+      description: The name of the connector.
       schema: { $ref: "#/components/schemas/Name" }
       example: items
     node:
       name: node
       in: path
       required: true
-      description: A node's name.
+      description: The name of the node.
       schema: { $ref: "#/components/schemas/Name" }
       example: n1
     connectorType:
       name: type
       in: path
       required: true
-      description: A connector type's name.
+      description: The name of the connector type.
       schema: { $ref: "#/components/schemas/Name" }
       example: source-faker
     ifMatchConnector:
       name: If-Match
       in: header
-      description: "Only if the connector's ETag is still this; else 412 `revision_mismatch`."
+      description: |
+        Apply the request only if the connector has this ETag. Otherwise the server returns 412 `revision_mismatch`.
       schema: { type: string }
     shard:
       name: shard
       in: path
       required: true
-      description: A shard's index, from 0.
+      description: The index of the shard, starting at 0.
       schema: { type: integer, minimum: 0, maximum: 1023 }
       example: 0
     pageSize:
       name: page_size
       in: query
+      description: The maximum number of items per page.
       schema: { type: integer, minimum: 1, maximum: 1000, default: 100 }
     pageToken:
       name: page_token
       in: query
-      description: The `next_page_token` of the page before; damaged, it is 400 `bad_page_token`.
+      description: The `next_page_token` from the previous page. An invalid token returns 400 `bad_page_token`.
       schema: { type: string }
     ifNoneMatch:
       name: If-None-Match
       in: header
-      description: ETags; 304 if one of them is the current one.
+      description: One or more ETags. The server returns 304 if any of them matches the current ETag.
       schema: { type: string }
     ifMatchStream:
       name: If-Match
       in: header
-      description: The ETag that the stream must still have, else 412 `revision_mismatch`.
+      description: |
+        Apply the request only if the stream has this ETag. Otherwise the server returns 412 `revision_mismatch`.
       schema: { type: string }
     ifMatchSubscription:
       name: If-Match
       in: header
-      description: The ETag that the subscription must still have, else 412 `revision_mismatch`.
+      description: |
+        Apply the request only if the subscription has this ETag. Otherwise the server returns 412 `revision_mismatch`.
       schema: { type: string }
     ifMatchTail:
       name: If-Match
       in: header
-      description: The tail, in quotes, that the shard must be at, else 412 `tail_moved` with `tail`.
+      description: |
+        The expected tail of the shard (the offset of the next record), in double quotes. If the tail is different, the
+        server returns 412 `tail_moved` with the current `tail`.
       schema: { type: string, pattern: '^"(0|[1-9][0-9]{0,18})"$' }
       example: '"1044"'
     keyPointer:
       name: key_pointer
       in: query
       description: |
-        With JSON and NDJSON: the JSON pointer (RFC 6901) of each record's key within its value. A
-        string's text is the key, or a number, `true` or `false` as it is written. A record without
-        one is 400 `key_not_found`, and nothing is appended.
+        For JSON and NDJSON bodies, a JSON pointer (RFC 6901) to the field of each value to use as the record key. If
+        the field is a string, its content is the key. If it is a number, `true` or `false`, its literal text is the
+        key. If any record has no such field, the server returns 400 `key_not_found` and appends nothing.
       schema: { type: string, pattern: "^(/([^/~]|~[01])*)*$" }
       example: /user/id
     stream_:
       name: stream
       in: query
       description: |
-        Lines are appended while they arrive, and their number and size have no limit (see `uploadToStream`). `PUT` always
-        does so, `POST` if this is `true`.
+        Set to `true` to append lines as they arrive, with no limit on the number of lines or the size of the body.
+        `PUT` always works this way. See [Upload lines as records](#/paths/~1v1~1streams~1{stream}~1records/put).
       schema: { type: boolean }
     split:
       name: split
       in: query
-      description: With a JSON array, each of its elements is a record.
+      description: If the body is a JSON array, append each element as a separate record.
       schema: { type: boolean, default: false }
     from:
       name: from
       in: query
       description: |
-        `earliest`, `tail`, `@TIME`, or `-100` for the last hundred of each shard; for one shard also an offset. An
-        offset below `earliest` is 410 `trimmed`, one above the tail 416 `beyond_tail`.
+        The position at which to start: `earliest`, `tail` (new records only), a time (`@TIME`), or a negative count
+        such as `-100` for the last 100 records of each shard. When you read a single shard, you can also specify an
+        offset. An offset below `earliest` returns 410 `trimmed`, and an offset beyond the tail returns 416
+        `beyond_tail`.
       schema: { type: string, default: earliest }
     cursor:
       name: cursor
       in: query
       description: |
-        Where an earlier answer stopped. Damaged, it is 400 `bad_cursor`; of a stream since deleted and
-        made again, 410 `stream_replaced`.
+        The cursor from an earlier response, to continue where that response ended. An invalid cursor returns 400
+        `bad_cursor`. If the stream has since been deleted and recreated, the server returns 410 `stream_replaced`.
       schema: { type: string }
     limit:
       name: limit
       in: query
       description: |
-        Records in the answer; a live one ends after so many. A page of JSON holds 1000 and 1 MiB unless
-        told. NDJSON and octet-stream go on to the tail in one answer, unless `limit`, `max_bytes` or
-        `wait` makes a page of them, with the same two bounds.
+        The maximum number of records to return. A live response ends after this many records.
+
+        By default, a JSON page holds at most 1,000 records and 1 MiB. NDJSON and octet-stream responses contain all
+        records up to the tail, unless you set `limit`, `max_bytes` or `wait`. They then return one page, with the same
+        defaults as JSON.
       schema: { type: integer, minimum: 1, maximum: 10000 }
     maxBytes:
       name: max_bytes
       in: query
       description: |
-        About how large a page may become (see `limit`); at least one record is given. Not with live
-        answers.
+        The approximate maximum size of a page in bytes (see `limit`). A page includes the first record even if that
+        record is larger. Cannot be used with live reads.
       schema: { type: integer, minimum: 1, maximum: 16777216 }
     wait:
       name: wait
       in: query
       description: |
-        Hold the answer for so long, at most 60s, while there is nothing. Not with live answers, which
-        wait for ever.
+        How long to wait for records if none are available (long polling), at most 60s. Cannot be used with live reads,
+        which wait indefinitely.
       schema: { type: string, pattern: "^[0-9]{1,9}(ms|s|m)$" }
     key:
       name: key
       in: query
-      description: Only records with this key.
+      description: Return only records with this key.
       schema: { type: string }
     until:
       name: until
       in: query
-      description: Stop before this `@TIME`, or for one shard this offset.
+      description: Stop before this time (`@TIME`). When you read a single shard, you can also specify an offset.
       schema: { type: string }
     incarnation:
       name: incarnation
       in: query
       description: |
-        The stream's incarnation: 410 `stream_replaced` if it is another now, and a page below the tail
-        may then be cached for ever.
+        The expected incarnation of the stream. If the stream has a different incarnation, the server returns 410
+        `stream_replaced`. With this parameter, a page that ends before the tail can be cached indefinitely.
       schema: { $ref: "#/components/schemas/UInt64" }
     live:
       name: live
       in: query
-      description: Go on without end, as server-sent events or NDJSON.
+      description: Keep the response open and deliver new records as server-sent events or NDJSON.
       schema: { enum: [sse, ndjson] }
     event:
       name: event
       in: query
-      description: "Server-sent events: the name of the events that carry records."
+      description: For server-sent events, the name of the events that contain records.
       schema: { enum: [record, message], default: record }
     batch:
       name: batch
       in: query
-      description: "Server-sent events: several records in one event, as an array."
+      description: For server-sent events, send arrays of records in `batch` events instead of one event per record.
       schema: { type: boolean, default: false }
     lastEventID:
       name: Last-Event-ID
       in: header
-      description: The cursor of the last event seen, as browsers send it.
+      description: The ID (a cursor) of the last event that the client received. Browsers send it when they reconnect.
       schema: { type: string }
     lastEventIDInQuery:
       name: lastEventId
       in: query
-      description: The same, from replacements of `EventSource` that cannot set headers.
+      description: An alternative to the `Last-Event-ID` header, for `EventSource` polyfills that cannot set headers.
       schema: { type: string }
     ticket:
       name: ticket
       in: query
-      description: Of `POST /v1/tickets`, in place of a token.
+      description: A ticket from `POST /v1/tickets`, used instead of a token.
       schema: { type: string }
     recordKey:
       name: Record-Key
       in: header
-      description: The key of a single record.
+      description: The key of the record, if the request contains a single record.
       schema: { type: string }
       example: u1
     recordHeader:
       name: Record-Header-NAME
       in: header
       description: |
-        With a single record: its header `NAME`, in lower case. There may be several, each of another
-        name. The request's own `traceparent` (W3C Trace Context) becomes the record's unless it brings
-        one, and webhooks pass it on.
+        Sets the record header `NAME`, if the request contains a single record. The name is stored in lower case. You
+        can send several of these headers with different names.
+
+        The `traceparent` header of the request (W3C Trace Context) is copied to the record unless the record has its
+        own. Webhooks forward it.
       schema: { type: string }
     producerID:
       name: Producer-Id
       in: header
       description: |
-        Who appends, for exactly once; comes with `Producer-Epoch` and `Producer-Seq`. Each shard
-        remembers a producer's epoch and its last five sequences with a digest of the request: body,
-        content type, key and headers. Up to five requests may be under way at once, in any order: one
-        that comes before others waits a moment for them, and is then 409 `sequence_gap` with
-        `expected_seq`, to be sent again. The same again answers with the first offsets and
-        `"duplicate":true`; the same sequence with another request is 422 `sequence_reused`; one too old to be told apart is 409 `sequence_too_old`; a lower
-        epoch is 403 `stale_producer`.
+        Identifies an idempotent producer, so that the server can deduplicate retries and append each request exactly
+        once. Send it together with `Producer-Epoch` and `Producer-Seq`. Each shard stores the epoch of the producer and
+        its last five sequence numbers, each with a digest of the request (body, content type, key and headers). Up to
+        five requests can be in flight at once, and they can arrive in any order.
+
+        - A retry of an appended request returns the original offsets and `"duplicate":true`.
+        - A request that arrives early waits briefly for the requests before it. If they do not arrive, it returns 409
+          `sequence_gap` with `expected_seq`, and you should retry it.
+        - A different request with the same sequence number returns 422 `sequence_reused`.
+        - A sequence number that is too old to deduplicate returns 409 `sequence_too_old`.
+        - A lower epoch returns 403 `stale_producer`.
       schema: { type: string, minLength: 1, maxLength: 255 }
     producerEpoch:
       name: Producer-Epoch
       in: header
-      description: The producer's term; the highest seen wins.
+      description: The epoch of the producer. A higher epoch fences (rejects) later requests that have a lower one.
       schema: { $ref: "#/components/schemas/UInt64" }
     producerSeq:
       name: Producer-Seq
       in: header
-      description: The number of this request within the epoch.
+      description: The sequence number of this request within the epoch.
       schema: { $ref: "#/components/schemas/UInt64" }
     idempotencyKey:
       name: Idempotency-Key
       in: header
       description: |
-        One key stands for one request of the stream, whichever of its shards the records go to. The
-        same request within ten minutes is not appended again: it answers with the first offsets and
-        `"duplicate":true`. With another body, content type, record key, header, `key_pointer` or
-        shard it is 422 `idempotency_mismatch`, while the first is in progress 409
-        `idempotency_in_progress`, and 429 `idempotency_full` when the shard holds too many keys. A
-        request that was refused with `applied: no` leaves its key free. It survives kill -9.
-        With `stream=true` the same upload may be sent again for a day, and only what is missing is appended.
+        Deduplicates retries of this request for ten minutes. A key identifies one request to the stream, regardless of
+        which shards receive the records. Keys survive a server crash, including `kill -9`.
+
+        - A retry is not appended again. It returns the original offsets and `"duplicate":true`.
+        - Reusing the key with a different body, content type, record key, record header, `key_pointer` or shard returns
+          422 `idempotency_mismatch`.
+        - A retry while the first request is still in progress returns 409 `idempotency_in_progress`.
+        - If the shard has reached its limit on keys, the server returns 429 `idempotency_full`.
+        - If a request is rejected with `applied: no`, its key can be used again.
+
+        For an upload (`PUT`, or `POST` with `stream=true`), you can resend the same body for one day, and the server
+        appends only the missing lines.
       schema: { type: string, minLength: 1, maxLength: 255 }
     contentEncoding:
       name: Content-Encoding
       in: header
-      description: "`gzip`: limits hold for the inflated body."
+      description: Set to `gzip` if the body is compressed. Size limits apply to the decompressed body.
       schema: { enum: [gzip, x-gzip, identity, ""] }
 
   headers:
     ETag:
-      description: Changes with every change.
+      description: The version of the resource's settings. It changes whenever they are updated.
       schema: { type: string }
 
   responses:
     Problem:
-      description: What went wrong, as RFC 9457 has it.
+      description: An error, in the problem details format of RFC 9457.
       headers:
         Retry-After:
-          description: "With 429, 503 and 507: seconds after which to come back."
+          description: The number of seconds to wait before retrying. Sent with 429, 503 and 507.
           schema: { type: integer }
         RateLimit-Policy:
-          description: "The limits of whoever sent it, also on other answers: `\"requests\";q=100;w=1`."
+          description: |
+            The limits that apply to the caller, for example `"requests";q=100;w=1`. Also sent with successful
+            responses.
           schema: { type: string }
         RateLimit:
-          description: "What is left of them: `\"requests\";r=99;t=1`."
+          description: The remaining quota for each limit, for example `"requests";r=99;t=1`.
           schema: { type: string }
         Allow:
-          description: "With 405: the methods that the path takes."
+          description: The methods that the path supports. Sent with 405.
           schema: { type: string }
       content:
         application/problem+json:
@@ -2459,96 +2666,106 @@ components:
       type: string
       pattern: "^[A-Za-z0-9][A-Za-z0-9._~-]{0,254}$"
     StreamName:
-      description: "`_audit` is the server's own: it can be neither made nor appended to."
+      description: |
+        The name of a stream. `_audit` is reserved for the audit log, and clients cannot create it or append to it.
       type: string
       pattern: "^([A-Za-z0-9][A-Za-z0-9._~-]{0,254}|_audit)$"
     UInt64:
-      description: A 64-bit number in decimal.
+      description: An unsigned 64-bit integer as a decimal string.
       type: string
       pattern: "^(0|[1-9][0-9]{0,19})$"
       examples: ["1044"]
     Offset:
-      description: A record's place in its shard.
+      description: The position of a record in its shard.
       type: string
       pattern: "^(0|[1-9][0-9]{0,18})$"
       examples: ["1044"]
     Time:
-      description: RFC 3339 in UTC with milliseconds.
+      description: An RFC 3339 timestamp in UTC with milliseconds.
       type: string
       format: date-time
       examples: ["2026-01-01T00:00:00.000Z"]
     AtTime:
-      description: "`@` and a time."
+      description: An RFC 3339 timestamp with the prefix `@`.
       type: string
       pattern: "^@[0-9]{4}-(0[1-9]|1[0-2])-(0[1-9]|[12][0-9]|3[01])T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\\.[0-9]{1,3})?Z$"
       examples: ["@2026-01-01T00:00:00Z"]
     Duration:
-      description: A whole number and a unit.
+      description: A positive integer followed by a unit (`ms`, `s`, `m`, `h` or `d`).
       type: string
       pattern: "^[1-9][0-9]{0,9}(ms|s|m|h|d)$"
       examples: ["7d"]
     DurationOrZero:
-      description: A whole number and a unit.
+      description: A non-negative integer followed by a unit (`ms`, `s`, `m`, `h` or `d`).
       type: string
       pattern: "^(0|[1-9][0-9]{0,9})(ms|s|m|h|d)$"
       examples: [0s]
     NextPageToken:
-      description: The next page's `page_token`; empty on the last page.
+      description: Pass this value as `page_token` to get the next page. It is empty on the last page.
       type: string
     Retention:
-      description: How long records are kept; whichever ends first.
+      description: The retention policy. The oldest records are deleted when either limit is reached.
       type: object
       additionalProperties: false
       properties:
         age:
-          description: 7d unless told; null keeps for ever.
+          description: The maximum age of a record. The default is 7d. Null means no age limit.
           anyOf:
             - { $ref: "#/components/schemas/Duration" }
             - { type: "null" }
         bytes:
-          description: Of the whole stream, shared by its shards; null, the default, is no limit.
+          description: The maximum size of the stream, divided among its shards. Null (the default) means no size limit.
           anyOf:
             - { type: string, pattern: "^([1-9][0-9]{0,17}|[1-8][0-9]{18}|[1-9][0-9]{0,8}(KiB|MiB|GiB))$" }
             - { type: "null" }
     CountLimit:
-      description: null, the default, is no limit.
+      description: Null (the default) means no limit.
       anyOf: [{ type: integer, minimum: 1, maximum: 1000000000 }, { type: "null" }]
     BytesLimit:
-      description: null, the default, is no limit.
+      description: Null (the default) means no limit.
       anyOf:
         - { type: string, pattern: "^([1-9][0-9]{0,17}|[1-8][0-9]{18}|[1-9][0-9]{0,8}(KiB|MiB|GiB))$" }
         - { type: "null" }
     TokenLimits:
       description: |
-        What its holder may use. Rates and live connections count at each node by itself, with tickets and the console's
-        session made from the token; nobody else's requests are any the slower for them.
+        Rate limits and quotas for a token. Each node enforces the rates and the connection limit separately. Requests
+        that use the token's tickets or console session count toward its limits. Throttling one token does not slow down
+        other clients.
       type: object
       additionalProperties: false
       properties:
         requests_per_second:
-          description: As many may come at once after a quiet second. Refused ones do not count.
+          description: |
+            The maximum request rate. After one idle second, a client can send this many requests in a burst. Requests
+            that a limit rejects do not count.
           $ref: "#/components/schemas/CountLimit"
         bytes_per_second:
           description: |
-            Of the bodies that it sends, and as many of those that it gets. A body or answer larger than that is taken, and
-            the next ones wait for it; live answers come at this pace.
+            The maximum data rate, applied separately to request bodies and response bodies. A single body can exceed
+            this value, but later requests must then wait until the average is within the limit. Live responses are throttled to
+            this rate.
           $ref: "#/components/schemas/BytesLimit"
         live_connections:
-          description: Event streams, live lines, and reads and pulls that wait.
+          description: |
+            The maximum number of concurrent event streams, live NDJSON responses, and long-polling reads and pulls.
           $ref: "#/components/schemas/CountLimit"
         streams:
-          description: It makes none while it may manage so many, whoever made them.
+          description: |
+            The token cannot create a stream if this many streams that it can manage already exist, regardless of who
+            created them.
           $ref: "#/components/schemas/CountLimit"
         stored_bytes:
           description: |
-            What the streams that it may append to hold together, whoever filled them. Looked at once a second, in a cluster
-            every ten.
+            The maximum total size of the streams that the token can append to, regardless of who wrote the records.
+            Usage is checked once per second, or every ten seconds in a cluster.
           $ref: "#/components/schemas/BytesLimit"
       examples:
         - { requests_per_second: 100, bytes_per_second: "1048576", live_connections: 10, streams: 20,
             stored_bytes: "10737418240" }
     StreamLimits:
-      description: Of appends over HTTP, whoever sends them. Rates count at each node by itself.
+      description: |
+        Rate limits and a quota for appends to the stream over HTTP, from all clients combined. Each node enforces the
+        rates separately.
       type: object
       additionalProperties: false
       properties:
@@ -2556,8 +2773,9 @@ components:
         bytes_per_second: { $ref: "#/components/schemas/BytesLimit" }
         stored_bytes:
           description: |
-            Of all its shards. What would pass it is refused, where `retention.bytes` drops the oldest records. In a cluster
-            the numbers may be a second old.
+            The maximum total size of all shards. An append that would exceed this quota is rejected, whereas
+            `retention.bytes` deletes the oldest records. In a cluster, the measured size can be up to one second out of
+            date.
           $ref: "#/components/schemas/BytesLimit"
     LabelName:
       type: string
@@ -2566,7 +2784,12 @@ components:
       type: object
       additionalProperties: false
       properties:
-        shards: { type: integer, minimum: 1, maximum: 1024, default: 1 }
+        shards:
+          description: The number of shards (partitions). It cannot be changed later.
+          type: integer
+          minimum: 1
+          maximum: 1024
+          default: 1
         retention: { $ref: "#/components/schemas/Retention" }
         limits: { $ref: "#/components/schemas/StreamLimits" }
         labels: &labels
@@ -2605,7 +2828,7 @@ components:
       properties:
         scopes: { $ref: "#/components/schemas/Scopes" }
         expires_at: &tokenEnd
-          description: From then on it is refused; null or absent is never.
+          description: The time at which the credential expires. If null or omitted, it never expires.
           anyOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         labels: *labels
         limits: { $ref: "#/components/schemas/TokenLimits" }
@@ -2627,11 +2850,11 @@ components:
         expires_at: *tokenEnd
         labels: { type: object, additionalProperties: { type: string } }
         limits:
-          description: If it has any.
+          description: Present only if the token has limits.
           $ref: "#/components/schemas/TokenLimits"
         created_at: { $ref: "#/components/schemas/Time" }
         secrets:
-          description: Those that hold, the newest first.
+          description: The timestamps of the secrets that are currently valid, newest first.
           type: array
           items:
             type: object
@@ -2641,7 +2864,9 @@ components:
               created_at: { $ref: "#/components/schemas/Time" }
               expires_at: *tokenEnd
         secret:
-          description: Of the token that this request made, or gave a new one. Only its hash is kept.
+          description: |
+            The secret to send as the bearer token. It is returned only when the token is created or rotated, because
+            the server stores only its hash.
           type: string
           pattern: "^mr_[0-9a-z]{47}$"
     Stream:
@@ -2651,7 +2876,7 @@ components:
       properties:
         name: { $ref: "#/components/schemas/StreamName" }
         incarnation:
-          description: Differs from every other stream that had or will have this name.
+          description: Distinguishes this stream from any earlier or later stream with the same name.
           $ref: "#/components/schemas/UInt64"
         shards: { type: integer, minimum: 1, maximum: 1024 }
         retention:
@@ -2661,7 +2886,7 @@ components:
           type: object
           additionalProperties: { type: string }
         limits:
-          description: If it has any.
+          description: Present only if the stream has limits.
           $ref: "#/components/schemas/StreamLimits"
         created_at: { $ref: "#/components/schemas/Time" }
       examples:
@@ -2674,25 +2899,25 @@ components:
       properties:
         shard: { type: integer, minimum: 0 }
         key_range:
-          description: The lowest and the highest key hash that belong here, in hexadecimal.
+          description: The lowest and highest key hash that map to this shard, in hexadecimal.
           type: array
           minItems: 2
           maxItems: 2
           items: { type: string, pattern: "^[0-9a-f]{16}$" }
         earliest:
-          description: The first record kept.
+          description: The offset of the oldest retained record.
           $ref: "#/components/schemas/Offset"
         tail:
-          description: The next record's offset.
+          description: The offset that the next appended record will get.
           $ref: "#/components/schemas/Offset"
         bytes:
-          description: Of its records as stored.
+          description: The stored size of the records in the shard.
           $ref: "#/components/schemas/UInt64"
         owner:
-          description: The node that writes it; null while there is none.
+          description: The node that writes to the shard, or null if the shard currently has no owner.
           type: [string, "null"]
         epoch:
-          description: The owner's term.
+          description: The ownership epoch, which increases when a new owner takes over the shard.
           $ref: "#/components/schemas/UInt64"
       examples:
         - { shard: 0, key_range: ["0000000000000000", "3fffffffffffffff"], earliest: "120",
@@ -2705,7 +2930,9 @@ components:
         shard: { type: integer, minimum: 0 }
         earliest: { $ref: "#/components/schemas/Offset" }
     DeadLetter:
-      description: The stream that takes what could not be delivered; null, the default, drops it.
+      description: |
+        The dead-letter stream, which receives records that could not be delivered. If null (the default), those records
+        are discarded.
       anyOf:
         - type: object
           required: [stream]
@@ -2714,57 +2941,65 @@ components:
             stream: { $ref: "#/components/schemas/Name" }
         - { type: "null" }
     Secret:
-      description: A key of Standard Webhooks, of 24 to 64 bytes.
+      description: |
+        A signing secret in the Standard Webhooks format, which is `whsec_` followed by 24 to 64 bytes in base64.
       type: string
       pattern: "^whsec_[A-Za-z0-9+/]+={0,2}$"
       minLength: 38
       maxLength: 94
     HiddenSecret:
-      description: The secret that there is.
+      description: A placeholder for the existing secret.
       const: "****"
     SubscriptionSettings:
       type: object
       additionalProperties: false
       properties:
         stream: &sub_stream
-          description: The stream that it reads; it must exist.
+          description: The stream to read from. It must exist.
           $ref: "#/components/schemas/StreamName"
         start: &sub_start
-          description: Where it begins.
+          description: The position at which delivery starts.
           anyOf: &start
             - { enum: [earliest, tail] }
             - { $ref: "#/components/schemas/AtTime" }
           default: earliest
         ordering: &sub_ordering
           description: |
-            `key`: a key's next record waits until those before it are settled; records without a key
-            wait for nobody. `shard`: the same for a whole shard. `none`: nothing waits.
+            The ordering guarantee.
+
+            - `key`: A record is delivered only after all earlier records with the same key are settled. Records without
+              a key are not ordered.
+            - `shard`: A record is delivered only after all earlier records in the same shard are settled.
+            - `none`: Records are delivered without waiting for earlier ones.
           enum: [key, shard, none]
           default: key
         ack_deadline: &sub_ack_deadline
           description: |
-            After so long without an answer a record is delivered again; 100ms to 12h. Not for webhooks,
-            as `max_deliveries` and `backoff`: their `timeout` and `retry` take the place of these.
+            How long a consumer has to settle a message before it is redelivered (the visibility timeout), from 100ms to
+            12h. Webhooks do not use `ack_deadline`, `max_deliveries` or `backoff`. They use `delivery.timeout` and
+            `delivery.retry` instead.
           allOf: [ { $ref: "#/components/schemas/Duration" } ]
           default: 30s
         max_in_flight: &sub_max_in_flight
-          description: Records delivered and not settled, of all consumers together.
+          description: The maximum number of delivered but unsettled records across all consumers.
           type: integer
           minimum: 1
           maximum: 1000000
           default: 1000
         max_deliveries: &sub_max_deliveries
           description: |
-            After so many failed deliveries a record is buried. When several were out together and nothing
-            was heard of them, none has failed: they come again, and from the second time on one by one.
+            The number of failed deliveries after which a record is dead-lettered. If a consumer holds several records
+            and settles none of them, the server cannot tell which one caused the failure. It redelivers them without
+            counting a failure. If that happens a second time, it redelivers them one at a time to isolate the poison
+            message.
           type: integer
           minimum: 1
           maximum: 1000
           default: 16
         backoff: &sub_backoff
           description: |
-            How long a record waits after its first failure, its second, …; later ones wait as long as
-            the last says. Each at most 7d; none is no wait.
+            The redelivery delays after the first failure, the second failure, and so on. The last delay also applies to
+            all later failures. Each delay is at most 7d. An empty list means immediate redelivery.
           type: array
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
@@ -2787,41 +3022,45 @@ components:
         dead_letter: *sub_dead_letter
         delivery: { $ref: "#/components/schemas/DeliveryPatch" }
     Delivery:
-      description: Fields beside `type` are a webhook's.
+      description: How records are delivered. All fields except `type` apply only to webhooks.
       type: object
       additionalProperties: false
       properties:
         type: &del_type { enum: [pull, webhook], default: pull }
         url: &del_url
           description: |
-            http or https, without a user or a fragment. A webhook needs it. An address that is not public
-            is refused unless the operator allows it (`--webhook-allow`); names are judged when they are
-            dialled.
+            The `http` or `https` URL of the endpoint, without user information or a fragment. Required for a webhook.
+            Non-public addresses are rejected unless `--webhook-allow` permits them. For a host name, the server checks
+            the resolved address when it connects.
           type: string
           maxLength: 2048
         format: &del_format
           description: |
-            `record`: the value's bytes with their type. `cloudevents`: a structured CloudEvent.
-            `batch`: an array of CloudEvents.
+            The format of the request body.
+
+            - `record`: The record value, with its content type.
+            - `cloudevents`: One CloudEvent in structured mode.
+            - `batch`: An array of CloudEvents.
           enum: [record, cloudevents, batch]
           default: record
         secret: &del_secret
-          description: Made if it is absent; shown when it is made, else as `****`.
+          description: |
+            The signing secret. If omitted, the server generates one and returns it once. Other responses show `****`.
           anyOf:
             - { $ref: "#/components/schemas/Secret" }
             - { $ref: "#/components/schemas/HiddenSecret" }
         timeout: &del_timeout
-          description: Of an attempt; 100ms to 2m.
+          description: The timeout for one attempt, from 100ms to 2m.
           allOf: [ { $ref: "#/components/schemas/Duration" } ]
           default: 15s
         concurrency: &del_concurrency
-          description: Attempts at once, at most.
+          description: The maximum number of concurrent attempts.
           type: integer
           minimum: 1
           maximum: 256
           default: 8
         rate_limit: &del_rate_limit
-          description: Attempts a second, at most; null, the default, is no limit.
+          description: The maximum number of attempts per second. Null (the default) means no limit.
           type: [integer, "null"]
           minimum: 1
           maximum: 1000000
@@ -2831,29 +3070,30 @@ components:
           properties:
             max_records: { type: integer, minimum: 1, maximum: 1000, default: 100 }
             linger:
-              description: How long a batch that is not full waits for more; at most 1m.
+              description: How long to wait for more records before sending a batch that is not full. At most 1m.
               allOf: [ { $ref: "#/components/schemas/DurationOrZero" } ]
               default: 100ms
         retry: &del_retry
           description: |
-            How long to wait after the first failure, the second, …, give or take a fifth; after the last
-            the record is buried. Each at most 7d.
+            The retry delays after the first failure, the second failure, and so on, with up to 20% jitter in either
+            direction. If the last retry fails, the record is dead-lettered. Each delay is at most 7d.
           type: array
           maxItems: 32
           items: { $ref: "#/components/schemas/DurationOrZero" }
           default: [5s, 5m, 30m, 2h, 5h, 10h, 14h, 20h, 24h]
         disable_after: &del_disable_after
           description: |
-            Failing for so long without one success disables the subscription; 1m to 365d, null is never.
+            The server disables the subscription if all attempts fail for this long, from 1m to 365d. Null turns this
+            check off.
           anyOf:
             - { $ref: "#/components/schemas/Duration" }
             - { type: "null" }
           default: 120h
         headers:
           description: |
-            Sent along. Names are told apart, and shown, in lower case. What belongs to the connection,
-            to the body, to the signature or to the record (`ce-*`, `millrace-*`, `record-header-*`)
-            cannot be set.
+            Additional headers to send with each request. Names are case-insensitive and are returned in lower case. You
+            cannot set headers that describe the connection, the body, the signature or the record (`ce-*`,
+            `millrace-*`, `record-header-*`).
           type: object
           maxProperties: 32
           propertyNames: { $ref: "#/components/schemas/HeaderName" }
@@ -2896,17 +3136,18 @@ components:
       properties:
         name: { $ref: "#/components/schemas/Name" }
         incarnation:
-          description: Differs from every other subscription that had or will have this name.
+          description: Distinguishes this subscription from any earlier or later subscription with the same name.
           $ref: "#/components/schemas/UInt64"
         stream: { $ref: "#/components/schemas/StreamName" }
         stream_incarnation:
-          description: Which of the streams that had or will have this name.
+          description: The incarnation of the stream that the subscription is bound to.
           $ref: "#/components/schemas/UInt64"
         start:
           anyOf: *start
         ordering: { enum: [key, shard, none] }
         ack_deadline:
-          description: As `max_deliveries` and `backoff`, not shown of webhooks.
+          description: |
+            The time allowed for settling a message. Omitted for webhooks, as are `max_deliveries` and `backoff`.
           $ref: "#/components/schemas/Duration"
         max_in_flight: { type: integer, minimum: 1, maximum: 1000000 }
         max_deliveries: { type: integer, minimum: 1, maximum: 1000 }
@@ -2919,15 +3160,15 @@ components:
           required: [type]
         state:
           description: |
-            `disabled`: the server stopped it, `disabled` says why. `stream_replaced`: its stream is gone;
-            it can only be deleted.
+            The state `disabled` means that the server stopped delivery, and the field `disabled` gives the reason. The
+            state `stream_replaced` means that the stream was deleted, and the subscription can only be deleted.
           enum: [active, paused, disabled, stream_replaced]
         disabled:
           type: object
           required: [reason, at]
           additionalProperties: false
           properties:
-            reason: { description: For people., type: string }
+            reason: { description: A human-readable explanation., type: string }
             at: { $ref: "#/components/schemas/Time" }
         created_at: { $ref: "#/components/schemas/Time" }
         status: { $ref: "#/components/schemas/SubscriptionStatus" }
@@ -2944,10 +3185,10 @@ components:
       properties:
         id: { type: string }
         cause: { enum: [delivery, resend, test] }
-        status: { description: succeeded is 2xx., enum: [succeeded, failed] }
-        webhook_id: { description: "What `webhook-id` said: the same for every attempt of these records.", type: string }
+        status: { description: An attempt succeeds if the endpoint returns a 2xx status., enum: [succeeded, failed] }
+        webhook_id: { description: The value of the `webhook-id` header. It is the same for every attempt to deliver these records., type: string }
         records:
-          description: What it carried; a test carries none.
+          description: The records that were sent. Empty for a test event.
           type: array
           items:
             type: object
@@ -2957,41 +3198,46 @@ components:
               shard: { type: integer, minimum: 0 }
               offsets: { type: array, minItems: 1, items: { $ref: "#/components/schemas/Offset" } }
         delivery:
-          description: 1 for the first attempt; one that did not count, such as a probe, is not counted here.
+          description: |
+            The attempt number, starting at 1. Circuit breaker probes and other attempts that do not use up a retry do
+            not increase it.
           type: integer
           minimum: 1
         started_at: { $ref: "#/components/schemas/Time" }
         latency: { type: string, pattern: "^[0-9]+ms$" }
-        http_status: { description: Absent if there was no answer., type: integer, minimum: 100, maximum: 999 }
-        error: { description: "What is wrong, for people; absent if it succeeded.", type: string }
-        answer: { description: "The first 4 KiB of the answer's body, if it is text.", type: string }
-        answer_base64: { description: The same of bytes that are no text., type: string, contentEncoding: base64 }
-        answer_cut: { description: The answer was longer., type: boolean }
+        http_status: { description: The status that the endpoint returned. Omitted if there was no response., type: integer, minimum: 100, maximum: 999 }
+        error: { description: A human-readable description of the failure. Omitted if the attempt succeeded., type: string }
+        answer: { description: "The first 4 KiB of the response body, if it is text.", type: string }
+        answer_base64: { description: "The first 4 KiB of the response body in base64, if it is not text.", type: string, contentEncoding: base64 }
+        answer_cut: { description: True if the response body was truncated., type: boolean }
         next_attempt: { $ref: "#/components/schemas/Time" }
       examples:
         - { id: 7-12, cause: delivery, status: failed, webhook_id: msg_v4iFn-RSrgZibpp_Ekzt4jD1,
             records: [ { shard: 0, offsets: ["1044"] } ], delivery: 1, started_at: "2026-01-01T00:00:00.000Z",
-            latency: 12ms, http_status: 503, error: the endpoint answered 503, answer: out of order,
+            latency: 12ms, http_status: 503, error: the endpoint returned 503, answer: Service Unavailable,
             next_attempt: "2026-01-01T00:00:05.000Z" }
     WebhookStatus:
-      description: How a webhook is doing.
+      description: The current delivery status of a webhook.
       type: object
       required: [circuit, concurrency, in_flight, consecutive_failures]
       additionalProperties: false
       properties:
         circuit:
           description: |
-            `open`: the endpoint is taken to be down and nothing is sent; `half_open`: a request probes it, or
-            several at once if it answers with errors of its own.
-            What fails as a probe uses up no attempt.
+            The state of the circuit breaker.
+
+            - `closed`: Delivery is running normally.
+            - `open`: The endpoint is considered down, and nothing is sent.
+            - `half_open`: The server probes the endpoint with one request, or with several concurrent requests if the
+              endpoint is reachable but returns errors. A failed probe does not use up a retry.
           enum: [closed, open, half_open]
-        concurrency: { description: Requests at once that it is given now., type: integer, minimum: 1 }
+        concurrency: { description: The number of concurrent requests that is currently allowed., type: integer, minimum: 1 }
         in_flight: { type: integer, minimum: 0 }
         consecutive_failures: { type: integer, minimum: 0 }
-        held_until: { description: "Nothing begins before: a probe is due, the endpoint said Retry-After, or the rate is reached.", $ref: "#/components/schemas/Time" }
-        last_success_at: { description: Since the server's start., $ref: "#/components/schemas/Time" }
+        held_until: { description: "No attempt starts before this time, because the circuit breaker is waiting to send a probe, the endpoint sent `Retry-After`, or the rate limit was reached.", $ref: "#/components/schemas/Time" }
+        last_success_at: { description: The time of the last successful attempt since the server started., $ref: "#/components/schemas/Time" }
         last_error:
-          description: The last attempt that failed, since the server's start.
+          description: The last failed attempt since the server started.
           type: object
           required: [at, error]
           additionalProperties: false
@@ -3011,11 +3257,11 @@ components:
         headers:
           type: object
           additionalProperties: { type: string }
-        value: { description: The JSON value as it was sent. }
-        value_base64: { description: Opaque bytes., type: string, contentEncoding: base64 }
-        content_type: { description: Of the opaque bytes., type: string }
-        value_text: { description: "The same bytes, if their type is `text/…` and they are UTF-8.", type: string }
-      # A `oneOf` would say more, but generators of clients make two records of it.
+        value: { description: "The JSON value as it was sent, except that line breaks between tokens are replaced by spaces." }
+        value_base64: { description: "An opaque (non-JSON) value, encoded in base64.", type: string, contentEncoding: base64 }
+        content_type: { description: The content type of the opaque value., type: string }
+        value_text: { description: The opaque value as text. Present if its content type is `text/…` and it is valid UTF-8., type: string }
+      # `oneOf` would be more precise, but client generators would turn it into two record types.
       minProperties: 4
       dependentRequired: { value_base64: [content_type], content_type: [value_base64], value_text: [value_base64] }
     Page:
@@ -3026,9 +3272,9 @@ components:
         records:
           type: array
           items: { $ref: "#/components/schemas/Record" }
-        cursor: { description: Where to go on from., type: string }
+        cursor: { description: Pass this value as `cursor` to continue reading., type: string }
         up_to_date:
-          description: There was nothing more when this was answered.
+          description: True if no more records were available when the server sent this response.
           type: boolean
       examples:
         - records:
@@ -3038,15 +3284,15 @@ components:
           up_to_date: true
     Event:
       description: |
-        One server-sent event. `data` is JSON text: of `record` and `message` a Record, of `batch` an
-        array of them, of `problem` a Problem.
+        One server-sent event. `data` is JSON text. It contains a Record for `record` and `message` events, an array of
+        Records for `batch` events, and a Problem for `problem` events.
       type: object
       required: [event, data]
       properties:
         event: { enum: [open, record, message, batch, gap, checkpoint, problem, end] }
         data: { type: string }
-        id: { description: A cursor., type: string }
-        retry: { description: Milliseconds until the client should come back., type: integer }
+        id: { description: The cursor from which to resume after this event., type: string }
+        retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
     Envelope:
       type: object
       required: [records]
@@ -3069,20 +3315,20 @@ components:
           type: object
           maxProperties: 64
           additionalProperties: { type: string }
-        value: { description: Any JSON value; kept byte for byte. }
-        value_base64: { description: Opaque bytes., type: string, contentEncoding: base64 }
+        value: { description: "Any JSON value. Numbers, key order, escapes and spaces are preserved, but line breaks between tokens become spaces." }
+        value_base64: { description: "An opaque (non-JSON) value, encoded in base64.", type: string, contentEncoding: base64 }
         content_type:
-          description: Of the opaque bytes; `application/octet-stream` unless told.
+          description: The content type of the opaque value. The default is `application/octet-stream`.
           type: string
           pattern: "^[ -~]+$"
-      # As in Record: a `oneOf` would leave generated clients without fields.
+      # As in Record, `oneOf` is avoided. It would leave the generated client type without fields.
       if: { required: [value] }
       then: { properties: { value_base64: false, content_type: false } }
       else: { required: [value_base64] }
     CloudEvent:
       description: |
-        A CloudEvent 1.0 in the JSON format. The record's value is the event as it came; its key is
-        `partitionkey`.
+        A CloudEvents 1.0 event in JSON format. The entire event is stored as the record value, and `partitionkey`
+        becomes the record key.
       type: object
       required: [specversion, id, source, type]
       properties:
@@ -3103,16 +3349,19 @@ components:
       required: [appended, duplicate, ranges]
       additionalProperties: false
       properties:
-        appended: { description: Records; 0 only of an upload without any., type: integer, minimum: 0 }
+        appended: { description: The number of records. It is 0 only for an upload that contained no records., type: integer, minimum: 0 }
         repeated:
-          description: Of an upload under an `Idempotency-Key`, the records that an earlier one had appended.
+          description: |
+            For an upload with an `Idempotency-Key`, the number of records that an earlier request had already appended.
           type: integer
           minimum: 0
         duplicate:
-          description: The same request was answered before; these are its first offsets.
+          description: |
+            True if the request was a duplicate. `ranges` then contains the offsets from the original request.
           type: boolean
         ranges:
-          description: By shard. Between the records of an upload there may be others.
+          description: |
+            The offset range in each shard. For an upload, a range can also include records from other requests.
           type: array
           items:
             type: object
@@ -3122,19 +3371,21 @@ components:
               shard: { type: integer, minimum: 0 }
               start: { $ref: "#/components/schemas/Offset" }
               end:
-                description: One past the last.
+                description: The offset after the last record (exclusive).
                 $ref: "#/components/schemas/Offset"
         kept_as:
-          description: The type of a record that is not JSON, and is read as `value_base64`.
+          description: |
+            The content type, if the value was stored as opaque bytes instead of JSON. Reads return such a value in
+            `value_base64`.
           type: string
     ConsumerName:
-      description: For people who look at `consumers`; no control characters.
+      description: A name that identifies the consumer in the list of consumers. It must not contain control characters.
       type: string
       pattern: "^[^\\u0000-\\u001f\\u007f]+$"
       minLength: 1
       maxLength: 255
     AckID:
-      description: Names one delivery of one record. Opaque.
+      description: An opaque ID for one delivery of one record.
       type: string
       pattern: "^a[A-Za-z0-9_-]{6,43}$"
       examples: [aAMIIAQfGqg]
@@ -3144,10 +3395,10 @@ components:
       additionalProperties: false
       properties:
         records:
-          description: Not yet settled, up to the tail.
+          description: The number of unsettled records up to the tail (the consumer lag).
           $ref: "#/components/schemas/UInt64"
         oldest_age:
-          description: How long ago the oldest of them was appended; null if there is none, or it is not known.
+          description: The age of the oldest unsettled record. Null if there is no such record or its age is unknown.
           anyOf:
             - { type: string, pattern: "^[0-9]{1,12}(ms|s|m|h|d)$" }
             - { type: "null" }
@@ -3160,11 +3411,11 @@ components:
       properties:
         ack_id: { $ref: "#/components/schemas/AckID" }
         delivery:
-          description: 1 for the first time.
+          description: The delivery count, starting at 1.
           type: integer
           minimum: 1
         deadline:
-          description: Until then it is to be settled or extended.
+          description: The time by which the consumer must settle the message or extend the deadline.
           $ref: "#/components/schemas/Time"
         record: { $ref: "#/components/schemas/Record" }
     Pull:
@@ -3173,7 +3424,9 @@ components:
       properties:
         max_messages: { type: integer, minimum: 1, maximum: 10000, default: 100 }
         max_bytes:
-          description: About how large the answer may become, at most 16 MiB; at least one message is given.
+          description: |
+            The approximate maximum size of the response in bytes, at most 16 MiB. The response includes the first
+            message even if that message is larger.
           type: string
           pattern: "^[1-9][0-9]{0,7}$"
           default: "1048576"
@@ -3192,12 +3445,13 @@ components:
           type: array
           items: { $ref: "#/components/schemas/Message" }
         backlog:
-          description: Null when the wait was cut short because the server stops.
+          description: |
+            The backlog of the subscription. Null if the wait ended early because the server is shutting down.
           anyOf:
             - { $ref: "#/components/schemas/Backlog" }
             - { type: "null" }
         state:
-          description: Only an active subscription delivers.
+          description: The state of the subscription. Only an `active` subscription delivers messages.
           $ref: "#/components/schemas/DeliveryState"
     Settlement:
       type: object
@@ -3217,7 +3471,7 @@ components:
             properties:
               ack_id: { $ref: "#/components/schemas/AckID" }
               delay:
-                description: In place of the subscription's `backoff`; at most 7d.
+                description: The delay before redelivery, at most 7d. It overrides the subscription's `backoff`.
                 $ref: "#/components/schemas/DurationOrZero"
         extend:
           type: array
@@ -3229,7 +3483,7 @@ components:
             properties:
               ack_id: { $ref: "#/components/schemas/AckID" }
               by:
-                description: From now; 100ms to 12h.
+                description: The time from now until the new deadline, from 100ms to 12h.
                 $ref: "#/components/schemas/Duration"
         term:
           type: array
@@ -3241,7 +3495,7 @@ components:
             properties:
               ack_id: { $ref: "#/components/schemas/AckID" }
               reason:
-                description: Goes with the dead letter.
+                description: An explanation that is stored with the dead letter.
                 type: string
                 maxLength: 255
     Settled:
@@ -3260,25 +3514,26 @@ components:
               status: { enum: [ok, stale] }
     MessageEvent:
       description: |
-        One server-sent event. `data` is JSON text: of `message` a Message, of `problem` a Problem, of
-        `end` a reason: deleted, stream_deleted or delivery_changed.
+        One server-sent event. `data` is JSON text. It contains a Message for `message` events and a Problem for
+        `problem` events. For `end` events, it gives the reason: `deleted`, `stream_deleted` or `delivery_changed`.
       type: object
       required: [event, data]
       properties:
         event: { enum: [open, message, problem, end] }
         data: { type: string }
-        retry: { description: Milliseconds until the client should come back., type: integer }
+        retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
     Consumer:
       type: object
       required: [consumer, kind, in_flight, waiting, max_in_flight, since, last_seen]
       additionalProperties: false
       properties:
-        consumer: { description: Its name; empty if it gave none., type: string }
+        consumer: { description: The name of the consumer. Empty if the consumer did not provide one., type: string }
         kind: { enum: [pull, sse, webhook] }
         in_flight: { type: integer, minimum: 0 }
-        waiting: { description: It would take messages now., type: boolean }
+        waiting: { description: True if the consumer is ready to receive messages., type: boolean }
         max_in_flight:
-          description: Its own share; null for a fair one.
+          description: |
+            The in-flight limit that the consumer requested. Null if it gets a fair share of the subscription's limit.
           type: [integer, "null"]
         since: { $ref: "#/components/schemas/Time" }
         last_seen: { $ref: "#/components/schemas/Time" }
@@ -3296,7 +3551,7 @@ components:
         delivery: { type: integer, minimum: 1 }
         consumer: { type: string }
         deadline:
-          description: Null for webhooks, which settle by their own clock.
+          description: The acknowledgement deadline. Null for webhooks, which use their own timeout.
           anyOf:
             - { $ref: "#/components/schemas/Time" }
             - { type: "null" }
@@ -3314,7 +3569,9 @@ components:
         reason: { type: string }
         at: { $ref: "#/components/schemas/Time" }
         place:
-          description: Where it is in the dead-letter stream; null if it is not, or not yet.
+          description: |
+            The position of the record in the dead-letter stream. Null if the record was discarded or has not been
+            written there yet.
           anyOf:
             - type: object
               required: [shard, offset]
@@ -3327,7 +3584,9 @@ components:
         - { shard: 0, offset: "1044", deliveries: 16, reason: max_deliveries,
             at: "2026-01-01T00:00:00.000Z", place: { shard: 0, offset: "7" } }
     SeekPlace:
-      description: "`earliest`, `tail`, `@TIME`, or offsets by shard."
+      description: |
+        A position in the stream. Use `earliest`, `tail`, a time (`@TIME`), or an object that maps shard indexes to
+        offsets.
       anyOf:
         - { enum: [earliest, tail] }
         - { $ref: "#/components/schemas/AtTime" }
@@ -3336,7 +3595,7 @@ components:
           propertyNames: { pattern: "^(0|[1-9][0-9]{0,3})$" }
           additionalProperties: { $ref: "#/components/schemas/Offset" }
     Replay:
-      description: Records of one shard that are delivered again.
+      description: The progress of a replay in one shard.
       type: object
       required: [id, shard, only, place, end, left]
       additionalProperties: false
@@ -3345,18 +3604,18 @@ components:
         shard: { type: integer, minimum: 0 }
         only: { enum: [all, failed] }
         place:
-          description: Everything below it is settled again.
+          description: All replayed records below this offset are settled.
           $ref: "#/components/schemas/Offset"
         end:
-          description: Where it ends.
+          description: The offset at which the replay ends.
           $ref: "#/components/schemas/Offset"
         left:
-          description: Records not settled yet.
+          description: The number of records in the replay that are not yet settled.
           $ref: "#/components/schemas/UInt64"
       examples:
         - { id: "4", shard: 0, only: failed, place: "120", end: "1044", left: "17" }
     SubscriptionStatus:
-      description: The subscription at work, now.
+      description: The current delivery status of the subscription.
       type: object
       required: [backlog, in_flight, consumers, blocked_by, counts, shards, gaps, replays]
       additionalProperties: false
@@ -3366,9 +3625,13 @@ components:
         consumers: { type: integer, minimum: 0 }
         blocked_by:
           description: |
-            Why nothing is delivered though records and consumers are there: `window`, too many records
-            between the floor and the newest delivered; `dead_letter`, one cannot be appended;
-            `journal`, nothing can be written down; `log`, the stream cannot be read.
+            The reason why delivery is stalled even though records and consumers are available, or null.
+
+            - `window`: There are too many records between `floor` (the oldest unsettled offset) and the newest
+              delivered record.
+            - `dead_letter`: A record cannot be appended to the dead-letter stream.
+            - `journal`: The progress of the subscription cannot be written to storage.
+            - `log`: The stream cannot be read.
           anyOf:
             - type: object
               required: [reason, detail]
@@ -3379,7 +3642,8 @@ components:
             - { type: "null" }
         counts:
           description: |
-            `acked` and `redeliveries` since the server started, the others since the subscription was made.
+            `acked` and `redeliveries` are counted since the server started. The other values are counted since the
+            subscription was created.
           type: object
           required: [acked, redeliveries, dead_letters, dropped, missed]
           additionalProperties: false
@@ -3387,8 +3651,8 @@ components:
             acked: { $ref: "#/components/schemas/UInt64" }
             redeliveries: { $ref: "#/components/schemas/UInt64" }
             dead_letters: { $ref: "#/components/schemas/UInt64" }
-            dropped: { description: Given up without a dead-letter stream., $ref: "#/components/schemas/UInt64" }
-            missed: { description: Trimmed before they were delivered., $ref: "#/components/schemas/UInt64" }
+            dropped: { description: The number of failed records that were discarded because there is no dead-letter stream., $ref: "#/components/schemas/UInt64" }
+            missed: { description: The number of records that were trimmed before they could be delivered., $ref: "#/components/schemas/UInt64" }
         shards:
           type: array
           items:
@@ -3397,11 +3661,11 @@ components:
             additionalProperties: false
             properties:
               shard: { type: integer, minimum: 0 }
-              floor: { description: Everything below it is settled., $ref: "#/components/schemas/Offset" }
+              floor: { description: All records below this offset are settled (the committed offset)., $ref: "#/components/schemas/Offset" }
               tail: { $ref: "#/components/schemas/Offset" }
-              settled_above: { description: Records settled above the floor., $ref: "#/components/schemas/UInt64" }
+              settled_above: { description: The number of settled records above `floor`., $ref: "#/components/schemas/UInt64" }
         gaps:
-          description: The last stretches that were trimmed before they were delivered.
+          description: The most recent offset ranges that were trimmed before they could be delivered.
           type: array
           items:
             type: object
@@ -3413,7 +3677,7 @@ components:
               to: { $ref: "#/components/schemas/Offset" }
               reason: { const: trimmed }
         replays:
-          description: Those under way.
+          description: The replays that are in progress.
           type: array
           items: { $ref: "#/components/schemas/Replay" }
     Cluster:
@@ -3421,13 +3685,13 @@ components:
       required: [id, store, node, view, shards, without_owner, reason, unready]
       additionalProperties: false
       properties:
-        id: { description: "Its name, the same at all nodes; null of a server alone.", type: [string, "null"] }
-        store: { description: "Where streams are kept: on this machine, or with NATS JetStream.", enum: [file, nats] }
-        node: { description: The node that says all this., type: string }
+        id: { description: "The name of the cluster, which is the same on all nodes. Null for a standalone server.", type: [string, "null"] }
+        store: { description: "The storage backend. `file` is the local disk, and `nats` is NATS JetStream.", enum: [file, nats] }
+        node: { description: The node that produced this response., type: string }
         view:
           description: |
-            The nodes that shards are shared out among, once that has settled; null before the first time. Nodes that see the
-            same have the same `id`.
+            The last stable membership view, which lists the nodes that shards are assigned to. Null until the first
+            view is established. Nodes that have the same view report the same `id`.
           anyOf:
             - type: object
               required: [id, nodes]
@@ -3436,9 +3700,9 @@ components:
                 id: { type: string, pattern: "^[0-9a-f]{16}$" }
                 nodes: { type: array, items: { type: string } }
             - { type: "null" }
-        shards: { description: Of all streams., type: integer, minimum: 0 }
+        shards: { description: The total number of shards in all streams., type: integer, minimum: 0 }
         without_owner:
-          description: What no node serves at the moment.
+          description: The number of shards, subscriptions and connectors that currently have no owner node.
           type: object
           required: [shards, subscriptions, connectors]
           additionalProperties: false
@@ -3446,20 +3710,20 @@ components:
             shards: { type: integer, minimum: 0 }
             subscriptions: { type: integer, minimum: 0 }
             connectors: { type: integer, minimum: 0 }
-        reason: { description: Why so., type: [string, "null"] }
-        unready: { description: Why this node cannot take an append now; null if it can., type: [string, "null"] }
-        warnings: { description: "What somebody should see to although this node serves, as in `/readyz`.", type: array, items: { type: string } }
-        remarks: { description: What is worth knowing and not wrong., type: array, items: { type: string } }
+        reason: { description: The reason why the resources in `without_owner` have no owner., type: [string, "null"] }
+        unready: { description: "The reason why this node cannot accept appends, or null if it is ready.", type: [string, "null"] }
+        warnings: { description: "Conditions that an operator should fix even though this node is still serving requests, as in `/readyz`.", type: array, items: { type: string } }
+        remarks: { description: Informational notices that require no action., type: array, items: { type: string } }
         log_servers:
-          description: The NATS servers that keep the records; null for a machine alone.
+          description: The NATS servers that store the records. Null for a standalone server.
           anyOf:
             - type: object
               required: [total, copies, absent]
               additionalProperties: false
               properties:
-                total: { description: Those with JetStream; null while that is not known., type: [integer, "null"], minimum: 1 }
-                copies: { description: How many of them keep each record., type: integer, minimum: 1 }
-                absent: { description: "Those that are away. With more servers than copies, others may be, too.", type: array, items: { type: string } }
+                total: { description: "The number of servers with JetStream enabled, or null if it is not yet known.", type: [integer, "null"], minimum: 1 }
+                copies: { description: The number of servers that store each record (the replication factor)., type: integer, minimum: 1 }
+                absent: { description: "The servers that are known to be unavailable. If there are more servers than copies, the list may be incomplete.", type: array, items: { type: string } }
             - { type: "null" }
       examples:
         - { id: demo, store: nats, node: n1, view: { id: 0123456789abcdef, nodes: [n1, n2] }, shards: 12,
@@ -3484,18 +3748,23 @@ components:
         id: { type: string }
         status:
           description: |
-            `suspect` did not answer lately; `dead` did not for long; `leaving` gives away what it serves; `left` stopped in
-            good order.
+            The membership status of the node.
+
+            - `alive`: The node is responding.
+            - `suspect`: The node has not responded recently.
+            - `dead`: The node has not responded for long enough to be considered failed.
+            - `leaving`: The node is handing its work over to other nodes.
+            - `left`: The node shut down gracefully.
           enum: [alive, suspect, dead, leaving, left]
         draining: { type: boolean }
-        reaches_store: { description: "False: NATS does not take its appends, and others serve what it had.", type: boolean }
-        address: { description: The URL of its HTTP; null if it told none., type: [string, "null"] }
+        reaches_store: { description: False if the node cannot append to NATS. Other nodes then take over its work., type: boolean }
+        address: { description: "The HTTP URL of the node, or null if it does not advertise one.", type: [string, "null"] }
         zone: { type: [string, "null"] }
         version: { type: [string, "null"] }
-        generation: { description: Grows with each of its lives., $ref: "#/components/schemas/UInt64" }
-        incarnation: { description: Grows with what it tells of itself in one., $ref: "#/components/schemas/UInt64" }
-        since: { description: "Since when it is alive, suspect, dead or gone.", $ref: "#/components/schemas/Time" }
-        shards: { description: Of streams that it serves., type: integer, minimum: 0 }
+        generation: { description: Increases each time the node starts., $ref: "#/components/schemas/UInt64" }
+        incarnation: { description: Increases within a generation each time the node announces an update about itself., $ref: "#/components/schemas/UInt64" }
+        since: { description: "The time at which the node became alive, suspect or dead, or left the cluster.", $ref: "#/components/schemas/Time" }
+        shards: { description: The number of stream shards that the node owns., type: integer, minimum: 0 }
         subscriptions: { type: integer, minimum: 0 }
         connectors: { type: integer, minimum: 0 }
       examples:
@@ -3504,9 +3773,13 @@ components:
             subscriptions: 1, connectors: 0 }
     ClusterEvent:
       description: |
-        One server-sent event. `data` is JSON text, an object with `at` and, if it is about one, `node`. `view` has the `nodes`
-        that shards are shared out among from then on; `ownership` says how much the node serves from then on, and
-        without `node` how much nobody does. `moved`: `shard` of `stream` goes to the node, which had less to do than others.
+        One server-sent event. `data` is a JSON object with the time in `at` and, if the event concerns one node, its
+        name in `node`.
+
+        - `view` lists in `nodes` the nodes that shards are now assigned to.
+        - `ownership` reports how many resources the node now owns. Without `node`, it reports how many have no owner.
+        - `moved` reports that `shard` of `stream` is moving to the node, because that node had a lower load than
+          others.
       type: object
       required: [event, data]
       properties:
@@ -3528,19 +3801,20 @@ components:
             - problem
         data: { type: string }
         id: { type: string }
-        retry: { description: Milliseconds until the client should come back., type: integer }
+        retry: { description: The number of milliseconds that the client should wait before reconnecting., type: integer }
     ConnectorType:
       type: object
       required: [name, kind]
       properties:
         name: { $ref: "#/components/schemas/Name" }
         kind: { enum: [source, destination] }
-        spec: { description: What the connector says of itself., type: object }
+        spec: { description: The specification that the connector program reports., type: object }
     ConnectorConfig:
-      description: As the type's `spec.connectionSpecification` has it.
+      description: |
+        The configuration of the connector. It must match `spec.connectionSpecification` of the connector type.
       type: object
     MemberPaths:
-      description: Paths of members.
+      description: A list of field paths. Each path is a list of field names, from the outermost to the innermost.
       type: array
       items: { type: array, minItems: 1, items: { type: string } }
       examples: [[[id]]]
@@ -3549,24 +3823,29 @@ components:
       required: [name, stream]
       additionalProperties: false
       properties:
-        name: { description: As the source calls it., type: string }
-        namespace: { description: Where several have a stream of the name., type: [string, "null"] }
-        stream: { description: Ours that takes the records., $ref: "#/components/schemas/Name" }
+        name: { description: The name of the stream in the source., type: string }
+        namespace: { description: The namespace in the source. Required if several namespaces have a stream with this name., type: [string, "null"] }
+        stream: { description: The Millrace stream that receives the records., $ref: "#/components/schemas/Name" }
         sync_mode:
           description: |
-            Incremental where the source can, unless told. With `full_refresh` each run appends all records again; one
-            that failed goes on where it was.
+            The default is `incremental` if the source supports it. With `full_refresh`, every run appends all records
+            again, but a failed run resumes where it stopped.
           enum: [incremental, full_refresh, null]
-        cursor_field: { description: "Empty: what the source proposes.", type: array, items: { type: string } }
+        cursor_field: { description: "The path of the field that tracks incremental progress. If empty, the source's default is used.", type: array, items: { type: string } }
         primary_key:
           description: |
-            The members that are a record's key: equal keys, one shard, in order. Null: what the source proposes.
+            The fields that form the record key. Records with the same key go to the same shard, in order. If null, the
+            source's default is used.
           oneOf: [{ $ref: "#/components/schemas/MemberPaths" }, { type: "null" }]
     Schedule:
       description: |
-        `continuous`, unless told: a source that ended well begins again after ten seconds, but after an hour if some of
-        its streams are read by `full_refresh`; a destination gets records as they come. `once`; `every 1h`; or five
-        fields of cron in UTC.
+        When the connector runs.
+
+        - `continuous` (the default): A destination receives records as they arrive. A source starts again ten seconds
+          after a successful run, or one hour after it if any of its streams uses `full_refresh`.
+        - `once`: The connector runs one time.
+        - An interval, such as `every 1h`.
+        - A five-field cron expression, in UTC.
       type: string
       examples: [continuous, once, every 1h, "0 3 * * *"]
     ConnectorSettings:
@@ -3577,23 +3856,26 @@ components:
         config: { $ref: "#/components/schemas/ConnectorConfig" }
         schedule: { $ref: "#/components/schemas/Schedule" }
         streams:
-          description: Of a source.
+          description: For a source, the streams to import.
           type: array
           minItems: 1
           items: { $ref: "#/components/schemas/SourceStream" }
-        stream: { description: Of a destination., $ref: "#/components/schemas/StreamName" }
+        stream: { description: "For a destination, the Millrace stream to export.", $ref: "#/components/schemas/StreamName" }
         mode:
           description: |
-            `append`; `append_dedup`: the last record of each `primary_key`; `overwrite`: what the stream holds, whole, at
-            each run.
+            How a destination writes records.
+
+            - `append`: Adds every record.
+            - `append_dedup`: Keeps only the latest record for each `primary_key`.
+            - `overwrite`: Replaces the target with the full contents of the stream on every run.
           enum: [append, append_dedup, overwrite]
-        target: { description: "What the destination calls it, a table mostly; the stream's name unless told.", type: string }
-        namespace: { description: Within the destination., type: [string, "null"] }
+        target: { description: "The name of the target in the destination, usually a table. The default is the name of the stream.", type: string }
+        namespace: { description: The namespace of the target in the destination., type: [string, "null"] }
         primary_key: { $ref: "#/components/schemas/MemberPaths" }
         schema:
           description: |
-            A JSON Schema of the records, for destinations that want one. Without `properties` it is made from what the
-            records hold, and grows with them.
+            A JSON Schema for the records, for destinations that need one. If it has no `properties`, the server infers
+            the schema from the records and extends it as new fields appear.
           type: object
     Connector:
       type: object
@@ -3607,24 +3889,29 @@ components:
         incarnation: { $ref: "#/components/schemas/UInt64" }
         kind: { enum: [source, destination] }
         config:
-          description: With each secret as `"****"`; null if its type's program does not say what is secret.
+          description: |
+            The configuration, with each secret shown as `"****"`. Null if the server cannot determine from the
+            connector program which fields are secret.
           type: [object, "null"]
         desired_state: { enum: [running, paused] }
         state:
           description: |
-            `backoff`: the last run failed and another follows; `completed`: it did all there was, and waits for its
-            schedule; `failed`: it is of no use to try again before something is changed.
+            The current state of the connector. Between runs, it can be one of the following:
+
+            - `backoff`: The last run failed, and the connector is waiting to retry.
+            - `completed`: The last run finished, and the connector is waiting for its next scheduled run, if any.
+            - `failed`: The last run failed, and a retry cannot succeed until the cause is fixed.
           enum: [created, checking, running, backoff, paused, completed, failed]
-        node: { description: Where it runs., type: string }
+        node: { description: The node that runs the connector., type: string }
         next_run_at:
           oneOf: [{ $ref: "#/components/schemas/Time" }, { type: "null" }]
         pause_between_runs:
           description: |
-            Of a source whose schedule is `continuous`: `10s`, or `1h` if some of its streams are read whole by each run.
-            Null until it is known what it reads.
+            For a source with the schedule `continuous`, the delay between runs. It is `10s`, or `1h` if any of its
+            streams uses `full_refresh`. Null until the sync modes are known.
           type: [string, "null"]
           examples: [1h]
-        restarts: { description: Runs begun after one that failed., type: integer }
+        restarts: { description: The number of runs that were started after a failed run., type: integer }
         last_error:
           type: [object, "null"]
           required: [type, message, at]
@@ -3634,53 +3921,59 @@ components:
             message: { type: string }
             at: { $ref: "#/components/schemas/Time" }
         checkpoint:
-          description: When its place last became durable.
+          description: The time and age of the last durable checkpoint.
           type: [object, "null"]
           required: [at, age]
           additionalProperties: false
           properties:
             at: { $ref: "#/components/schemas/Time" }
             age: { type: string, examples: [3s] }
-        records: { description: Moved., $ref: "#/components/schemas/UInt64" }
-        bytes: { description: Moved., $ref: "#/components/schemas/UInt64" }
-        bad_lines: { description: Lines that were no messages., $ref: "#/components/schemas/UInt64" }
+        records: { description: The number of records transferred., $ref: "#/components/schemas/UInt64" }
+        bytes: { description: The number of bytes transferred., $ref: "#/components/schemas/UInt64" }
+        bad_lines: { description: The number of output lines from the connector program that were not valid Airbyte messages., $ref: "#/components/schemas/UInt64" }
         lag:
-          description: Of a destination at work, the records that it has not confirmed yet.
+          description: For a running destination, the number of records that it has not yet confirmed.
           oneOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]
         guarantee:
           description: |
-            `at_least_once`: of a source, once a run had to append records before the source said where it was; of a
-            destination that appends, unless it knows records by their `id`, as those that come with Millrace do.
+            The delivery guarantee. A source reports `at_least_once` if a run had to append records before the source
+            emitted a state message for them. A destination reports `at_least_once` in `append` mode, because it can
+            receive records again after a crash. Destinations that deduplicate records by `id`, such as those included
+            with Millrace, still store each record only once.
           enum: [exactly_once, at_least_once]
         created_at: { $ref: "#/components/schemas/Time" }
     AuditEntry:
       description: |
-        A record of `_audit`: one administrative call. It is there before the call is answered, unless it could not be
-        written.
+        A record in the stream `_audit` that describes one administrative request. The entry is stored before the server
+        responds to the request, unless it cannot be written.
       type: object
       required: [time, token, address, node, operation, method, path, status, code, request_id]
       properties:
-        time: { description: When it came., $ref: "#/components/schemas/Time" }
-        token: { description: "The name of the token; null: it was not known who asked.", type: [string, "null"] }
+        time: { description: The time at which the request arrived., $ref: "#/components/schemas/Time" }
+        token: { description: "The name of the token, or null if the request was not authenticated.", type: [string, "null"] }
         address:
           description: |
-            Of the client, or of the proxy before it; null: a token was made beside the server, by `millrace tokens create`.
+            The address of the client, or of the proxy that forwarded the request. Null if `millrace tokens create`
+            created a token directly, without the HTTP API.
           type: [string, "null"]
-        node: { description: That was asked., type: string }
-        operation: { description: Its `operationId`., type: string }
+        node: { description: The node that received the request., type: string }
+        operation: { description: The `operationId` of the request., type: string }
         method: { type: string }
-        path: { description: Without the query., type: string }
-        target: { description: The path that a ticket opens., type: string }
-        status: { description: "Of the answer; null: the client was gone before, and it may have been done.", type: [integer, "null"] }
-        code: { description: Of the problem., type: [string, "null"] }
+        path: { description: "The request path, without the query string.", type: string }
+        target: { description: "For a request that creates a ticket, the path that the ticket grants access to.", type: string }
+        status: { description: "The response status. Null if the client disconnected first, in which case the request may have been applied.", type: [integer, "null"] }
+        code: { description: "The error code, if the request failed.", type: [string, "null"] }
         request_id: { type: string }
         refusals_omitted:
           description: |
-            So many refused calls before this one, of this node, are not there: of each token, and of all who have none, a
-            thousand are written, then one every ten seconds.
+            The number of rejected requests before this entry that this node did not record. A node records the first
+            1,000 rejections for each token, and then one every ten seconds. All unauthenticated requests share one such
+            allowance.
           type: integer
         entries_lost:
-          description: "So many other calls before this one, of this node, are not there: they are in the node's log alone."
+          description: |
+            The number of other requests before this entry that this node could not write to `_audit`. They appear only
+            in the log of the node.
           type: integer
       examples:
         - time: "2026-01-01T00:00:00.000Z"
@@ -3703,64 +3996,64 @@ components:
         code: { $ref: "#/components/schemas/ProblemCode" }
         detail: { type: string }
         retryable:
-          description: The same request may succeed when it is sent again.
+          description: True if a retry of the same request may succeed.
           type: boolean
         applied:
-          description: Whether the request took effect; `maybe` only with 500, 502, 503 and 504.
+          description: Whether the request took effect. The value `maybe` occurs only with 500, 502, 503 and 504.
           enum: ["no", maybe, "yes"]
         request_id: { type: string }
-        pointer: { description: The JSON pointer of the field that is wrong., type: string }
-        parameter: { description: The query parameter that is wrong., type: string }
-        header: { description: The header that is wrong., type: string }
-        line: { description: "NDJSON: the line that is wrong, from 1.", type: integer }
-        record: { description: "The record that is wrong, from 0.", type: integer }
-        lines: { description: "Of an upload: how many lines, from the first on, are done.", type: integer }
-        appended: { description: "Of an upload: how many records those lines were.", type: integer }
-        position: { description: The byte that is wrong., $ref: "#/components/schemas/UInt64" }
-        limit: { description: The limit that is passed., type: string }
-        max: { description: What the limit allows., $ref: "#/components/schemas/UInt64" }
-        fields: { description: What differs., type: array, items: { type: string } }
-        name: { description: The name that is not allowed., type: string }
+        pointer: { description: The JSON pointer to the invalid field., type: string }
+        parameter: { description: The name of the invalid query parameter., type: string }
+        header: { description: The name of the invalid header., type: string }
+        line: { description: "For NDJSON, the number of the invalid line, starting at 1.", type: integer }
+        record: { description: "The index of the invalid record, starting at 0.", type: integer }
+        lines: { description: "For an upload, the number of lines that were processed, counted from the start of the body.", type: integer }
+        appended: { description: "For an upload, the number of records that the processed lines produced.", type: integer }
+        position: { description: The byte position of the error., $ref: "#/components/schemas/UInt64" }
+        limit: { description: The name of the limit that was exceeded., type: string }
+        max: { description: The maximum value that the limit allows., $ref: "#/components/schemas/UInt64" }
+        fields: { description: The fields whose values differ from the existing settings., type: array, items: { type: string } }
+        name: { description: The invalid name., type: string }
         incarnation:
-          description: "`stream_replaced`: the stream's incarnation now."
+          description: For `stream_replaced`, the current incarnation of the stream.
           $ref: "#/components/schemas/UInt64"
-        shard_count: { description: "`too_many_shards`: how many there are.", type: integer }
-        shards_max: { description: "`too_many_shards`: how many may be.", type: integer }
-        offered: { description: "`not_acceptable`: the types there are.", type: string }
-        scopes: { description: "`forbidden`: the scopes of which one is needed.", type: array, items: { type: string } }
-        token: { description: "The token that is not there, or whose limit is passed.", type: string }
-        stream: { description: "The stream that is not there, or whose limit is passed.", type: string }
-        subscription: { description: The subscription that is not there., type: string }
-        attempt: { description: The attempt that is not there., type: string }
-        connector: { description: The connector that is not there., type: string }
-        connector_type: { description: The connector type that is not there., type: string }
-        node: { description: The node that it is about., type: string }
+        shard_count: { description: "For `too_many_shards`, the number of shards in the stream.", type: integer }
+        shards_max: { description: "For `too_many_shards`, the maximum number of shards that one request can read.", type: integer }
+        offered: { description: "For `not_acceptable`, the available content types.", type: string }
+        scopes: { description: "For `forbidden`, the scopes that allow the request. Any one of them is sufficient.", type: array, items: { type: string } }
+        token: { description: "The token that was not found, or whose limit was exceeded.", type: string }
+        stream: { description: "The stream that was not found, or whose limit was exceeded.", type: string }
+        subscription: { description: The subscription that was not found., type: string }
+        attempt: { description: The webhook attempt that was not found., type: string }
+        connector: { description: The connector that was not found., type: string }
+        connector_type: { description: The connector type that was not found., type: string }
+        node: { description: The node that the error refers to., type: string }
         subscriptions:
-          description: "`stream_in_use`: subscriptions that use the stream, the first ten by name."
+          description: For `stream_in_use`, the first ten subscriptions that use the stream, sorted by name.
           type: array
           items: { $ref: "#/components/schemas/Name" }
-        subscription_count: { description: "`stream_in_use`: how many subscriptions use the stream.", type: integer }
+        subscription_count: { description: "For `stream_in_use`, the number of subscriptions that use the stream.", type: integer }
         connectors:
-          description: "`stream_in_use`: connectors that use the stream, the first ten by name."
+          description: For `stream_in_use`, the first ten connectors that use the stream, sorted by name.
           type: array
           items: { $ref: "#/components/schemas/Name" }
-        connector_count: { description: "`stream_in_use`: how many connectors use the stream.", type: integer }
-        shard: { description: The shard that is meant., type: [integer, string] }
-        host: { description: The Host that is not loopback., type: string }
-        origin: { description: The Origin that is not named., type: string }
-        content_type: { description: The type that is not taken., type: string }
-        content_encoding: { description: The encoding that is not taken., type: string }
-        hint: { description: What to do instead., type: string }
-        file: { description: "`damaged`: the file, below the data directory.", type: string }
-        etag: { description: "`revision_mismatch`: the current ETag.", type: string }
-        tail: { description: Of the shard., $ref: "#/components/schemas/Offset" }
-        earliest: { description: Of the shard., $ref: "#/components/schemas/Offset" }
-        cursor: { description: "`trimmed`: where to go on from.", type: string }
+        connector_count: { description: "For `stream_in_use`, the number of connectors that use the stream.", type: integer }
+        shard: { description: The shard that the error refers to., type: [integer, string] }
+        host: { description: "The rejected `Host` header, which is not a loopback name or address.", type: string }
+        origin: { description: "The rejected `Origin` header, which is not in the list of allowed origins.", type: string }
+        content_type: { description: The unsupported content type., type: string }
+        content_encoding: { description: The unsupported content encoding., type: string }
+        hint: { description: A suggestion for fixing the request., type: string }
+        file: { description: "For `damaged`, the path of the corrupt file, relative to the data directory.", type: string }
+        etag: { description: "For `revision_mismatch`, the current ETag.", type: string }
+        tail: { description: The current tail of the shard., $ref: "#/components/schemas/Offset" }
+        earliest: { description: The offset of the oldest retained record in the shard., $ref: "#/components/schemas/Offset" }
+        cursor: { description: "For `trimmed`, a cursor from which reading can continue.", type: string }
         expected_seq: { $ref: "#/components/schemas/UInt64" }
         oldest_seq: { $ref: "#/components/schemas/UInt64" }
         current_epoch: { $ref: "#/components/schemas/UInt64" }
         shards:
-          description: What each shard of a batch did.
+          description: The result of the append in each shard of the batch.
           type: array
           items:
             type: object
@@ -3773,8 +4066,8 @@ components:
               code: { $ref: "#/components/schemas/ProblemCode" }
       examples:
         - { type: "urn:millrace:problem:tail_moved", title: Shard tail does not match If-Match,
-            status: 412, code: tail_moved, retryable: false,
-            detail: "The tail of the shard is 1046, which is not the offset in If-Match.",
+            status: 412, code: tail_moved,
+            detail: "The tail of the shard is 1046, which is not the offset in If-Match.", retryable: false,
             applied: "no", request_id: 5f2c1a9b0d3e4f60, tail: "1046" }
     ProblemCode:
       type: string
