@@ -2,6 +2,7 @@
 
 import http.server
 import json
+import re
 import subprocess
 import threading
 import time
@@ -261,10 +262,12 @@ def test_the_console_signs_in_and_out(page, fresh):
     server.append("orders", {"n": 7}, {"Authorization": f"Bearer {secret}"})
     page.open(f"{server.url}/console?stream=orders")
     page.wait("!document.getElementById('door').hidden")
-    page.wait("document.getElementById('notice').textContent.includes('It takes a token')")
+    page.wait("document.getElementById('notice').textContent.includes('Authentication required')")
     sign_in = "door.elements.token.value = %s; document.querySelector('#door button').click()"
+    rejection = server.request("PUT", "/console/session", headers={"Authorization": f"Bearer {secret[:-1]}"})
+    assert rejection.status == 401
     page.evaluate(sign_in % json.dumps(secret[:-1]))
-    page.wait("document.getElementById('notice').textContent.includes('not a whole one')")
+    page.wait(f"document.getElementById('notice').textContent == {json.dumps(rejection.json['detail'])}")
     page.evaluate(sign_in % json.dumps(secret))
     page.wait("document.getElementById('rows')?.textContent.includes(':7}')")
     assert page.evaluate("document.getElementById('door').hidden && !document.cookie")
@@ -362,7 +365,7 @@ def test_the_page_may_do_no_more_than_it_needs(page, server, foreign):
 
 def test_the_page_says_why_there_is_nothing_to_see(page, server):
     page.open(f"{server.url}/console/tail.html?stream=not-there")
-    page.wait("document.getElementById('notice').textContent.includes('no such stream')")
+    page.wait("document.getElementById('notice').textContent.includes('Stream not found')")
     assert page.evaluate("document.querySelector('#state').textContent") != "live"
 
 
@@ -386,15 +389,75 @@ def test_the_interface_is_shown_to_people(page, server):
     read = page.evaluate("fetch('/openapi.yaml').then(a => a.text()).then(text => JSON.stringify(readYAML(text)))")
     assert json.loads(read) == json.loads(json.dumps(document)), "the page reads the file as others do"
     assert page.complaints == []
-    page.evaluate("""(() => { const field = document.getElementById("search");
-      field.value = "Idempotency-Key"; field.dispatchEvent(new Event("input")); })()""")
-    found = page.evaluate("[...document.querySelectorAll('#index a')].filter(a => a.offsetParent).map(a => a.hash)")
+
+
+def open_docs(page, server):
+    page.open(f"{server.url}/docs")
+    page.wait("document.querySelectorAll('article').length")
+
+
+def search(page, text):
+    """Types `text` into the search field of /docs and returns the targets of the visible results, in order."""
+    page.evaluate("""(text => { const field = document.getElementById("search");
+      field.value = text; field.dispatchEvent(new Event("input")); })(%s)""" % json.dumps(text))
+    return page.evaluate("[...document.querySelectorAll('nav a')].filter(a => a.offsetParent).map(a => a.hash)")
+
+
+def test_docs_search_matches_all_words_and_lists_title_matches_first(page, server):
+    open_docs(page, server)
+    everything = search(page, "")
+    assert search(page, "create stream")[0] == search(page, " Stream  CREATE ")[0] == "#ensureStream"
+    assert search(page, "append records")[0] == "#appendToStream"
+    assert "#ensureSubscription" in search(page, "consumer group")
+    found = search(page, "Idempotency-Key")
     assert "#appendToStream" in found and "#listStreams" not in found
+    assert search(page, "create xyzzy") == []
+    assert page.evaluate("document.querySelector('nav').innerText.trim()") == "No operations match your search."
+    assert search(page, "") == everything
+
+
+def test_docs_render_every_markdown_link_with_an_existing_target(page, server):
+    labels = re.findall(r"\[([^][]+)\]\((?:#|http)", server.get("/openapi.yaml").body.decode())
+    open_docs(page, server)
+    assert "](" not in page.evaluate("document.getElementById('content').textContent")
+    links = dict(page.evaluate(
+        "[...document.querySelectorAll('#content a')].map(a => [a.textContent, a.getAttribute('href')])"))
+    assert set(links) == set(labels)
+    assert links["create the first token"] == "#ensureToken" and links["AuditEntry"] == "#schema-AuditEntry"
+    anchors = {"#" + name for name in page.evaluate("[...document.querySelectorAll('[id]')].map(one => one.id)")}
+    assert [target for target in links.values() if target not in anchors and not target.startswith("https://")] == []
+
+
+def test_docs_show_html_and_unsafe_links_as_text(page, server):
+    open_docs(page, server)
+
+    def rendered(text):
+        return page.evaluate(f"make('div', {{}}, markdown({json.dumps(text)}, () => undefined)).innerHTML")
+
+    for target in ["javascript:harmed=1", "JavaScript:harmed=1", "data:text/html,x", "//example.org", "#/missing"]:
+        assert rendered(f"[label]({target})") == "<p>label</p>"
+    assert rendered("<i>a</i> `[b](https://example.org)`") == (
+        "<p>&lt;i&gt;a&lt;/i&gt; <code>[b](https://example.org)</code></p>")
+    assert rendered("[<i>](https://example.org)") == (
+        '<p><a href="https://example.org" rel="noreferrer">&lt;i&gt;</a></p>')
+
+
+def test_docs_show_the_location_of_each_parameter(page, server):
+    open_docs(page, server)
+    shown = page.evaluate("""[...document.querySelectorAll('#appendToStream .in')]
+      .map(one => [one.parentNode.firstChild.textContent, one.textContent])""")
+    for parameter in [["stream", "path parameter"], ["stream", "query parameter"], ["Idempotency-Key", "header"]]:
+        assert parameter in shown
+
+
+def test_docs_show_the_type_and_default_of_a_field_that_wraps_a_reference(page, server):
+    open_docs(page, server)
+    assert 'ack_deadlinestring (default: "30s")' in page.evaluate(
+        "document.getElementById('ensureSubscription').textContent")
 
 
 def test_the_commands_of_the_interface_work(page, server):
-    page.open(f"{server.url}/docs")
-    page.wait("document.querySelectorAll('article').length")
+    open_docs(page, server)
     for operation, wanted in [("ensureStream", '"name":"orders"'), ("appendToStream", '"appended":1'),
                               ("readStream", '"total":12.5')]:
         command = page.evaluate(f"document.querySelector('#{operation} pre').textContent")
