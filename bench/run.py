@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs benchmarks by name and prints Markdown; every figure of every run goes to bench/results/NAME.json.
+"""Runs benchmarks by name and prints Markdown tables. The raw results are saved in bench/results/NAME.json.
 
     bench/run.sh append|http2|batch|latency|streams|fanout|idle|catchup|restart|all
     bench/run.sh pull|consume-sse|webhooks|subscriptions|inflight
@@ -7,8 +7,13 @@
     bench/run.sh cluster|cluster-reads|cluster-faults|cluster-shards
     BEFORE=/old/millrace bench/run.sh change
 
-Environment: BENCH_RUNS (5), BENCH_SECONDS (5) a run, BENCH_PORT (21700) the first of ten ports, BENCH_DIR where data
-goes (a temporary directory), MILLRACE another binary to measure, FILL_GB (10) for restart.
+Environment variables:
+    BENCH_RUNS     Number of runs (default: 5)
+    BENCH_SECONDS  Duration of each run in seconds (default: 5)
+    BENCH_PORT     First of the ten ports to use (default: 21700)
+    BENCH_DIR      Directory for server data (default: a temporary directory)
+    MILLRACE       Binary to measure instead of the current build
+    FILL_GB        Gigabytes to store for the restart benchmark (default: 10)
 """
 import sys
 

@@ -28,7 +28,7 @@ LOADS: dict[str, Callable[[Server], dict]] = {
     "a record of 1 KiB, 64 connections": lambda server: loads.append(server, connections=64),
     "a record of 1 KiB, 256 connections": lambda server: loads.append(server, connections=256),
     # More heads than a loop remembers.
-    "the same over 2,000 streams": lambda server: loads.append(server, streams=STREAMS, connections=256),
+    "a record of 1 KiB, 2,000 streams": lambda server: loads.append(server, streams=STREAMS, connections=256),
     "a record of 1 KiB, HTTP/2, 8 × 32": over_http2,
     "100 lines of 256 B": lambda server: loads.append(server, connections=16, batch=100, record_bytes=256),
 }
@@ -37,13 +37,13 @@ LOADS: dict[str, Callable[[Server], dict]] = {
 def measure() -> Report:
     before = os.environ.get("BEFORE", "")
     if not os.access(before, os.X_OK):
-        raise SystemExit("BEFORE names the binary to compare with: BEFORE=/old/millrace bench/run.sh change")
+        raise SystemExit("Set BEFORE to the binary to compare with: BEFORE=/old/millrace bench/run.sh change")
     report = Report("Appends before and after a change")
     rows = []
     for load, send in LOADS.items():
         ratios = [gain(before, send) for _ in range(settings.RUNS)]
         rows.append([load, f"{statistics.median(ratios):.3f}", f"{min(ratios):.3f}–{max(ratios):.3f}"])
-    report.table(["", "answers a second of CPU, after / before", "least–most"], rows)
+    report.table(["", "responses/CPU-second, after / before", "min–max"], rows)
     return report
 
 

@@ -43,24 +43,24 @@ def publish(nodes: Nodes, shards: int, connections: int, window: int, kib: int) 
 
 
 def appends() -> Report:
-    report = Report("Durable appends to a cluster of three nodes, beside publishing straight to its NATS servers")
+    report = Report("Durable appends to a three-node cluster, compared with publishing directly to NATS")
     contenders: dict[str, Callable[[], dict]] = {}
     for shards in SHARDS:
         name = f"{shards} shard{'s' if shards > 1 else ''}"
         for kib in BATCHES:
             contenders |= {
-                f"JetStream R3 always, {name}, messages of {kib} KiB, one each":
+                f"JetStream R3 always, {name}, messages of {kib} KiB, 1 in flight per shard":
                     lambda s=shards, k=kib: publish(nodes, s, connections=s, window=s, kib=k),
-                f"millrace, {name}, batches of {kib} KiB, one each":
+                f"millrace, {name}, batches of {kib} KiB, 1 in flight per shard":
                     lambda s=shards, k=kib: post(nodes, s, connections=s, records=k),
-                f"millrace, {name}, batches of {kib} KiB, four each":
+                f"millrace, {name}, batches of {kib} KiB, 4 in flight per shard":
                     lambda s=shards, k=kib: post(nodes, s, connections=4 * s, records=k)}
         contenders |= {
-            f"JetStream R3 always, {name}, messages of 1 KiB, {window} under way":
+            f"JetStream R3 always, {name}, messages of 1 KiB, {window} in flight":
                 lambda s=shards, w=window: publish(nodes, s, connections=min(s, 3), window=w, kib=1)
             for window in (256, 1024)
         } | {
-            f"millrace, {name}, requests of 1 KiB, {window} under way":
+            f"millrace, {name}, requests of 1 KiB, {window} in flight":
                 lambda s=shards, w=window: post(nodes, s, connections=w, records=1)
             for window in (256, 1024)}
     with Nodes() as nodes:
@@ -83,7 +83,7 @@ def tell_appends(report: Report) -> None:
             runs = report.data[label]
             size = label.split(", ")[2]
             same = best if " 1 KiB" in size else (
-                f"JetStream R3 always, {name}, {size.replace('batches', 'messages')}, one each")
+                f"JetStream R3 always, {name}, {size.replace('batches', 'messages')}, 1 in flight per shard")
             cpu = median([{"cpu": run["server_cpu_seconds"] / run["seconds"]} for run in runs], "cpu")
             rows.append([
                 label, number(rate(label)), number(rate(label) * 1024 / 1e6),
@@ -92,24 +92,24 @@ def tell_appends(report: Report) -> None:
                 micros(median(runs, "latency_p50_us")), micros(median(runs, "latency_p99_us")),
                 f"{cpu * 100:.0f} %", f"{rate(label) / rate(same):.2f}"])
         report.table(
-            ["", "records/s", "MB/s", "least–most", "p50", "p99", "CPU of all six", "× JetStream, same size"], rows)
+            ["", "records/s", "MB/s", "min–max", "p50", "p99", "total CPU", "× JetStream, same size"], rows)
         for kib in BATCHES:
-            ours = rate(f"millrace, {name}, batches of {kib} KiB, one each")
-            peer = rate(f"JetStream R3 always, {name}, messages of {kib} KiB, one each")
-            report.check(f"{name}, {kib} KiB, one under way each, × JetStream's bytes/s", ours / peer, least=0.8)
+            ours = rate(f"millrace, {name}, batches of {kib} KiB, 1 in flight per shard")
+            peer = rate(f"JetStream R3 always, {name}, messages of {kib} KiB, 1 in flight per shard")
+            report.check(f"{name}, {kib} KiB, 1 in flight per shard, × JetStream's bytes/s", ours / peer, least=0.8)
         ours = max(rate(label) for label in labels if "millrace" in label and "batches" in label)
-        report.check(f"{name}, 1 KiB records in batches, × those published one by one", ours / singles[best], least=3)
+        report.check(f"{name}, 1 KiB records in batches, × those published individually", ours / singles[best], least=3)
         ours = max(rate(label) for label in labels if "requests of 1 KiB" in label)
         report.check(
-            f"{name}, 1 KiB records by a request each, × those published one by one", ours / singles[best], least=1)
+            f"{name}, one 1 KiB record per request, × those published individually", ours / singles[best], least=1)
 
 
 def reads() -> Report:
-    report = Report("Reading from a node that is not the shard's owner, beside the owner itself")
+    report = Report("Reads through another node, compared with reads from the shard's owner")
     forms = {
         "history as NDJSON": ("application/x-ndjson", 0),
         "history as raw values": ("application/octet-stream;framing=length", 1023 + 4)}
-    bursts = {"events to 200 readers, one by one": 1, "events to 200 readers, in bursts of 16": 16}
+    bursts = {"events to 200 readers, single events": 1, "events to 200 readers, in bursts of 16": 16}
     records, numbers = 100_000, itertools.count()
     contenders: dict[str, Callable[[], dict]] = {}
 

@@ -100,13 +100,13 @@ def sources() -> list[Source]:
                {"count": int(8000 * settings.SECONDS), "parallelism": 1}, first=1000),
         Source(f"{RATE:,} records/s of {RECORD_BYTES} B", odd, "numbers",
                {"behaviour": "fast", "count": paced, "every": every, "rate": RATE}, first=every),
-        Source(f"as fast as it can, {RECORD_BYTES} B", odd, "numbers",
+        Source(f"unthrottled, {RECORD_BYTES} B", odd, "numbers",
                {"behaviour": "fast", "count": 2 * paced, "every": every}, first=every),
     ]
 
 
 def connectors() -> Report:
-    report = Report("A source through Millrace into a stream, beside its pipe into nothing")
+    report = Report("Source connector throughput into a stream, compared with discarding its output")
     measured = sources()
     contenders: list[Contender] = []
     for source in measured:
@@ -121,9 +121,9 @@ def connectors() -> Report:
         rows.append([source.label, *map(number, rates), f"{rates[1] / rates[0]:.2f}",
                      f"{median(through, 'server_cpu_us'):.2f} µs"])
         if source is not measured[-1]:
-            report.check(f"{source.label}, × into nothing", rates[1] / rates[0], least=0.9)
+            report.check(f"{source.label}, × output discarded", rates[1] / rates[0], least=0.9)
     report.table(
-        ["source", "into nothing, records/s", "into a stream, records/s", "ratio", "server CPU a record"], rows)
+        ["source", "output discarded, records/s", "into a stream, records/s", "ratio", "server CPU per record"], rows)
     return report
 
 

@@ -35,5 +35,5 @@ def hardware() -> str:
 def describe() -> str:
     return (
         f"{hardware()} {settings.RUNS} interleaved runs of {settings.SECONDS:g} s, medians; "
-        "server on core 0 and load on core 1 unless said otherwise."
+        "server on core 0 and load on core 1 unless stated otherwise."
     )

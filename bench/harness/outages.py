@@ -192,12 +192,12 @@ def server_fault(nodes: Nodes, logs: dict[str, str], subjects: list[str]) -> dic
     for gap, leader, writer in zip(gaps, leaders, writers):
         role = "leader" if leader == victim.name else "follower"
         who = "millrace" if isinstance(writer, NodeWriter) else "JetStream"
-        found.setdefault(f"the {role} in NATS is killed, {who}", []).append(gap)
+        found.setdefault(f"the NATS {role} is killed, {who}", []).append(gap)
     return found
 
 
 def faults() -> Report:
-    report = Report("Time without writes when a process of a cluster goes")
+    report = Report("Write downtime during failover")
     gaps: dict[str, list[float]] = {}
     with Nodes() as nodes:
         logs, subjects = make_places(nodes)
@@ -205,7 +205,7 @@ def faults() -> Report:
             for name in NODE_FAULTS:
                 print(f"run {run + 1}/{settings.RUNS}: {name}", file=sys.stderr, flush=True)
                 gaps.setdefault(name, []).extend(node_fault(nodes, list(logs), name))
-            print(f"run {run + 1}/{settings.RUNS}: a server of NATS is killed", file=sys.stderr, flush=True)
+            print(f"run {run + 1}/{settings.RUNS}: a NATS server is killed", file=sys.stderr, flush=True)
             for name, found in server_fault(nodes, logs, subjects).items():
                 gaps.setdefault(name, []).extend(found)
     for name, found in gaps.items():
@@ -267,22 +267,22 @@ def shards() -> Report:
         rows.append([what, f"{number(value)} {unit}"])
 
     with Nodes() as nodes:
-        tell("JetStream alone: until it has made as many streams", make_straight(nodes), "s")
+        tell("JetStream alone: create the same number of streams", make_straight(nodes), "s")
         began = time.monotonic()
         nodes.ask("PUT", "/v1/streams/many", {"shards": MANY})
-        tell("until the stream is made", time.monotonic() - began, "s")
-        tell("until each shard has its first record", sweep(nodes.nodes), "s")
-        tell("the same again, all open", sweep(nodes.nodes), "s")
+        tell("create the stream", time.monotonic() - began, "s")
+        tell("append the first record to every shard", sweep(nodes.nodes), "s")
+        tell("append a second record to every shard", sweep(nodes.nodes), "s")
         time.sleep(10)
         before = {one.name: cpu_seconds(one) for one in nodes.all}
         time.sleep(20)
-        for kind, group in (("node", nodes.nodes), ("server of NATS", nodes.servers)):
+        for kind, group in (("node", nodes.nodes), ("NATS server", nodes.servers)):
             spent = statistics.mean(cpu_seconds(one) - before[one.name] for one in group) / 20 * 100
             tell(f"idle, CPU of a {kind}", spent, "%")
             tell(f"idle, memory of a {kind}", statistics.mean(map(resident_bytes, group)) / 1e6, "MB")
         victim = nodes.nodes[-1]
         victim.kill()
-        tell("a node is killed: until each shard has confirmed a record", sweep(nodes.nodes[:-1]), "s")
+        tell("after a node is killed: append to every shard", sweep(nodes.nodes[:-1]), "s")
         victim.start()
         nodes.wait_ready([victim], 120)
         for node in nodes.nodes:
@@ -291,8 +291,8 @@ def shards() -> Report:
         for node in nodes.nodes:
             node.start()
         nodes.wait_ready(nodes.nodes, 120)
-        tell("all nodes start: until they are ready", time.monotonic() - began, "s")
-        tell("and until each shard has confirmed a record", sweep(nodes.nodes), "s")
+        tell("start all nodes and wait until they are ready", time.monotonic() - began, "s")
+        tell("after that start: append to every shard", sweep(nodes.nodes), "s")
     report.table(["", ""], rows)
     return report
 

@@ -41,8 +41,8 @@ class Report:
     def rates(self, labels: list[str], base: str | None, records: bool = False) -> None:
         """Answers or records a second, the server's CPU and latency; ratios to `base`."""
         key = "records_per_second" if records else "answers_per_second"
-        unit = "records/s" if records else "answers/s"
-        head = ["", unit, "least–most", "p50", "p99", "max", "server CPU", f"{unit} of CPU"]
+        unit = "records" if records else "responses"
+        head = ["", f"{unit}/s", "min–max", "p50", "p99", "max", "server CPU", f"{unit}/CPU-second"]
         if base:
             head.append(f"× {base}")
         rows = []
@@ -77,7 +77,7 @@ class Report:
     def markdown(self, name: str) -> str:
         lines = [f"\n## {self.title}", "", f"`bench/run.sh {name}`", "", *self.lines]
         if self.verdicts:
-            lines += ["| target | measured | at least / at most | |", "| --- | --- | --- | --- |"]
+            lines += ["| target | measured | limit | result |", "| --- | --- | --- | --- |"]
             lines += [
                 f"| {what} | {value} | {target} | {'reached' if reached else '**missed**'} |"
                 for what, value, target, reached in self.verdicts]

@@ -60,7 +60,7 @@ class Server:
     def check_alive(self, give_up: float) -> None:
         if self.process.poll() is not None or time.monotonic() > give_up:
             output = (pathlib.Path(self.directory) / "output.log").read_text()[-2000:]
-            raise RuntimeError(f"{self.label} does not start: {output}")
+            raise RuntimeError(f"{self.label} failed to start: {output}")
 
     def pids(self) -> str:
         """The process and its children, for the load programs to count the CPU of."""

@@ -84,7 +84,7 @@ def ours(program: str, size: int) -> list[Contender]:
 
 
 def pull() -> Report:
-    report = Report("Pull and acknowledge in batches of 100, durable")
+    report = Report("Pull consumers with durable acknowledgements, in batches of 100")
     for size in SIZES:
         contenders = peers(size) + ours("pull-http1", size)
         interleave(report, contenders)
@@ -96,12 +96,12 @@ def pull() -> Report:
             if label.startswith("millrace"):
                 rate = median(report.data[label], "records_per_second")
                 report.check(f"{label}, messages/s", rate, least=100_000)
-                report.check(f"{label}, × JetStream at its best", rate / best, least=1)
+                report.check(f"{label}, × best JetStream result", rate / best, least=1)
     return report
 
 
 def consume_sse() -> Report:
-    report = Report("Messages over server-sent events, acknowledged in batches of 100, durable")
+    report = Report("SSE consumers with durable acknowledgements, in batches of 100")
     for size in SIZES:
         pulls, events = ours("pull-http1", size), ours("consume-sse", size)
         contenders = [
@@ -185,7 +185,7 @@ def bare_sync(_: Server) -> dict:
 
 def webhooks() -> Report:
     report = Report("Webhooks of 1 KiB records to a local nginx, 64 in parallel")
-    bare = "nginx alone, 64 connections of a client that does nothing else"
+    bare = "nginx with a plain load generator, 64 connections"
     contenders: list[Contender] = [
         (bare, Endpoint, lambda s: loads.load(
             "append-http1", port=s.port, pids=s.pids(), path="/hook", connections=64,
@@ -204,7 +204,7 @@ def webhooks() -> Report:
     interleave(report, [("write + fdatasync", Endpoint, bare_sync), *paced])
     sync = report.data["write + fdatasync"]
     report.lines += [
-        f"A bare write and fdatasync takes {micros(median(sync, 'latency_p50_us'))} (p50), "
+        f"A plain write and fdatasync takes {micros(median(sync, 'latency_p50_us'))} (p50), "
         f"{micros(median(sync, 'latency_p99_us'))} (p99).", ""]
     report.table(
         ["", "p50", "p99", "max", "append p99", "connections", "server CPU"],
@@ -290,7 +290,7 @@ def idle_consumers(server: Nats) -> dict:
 
 
 def subscriptions() -> Report:
-    report = Report(f"{COUNT:,} idle subscriptions of one stream")
+    report = Report(f"{COUNT:,} idle subscriptions on one stream")
     allow = ("--webhook-allow", "127.0.0.0/8")
     contenders: list[Contender] = [
         ("JetStream pull consumers", lambda: Nats("2m"), idle_consumers),
@@ -311,11 +311,12 @@ def subscriptions() -> Report:
             used, f"{median(runs, 'restart_seconds'):.2f} s",
             f"{median(runs, 'restarted') / 1e6:.0f} MB"])
     report.table(
-        ["", "memory before", "each, made", "each, used once", "restart after kill -9",
-         "memory after it"], rows)
+        ["", "memory before", "each, after creation", "each, after one pull", "restart after kill -9",
+         "memory after restart"], rows)
     for label, when in (("millrace, pull", "made"), ("millrace, pull", "used"),
                         ("millrace, webhook", "made")):
-        report.check(f"{label}, memory of one {when}", each(label, when), most=10, unit=" KiB")
+        report.check(f"{label}, memory each, {'new' if when == 'made' else 'used'}",
+                     each(label, when), most=10, unit=" KiB")
     return report
 
 
@@ -324,7 +325,7 @@ IN_FLIGHT = (1_000, 990_000)
 
 def inflight() -> Report:
     """The oldest are acknowledged and new ones pulled, so many staying unacknowledged all the time."""
-    report = Report("A message pulled and one acknowledged while others stay unacknowledged")
+    report = Report("Cost of pulling and acknowledging with many messages in flight")
     records = IN_FLIGHT[1] + RECORDS
     keys = 100_000_000
 
@@ -355,13 +356,13 @@ def inflight() -> Report:
         cpu = statistics.median(1e6 / r["answers_per_server_second"] for r in runs)
         memory = f"{median(runs, 'server_resident_bytes') / 1e6:.0f} MB"
         rows.append([label, number(median(runs, "records_per_second")), f"{cpu:.2f} µs", memory])
-    report.table(["", "messages/s", "server CPU a message", "memory"], rows)
+    report.table(["", "messages/s", "server CPU per message", "memory"], rows)
     for ordering in ("key", "none"):
         few, many = (
             statistics.median(1 / r["answers_per_server_second"]
                               for r in report.data[f"millrace {ordering}, {held:,} in flight"])
             for held in IN_FLIGHT)
-        report.check(f"{ordering}, CPU a message, × that with {IN_FLIGHT[0]:,}", many / few,
+        report.check(f"{ordering}, CPU per message, × that with {IN_FLIGHT[0]:,}", many / few,
                      most=1.3)
     return report
 

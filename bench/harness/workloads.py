@@ -26,7 +26,7 @@ def with_streams(count: int, measure: Callable[[Server], dict], shards: int = 1)
 
 
 def append() -> Report:
-    report = Report("Durable append of one 1 KiB JSON record a request, HTTP/1.1")
+    report = Report("Durable appends over HTTP/1.1, one 1 KiB JSON record per request")
     contenders: list[Contender] = []
     for clients in (64, 256):
         contenders += [
@@ -72,7 +72,7 @@ def beside_redis(report: Report, load: str, key: str = "answers_per_second") -> 
 
 
 def http2() -> Report:
-    report = Report("Durable append of one 1 KiB JSON record a request, HTTP/2, 32 streams each")
+    report = Report("Durable appends over HTTP/2, one 1 KiB JSON record per request")
     with tempfile.NamedTemporaryFile(suffix=".json") as body:
         body.write(sample_record(1024))
         body.flush()
@@ -110,7 +110,7 @@ def sample_record(size: int) -> bytes:
 
 
 def batch() -> Report:
-    report = Report("Durable append, NDJSON batches of 100 records of 256 B, two cores with the load")
+    report = Report("Durable appends in NDJSON batches of 100 records of 256 B, on two shared cores")
 
     def ours(loops: int, connections: int) -> Contender:
         return (
@@ -170,7 +170,7 @@ def report_runs(report: Report, contenders: list[Contender]) -> list[dict]:
 
 
 def streams() -> Report:
-    report = Report("The same appends over 10,000 streams instead of 10")
+    report = Report("Durable appends to 10,000 streams compared with 10 streams")
     results: dict[str, list[dict]] = {"10 streams": [], "10,000 streams": []}
     with Millrace() as server:
         server.make_streams(10_000)
@@ -199,7 +199,7 @@ def fanout() -> Report:
     report = Report("SSE fan-out of 300 B events")
     contenders: list[Contender] = []
     for readers, burst in FANOUTS:
-        name = f"{readers:,} readers, {'one by one' if burst == 1 else f'bursts of {burst}'}"
+        name = f"{readers:,} readers, {'single events' if burst == 1 else f'bursts of {burst}'}"
         measure = lambda s, r=readers, b=burst, **o: loads.fanout(s, r, burst=b, **o)  # noqa: E731
         contenders += [
             (f"nchan, {name}", Nchan, measure),
@@ -219,9 +219,9 @@ def fanout() -> Report:
             micros(median(runs, "latency_p50_us")), micros(median(runs, "latency_p99_us")),
             number(median(runs, "bytes_per_delivery"))])
     report.table(
-        ["", "deliveries/s", "deliveries/s of CPU", "× nchan", "p50", "p99", "bytes each"], rows)
+        ["", "deliveries/s", "deliveries/CPU-second", "× nchan", "p50", "p99", "bytes per delivery"], rows)
     for readers, burst in FANOUTS:
-        name = f"{readers:,} readers, {'one by one' if burst == 1 else f'bursts of {burst}'}"
+        name = f"{readers:,} readers, {'single events' if burst == 1 else f'bursts of {burst}'}"
         least = 1.2 if burst == 1 else 8
         base = median(report.data[f"nchan, {name}"], "deliveries_per_server_second")
         for kind, share in (("millrace", 1), ("millrace 4 shards", 0.5)):
@@ -235,7 +235,7 @@ def half_load(report: Report) -> None:
     """Latency from append to receipt when events come at half the rate that our readers kept up with."""
     contenders: list[Contender] = []
     for readers, burst in FANOUTS:
-        name = f"{readers:,} readers, {'one by one' if burst == 1 else f'bursts of {burst}'}"
+        name = f"{readers:,} readers, {'single events' if burst == 1 else f'bursts of {burst}'}"
         full = median(report.data[f"millrace, {name}"], "deliveries_per_second") / readers
         rate = max(1, int(full / 2))
         measure = lambda s, r=readers, b=burst, n=rate: loads.fanout(  # noqa: E731
@@ -265,13 +265,13 @@ def idle() -> Report:
         ("nchan", Nchan, measure), ("millrace", Millrace, with_streams(1, measure))]
     interleave(report, contenders)
     report.table(
-        ["", "memory before", "with 10,000", "each"],
+        ["", "memory before", "with 10,000 readers", "per reader"],
         [[label, f"{median(runs, 'resident_bytes_before') / 1e6:.1f} MB",
           f"{median(runs, 'resident_bytes') / 1e6:.1f} MB",
           f"{median(runs, 'resident_bytes_per_reader') / 1024:.1f} KiB"]
          for label, runs in report.data.items()])
     each = median(report.data["millrace"], "resident_bytes_per_reader") / 1024
-    report.check("memory a reader", each, most=10, unit=" KiB")
+    report.check("memory per reader", each, most=10, unit=" KiB")
     return report
 
 
@@ -285,7 +285,7 @@ def fill(server: Server, gigabytes: float, stream_count: int = 1, cores: str = "
 
 
 def catchup() -> Report:
-    report = Report("Reading history of 1 KiB values from the page cache, one connection")
+    report = Report("Historical reads of 1 KiB values from the page cache, one connection")
     forms = {
         "NDJSON pages": ("application/x-ndjson", "&limit=10000&max_bytes=16777216"),
         "NDJSON live": ("application/x-ndjson", "&live=ndjson"),
@@ -308,7 +308,7 @@ def catchup() -> Report:
     for form, runs in results.items():
         report.keep(form, runs)
     report.table(
-        ["", "MB/s", "MB/s of server CPU", "bytes a record"],
+        ["", "MB/s", "MB/CPU-second", "bytes per record"],
         [[form, number(median(runs, "megabytes_per_second")),
           number(median(runs, "megabytes_per_server_second")),
           number(median(runs, "bytes") / records)] for form, runs in results.items()])
@@ -327,7 +327,7 @@ def restart() -> Report:
         gigabytes = max(0.5, (room - 5) / 1.5)
     report = Report(f"Restart after kill -9 with {gigabytes:.3g} GB stored")
     if gigabytes < settings.FILL_GB:
-        report.lines += [f"Only {gigabytes:.3g} GB: the disk has {room:.0f} GB free.", ""]
+        report.lines += [f"Stored only {gigabytes:.3g} GB because the disk has {room:.0f} GB free.", ""]
     runs = []
     with Millrace(cores="0,1", loops=2) as server:
         server.make_streams(10)
@@ -346,7 +346,7 @@ def restart() -> Report:
     report.keep("restart", runs)
     seconds = [run["seconds"] for run in runs]
     report.table(
-        ["restarts", "median", "slowest", "memory after"],
+        ["restarts", "median", "slowest", "memory after restart"],
         [[str(len(runs)), f"{statistics.median(seconds):.2f} s", f"{max(seconds):.2f} s",
           f"{median(runs, 'rss') / 1e6:.0f} MB"]])
     report.check("ready after (slowest)", max(seconds), most=3, unit=" s")

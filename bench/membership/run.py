@@ -1,12 +1,14 @@
 #!/usr/bin/env python3
-"""`millrace member` and Debian's serf side by side, in a network namespace that this makes.
+"""Compares `millrace member` with Debian's serf in a temporary network namespace.
 
     bench/membership/run.py [--quick] [SLICE…]
 
-Slices: 5, 30, faults, 100 and partition; 50 and sealed (30 with a key) when asked for. Each makes one cluster of
-either, one after the other, and takes at most four minutes (100: five), so that a machine in use can be had to itself
-for it. What one finds replaces what it found before in bench/results/membership.json; the table is of all that is
-there. --quick: 5, 30 and faults without loss, four minutes together.
+A slice is one group of scenarios. The default slices are 5, 30, faults, 100 and partition. The slices 50 and sealed
+(30 members with encryption) run only if you name them. Each slice tests one cluster of each system in turn and takes
+at most four minutes (five for 100). Its results replace that slice's earlier results in
+bench/results/membership.json, and the table shows all results in that file.
+
+--quick runs 5, 30 and faults without packet loss, in four minutes in total.
 """
 import argparse
 import pathlib
@@ -22,18 +24,18 @@ from membership.agents import ALL  # noqa: E402
 def main() -> int:
     options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("slices", nargs="*", metavar="SLICE")
-    options.add_argument("--quick", action="store_true", help="the short form")
-    options.add_argument("--peers", default=",".join(ALL), help="which, with commas (%(default)s)")
-    options.add_argument("--seed", type=int, default=1, help="of the choice of victims (%(default)s)")
+    options.add_argument("--quick", action="store_true", help="run the short version")
+    options.add_argument("--peers", default=",".join(ALL), help="comma-separated systems (default: %(default)s)")
+    options.add_argument("--seed", type=int, default=1, help="seed for choosing members to fail (default: %(default)s)")
     options.add_argument("--results", type=pathlib.Path, default=table.RESULTS)
     what = options.add_mutually_exclusive_group()
-    what.add_argument("--table", action="store_true", help="only print the table of what was found before")
-    what.add_argument("--no-table", action="store_true", help="print none")
+    what.add_argument("--table", action="store_true", help="print the saved results without measuring")
+    what.add_argument("--no-table", action="store_true", help="do not print the table")
     chosen = options.parse_args()
     slices = plan.QUICK if chosen.quick else plan.WHOLE
     names = chosen.slices or [name for name, part in slices.items() if part.by_default]
     if unknown := [name for name in names if name not in slices]:
-        options.error(f"no slice of {', '.join(slices)}: {', '.join(unknown)}")
+        options.error(f"Unknown slice: {', '.join(unknown)}. Choose from: {', '.join(slices)}.")
     if not chosen.table:
         measure(chosen, {name: slices[name] for name in names})
     if not chosen.no_table:

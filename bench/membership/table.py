@@ -27,7 +27,7 @@ def seconds(samples: list[float]) -> str:
 
 
 def missed(count: int) -> str:
-    return f" ({count} never)" if count else ""
+    return f" ({count} missed)" if count else ""
 
 
 def ratio(found: dict, key: str) -> str:
@@ -39,7 +39,7 @@ def ratio(found: dict, key: str) -> str:
 
 
 def report(found: dict[str, dict]) -> Report:
-    made = Report("Membership: `millrace member` beside serf", machine.hardware())
+    made = Report("Membership: `millrace member` compared with serf", machine.hardware())
     rows = []
 
     def row(what: str, name: str, show, key: str = "") -> None:
@@ -49,9 +49,9 @@ def report(found: dict[str, dict]) -> Report:
 
     for name, both in sorted(found.items(), key=lambda entry: next(iter(entry[1].values()))["size"]):
         samples = next(iter(both.values()))
-        head = f"N = {samples['size']}{', with a key' if samples['is_sealed'] else ''}: "
-        for key, what in (("kill", "killed, known to all"), ("silent", "silent, known to all"),
-                          ("leave", "leaves, known to all")):
+        head = f"N = {samples['size']}{', encrypted' if samples['is_sealed'] else ''}: "
+        for key, what in (("kill", "kill detected by all"), ("silent", "silence detected by all"),
+                          ("leave", "leave seen by all")):
             if key in samples:
                 row(f"{head}{what}, median / max of {len(samples[key]) + samples[f'{key}_missed']}, s", name,
                     lambda s, k=key: seconds(s[k]) + missed(s[f"{k}_missed"]), key)
@@ -59,11 +59,11 @@ def report(found: dict[str, dict]) -> Report:
             row(f"{head}join seen by all, median / max of {samples['size'] - 1}, s", name,
                 lambda s: seconds(s["join"]) + missed(s["join_missed"]), "join")
         if "idle_bytes" in samples:
-            row(f"{head}idle, bytes/s a node (UDP + TCP), packets/s", name,
+            row(f"{head}idle, bytes/s per node (UDP + TCP), packets/s", name,
                 lambda s: f"{s['idle_bytes'][0]:.0f} ({s['idle_udp_bytes'][0]:.0f} + {s['idle_tcp_bytes'][0]:.0f}), "
                           f"{s['idle_packets'][0]:.1f}", "idle_bytes")
-            row(f"{head}idle, CPU % a node", name, lambda s: f"{s['idle_cpu_percent'][0]:.3f}", "idle_cpu_percent")
-            row(f"{head}RSS / PSS, MB a node", name,
+            row(f"{head}idle, CPU % per node", name, lambda s: f"{s['idle_cpu_percent'][0]:.3f}", "idle_cpu_percent")
+            row(f"{head}RSS / PSS, MB per node", name,
                 lambda s: f"{s['rss_mb'][0]:.1f} / {s['pss_mb'][0]:.1f}", "rss_mb")
         if "paused" in samples:
             row(f"{head}paused for 3 s, declared dead", name, lambda s: f"{s['pause_deaths']} of {s['paused']}")
@@ -71,7 +71,7 @@ def report(found: dict[str, dict]) -> Report:
             row(f"{head}30 % of datagrams lost for 60 s, declared dead", name,
                 lambda s: f"{s['loss_deaths']} (suspected {s['loss_suspicions']} times; {s['loss_datagrams']:,} lost)")
         if "heal" in samples:
-            row(f"{head}5 and 5 apart for 60 s, whole again after, s", name,
+            row(f"{head}recovery after a 60 s partition into 5 and 5, s", name,
                 lambda s: second(s["heal"][0]) if s["heal"] else "not in 45", "heal")
         if OURS in both:
             check(made, head, both[OURS])
@@ -87,22 +87,22 @@ def check(made: Report, head: str, ours: dict) -> None:
         made.check(head + what, of(samples) if samples else float("inf"), most=limit, unit=unit)
 
     if "kill" in ours:
-        most("a killed one known to all, median", ours["kill"], 1, of=statistics.median)
-        most("a killed one known to all, max", ours["kill"], 2)
-        most("a silent one known to all, max", ours["silent"], 5)
+        most("kill detected by all, median", ours["kill"], 1, of=statistics.median)
+        most("kill detected by all, max", ours["kill"], 2)
+        most("silence detected by all, max", ours["silent"], 5)
         most("join seen by all, max", ours["join"], 1)
-        most("leave known to all, max", ours["leave"], 1)
+        most("leave seen by all, max", ours["leave"], 1)
         most("joins missed", [ours["join_missed"]], 0, "")
     if "idle_bytes" in ours and not ours["is_sealed"]:
-        most("idle bytes/s a node", ours["idle_bytes"], 300, " B/s")
-        most("idle CPU a node", ours["idle_cpu_percent"], 0.1, " %")
-        most("memory a node", ours["rss_mb"], 10, " MB")
+        most("idle bytes/s per node", ours["idle_bytes"], 300, " B/s")
+        most("idle CPU per node", ours["idle_cpu_percent"], 0.1, " %")
+        most("memory per node", ours["rss_mb"], 10, " MB")
     if "kill" in ours:
-        most("others than the victim declared dead",
+        most("healthy members declared dead",
              [ours["kill_others_dead"] + ours["silent_others_dead"] + ours["leave_deaths"]], 0, "")
     if "paused" in ours:
-        most("paused ones declared dead", [ours["pause_deaths"]], 0, "")
+        most("paused members declared dead", [ours["pause_deaths"]], 0, "")
     if "loss_deaths" in ours:
         most("declared dead at 30 % loss", [ours["loss_deaths"]], 0, "")
     if "heal" in ours:
-        most("whole again after a partition", ours["heal"], 5)
+        most("recovery after a partition", ours["heal"], 5)
