@@ -344,7 +344,7 @@ final class HTTP1Session {
       if let next = first {
         for buffer in next.held { connection.send(buffer) }
         dropHeld(next)
-        if next.phase == .streaming, let onDrain = next.onDrain { connection.later(onDrain) }
+        if next.onDrain != nil { connection.later { next.onDrain?() } }
       }
     }
     if let exchange = waiting, exchange === first {
@@ -377,7 +377,8 @@ final class HTTP1Session {
     if connection.isOutputBlocked { return updateReading() }
     // The time in which the server did not read must not count against the client's next request.
     if receiving == nil { phaseStart = loop.tick }
-    if let exchange = first, exchange.phase == .streaming { exchange.onDrain?() }
+    // A handler may also wait before it starts its response, while the previous response is still being sent.
+    first?.onDrain?()
     if inbound.readableBytes > 0 || hasInputEnded { process() } else { updateReading() }
   }
 
