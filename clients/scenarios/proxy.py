@@ -55,7 +55,7 @@ class Proxy:
         self._thread = threading.Thread(target=self._run, args=(ready,), daemon=True)
         self._thread.start()
         if not ready.wait(60):
-            raise RuntimeError("the proxy does not start")
+            raise RuntimeError("the proxy did not start within 60 s")
 
     @property
     def url(self) -> str:
@@ -196,8 +196,8 @@ async def chunks(reader: asyncio.StreamReader) -> bytes:
 def refusal(trouble: Trouble) -> bytes:
     code = "overloaded" if trouble.status == 429 else "not_ready"
     body = json.dumps({
-        "type": f"urn:millrace:problem:{code}", "title": "Refused by the proxy", "status": trouble.status, "code": code,
-        "detail": "A scenario wants it so.", "retryable": True, "applied": "no", "request_id": "proxy"}).encode()
+        "type": f"urn:millrace:problem:{code}", "title": "Rejected by proxy", "status": trouble.status, "code": code,
+        "detail": "Injected by a scenario.", "retryable": True, "applied": "no", "request_id": "proxy"}).encode()
     after = f"Retry-After: {trouble.retry_after}\r\n" if trouble.retry_after is not None else ""
     return (f"HTTP/1.1 {trouble.status} Refused\r\nContent-Type: application/problem+json\r\n{after}"
             f"Content-Length: {len(body)}\r\n\r\n").encode() + body

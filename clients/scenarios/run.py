@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plays scenarios.json with a client's player, and compares the outcome with what Millrace promises. See README.md.
+"""Runs the scenarios in scenarios.json against a client and checks Millrace's guarantees. See README.md.
 
 Usage: clients/scenarios/run.py [--only NAME] [--seed N] [--long] -- PLAYER…
 """
@@ -97,9 +97,9 @@ class Player:
     def wait(self, what: str, is_so: typing.Callable[[], bool]) -> None:
         with self.said:
             if not self.said.wait_for(lambda: is_so() or self.has_ended, PATIENCE):
-                raise Broken(f"no end after {PATIENCE} s: {what}")
+                raise Broken(f"timed out after {PATIENCE} s while waiting for: {what}")
             if not is_so():
-                raise Broken(f"the player ended before: {what}")
+                raise Broken(f"the player exited while the runner was waiting for: {what}")
 
     def close(self) -> None:
         assert self.process.stdin
@@ -110,7 +110,7 @@ class Player:
         except subprocess.TimeoutExpired:
             self.process.kill()
             self.process.wait()
-            raise Broken("the player goes on after the end of its input") from None
+            raise Broken("the player did not exit at the end of its input") from None
         finally:
             self.thread.join(30)
 
@@ -266,13 +266,13 @@ class Stage:
         elif "memory" in step:
             seen = parts[step["memory"]].memory
             if len(seen) < 2 or max(seen) - seen[0] > step["grows_at_most"]:
-                raise Broken(f"it has had {seen} bytes")
+                raise Broken(f"memory grew too much or was reported fewer than two times; samples in bytes: {seen}")
         elif "read" in step:
             self.check_read([one for name in step["read"] for one in parts[name].read], step)
         elif "handled" in step:
             self.check_handled([parts[name] for name in step["handled"]], step)
         else:
-            raise Broken("the runner does not know this step")
+            raise Broken("unknown step")
 
     def until(self, part: Part, step: dict[str, typing.Any]) -> None:
         for what in ("acknowledged", "read", "begun", "handled"):
@@ -282,14 +282,14 @@ class Stage:
 
                 self.player.wait(f"{step[what]} {what}", is_there)
                 if part.count(what) < step[what]:
-                    raise Broken(f"it ended with {part.end} after {part.count(what)} {what}")
+                    raise Broken(f"the command ended with {part.end} after only {part.count(what)} records were {what}")
                 return
-        self.player.wait("its end", lambda: part.end is not None)
+        self.player.wait("the end of the command", lambda: part.end is not None)
         assert part.end is not None
         code, wanted = part.end.get("code"), step.get("fails")
         is_wanted = bool(code) if wanted == "any" else code in wanted if isinstance(wanted, list) else code == wanted
         if not is_wanted:
-            raise Broken(f"it ended with {part.end}, not with {wanted}")
+            raise Broken(f"the command ended with {part.end}; expected error code: {wanted}")
 
     def wait_settled(self) -> None:
         deadline = time.monotonic() + PATIENCE
@@ -298,7 +298,7 @@ class Stage:
             if status and status["in_flight"] == 0 and int(status["backlog"]["records"]) == 0:
                 return
             if time.monotonic() > deadline:
-                raise Broken(f"not all is settled: {status}")
+                raise Broken(f"the subscription still has unsettled records: {status}")
             time.sleep(0.1)
 
     def records(self) -> Iterator[dict[str, typing.Any]]:
@@ -318,15 +318,15 @@ class Stage:
             number, key = record["value"]["n"], record.get("key", "")
             numbers[number] += 1
             if last.get(key, -1) >= number and number >= 0:
-                raise Broken(f"of {key} {number} comes after {last[key]}")
+                raise Broken(f"key {key} is out of order: record {number} is stored after record {last[key]}")
             last[key] = number
         parts = self.player.parts.values()
         acknowledged = [number for part in parts for number in part.acknowledged]
         refused = [number for part in parts for number, applied in part.failed.items() if applied == "no"]
         self.want(not [n for n, count in numbers.items() if count > 1], "stored more than once", numbers)
         self.want(len(acknowledged) == len(set(acknowledged)), "acknowledged more than once", acknowledged)
-        self.want(set(acknowledged) <= set(numbers), "acknowledged and lost", set(acknowledged) - set(numbers))
-        self.want(not set(refused) & set(numbers), "refused and stored", set(refused) & set(numbers))
+        self.want(set(acknowledged) <= set(numbers), "acknowledged but lost", set(acknowledged) - set(numbers))
+        self.want(not set(refused) & set(numbers), "rejected but stored", set(refused) & set(numbers))
 
     def check_read(self, read: list[tuple[int, int, int]], step: dict[str, typing.Any]) -> None:
         first = step.get("from", 0)
@@ -335,7 +335,7 @@ class Stage:
         self.want(numbers == wanted, "missed, or read twice", sorted(set(numbers) ^ set(wanted)) or len(numbers))
         offsets: dict[int, int] = {}
         for shard, offset, _ in read:
-            self.want(offset > offsets.get(shard, -1), f"shard {shard} goes back", offset)
+            self.want(offset > offsets.get(shard, -1), f"offset out of order in shard {shard}", offset)
             offsets[shard] = offset
 
     def check_handled(self, parts: list[Part], step: dict[str, typing.Any]) -> None:
@@ -343,20 +343,20 @@ class Stage:
         begun = {number for part in parts for number, _ in part.begun}
         wanted = set(range(step["records"]))
         # An answer that got lost may have said ok: all is settled, so what was begun is done.
-        self.want(begun == wanted, "never begun", wanted - begun)
-        self.want(len(handled) >= 0.5 * len(wanted), "hardly anything was said to be done", len(handled))
+        self.want(begun == wanted, "never passed to a handler", wanted - begun)
+        self.want(len(handled) >= 0.5 * len(wanted), "fewer than half of the acks were confirmed", len(handled))
         keys = max(one["keys"] for one in self.scenario["steps"] if "keys" in one)
         last: dict[int, int] = {}
         seen: set[int] = set()
         for number, delivery in self.player.begun:
             key = number % keys
             if step.get("deliveries", delivery) < delivery:
-                raise Broken(f"{number} came {delivery} times")
+                raise Broken(f"record {number} was delivered {delivery} times")
             if step["order"] == "first" and number in seen:
                 continue
             seen.add(number)
             if last.get(key, -1) > number:
-                raise Broken(f"of k{key} {number} was begun after {last[key]}")
+                raise Broken(f"key k{key} is out of order: record {number} was handled after record {last[key]}")
             last[key] = number
 
     def want(self, is_so: bool, what: str, facts: typing.Any) -> None:
@@ -383,9 +383,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--only", action="append", metavar="NAME")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
-    parser.add_argument("--long", action="store_true", help="also what takes minutes")
-    parser.add_argument("--list", action="store_true", help="say which there are")
-    parser.add_argument("player", nargs="*", help="the client's program, after --")
+    parser.add_argument("--long", action="store_true", help="also run the scenarios that take minutes")
+    parser.add_argument("--list", action="store_true", help="list the scenarios")
+    parser.add_argument("player", nargs="*", help="the command that starts the player, after --")
     options = parser.parse_args()
     chosen = scenarios(options.long or bool(options.only))
     chosen = [one for one in chosen if not options.only or one["name"] in options.only]
@@ -394,7 +394,7 @@ def main() -> int:
             print(f"{one['name']:14} {one['about']}")
         return 0
     if not options.player or not chosen:
-        parser.error("which player, and which scenario?")
+        parser.error("specify a player command after --, and make sure that --only names an existing scenario")
     print(f"seed {options.seed}", flush=True)
     failed = 0
     for one in chosen:

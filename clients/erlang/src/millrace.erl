@@ -1,4 +1,4 @@
-%% @doc Millrace for Erlang: durable, partitioned event streams over HTTP.
+%% @doc The Erlang client for Millrace, a database for durable, partitioned event streams over HTTP.
 %%
 %% ```
 %% {ok, _} = application:ensure_all_started(millrace),
@@ -7,8 +7,8 @@
 %% {ok, Count, _} = millrace:fold(here, <<"orders">>, fun(_, N) -> {ok, N + 1} end, 0, #{}).
 %% '''
 %%
-%% For many records there are producers, {@link millrace_producer}; to share a stream's work there are consumers,
-%% {@link millrace_consumer}. Names of clients, producers and consumers are any terms.
+%% For high throughput, use a producer ({@link millrace_producer}). To consume a subscription (consumer group), use a
+%% consumer ({@link millrace_consumer}). The name of a client, producer or consumer can be any term.
 -module(millrace).
 
 -export([start_client/2, start_producer/2, start_consumer/2, stop/1, stop/2]).
@@ -18,26 +18,27 @@
 -export_type([record/0, stored/0, value/0, failure/0]).
 
 -type record() :: millrace_record:record().
-%% `#{value => Value, key => Key, headers => Headers}'; `value' alone is needed.
+%% A record to append: `#{value => Value, key => Key, headers => Headers}'. Only `value' is required.
 -type stored() :: millrace_record:stored().
-%% A record as it is read. Its `value' could be appended again as it stands.
+%% A record that was read from a stream. Its `value' can be appended again without conversion.
 -type value() :: millrace_record:value().
-%% A term, `{json, Text}' for what is JSON already, or `{bytes, ContentType, Bytes}' for anything else. A binary alone
-%% is a JSON string.
+%% A record's value: a term to encode as JSON, `{json, Text}' for JSON that is already encoded, or `{bytes, ContentType,
+%% Bytes}' for opaque data. A plain binary is encoded as a JSON string.
 -type failure() :: millrace_client:failure().
-%% `#{code := stream_not_found, detail := Text, applied := no, ...}'; see {@link format_error/1}.
+%% An error, such as `#{code := stream_not_found, detail := Text, applied := no, ...}'. `applied' reports whether the
+%% request took effect: `no', `yes' or `maybe'. See {@link format_error/1}.
 
 %%% Starting and ending
 
-%% @doc Starts a client that goes on until it is stopped, whatever becomes of the servers. Nothing is asked yet.
+%% @doc Starts a client. The client connects on demand, and keeps running while servers are unreachable.
 -spec start_client(term(), millrace_client:options()) -> ok | {error, term()}.
 start_client(Name, Options) -> start(client_spec(Name, Options)).
 
-%% @doc Starts a producer of a stream; see {@link millrace_producer}.
+%% @doc Starts a producer for a stream. See {@link millrace_producer}.
 -spec start_producer(term(), millrace_producer:options()) -> ok | {error, term()}.
 start_producer(Name, Options) -> start(producer_spec(Name, Options)).
 
-%% @doc Starts a consumer of a subscription; see {@link millrace_consumer}.
+%% @doc Starts a consumer of a subscription. See {@link millrace_consumer}.
 -spec start_consumer(term(), millrace_consumer:options()) -> ok | {error, term()}.
 start_consumer(Name, Options) -> start(consumer_spec(Name, Options)).
 
@@ -50,11 +51,12 @@ start(#{id := Id} = Spec) ->
         {error, Reason} -> {error, Reason}
     end.
 
-%% @doc Ends what one of these has started, in good order, within half a minute.
+%% @doc Gracefully stops a client, producer or consumer, with a timeout of 30 seconds.
 -spec stop(term()) -> ok | {error, failure()}.
 stop(Name) -> stop(Name, 30000).
 
-%% @doc The same, within so many milliseconds. What a producer could not send by then has failed, and this says so.
+%% @doc Like {@link stop/1}, with a timeout in milliseconds. Returns an error if a producer could not send all of its
+%% records in time.
 -spec stop(term(), non_neg_integer()) -> ok | {error, failure()}.
 stop(Name, Timeout) ->
     Result = case millrace_names:lookup(Name) of
@@ -66,7 +68,8 @@ stop(Name, Timeout) ->
     _ = supervisor:delete_child(millrace_sup, Name),
     Result.
 
-%% @doc The client as a child of your own supervisor. It stands before its producers and consumers there.
+%% @doc Returns a child specification that runs a client under your own supervisor. List the client before its producers
+%% and consumers.
 -spec client_spec(term(), millrace_client:options()) -> supervisor:child_spec().
 client_spec(Name, Options) ->
     %% Supervisors print what they start.
@@ -76,13 +79,13 @@ client_spec(Name, Options) ->
     end,
     #{id => Name, start => {millrace_client, start_link, [Name, Hidden]}}.
 
-%% @doc A producer as a child of your own supervisor.
+%% @doc Returns a child specification that runs a producer under your own supervisor.
 -spec producer_spec(term(), millrace_producer:options()) -> supervisor:child_spec().
 producer_spec(Name, Options) ->
     #{id => Name, start => {millrace_producer, start_link, [Name, Options]}, restart => transient,
       shutdown => maps:get(drain, Options, 4000) + 1000}.
 
-%% @doc A consumer as a child of your own supervisor.
+%% @doc Returns a child specification that runs a consumer under your own supervisor.
 -spec consumer_spec(term(), millrace_consumer:options()) -> supervisor:child_spec().
 consumer_spec(Name, Options) ->
     #{id => Name, start => {millrace_consumer, start_link, [Name, Options]}, restart => transient,
@@ -90,12 +93,12 @@ consumer_spec(Name, Options) ->
 
 %%% Requests
 
-%% @doc Appends a record, or several in one request, and returns when they are on the server's disk.
+%% @doc Appends a record or a list of records in one request, and returns when they are durable.
 -spec append(term(), binary(), record() | [record()]) -> millrace_producer:result().
 append(Client, Stream, Records) -> append(Client, Stream, Records, #{}).
 
-%% @doc The same. A request whose answer is lost is sent again and counts once. `idempotency_key': so do those that you
-%% send again yourself, within ten minutes.
+%% @doc Like {@link append/3}, with options. The server always deduplicates the client's automatic retries. Set
+%% `idempotency_key' to also deduplicate your own repeated calls for ten minutes.
 -spec append(term(), binary(), record() | [record()], #{idempotency_key => binary()}) -> millrace_producer:result().
 append(Client, Stream, Records, Options) ->
     case millrace_record:encode(Records) of
@@ -116,8 +119,8 @@ append(Client, Stream, Records, Options) ->
         {error, Failure} -> {error, Failure}
     end.
 
-%% @doc Calls a function for each record, in order. It returns `{ok, Acc}', or `{stop, Acc}' to end. The result has the
-%% cursor to go on from, as `cursor' of the options; a failure has it, too.
+%% @doc Calls `Function' for each record, in order. `Function' returns `{ok, Acc}' to continue or `{stop, Acc}' to stop.
+%% Both a successful result and an error include a cursor. To resume, pass it as the `cursor' option.
 -spec fold(term(), binary(), fun((stored(), Acc) -> {ok, Acc} | {stop, Acc}), Acc, millrace_reader:options()) ->
     {ok, Acc, none | binary()} | {error, failure(), Acc, none | binary()}.
 fold(Client, Stream, Function, Acc, Options) ->
@@ -144,20 +147,23 @@ each([Record | Rest], Function, Acc, Seen) ->
         {stop, Changed} -> {stop, Changed, [Record | Seen]}
     end.
 
-%% @doc Makes a stream, or makes sure that it is so already: `#{shards => 4}'.
+%% @doc Creates a stream with settings such as `#{shards => 4}'. Also succeeds if the stream already exists with the
+%% same settings.
 -spec ensure_stream(term(), binary(), map()) -> {ok, map()} | {error, failure()}.
 ensure_stream(Client, Stream, Settings) -> call(Client, put, stream(Stream), Settings).
 
-%% @doc Makes a subscription, or makes sure that it is so already: `#{stream => <<"orders">>}'.
+%% @doc Creates a subscription with settings such as `#{stream => <<"orders">>}'. Also succeeds if the subscription
+%% already exists with the same settings.
 -spec ensure_subscription(term(), binary(), map()) -> {ok, map()} | {error, failure()}.
 ensure_subscription(Client, Subscription, Settings) ->
     call(Client, put, [<<"/v1/subscriptions/">>, uri_string:quote(Subscription)], Settings).
 
-%% @doc Any other route of the server's, by its path: `call(here, delete, "/v1/streams/orders")'.
+%% @doc Sends any request of the HTTP API: `call(here, delete, "/v1/streams/orders")'.
 -spec call(term(), get | put | post | patch | delete, iodata()) -> {ok, millrace_json:json()} | {error, failure()}.
 call(Client, Method, Path) -> call(Client, Method, Path, none).
 
-%% @doc The same, with a body. It may be sent more than once, when an answer is lost.
+%% @doc Like {@link call/3}, with a JSON body. The client retries if a response is lost, so the server may receive the
+%% request more than once.
 -spec call(term(), get | put | post | patch | delete, iodata(), none | millrace_json:json()) ->
     {ok, millrace_json:json()} | {error, failure()}.
 call(Client, Method, Path, Document) ->
@@ -189,12 +195,12 @@ deadline(Client) ->
     end,
     millrace_http:now_ms() + For.
 
-%% @doc A failure in words.
+%% @doc Formats an error as human-readable text.
 -spec format_error(failure()) -> unicode:chardata().
 format_error(#{code := Code, detail := Detail, applied := Applied}) ->
     Effect = case Applied of
         no -> "";
-        maybe -> " (it may have taken effect)";
-        yes -> " (it took effect)"
+        maybe -> " (the request may have taken effect)";
+        yes -> " (the request took effect)"
     end,
     io_lib:format("~ts: ~ts~ts", [Code, Detail, Effect]).

@@ -18,15 +18,17 @@
     retry_for => pos_integer(),
     pool_size => pos_integer(),
     tls => [term()]}.
-%% `urls' of one server or of a cluster's nodes; `timeout' for one request, `retry_for' until it has failed for good,
-%% both in milliseconds; `pool_size': so many requests of callers at once; `tls': options of `ssl:connect/3', added to
-%% what verifies the server by the system's certificates.
+%% The options of a client. `urls' lists a single server or several cluster nodes. `token' is the bearer token, or a
+%% function that returns it. `timeout' (10 s by default) limits each attempt of a request, and `retry_for' (30 s) limits
+%% all attempts together. Both are in milliseconds. `pool_size' (16) is the maximum number of concurrent requests. `tls'
+%% contains options for `ssl:connect/3', which are added to the defaults that verify the server against the system's CA
+%% certificates.
 
 -type failure() :: #{
     code := atom() | binary(), detail := binary(), applied := no | maybe | yes, retryable := boolean(),
     status => pos_integer(), retry_after => non_neg_integer(), document => map()}.
-%% What went wrong, as the server's problems say it; `unreachable' is the code when none has answered. `applied' tells
-%% whether it took effect nevertheless.
+%% An error, with the fields of the server's error response. The code is `unreachable' if no server responded. `applied'
+%% reports whether the request took effect despite the error.
 
 -type request_options() :: #{
     deadline => integer() | infinity,   % when to give up, by millrace_http:now_ms/0
@@ -68,7 +70,7 @@ request(Client, Request, Options) ->
 try_it(Client, Request, Options, Tries, Applied) ->
     Result = case maps:get(cancelled, Options, fun() -> false end) of
         IsCancelled -> case IsCancelled() of
-            true -> {fail, failure(closed, <<"it was called off">>, no), none};
+            true -> {fail, failure(closed, <<"the request was cancelled">>, no), none};
             false -> once(Client, Request, Options, Tries)
         end
     end,
@@ -102,7 +104,7 @@ once(Client, Request, Options, Tries) ->
     case millrace_names:call(Client, {lend, Kind, deadline(Options)}, infinity) of
         down -> {retry, failure(unreachable, <<"the client is not running">>, no), backoff(Tries)};
         {ok, busy} ->
-            {fail, failure(busy, <<"all connections of the pool were in use; raise pool_size">>, no), none};
+            {fail, failure(busy, <<"all pooled connections are in use; increase pool_size">>, no), none};
         {ok, {Loan, Address, Connection, Settings}} ->
             Began = erlang:monotonic_time(),
             Now = millrace_http:now_ms(),
@@ -196,13 +198,13 @@ judge({error, {Sent, Reason}}, WasUsed, Tries, #{servers := Servers}) ->
     end,
     {retry, Failure, Delay}.
 
-reason({tls, Reason}) -> text("no trust in the server's TLS: ~0tp", [Reason]);
+reason({tls, Reason}) -> text("TLS handshake failed: ~0tp", [Reason]);
 reason(Reason) when is_atom(Reason) ->
     case inet:format_error(Reason) of
-        "unknown POSIX" ++ _ -> text("no answer: ~0tp", [Reason]);
-        Words -> text("no answer: ~ts", [Words])
+        "unknown POSIX" ++ _ -> text("no response: ~0tp", [Reason]);
+        Words -> text("no response: ~ts", [Words])
     end;
-reason(Reason) -> text("no answer: ~0tp", [Reason]).
+reason(Reason) -> text("no response: ~0tp", [Reason]).
 
 text(Format, Arguments) -> unicode:characters_to_binary(io_lib:format(Format, Arguments)).
 
@@ -222,7 +224,7 @@ problem(#{status := Status, headers := Headers, body := Body}) ->
             Failure#{retryable := maps:get(<<"retryable">>, Document, false) =:= true, document => Document};
         _ ->
             %% Somebody else than Millrace: a proxy before it, say.
-            Words = text("the answer is ~b, and no problem document", [Status]),
+            Words = text("the response has status ~b but is not a Millrace error response", [Status]),
             Failure = failure(unexpected_answer, Words, applied(null, Status)),
             Failure#{retryable := lists:member(Status, [408, 425, 429, 500, 502, 503, 504])}
     end,

@@ -1,4 +1,4 @@
-%% @doc Takes messages of a subscription, has them worked on, and says what became of them.
+%% @doc A consumer that pulls messages from a subscription (consumer group), passes them to a handler, and settles them.
 %%
 %% ```
 %% -module(parcels).
@@ -10,11 +10,12 @@
 %%     ack.
 %% '''
 %%
-%% So many handlers as `parallel' says work at once; what has one key is done in order, the next after the one before is
-%% settled. While a message is here its deadline is extended. A handler that fails has its message come again.
+%% Up to `parallel' handlers run concurrently. Messages with the same key are handled in order, each after the previous
+%% one is settled. The consumer extends the lease of every message that it holds. If a handler crashes, its message is
+%% redelivered.
 %%
-%% Nothing of the server's ends a consumer: where there is no subscription, or no right to it, it asks again from time
-%% to time. {@link stop/2} lets begun work end and gives the rest back at once.
+%% Server errors never stop a consumer. If the subscription does not exist or access is denied, the consumer retries
+%% periodically. {@link stop/2} lets running handlers finish and releases all other messages at once.
 -module(millrace_consumer).
 -behaviour(gen_server).
 
@@ -26,15 +27,20 @@
 -type message() :: #{
     id := {pid(), binary()}, delivery := pos_integer(), shard := non_neg_integer(), offset := non_neg_integer(),
     timestamp := binary(), key := binary() | undefined, headers := #{binary() => binary()}, value := millrace:value()}.
-%% A record as it is read, with `delivery', 1 for the first time.
+%% A record together with its delivery count. `delivery' is 1 for the first delivery.
 
 -type verdict() :: ack | nak | {nak, After :: non_neg_integer()} | {term, Reason :: binary()} | later.
-%% `ack': it is done. `nak': it is not, and comes again, as the subscription's `backoff' says or after so many
-%% milliseconds. `term': it never will be, and goes to the dead letters. `later': somebody calls {@link settle/2}; until
-%% then its key waits.
+%% The result of a handler.
+%% <ul>
+%% <li>`ack' acknowledges the message.</li>
+%% <li>`nak' requests redelivery after the subscription's `backoff', and `{nak, After}' after `After' milliseconds.</li>
+%% <li>`{term, Reason}' rejects the message permanently, and the server dead-letters it.</li>
+%% <li>`later' leaves the message unsettled until you call {@link settle/2}. Later messages with the same key wait until
+%% then.</li>
+%% </ul>
 
 -callback init(Args :: term()) -> {ok, Context :: term()}.
-%% Once, before the first message. Without it the context is `Args'.
+%% Called once, before the first message. If the module does not export `init/1', the context is `Args'.
 -callback handle_message(message(), Context :: term()) -> verdict().
 -optional_callbacks([init/1]).
 
@@ -49,10 +55,16 @@
     values => terms | json,
     consumer => binary(),
     drain => non_neg_integer()}.
-%% `parallel' (1) handlers; `prefetch': so many messages are here at most, as many as are soon worked on unless told;
-%% `ordering' (`key') as the subscription's; after `handler_timeout' (10 minutes) a handler is killed and its message
-%% comes again; `values': with `json' they stay text; `consumer': a name for the server's list; when a supervisor ends
-%% the consumer, begun work has `drain' (4 s) to end. Times are in milliseconds.
+%% The options of a consumer. Times are in milliseconds, and defaults are in parentheses.
+%% <ul>
+%% <li>`parallel' (1): the number of concurrent handlers.</li>
+%% <li>`prefetch' (`auto'): the maximum number of unsettled messages to hold. `auto' adapts to the processing rate.</li>
+%% <li>`ordering' (`key'): must match the subscription's `ordering' setting.</li>
+%% <li>`handler_timeout' (10 minutes): a handler that runs longer is killed, and its message is redelivered.</li>
+%% <li>`values' (`terms'): with `json', values are passed undecoded, as `{json, Text}'.</li>
+%% <li>`consumer': the name shown in the subscription's list of consumers.</li>
+%% <li>`drain' (4 s): how long running handlers have to finish when the supervisor stops the consumer.</li>
+%% </ul>
 
 -record(held, {
     line :: term(), offset :: non_neg_integer(), state = waiting :: waiting | begun | later, since :: integer(),
@@ -90,22 +102,23 @@
 
 %%% For callers
 
-%% @doc Settles a message at once, and returns when that is durable. `stale': the delivery was over before, because it
-%% took too long or the server was restarted, and the message comes again, or has come to somebody else. The handler's
-%% own verdict does not count after this.
+%% @doc Settles a message immediately, and returns when the settlement is durable. The handler's return value is then
+%% ignored. Returns `stale' if the delivery had already ended because the lease expired or the server restarted. In that
+%% case the message is redelivered, possibly to another consumer.
 -spec settle(message(), verdict()) -> ok | stale | {error, millrace:failure()}.
 settle(#{id := {Pid, Id}}, Verdict) when Verdict =/= later ->
     try gen_server:call(Pid, {settle, Id, Verdict}, infinity)
     catch
-        exit:_ -> {error, millrace_client:failure(closed, <<"the consumer has ended">>, maybe)}
+        exit:_ -> {error, millrace_client:failure(closed, <<"the consumer has exited">>, maybe)}
     end.
 
-%% @doc Takes no more, lets begun work end, and gives the rest back, all within so many milliseconds.
+%% @doc Stops the consumer within `Timeout' milliseconds. The consumer stops pulling, lets running handlers finish, and
+%% releases all other messages for redelivery.
 -spec stop(term(), timeout()) -> ok | {error, millrace:failure()}.
 stop(Name, Timeout) ->
     case millrace_names:call(Name, {stop, Timeout}, infinity) of
         {ok, Result} -> Result;
-        down -> {error, millrace_client:failure(closed, <<"no consumer of this name is running">>, no)}
+        down -> {error, millrace_client:failure(closed, <<"no consumer with this name is running">>, no)}
     end.
 
 %%% The process
@@ -179,7 +192,7 @@ handle(#{id := {_, Id}} = Message, Function) ->
 
 %% The value may be a secret.
 failed(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
-    logger:error("millrace: the handler failed with record ~b of shard ~b, which comes again (delivery ~b): ~0tp",
+    logger:error("millrace: the handler failed at offset ~b of shard ~b (delivery ~b) and will be retried: ~0tp",
                  [Offset, Shard, Delivery, Why], ?DOMAIN),
     crash.
 
@@ -212,7 +225,7 @@ pulled({ok, #{body := Body, headers := Headers}}, Server, Values) ->
                 _ -> 0
             end,
             {ok, Messages, span(Documents, Headers), Backlog};
-        _ -> {error, millrace_client:failure(unexpected_answer, <<"the answer is none of Millrace's">>, maybe)}
+        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, maybe)}
     end.
 
 %% How long messages are this consumer's at least, by the server's clock alone, which tells whole seconds there.
@@ -512,14 +525,14 @@ handle_info(hung_up, #state{is_pulling = true, puller = Puller} = State) ->
     go_on(State#state{is_pulling = false});
 handle_info(hung_up, State) -> {noreply, State};
 handle_info(give_up, State) ->
-    Words = <<"not all begun work has ended; its messages come again">>,
+    Words = <<"some handlers did not finish in time; their messages will be redelivered">>,
     answer({error, millrace_client:failure(timeout, Words, maybe)}, State),
     {stop, normal, State#state{stoppers = []}};
 handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Function} = State) ->
     Server = self(),
     case maps:take(Pid, Busy) of
         {Ids, Left} ->
-            logger:error("millrace: a handler was ended, its message comes again: ~0tp", [Reason], ?DOMAIN),
+            logger:error("millrace: a handler exited; its message will be redelivered: ~0tp", [Reason], ?DOMAIN),
             Fresh = spawn_link(fun() -> work(Server, Function) end),
             Free = State#state{busy = Left, idle = [Fresh | Idle], at_once = 1},
             go_on(assign(lists:foldl(fun(Id, Next) -> conclude(Id, crash, none, Next) end, Free, Ids)));

@@ -1,7 +1,7 @@
-%% @doc JSON as Erlang has had it since OTP 27, for older ones too.
+%% @doc A JSON encoder and decoder that uses the same terms as the `json' module of OTP 27, and works on older releases.
 %%
-%% Objects are maps with binary keys, strings are binaries, `null' is the atom. What is decoded holds no reference to
-%% the text that it came from: a short string that is kept does not keep a page of a megabyte.
+%% Objects are maps with binary keys, strings are binaries, and JSON null is the atom `null'. Decoded strings are
+%% copied, so keeping a short string does not keep the entire input in memory.
 -module(millrace_json).
 
 -export([encode/1, decode/1, decode/2, is_valid/1]).
@@ -22,7 +22,7 @@
     ((Word bor (Word - 16#20202020202020) bor ((Word bxor 16#22222222222222) - ?ONES)
         bor ((Word bxor 16#5C5C5C5C5C5C5C) - ?ONES)) band ?HIGH) =:= 0).
 
-%% @doc Text of a term; raises `badarg' for what JSON has no word for.
+%% @doc Encodes a term as JSON. Raises `badarg' if the term has no JSON representation.
 -spec encode(json()) -> iodata().
 encode(Text) when is_binary(Text) -> string(Text);
 encode(Number) when is_integer(Number) -> integer_to_binary(Number);
@@ -67,12 +67,12 @@ escape(_, _) -> error(badarg).
 hex(N) when N < 10 -> $0 + N;
 hex(N) -> $a + N - 10.
 
-%% @doc The term of a text. A number that no float holds stays text.
+%% @doc Decodes JSON text. A number that does not fit in a float is returned as text.
 -spec decode(binary()) -> {ok, json()} | {error, {bad_json, non_neg_integer()}}.
 decode(Text) -> decode(Text, none).
 
-%% @doc The same, and members named `value' stay as they stand, as `{json, Text}', if `Level' entries of the stack are
-%% below their object: 1 for each array around it, 2 for each object, and 1.
+%% @doc Like {@link decode/1}, but returns fields named `value' undecoded, as `{json, Text}', if their object is at
+%% nesting level `Level'. The level of an object is 1, plus 1 for each enclosing array and 2 for each enclosing object.
 -spec decode(binary(), none | pos_integer()) -> {ok, term()} | {error, {bad_json, non_neg_integer()}}.
 decode(Text, Level) ->
     try {ok, value(Text, Text, 0, [Level])}
@@ -220,7 +220,7 @@ with_point(Digits) ->
         _ -> Digits
     end.
 
-%% @doc Whether it is one JSON value in UTF-8. Nothing is built, so this is quick.
+%% @doc Returns whether the input is exactly one valid JSON value in UTF-8. This is faster than decoding it.
 -spec is_valid(binary()) -> boolean().
 is_valid(Text) ->
     try skip(Text, 0, []) of

@@ -1,12 +1,12 @@
-%% @doc Appends many records: gathers them into requests, sends up to five at once, and sends each again until it is
-%% stored, once and in order, whatever becomes of links and servers.
+%% @doc A buffered producer. It batches records, keeps up to five requests in flight, and retries after network and
+%% server failures. The server deduplicates retries, so each record is stored once and in order.
 %%
-%% Start one with {@link millrace:start_producer/2}, or put {@link millrace:producer_spec/2} under a supervisor of your
-%% own. Its name is any term.
+%% Start a producer with {@link millrace:start_producer/2}, or add {@link millrace:producer_spec/2} to your own
+%% supervisor. The producer's name can be any term.
 %%
-%% What waits to be sent is bounded by `buffer_bytes'. Beyond that, whoever appends waits for room, or is told that
-%% there is none. Records that are waiting when the process is killed are lost; so are those that have waited for
-%% `give_up_after'. Both times those who wait for an answer get one.
+%% `buffer_bytes' limits the size of the buffer. When the buffer is full, callers wait or get the error `buffer_full'.
+%% Buffered records are lost if the process is killed, and fail if they are not stored within `give_up_after'. In both
+%% cases, callers that are waiting in `append' get an error.
 -module(millrace_producer).
 -behaviour(gen_server).
 
@@ -26,20 +26,26 @@
     compression => none | gzip,
     producer_id => binary(),
     drain => non_neg_integer()}.
-%% A request takes `batch_records' (1,000) or `batch_bytes' (512 KiB), and what it has after `batch_age' (5 ms); while
-%% nothing is under way it goes at once. `buffer_bytes' (32 MiB) may wait. A record has failed after `give_up_after' (60
-%% s). `producer_id' is a name of which one process at a time may append: a later one puts the earlier out. When a
-%% supervisor ends the producer, it goes on sending for `drain' (4 s). Times are in milliseconds.
+%% The options of a producer. Times are in milliseconds, and defaults are in parentheses.
+%% <ul>
+%% <li>`batch_records' (1,000), `batch_bytes' (512 KiB), `batch_age' (5 ms): a batch is sent when it reaches any of
+%% these limits, or at once if no request is in flight.</li>
+%% <li>`buffer_bytes' (32 MiB): the size of the buffer.</li>
+%% <li>`give_up_after' (60 s): the delivery timeout. A record fails if it is not stored within this time.</li>
+%% <li>`producer_id': the ID by which the server deduplicates requests. A newer producer with the same ID fences the
+%% older one.</li>
+%% <li>`drain' (4 s): how long the producer continues to send when its supervisor stops it.</li>
+%% </ul>
 
 -type result() ::
     {ok, #{
         appended := pos_integer(), duplicate := boolean(), ranges := [#{shard | start | 'end' => non_neg_integer()}]}}
     | {error, millrace_client:failure()}.
-%% What became of the request that the record went with.
+%% The result of the request that contained the record. It describes the entire batch.
 
 -type notify() :: none | {pid(), Tag :: term()} | fun((result()) -> term()).
-%% Who is told: nobody; a process, by the message `{millrace, Tag, Result}'; or a function, which is called by a process
-%% of its request.
+%% How the result is reported. `none' discards it. `{Pid, Tag}' sends the message `{millrace, Tag, Result}' to `Pid'. A
+%% function is called with the result, in the process that sent the request.
 
 -record(batch, {
     number :: pos_integer(), units = [] :: [unit()], count = 0 :: non_neg_integer(), size = 0 :: non_neg_integer(),
@@ -76,11 +82,11 @@
 
 %%% For callers
 
-%% @doc Appends a record, or several that go together, and returns when they are stored or have failed.
+%% @doc Appends a record, or a list of records in the same batch. Returns when they are durable or have failed.
 -spec append(term(), millrace:record() | [millrace:record()]) -> result().
 append(Name, Records) -> append(Name, Records, infinity).
 
-%% @doc The same, and waits for at most so many milliseconds. After that the record may still be stored.
+%% @doc Like {@link append/2}, with a timeout in milliseconds. After a timeout, the records may still be stored.
 -spec append(term(), millrace:record() | [millrace:record()], timeout()) -> result().
 append(Name, Records, Timeout) ->
     case millrace_names:whereis_name(Name) of
@@ -96,13 +102,13 @@ append(Name, Records, Timeout) ->
                             true = demonitor(Ref, [flush]),
                             Result;
                         {'DOWN', Ref, process, _, _} ->
-                            {error, millrace_client:failure(closed, <<"the producer has ended meanwhile">>, maybe)}
+                            {error, millrace_client:failure(closed, <<"the producer has exited">>, maybe)}
                     after left(Deadline) ->
                         true = demonitor(Ref, [flush]),
                         receive
                             {millrace, Ref, Result} -> Result
                         after 0 ->
-                            Words = <<"it was not answered in time; the record is still being sent">>,
+                            Words = <<"the append timed out; the record is still being sent">>,
                             {error, millrace_client:failure(timeout, Words, maybe)}
                         end
                     end;
@@ -112,16 +118,16 @@ append(Name, Records, Timeout) ->
             end
     end.
 
-%% @doc Takes a record to be stored soon. Waits only while the buffer is full.
+%% @doc Adds records to the buffer without waiting for the server. Blocks only while the buffer is full.
 -spec append_async(term(), millrace:record() | [millrace:record()]) -> ok | {error, millrace_client:failure()}.
 append_async(Name, Records) -> append_async(Name, Records, none, infinity).
 
-%% @doc The same, and tells what became of it.
+%% @doc Like {@link append_async/2}, and reports the result to `Notify'.
 -spec append_async(term(), millrace:record() | [millrace:record()], notify()) -> ok | {error, millrace:failure()}.
 append_async(Name, Records, Notify) -> append_async(Name, Records, Notify, infinity).
 
-%% @doc The same, and waits for room for at most so many milliseconds; with 0 not at all. `buffer_full' is the code
-%% then.
+%% @doc Like {@link append_async/3}, but waits at most `Timeout' milliseconds for buffer space, and then returns the
+%% error `buffer_full'. With a timeout of 0, the call never blocks.
 -spec append_async(term(), millrace:record() | [millrace:record()], notify() | {reference(), reference()}, timeout()) ->
     ok | {error, millrace_client:failure()}.
 append_async(Name, Records, Notify, Timeout) ->
@@ -137,12 +143,12 @@ append_async(Name, Records, Notify, Timeout) ->
                 _ -> {error, down()}
             end;
         {ok, _, _} ->
-            Words = <<"what goes together has 4 MB and 10,000 records at most">>,
+            Words = <<"one call can append at most 4 MB and 10,000 records; split the list">>,
             {error, millrace_client:failure(batch_too_large, Words, no)};
         {error, Failure} -> {error, Failure}
     end.
 
-down() -> millrace_client:failure(closed, <<"no producer of this name is running">>, no).
+down() -> millrace_client:failure(closed, <<"no producer with this name is running">>, no).
 
 %% While there is room nobody is asked.
 reserve(Pid, Buffer, Limit, Cost, Timeout) ->
@@ -167,16 +173,16 @@ ask(Pid, Buffer, Cost, Timeout) ->
     end.
 
 full() ->
-    Words = <<"the server takes less than comes in, and the buffer is full">>,
+    Words = <<"the buffer is full; records are being appended faster than the server accepts them">>,
     Failure = millrace_client:failure(buffer_full, Words, no),
     Failure#{retryable := true}.
 
-%% @doc Returns when all that was appended before is stored or has failed; then with the first failure since the last
-%% time, and in `records' how many there were.
+%% @doc Waits until all records appended so far are durable or have failed. If any failed since the last flush, returns
+%% the first error, with the number of failed records in its `records' field.
 -spec flush(term(), timeout()) -> ok | {error, millrace_client:failure()}.
 flush(Name, Timeout) -> finish(Name, {flush, Timeout}).
 
-%% @doc Sends what there is for at most so many milliseconds, gives up the rest, and ends the producer.
+%% @doc Flushes and stops the producer. Records that are not stored within `Timeout' milliseconds fail.
 -spec stop(term(), timeout()) -> ok | {error, millrace_client:failure()}.
 stop(Name, Timeout) -> finish(Name, {close, Timeout}).
 
@@ -323,7 +329,7 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
     case Deadline =< millrace_http:now_ms() of
         true ->
             %% What had no chance to be sent has no number either.
-            Failure = millrace_client:failure(unreachable, "it waited for ~b ms to be sent", [Limit], no),
+            Failure = millrace_client:failure(unreachable, "the record was not sent within ~b ms", [Limit], no),
             tell(Batch#batch.units, {error, Failure}),
             settled(Batch, {error, Failure}, State);
         false ->
@@ -381,7 +387,7 @@ appended(#{body := Body}) ->
             {ok, #{appended => Count, duplicate => IsDuplicate, ranges => [
                 #{shard => Shard, start => binary_to_integer(Start), 'end' => binary_to_integer(End)}
                 || #{<<"shard">> := Shard, <<"start">> := Start, <<"end">> := End} <- Ranges]}};
-        _ -> {error, millrace_client:failure(unexpected_answer, <<"the answer is none of Millrace's">>, maybe)}
+        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, maybe)}
     end.
 
 tell(Units, Result) ->
@@ -396,7 +402,7 @@ notify(Function, Result) ->
         _ -> ok
     catch
         Class:Reason:Stack ->
-            logger:error("millrace: a function that is told of a result failed: ~0tp", [{Class, Reason, Stack}],
+            logger:error("millrace: a result callback failed: ~0tp", [{Class, Reason, Stack}],
                          #{domain => [millrace]})
     end.
 
@@ -408,7 +414,7 @@ handle_info({'EXIT', Pid, Reason}, #state{flying = Flying} = State) ->
             Result = case Reason of
                 {shutdown, {ended, Known}} -> Known;
                 _ ->
-                    Failure = millrace_client:failure(crashed, "the request's process ended: ~0tp", [Reason], maybe),
+                    Failure = millrace_client:failure(crashed, "the request process exited: ~0tp", [Reason], maybe),
                     tell(Batch#batch.units, {error, Failure}),
                     {error, Failure}
             end,
@@ -423,7 +429,7 @@ handle_info(room, #state{room = Room} = State) ->
 handle_info({late, From}, #state{flushes = Flushes} = State) ->
     case lists:keytake(From, 1, Flushes) of
         {value, _, Others} ->
-            Words = <<"not all records are stored yet; they are still being sent">>,
+            Words = <<"the flush timed out; the remaining records are still being sent">>,
             gen_server:reply(From, {error, millrace_client:failure(timeout, Words, maybe)}),
             {noreply, State#state{flushes = Others}};
         false -> {noreply, State}
@@ -519,7 +525,7 @@ give_up(#state{flying = Flying, sealed = Sealed, open = Open} = State) ->
         true = unlink(Pid),
         true = exit(Pid, kill)
     end, Flying),
-    Words = <<"the producer was closed before it was answered">>,
+    Words = <<"the producer was closed before the server acknowledged the record">>,
     Batches = [{Batch, maybe} || Batch <- maps:values(Flying)] ++
         [{Batch, no} || Batch <- queue:to_list(Sealed) ++ [Open || Open =/= none]],
     lists:foldl(fun({#batch{units = Units, count = Count}, Applied}, Now) ->

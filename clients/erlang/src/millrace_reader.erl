@@ -1,7 +1,7 @@
-%% @doc Reads a stream from a place on, a page at a time, and knows where to go on.
+%% @doc Reads a stream page by page, and provides a cursor from which to resume.
 %%
-%% {@link millrace:fold/5} is this with a function for each record. A reader is a value, not a process: whoever drops it
-%% has nothing to close.
+%% To call a function for each record, use {@link millrace:fold/5} instead. A reader is a value, not a process, so you
+%% do not have to close it.
 -module(millrace_reader).
 
 -export([new/3, next/1, cursor/1, cursor/2, is_up_to_date/1]).
@@ -27,15 +27,23 @@
     values => terms | json,
     page => 1..10000,
     first => 1..10000}.
-%% `from': where to begin: `earliest' unless told, `tail', the last so many as a negative number, a time such as
-%% `<<"@2026-01-01T00:00:00Z">>', or in a `shard' an offset. `cursor': where another reader was. `key': only records
-%% that have it. `follow': wait for more, for ever, also while the server is away. `gaps': what to do where retention
-%% was faster: end with `trimmed' (`stop'), go on after it, or do so and call a function. `values': with `json' they
-%% stay text, `{json, Text}'. `page': so many records at once; `first': so many in the first page.
+%% The options of a reader.
+%% <ul>
+%% <li>`from': the start position. Use `earliest' (the default), `tail', a negative number -N for the last N records of
+%% each shard, a time such as `<<"@2026-01-01T00:00:00Z">>', or an offset if `shard' is set.</li>
+%% <li>`cursor': resume from the cursor of an earlier reader.</li>
+%% <li>`shard', `key': read only this shard, or only the records with this key.</li>
+%% <li>`follow': wait for new records indefinitely, and keep retrying while the server is unreachable.</li>
+%% <li>`gaps': what to do if the next records were trimmed. `stop' (the default) returns the error `trimmed', and `skip'
+%% skips the gap. A function is called with the error, and then the gap is skipped.</li>
+%% <li>`values': with `json', values are returned undecoded, as `{json, Text}'.</li>
+%% <li>`page': the maximum number of records per page (1,000 by default).</li>
+%% <li>`first': the maximum number of records in the first page.</li>
+%% </ul>
 
 -define(WAIT_MS, 20000).
 
-%% @doc A reader at its place; nothing is asked yet.
+%% @doc Creates a reader at the start position. No request is sent until {@link next/1} is called.
 -spec new(term(), binary(), options()) -> reader().
 new(Client, Stream, Options) ->
     Shard = case Options of
@@ -57,7 +65,8 @@ from(Word) when is_atom(Word) -> atom_to_binary(Word);
 from(Offset) when is_integer(Offset) -> integer_to_binary(Offset);
 from(Time) -> Time.
 
-%% @doc The next records, at least one; `done' at the end of the stream, unless the reader follows it.
+%% @doc Returns the next page, which contains at least one record. Returns `done' at the end of the stream, unless the
+%% option `follow' is set.
 -spec next(reader()) -> {ok, [millrace:stored(), ...], reader()} | {done, reader()} | {error, millrace:failure()}.
 next(#reader{is_up_to_date = true, follows = false} = Reader) -> {done, Reader};
 next(#reader{client = Client, place = Place, follows = Follows} = Reader) ->
@@ -93,7 +102,7 @@ taken({ok, #{<<"records">> := Documents, <<"cursor">> := After, <<"up_to_date">>
         [] -> next(Next);
         _ -> {ok, Records, Next}
     end;
-taken(_, _) -> {error, millrace_client:failure(unexpected_answer, <<"the answer is none of Millrace's">>, no)}.
+taken(_, _) -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, no)}.
 
 %% Without those that an earlier reader had of this page. Once a shard is past them there are none left.
 fresh(Records, Had) when map_size(Had) =:= 0 -> {Records, Had};
@@ -105,12 +114,13 @@ fresh(Records, Had) ->
         end
     end, {[], Had}, Records).
 
-%% @doc Where to go on after the last page, also in another process; `none' before the first one.
+%% @doc Returns the cursor after the last page, or `none' before the first page. Any process can resume from it.
 -spec cursor(reader()) -> none | binary().
 cursor(#reader{place = none}) -> none;
 cursor(#reader{place = Place, had = Had}) -> compose(Place, Had).
 
-%% @doc Where to go on when only some records of the page that came after `Before' have been dealt with.
+%% @doc Returns the cursor for a partly processed page. `Before' is the reader that was passed to {@link next/1}, and
+%% `Records' are the records of that page that you have processed.
 -spec cursor(Before :: reader(), Records :: [millrace:stored()]) -> none | binary().
 cursor(#reader{place = none}, _) -> none;
 cursor(#reader{place = Place, had = Had}, Records) ->
@@ -138,6 +148,6 @@ parse(Cursor) ->
             end
     end.
 
-%% @doc Whether there was nothing more when the server last answered.
+%% @doc Returns whether the last response reached the end of the stream.
 -spec is_up_to_date(reader()) -> boolean().
 is_up_to_date(#reader{is_up_to_date = Is}) -> Is.

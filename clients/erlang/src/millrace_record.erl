@@ -21,9 +21,9 @@ encode([_ | _] = Records) ->
     try {ok, length(Records), iolist_to_binary(lists:join($,, [one(Record) || Record <- Records]))}
     catch
         throw:Why -> bad(Why);
-        error:badarg -> bad(<<"a value, key or header is nothing that JSON has, or not UTF-8">>)
+        error:badarg -> bad(<<"a value, key or header cannot be encoded as JSON or is not valid UTF-8">>)
     end;
-encode(_) -> bad(<<"a record is a map with `value`, and several are a list that is not empty">>).
+encode(_) -> bad(<<"expected a record (a map with the key `value`) or a non-empty list of records">>).
 
 bad(Why) -> {error, millrace_client:failure(bad_record, Why, no)}.
 
@@ -31,25 +31,25 @@ one(#{value := Value} = Record) ->
     Key = case Record of
         #{key := Text} when is_binary(Text) -> [<<"\"key\":">>, millrace_json:encode(Text), $,];
         #{key := undefined} -> [];
-        #{key := _} -> throw(<<"a key is a binary">>);
+        #{key := _} -> throw(<<"a record's key must be a binary">>);
         _ -> []
     end,
     Headers = case Record of
         #{headers := Map} when map_size(Map) > 0 ->
-            _ = [throw(<<"headers are binaries">>) || {Name, Text} <- maps:to_list(Map),
+            _ = [throw(<<"header names and values must be binaries">>) || {Name, Text} <- maps:to_list(Map),
                                                       not is_binary(Name) orelse not is_binary(Text)],
             [<<"\"headers\":">>, millrace_json:encode(Map), $,];
         _ -> []
     end,
     [${, Key, Headers, value(Value), $}];
-one(_) -> throw(<<"a record is a map with `value`">>).
+one(_) -> throw(<<"a record must be a map with the key `value`">>).
 
 value({json, Text}) ->
     %% One that is not JSON would have its neighbours refused with it.
     Whole = iolist_to_binary(Text),
     case millrace_json:is_valid(Whole) of
         true -> [<<"\"value\":">>, Whole];
-        false -> throw(<<"what is given as `{json, Text}` is not JSON">>)
+        false -> throw(<<"the text in `{json, Text}` is not valid JSON">>)
     end;
 value({bytes, Type, Bytes}) ->
     [<<"\"content_type\":">>, millrace_json:encode(Type), <<",\"value_base64\":\"">>,

@@ -1,17 +1,21 @@
-%% @doc What happens, for those who measure it.
+%% @doc The telemetry events that the client emits.
 %%
-%% An application that has <a href="https://hex.pm/packages/telemetry">telemetry</a> gets these events by
-%% `telemetry:attach/4'; without it nothing is done. Durations are in native units.
+%% If your application includes <a href="https://hex.pm/packages/telemetry">telemetry</a>, subscribe to these events
+%% with `telemetry:attach/4'. Without that library, no events are emitted. Durations are in native time units.
 %%
 %% <ul>
-%% <li>`[millrace, request, stop]': `duration'; with `client', `method', `url', and `status' or `reason'</li>
-%% <li>`[millrace, producer, stop]': `duration', `records', `bytes'; with `producer', `stream', `result' (`ok' or the
-%%   problem's code). One for each request, retries included</li>
-%% <li>`[millrace, producer, buffer]': `bytes' that wait; with `producer', `stream'. After each request</li>
-%% <li>`[millrace, consumer, pull]': `messages', `backlog'; with `consumer', `subscription'</li>
-%% <li>`[millrace, consumer, stop]': `duration'; with `consumer', `subscription', `result' (`ack', `nak', `term',
-%%   `crash'). One for each message</li>
-%% <li>`[millrace, consumer, problem]': `count'; with `consumer', `subscription', `error'</li>
+%% <li>`[millrace, request, stop]' is emitted after each HTTP attempt. Measurement: `duration'. Metadata: `client',
+%% `method', `url', and `status' or `reason'.</li>
+%% <li>`[millrace, producer, stop]' is emitted once per batch, and covers all its retries. Measurements: `duration',
+%% `records', `bytes'. Metadata: `producer', `stream', `result' (`ok' or the error code).</li>
+%% <li>`[millrace, producer, buffer]' is emitted after each batch. Measurement: `bytes' in the buffer. Metadata:
+%% `producer', `stream'.</li>
+%% <li>`[millrace, consumer, pull]' is emitted after each pull. Measurements: `messages', `backlog'. Metadata:
+%% `consumer', `subscription'.</li>
+%% <li>`[millrace, consumer, stop]' is emitted after each message. Measurement: `duration'. Metadata: `consumer',
+%% `subscription', `result' (`ack', `nak', `term' or `crash').</li>
+%% <li>`[millrace, consumer, problem]' is emitted when a consumer's request fails. Measurement: `count'. Metadata:
+%% `consumer', `subscription', `error'.</li>
 %% </ul>
 -module(millrace_telemetry).
 

@@ -58,7 +58,7 @@ def test_what_is_no_json_is_refused_where_it_is_appended(url: str, stream: str, 
 
 @pytest.mark.parametrize("url", ["", "ftp://localhost", "localhost:84a0", "localhost:99999", "localhost:8420?a=b"])
 def test_what_is_no_address_is_refused_before_the_first_call(url: str) -> None:
-    with pytest.raises(ValueError, match="one looks like http://localhost:8420"):
+    with pytest.raises(ValueError, match="use a URL such as http://localhost:8420"):
         millrace.Client(url)
 
 
@@ -263,8 +263,14 @@ def test_webhooks_are_verified() -> None:
     for changed, sent_body in (
             ({}, body + b" "), ({"Webhook-Timestamp": "1"}, body), ({"Webhook-Timestamp": "x"}, body),
             ({"Webhook-Signature": "v1,é"}, body), ({"Webhook-Signature": ""}, body)):
-        with pytest.raises(millrace.NotGenuine):
+        with pytest.raises(millrace.WebhookVerificationError):
             millrace.verify_webhook(secret, {**headers, **changed}, sent_body)
+
+
+def test_deprecated_exception_names_are_aliases() -> None:
+    assert millrace.NotGenuine is millrace.WebhookVerificationError
+    assert millrace.ServerTrouble is millrace.ServerError
+    assert type(millrace.errors.problem({"status": 503})) is millrace.ServerError
 
 
 def test_the_plain_face_has_all_that_the_other_has() -> None:

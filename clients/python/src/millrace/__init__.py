@@ -1,4 +1,4 @@
-"""Client of Millrace, durable event streams over HTTP.
+"""The Python client for Millrace, a database for durable event streams over HTTP.
 
     import millrace
 
@@ -6,7 +6,7 @@
         client.create_stream("orders")
         client.append("orders", {"item": "teapot"}, key="ada")
 
-`AsyncClient` is the same for asyncio.
+`AsyncClient` provides the same methods for asyncio.
 """
 
 from .blocking import Client
@@ -21,6 +21,7 @@ from .errors import (
     NotFound,
     Problem,
     RateLimited,
+    ServerError,
     ServerTrouble,
     StaleProducer,
     StreamReplaced,
@@ -31,12 +32,12 @@ from .errors import (
 from .producer import Delivery, Producer
 from .reader import Reader
 from .records import Appended, New, Range, Record
-from .webhooks import NotGenuine, Webhook, verify_webhook
+from .webhooks import NotGenuine, Webhook, WebhookVerificationError, verify_webhook
 
 __version__ = "1.0.0"
 __all__ = [
     "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "Delivery", "Forbidden",
     "Message", "MillraceError", "New", "NotFound", "NotGenuine", "Problem", "Producer", "Range", "RateLimited",
-    "Reader", "Record", "ServerTrouble", "Settling", "StaleProducer", "StreamReplaced", "Trimmed", "Unauthenticated",
-    "Unreachable", "Webhook", "verify_webhook",
+    "Reader", "Record", "ServerError", "ServerTrouble", "Settling", "StaleProducer", "StreamReplaced", "Trimmed",
+    "Unauthenticated", "Unreachable", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

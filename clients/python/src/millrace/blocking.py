@@ -1,4 +1,4 @@
-"""The same client for programs without an event loop: it has one on a thread of its own, and waits for it."""
+"""The synchronous client. It runs the asyncio client on a background thread and blocks until each call completes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class _Thread:
         """Waits for the work; Ctrl-C breaks both off."""
         if threading.current_thread() is self.thread:
             work.close()
-            raise RuntimeError("this is the client's own thread: use AsyncClient in coroutines")
+            raise RuntimeError("Client cannot be called from its own background thread; use AsyncClient in coroutines")
         future = asyncio.run_coroutine_threadsafe(work, self.loop)
         try:
             return future.result()
@@ -142,7 +142,10 @@ def _arguments_of(
 
 
 class Producer:
-    """Made by `Client.new_producer`. Closed, or at the end of `with`, it has sent everything. Threads may share it."""
+    """A thread-safe buffered producer, created by `Client.new_producer`.
+
+    The producer flushes its buffer on `close()` or at the end of a `with` block.
+    """
 
     def __init__(self, client: Client, core: producing.Producer) -> None:
         self._client, self._core = client, core
@@ -160,9 +163,9 @@ class Producer:
         self, value: Any, key: str | None = None, *, headers: Mapping[str, str] | None = None,
         content_type: str | None = None,
     ) -> Delivery:
-        """Takes a record, and waits only while the buffer is full.
+        """Adds a record to the buffer, and blocks only if the buffer is full.
 
-        `result()` of what it gives waits until it is stored.
+        To wait until the record is durable, call `result()` on the returned `Delivery`.
         """
         record = self._core.encode(value, key, headers, content_type)
         while (delivery := self._core.offer(record)) is None:
@@ -170,16 +173,16 @@ class Producer:
         return delivery
 
     def flush(self, timeout: float | None = None) -> None:
-        """Returns when all that was appended before is stored. Raises the first failure since the last `flush`."""
+        """Blocks until all records appended so far are durable. Raises the first error since the last `flush`."""
         self._client._thread.run(self._core.flush(timeout))
 
     def close(self, timeout: float | None = None) -> None:
-        """Sends what there is, as `flush`; after `timeout` seconds the rest is given up."""
+        """Flushes and closes the producer. Records that are not stored within `timeout` seconds fail."""
         self._client._thread.run(self._core.close(timeout))
 
 
 class Reader:
-    """Records in order, each shard's by itself. `cursor` is the place after the last one."""
+    """An iterator over records, ordered within each shard. `cursor` is the position after the last record returned."""
 
     def __init__(self, client: Client, core: reading.Reader) -> None:
         self._client, self._core = client, core
@@ -204,7 +207,7 @@ class Reader:
 
 
 class Consumer:
-    """Made by `Client.new_consumer`. Either `for message in consumer`, or `consumer.run(handler)`."""
+    """A consumer, created by `Client.new_consumer`. Use `for message in consumer` or `consumer.run(handler)`."""
 
     def __init__(self, client: Client, core: consuming.Consumer) -> None:
         self._client, self._core = client, core
@@ -235,9 +238,10 @@ class Consumer:
         raise _End
 
     def run(self, handler: Callable[[Message], object], parallel: int = 1) -> None:
-        """Works on messages until `stop` or Ctrl-C, on so many threads; those of a key one after the other.
+        """Calls `handler` for each message, on `parallel` threads, until `stop` is called or Ctrl-C is pressed.
 
-        After Ctrl-C the work that has begun ends first.
+        Messages with the same key are handled one at a time, in order. A message is acknowledged when the handler
+        returns, and redelivered if the handler raises an exception. After Ctrl-C, running handlers finish first.
         """
         thread = self._client._thread
         with concurrent.futures.ThreadPoolExecutor(parallel, "millrace-worker") as pool:
@@ -260,11 +264,14 @@ class Consumer:
                 raise
 
     def stop(self) -> None:
-        """Takes no more: `for` ends, and `run` once its begun work is done. For signals, and any thread."""
+        """Stops consuming. Iteration ends, and `run` returns when the running handlers have finished.
+
+        Can be called from a signal handler or from any thread.
+        """
         self._core.stop()
 
     def close(self, timeout: float = 30) -> None:
-        """Gives back what is not settled, and waits until the server knows what is; for `timeout` seconds at most."""
+        """Releases unsettled messages, and waits up to `timeout` seconds for pending settlements to complete."""
         self._client._thread.run(self._core.close(timeout))
 
 
@@ -273,9 +280,10 @@ class _End(Exception):
 
 
 class Client:
-    """`AsyncClient` for programs without an event loop, with the same methods. Threads may share it.
+    """A synchronous, thread-safe client with the same arguments and methods as `AsyncClient`.
 
-    After a fork the child's calls open connections of their own; producers and consumers stay with the parent.
+    After a fork, the child process opens its own connections. Producers and consumers that were created before the fork
+    can only be used in the parent.
     """
 
     @_arguments_of(AsyncClient.__init__)
@@ -287,7 +295,7 @@ class Client:
     @property
     def _thread(self) -> _Thread:
         if self._client._transport.is_closed:
-            raise errors.Closed("the client is closed; make another one")
+            raise errors.Closed("the client is closed; create a new client")
         own = self._own
         if own is not None and own.process == os.getpid():
             return own
@@ -311,7 +319,7 @@ class Client:
         return f"Client({self._client._transport})"
 
     def close(self) -> None:
-        """Closes the connections. Close producers and consumers before."""
+        """Closes the client's connections. Close its producers and consumers first."""
         if self._own is not None:
             self._own.stop()
         self._client._transport.is_closed = True

@@ -1,4 +1,4 @@
-"""The client for asyncio."""
+"""The asyncio client."""
 
 from __future__ import annotations
 
@@ -27,23 +27,26 @@ if TYPE_CHECKING:
 
 DEFAULT_URL = "http://localhost:8420"
 APPENDED_AT_ONCE, BYTES_AT_ONCE = 10_000, 4 << 20
-"""What a server takes in one request unless it is told otherwise."""
+"""The server's default limits for one append request, in records and in bytes."""
 
 
 class AsyncClient:
-    """A client of one server, or of a cluster if it has the addresses of several nodes.
+    """An asyncio client for a single server or a cluster.
 
-    It opens connections when they are needed, and closes them at the end of `async with` or by `close()`.
+    The client opens connections on demand. It closes them on `close()` or at the end of an `async with` block.
 
     Args:
-        urls: One address or several. The first one that answers is used until it no longer does.
-        token: The secret of a token, or what gives it (a function, also an async one) where it changes.
-        timeout: Seconds that a server has for one answer.
-        retry_for: Seconds that a call goes on trying while servers are away or busy.
-        ssl_context: For certificates of your own, and of the client's.
-        proxy: The address of an HTTP proxy. The environment's settings are not looked at.
-        dumps, loads: In place of `json`'s, as orjson has them.
-        tracing: Spans for OpenTelemetry, which has to be installed.
+        urls: The URL of a server, or the URLs of several cluster nodes. The client uses one URL until it fails, and
+            then fails over to the next.
+        token: The bearer token. For a token that changes, pass a function (sync or async) that returns it.
+        timeout: The timeout of each attempt of a request, in seconds.
+        retry_for: How long a call retries while servers are unreachable or overloaded, in seconds.
+        ssl_context: The TLS settings, such as custom CA certificates or a client certificate.
+        proxy: The URL of an HTTP proxy. Proxy environment variables are ignored.
+        headers: Additional HTTP headers to send with every request.
+        connections_max: The maximum number of open connections.
+        dumps, loads: Replacements for `json.dumps` and `json.loads`, such as those of orjson.
+        tracing: Whether to create OpenTelemetry spans. Requires the `millrace[opentelemetry]` extra.
     """
 
     def __init__(
@@ -70,7 +73,7 @@ class AsyncClient:
         return f"{type(self).__name__}({self._transport})"
 
     async def close(self) -> None:
-        """Closes the connections. Close producers and consumers before."""
+        """Closes the client's connections. Close its producers and consumers first."""
         await self._transport.close()
 
     # Appending
@@ -79,11 +82,11 @@ class AsyncClient:
         self, stream: str, value: Any, key: str | None = None, *, headers: Mapping[str, str] | None = None,
         content_type: str | None = None, idempotency_key: str | None = None,
     ) -> Appended:
-        """Appends one record, and returns when it is on the disk.
+        """Appends one record and returns when it is durable.
 
-        `value` is anything that becomes JSON, or `bytes`. The record is stored once, however often it had to be sent.
-        With an `idempotency_key` of your own that holds for a repeated call, too, for ten minutes. Who appends
-        thousands a second takes `new_producer`.
+        `value` is a JSON-serializable object or `bytes`. The server deduplicates the client's automatic retries, so the
+        record is stored once. Pass an `idempotency_key` to also deduplicate your own repeated calls for ten minutes.
+        For thousands of records per second, use `new_producer`.
         """
         return await self.append_many(
             stream, [New(value, key, headers, content_type)], idempotency_key=idempotency_key)
@@ -91,9 +94,9 @@ class AsyncClient:
     async def append_many(
         self, stream: str, values: Iterable[Any], *, idempotency_key: str | None = None
     ) -> Appended:
-        """Appends several records in one request: values, or `New(value, key=…)` where there is more to say.
+        """Appends several records in one request. Records in the same shard become visible atomically.
 
-        In each shard they become visible together.
+        Each element of `values` is a value, or a `New(value, key=…)` to set a key, headers or a content type.
         """
         records = []
         for one in values:
@@ -114,15 +117,18 @@ class AsyncClient:
         batch_records: int = 1000, batch_bytes: int = 1 << 20, linger: float = 0.005, buffer_bytes: int = 32 << 20,
         give_up_after: float = 120, compress: bool = False,
     ) -> Producer:
-        """A buffered producer, for many records: `async with client.new_producer("orders") as producer`.
+        """Creates a buffered producer for high throughput: `async with client.new_producer("orders") as producer`.
 
         Args:
-            producer_id: Its name for the server. With one of your own only the newest producer of the name may append.
-            epoch: Higher than that of the one before; unless told, the time.
-            batch_records, batch_bytes, linger: A request is sent when it holds so much, or is so many seconds old.
-            buffer_bytes: What may wait; above it `append` waits.
-            give_up_after: Seconds until a record that cannot be stored has failed.
-            compress: By gzip. It pays where the network is slower than the processor.
+            producer_id: The ID by which the server deduplicates requests. By default it is random. If several producers
+                use the same ID, the one with the highest epoch fences the others.
+            epoch: Must be higher than the epoch of the previous producer with this ID. By default it is the current
+                time in milliseconds.
+            batch_records, batch_bytes, linger: A batch is sent when it reaches `batch_records` records or `batch_bytes`
+                bytes, or when it is `linger` seconds old.
+            buffer_bytes: The size of the send buffer. `append` waits while the buffer is full.
+            give_up_after: The delivery timeout in seconds. A record fails if it is not stored within this time.
+            compress: Whether to compress requests with gzip. This helps when the network is the bottleneck.
         """
         return Producer(
             self._transport, stream, f"/v1/streams/{name(stream)}/records",
@@ -136,15 +142,16 @@ class AsyncClient:
         self, stream: str, *, from_: str | int = "earliest", cursor: str | None = None,
         shard: int | None = None, key: str | None = None, skip_gaps: bool = False, page: int = 1000,
     ) -> Reader:
-        """The records that there are: `async for record in client.read("orders")`.
+        """Reads records up to the current end of the stream: `async for record in client.read("orders")`.
 
         Args:
-            from_: `earliest`, `@2026-01-01T00:00:00Z`, -100 for the last hundred of each shard, or an offset
-                of `shard`.
-            cursor: Where another reader stopped: its `cursor`.
-            key: Only records with this key.
-            skip_gaps: Goes on after records that retention took, in place of raising `Trimmed`.
-            page: Records in one answer.
+            from_: The start position: `earliest`, `tail`, a time such as `@2026-01-01T00:00:00Z`, a negative number
+                (-100 for the last 100 records of each shard), or an offset if `shard` is set.
+            cursor: The `cursor` of an earlier reader, to resume where that reader stopped. Overrides `from_`.
+            shard: Reads only this shard.
+            key: Returns only the records with this key.
+            skip_gaps: Whether to skip records that were trimmed, instead of raising `Trimmed`.
+            page: The maximum number of records per response.
         """
         return Reader(
             self._transport, stream, from_=from_, cursor=cursor, shard=shard, key=key, follow=False,
@@ -154,7 +161,7 @@ class AsyncClient:
         self, stream: str, *, from_: str | int = "tail", cursor: str | None = None,
         shard: int | None = None, key: str | None = None, skip_gaps: bool = False, page: int = 1000,
     ) -> Reader:
-        """The same without end: it waits for what is to come, also while servers are away."""
+        """Like `read`, but waits for new records indefinitely, and keeps retrying while servers are unreachable."""
         return Reader(
             self._transport, stream, from_=from_, cursor=cursor, shard=shard, key=key, follow=True,
             skip_gaps=skip_gaps, page=page)
@@ -167,21 +174,25 @@ class AsyncClient:
         self, subscription: str, *, consumer: str | None = None, prefetch: int | None = None,
         ordering: str = "key", keep_for: float = 3600,
     ) -> Consumer:
-        """A consumer of a subscription: `async with client.new_consumer("workers") as consumer`.
+        """Creates a consumer of a subscription (consumer group): `async with client.new_consumer("workers") as c`.
 
         Args:
-            consumer: A name for people who look at the subscription's consumers.
-            prefetch: Messages taken at most before those are settled; unless told, what it gets done in a moment.
-            ordering: The subscription's.
-            keep_for: Seconds that a message is kept from others while it is worked on.
+            consumer: The name shown in the subscription's list of consumers. By default it is the host name and the
+                process ID.
+            prefetch: The maximum number of unsettled messages to hold. By default it adapts to the processing rate.
+            ordering: `key`, `shard` or `none`. Must match the subscription's `ordering` setting.
+            keep_for: How long the consumer keeps extending the lease of an unsettled message, in seconds.
         """
         return Consumer(
             self._transport, subscription, name=consumer or f"{platform.node()}-{os.getpid()}", prefetch=prefetch,
             ordering=ordering, keep_for=keep_for, tracing=self._tracing)
 
     async def create_subscription(self, /, subscription: str, stream: str, **settings: Any) -> dict[str, Any]:
-        """Makes the subscription, or makes sure that it is so already. `settings` as the server has them:
-        `start="tail"`, `ack_deadline="1m"`, `dead_letter={"stream": "orders.dead"}` …"""
+        """Creates a subscription. Also succeeds if the subscription already exists with the same settings.
+
+        `settings` are the fields of the HTTP API, such as `start="tail"`, `ack_deadline="1m"` or
+        `dead_letter={"stream": "orders.dead"}`.
+        """
         return await self._put("subscriptions", subscription, {"stream": stream, **settings})
 
     async def get_subscription(self, subscription: str) -> dict[str, Any]:
@@ -194,39 +205,45 @@ class AsyncClient:
         return self._list("subscriptions", {"stream": stream} if stream else {})
 
     async def seek(self, subscription: str, to: str | Mapping[int, int]) -> dict[str, Any]:
-        """Sends the subscription to `earliest`, `tail`, `@TIME`, or offsets by shard."""
+        """Moves the subscription's position to `earliest`, `tail`, `@TIME`, or a mapping from shard to offset."""
         place = to if isinstance(to, str) else {str(shard): str(offset) for shard, offset in to.items()}
         return await self.call("POST", f"/v1/subscriptions/{name(subscription)}:seek", {"to": place})
 
     # Streams
 
     async def create_stream(self, /, stream: str, **settings: Any) -> dict[str, Any]:
-        """Makes the stream, or makes sure that it is so already: `shards=4`, `retention={"age": "90d"}`."""
+        """Creates a stream. Also succeeds if the stream already exists with the same settings.
+
+        `settings` are the fields of the HTTP API, such as `shards=4` or `retention={"age": "90d"}`.
+        """
         return await self._put("streams", stream, settings)
 
     async def get_stream(self, stream: str) -> dict[str, Any]:
         return await self.call("GET", f"/v1/streams/{name(stream)}")
 
     async def delete_stream(self, stream: str, *, force: bool = False) -> None:
-        """Deletes the stream and its records; by force also if subscriptions or connectors need it."""
+        """Deletes a stream and its records. Pass `force=True` if subscriptions or connectors still use it."""
         await self._delete(f"/v1/streams/{name(stream)}{'?force=true' if force else ''}")
 
     def list_streams(self, prefix: str = "") -> AsyncIterator[dict[str, Any]]:
-        """`async for stream in client.list_streams()`"""
+        """Lists the streams whose names start with `prefix`: `async for stream in client.list_streams()`."""
         return self._list("streams", {"prefix": prefix} if prefix else {})
 
     # Access
 
     async def create_token(self, /, token: str, scopes: Sequence[str], **settings: Any) -> dict[str, Any]:
-        """Makes a token. Its `secret` is in this answer only."""
+        """Creates a token. Store the `secret` field of the result, because the server returns it only once."""
         return await self.call("PUT", f"/v1/tokens/{name(token)}", {"scopes": list(scopes), **settings}, once=True)
 
     async def delete_token(self, token: str) -> None:
-        """Revokes it."""
+        """Revokes a token."""
         await self._delete(f"/v1/tokens/{name(token)}")
 
     async def create_ticket(self, stream: str, *, ttl: str = "60s") -> str:
-        """The address at which a web page's EventSource reads the stream, once, and comes back by itself."""
+        """Returns a single-use URL with which a browser's EventSource can read the stream without a token.
+
+        The EventSource that uses the URL can still reconnect automatically.
+        """
         made = await self.call(
             "POST", "/v1/tickets", {"path": f"/v1/streams/{name(stream)}/records", "ttl": ttl})
         return self._transport.urls[0] + str(made["url"])
@@ -234,7 +251,7 @@ class AsyncClient:
     # Connectors, the cluster and everything else
 
     async def create_connector(self, /, connector: str, **settings: Any) -> dict[str, Any]:
-        """Makes the connector: `type="source-api"`, `config={…}`, `schedule="every 5m"` …"""
+        """Creates a connector from `settings` such as `type="source-api"`, `config={…}` and `schedule="every 5m"`."""
         return await self._put("connectors", connector, settings)
 
     async def get_connector(self, connector: str) -> dict[str, Any]:
@@ -244,15 +261,16 @@ class AsyncClient:
         await self._delete(f"/v1/connectors/{name(connector)}")
 
     async def get_cluster(self) -> dict[str, Any]:
-        """The cluster as the node sees it that answers."""
+        """Returns the state of the cluster, as seen by the node that handles the request."""
         return await self.call("GET", "/v1/cluster")
 
     async def call(
         self, method: str, path: str, document: Mapping[str, Any] | None = None, *, once: bool = False
     ) -> dict[str, Any]:
-        """Any other request of openapi.yaml, with its retries and problems: `call("POST", "/v1/connectors/x:reset")`.
+        """Sends any request from openapi.yaml: `call("POST", "/v1/connectors/x:reset")`.
 
-        `once` is for what must not be sent again when nobody knows whether it took effect.
+        Retries and exceptions are the same as for the other methods. Pass `once=True` for a request that is not
+        idempotent. The client then does not retry it if the outcome of an attempt is unknown.
         """
         body = json.dumps(document).encode() if document is not None else None
         answer = await self._transport.call(
@@ -284,7 +302,7 @@ class AsyncClient:
 
 
 def name(text: str) -> str:
-    """Part of a path."""
+    """Percent-encodes a resource name for use in a URL path."""
     if not text:
-        raise ValueError("a name is empty")
+        raise ValueError("a resource name must not be empty")
     return urllib.parse.quote(text, safe="")

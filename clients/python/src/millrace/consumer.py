@@ -1,4 +1,4 @@
-"""Takes messages of a subscription, keeps them while they are worked on, and says what became of them."""
+"""A consumer that pulls messages from a subscription, extends their leases, and settles them."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ QUICK, SLOW = 0.25, 1.0
 
 
 class Settling:
-    """What the server says of an ack, nak, term or extension. `await` it where that matters: it is sent in any case."""
+    """The pending result of an ack, nak, term or lease extension.
+
+    The request is sent even if you do not wait for it. To get the result, `await` this object or call `result()`.
+    """
 
     __slots__ = ("_future", "_index")
 
@@ -52,8 +55,11 @@ class Settling:
         return (yield from asyncio.wrap_future(self._future).__await__())[self._index]
 
     def result(self, timeout: float | None = None) -> bool:
-        """For threads: waits until it is durable. False if the delivery was over before, so that the record comes again
-        or has come to somebody else."""
+        """Blocks until the settlement is durable, for at most `timeout` seconds. In a coroutine, use `await`.
+
+        Returns False if the delivery had already ended, for example because its lease expired. The record may then be
+        redelivered, possibly to another consumer.
+        """
         return self._future.result(timeout)[self._index]
 
 
@@ -81,7 +87,7 @@ class _Settlement:
 
 
 class Message:
-    """A record that is this consumer's to work on. Its deadline is extended until it is settled."""
+    """A record that is leased to this consumer. The consumer extends the lease until the message is settled."""
 
     __slots__ = ("_consumer", "_due", "_end", "_is_begun", "_is_over", "_kept_until", "ack_id", "delivery", "record")
 
@@ -90,7 +96,7 @@ class Message:
         self.record = Record(document["record"])
         self.ack_id: str = document["ack_id"]
         self.delivery: int = document["delivery"]
-        """1 for the first time."""
+        """The delivery count, which is 1 for the first delivery."""
         self._end, self._kept_until = end, kept_until
         self._due = (time.monotonic() + end) / 2
         self._is_begun = self._is_over = False
@@ -108,18 +114,18 @@ class Message:
         return self.record.headers
 
     def ack(self) -> Settling:
-        """It is done, and never comes again."""
+        """Acknowledges the message, so that it is not redelivered."""
         return self._consumer._settle(self, "ack", self.ack_id)
 
     def nak(self, delay: float | None = None) -> Settling:
-        """It is not done, and comes again after `delay` seconds, or as the subscription's `backoff` says."""
+        """Requests redelivery after `delay` seconds. By default the subscription's `backoff` sets the delay."""
         document = {"ack_id": self.ack_id}
         if delay is not None:
             document["delay"] = duration(delay)
         return self._consumer._settle(self, "nak", document)
 
     def term(self, reason: str = "") -> Settling:
-        """It never will be done: it goes to the dead letters at once."""
+        """Rejects the message permanently. The server dead-letters it at once and does not redeliver it."""
         document = {"ack_id": self.ack_id}
         if reason:
             document["reason"] = reason[:255]
@@ -134,9 +140,11 @@ class Message:
 
 
 class Consumer:
-    """Made by `AsyncClient.new_consumer`. Either `async for message in consumer`, or `await consumer.run(handler)`.
+    """A consumer, created by `AsyncClient.new_consumer`.
 
-    It goes on while servers come and go. Closed, or at the end of `async with`, it gives back what it has not settled.
+    Use either `async for message in consumer` or `await consumer.run(handler)`. The consumer keeps retrying while
+    servers are unreachable. On `close()`, or at the end of an `async with` block, it releases its unsettled messages
+    for redelivery.
     """
 
     def __init__(
@@ -144,9 +152,9 @@ class Consumer:
         keep_for: float, tracing: Tracing | None,
     ) -> None:
         if prefetch is not None and not 1 <= prefetch <= 10_000:
-            raise ValueError("prefetch is 1 to 10,000")
+            raise ValueError("prefetch must be between 1 and 10,000")
         if ordering not in ("key", "shard", "none"):
-            raise ValueError("ordering is key, shard or none, as the subscription's")
+            raise ValueError("ordering must be 'key', 'shard' or 'none', and must match the subscription's setting")
         self.subscription = subscription
         self._transport, self._name, self._ordering = transport, name, ordering
         self._prefetch, self._adapts = prefetch or PREFETCH_FIRST, prefetch is None
@@ -184,7 +192,7 @@ class Consumer:
         return self
 
     async def __anext__(self) -> Message:
-        """The next message; its work begins. After `stop` there is none."""
+        """Waits for the next message and marks it as in progress. The iteration ends after `stop`."""
         if self._pulling is None and not self._is_stopping:
             self._pulling = self._loop.create_task(self._pull())
             self._keeping = self._loop.create_task(self._keep())
@@ -198,7 +206,7 @@ class Consumer:
         raise StopAsyncIteration
 
     def take(self) -> Message | None:
-        """The next message that is here already; on any thread."""
+        """Returns the next prefetched message without waiting, or None. Can be called from any thread."""
         while self._ready and not self._is_stopping:
             message = self._ready.popleft()
             if self._begin(message):
@@ -217,10 +225,11 @@ class Consumer:
         return True
 
     async def run(self, handler: Callable[[Message], Awaitable[object]], parallel: int = 1) -> None:
-        """Works on messages until `stop`: so many at once, but those of a key one after the other.
+        """Calls `handler` for each message until `stop` is called.
 
-        A handler that returns has done its message, which is acknowledged; after an exception it comes again. It may
-        also settle the message itself.
+        Up to `parallel` handlers run concurrently, but messages with the same key are handled one at a time, in order.
+        A message is acknowledged when the handler returns, and redelivered if the handler raises an exception. The
+        handler can also settle the message itself.
         """
         slots = asyncio.Semaphore(parallel)
         self._parallel = parallel
@@ -265,7 +274,7 @@ class Consumer:
             with span(self._tracing, "process", self.subscription, headers=message.headers):
                 await handler(message)
         except Exception:
-            logger.exception("%s: the handler failed with %r, which comes again", self.subscription, message)
+            logger.exception("%s: the handler failed for %r, which will be redelivered", self.subscription, message)
             if not message._is_over:
                 message.nak()
         else:
@@ -341,8 +350,8 @@ class Consumer:
             for message in due:
                 if message._kept_until < now:
                     logger.warning(
-                        "%s: %r was not settled for %.0f s, and is left to others", self.subscription, message,
-                        self._keep_for)
+                        "%s: %r was not settled within %.0f s (keep_for); it will be redelivered when its lease ends",
+                        self.subscription, message, self._keep_for)
                     with self._lock:
                         self._drop(message)
                 else:
@@ -385,7 +394,7 @@ class Consumer:
 
     def _add(self, verb: str, document: Any) -> Settling:
         if self._process != os.getpid():
-            raise errors.Closed("the message belongs to the process that this one was forked from")
+            raise errors.Closed("the message belongs to the parent process and cannot be settled after a fork")
         with self._lock:
             is_new = not self._unsent or len(self._unsent[-1].order) >= SETTLED_AT_ONCE
             if is_new:
@@ -418,19 +427,22 @@ class Consumer:
                 results = self._transport.loads(answer.body)["results"]
                 if answer.had_doubt:
                     # What an earlier try did is `stale` now, and may have been all right.
-                    logger.debug("%s: an answer was lost; what it said is not known", self.subscription)
+                    logger.debug("%s: a response was lost, so an earlier result is unknown", self.subscription)
                 settlement.finish(results)
             except errors.MillraceError as failure:
-                logger.warning("%s: %d messages are not settled: %s", self.subscription, len(settlement.order), failure)
+                logger.warning("%s: cannot settle %d messages: %s", self.subscription, len(settlement.order), failure)
                 settlement.future.set_exception(failure)
             except BaseException:
-                settlement.future.set_exception(errors.Closed("the consumer was closed before it was answered"))
+                settlement.future.set_exception(errors.Closed("the consumer was closed before the server responded"))
                 raise
 
     # Ending
 
     def stop(self) -> None:
-        """Takes no more: `async for` ends, and `run` once its begun work is done. For signals, and any thread."""
+        """Stops consuming. Iteration ends, and `run` returns when the running handlers have finished.
+
+        Can be called from a signal handler or from any thread.
+        """
         def stop() -> None:
             self._is_stopping = True
             self._changed.set()
@@ -441,7 +453,7 @@ class Consumer:
             self._loop.call_soon_threadsafe(stop)
 
     async def close(self, timeout: float = 30) -> None:
-        """Gives back what is not settled, and waits until the server knows what is; for `timeout` seconds at most."""
+        """Releases unsettled messages, and waits up to `timeout` seconds for pending settlements to complete."""
         self._is_stopping = True
         self._changed.set()
         if self._pulling is not None and not self._pulling.done():

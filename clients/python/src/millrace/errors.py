@@ -1,4 +1,4 @@
-"""What goes wrong, as exceptions with their facts."""
+"""The exceptions that the client raises."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ if TYPE_CHECKING:
 
 
 class MillraceError(Exception):
-    """All that this package raises, except for mistakes in a call (`ValueError`, `TypeError`).
+    """The base class of this package's exceptions. Invalid arguments raise `ValueError` or `TypeError` instead.
 
-    `applied` tells whether the request took effect: `"no"`, `"yes"`, or `"maybe"` if nobody can know.
+    `applied` reports whether the request took effect: `"no"`, `"yes"`, or `"maybe"` if the outcome is unknown.
     """
 
     applied: str = "no"
     code: str = ""
-    """One word for what went wrong; of a problem as openapi.yaml lists them."""
+    """The machine-readable error code. openapi.yaml lists the codes that the server returns."""
 
 
 class Unreachable(MillraceError):
-    """No server gave an answer in time. `applied` is `"no"` if none got the request."""
+    """No server responded in time. `applied` is `"no"` if no server received the request."""
 
     code = "unreachable"
 
@@ -39,7 +39,10 @@ class Closed(MillraceError):
 
 
 class Problem(MillraceError):
-    """What a server answered. `document` has all of it, `status` and the usual members are attributes."""
+    """An error response from the server (an RFC 9457 problem).
+
+    `document` contains the complete response body. Common fields, such as `status`, are also attributes.
+    """
 
     def __init__(self, document: Mapping[str, Any], retry_after: float | None = None) -> None:
         self.document = dict(document)
@@ -48,12 +51,12 @@ class Problem(MillraceError):
         self.title = str(document.get("title", ""))
         self.detail = str(document.get("detail", ""))
         self.retryable = bool(document.get("retryable"))
-        """Whether the same request may succeed later. By then the client has tried for as long as it may."""
+        """Whether the same request may succeed later. The client has already made all the retries that it could."""
         self.applied = str(document.get("applied", "maybe"))
         self.request_id = str(document.get("request_id", ""))
-        """What the server's log has of the request."""
+        """The ID that identifies the request in the server's log."""
         self.retry_after = retry_after
-        """Seconds that the server asked to wait."""
+        """The delay in seconds from the `Retry-After` header, or None if the response had no such delay."""
         super().__init__(
             f"{self.detail or self.title} ({self.status} {self.code}, applied: {self.applied}, "
             f"request {self.request_id})")
@@ -63,44 +66,50 @@ class Problem(MillraceError):
 
 
 class BadRequest(Problem):
-    """The request is wrong: 400, 406, 413, 415, 422 and the like. `document` names the field, header or record."""
+    """The request is invalid (such as 400, 406, 413, 415 or 422). `document` names the field, header or record."""
 
 
 class Unauthenticated(Problem):
-    """The token is missing, revoked or past its end."""
+    """The token is missing, invalid, revoked or expired (401)."""
 
 
 class Forbidden(Problem):
-    """The token does not allow this; `document["scopes"]` are those of which one is needed."""
+    """The token does not permit this request (403). The request requires one of `document["scopes"]`."""
 
 
 class NotFound(Problem):
-    """There is no such stream, subscription, or whatever was named."""
+    """The stream, subscription or other resource does not exist (404)."""
 
 
 class Conflict(Problem):
-    """It is otherwise than the request says: 409 and 412."""
+    """The request conflicts with the current state of the resource (409), or a precondition failed (412)."""
 
 
 class StreamReplaced(Problem):
-    """The stream was deleted, and perhaps made again: an older cursor or subscription does not fit it."""
+    """The cursor or subscription belongs to a stream that was deleted, and possibly recreated with the same name."""
 
 
 class Trimmed(Problem):
-    """Retention took the records asked for. `from_="earliest"` begins with the first that is there."""
+    """The requested records were deleted by retention or a trim.
+
+    Pass `from_="earliest"` to start at the oldest record that still exists.
+    """
 
 
 class StaleProducer(Problem):
-    """Another producer of this name has a higher epoch: it has taken over, and this one must stop."""
+    """This producer is fenced and must stop, because a producer with the same ID has a higher epoch."""
 
 
 class RateLimited(Problem):
-    """A limit or quota held for longer than the client may try."""
+    """A rate limit or quota was exceeded (429), and retries did not succeed within the retry time."""
 
 
-class ServerTrouble(Problem):
-    """The server could not do it at the moment, and that for longer than the client may try."""
+class ServerError(Problem):
+    """The server failed or was unavailable (5xx). If the error was retryable, the client has already retried."""
 
+
+ServerTrouble = ServerError
+"""Deprecated alias of `ServerError`."""
 
 _BY_CODE: dict[str, type[Problem]] = {
     "stream_replaced": StreamReplaced, "trimmed": Trimmed, "stale_producer": StaleProducer,
@@ -111,7 +120,7 @@ _BY_STATUS: dict[int, type[Problem]] = {
 
 
 def problem(document: Mapping[str, Any], retry_after: float | None = None) -> Problem:
-    """The exception that fits an answer."""
+    """Returns the exception that corresponds to an error response."""
     status = int(document.get("status", 0))
     kind = _BY_CODE.get(str(document.get("code"))) or _BY_STATUS.get(status)
-    return (kind or (ServerTrouble if status >= 500 else BadRequest))(document, retry_after)
+    return (kind or (ServerError if status >= 500 else BadRequest))(document, retry_after)

@@ -1,4 +1,4 @@
-"""A buffered producer: many records in a request, several requests under way, each record stored once and in order."""
+"""A buffered producer that batches records and pipelines requests. Each record is stored once and in order."""
 
 from __future__ import annotations
 
@@ -33,10 +33,10 @@ GZIP_LEVEL = 1
 
 
 class Delivery:
-    """What becomes of a record. `await` it, or call `result()` on a thread that is not the event loop's.
+    """The pending result of an append. `await` it, or call `result()` from outside the event loop's thread.
 
-    Records of one request share it, and so `Appended` is about all of them. Nobody has to wait for it:
-    `flush` and `close` raise what went wrong.
+    All records of a batch share one `Delivery`, so its `Appended` result describes the entire batch. Waiting is
+    optional, because `flush` and `close` also raise the error of a failed batch.
     """
 
     __slots__ = ("_future",)
@@ -55,13 +55,13 @@ class Delivery:
         return self._future.done()
 
     def result(self, timeout: float | None = None) -> Appended:
-        """Waits for the end, at most `timeout` seconds, and gives where the records are or raises what went wrong."""
+        """Blocks for at most `timeout` seconds. Returns the positions of the records, or raises the batch's error."""
         if not self._future.done() and _is_in_loop():
-            raise RuntimeError("here this would wait for ever: `await` the delivery")
+            raise RuntimeError("result() would block the event loop; use `await delivery` instead")
         return self._future.result(timeout)
 
     def exception(self) -> BaseException | None:
-        """What went wrong; None if nothing did, or if the end is still to come."""
+        """Returns the batch's error, or None if the batch succeeded or is still pending."""
         return self._future.exception() if self._future.done() else None
 
 
@@ -85,9 +85,10 @@ class _Batch:
 
 
 class Producer:
-    """Made by `AsyncClient.new_producer`. Closed, or at the end of `async with`, it has sent everything.
+    """A buffered producer, created by `AsyncClient.new_producer`.
 
-    A record is stored once, however often its request had to be sent. Records of a key keep their order.
+    The server deduplicates retries, so each record is stored once. Records with the same key stay in order. The
+    producer flushes its buffer on `close()` or at the end of an `async with` block.
     """
 
     def __init__(
@@ -96,9 +97,9 @@ class Producer:
         dumps: Dumps | None, tracing: Tracing | None,
     ) -> None:
         if not 1 <= batch_records <= 10_000:
-            raise ValueError("batch_records is 1 to 10,000")
+            raise ValueError("batch_records must be between 1 and 10,000")
         if buffer_bytes < batch_bytes:
-            raise ValueError("buffer_bytes holds a batch at least")
+            raise ValueError("buffer_bytes must be at least batch_bytes")
         self.stream = stream
         self._transport, self._path, self._id, self._epoch = transport, path, producer_id, epoch
         self._batch_records, self._batch_bytes, self._linger = batch_records, batch_bytes, linger
@@ -138,7 +139,10 @@ class Producer:
         self, value: Any, key: str | None = None, *, headers: Mapping[str, str] | None = None,
         content_type: str | None = None,
     ) -> Delivery:
-        """Takes a record, and waits only while the buffer is full. What it gives is awaited where that matters."""
+        """Adds a record to the buffer, and waits only if the buffer is full.
+
+        To wait until the record is durable, `await` the returned `Delivery`.
+        """
         record = self.encode(value, key, headers, content_type)
         while True:
             delivery = self.offer(record)
@@ -150,7 +154,7 @@ class Producer:
             await self.room(len(record))
 
     async def room(self, size: int) -> None:
-        """Waits until a record of this size may fit."""
+        """Waits until the buffer has space for a record of `size` bytes."""
         while self._buffered and self._buffered + size + RECORD_COST > self._buffer_bytes:
             await self._change()
 
@@ -162,7 +166,7 @@ class Producer:
         return encode(value, key, headers, content_type, self._dumps)
 
     def offer(self, record: bytes) -> Delivery | None:
-        """Takes an encoded record on any thread; None if there is no room for it."""
+        """Adds an encoded record to the buffer, or returns None if it is full. Can be called from any thread."""
         length = len(record)
         with self._lock:
             batch = self._open
@@ -193,7 +197,7 @@ class Producer:
             is_new = batch is None
             if batch is None:
                 if self._process != os.getpid():
-                    raise errors.Closed("the producer belongs to the process that this one was forked from")
+                    raise errors.Closed("the producer belongs to the parent process; create a new one after a fork")
                 batch = self._open = _Batch(time.monotonic(), self._linger, self._give_up_after)
             batch.records.append(record)
             batch.size += len(record) + 1
@@ -210,9 +214,9 @@ class Producer:
         return batch.delivery
 
     async def flush(self, timeout: float | None = None) -> None:
-        """Returns when all that was appended before is stored. Raises the first failure since the last `flush`.
+        """Waits until all records appended so far are durable. Raises the first error since the last `flush`.
 
-        It ends in any case: a record is given up when it could not be stored for `give_up_after` seconds.
+        The wait is bounded even without a `timeout`, because a record fails after `give_up_after` seconds.
         """
         self._seal()
         last = [*self._waiting]
@@ -229,16 +233,16 @@ class Producer:
             await asyncio.wait_for(wait(), timeout)
         except asyncio.TimeoutError:
             raise errors.Unreachable(
-                f"not all records of {self.stream} are stored after {timeout} s; they are still being sent",
+                f"flushing the producer of {self.stream} timed out after {timeout} s; the records are still being sent",
                 "maybe") from None
         failure, failed, self._failure, self._failed = self._failure, self._failed, None, 0
         if failure is not None:
             if failed > 1:
-                logger.error("%d records of %s were not stored; the first: %s", failed, self.stream, failure)
+                logger.error("%d records for the stream %s failed; first error: %s", failed, self.stream, failure)
             raise failure
 
     async def close(self, timeout: float | None = None) -> None:
-        """Sends what there is, as `flush`; after `timeout` seconds the rest is given up."""
+        """Flushes and closes the producer. Records that are not stored within `timeout` seconds fail."""
         with self._lock:
             self._closing = self._closing or f"the producer of {self.stream} is closed"
         try:
@@ -281,7 +285,8 @@ class Producer:
             if batch.deadline <= now:
                 # What had no chance to be sent has no number either.
                 self._fail(batch, errors.Unreachable(
-                    f"the record waited for {self._give_up_after} s; the last trouble was: {self._failure}", "no"))
+                    f"the record was not sent within {self._give_up_after} s (give_up_after)"
+                    + (f"; earlier error: {self._failure}" if self._failure else ""), "no"))
                 self._release(batch)
                 continue
             self._under_way[self._sequence] = self._loop.create_task(self._send(batch, self._sequence))
@@ -310,7 +315,7 @@ class Producer:
         except errors.MillraceError as error:
             failure = error
         except asyncio.CancelledError:
-            failure = errors.Unreachable("the producer was closed before the record's request was answered", "maybe")
+            failure = errors.Unreachable("the producer was closed before the server responded to the append", "maybe")
         except Exception as error:  # a fault of ours must not leave anybody waiting
             failure = errors.MillraceError(f"{type(error).__name__}: {error}")
             failure.__cause__, failure.applied = error, "maybe"

@@ -1,4 +1,4 @@
-"""Reads a stream from a place on, page by page, and knows at every record where to go on."""
+"""A reader that fetches a stream page by page and can resume after any record."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ WAIT = 20
 
 
 class Reader:
-    """Records in order, each shard's by itself: `async for record in reader`.
+    """An iterator over records, which are ordered within each shard: `async for record in reader`.
 
-    `cursor` is the place after the last record that it gave. Keep it with what you did, and go on there by
-    `read(stream, cursor=…)`, also in another process.
+    `cursor` is the position after the last record returned. Store it together with your results, and resume with
+    `read(stream, cursor=…)`, in the same process or another one.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Reader:
                 pairs = (pair.split(".") for pair in given.split("_") if pair)
                 self._given = {int(shard): int(offset) for shard, offset in pairs}
             except ValueError:
-                raise ValueError("the cursor is damaged; take it as `reader.cursor` gave it") from None
+                raise ValueError("the cursor is malformed; pass the value of `reader.cursor` unchanged") from None
         self._follow, self._skip_gaps = follow, skip_gaps
         self._page: list[dict[str, Any]] = []
         self._index = 0
@@ -53,11 +53,11 @@ class Reader:
         """The place after the whole page."""
         self._is_up_to_date = False
         self.on_gap: Callable[[errors.Trimmed], None] | None = None
-        """Told of each gap that is skipped."""
+        """An optional callback that is called for each gap that `skip_gaps` skips."""
 
     @property
     def cursor(self) -> str | None:
-        """Where to go on; None as long as nothing was read."""
+        """The position from which to resume, or None if nothing has been read yet."""
         is_over = self._after is not None and self._index == len(self._page)
         place = self._after if is_over else self._place
         # In the middle of a page: where that began, and what was given of it.
@@ -66,7 +66,7 @@ class Reader:
 
     @property
     def is_up_to_date(self) -> bool:
-        """Whether there was nothing more when the server last answered."""
+        """Whether the reader has returned every record that existed at the time of the last response."""
         return self._is_up_to_date and self._index == len(self._page)
 
     def __aiter__(self) -> Reader:
@@ -84,7 +84,7 @@ class Reader:
         return self._after is not None and self._is_up_to_date and not self._follow
 
     def take(self) -> Record | None:
-        """The next record that is here already."""
+        """Returns the next record of the current page without waiting, or None."""
         while self._index < len(self._page):
             record = Record(self._page[self._index])
             self._index += 1
@@ -105,7 +105,7 @@ class Reader:
             if not self._is_up_to_date and offset > last.get(shard, -1) + 1}
 
     async def turn(self) -> None:
-        """Takes the next page. Broken off at any point, it leaves the place as it was."""
+        """Fetches the next page. If the call is cancelled, the reader's position does not change."""
         place = self._after if self._after is not None else self._place
         # The first answer holds a record at most: from then on there is a cursor to count from.
         begin = {"cursor": place} if place is not None else {"from": self._from, "limit": 1}

@@ -1,4 +1,4 @@
-"""Records as they are sent and read."""
+"""The types for appending and reading records."""
 
 from __future__ import annotations
 
@@ -32,26 +32,26 @@ _dumps = _encoder()
 
 
 class New(NamedTuple):
-    """A record to append, where a value alone does not say it all.
+    """A record to append, with an optional key, headers and content type.
 
-    `value` is anything that becomes JSON, or `bytes`, which are kept as they are under `content_type`.
+    `value` is a JSON-serializable object, or `bytes`, which are stored unchanged with the type `content_type`.
     """
 
     value: Any
     key: str | None = None
-    """Equal keys go to one shard, in order."""
+    """The partition key. Records with the same key go to the same shard and stay in order."""
     headers: Mapping[str, str] | None = None
     content_type: str | None = None
-    """Of `bytes`; without it application/octet-stream."""
+    """The media type of a `bytes` value. By default it is application/octet-stream."""
 
 
 def encode(
     value: Any, key: str | None, headers: Mapping[str, str] | None, content_type: str | None,
     dumps: Dumps | None = None,
 ) -> bytes:
-    """The record as an element of an envelope. What JSON cannot hold is a mistake of the caller's, here and now."""
+    """Encodes a record for an append request. Raises an exception at once if the value is not JSON-serializable."""
     if key is not None and not isinstance(key, str):
-        raise TypeError(f"a key is a str, not {type(key).__name__}")
+        raise TypeError(f"key must be a str, not {type(key).__name__}")
     document: dict[str, Any] = {} if key is None else {"key": key}
     if headers:
         document["headers"] = dict(headers)
@@ -60,7 +60,7 @@ def encode(
         if content_type is not None:
             document["content_type"] = content_type
     elif content_type is not None:
-        raise TypeError("content_type is for bytes; other values are JSON")
+        raise TypeError("content_type can only be set for a bytes value; all other values are stored as JSON")
     elif dumps is None:
         document["value"] = value
     else:
@@ -75,7 +75,7 @@ def envelope(records: list[bytes]) -> bytes:
 
 
 class Range(NamedTuple):
-    """Offsets of one shard, from `start` up to `end`, which is one past the last."""
+    """A range of offsets in one shard, from `start` (inclusive) to `end` (exclusive)."""
 
     shard: int
     start: int
@@ -83,13 +83,13 @@ class Range(NamedTuple):
 
 
 class Appended(NamedTuple):
-    """Where the records of a request are; they are on the disk."""
+    """The result of an append request: the positions at which its records are durably stored."""
 
     appended: int
-    """How many there are."""
+    """The number of records in the request."""
     ranges: tuple[Range, ...]
     duplicate: bool = False
-    """An earlier try of this request had appended them already."""
+    """Whether the server deduplicated the request, because an earlier attempt had already appended the records."""
 
     @classmethod
     def read(cls, document: Mapping[str, Any]) -> Appended:
@@ -100,17 +100,17 @@ class Appended(NamedTuple):
 
     @property
     def shard(self) -> int:
-        """Of the only record, or of the first."""
+        """The shard of the first range. For a single record, this is the record's shard."""
         return self.ranges[0].shard
 
     @property
     def offset(self) -> int:
-        """Of the only record, or of the first of `shard`."""
+        """The first offset appended to `shard`. For a single record, this is the record's offset."""
         return self.ranges[0].start
 
 
 class Record:
-    """A record as it was read."""
+    """A record that was read from a stream."""
 
     __slots__ = ("_document", "offset", "shard")
 
@@ -121,7 +121,7 @@ class Record:
 
     @property
     def value(self) -> Any:
-        """The JSON value, or `bytes`."""
+        """The decoded JSON value, or `bytes` for an opaque value."""
         if "value" in self._document:
             return self._document["value"]
         return base64.b64decode(self._document["value_base64"])
@@ -140,7 +140,7 @@ class Record:
 
     @property
     def timestamp(self) -> str:
-        """When it was appended: RFC 3339, in UTC with milliseconds."""
+        """The time of the append in RFC 3339 format, in UTC with millisecond precision."""
         return str(self._document["timestamp"])
 
     def __repr__(self) -> str:

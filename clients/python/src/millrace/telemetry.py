@@ -1,4 +1,4 @@
-"""Spans of OpenTelemetry, for clients that are told `tracing=True`; nothing is imported otherwise."""
+"""OpenTelemetry spans. OpenTelemetry is imported only if a client is created with `tracing=True`."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ if TYPE_CHECKING:
 
 
 class Tracing:
-    """Names are those of OpenTelemetry's conventions for messaging."""
+    """Creates spans that follow OpenTelemetry's semantic conventions for messaging."""
 
     def __init__(self) -> None:
         try:
             from opentelemetry import propagate, trace
         except ImportError as error:
-            raise ImportError("tracing=True needs OpenTelemetry: pip install 'millrace[opentelemetry]'") from error
+            raise ImportError("tracing=True requires OpenTelemetry: pip install 'millrace[opentelemetry]'") from error
         self._propagate, self._trace = propagate, trace
         self._tracer = trace.get_tracer("millrace")
 
     def span(
         self, operation: str, destination: str, count: int = 1, headers: Mapping[str, str] | None = None
     ) -> AbstractContextManager[Any]:
-        """`send` of records, or `process` of a message with its headers: those tell which trace it belongs to."""
+        """Starts a `send` or `process` span. A message's `headers` provide the parent trace context."""
         kind = self._trace.SpanKind.PRODUCER if operation == "send" else self._trace.SpanKind.CONSUMER
         context = self._propagate.extract(dict(headers)) if headers else None
         found: AbstractContextManager[Any] = self._tracer.start_as_current_span(
@@ -34,7 +34,7 @@ class Tracing:
         return found
 
     def carry(self, headers: Mapping[str, str] | None) -> Mapping[str, str]:
-        """The record's headers with the trace that is current, unless they name one."""
+        """Returns the record's headers with the current trace context added, unless they already contain one."""
         carried: dict[str, str] = {}
         self._propagate.inject(carried)
         return {**carried, **(headers or {})}

@@ -59,9 +59,9 @@ class Transport:
     ) -> None:
         self.urls = [address(url) for url in ([urls] if isinstance(urls, str) else urls)]
         if not self.urls:
-            raise ValueError("name at least one address, such as http://localhost:8420")
+            raise ValueError("urls must contain at least one URL, such as http://localhost:8420")
         if timeout < 1:
-            raise ValueError("timeout is a second at least")
+            raise ValueError("timeout must be at least 1 second")
         self.timeout, self.retry_for, self.loads = timeout, retry_for, loads
         self._token, self._ssl, self._proxy = token, ssl_context, proxy
         self._headers = {"Accept-Encoding": "identity", "User-Agent": "millrace-python/1.0.0", **(headers or {})}
@@ -90,12 +90,12 @@ class Transport:
         if self._session is not None and self._loop is loop and self._process == os.getpid():
             return self._session
         if self.is_closed:
-            raise errors.Closed("the client is closed; make another one")
+            raise errors.Closed("the client is closed; create a new client")
         if self._session is not None:
             if self._process != os.getpid():
                 _inherited.append(self._session)
             elif self._loop is not None and not self._loop.is_closed():
-                raise errors.Closed("the client is in use on another event loop; make one for each")
+                raise errors.Closed("the client is in use on another event loop; create one client per event loop")
             else:
                 # Its connections ended with their loop.
                 self._session._connector = None
@@ -130,8 +130,8 @@ class Transport:
                 status, found, content = await self._try(method, url + path, body, headers, timeout + wait)
             except aiohttp.ClientConnectorCertificateError as error:
                 raise errors.Unreachable(
-                    f"{url} has a certificate that is not trusted: {error.certificate_error}. "
-                    "Name its authority by ssl_context.", "no") from error
+                    f"the TLS certificate of {url} is not trusted: {error.certificate_error}. "
+                    "To trust its CA, pass an ssl_context that contains the CA certificate.", "no") from error
             except (OSError, aiohttp.ClientError, asyncio.TimeoutError) as error:
                 is_new = isinstance(error, (aiohttp.ClientConnectorError, _CONNECT_TIMEOUT))
                 had_doubt = had_doubt or not is_new
@@ -187,13 +187,13 @@ class Transport:
         """One warning for each outage, not one for each try."""
         if self._trouble_since is None:
             self._trouble_since = time.monotonic()
-            logger.warning("%s; trying again", failure)
+            logger.warning("%s; retrying", failure)
         else:
-            logger.debug("%s; trying again", failure)
+            logger.debug("%s; retrying", failure)
 
     def _note_answer(self, url: str) -> None:
         if self._trouble_since is not None:
-            logger.info("%s answers again, after %.1f s", url, time.monotonic() - self._trouble_since)
+            logger.info("%s is responding again after %.1f s", url, time.monotonic() - self._trouble_since)
             self._trouble_since = None
 
 
@@ -210,20 +210,20 @@ def address(url: str) -> str:
     except ValueError:
         has_port = False
     if parts.scheme not in ("http", "https") or not (parts.hostname and has_port) or parts.query or parts.fragment:
-        raise ValueError(f"{url!r} is no address of a server; one looks like http://localhost:8420")
+        raise ValueError(f"{url!r} is not a valid server URL; use a URL such as http://localhost:8420")
     if parts.username is not None:
-        raise ValueError("an address holds no password; give the token by itself")
+        raise ValueError("a server URL must not contain credentials; use the token argument instead")
     return url.rstrip("/")
 
 
 def reason(error: BaseException) -> str:
     """What happened, in words."""
     if isinstance(error, (_CONNECT_TIMEOUT, aiohttp.ClientConnectorError)):
-        return "no connection" + (f" ({error})" if str(error) else "")
+        return "cannot connect" + (f" ({error})" if str(error) else "")
     if isinstance(error, asyncio.TimeoutError):
-        return "no answer in time"
+        return "the request timed out"
     if isinstance(error, (aiohttp.ServerDisconnectedError, aiohttp.ClientPayloadError)):
-        return "the connection ended before the answer did"
+        return "the connection closed before the response was complete"
     return str(error) or type(error).__name__
 
 
@@ -243,7 +243,7 @@ def document(status: int, headers: Mapping[str, str], body: bytes) -> dict[str, 
             return found
     said = body[:200].decode("utf-8", "replace").strip()
     return {
-        "status": status, "code": "not_from_millrace", "title": "An answer that is not Millrace's",
-        "detail": f"Something before the server answered {status}: {said!r}. Is the address right?",
+        "status": status, "code": "not_from_millrace", "title": "Response is not from Millrace",
+        "detail": f"A proxy or another server responded with {status}: {said!r}. Check the URL.",
         "retryable": status in (408, 429, 502, 503, 504), "applied": "maybe" if status >= 500 else "no",
         "request_id": headers.get("Request-Id", "")}

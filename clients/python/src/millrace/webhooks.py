@@ -1,4 +1,4 @@
-"""Verifies what Millrace posts to a service, for any framework."""
+"""Verifies the signatures of Millrace's webhook requests. Works with any web framework."""
 
 from __future__ import annotations
 
@@ -15,17 +15,21 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 
-class NotGenuine(MillraceError):
-    """The request is not from Millrace, or too old. Answer it with 401."""
+class WebhookVerificationError(MillraceError):
+    """The request's signature or timestamp is invalid. Respond with 401."""
 
     code = "not_genuine"
 
 
+NotGenuine = WebhookVerificationError
+"""Deprecated alias of `WebhookVerificationError`."""
+
+
 class Webhook(NamedTuple):
-    """A delivery whose signature is right."""
+    """A webhook delivery whose signature has been verified."""
 
     id: str
-    """The same each time that this delivery comes: remember the last ones to work on each once."""
+    """The delivery ID, which stays the same across retries. Store recent IDs to deduplicate deliveries."""
     body: bytes
     delivery: int
     subscription: str
@@ -41,15 +45,23 @@ class Webhook(NamedTuple):
 def verify_webhook(
     secret: str | Sequence[str], headers: Mapping[str, str], body: bytes | str, *, tolerance: float = 300,
 ) -> Webhook:
-    """The delivery, if one of the secrets has signed it within `tolerance` seconds; else raises `NotGenuine`.
+    """Verifies a webhook request and returns the delivery.
 
-    `headers` are those of the request, in any spelling; `body` its bytes as they came.
+    Args:
+        secret: The subscription's signing secret, or several secrets during a rotation.
+        headers: The request headers. Their names are case-insensitive.
+        body: The raw request body, exactly as it was received.
+        tolerance: The maximum difference, in seconds, between the request's timestamp and the local clock.
+
+    Raises:
+        WebhookVerificationError: No signature matches a secret, or the timestamp is missing or out of tolerance.
     """
     found = {str(name).lower(): str(value) for name, value in headers.items()}
     content = body.encode() if isinstance(body, str) else bytes(body)
     one, sent = found.get("webhook-id", ""), found.get("webhook-timestamp", "")
     if not sent.isdecimal() or abs(time.time() - int(sent)) > tolerance:
-        raise NotGenuine("the request has no time, or its time is too far from this machine's")
+        raise WebhookVerificationError(
+            f"the webhook-timestamp header is missing, invalid, or more than {tolerance} s from the local clock")
     given = found.get("webhook-signature", "").encode().split()
     signed = f"{one}.{sent}.".encode() + content
     secrets = [secret] if isinstance(secret, str) else secret
@@ -60,8 +72,9 @@ def verify_webhook(
         for signature in given:
             is_genuine |= hmac.compare_digest(wanted, signature)
     if not is_genuine:
-        raise NotGenuine(
-            "no signature of the request is right: is the secret the subscription's, and the body as it came?")
+        raise WebhookVerificationError(
+            "the webhook signature does not match; check that the secret belongs to this subscription and that the "
+            "body is the raw request body")
     key_sent, shard, offset = found.get("millrace-key"), found.get("millrace-shard"), found.get("millrace-offset")
     return Webhook(
         one, content, int(found.get("millrace-delivery", 1)), found.get("millrace-subscription", ""),
