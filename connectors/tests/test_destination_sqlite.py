@@ -64,10 +64,10 @@ def test_a_relative_path_is_a_config_error(tmp_path, monkeypatch):
     for path in ("orders.db", "./orders.db", ":memory:", ""):
         config = {"path": path}
         status, = host.run("destination-sqlite", "check", config=config).all("CONNECTION_STATUS")
-        assert status["status"] == "FAILED" and "give an absolute path" in status["message"]
+        assert status["status"] == "FAILED" and "must be an absolute path" in status["message"]
         result = host.run("destination-sqlite", "write", config=config, catalog={"streams": [stream()]})
         assert result.code == 1 and result.errors[0]["failure_type"] == "config_error"
-        assert "give an absolute path" in result.errors[0]["message"]
+        assert "must be an absolute path" in result.errors[0]["message"]
     assert list(tmp_path.iterdir()) == []
 
 

@@ -297,9 +297,9 @@ def test_the_slot_moves_only_to_what_the_host_hands_back(source, database, repli
     assert slot_lsns(source, database)[0] > confirmed
     assert slot_lsns(source, database)[1] > kept
     replica.state = state
-    assert "has been moved on" in config_error(replica)
+    assert "has already advanced" in config_error(replica)
     postgres.drop_slot(source, database)
-    assert "is gone" in config_error(replica)
+    assert "no longer exists" in config_error(replica)
 
 
 def config_error(replica):
@@ -372,7 +372,7 @@ def test_another_table_under_the_name_is_copied_with_a_warning(source, replica, 
     replica.catalog["streams"] = [one for one in replica.catalog["streams"] if one["stream"]["name"] == "item"]
     source.execute("INSERT INTO item VALUES (4, 'newer')")
     result = replica.sync()
-    assert [log["message"] for log in result.all("LOG") if log["level"] == "WARN" and "copied anew" in log["message"]]
+    assert [log["message"] for log in result.all("LOG") if log["level"] == "WARN" and "was replaced" in log["message"]]
     assert {row["id"]: row["name"] for row in replica.table("item")} == {1: "old", 2: "new", 3: "new", 4: "newer"}
     assert replica.sync().all("RECORD") == []
 

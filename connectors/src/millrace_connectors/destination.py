@@ -46,9 +46,9 @@ class Stream:
             paths = configured.get("primary_key") or stream.get("source_defined_primary_key") or []
             key = [path if isinstance(path, str) else path[0] for path in paths if path]
             if not key:
-                raise ConfigError(f"stream '{name}': append_dedup needs a primary_key")
+                raise ConfigError(f"stream '{name}': append_dedup requires a primary_key")
             if any(not isinstance(path, str) and len(path) > 1 for path in paths):
-                raise ConfigError(f"stream '{name}': the primary_key must be made of top-level members")
+                raise ConfigError(f"stream '{name}': the primary_key must consist of top-level fields")
         generation, generation_min = configured.get("generation_id"), configured.get("minimum_generation_id") or 0
         unnumbered = generation is None
         if unnumbered:
@@ -63,7 +63,8 @@ class Streams(dict):
     """Streams by namespace and name."""
 
     def __missing__(self, names: tuple):
-        raise ConfigError(f"the catalog lacks the stream '{names[1]}'" + (f" of '{names[0]}'" if names[0] else ""))
+        raise ConfigError(f"the catalog does not contain the stream '{names[1]}'"
+                          + (f" in the namespace '{names[0]}'" if names[0] else ""))
 
 
 class Batch:
@@ -140,7 +141,7 @@ class Input:
         except ValueError:
             messages = []
         if len(messages) != len(lines):
-            raise ConnectorError("a line of the input is not a JSON object in UTF-8")
+            raise ConnectorError("an input line is not a valid JSON object in UTF-8")
         for line, message in zip(lines, messages):
             kind = message.get("type")
             if kind == "RECORD":

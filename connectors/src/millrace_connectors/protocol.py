@@ -57,15 +57,15 @@ class Connector:
 
     def discover(self, config: dict, output: Output) -> list:
         """The streams of the CATALOG: a list of AirbyteStream objects."""
-        raise ConfigError("this connector is a destination: it has nothing to discover")
+        raise ConfigError("this connector is a destination and does not support 'discover'")
 
     def read(self, config: dict, catalog: dict, state: list, output: Output) -> None:
         """Sends records and states. `state` is a list of AirbyteStateMessage objects, empty at the first run."""
-        raise ConfigError("this connector is a destination: it cannot read")
+        raise ConfigError("this connector is a destination and does not support 'read'")
 
     def write(self, config: dict, catalog: dict, descriptor: int, output: Output) -> None:
         """Stores the messages that arrive on the file `descriptor` until its end."""
-        raise ConfigError("this connector is a source: it cannot write")
+        raise ConfigError("this connector is a source and does not support 'write'")
 
 
 def encode(value) -> bytes:
@@ -191,7 +191,7 @@ def configured(config, schema: dict) -> dict:
     properties = schema.get("properties", {})
     for name in schema.get("required", []):
         if config.get(name) is None and "default" not in properties.get(name, {}):
-            raise ConfigError(f"the configuration lacks '{name}'")
+            raise ConfigError(f"the configuration is missing the required field '{name}'")
     merged = {name: member["default"] for name, member in properties.items() if "default" in member}
     merged.update({name: value for name, value in config.items() if value is not None})
     for name, value in merged.items():
@@ -209,7 +209,7 @@ def load(path: str, what: str):
     try:
         return json.loads(pathlib.Path(path).read_bytes())
     except (OSError, ValueError) as error:
-        raise ConfigError(f"the {what} cannot be read: {type(error).__name__}") from None
+        raise ConfigError(f"cannot read the {what} file: {type(error).__name__}") from None
 
 
 def load_state(path: str | None) -> list:
@@ -221,7 +221,7 @@ def load_state(path: str | None) -> list:
 
 
 def parse(arguments: list | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="An Airbyte connector: JSON lines on standard input and output.")
+    parser = argparse.ArgumentParser(description="An Airbyte connector that uses JSON lines on stdin and stdout.")
     commands = parser.add_subparsers(dest="command", required=True)
     options = {"spec": [], "check": ["config"], "discover": ["config"], "read": ["config", "catalog"],
                "write": ["config", "catalog"]}

@@ -158,8 +158,8 @@ class Table:
         """- Raises: ConfigError if a table of that name exists that no destination made."""
         missing = set(BOOKKEEPING) - set(names)
         if missing:
-            raise ConfigError(f"the table {quoted(*table)} exists, but has no column {min(missing)}: "
-                              "rename it, or the stream")
+            raise ConfigError(f"the table {quoted(*table)} already exists but has no column {min(missing)}; "
+                              "rename the table or the stream")
 
     # The dialect
 
@@ -214,4 +214,5 @@ def refuse_shared(places: dict) -> None:
     for stream, place in places.items():
         other = owners.setdefault(place, stream)
         if other is not stream:
-            raise ConfigError(f"the streams '{other.name}' and '{stream.name}' would share the table {quoted(*place)}")
+            raise ConfigError(f"the streams '{other.name}' and '{stream.name}' both map to the table {quoted(*place)}; "
+                              "rename one of the streams")

@@ -84,7 +84,7 @@ class PostgresStore(Store):
                 reason = explain(error)
                 if isinstance(reason, ConfigError) or time.monotonic() > deadline:
                     raise reason from error
-                self.output.log("WARN", f"{reason}; trying again in {pause:g} s")
+                self.output.log("WARN", f"{reason}; retrying in {pause:g} s")
                 time.sleep(pause)
                 pause = min(pause * 2, RETRY_SECONDS_MAX)
             except psycopg.Error as error:
@@ -92,7 +92,7 @@ class PostgresStore(Store):
                 if mended:
                     raise explain(error) from error
                 mended, frees_types = True, isinstance(error, psycopg.DataError)
-                self.output.log("WARN", f"{explain(error)}; trying again with a fresh look at the tables")
+                self.output.log("WARN", f"{explain(error)}; reloading the table definitions and retrying")
 
     def save_once(self, records: dict, complete: list, frees_types: bool) -> None:
         try:

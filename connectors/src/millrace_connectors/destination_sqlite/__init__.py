@@ -23,7 +23,7 @@ def explained(path: str):
     try:
         yield
     except sqlite3.IntegrityError as error:
-        raise ConfigError(f"{error}: several rows of a table have what is now the key") from error
+        raise ConfigError(f"{error}: existing rows have duplicate values for the new primary key") from error
     except sqlite3.OperationalError as error:
         kind = ConfigError if "unable to open" in str(error) or "readonly" in str(error) else TransientError
         raise kind(f"{path}: {error}") from error
@@ -37,7 +37,8 @@ def connect(path: str) -> sqlite3.Connection:
     - Raises: ConfigError if the path is relative: hosts run connectors in folders that they delete.
     """
     if not os.path.isabs(path):
-        raise ConfigError(f"'path' is '{path}'; give an absolute path: a connector has no folder of its own that lasts")
+        raise ConfigError(f"'path' must be an absolute path, but is '{path}'; "
+                          "a connector's working directory is temporary")
     return sqlite3.connect(path, timeout=LOCK_SECONDS_MAX, isolation_level=None, check_same_thread=False)
 
 

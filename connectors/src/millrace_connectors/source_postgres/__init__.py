@@ -22,8 +22,8 @@ class SourcePostgres(Connector):
             for schema in config["schemas"]:
                 if not replication.value(connection, "SELECT has_schema_privilege(oid, 'USAGE') FROM pg_namespace"
                                                      " WHERE nspname = %s", [schema]):
-                    raise ConfigError(f"the schema '{schema}' is not there or may not be used: check 'schemas', or"
-                                      " GRANT USAGE ON SCHEMA to the user")
+                    raise ConfigError(f"the schema '{schema}' does not exist or is not accessible. Check 'schemas', or"
+                                      " run GRANT USAGE ON SCHEMA for the user")
             if config["replication"]["method"] == "cdc":
                 replication.check_server(connection, config["replication"]["slot"])
                 replication.Slot(connection, config["replication"]["slot"])
@@ -59,11 +59,11 @@ def complete(config: dict) -> dict:
     """The configuration with the defaults of its `replication`, whose members depend on the method."""
     replication_config = config["replication"]
     if replication_config.get("method") not in ("cdc", "cursor"):
-        raise ConfigError("'replication' in the configuration must have the method 'cdc' or 'cursor'")
+        raise ConfigError("'replication.method' in the configuration must be 'cdc' or 'cursor'")
     if replication_config["method"] == "cdc":
         replication_config = {"slot": "millrace", "publication": "millrace", **replication_config}
     elif config["follow"]:
-        raise ConfigError("'follow' needs the replication method 'cdc'")
+        raise ConfigError("'follow' requires the replication method 'cdc'")
     return {**config, "replication": replication_config}
 
 

@@ -49,9 +49,9 @@ def prepare(connection, settings: dict, tables: list[Table], progress: Progress,
     fresh = [table for table in tables if progress[table] is None]
     for table in fresh:
         if table.oid in known:
-            output.log("WARN", f"{table.title} is copied anew: it is another table than before, or was not in the"
-                               " publication for a while. Rows that are gone since are not known, so no deletes are"
-                               " sent. Refresh the stream to remove them there")
+            output.log("WARN", f"copying {table.title} again, because it was replaced or was temporarily not in the"
+                               " publication. No deletes are sent for rows that were removed in the meantime."
+                               " Refresh the stream to remove them from the destination")
     if len(fresh) < len(tables):
         slot.advance(connection, progress.lsn)
     elif not slot.exists:

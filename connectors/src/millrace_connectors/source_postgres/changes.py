@@ -53,7 +53,7 @@ class Changes:
             row = self._rows[message.relation]
             if row and not self._is_seen(row.table):
                 if row.is_another:
-                    raise TransientError(f"{row.table.title} is another table now; the next run copies it")
+                    raise TransientError(f"{row.table.title} was replaced; the next run will copy the new table")
                 self._change(row, message, lsn)
         elif isinstance(message, Begin):
             self._transaction = message
@@ -107,7 +107,7 @@ class Changes:
         try:
             found = self._connection.execute(row.lookups[missing], row.key_of(values)).fetchone()
         except errors.UndefinedColumn as error:
-            raise TransientError(f"{row.table.title} has just changed: {error.diag.message_primary}") from None
+            raise TransientError(f"the columns of {row.table.title} changed: {error.diag.message_primary}") from None
         return [document(found[0])[1:-1]] if found and found[0] != "{}" else []
 
     def _lookup(self, row: Row, names: tuple) -> str:
@@ -126,5 +126,6 @@ class Changes:
     def _truncate(self, message: Truncate) -> None:
         for oid in message.relations:
             if self._rows.get(oid):
-                self._output.log("WARN", f"{self._rows[oid].table.title} was truncated: the log does not say which rows"
-                                         " it had, so no deletes are sent. Refresh the stream to remove them there")
+                self._output.log("WARN", f"{self._rows[oid].table.title} was truncated. No deletes are sent, because"
+                                         " the write-ahead log does not list the removed rows. Refresh the stream to"
+                                         " remove them from the destination")

@@ -24,8 +24,8 @@ SETTINGS = {
 CONFIG_STATES = {
     "28": "Check 'username' and 'password', and pg_hba.conf on the server.",
     "3D000": "Check 'database'.",
-    "42501": "The README of source-postgres lists the rights to grant.",
-    "53400": "Raise max_replication_slots on the server: all its slots are taken.",
+    "42501": "The README of source-postgres lists the required privileges.",
+    "53400": "All replication slots are in use. Increase max_replication_slots on the server.",
 }
 CONFIG_TEXTS = {
     "authentication failed": "28", "no pg_hba.conf entry": "28", "no password supplied": "28",
@@ -41,7 +41,7 @@ def connect(config: dict, **options) -> psycopg.Connection:
         connect_timeout=20, application_name="source-postgres", keepalives_idle=30, autocommit=True,
         **options)
     if connection.info.server_version < VERSION_MIN:
-        raise ConfigError(f"PostgreSQL {VERSION_MIN // 10000} or newer is needed")
+        raise ConfigError(f"PostgreSQL {VERSION_MIN // 10000} or later is required")
     connection.execute(  # older servers lack some
         "SELECT set_config(name, wanted, false) FROM pg_settings"
         " JOIN unnest(%s::text[], %s::text[]) s (wanted_name, wanted) ON name = wanted_name",
@@ -64,8 +64,8 @@ def explain(error: psycopg.Error, config: dict) -> ConnectorError:
     if state is None and isinstance(error, psycopg.OperationalError):  # while connecting there is only text
         state = next((state for part, state in CONFIG_TEXTS.items() if part in text), None)
         if state is None:
-            return TransientError(f"no connection to {config['host']}:{config['port']}: {text}."
-                                  " Check 'host', 'port' and 'ssl_mode', and that the server is up.")
+            return TransientError(f"cannot connect to {config['host']}:{config['port']}: {text}."
+                                  " Check 'host', 'port' and 'ssl_mode', and check that the server is running.")
     advice = CONFIG_STATES.get(state) or CONFIG_STATES.get((state or "")[:2])
     if advice:
         return ConfigError(f"{text}. {advice}")

@@ -23,7 +23,7 @@ def read_since(connection, table: Table, configured: dict, states: list, output:
     """
     path = configured.get("cursor_field") or []
     if len(path) != 1 or path[0] not in table.columns:
-        raise ConfigError(f"choose a column of {table.title} as its cursor field, or read it by full refresh")
+        raise ConfigError(f"the cursor field must be a column of {table.title}. Choose a column, or use full refresh")
     column = sql.Identifier("t", path[0])
     start = last = cursor_of(states, table, path[0])
     with connection.transaction():

@@ -78,10 +78,11 @@ class LogReader:
     def _ended(self) -> None:
         result = self._server.get_result()
         if result is None or result.status != pq.ExecStatus.FATAL_ERROR:
-            raise TransientError("the server has ended the replication; it may be shutting down")
+            raise TransientError("PostgreSQL closed the replication stream; it may be shutting down")
         error = errors.error_from_result(result)
         if isinstance(error, errors.UndefinedObject):
             raise ConfigError(
-                f"{error.diag.message_primary} at that place in the log: it was made after the slot, or dropped in"
-                " between. Drop the slot, see that the publication is there, and refresh all streams")
+                f"{error.diag.message_primary} at this position in the write-ahead log. The publication was created"
+                " after the slot, or was dropped later. Drop the slot, make sure that the publication exists, and"
+                " refresh all streams")
         raise error

@@ -45,7 +45,7 @@ def settled_lsn(connection, output: Output) -> int:
     delay = 0.01
     while value(connection, "SELECT txid_snapshot_xmin(txid_current_snapshot())") <= transaction:
         if delay > 1:
-            output.log("INFO", "waiting for transactions on the server that began before the snapshot to end")
+            output.log("INFO", "waiting for transactions that started before the snapshot to finish")
         time.sleep(delay)
         delay = min(delay * 2, 10)
     return lsn
@@ -54,16 +54,16 @@ def settled_lsn(connection, output: Output) -> int:
 def check_server(connection, slot: str) -> None:
     """Raises ConfigError if the server or the user cannot do logical decoding."""
     if value(connection, "SELECT pg_is_in_recovery()"):
-        raise ConfigError("this server is a standby: change data capture needs the primary")
+        raise ConfigError("this server is a standby, but change data capture requires the primary. Check 'host'")
     if value(connection, "SHOW wal_level") != "logical":
-        raise ConfigError("wal_level is not 'logical': run ALTER SYSTEM SET wal_level = logical and restart the server")
+        raise ConfigError("wal_level is not 'logical'. Run ALTER SYSTEM SET wal_level = logical and restart the server")
     name = f"millrace_check_{connection.info.backend_pid}"
     try:  # needs the same rights and the same free place as the real one, but waits for nobody
         connection.execute("SELECT pg_create_physical_replication_slot(%s, false, true)", [name])
         connection.execute("SELECT pg_drop_replication_slot(%s)", [name])
     except errors.InsufficientPrivilege:
         user = sql.Identifier(connection.info.user).as_string(None)
-        raise ConfigError(f"the user may not use replication slots: run ALTER ROLE {user} REPLICATION") from None
+        raise ConfigError(f"the user cannot use replication slots. Run ALTER ROLE {user} REPLICATION") from None
     except errors.ConfigurationLimitExceeded:
         if not Slot(connection, slot).exists:
             raise
@@ -75,8 +75,8 @@ def lock(connection, slot: str) -> None:
     while not value(connection, "SELECT pg_try_advisory_lock(hashtext('millrace source-postgres'), hashtext(%s))",
                     [slot]):
         if time.monotonic() > deadline:
-            raise TransientError(f"the slot '{slot}' is in use by another run of source-postgres: stop that one, or"
-                                 " give this one a 'slot' of its own")
+            raise TransientError(f"the slot '{slot}' is in use by another run of source-postgres. Stop that run, or"
+                                 " configure a different 'slot'")
         time.sleep(0.1)
 
 
@@ -93,15 +93,15 @@ class Slot:
             return
         plugin, is_here, wal_status, confirmed = row
         if plugin != "pgoutput" or not is_here:
-            raise ConfigError(f"the slot '{name}' belongs to another database or plugin: choose another 'slot'")
+            raise ConfigError(f"the slot '{name}' belongs to another database or plugin. Configure a different 'slot'")
         if wal_status == "lost" or confirmed is None:
             raise ConfigError(
-                f"the slot '{name}' has lost changes: the server kept no more log than max_slot_wal_keep_size allows."
+                f"the slot '{name}' has lost changes, because the write-ahead log exceeded max_slot_wal_keep_size."
                 f" Run SELECT pg_drop_replication_slot('{name}'), then refresh all streams (clear the state)")
         self.confirmed = parse_lsn(confirmed)
 
     def create(self, connection, output: Output) -> None:
-        output.log("INFO", f"creating the replication slot '{self.name}'; the server waits for open transactions")
+        output.log("INFO", f"creating the replication slot '{self.name}'; this waits for open transactions to finish")
         connection.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [self.name])
 
     def advance(self, connection, lsn: int) -> None:
@@ -110,13 +110,13 @@ class Slot:
         - Raises: ConfigError if the slot is beyond it or gone, and with it changes that the host does not have.
         """
         if not self.exists:
-            raise ConfigError(f"the slot '{self.name}' is gone, and with it all changes since the state: refresh all"
-                              " streams (clear the state)")
+            raise ConfigError(f"the slot '{self.name}' no longer exists, so the changes since the saved state are lost."
+                              " Refresh all streams (clear the state)")
         if lsn < self.confirmed:
             raise ConfigError(
-                f"the state is at {format_lsn(lsn)}, but the slot '{self.name}' has been moved on to"
-                f" {format_lsn(self.confirmed)}: changes between are lost. Refresh all streams (clear the state), and"
-                " let nothing else use the slot")
+                f"the saved state is at {format_lsn(lsn)}, but the slot '{self.name}' has already advanced to"
+                f" {format_lsn(self.confirmed)}, so the changes in between are lost. Refresh all streams (clear the"
+                " state), and make sure that no other program uses the slot")
         deadline = time.monotonic() + IN_USE_SECONDS
         while True:
             try:
@@ -124,8 +124,8 @@ class Slot:
                 return
             except errors.ObjectInUse as error:
                 if time.monotonic() > deadline:
-                    raise TransientError(f"{error.diag.message_primary}: stop what reads the slot, or choose another"
-                                         " 'slot'") from None
+                    raise TransientError(f"{error.diag.message_primary}. Stop the process that is reading the slot, or"
+                                         " configure a different 'slot'") from None
                 time.sleep(0.1)
 
 
@@ -138,8 +138,8 @@ def publish(connection, name: str, tables: list[Table]) -> set:
     """
     for table in tables:
         if not table.has_identity:
-            raise ConfigError(f"{table.title} has no primary key: run ALTER TABLE {table.title} REPLICA IDENTITY FULL,"
-                              " or read it by full refresh")
+            raise ConfigError(f"{table.title} has no primary key. Use full refresh for this table, or run"
+                              f" ALTER TABLE {table.title} REPLICA IDENTITY FULL")
     publication = sql.Identifier(name)
     via_root = value(connection, "SELECT pubviaroot FROM pg_publication WHERE pubname = %s", [name])
     if via_root is None:
@@ -171,5 +171,5 @@ def alter(connection, statement: str, *parts: sql.Composable) -> None:
     try:
         connection.execute(composed)
     except errors.InsufficientPrivilege as error:
-        raise ConfigError(f"{error.diag.message_primary}. Let the owner of the tables run: {composed.as_string(None)}"
+        raise ConfigError(f"{error.diag.message_primary}. Ask the table owner to run: {composed.as_string(None)}"
                           ) from None

@@ -103,5 +103,5 @@ def require(tables: dict, schema: str | None, name: str) -> Table:
     elif (schema, name) in tables:
         return tables[schema, name]
     title = sql.Identifier(*filter(None, [schema, name])).as_string(None)
-    raise ConfigError(f"the table {title} is not there or may not be read: GRANT SELECT ON {title} to the user, see"
-                      " that its schema is among 'schemas', or take the stream out of the catalog")
+    raise ConfigError(f"the table {title} does not exist or is not readable. Run GRANT SELECT ON {title} for the user,"
+                      " check that 'schemas' includes its schema, or remove the stream from the catalog")
