@@ -1,10 +1,10 @@
-# A server in a container, as docs/operating.md describes it:
+# The container image of the Millrace server. See docs/install.md. To build and run it:
 #   docker build -t millrace .
 #   docker run -d --name millrace -p 127.0.0.1:8420:8420 -v millrace:/data -e MILLRACE_INSECURE=true millrace
 ARG SWIFT=swift:6.3-bookworm
 ARG BASE=debian:bookworm-slim
 
-# A package that `make package` left is taken; else it is made here, for the processor that the image is for.
+# Uses the package from an earlier `make package` if there is one. Otherwise builds it for the target architecture.
 FROM ${SWIFT} AS package
 WORKDIR /source
 COPY . .
@@ -21,7 +21,7 @@ RUN --mount=type=bind,from=package,source=/source/.build/packages,target=/packag
     /var/log/*.log /var/log/apt /etc/millrace \
   && useradd --system --uid 8420 --home-dir /data --shell /usr/sbin/nologin millrace \
   && install -d -o millrace -g millrace -m 700 /data
-# Docker waits for 10 s before it kills what it stops.
+# The stop timeout is 8 s, because `docker stop` kills the container after 10 s.
 ENV MILLRACE_DATA=/data MILLRACE_LISTEN=0.0.0.0:8420 MILLRACE_STOP_TIMEOUT=8s
 USER 8420
 VOLUME /data

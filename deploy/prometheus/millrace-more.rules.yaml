@@ -1,5 +1,5 @@
-# More alerts for Prometheus, on what not every server has: subscriptions, servers of NATS, a provider of keys. How late
-# consumers may be is yours to say: change the hour here.
+# Prometheus alert rules for optional features: subscriptions, NATS and JWT authentication. Adjust the one-hour
+# threshold of MillraceConsumersBehind to the consumer lag that you can accept.
 groups:
   - name: millrace-more
     rules:
@@ -8,8 +8,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.subscription }}: a record has waited for an hour."
-          description: Its consumers are away or too slow, or one record holds up its key.
+          summary: "Subscription {{ $labels.subscription }} is more than one hour behind."
+          description: The consumers are disconnected or too slow, or a failing record is blocking its key.
           runbook: docs/monitoring.md#millraceconsumersbehind
       - alert: MillraceRecordsGivenUp
         expr: >-
@@ -17,28 +17,34 @@ groups:
           + increase(millrace_subscription_dropped_total[1h])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.subscription }}: records were given up."
-          description: They failed too often, or were refused. `millrace subscriptions dead-letters NAME` lists them.
+          summary: "Subscription {{ $labels.subscription }} dead-lettered or dropped records."
+          description: >-
+            The records reached the delivery limit or were rejected by a consumer. List the dead letters with
+            `millrace subscriptions dead-letters NAME`.
           runbook: docs/monitoring.md#millracerecordsgivenup
       - alert: MillraceRecordsMissed
         expr: sum by (subscription) (increase(millrace_subscription_missed_total[1h])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.subscription }}: retention took records before anybody had done them."
-          description: Lengthen the stream's retention now, then help its consumers.
+          summary: "Subscription {{ $labels.subscription }} lost records that were deleted before they were processed."
+          description: Increase the stream's retention immediately, and then fix or scale up the consumers.
           runbook: docs/monitoring.md#millracerecordsmissed
       - alert: MillraceNatsServerAway
         expr: max(millrace_cluster_log_absent_servers) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: A NATS server of the cluster is away.
-          description: The loss of one more stops appends. `millrace cluster status` names it; start it again.
+          summary: A NATS server of the cluster is unreachable.
+          description: >-
+            Appends will fail if another NATS server is lost. Identify the server with `millrace cluster status` and
+            restart it.
           runbook: docs/monitoring.md#millracenatsserveraway
       - alert: MillraceTokenKeysOld
         expr: max(millrace_jwt_keys_age_seconds) > 2 * 86400
         labels: { severity: warning }
         annotations:
-          summary: The keys of those who sign tokens could not be fetched for two days.
-          description: Tokens by new keys do not count, and after a restart none do.
+          summary: The JWT signing keys have not been fetched successfully for two days.
+          description: >-
+            JWTs signed with new keys are rejected. After a restart, all JWTs will be rejected. Check the connection to
+            the identity provider.
           runbook: docs/monitoring.md#millracetokenkeysold

@@ -1,94 +1,99 @@
-# Alerts for Prometheus: what a person should look at. Name this file under `rule_files:` in prometheus.yml. Each alert's
-# `runbook` is the page and the heading that say what to do.
+# Prometheus alert rules for Millrace. List this file under `rule_files:` in prometheus.yml. The `runbook` annotation of
+# each alert links to the instructions for that alert.
 groups:
   - name: millrace
     rules:
       - alert: MillraceDown
-        # Of each job, for a day after it was last heard; and if there never was any.
+        # Fires for each job that reported within the last day but has stopped, and also if no job reported in that
+        # time.
         expr: >-
           group by (job) (last_over_time(millrace_build_info[1d])) unless group by (job) (millrace_build_info)
           or absent(last_over_time(millrace_build_info[1d]))
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: No server of Millrace answers Prometheus.
-          description: Look whether it runs; `journalctl -u millrace` says why it ended.
+          summary: Prometheus cannot scrape any Millrace server.
+          description: Check whether the server is running. If it has exited, `journalctl -u millrace` shows the reason.
           runbook: docs/monitoring.md#millracedown
       - alert: MillraceNodeDead
         expr: max(millrace_cluster_nodes{status="dead"}) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: A node is dead.
-          description: The others serve what it had. `millrace cluster status` names it; start it again.
+          summary: A cluster node is down.
+          description: >-
+            The node's shards fail over to the other nodes. Identify the node with `millrace cluster status` and restart
+            it.
           runbook: docs/monitoring.md#millracenodedead
       - alert: MillraceWithoutOwner
         expr: max(sum by (instance) (millrace_cluster_without_owner)) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Some streams, subscriptions or connectors are served by no node.
-          description: Writes to them fail. `millrace cluster status` says how many and why.
+          summary: Some streams, subscriptions or connectors have no owner node.
+          description: Writes to them fail. Run `millrace cluster status` to see how many are affected and why.
           runbook: docs/monitoring.md#millracewithoutowner
       - alert: MillraceNodesDisagree
         expr: max by (job) (millrace_cluster_view_nodes) != min by (job) (millrace_cluster_view_nodes)
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The nodes do not agree on who is there.
-          description: Some of them cannot reach each other. Look at the network between their gossip ports.
+          summary: The nodes disagree about cluster membership.
+          description: Some nodes cannot reach each other. Check the network between their gossip ports.
           runbook: docs/monitoring.md#millracenodesdisagree
       - alert: MillraceNodesComeAndGo
         expr: increase(millrace_cluster_view_changes_total[15m]) > 6
         labels: { severity: warning }
         annotations:
-          summary: Nodes come and go.
+          summary: Cluster membership is flapping.
           description: >-
-            Each time shards move. Look for a node that restarts, has too little processor time, or a bad network:
-            `GET /v1/cluster/events`.
+            Each membership change moves shards. Use `GET /v1/cluster/events` to find a node that keeps restarting, is
+            short of CPU, or has an unreliable network.
           runbook: docs/monitoring.md#millracenodescomeandgo
       - alert: MillraceStoreFull
         expr: max(millrace_store_full) > 0
         labels: { severity: critical }
         annotations:
-          summary: The disk is full; appends are refused.
-          description: Free or add space, or shorten a stream's retention.
+          summary: The disk is full, and appends are being rejected.
+          description: Free or add disk space, or shorten a stream's retention.
           runbook: docs/monitoring.md#millracestorefull
       - alert: MillraceStoreFilling
         expr: min(predict_linear(millrace_store_free_bytes[6h], 86400)) < 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: The disk is full within a day, if it goes on like this.
-          description: Add space, or shorten a stream's retention. Once it is full, appends are refused.
+          summary: The disk will be full within a day at the current rate.
+          description: Add disk space or shorten a stream's retention. Appends are rejected when the disk is full.
           runbook: docs/monitoring.md#millracestorefilling
       - alert: MillraceCheckpointsFail
         expr: max(millrace_store_checkpoints_failing) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Checkpoints fail; appends are refused once the write-ahead log is full.
-          description: "`/readyz` and the server's log name the reason. Look into it before you restart the server."
+          summary: Checkpoints are failing. Appends will be rejected when the write-ahead log is full.
+          description: "`/readyz` and the server's log report the cause. Investigate it before you restart the server."
           runbook: docs/monitoring.md#millracecheckpointsfail
       - alert: MillraceConnectionsRefused
         expr: sum(increase(millrace_connections_refused_total[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: Clients are refused, for there are too many connections.
-          description: Find out who opens them, or raise `connections-max`.
+          summary: Connections are being rejected because the connection limit has been reached.
+          description: Identify the clients that open the connections, or increase `connections-max`.
           runbook: docs/monitoring.md#millraceconnectionsrefused
       - alert: MillraceWebhookDown
         expr: sum(millrace_webhooks{circuit!="closed"}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: An endpoint of a webhook does not take its records.
-          description: They wait. `millrace subscriptions attempts NAME` shows what it answers.
+          summary: A webhook endpoint is failing.
+          description: >-
+            Records are waiting for delivery. `millrace subscriptions attempts NAME` shows the endpoint's responses.
           runbook: docs/monitoring.md#millracewebhookdown
       - alert: MillraceConnectorFailed
         expr: sum(increase(millrace_connector_failures_total[1h])) > 0
         labels: { severity: warning }
         annotations:
-          summary: A run of a connector failed.
-          description: "`millrace connectors list` says which, and `show NAME` why."
+          summary: A connector run failed.
+          description: >-
+            Find the connector with `millrace connectors list`, and see the error with `millrace connectors show NAME`.
           runbook: docs/monitoring.md#millraceconnectorfailed

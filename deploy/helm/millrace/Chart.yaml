@@ -1,6 +1,6 @@
 apiVersion: v2
 name: millrace
-description: Durable event streams that need nothing but HTTP.
+description: A database for durable, partitioned event streams over HTTP.
 type: application
 version: 0.2.0
 appVersion: 0.2.0

@@ -1,173 +1,186 @@
-# Values of Millrace's chart. docs/guides/kubernetes.md says how to install it; `values.schema.json` refuses what is wrong.
+# Default values of the Millrace chart. See docs/guides/kubernetes.md for installation instructions.
+# Helm validates the values against values.schema.json.
 
 nameOverride: ""
 fullnameOverride: ""
-# Labels and annotations on everything that the chart makes.
+# Labels and annotations added to every resource that the chart creates.
 commonLabels: {}
 commonAnnotations: {}
 
 image:
-  # What `make image` builds, in a registry that your cluster reads from.
+  # The image built by `make image`. Push it to a registry that your Kubernetes cluster can pull from.
   repository: millrace
-  # Else the chart's appVersion.
+  # Defaults to the chart's appVersion.
   tag: ""
-  # As in sha256:…; wins over the tag.
+  # An image digest (sha256:…). Overrides the tag.
   digest: ""
-  # This and the secrets hold for NATS, too.
+  # pullPolicy and pullSecrets also apply to the NATS image.
   pullPolicy: IfNotPresent
-  # Names of secrets, as in [{name: registry}].
+  # Image pull secrets, for example [{name: registry}].
   pullSecrets: []
 
-# Any setting of docs/operating.md by its name, as in `heartbeat: 5s` or `record-bytes-max: 2MiB`. Those that the chart
-# has to know (listen, data, TLS, tokens, the store) have values of their own below.
+# Server settings from docs/configuration.md, for example `heartbeat: 5s` or `record-bytes-max: 2MiB`. The chart manages
+# the listen address, data directory, TLS, tokens and store. Configure those with the dedicated values below.
 settings:
-  # One for each core of whatever machine the pod lands on would each take 512 MiB of the volume.
+  # The number of event loops. Each loop needs 512 MiB of the volume, so the chart does not use the server's default of
+  # one loop per CPU core.
   loops: 2
   log-format: json
   stop-timeout: 25s
 
-# Tokens, admin's to begin with. Without, whoever reaches the pod may do everything.
+# Token authentication, starting with a generated admin token. If you disable it, any client that can reach the pod has
+# full access.
 auth:
   enabled: true
 
-# Several nodes that share the work, with the records in NATS (docs/cluster.md). Decide at the first install: an upgrade
-# turns no server into a cluster.
+# Cluster mode: several nodes share the load and store the records in NATS (docs/cluster.md). Choose the mode at the
+# first install, because an upgrade does not convert a single server into a cluster.
 cluster:
   enabled: false
-  # Three or more: one that sees half of them or fewer serves nothing.
+  # The number of nodes, at least three. A node serves requests only while it can see a majority of the nodes (a
+  # quorum).
   nodes: 3
-  # Of the store. Another name is another cluster, without records.
+  # The cluster's name in NATS. Changing the name starts a new, empty cluster.
   name: millrace
 
-# Three servers of NATS for the nodes, with a volume each.
+# In cluster mode, the chart deploys three NATS servers, each with its own volume.
 nats:
-  # Or not, with `store` below.
+  # Set to false to use external NATS servers, and configure `store` below.
   enabled: true
   image:
-    # One with a shell and wget, as those that end with -alpine.
+    # The image must contain a shell and wget, as the -alpine images do.
     repository: nats
     tag: 2.15.1-alpine
   persistence:
-    # Of each; of all three together they hold a third. NATS uses 90 %, for it does not recover by itself from a full disk.
+    # The size of each server's volume. Every server stores a full replica, so this is also the total capacity. NATS is
+    # limited to 90% of the volume, because it does not recover automatically from a full disk.
     size: 50Gi
     storageClass: ""
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 2Gi}
 
-# Servers of NATS elsewhere, in place of `nats`.
+# External NATS servers, used if nats.enabled is false.
 store:
-  # The secret with their URL, nats://USER:PASSWORD@HOST:4222,…/NAME, as in {name: nats, key: url}.
+  # The Secret that contains the URL (nats://USER:PASSWORD@HOST:4222,…/NAME), for example {name: nats, key: url}.
   urlSecret: {}
-  # And with a .creds file, and with their certificates' authorities, if they need them.
+  # Optional Secrets that contain a NATS .creds file and the CA certificates of the NATS servers.
   credentialsSecret: {}
   caSecret: {}
 
-# The admin's token and the keys. A job makes them once, in the cluster, and later ones leave them as they are: they are in no
-# template, no value and no release of Helm's, and stay when the release is uninstalled, as the data do.
+# The admin token and the keys. A Job generates them inside Kubernetes at the first install, and upgrades do not change
+# them. They never appear in templates, values or the Helm release. Like the data, they are kept when you uninstall the
+# release.
 keys:
-  # A secret of yours in their place; then there is no job. It has `admin-token` (32 characters or more), and for a cluster
-  # `cluster.key` (`millrace member keys generate`), `connector.key` (base64 of 32 bytes), and, with `nats`, `nats-password`,
-  # `nats-cluster-password` and `nats-system-password` (letters and digits).
+  # The name of an existing Secret to use instead. If it is set, the Job does not run. The Secret must contain:
+  # - always: `admin-token` (at least 32 characters)
+  # - in cluster mode: `cluster.key` (from `millrace member keys generate`) and `connector.key` (32 bytes in base64)
+  # - with the chart's NATS servers: `nats-password`, `nats-cluster-password`, `nats-system-password` (letters and
+  # digits)
   existingSecret: ""
 
-# The volume that holds everything; a cluster's nodes have none. It stays when the release is uninstalled. A larger size grows
-# it, if its class can.
+# The data volume of a single server. Cluster nodes have no volume. The volume is kept when you uninstall the release.
+# Increasing the size expands the volume if its storage class supports expansion.
 persistence:
   size: 20Gi
-  # Else the cluster's default. It needs honest syncs: block storage, no NFS.
+  # Defaults to the default storage class. The storage must honor fsync, so use block storage and not NFS.
   storageClass: ""
   accessMode: ReadWriteOnce
-  # A claim of yours, in place of one that the chart makes.
+  # The name of an existing PersistentVolumeClaim to use instead of creating one.
   existingClaim: ""
   annotations: {}
 
-# Backups of a running server, on a volume of their own. They have secrets in them: keep them like keys.
+# Scheduled online backups of a single server, stored on a separate volume. Backups contain secrets, so restrict access
+# to them.
 backup:
   enabled: false
-  # As cron has it, in the time zone of Kubernetes, mostly UTC.
+  # A cron expression, in the time zone of the Kubernetes controller manager (usually UTC).
   schedule: "17 3 * * *"
-  # So many are there at a time, and while one is taken one more.
+  # The number of backups to keep. The volume needs space for one more while a backup is running.
   keep: 7
   size: 100Gi
   storageClass: ""
-  # A claim of yours, in place of one that the chart makes: such as one for a file server elsewhere.
+  # The name of an existing PersistentVolumeClaim to use instead of creating one, such as a claim on a remote file
+  # server.
   existingClaim: ""
-  # What the server is to go back to, as in millrace-20260101T031700Z.tar. It does so once; afterwards take the name away.
+  # The file name of a backup to restore, for example millrace-20260101T031700Z.tar. The server restores it once. Clear
+  # this value afterwards.
   restore: ""
 
-# Speaks TLS only. From a secret of the type kubernetes.io/tls, or one that cert-manager fills. Renewals need no restart.
+# Serves HTTPS instead of HTTP. The certificate comes from a Secret of type kubernetes.io/tls or from cert-manager. The
+# server loads a renewed certificate without a restart.
 tls:
   existingSecret: ""
   certManager:
     enabled: false
-    # As in {name: letsencrypt, kind: ClusterIssuer}.
+    # For example {name: letsencrypt, kind: ClusterIssuer}.
     issuerRef: {}
-    # What clients call it. Else the service's names within the cluster, which Let's Encrypt and other public authorities
-    # refuse to sign.
+    # The host names that clients use. Defaults to the Service's internal DNS names, for which public CAs such as Let's
+    # Encrypt do not issue certificates.
     dnsNames: []
 
 service:
   type: ClusterIP
   port: 8420
   annotations: {}
-  # As in [10.0.0.0/8], for the type LoadBalancer.
+  # The client address ranges allowed for type LoadBalancer, for example [10.0.0.0/8].
   loadBalancerSourceRanges: []
 
 ingress:
   enabled: false
   className: ""
-  # Those below are for ingress-nginx: live streams are silent for up to 15 s (`heartbeat`) and have no end, and bodies are
-  # appended while they arrive. Others need the same under other names.
+  # These annotations configure ingress-nginx. Live reads stay open indefinitely and can be idle for up to 15 s
+  # (`heartbeat`), and request bodies are appended as they arrive. Other ingress controllers need equivalent settings.
   annotations:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "3600"
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
   hosts: []
-  # As in [{secretName: streams-tls, hosts: [streams.example.org]}].
+  # For example [{secretName: streams-tls, hosts: [streams.example.org]}].
   tls: []
 
-# An HTTPRoute of the Gateway API, without a time limit for requests. With `tls` the gateway also needs a BackendTLSPolicy.
+# A Gateway API HTTPRoute with no request timeout. If `tls` is configured, the gateway also needs a BackendTLSPolicy.
 gateway:
   enabled: false
-  # As in [{name: public, namespace: gateways}].
+  # For example [{name: public, namespace: gateways}].
   parentRefs: []
   hostnames: []
   annotations: {}
 
 metrics:
-  # For the Prometheus operator.
+  # A ServiceMonitor for the Prometheus Operator.
   serviceMonitor:
     enabled: false
     interval: 30s
     labels: {}
-    # The secret with a token of the scope metrics:read, as in {name: millrace-metrics, key: token}. Not needed with
-    # `settings.open-metrics: true`.
+    # The Secret that contains a token with the scope metrics:read, for example {name: millrace-metrics, key: token}.
+    # Not required if `settings.open-metrics` is true.
     tokenSecret: {}
-  # The alert rules that ship with Millrace (docs/monitoring.md).
+  # A PrometheusRule with Millrace's alert rules (docs/monitoring.md).
   prometheusRule:
     enabled: false
     labels: {}
-  # The dashboard that ships with Millrace, in a config map that Grafana's sidecar finds by its label: in all namespaces with
-  # the sidecar's `searchNamespace: ALL`.
+  # A ConfigMap with Millrace's Grafana dashboard. Grafana's sidecar finds it by its label. If Grafana runs in another
+  # namespace, set `searchNamespace: ALL` for the sidecar.
   dashboard:
     enabled: false
     labels: {grafana_dashboard: "1"}
 
-# Who may connect: without `from` whoever can. With it nobody else, so name the ingress controller and Prometheus, too. Gossip
-# and NATS are for the release's own pods alone.
+# Restricts incoming connections. If `from` is empty, all clients can reach the HTTP port. Otherwise only the listed
+# peers can, so include the ingress controller and Prometheus. Only the release's own pods can reach the gossip and NATS
+# ports.
 networkPolicy:
   enabled: false
-  # Peers, as in [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}].
+  # NetworkPolicy peers, for example [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}].
   from: []
 
 resources:
   requests: {cpu: 250m, memory: 512Mi}
   limits: {memory: 2Gi}
 
-# Of every pod and of its container: what the strictest of Kubernetes' policies, `restricted`, asks for. OpenShift draws its own
-# numbers: set runAsUser, runAsGroup and fsGroup to null there.
+# The security contexts of all pods and containers. The defaults meet the `restricted` Pod Security Standard. OpenShift
+# assigns its own IDs, so set runAsUser, runAsGroup and fsGroup to null there.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 8420
@@ -185,16 +198,18 @@ podAnnotations: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
-# Without, a cluster's pods keep away from each other: one a machine, and as many in each zone, if that can be had.
+# By default, the pods of a cluster prefer different machines. An even spread across zones is always preferred.
 affinity: {}
 
-# For requests in flight, and ten seconds to close the store; longer than the setting `stop-timeout`, which is 25 s.
+# Must be at least 15 s longer than `settings.stop-timeout` (25 s), so that the server can finish in-flight requests and
+# then close its store.
 terminationGracePeriodSeconds: 60
-# A start replays the write-ahead log and reads every shard. So long may it take before it counts as hung.
+# The time allowed for startup before Kubernetes restarts the pod. At startup, the server replays the write-ahead log
+# and reads every shard.
 startupSeconds: 1800
 
-# Added to the server's container and pod as they stand. With extraVolumes come files that settings name (`connectors`,
-# `jwt-keys`, `webhook-ca`), and connectors' programs.
+# These values are added unchanged to the server's container and pod. Use extraVolumes to mount connector programs and
+# the files that settings refer to (`connectors`, `jwt-keys`, `webhook-ca`).
 extraEnv: []
 extraEnvFrom: []
 extraVolumes: []
@@ -203,9 +218,10 @@ extraInitContainers: []
 extraContainers: []
 
 serviceAccount:
-  # Of the server, which asks Kubernetes nothing. Else the namespace's default one, without its token.
+  # The server's ServiceAccount. The server does not call the Kubernetes API. By default, it uses the namespace's
+  # default account and does not mount its token.
   name: ""
 
-# `helm test`: appends, kills the server's pod, and reads what it appended.
+# `helm test` appends a record, deletes the server's pod if killPod is true, and reads the record back.
 tests:
   killPod: true

@@ -1,5 +1,5 @@
 output "first_steps" {
-  description = "What to type first. The token allows everything."
+  description = "Commands that fetch the admin token and send a first request. The admin token grants full access."
   value       = <<-EOT
     TOKEN=$(ossutil cat oss://${var.bucket}/${local.object} --region ${var.region} --sign-version v4 \
       | head -1 | cut -d. -f1)
@@ -8,6 +8,6 @@ output "first_steps" {
 }
 
 output "load_balancer" {
-  description = "Where the domain has to point, by a CNAME record."
+  description = "The DNS name of the load balancer. Point the domain to it with a CNAME record."
   value       = alicloud_nlb_load_balancer.this.dns_name
 }

@@ -226,11 +226,11 @@ resource "aws_instance" "node" {
     ignore_changes = [ami, user_data_base64]
     precondition {
       condition     = !local.cluster || var.nats_package != null
-      error_message = "A cluster needs nats_package."
+      error_message = "Set nats_package, which is required for a cluster."
     }
     precondition {
       condition     = terraform_data.cluster.output == local.cluster
-      error_message = "A server does not become a cluster, nor a cluster a server: make another one, and copy the streams."
+      error_message = "A single server cannot be converted to a cluster, or the reverse. Create a new deployment and copy the streams."
     }
   }
   depends_on = [aws_iam_role_policy.node, aws_route_table_association.node, aws_vpc_security_group_egress_rule.node]

@@ -1,5 +1,5 @@
 output "first_steps" {
-  description = "What to type first. The token allows everything."
+  description = "Commands that fetch the admin token and send a first request. The admin token grants full access."
   value       = <<-EOT
     TOKEN=$(aws secretsmanager get-secret-value --region ${data.aws_region.here.region} --query SecretString \
       --output text --secret-id ${aws_secretsmanager_secret.this.arn} | cut -d. -f1)
@@ -8,6 +8,6 @@ output "first_steps" {
 }
 
 output "load_balancer" {
-  description = "Where the domain has to point, by a CNAME record, if it is not in Route 53."
+  description = "The DNS name of the load balancer. If `zone_id` is not set, point the domain to it with a CNAME record."
   value       = aws_lb.this.dns_name
 }

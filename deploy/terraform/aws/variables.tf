@@ -1,102 +1,102 @@
 variable "name" {
-  description = "What all resources are called, and the cluster."
+  description = "The name of the cluster, which is also used in the names of all resources."
   type        = string
   default     = "millrace"
   validation {
     condition     = can(regex("^[a-z][a-z0-9]{0,15}$", var.name))
-    error_message = "Small letters and digits, 16 at most, the first one a letter."
+    error_message = "The name must have at most 16 lowercase letters or digits, and must start with a letter."
   }
 }
 
 variable "zones" {
-  description = "Zones of the region. One: a server with daily snapshots. Three: a cluster, a node in each."
+  description = "Availability zones. One creates a single server with daily snapshots. Three create a cluster with one node per zone."
   type        = list(string)
   validation {
     condition     = contains([1, 3], length(var.zones)) && length(distinct(var.zones)) == length(var.zones)
-    error_message = "One zone, or three different ones, such as eu-central-1a."
+    error_message = "Specify one zone or three different zones, such as eu-central-1a."
   }
 }
 
 variable "domain" {
-  description = "The name by which clients reach it, which the certificate has."
+  description = "The domain name that clients use. Must match the certificate."
   type        = string
 }
 
 variable "certificate_arn" {
-  description = "Its certificate in AWS Certificate Manager, in the same region."
+  description = "The ARN of the domain's certificate in AWS Certificate Manager. Must be in the same region."
   type        = string
   validation {
     condition     = can(regex("^arn:[a-z-]+:acm:", var.certificate_arn))
-    error_message = "An ARN of AWS Certificate Manager: arn:aws:acm:…"
+    error_message = "The value must be an AWS Certificate Manager ARN, such as arn:aws:acm:…"
   }
 }
 
 variable "zone_id" {
-  description = "The domain's zone in Route 53, for a record there. Without it, point the domain to `load_balancer`."
+  description = "The Route 53 hosted zone in which to create the DNS record. If null, point the domain to the `load_balancer` output yourself."
   type        = string
   default     = null
 }
 
 variable "clients" {
-  description = "Who may connect to port 443, as IPv4 ranges. Nobody else reaches anything."
+  description = "The IPv4 CIDR ranges that may connect to port 443. All other inbound traffic is blocked."
   type        = set(string)
   validation {
     condition     = length(var.clients) > 0 && alltrue([for range in var.clients : can(cidrhost(range, 0))])
-    error_message = "At least one range, such as 198.51.100.0/24."
+    error_message = "Specify at least one valid CIDR range, such as 198.51.100.0/24."
   }
 }
 
 variable "millrace_package" {
-  description = "Millrace's Debian package (`make package`) where the nodes can fetch it, and its SHA-256."
+  description = "The URL and SHA-256 checksum of Millrace's Debian package (`make package`). The nodes download it from this URL."
   type        = object({ url = string, sha256 = string })
 }
 
 variable "nats_package" {
-  description = "The Debian package of nats-server 2.12 or later, and its SHA-256: for a cluster."
+  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12 or later. Required for a cluster."
   type        = object({ url = string, sha256 = string })
   default     = null
 }
 
 variable "architecture" {
-  description = "The processor of packages and machines."
+  description = "The CPU architecture of the packages and instances."
   type        = string
   default     = "amd64"
   validation {
     condition     = contains(["amd64", "arm64"], var.architecture)
-    error_message = "amd64 or arm64."
+    error_message = "The architecture must be amd64 or arm64."
   }
 }
 
 variable "instance_type" {
-  description = "The type of the machines: one of the Nitro system, of this architecture."
+  description = "The EC2 instance type. Must be a Nitro instance type that matches `architecture`."
   type        = string
   default     = "m7i.large"
 }
 
 variable "disk" {
-  description = "Each node's data disk (gp3): GiB, and what it does a second. It may grow later."
+  description = "The size in GiB, IOPS and throughput in MiB/s of each node's data disk (gp3). The size can be increased later."
   type        = object({ size = number, iops = optional(number, 3000), throughput = optional(number, 125) })
   default     = { size = 100 }
 }
 
 variable "snapshots" {
-  description = "How many daily snapshots of a single server's disk are kept."
+  description = "The number of daily disk snapshots to keep for a single server."
   type        = number
   default     = 14
 }
 
 variable "settings" {
-  description = "More settings of Millrace, such as { open-metrics = \"true\" }."
+  description = "Additional server settings from docs/configuration.md, such as { open-metrics = \"true\" }."
   type        = map(string)
   default     = {}
 }
 
 variable "network" {
-  description = "The addresses of the network that is made: a range of 256 or more."
+  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses."
   type        = string
   default     = "10.84.0.0/24"
   validation {
     condition     = can(cidrsubnet(var.network, 4, 2))
-    error_message = "An IPv4 range, such as 10.84.0.0/24."
+    error_message = "The network must be an IPv4 CIDR range, such as 10.84.0.0/24."
   }
 }

@@ -162,11 +162,11 @@ resource "huaweicloud_compute_instance" "node" {
     ignore_changes = [image_id, user_data]
     precondition {
       condition     = !local.cluster || var.nats_package != null
-      error_message = "A cluster needs nats_package."
+      error_message = "Set nats_package, which is required for a cluster."
     }
     precondition {
       condition     = terraform_data.cluster.output == local.cluster
-      error_message = "A server does not become a cluster, nor a cluster a server: make another one, and copy the streams."
+      error_message = "A single server cannot be converted to a cluster, or the reverse. Create a new deployment and copy the streams."
     }
   }
 }

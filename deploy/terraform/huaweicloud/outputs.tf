@@ -1,5 +1,5 @@
 output "first_steps" {
-  description = "What to type first. The token allows everything."
+  description = "Commands that fetch the admin token and send a first request. The admin token grants full access."
   value       = <<-EOT
     TOKEN=$(hcloud CSMS ShowSecretVersion --cli-region=${var.region} --secret_name=${local.secret} \
       --version_id=latest --cli-query=version.secret_string | tr -d '"' | cut -d. -f1)
@@ -8,6 +8,6 @@ output "first_steps" {
 }
 
 output "load_balancer" {
-  description = "Where the domain has to point, by an A record."
+  description = "The IP address of the load balancer. Point the domain to it with an A record."
   value       = huaweicloud_elb_loadbalancer.this.ipv4_eip
 }

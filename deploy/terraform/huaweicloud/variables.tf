@@ -1,87 +1,87 @@
 variable "region" {
-  description = "Where it runs, as the provider is configured: ap-southeast-3, cn-north-4."
+  description = "The region, such as ap-southeast-3 or cn-north-4. Must match the provider's region."
   type        = string
 }
 
 variable "name" {
-  description = "What all resources are called, and the cluster."
+  description = "The name of the cluster, which is also used in the names of all resources."
   type        = string
   default     = "millrace"
   validation {
     condition     = can(regex("^[a-z][a-z0-9]{0,15}$", var.name))
-    error_message = "Small letters and digits, 16 at most, the first one a letter."
+    error_message = "The name must have at most 16 lowercase letters or digits, and must start with a letter."
   }
 }
 
 variable "zones" {
-  description = "Zones of the region. One: a server with daily backups. Three: a cluster, a node in each."
+  description = "Availability zones. One creates a single server with daily backups. Three create a cluster with one node per zone."
   type        = list(string)
   validation {
     condition     = contains([1, 3], length(var.zones)) && length(distinct(var.zones)) == length(var.zones)
-    error_message = "One zone, or three different ones, such as ap-southeast-3a."
+    error_message = "Specify one zone or three different zones, such as ap-southeast-3a."
   }
 }
 
 variable "domain" {
-  description = "The name by which clients reach it, which the certificate has. Point it to `load_balancer`."
+  description = "The domain name that clients use. Must match the certificate. Point its DNS record to the `load_balancer` output."
   type        = string
 }
 
 variable "certificate_id" {
-  description = "Its certificate, as Elastic Load Balance lists it."
+  description = "The ID of the domain's certificate in Elastic Load Balance."
   type        = string
 }
 
 variable "clients" {
-  description = "Who may connect to port 443, as IPv4 ranges. Nobody else reaches anything."
+  description = "The IPv4 CIDR ranges that may connect to port 443. All other inbound traffic is blocked."
   type        = set(string)
   validation {
     condition     = length(var.clients) > 0 && alltrue([for range in var.clients : can(cidrhost(range, 0))])
-    error_message = "At least one range, such as 198.51.100.0/24."
+    error_message = "Specify at least one valid CIDR range, such as 198.51.100.0/24."
   }
 }
 
 variable "millrace_package" {
-  description = "Millrace's Debian package (`make package`) where the nodes can fetch it, and its SHA-256."
+  description = "The URL and SHA-256 checksum of Millrace's Debian package (`make package`). The nodes download it from this URL."
   type        = object({ url = string, sha256 = string })
 }
 
 variable "nats_package" {
-  description = "The Debian package of nats-server 2.12 or later, and its SHA-256: for a cluster."
+  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12 or later. Required for a cluster."
   type        = object({ url = string, sha256 = string })
   default     = null
 }
 
 variable "instance_type" {
-  description = "The flavor of the machines, with an x86 processor and no disks of its own."
+  description = "The ECS flavor. Must have an x86 CPU and no local disks."
   type        = string
   default     = "c7n.large.4"
 }
 
 variable "disk" {
-  description = "Each node's data disk: GiB, and its type. It may grow later. A KMS key, by its ID, encrypts all disks."
+  description = "The size in GiB and the type of each node's data disk. The size can be increased later. Set kms_key to a KMS key ID to encrypt all disks."
   type        = object({ size = number, type = optional(string, "GPSSD"), kms_key = optional(string) })
   default     = { size = 100 }
 }
 
 variable "backups" {
-  description = "For how many days daily backups of a single server's disk are kept."
+  description = "The number of days to keep the daily disk backups of a single server."
   type        = number
   default     = 14
 }
 
 variable "settings" {
-  description = "More settings of Millrace, such as { open-metrics = \"true\" }."
+  description = "Additional server settings from docs/configuration.md, such as { open-metrics = \"true\" }."
   type        = map(string)
   default     = {}
 }
 
 variable "network" {
-  description = "The addresses of the network that is made: a range of 256 or more."
+  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses."
   type        = string
   default     = "10.84.0.0/24"
   validation {
     condition     = can(cidrsubnet(var.network, 4, 2))
-    error_message = "An IPv4 range, such as 10.84.0.0/24."
+    error_message = "The network must be an IPv4 CIDR range, such as 10.84.0.0/24."
   }
 }

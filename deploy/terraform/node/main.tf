@@ -23,7 +23,7 @@ locals {
 
   unit = <<-EOT
     [Unit]
-    Description=Disk, packages and secrets of this node of Millrace
+    Description=Millrace node setup (disk, packages and secrets)
     After=network-online.target
     Wants=network-online.target
     [Service]

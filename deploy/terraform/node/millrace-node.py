@@ -45,7 +45,7 @@ ExecStartPre=+/bin/sh -c 'install -m 600 -o $$(stat -c %%u /run/millrace/) -t /r
   /etc/millrace-node/admin.token /etc/millrace-node/cluster.key'
 """
 NATS = """[Unit]
-Description=NATS JetStream, which keeps the records of Millrace
+Description=NATS JetStream storage for Millrace
 Requires=millrace-node.service
 After=network-online.target millrace-node.service
 Wants=network-online.target
@@ -79,7 +79,7 @@ class Fault(Exception):
 def run(*command: str | pathlib.Path, allowed: tuple[int, ...] = (0,)) -> str:
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, stdin=subprocess.DEVNULL)
     if done.returncode not in allowed:
-        raise Fault(f"{' '.join(map(str, command))}: {done.returncode}")
+        raise Fault(f"{' '.join(map(str, command))} failed with exit code {done.returncode}")
     return done.stdout
 
 
@@ -124,7 +124,7 @@ def data_disk(wanted: str) -> str | None:
         return ours[0]
     empty = [disk for disk, found in contents.items() if not found]
     if len(empty) > 1:
-        raise Fault(f"{', '.join(sorted(empty))} are empty: `disk` in {FOLDER}/node.json has to say which one it is")
+        raise Fault(f"found several empty disks ({', '.join(sorted(empty))}); set `disk` in {FOLDER}/node.json")
     return empty[0] if empty else None
 
 
@@ -133,13 +133,14 @@ def mount(wanted: str) -> None:
     if not DISK.is_mount():
         while not (device := data_disk(wanted)):
             if time.monotonic() > end:
-                raise Fault(f"no disk {wanted or 'that is empty or ours'} is attached")
+                raise Fault(f"no data disk was attached within {ATTACHED_WITHIN} s; expected: "
+                            f"{wanted or 'an empty disk or an existing Millrace disk'}")
             time.sleep(1)
         found = content(device)
         if not found:
             run("mkfs.ext4", "-q", "-m", "0", "-L", LABEL, device)
         elif found.get("LABEL") != LABEL:
-            raise Fault(f"{device} holds something else ({found}); it was left as it is")
+            raise Fault(f"{device} is not empty and is not a Millrace disk ({found}); it was not modified")
         DISK.mkdir(exist_ok=True)
         run("mount", "-o", "noatime", device, DISK)
         # It may have become larger since.
@@ -173,7 +174,7 @@ def install(packages: list[dict[str, str]]) -> None:
         sum_ = hashlib.sha256(file.read_bytes()).hexdigest()
         if sum_ != package["sha256"]:
             file.unlink()
-            raise Fault(f"{place} has the SHA-256 {sum_}, not {package['sha256']}; it was not installed")
+            raise Fault(f"{place} was not installed, because its SHA-256 is {sum_} instead of {package['sha256']}")
         files.append(file)
     if not files:
         return
@@ -358,7 +359,7 @@ def secret(where: dict[str, str]) -> tuple[str, bytes]:
         try:
             agreed: str = STORES[where["store"]](where).agree(proposal)
         except OSError as error:
-            raise Fault(f"the secret is not to be had from {where['store']}: {error}") from error
+            raise Fault(f"cannot read or create the shared secret in {where['store']}: {error}") from error
     else:
         file = pathlib.Path(where["path"])
         if not file.exists():
@@ -366,7 +367,7 @@ def secret(where: dict[str, str]) -> tuple[str, bytes]:
         agreed = file.read_text()
     token, _, seed = agreed.strip().partition(".")
     if len(token) < 32 or len(seed) < 32:
-        raise Fault("the secret is not of the form TOKEN.SEED, with 32 letters and digits at least in each")
+        raise Fault("the shared secret must have the form TOKEN.SEED, with at least 32 letters or digits in each part")
     return token, seed.encode()
 
 
@@ -404,7 +405,7 @@ def services(node: dict[str, Any]) -> list[str]:
         })
         program = shutil.which("nats-server", path="/usr/local/bin:/usr/bin:/usr/sbin")
         if not program:
-            raise Fault("none of the packages has nats-server")
+            raise Fault("nats-server is not installed; check nats_package")
         (UNITS / "nats.service").write_text(NATS.format(program=program))
         names.insert(0, "nats")
     variables(FOLDER / "millrace.env", settings)

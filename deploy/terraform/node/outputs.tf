@@ -1,4 +1,4 @@
 output "user_data_base64" {
-  description = "For cloud-init, compressed, since clouds take 16 KB. It holds no secret."
+  description = "The cloud-init user data, compressed to fit the 16 KB limit of cloud providers. Contains no secrets."
   value       = base64gzip("#cloud-config\n${jsonencode(local.user_data)}\n")
 }

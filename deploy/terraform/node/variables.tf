@@ -1,83 +1,83 @@
 variable "name" {
-  description = "The node's name: one of `nodes`."
+  description = "The name of this node. Must be a key of `nodes`."
   type        = string
 }
 
 variable "nodes" {
-  description = "The private address of each node by its name: one server, or a cluster of three or more."
+  description = "A map from node name to private IP address, with one entry for a single server or at least three for a cluster."
   type        = map(string)
   validation {
     condition     = length(var.nodes) == 1 || length(var.nodes) >= 3
-    error_message = "One server, or three nodes or more: of two, the death of one stops the other."
+    error_message = "Specify one node, or three nodes or more. A two-node cluster loses its quorum if either node fails."
   }
   validation {
     condition = alltrue([
       for name, address in var.nodes : can(regex("^[a-z0-9-]{1,40}$", name)) && can(cidrhost("${address}/32", 0))
     ])
-    error_message = "Names have small letters, digits and hyphens, and addresses are IPv4."
+    error_message = "Node names must have 1 to 40 lowercase letters, digits or hyphens, and addresses must be IPv4 addresses."
   }
 }
 
 variable "cluster" {
-  description = "The cluster's name in its store."
+  description = "The name of the cluster in NATS."
   type        = string
   default     = "millrace"
   validation {
     condition     = can(regex("^[a-z][a-z0-9]{0,31}$", var.cluster))
-    error_message = "Small letters and digits, 32 at most, the first one a letter."
+    error_message = "The cluster name must have at most 32 lowercase letters or digits, and must start with a letter."
   }
 }
 
 variable "zone" {
-  description = "What fails together with this node."
+  description = "The failure domain of this node, such as its availability zone."
   type        = string
   default     = ""
 }
 
 variable "millrace_package" {
-  description = "Millrace's Debian package, for the machine's processor."
+  description = "The URL and SHA-256 checksum of Millrace's Debian package for the machine's CPU architecture."
   type        = object({ url = string, sha256 = string })
   validation {
     condition = (
       can(regex("^(https://|file:///)", var.millrace_package.url)) &&
       can(regex("^[0-9a-f]{64}$", var.millrace_package.sha256))
     )
-    error_message = "It needs a url with https://, or file:/// for an image that has it, and what sha256sum prints."
+    error_message = "The url must start with https://, or with file:/// for a package in the machine image. The sha256 must be 64 lowercase hexadecimal digits."
   }
 }
 
 variable "nats_package" {
-  description = "The Debian package of nats-server 2.12 or later: for clusters."
+  description = "The URL and SHA-256 checksum of the Debian package of nats-server 2.12 or later. Required for a cluster."
   type        = object({ url = string, sha256 = string })
   default     = null
   validation {
     condition = var.nats_package == null || (
       can(regex("^(https://|file:///)", var.nats_package.url)) && can(regex("^[0-9a-f]{64}$", var.nats_package.sha256))
     )
-    error_message = "It needs a url with https://, or file:/// for an image that has it, and what sha256sum prints."
+    error_message = "The url must start with https://, or with file:/// for a package in the machine image. The sha256 must be 64 lowercase hexadecimal digits."
   }
 }
 
 variable "disk" {
-  description = "The data disk's serial number or path. Without it: one that a node has used before, or the empty one."
+  description = "The serial number or device path of the data disk. By default, the node uses an existing Millrace disk or the only empty disk."
   type        = string
   default     = ""
 }
 
 variable "secret" {
-  description = "Where the nodes agree on their secret, which the first one makes: a file, or a cloud's store."
+  description = "The location of the nodes' shared secret: a file or a cloud secret store. The first node generates the secret."
   type        = map(string)
   default     = { store = "file", path = "/srv/millrace/secret" }
 }
 
 variable "settings" {
-  description = "More settings of Millrace, such as { open-metrics = \"true\" }."
+  description = "Additional server settings from docs/configuration.md, such as { open-metrics = \"true\" }."
   type        = map(string)
   default     = {}
   validation {
     condition = alltrue([
       for name, value in var.settings : can(regex("^[a-z][a-z-]*$", name)) && !can(regex("[\"\\\\$`\n]", value))
     ])
-    error_message = "Names are those of docs/operating.md; values have no quotes, backslashes, $, ` or line ends."
+    error_message = "Setting names must be lowercase names from docs/configuration.md. Values must not contain double quotes, backslashes, $, ` or line breaks."
   }
 }

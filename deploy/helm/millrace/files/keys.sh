@@ -25,7 +25,7 @@ status=$(curl -sS --retry 5 --retry-connrefused --max-time 30 -o answer -w '%{ht
   "https://$host:$KUBERNETES_SERVICE_PORT/api/v1/namespaces/$NAMESPACE/secrets")
 rm -f secret.json cluster.key authorization
 case $status in
-  201) echo "made the secret $SECRET" ;;
-  409) echo "the secret $SECRET is there already, and stays as it is" ;;
-  *) echo "Kubernetes answered $status: $(cat answer)" >&2; exit 1 ;;
+  201) echo "Created the Secret $SECRET" ;;
+  409) echo "The Secret $SECRET already exists and was not changed" ;;
+  *) echo "Cannot create the Secret $SECRET. Kubernetes responded with $status: $(cat answer)" >&2; exit 1 ;;
 esac

@@ -43,7 +43,7 @@ if [ -n "$backup" ]; then
     mv /data/restored "$MILLRACE_DATA"
     rm -f /data/restore.tar
   else
-    echo "$backup is not restored; the server starts with what it had." >&2
+    echo "Cannot restore $backup. The server is starting with its existing data." >&2
     rm -rf /data/restored
     [ ! -f /data/restore.tar ] || mv /data/restore.tar /data/restore.refused
   fi

@@ -24,11 +24,11 @@ if [ -n "$POD" ]; then
   tries=0
   until now=$(uid 2>/dev/null) && [ -n "$now" ] && [ "$now" != "$before" ]; do
     tries=$((tries + 1))
-    [ $tries -lt 300 ] || { echo "$POD did not come back" >&2; exit 1; }
+    [ $tries -lt 300 ] || { echo "The pod $POD was not recreated in time" >&2; exit 1; }
     sleep 1
   done
 fi
 ask "$stream/records" | tee read
 grep -q '"value":{"kept":true}' read
 ask -X DELETE "$stream"
-echo 'What was acknowledged is there.'
+echo 'Test passed: the acknowledged record was read back.'

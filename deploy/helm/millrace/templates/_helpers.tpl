@@ -96,14 +96,14 @@ spec:
 {{- $units := dict "ms" 0 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
 {{- $seconds := mul (regexFind "^[0-9]+" $stop | int64) (get $units (regexFind "[a-z]+$" $stop)) }}
 {{- if gt (add $seconds 15) (int64 .Values.terminationGracePeriodSeconds) }}
-{{- fail (printf "settings.stop-timeout is %s, and Kubernetes would kill the server before that: set terminationGracePeriodSeconds to %d or more" $stop (add $seconds 15)) }}
+{{- fail (printf "settings.stop-timeout is %s, so Kubernetes could kill the server before it has shut down. Set terminationGracePeriodSeconds to %d or more" $stop (add $seconds 15)) }}
 {{- end }}
 {{- $size := .Values.persistence.size }}
 {{- $loops := index .Values.settings "loops" }}
 {{- if and $loops (regexMatch "^[0-9]+[MGT]i$" $size) (not .Values.cluster.enabled) (not .Values.persistence.existingClaim) }}
 {{- $needed := mul 600 (int64 $loops) }}
 {{- if lt (include "millrace.mebibytes" (list $size 100) | int64) $needed }}
-{{- fail (printf "persistence.size is %s, and with settings.loops=%d the server needs %dMi to take any record" $size (int64 $loops) $needed) }}
+{{- fail (printf "persistence.size is %s, but with settings.loops=%d the server needs %dMi to accept appends. Increase persistence.size or reduce settings.loops" $size (int64 $loops) $needed) }}
 {{- end }}
 {{- end }}
 {{- end }}

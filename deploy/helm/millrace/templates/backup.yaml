@@ -1,7 +1,7 @@
 {{- with .Values.backup }}
 {{- if .enabled }}
 {{- if $.Values.cluster.enabled }}
-{{- fail "backup.enabled is for a server alone: what a cluster has lies with NATS, whose volumes are to be backed up (docs/cluster.md)" }}
+{{- fail "backup.enabled is supported only for a single server. A cluster stores its data in NATS, so back up NATS instead (docs/cluster.md)" }}
 {{- end }}
 {{- $fullname := include "millrace.fullname" $ }}
 {{- if not .existingClaim }}

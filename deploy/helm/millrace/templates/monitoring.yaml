@@ -23,7 +23,7 @@ spec:
       authorization:
         credentials: {{- toYaml .tokenSecret | nindent 10 }}
       {{- else if and $.Values.auth.enabled (not (index $.Values.settings "open-metrics")) }}
-      {{- fail "metrics.serviceMonitor needs metrics.serviceMonitor.tokenSecret, a secret with a token of the scope metrics:read, or settings.open-metrics=true" }}
+      {{- fail "metrics.serviceMonitor requires access to the metrics. Set metrics.serviceMonitor.tokenSecret to a Secret that contains a token with the scope metrics:read, or set settings.open-metrics=true" }}
       {{- end }}
 {{- end }}
 {{- end }}
