@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A whole cluster on this machine, as it is meant to run: three NATS servers and three nodes. `make cluster` runs it.
+"""Runs a local cluster of three NATS servers and three Millrace nodes. This script implements `make cluster`.
 
 The servers of NATS have the configuration that ships with Millrace, the nodes find each other by gossip. Each of the
 six processes is killed, paused and started again by its name, here and in tests; nothing but Python's standard library.
@@ -39,7 +39,7 @@ def nats_server():
     for place in filter(None, places):
         if os.access(place, os.X_OK):
             return str(place)
-    raise Fault("there is no nats-server here; `scripts/deps.sh cluster` fetches one, or set NATS_SERVER=/path/to/it")
+    raise Fault("nats-server not found; download it with `scripts/deps.sh cluster`, or set NATS_SERVER to its path")
 
 
 def scratch(prefix="millrace-cluster-"):
@@ -83,7 +83,7 @@ class Daemon:
         return {}
 
     def start(self, wrap=()):
-        assert not self.running, f"{self.name} runs"
+        assert not self.running, f"{self.name} is already running"
         self.data.mkdir(parents=True, exist_ok=True)
         with open(self.log, "ab") as log, self.place.entered():
             # A session of its own: Ctrl-C reaches whoever started it, who then ends all of them in their order.
@@ -187,7 +187,7 @@ class NatsServer(Daemon):
         """What its monitoring port says."""
         status, body = self.call("GET", path, timeout=5)
         if status != 200:
-            raise Fault(f"{self.name} answered {path} with {status}")
+            raise Fault(f"{self.name} responded to {path} with status {status}")
         return json.loads(body)
 
 
@@ -257,7 +257,7 @@ class Cluster:
             made = subprocess.run(
                 [self.binary, "member", "keys", "generate", "--key-file", self.key], capture_output=True, text=True)
             if made.returncode != 0:
-                raise Fault(f"no key could be made: {made.stderr.strip()}")
+                raise Fault(f"cannot generate the cluster key: {made.stderr.strip()}")
         for node in self.nodes:
             node.start()
         self.wait_ready(self.nodes, 60, told)
@@ -277,7 +277,7 @@ class Cluster:
                     waiting.remove(one)
                     told(one)
                 elif not one.running:
-                    raise Fault(f"{one.name} ended with {one.process.returncode}:\n{one.last_words()}")
+                    raise Fault(f"{one.name} exited with code {one.process.returncode}:\n{one.last_words()}")
             if waiting and time.monotonic() > deadline:
                 one = waiting[0]
                 raise Fault(f"{one.name} was not ready within {seconds} seconds:\n{one.last_words()}")
@@ -310,7 +310,7 @@ class Cluster:
                         "replicas": [one["name"] for one in stream["cluster"].get("replicas") or []],
                         "messages": stream["state"]["messages"], "bytes": stream["state"]["bytes"]}
                     for account in seen.get("account_details") or [] for stream in account.get("stream_detail") or []}
-        raise Fault("no server of NATS answers")
+        raise Fault("no NATS server responded")
 
     def leader(self, log):
         """The NATS server that leads a log; None if nobody does."""
@@ -324,7 +324,7 @@ class Cluster:
                 status, body = node.call("GET", f"/v1/streams/{stream}/shards")
                 if status == 200:
                     return json.loads(body)["items"]
-        raise Fault(f"no node tells of the shards of {stream}")
+        raise Fault(f"no node returned the shards of the stream {stream}")
 
     def owner(self, stream, shard=0):
         """The node that owns a shard; None if nobody does at the moment."""
@@ -333,22 +333,22 @@ class Cluster:
 
 
 TO_TRY = """
-Try, in another terminal:
+Try these commands in another terminal:
 
-  # any node makes a stream …
+  # Create a stream on the first node.
   curl -X PUT {one}/v1/streams/orders -H 'Content-Type: application/json' -d '{{"shards":4}}'
-  # … another appends to it …
+  # Append a record through the second node.
   curl {two}/v1/streams/orders/records -H 'Content-Type: application/json' -d '{{"id":1}}'
-  # … the third tails it, until Ctrl-C
+  # Follow the stream through the third node. Press Ctrl-C to stop.
   curl -N '{three}/v1/streams/orders/records?live=sse'
-  # which node owns which shard, and how all are
+  # Show the owner of each shard and the health of the cluster.
   curl {one}/v1/streams/orders/shards
   {binary} cluster status --url {one}
 
-Then take something away, and see that everything goes on:
+To test failover, kill a process. The cluster continues to serve requests:
 
-  kill -9 {node}   # the node n2; `kill -STOP` and `kill -CONT` make it stand still and wake it
-  kill -9 {server}   # the NATS server s2
+  kill -9 {node}   # node n2 (or pause it with `kill -STOP` and resume it with `kill -CONT`)
+  kill -9 {server}   # NATS server s2
 """
 
 
@@ -364,7 +364,7 @@ def run(arguments, folder):
                 probe.bind(("127.0.0.1", arguments.port + number))
             except OSError:
                 raise Fault(
-                    f"port {arguments.port + number} is taken; name the first of three free ones: "
+                    f"port {arguments.port + number} is in use; choose the first of three consecutive free ports: "
                     "python3 scripts/cluster.py --port 8430")
     cluster = Cluster(folder, arguments.binary, range(arguments.port, arguments.port + 3))
     say(f"Starting three NATS servers and three nodes; data and logs are in {cluster.folder}")
@@ -376,11 +376,11 @@ def run(arguments, folder):
         say(TO_TRY.format(
             one=one, two=two, three=three, binary=os.path.relpath(cluster.binary), node=cluster["n2"].pid,
             server=cluster["s2"].pid))
-        kept = "" if arguments.data else " Its data are removed then; `make cluster DATA=DIR` keeps them."
-        say("Ctrl-C ends it." + kept)
+        kept = "" if arguments.data else " Its data is then deleted. To keep it, use `make cluster DATA=DIR`."
+        say("Press Ctrl-C to stop the cluster." + kept)
         watch(cluster)
     finally:
-        say("\nEnding the nodes, then NATS")
+        say("\nStopping the nodes, then the NATS servers")
         cluster.stop()
 
 
@@ -391,19 +391,19 @@ def watch(cluster):
         for one in [*cluster.servers, *cluster.nodes]:
             if one.name in running and not one.running:
                 running.remove(one.name)
-                say(f"{one.name} ended with {one.process.returncode}; it starts again in ten seconds")
+                say(f"{one.name} exited with code {one.process.returncode}; restarting it in 10 seconds")
                 one.returns = time.monotonic() + 10
             elif one.name not in running and time.monotonic() > one.returns:
                 running.add(one.name)
-                say(f"{one.name} runs again, pid {one.start().pid}")
+                say(f"{one.name} restarted with pid {one.start().pid}")
         time.sleep(0.2)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--binary", help="instead of .build/release/millrace")
-    parser.add_argument("--port", type=int, default=PORT, help="the first node's; the others have the next ones")
-    parser.add_argument("--data", help="a directory that keeps everything, for the next time")
+    parser.add_argument("--binary", help="path to the server binary (default: .build/release/millrace)")
+    parser.add_argument("--port", type=int, default=PORT, help="port of the first node; the others use the next two")
+    parser.add_argument("--data", help="directory in which to keep the data between runs (default: temporary)")
     arguments = parser.parse_args()
 
     def end(*_):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The demo of connectors: Airbyte's source-faker fills a stream, and destination-postgres carries it into a table.
+"""Loads a stream from Airbyte's source-faker, writes it to a PostgreSQL table, and verifies the table.
 
 It starts a server and a PostgreSQL of its own, shows how far each of them is, and compares the table with the stream:
 for every person the newest record, and nobody missing. With --kill the server is killed in the middle (kill -9) and
@@ -40,7 +40,7 @@ def call(server, method, path, document=None):
     body = None if document is None else json.dumps(document)
     status, answer = server.call(method, path, body, {"Content-Type": "application/json"})
     if status not in (200, 201):
-        raise Fault(f"{method} {path} was answered {status}: {answer.decode()}")
+        raise Fault(f"{method} {path} failed with status {status}: {answer.decode()}")
     return json.loads(answer)
 
 
@@ -98,17 +98,17 @@ def watch(server, database, people, kills):
         if now != before:
             before, moved = now, time.monotonic()
             say(f"  {moved - started:5.1f} s   source {source['state']:<9}  stream {stream:>7,}   "
-                f"sink {sink['state']:<9}  table {there:>7,}")
+                f"destination {sink['state']:<9}  table {there:>7,}")
         if "failed" in (source["state"], sink["state"]) or time.monotonic() - moved > PATIENCE:
-            raise Fault(f"it came no further: {source['last_error'] or sink['last_error']}")
+            raise Fault(f"a connector failed or stalled: {source['last_error'] or sink['last_error']}")
         if kills and there > people // 3:
             kills = False
-            say("\n  kill -9 of the server, with all that it has not written; and a new one on the same data")
+            say("\n  Killing the server with kill -9 and restarting it with the same data directory")
             server.process.kill()
             server.process.wait()
             server.start()
             server.wait_until_ready()
-            say("  source-faker always begins anew: everybody comes once more, and takes the old row's place\n")
+            say("  source-faker always restarts from the beginning; the destination deduplicates by primary key\n")
         elif source["state"] == "completed" and sink["lag"] == "0":
             return stream
         time.sleep(2)
@@ -118,12 +118,12 @@ def prove(server, database, people, kills):
     """Moves everything; gives what does not hold."""
     records = watch(server, database, people, kills)
     stream, table = newest(server), rows(database)
-    say("\nDoes the table equal the source?")
-    say(f"  asked for   {people:>7,} people")
+    say("\nComparing the table with the stream")
+    say(f"  requested   {people:>7,} people")
     say(f"  stream      {stream[0]:>7,} people  sha256 {stream[1][:32]}…  ({records:,} records)")
     say(f"  table       {table[0]:>7,} rows    sha256 {table[1][:32]}…")
     faults = [] if stream[0] == people else [f"the stream has {stream[0]} people, not {people}"]
-    return faults + ([] if table == stream else ["the table is not what the stream says"])
+    return faults + ([] if table == stream else ["the table does not match the stream"])
 
 
 def run(arguments):
@@ -136,9 +136,9 @@ def run(arguments):
             name = warehouse.create_database()
             server = Server(arguments.binary, None, "--connectors", types)
             server.wait_until_ready()
-            say(f"Source      source-faker: {arguments.people:,} people who do not exist\n"
+            say(f"Source      source-faker: {arguments.people:,} generated people\n"
                 f"Stream      {server.url}/v1/streams/people\n"
-                f"Table       people, in a PostgreSQL of its own on port {warehouse.port}\n")
+                f"Table       people, in a temporary PostgreSQL server on port {warehouse.port}\n")
             connect(server, arguments.people, warehouse.config(name))
             with warehouse.connect(name) as database:
                 faults = prove(server, database, arguments.people, arguments.kill)
@@ -148,28 +148,28 @@ def run(arguments):
             code = server.stop() if server else 0
             warehouse.remove()
     if code != 0:
-        faults.append(f"the server ended with {code}, not 0")
+        faults.append(f"the server exited with code {code}")
     if faults:
         say("FAILED: " + "; ".join(faults))
         return 1
-    say("\nIt holds: everybody is in the table, once, as the source said last. Everything is stopped and removed.")
+    say("\nPASSED: the table has one row per person, with the latest values. All temporary data was deleted.")
     return 0
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--binary", default=str(ROOT / ".build/release/millrace"))
-    parser.add_argument("--people", type=int, default=20_000, help="how many the source makes up")
-    parser.add_argument("--kill", action="store_true", help="kill the server in the middle, and start it again")
+    parser.add_argument("--people", type=int, default=20_000, help="number of people to generate (default: 20000)")
+    parser.add_argument("--kill", action="store_true", help="kill and restart the server during the load")
     arguments = parser.parse_args()
     if not os.access(arguments.binary, os.X_OK):
-        sys.exit(f"demo: {arguments.binary} is not there; run: make build")
+        sys.exit(f"demo: {arguments.binary} does not exist or is not executable; run: make build")
     if postgres.binaries() is None:
-        sys.exit("demo: PostgreSQL's server is not installed; run: make demo-connectors")
+        sys.exit("demo: the PostgreSQL server is not installed; run: make demo-connectors")
     try:
         sys.exit(run(arguments))
     except KeyboardInterrupt:
-        sys.exit("\ndemo: interrupted; everything is stopped and removed")
+        sys.exit("\ndemo: interrupted; all processes were stopped and their data was deleted")
 
 
 if __name__ == "__main__":

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The demo: this Debian machine's package index, tens of thousands of records, streamed in and tailed at the same time.
+"""Appends this machine's Debian package index to a stream, follows the stream live, and verifies every record.
 
 It starts a server of its own, appends the index as NDJSON, follows the stream by server-sent events with curl while it
 is being written, reads it once more as a whole, and proves that what came back is what was sent: in order, by count and
@@ -43,10 +43,10 @@ def package_index():
             return text.decode("utf-8", "replace"), None
     status = pathlib.Path("/var/lib/dpkg/status")
     if not status.exists():
-        sys.exit("demo: this is no Debian machine: there is neither a package index nor /var/lib/dpkg/status")
+        sys.exit("demo: this demo requires Debian; found no package index and no /var/lib/dpkg/status")
     return status.read_text("utf-8", "replace"), (
-        "The package index is not on this machine, so only the installed packages are streamed.\n"
-        "For the whole index (60,000 records) run: sudo apt-get update")
+        "The package index is not available, so the demo uses only the installed packages.\n"
+        "To use the full index (about 60,000 records), run: sudo apt-get update")
 
 
 def paragraphs(text):
@@ -100,7 +100,7 @@ class Digest:
 
 
 class Server:
-    """A server of our own on a free port, its data in a temporary directory; `settings` are more of its flags."""
+    """A server of our own on a free port, with data in a temporary directory; `settings` are more of its flags."""
 
     def __init__(self, binary, port, *settings):
         self.place = Place()
@@ -117,7 +117,7 @@ class Server:
     def wait_until_ready(self):
         for _ in range(1200):
             if self.process.poll() is not None:
-                sys.exit("demo: the server did not start; what it said stands above")
+                sys.exit("demo: the server did not start; see its output above")
             try:
                 if self.call("GET", "/readyz")[0] == 200:
                     return
@@ -176,13 +176,13 @@ class Tail(threading.Thread):
             elif event == b"end":
                 self.ended = True
             elif event is None and line:
-                self.fault = self.fault or f"the tail was answered {line.decode()}"
+                self.fault = self.fault or f"the live read got an unexpected response: {line.decode()}"
         self.curl.wait()
 
     def take(self, data):
         envelope = json.loads(data)
         if envelope["offset"] != str(self.offset):
-            self.fault = self.fault or f"offset {envelope['offset']} came where {self.offset} was due"
+            self.fault = self.fault or f"expected offset {self.offset}, but received {envelope['offset']}"
         self.offset += 1
         # The value as it stands in the event, not as a parser would write it again.
         self.digest.add(data[data.index(b'"value":') + 8:-1])
@@ -218,7 +218,7 @@ def append(server, sequence, batch):
         if status == 200 and json.loads(answer)["appended"] == len(batch):
             return
         if status not in (429, 503) or pause is None:
-            raise Fault(f"an append was answered {status}: {answer.decode()}")
+            raise Fault(f"an append failed with status {status}: {answer.decode()}")
         time.sleep(pause)
 
 
@@ -235,7 +235,7 @@ class Progress:
     def show(self, durable, tailed, seconds):
         rate = durable / max(seconds, 1e-6)
         text = (f"{durable:>7,} of {self.total:,} durable  {rate:>9,.0f} records/s   "
-                f"curl has {tailed:>7,}")
+                f"curl received {tailed:>7,}")
         if sys.stdout.isatty():
             if seconds - self.shown > 0.1 or durable == self.total:
                 self.shown = seconds
@@ -258,7 +258,7 @@ def read_all(server, total):
         answer = connection.getresponse()
         text = answer.read()
         if answer.status != 200:
-            raise Fault(f"a read was answered {answer.status}: {text.decode()}")
+            raise Fault(f"a read failed with status {answer.status}: {text.decode()}")
         lines = text.split(b"\n")[:-1]
         if not lines:
             break
@@ -276,23 +276,23 @@ def prove(server, records, rate):
     sent = Digest()
     seconds = append_all(server, records, tail, sent, rate)
     tail.join(60)
-    say(f"  {sent.count / seconds:,.0f} records and {sent.bytes / seconds / 1e6:.1f} MB a second, "
-        f"each answered only when it was on the disk\n")
+    say(f"  {sent.count / seconds:,.0f} records and {sent.bytes / seconds / 1e6:.1f} MB per second, "
+        f"acknowledged only after being synced to disk\n")
     started = time.monotonic()
     again = read_all(server, len(records))
     seconds = time.monotonic() - started
 
     faults = [tail.fault] if tail.fault else []
     if not tail.ended:
-        faults.append("the tail did not come to its end")
-    say("Does what came back equal what was sent?")
+        faults.append("the live read did not reach the end of the stream")
+    say("Comparing the received records with the sent records")
     say(f"  sent                  {sent}")
-    for name, digest in [("tailed while written", tail.digest), ("read back at the end", again)]:
+    for name, digest in [("read live with curl", tail.digest), ("read back at the end", again)]:
         same = sent.same(digest)
-        say(f"  {name}  {digest}  {'the same' if same else 'NOT THE SAME'}")
+        say(f"  {name:<20}  {digest}  {'match' if same else 'MISMATCH'}")
         if not same:
-            faults.append(f"what was {name} is not what was sent")
-    say(f"  (read back at {again.bytes / seconds / 1e6:,.0f} MB a second)\n")
+            faults.append(f"the records {name} differ from the records sent")
+    say(f"  (read back at {again.bytes / seconds / 1e6:,.0f} MB per second)\n")
     return faults
 
 
@@ -311,42 +311,42 @@ def run(arguments):
         server.wait_until_ready()
         server.call("PUT", f"/v1/streams/{STREAM}", b"{}", {"Content-Type": "application/json"})
         page = f"{server.url}/console/tail.html?stream={STREAM}"
-        say(f"Server   {server.url}, its data in a temporary directory")
+        say(f"Server   {server.url}, with data in a temporary directory")
         if arguments.console:
             say(f"Browser  {page}")
-            input("         Open it, and press Enter to begin. ")
+            input("         Open this URL, and then press Enter to start. ")
         else:
-            say("         (make demo DEMO=--console waits until you watch in a browser, and goes slowly)")
-        say("\nAppending over HTTP, while curl follows by server-sent events")
+            say("         (to watch in a browser at a slower rate, run: make demo DEMO=--console)")
+        say("\nAppending over HTTP while curl follows the stream with server-sent events")
         faults = prove(server, records, arguments.rate or (CONSOLE_RATE if arguments.console else 0))
         if arguments.console:
-            input("The server still runs, to look around. Enter ends it. ")
+            input("The server is still running so that you can explore it. Press Enter to stop it. ")
     except Fault as fault:
         faults = [str(fault)]
     finally:
         code = server.stop()
     if code != 0:
-        faults.append(f"the server ended with {code}, not 0")
+        faults.append(f"the server exited with code {code}")
     if faults:
         say("FAILED: " + "; ".join(faults))
         return 1
-    say("It holds: every record came back once, in order, byte for byte. The server stopped cleanly.")
+    say("PASSED: every record was read back once, in order and unchanged. The server stopped cleanly.")
     return 0
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--binary", default=str(ROOT / ".build/release/millrace"))
-    parser.add_argument("--port", type=int, help="instead of any free one")
-    parser.add_argument("--console", action="store_true", help="wait for somebody who watches in a browser")
-    parser.add_argument("--rate", type=int, default=0, help="records a second, instead of as fast as it goes")
+    parser.add_argument("--port", type=int, help="port to listen on (default: any free port)")
+    parser.add_argument("--console", action="store_true", help="wait for you to open a browser, then run slowly")
+    parser.add_argument("--rate", type=int, default=0, help="records per second (default: unlimited)")
     arguments = parser.parse_args()
     if not os.access(arguments.binary, os.X_OK):
-        sys.exit(f"demo: {arguments.binary} is not there; run: make build")
+        sys.exit(f"demo: {arguments.binary} does not exist or is not executable; run: make build")
     try:
         sys.exit(run(arguments))
     except KeyboardInterrupt:
-        sys.exit("\ndemo: interrupted; the server is stopped and its data are removed")
+        sys.exit("\ndemo: interrupted; the server was stopped and its data was deleted")
 
 
 if __name__ == "__main__":

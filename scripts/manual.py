@@ -21,16 +21,16 @@ def manual_page(told: dict[str, Any], version: str, made: int) -> str:
         ".SH NAME", rf"{name} \- {text(root['abstract'].rstrip('.'))}",
         ".SH SYNOPSIS", rf".B {name}", r"\fICOMMAND\fR [\fIOPTION\fR]...",
         *described(root),
-        ".PP", r"Each command tells what it takes by \fB\-\-help\fR.",
+        ".PP", r"Run any command with \fB\-\-help\fR to see its arguments and options.",
         ".SH COMMANDS",
     ]
     for command in shown(root.get("subcommands", [])):
         lines += section(command, name)
     lines += [
         ".SH FILES",
-        ".TP", ".I /etc/millrace/millrace.json", "The settings of the service.",
-        ".TP", ".I /var/lib/millrace", "Its data.",
-        ".SH SEE ALSO", r"A running server describes its HTTP interface at http://127.0.0.1:8420/docs.",
+        ".TP", ".I /etc/millrace/millrace.json", "The configuration file of the systemd service.",
+        ".TP", ".I /var/lib/millrace", "The data directory of the systemd service.",
+        ".SH SEE ALSO", r"A running server serves its HTTP API reference at http://127.0.0.1:8420/docs.",
     ]
     return "\n".join(lines) + "\n"
 

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Makes packages of the release build, in .build/packages: one for Debian, and an archive for other systems.
+"""Packages the release build into .build/packages, as a Debian package and as an archive for other Linux systems.
 
-Usage: scripts/package.py [deb] [archive]     both, if none is named
+Usage: scripts/package.py [deb] [archive]     (both by default)
 
-The version is what the binary says of itself, and so are the manual page and the completions. The same binary gives the
-same packages: SOURCE_DATE_EPOCH, or else the time of the last commit, is that of all files. DEBFULLNAME and DEBEMAIL
-name who makes the package.
+The version, the manual page and the shell completions are generated from the binary. The packages are reproducible: all
+files get the timestamp SOURCE_DATE_EPOCH, which defaults to the time of the last commit. DEBFULLNAME and DEBEMAIL set
+the package maintainer.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Package:
         tree.compress(
             "usr/share/doc/millrace/changelog",
             f"millrace ({self.version}) stable; urgency=medium\n\n"
-            f"  * CHANGELOG.md of the sources says what changed.\n\n -- {maintainer}  {stamp}\n")
+            f"  * See CHANGELOG.md in the source repository.\n\n -- {maintainer}  {stamp}\n")
         fields = {
             "version": self.version, "architecture": self.architecture, "maintainer": maintainer,
             "kilobytes": tree.kilobytes, "depends": f"{depends(program, nats)}, ca-certificates",
@@ -209,10 +209,10 @@ def libraries(*files: pathlib.Path) -> list[pathlib.Path]:
 def main() -> int:
     kinds = sys.argv[1:] or ["deb", "archive"]
     if unknown := set(kinds) - {"deb", "archive"}:
-        print(f"no {' '.join(unknown)}\n\n{__doc__}", file=sys.stderr)
+        print(f"Unknown package type: {' '.join(unknown)}\n\n{__doc__}", file=sys.stderr)
         return 64
     if missing := [package for program, package in PROGRAMS.items() if not shutil.which(program)]:
-        print(f"Packages need programs that are not here: apt-get install {' '.join(missing)}", file=sys.stderr)
+        print(f"Required packaging tools are missing. Run: apt-get install {' '.join(missing)}", file=sys.stderr)
         return 1
     PACKAGES.mkdir(parents=True, exist_ok=True)
     package = Package()
