@@ -29,6 +29,10 @@ def test_unchanged():
     assert True
 def test_parses():
     "listening on 1".index("bound to")
+def test_expects_a_failure():
+    import pytest
+    with pytest.raises(AssertionError):
+        check_message("a", "b")
 """
 
 

@@ -41,6 +41,14 @@ class Recorder:
         self.listed_assertions = {target.rpartition(">")[2] for target in listed}
         self.output = output
         self.current = Observation("")
+        self.catching_lines: dict[str, set[int]] = {}
+        """`SoftAssertions.catching_lines` of each module, by path."""
+
+    def is_caught(self, frame: FrameType) -> bool:
+        """Returns whether `frame` or one of its callers would catch an AssertionError."""
+        return any(
+            line in self.catching_lines.get(caller.f_code.co_filename, ())
+            for caller, line in traceback.walk_stack(frame))
 
     def targets(self, location: str, frame: FrameType) -> list[str]:
         """Returns the list targets that match an assertion in `frame`, most specific first."""
@@ -88,7 +96,7 @@ class Check:
     recorder: Recorder
     location: str
     condition: str
-    controls_flow: bool
+    in_loop: bool
 
     def __enter__(self) -> None:
         pass
@@ -97,13 +105,14 @@ class Check:
         recorder = self.recorder
         if error is None and self.location not in recorder.listed_assertions:
             return False
-        targets = recorder.targets(self.location, sys._getframe(1))
+        frame = sys._getframe(1)
+        targets = recorder.targets(self.location, frame)
         listed = [target for target in targets if target in recorder.listed]
         recorder.current.evaluated += [target for target in listed if target not in recorder.current.evaluated]
         # An exception from a function that the condition calls is not a failure of this assertion.
         if not isinstance(error, Exception) or trace is None or trace.tb_next is not None:
             return False
-        if self.controls_flow and not listed:
+        if not listed and (self.in_loop or recorder.is_caught(frame) or not recorder.current.test):
             return False
         detail = str(error) if isinstance(error, AssertionError) else repr(error)
         for target in listed or targets[:1]:
@@ -130,8 +139,12 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
     def rewrite(module: ast.Module, source: bytes, path: str, config: Any) -> None:
         if pathlib.Path(path).parent == tests:
-            SoftAssertions(pathlib.Path(path).name).visit(module)
+            transformer = SoftAssertions(pathlib.Path(path).name)
+            transformer.visit(module)
+            recorder.catching_lines[path] = transformer.catching_lines
         rewrite_asserts(module, source, path, config)
 
     _pytest.assertion.rewrite.rewrite_asserts = rewrite  # type: ignore[assignment]
+    # A module that is loaded from pytest's cache would not pass through `rewrite`.
+    sys.dont_write_bytecode = True
     pytest.register_assert_rewrite(*(path.stem for path in tests.glob("*.py")))

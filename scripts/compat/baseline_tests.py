@@ -119,5 +119,4 @@ class Runner:
         path = [HERE, tree / "Tests", tree / "clients/python/src", tree / "connectors/src"]
         return {
             **inherited, "MILLRACE_BINARY": str(self.binary), "MILLRACE_SEED": str(self.seed),
-            "PYTHONPATH": os.pathsep.join(map(str, path)), "PYTHONDONTWRITEBYTECODE": "",
-            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+            "PYTHONPATH": os.pathsep.join(map(str, path)), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

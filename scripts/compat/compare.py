@@ -70,7 +70,11 @@ def compare_tests(options: argparse.Namespace, entries: Sequence[Entry], scratch
     if 0 < len(differing) <= RETRIED_TESTS_MAX:
         print(f"Retrying the tests with unlisted differences ({len(differing)}) one at a time.")
         runner.workers = 0
-        retried = runner.run(sorted(differing), options.results / "retry")
+        try:
+            retried = runner.run(sorted(differing), options.results / "retry")
+        except CannotRun as error:
+            print(f"The retry failed, so the first results stand. {error}")
+            retried = []
         passed = {one.test: one for one in retried if not one.skip_reason and not judge_tests([one], entries).unlisted}
         observations = [passed.get(one.test, one) for one in observations]
         if passed:

@@ -15,30 +15,34 @@ from __future__ import annotations
 import ast
 
 CHECK = "__compat_check__"
-"""The name of the context manager. Its arguments are the location, the condition and `controls_flow`."""
+"""The name of the context manager. Its arguments are the location, the condition and `in_loop`."""
 
 
 class SoftAssertions(ast.NodeTransformer):
     """Wraps each assertion of the module `file_name`.
 
-    `controls_flow` is true in a `while` loop and where AssertionError is caught, because a failure there ends the loop
-    or selects a branch. Continuing after such an assertion could hang the test or change its meaning.
+    `in_loop` is true in a `while` loop, which a failed assertion may be the only way to leave.
     """
 
     def __init__(self, file_name: str) -> None:
         self._file_name = file_name
-        self._controls_flow = False
+        self._loop_depth = 0
+        self.catching_lines: set[int] = set()
+        """The lines of blocks that catch AssertionError. A failure inside them may be what the test expects."""
 
     def visit_While(self, node: ast.While) -> ast.AST:
-        return self._visit_children(node, controls_flow=True)
+        self._loop_depth += 1
+        self.generic_visit(node)
+        self._loop_depth -= 1
+        return node
 
     def visit_Try(self, node: ast.Try) -> ast.AST:
-        catches = any(handler.type and "AssertionError" in ast.unparse(handler.type) for handler in node.handlers)
-        return self._visit_children(node, controls_flow=self._controls_flow or catches)
+        self._record_catching(node.body, [handler.type for handler in node.handlers if handler.type])
+        return self.generic_visit(node)
 
     def visit_With(self, node: ast.With) -> ast.AST:
-        catches = any("AssertionError" in ast.unparse(item) for item in node.items)
-        return self._visit_children(node, controls_flow=self._controls_flow or catches)
+        self._record_catching(node.body, [item.context_expr for item in node.items])
+        return self.generic_visit(node)
 
     def visit_Assert(self, node: ast.Assert) -> list[ast.stmt]:
         test = node.test
@@ -47,15 +51,13 @@ class SoftAssertions(ast.NodeTransformer):
         for number, condition in enumerate(conditions, 1):
             location = f"{self._file_name}:{node.lineno}" + (f"/{number}" if len(conditions) > 1 else "")
             arguments: list[ast.expr] = [
-                ast.Constant(location), ast.Constant(ast.unparse(condition)), ast.Constant(self._controls_flow)]
+                ast.Constant(location), ast.Constant(ast.unparse(condition)), ast.Constant(self._loop_depth > 0)]
             check = ast.Call(ast.Name(CHECK, ast.Load()), arguments, [])
             assertion = ast.copy_location(ast.Assert(condition, node.msg), node)
             wrapped = ast.copy_location(ast.With([ast.withitem(check)], [assertion]), node)
             statements.append(ast.fix_missing_locations(wrapped))
         return statements
 
-    def _visit_children(self, node: ast.AST, *, controls_flow: bool) -> ast.AST:
-        outer, self._controls_flow = self._controls_flow, controls_flow
-        self.generic_visit(node)
-        self._controls_flow = outer
-        return node
+    def _record_catching(self, body: list[ast.stmt], catchers: list[ast.expr]) -> None:
+        if any("AssertionError" in ast.unparse(catcher) for catcher in catchers):
+            self.catching_lines.update(range(body[0].lineno, (body[-1].end_lineno or body[-1].lineno) + 1))
