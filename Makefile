@@ -109,6 +109,11 @@ upgrade-test: deps-test build ## Upgrade a loaded cluster from an older commit a
 compat-test: deps-test $(if $(BINARY),,build) ## Compare behaviour and the Swift API with commit 2cacb39 (TEST=test_read, BINARY=)
 	.venv/bin/python scripts/compat/compare.py $(if $(BINARY),--binary "$(BINARY)" --only tests) $(TEST)
 
+transport-matrix: deps-test build ## Run the same requests over every kind of connection (SEED=42, SEEDS=1; LONG=1 adds proxies and slow readers)
+	$(if $(LONG),@scripts/deps.sh proxies)
+	SEED=$(SEED) SEEDS=$(SEEDS) $(if $(LONG),MILLRACE_LONG=1) .venv/bin/python -m pytest -q -rfEs -n 4 \
+	  Tests/AcceptanceTests/transport $(if $(TEST),-k "$(TEST)")
+
 round-trip: deps-test build ## Append random batches and read them back in every format (SEED=42, SECONDS=60, CLUSTER=1)
 	.venv/bin/python Tests/AcceptanceTests/round_trip.py --seed $(SEED) --seconds $(SECONDS) $(if $(CLUSTER),--cluster)
 
@@ -141,4 +146,4 @@ demo-connectors: build ## Load a third-party source into PostgreSQL through a st
 
 .PHONY: help deps deps-python deps-test build package image run cluster test test-one test-changed test-often \
   test-long sim member-sim simulators simulations tidy fmt api api-long faults upgrade-test round-trip soak member-long \
-  connectors-long lint compat-test fuzz pictures bench demo demo-connectors
+  connectors-long lint compat-test transport-matrix fuzz pictures bench demo demo-connectors

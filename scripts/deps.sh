@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes sure that what a make target needs is on this Debian machine: packages, Swift, and a Python venv for tests.
-# Usage: scripts/deps.sh build|python|package|test|connectors|images|cluster
+# Usage: scripts/deps.sh build|python|package|test|proxies|connectors|images|cluster
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,10 +22,11 @@ case "${1:-build}" in
   python) needed=("${build[@]}" python3) ;;
   package) needed=("${build[@]}" "${package[@]}") ;;
   test) needed=("${build[@]}" "${tests[@]}") ;;
+  proxies) needed=(nginx haproxy caddy) ;;
   connectors) needed=(python3 python3-venv postgresql) ;;
   images) needed=(podman buildah runc catatonit) ;;  # 115 MB, for tests that run connectors' images
   cluster) needed=(python3 python3-venv curl) ;;
-  *) echo "usage: scripts/deps.sh build|python|package|test|connectors|images|cluster" >&2; exit 64 ;;
+  *) echo "usage: scripts/deps.sh build|python|package|test|proxies|connectors|images|cluster" >&2; exit 64 ;;
 esac
 
 if ! command -v swift >/dev/null; then
@@ -67,6 +68,11 @@ if [ ${#missing[@]} -gt 0 ]; then
   if [ $known = no ] || ! install_missing; then
     "${as_root[@]}" apt-get update -qq
     install_missing
+  fi
+  # The tests start their own proxies. Debian enables these services, which would listen on port 80 after a reboot.
+  if [ "${1:-build}" = proxies ] && command -v systemctl >/dev/null; then
+    "${as_root[@]}" systemctl --quiet disable "${missing[@]}" ||
+      echo "Could not disable these services, which may start after a reboot: ${missing[*]}" >&2
   fi
 fi
 

@@ -28,6 +28,8 @@ TOUCHED = {
     "openapi.yaml": [f"{ACCEPTANCE}/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],
     "README.md": [f"{ACCEPTANCE}/test_pages.py"],
     "docs/monitoring.md": [f"{ACCEPTANCE}/test_{name}.py" for name in ("pages", "alerts")],
+    "docs/reverse-proxy.md": [f"{ACCEPTANCE}/test_pages.py", f"{ACCEPTANCE}/transport/test_proxies.py"],
+    f"{ACCEPTANCE}/stores/": [f"{ACCEPTANCE}/**/test_stored*.py"],
     "docs/": [f"{ACCEPTANCE}/test_pages.py"],
     "scripts/contract.py": [f"{ACCEPTANCE}/test_contract.py"],
     "Tests/contract_hooks.py": [f"{ACCEPTANCE}/test_contract.py"],
@@ -120,7 +122,8 @@ def touched(files: Iterable[str]) -> Selection:
 
 def python_tests(file: str) -> Iterable[pathlib.Path]:
     path = ROOT / file
-    if path.name == "conftest.py":
+    # The transport tests are a package, whose relative imports the search below does not follow.
+    if path.name == "conftest.py" or path.parent.name == "transport" and not path.name.startswith("test_"):
         return list(path.parent.rglob("test_*.py"))
     if file not in TOUCHED and path.suffix == ".py" and path in (known := python_files()):
         # A test itself, or what tests import: those that do, by whatever way.

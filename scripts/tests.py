@@ -262,14 +262,18 @@ def long_stages() -> list[Stage]:
     acceptance = pathlib.Path("Tests/AcceptanceTests")
     measuring = [str(acceptance / f"test_{name}.py") for name in ("many_streams", "restart")]
     measuring += sorted(str(path.relative_to(ROOT)) for path in (ROOT / acceptance).glob("test_member*.py"))
+    transport = str(acceptance / "transport")
     first = [stage for stage in stages() if not stage.is_pytest and not stage.is_swift]
     plan = [
         Stage("connectors", ["scripts/connectors.sh", "whole"], needs=["tools"]),
         Stage("simulations", ["make", "--no-print-directory", "simulations"], needs=["release"]),
         Stage("swift", SWIFT_TEST, needs=["debug", "tools"], environment=everything),
         Stage("measured", [*PYTEST, *measuring], needs=["release", "tools"], environment=everything),
-        Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in measuring), *PLACES],
+        Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in [*measuring, transport]), *PLACES],
               needs=["release", "connectors"], environment=everything),
+        Stage("proxies", ["scripts/deps.sh", "proxies"], needs=["tools"]),
+        Stage("transport", [*PYTEST, *POOL, transport], needs=["release", "proxies"],
+              environment={**everything, "SEEDS": os.environ.get("SEEDS", "5")}),
         Stage("cluster", [*PYTEST, *POOL, str(acceptance)], needs=["release", "tools"],
               environment={**everything, "MILLRACE_TESTS_ON": "cluster"}),
         Stage("compat", [".venv/bin/python", "scripts/compat/compare.py"], needs=["release", "tools"]),
@@ -384,7 +388,7 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     """Says what took how long and what failed; gives the exit code."""
     unsteady = second_chance(plan) if times == 1 else []
     tests = sorted((test for stage in plan for test in stage.tests), key=lambda test: -test.seconds)
-    lines = [f"{test.seconds:8.1f} s  {test.stage:8} {test.name[:NAME_MAX]}" for test in tests]
+    lines = [f"{test.seconds:8.1f} s  {test.stage:9} {test.name[:NAME_MAX]}" for test in tests]
     (RESULTS / "times.txt").write_text("\n".join(lines) + "\n", encoding="utf-8")
     failed = [stage for stage in plan if stage.code != 0]
     for stage in failed:
@@ -399,7 +403,7 @@ def report(plan: Sequence[Stage], seconds: float, times: int = 1) -> int:
     for stage in sorted(plan, key=lambda stage: -stage.seconds):
         size = f"{len(stage.tests):6} tests" if stage.tests else ""
         spent = f"{clock(stage.seconds):>12} {clock(stage.processor_seconds):>10}"
-        print(f"{spent}  {stage.name:8} {size}{'' if stage.code == 0 else '  FAILED'}")
+        print(f"{spent}  {stage.name:11} {size}{'' if stage.code == 0 else '  FAILED'}")
     report_skipped(tests)
     if unsteady:
         print("\n== Flaky tests: these failed, then passed when retried alone. They still need to be fixed.")
