@@ -196,8 +196,8 @@ struct UploadLines: Sendable {
     self.marks = marks
   }
 
-  /// Makes a batch of the next lines, as many as fit. A call that sets `hasMore` has consumed a line or compressed input,
-  /// so a loop over it ends.
+  /// Makes a batch of the next lines, as many as fit. A call that sets `hasMore` has consumed a line or compressed
+  /// input, so a loop over it ends.
   /// - Parameter isLast: nothing comes behind `pieces`, so that the last line may lack its end.
   mutating func next(_ pieces: [ByteBuffer], isLast: Bool) -> UploadBatch {
     var batch = UploadBatch()

@@ -139,7 +139,8 @@ extension Setting {
     .duration(
       "write-timeout",
       """
-      Time out a response that the client reads at less than 64 bytes per second over this period.
+      Reset a response that waits this long for its client to read. Every 64 bytes that the client \
+      has received add one second, up to ten times this value.
       """,
       \.writeTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(
