@@ -93,7 +93,7 @@ class Stored:
         hook = server.get("/v1/subscriptions/hook").json
         assert hook["stream"] == "plain" and hook["delivery"]["url"] == self.want.get("hook", HOOK), hook
         attempts = server.get("/v1/subscriptions/hook/attempts").json["items"]
-        assert all("no address is known" in one.get("error", "") for one in attempts), attempts
+        assert all("could not resolve" in one.get("error", "") for one in attempts), attempts
 
     def take_rest(self, server: Server) -> None:
         """What the subscription had not acknowledged comes, all of it, and nothing else."""

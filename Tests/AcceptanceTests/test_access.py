@@ -359,10 +359,10 @@ def test_the_first_token_is_made_beside_the_server(fresh):
     assert server.get("/v1/streams").status == 401
     assert server.get("/v1/streams", headers=bearer(before.stdout.strip())).status == 200
     while_running = create(server, "--scope", "streams:read:*", "--expire-after", "1h")
-    assert while_running.returncode == 0 and "from now on" in while_running.stderr, while_running
+    assert while_running.returncode == 0 and "is now valid" in while_running.stderr, while_running
     assert server.get("/v1/streams", headers=bearer(while_running.stdout.strip())).status == 200
     again = create(server, "--scope", "admin", "--id", "before")
-    assert again.returncode == 1 and "another token" in again.stderr and not again.stdout
+    assert again.returncode == 1 and "a token with this name already exists" in again.stderr and not again.stdout
     assert not list((server.directory / "data" / "new-tokens").iterdir())
 
 

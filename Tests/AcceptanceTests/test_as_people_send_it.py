@@ -106,7 +106,7 @@ def test_two_types_are_both_named(server, stream, path, method):
         f"{method} {path.format(stream)} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\nContent-Length: 2\r\n"
         "Content-Type: application/json\r\nContent-Type: text/plain\r\n\r\n{}").encode())
     assert " 400 " in answer.partition("\r\n")[0]
-    assert "application/json" in answer.partition("\r\n\r\n")[2] and "text/plain" in answer and "send one" in answer
+    assert "application/json" in answer.partition("\r\n\r\n")[2] and "text/plain" in answer and "Send it once" in answer
 
 
 def test_text_is_kept_as_text(server, stream):
@@ -171,7 +171,7 @@ def test_a_header_in_latin_1_does_no_harm_unless_it_is_read(server, stream):
     for name in ("Authorization", "Traceparent"):
         assert " 200 " in raw(server, head + name.encode() + b": J\xfcrgen\r\n\r\n").partition("\r\n")[0]
     page = raw(server, head + b"Origin: http://caf\xe9\r\n\r\n")
-    assert " 400 " in page.partition("\r\n")[0] and "origin: It is not UTF-8" in page
+    assert " 400 " in page.partition("\r\n")[0] and "origin: The value is not valid UTF-8" in page
 
 
 @pytest.mark.parametrize("name", ["Host", "Connection", "Expect"])

@@ -35,7 +35,7 @@ def restored(fresh, archive, *arguments: str) -> Server:
     """A server over what the command makes of the archive; not started yet."""
     server = fresh(*arguments)
     done = tool("restore", archive, "--data", data(server))
-    assert done.returncode == 0 and "Next: " in done.stdout, done
+    assert done.returncode == 0 and "Next, run " in done.stdout, done
     check_whole(server)
     return server
 
@@ -51,7 +51,7 @@ def unpacked(fresh, archive, *arguments: str) -> Server:
 
 def check_whole(server: Server) -> None:
     verified = tool("verify", "--quiet", data(server))
-    assert verified.returncode == 0 and "Everything is whole" in verified.stdout, verified
+    assert verified.returncode == 0 and "No corruption found.\n" in verified.stdout, verified
 
 
 class Reader:
@@ -366,7 +366,7 @@ def test_what_is_cut_off_or_changed_is_not_restored(archive, tmp_path):
     place, broken = tmp_path / "place", tmp_path / "broken.tar"
     for size in (0, 100, 512, len(whole) - 512, *(chance.randrange(len(whole)) for _ in range(5))):
         broken.write_bytes(whole[:size])
-        refuse(broken, place, "cut off")
+        refuse(broken, place, "is truncated")
         assert not place.exists()
     for at in (0, 700, len(whole) - 2000, *(chance.randrange(len(whole) - 4096) for _ in range(5))):
         broken.write_bytes(whole[:at] + bytes([whole[at] ^ 4]) + whole[at + 1:])
@@ -382,7 +382,7 @@ def test_a_server_refuses_what_tar_made_of_half_an_archive(archive, fresh):
     archive.write_bytes(whole[:len(whole) - 3000])
     subprocess.run(["tar", "x", "-f", archive, "-C", data(server)], capture_output=True, check=False)
     assert list(data(server).iterdir())
-    with pytest.raises(RuntimeError, match="millrace.store: it is missing"):
+    with pytest.raises(RuntimeError, match="millrace.store: the file is missing"):
         server.start()
 
 

@@ -13,8 +13,8 @@ from server import LONG, Server
 from test_damage import flip
 from test_metrics import families, value
 
-FAILING = "checkpoints fail: "
-OVER = "checkpoints succeed again"
+FAILING = "checkpoints are failing: "
+OVER = "checkpoints are succeeding again"
 # One a second.
 FAILURES = 10 if LONG else 3
 
@@ -83,12 +83,12 @@ def test_checkpoints_that_fail_are_heard_while_appends_go_on(fresh):
 
     wait_for(warnings)
     [warning] = warnings()
-    assert "checkpoints fail" in warning and "shards/0" in warning, warning
+    assert "checkpoints are failing" in warning and "shards/0" in warning, warning
     assert failing(server) == 1
     wait_for(lambda: value(families(server), "millrace_store_failed_checkpoints", "_total", lane="0") >= FAILURES)
     [line] = lines(server, FAILING)
     assert line["level"] == "error" and line["log"] == f"{data}/lanes/0" and line["failures"] == "1"
-    assert "shards/0" in line["reason"] and "Look at the disk" in line["message"], line
+    assert "shards/0" in line["reason"] and "Check the disk" in line["message"], line
 
     (data / "shards" / "0").unlink()
     wait_for(lambda: not warnings())
@@ -110,10 +110,10 @@ def test_a_log_that_is_damaged_under_a_running_server_is_named(fresh):
     flip(log, place + 1)
     wait_for(lambda: lines(server, FAILING))
     [line] = lines(server, FAILING)
-    named = f"lanes/0/{log.name} is damaged at byte "
+    named = f"lanes/0/{log.name} is corrupt at byte "
     assert line["reason"].startswith(named) and ", offset 1: " in line["reason"], line
     assert 0 < place - int(line["reason"].removeprefix(named).split(":")[0]) < 200
-    assert "Do not restart" in line["message"]
+    assert "Copy the data that you need before you restart" in line["message"]
     assert server.append("s", "value 3").status == 200
     flip(log, place + 1)
     wait_for(lambda: lines(server, OVER))

@@ -87,7 +87,7 @@ def test_encodings_that_show(cli, server, stream, encoding, mark, is_compressed)
 def test_an_encoding_that_does_not_show_is_asked_for(cli, server, stream):
     (cli.home / "a.csv").write_bytes("id,name\n1,a\n2,Zoë €\n".encode("cp1252"))
     done = cli.run("append", stream, "a.csv", code=65)
-    assert "a.csv:3: the byte 0xEB is not UTF-8" in done.error and "--encoding windows-1252" in done.error
+    assert "a.csv:3: byte 0xEB is not valid UTF-8" in done.error and "--encoding windows-1252" in done.error
     cli.run("append", stream, "a.csv", "--encoding", "windows-1252")
     assert values(server, stream) == [{"id": 1, "name": "a"}, {"id": 2, "name": "Zoë €"}]
 
@@ -103,18 +103,18 @@ def test_flags_for_tables(cli, server, stream):
 
 
 @pytest.mark.parametrize("given, flags, message", [
-    ("id,name\n1,a\n", [], ":1: this is no JSON\nFor a table say --format csv"),
-    ('{"a":1}\n{"a":}\n', [], ":2: not JSON: a value was expected at byte 5"),
-    ('[{"a":1},\n{"a" 2}]', [], ":2: not JSON: a colon was expected"),
-    ('[{"a":1},\n', [], "the array is not closed"),
-    ('{"a":1}\n{"b":2}\n', ["--key", ".a"], ":2: there is no key at /a"),
-    ('{"a":1}\n\n{"a":{}}\n', ["--key", ".a"], ":3: there is no key at /a"),
-    ("a,b\n1,2,3\n", ["--format", "csv"], ":2: 3 cells, but the header in line 1 names 2"),
-    ('a,b\n1,"2\n\n', ["--format", "csv"], ":2: a quote is not closed"),
-    ('a,b\n1,"2"x\n', ["--format", "csv"], ":2: something stands between a closing quote and the separator"),
-    ("Sales,,\na,b,c\n", ["--format", "csv"], ":1: only one of 3 columns has a name"),
-    ("a,b\n", ["--format", "csv", "--text", "c"], 'there is no column "c"'),
-    ("PK\x03\x04xxxx", [], "a ZIP archive or a spreadsheet\nSave the table as CSV"),
+    ("id,name\n1,a\n", [], ":1: the input is not valid JSON\nUse --format csv"),
+    ('{"a":1}\n{"a":}\n', [], ":2: invalid JSON: expected a value at byte 5"),
+    ('[{"a":1},\n{"a" 2}]', [], ":2: invalid JSON: expected a colon"),
+    ('[{"a":1},\n', [], "the JSON array has no closing bracket"),
+    ('{"a":1}\n{"b":2}\n', ["--key", ".a"], ":2: the record has no valid key at /a"),
+    ('{"a":1}\n\n{"a":{}}\n', ["--key", ".a"], ":3: the record has no valid key at /a"),
+    ("a,b\n1,2,3\n", ["--format", "csv"], ":2: the row has 3 cells, but the header on line 1 has 2"),
+    ('a,b\n1,"2\n\n', ["--format", "csv"], ":2: a quoted cell has no closing quote"),
+    ('a,b\n1,"2"x\n', ["--format", "csv"], ":2: unexpected text between a closing quote and the separator"),
+    ("Sales,,\na,b,c\n", ["--format", "csv"], ":1: only one of the 3 columns in the header has a name"),
+    ("a,b\n", ["--format", "csv", "--text", "c"], 'column "c", which does not exist'),
+    ("PK\x03\x04xxxx", [], "a ZIP archive or a spreadsheet\nExport the spreadsheet as CSV"),
 ])
 def test_what_is_wrong_is_named_with_its_line(cli, stream, given, flags, message):
     done = cli.run("append", stream, *flags, given=given, code=65)
@@ -124,10 +124,10 @@ def test_what_is_wrong_is_named_with_its_line(cli, stream, given, flags, message
 def test_a_mended_line_is_gone_on_with(cli, server, stream):
     (cli.home / "a.ndjson").write_text(lines(3) + '{"n":3\n' + lines(2, 4))
     done = cli.run("append", stream, "a.ndjson", code=65)
-    assert "a.ndjson:4: not JSON" in done.error and "3 records before it are appended" in done.error
+    assert "a.ndjson:4: invalid JSON" in done.error and "3 records were appended before this error" in done.error
     (cli.home / "a.ndjson").write_text(lines(6))
     done = cli.run("append", stream, "a.ndjson")
-    assert "going on behind record 3" in done.error and done.output.startswith("3 records appended")
+    assert "resuming an interrupted run after record 3" in done.error and done.output.startswith("3 records appended")
     assert values(server, stream) == [{"n": number} for number in range(6)]
     # It was whole: the same again is appended again.
     assert cli.run("append", stream, "a.ndjson", "--json").output == '{"appended":6,"appended_before":0}\n'
@@ -135,13 +135,13 @@ def test_a_mended_line_is_gone_on_with(cli, server, stream):
 
 def test_numbers_with_commas_are_spoken_of(cli, stream):
     done = cli.run("append", stream, "--format", "csv", given="a;b\n1;12,50\n")
-    assert "--decimal-comma makes numbers" in done.error
+    assert "--decimal-comma to convert them to numbers" in done.error
     assert cli.run("append", stream, "--format", "csv", given='a,b\n1,"12,50"\n').error == ""
 
 
 def test_lines_of_text(cli, server, stream):
     done = cli.run("append", stream, "--lines", given=b'one\r\n\n"two" \xff\x1b[1m')
-    assert "1 line held bytes that are not UTF-8" in done.error
+    assert "1 line contained invalid UTF-8" in done.error
     assert values(server, stream) == ["one", "", '"two" \ufffd\x1b[1m']
 
 
@@ -220,7 +220,7 @@ def test_a_server_that_is_away_is_waited_for(fresh, tmp_path):
     server.kill()
     process.stdin.write(lines(10, 10).encode())
     process.stdin.close()
-    assert b"trying again in" in process.stderr.readline()
+    assert b"retrying in" in process.stderr.readline()
     server.start()
     assert process.wait(PATIENCE) == 0
     process.stdout.close()
@@ -235,7 +235,7 @@ def test_flags_may_change_until_something_is_appended(fresh, tmp_path):
     (tmp_path / "a.csv").write_text("A report,,\nplz,count,\n01234,1,\n80331,2,\n")
     assert "--skip 1" in cli.run("append", "s", "a.csv", code=65).error
     done = cli.run("append", "s", "a.csv", "--skip", 1)
-    assert "--text 'plz' keeps all of it as text" in done.error
+    assert "--text 'plz' to keep the whole column as strings" in done.error
     assert values(server, "s") == [{"plz": "01234", "count": 1}, {"plz": 80331, "count": 2}]
 
 
@@ -246,9 +246,9 @@ def test_a_changed_file_is_not_gone_on_with(fresh, tmp_path):
     (tmp_path / "a.ndjson").write_text(lines(5) + "x\n")
     cli.run("append", "s", "a.ndjson", code=65)
     done = cli.run("append", "s", "a.ndjson", "--lines", code=1)
-    assert "with other flags, broke off after 5 records" in done.error
+    assert "with different options was interrupted after 5 records" in done.error
     (tmp_path / "a.ndjson").write_text(lines(5, 100))
-    assert "no longer what it was" in cli.run("append", "s", "a.ndjson", code=1).error
+    assert "has changed since the interrupted run" in cli.run("append", "s", "a.ndjson", code=1).error
     cli.run("append", "s", "a.ndjson", "--restart")
     assert values(server, "s") == [{"n": number} for number in [*range(5), *range(100, 105)]]
     # Nor is a stream that was made anew.

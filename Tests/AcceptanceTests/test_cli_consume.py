@@ -65,7 +65,7 @@ def test_what_fails_comes_again_and_what_is_refused_never(server: Server, cli: C
         server.append(name, value)
     script = 'case "$(cat)$MILLRACE_DELIVERY" in *late*1|*late*2) exit 3;; *never*) exit 65;; esac'
     done = cli.run("consume", name, "--exec", script, "--until-empty")
-    assert done.error.count("ended with 3") == 2 and "given up" in done.error
+    assert done.error.count("exited with code 3") == 2 and "dead-lettering it" in done.error
     dead, = server.read(f"{name}.dead").json["records"]
     assert dead["value"] == "never" and "65" in json.dumps(dead["headers"])
 
@@ -167,10 +167,10 @@ def test_what_is_wrong_is_said_with_the_way_out(server: Server, cli: Cli, stream
     assert "--stream" in missing.error
     server.append(stream, 1)
     typo = cli.run("consume", stream, "--stream", stream, "--exec", "./no-such-file", code=1)
-    assert "cannot be run" in typo.error
+    assert "cannot run the command" in typo.error
     assert status(server, stream)["backlog"]["records"] == "1"
     other = cli.run("consume", stream, "--stream", "other", "--exec", "true", code=1)
-    assert f"reads {stream}" in other.error
+    assert f"reads stream {stream}" in other.error
     assert "--parallel" in cli.run("consume", stream, "--exec", "true", "--parallel", 0, code=64).error
 
 

@@ -114,12 +114,12 @@ def test_profiles_keep_servers_and_tokens(mock, tmp_path):
     assert "chmod 600" in cli.run("streams", "list", code=78).error
     path.chmod(0o600)
     path.write_text("{")
-    assert "is not as `millrace profiles set` writes it" in cli.run("streams", "list", code=78).error
+    assert "is not a valid profiles file" in cli.run("streams", "list", code=78).error
 
 
 def test_a_token_typed_at_a_terminal_is_not_shown(tmp_path):
     terminal = Cli(tmp_path).terminal("profiles", "set", "a", "--url", "localhost:1")
-    terminal.read("Token (none): ")
+    terminal.read("Token (leave empty for none): ")
     terminal.type("mr_typed\n")
     assert terminal.end() == 0
     assert "mr_typed" not in terminal.text
@@ -139,12 +139,12 @@ def test_a_token_follows_no_redirect(mock, tmp_path):
 @pytest.mark.parametrize("url", ["ftp://a", "http://", "http://u:p@a", "http://a?b", "http://a b", ""])
 def test_urls_that_are_none(tmp_path, url):
     done = Cli(tmp_path).run("streams", "list", "--url", url, code=64)
-    assert "--url: that is no server's URL" in done.error
+    assert "--url: invalid server URL" in done.error
 
 
 def test_a_token_with_a_line_break_is_no_header(tmp_path):
     done = Cli(tmp_path).run("streams", "list", "--url", "localhost:1", "--token", "a\nHost: b", code=64)
-    assert "--token: a token is one line" in done.error
+    assert "--token: a token must be one non-empty line" in done.error
 
 
 # How it waits
@@ -155,7 +155,7 @@ def test_what_may_be_tried_again_is(mock, tmp_path):
         (503, {"Retry-After": "1"}, problem("stopping", retryable=True)),
         (503, {}, problem("owner_moved", retryable=True, applied="maybe")), (200, {}, STREAM))
     done = Cli(tmp_path, MILLRACE_URL=server.url).run("streams", "show", "s")
-    assert "It is stopping.; trying again in 1 s" in done.error and len(server.heard) == 3
+    assert "It is stopping.; retrying in 1 s" in done.error and len(server.heard) == 3
 
 
 def test_what_may_have_happened_is_not_done_twice(mock, tmp_path):
@@ -166,13 +166,13 @@ def test_what_may_have_happened_is_not_done_twice(mock, tmp_path):
 
 def test_nobody_is_waited_for_who_never_answered(tmp_path):
     done = Cli(tmp_path, MILLRACE_URL=f"http://127.0.0.1:{free_port()}").run("streams", "list", code=2)
-    assert "Is the server running there?" in done.error
+    assert "Check that the server is running." in done.error
 
 
 def test_control_c_ends_it_at_once(mock, tmp_path):
     server = mock((503, {"Retry-After": "10"}, problem("stopping", retryable=True)))
     process = Cli(tmp_path, MILLRACE_URL=server.url).start("streams", "list")
-    assert b"trying again in 10 s" in process.stderr.readline()
+    assert b"retrying in 10 s" in process.stderr.readline()
     process.send_signal(signal.SIGINT)
     assert process.wait(PATIENCE) == -signal.SIGINT
     process.stdout.close()
@@ -190,7 +190,7 @@ def test_exit_codes(cli, mock, name):
     assert "MILLRACE_TOKEN" in cli.run("streams", "list", "--url", refusing.url, code=4).error
     forbidding = mock((403, {}, problem("forbidden", retryable=False)))
     cli.run("streams", "list", "--url", forbidding.url, code=4)
-    assert "but not as a millrace server" in cli.run("streams", "list", "--url", mock((404, {}, "")).url, code=3).error
+    assert "is not from a Millrace server" in cli.run("streams", "list", "--url", mock((404, {}, "")).url, code=3).error
 
 
 def test_a_reader_that_goes_away_ends_it(mock, tmp_path):

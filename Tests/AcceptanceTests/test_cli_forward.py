@@ -103,7 +103,7 @@ def test_failures_are_tried_again_in_the_order_of_keys(hook_server: Server, cli:
     assert [post.json for post in receiver.posts if post.key] == [0, 0, 1, 1, 2]
     assert [post.headers["millrace-delivery"] for post in receiver.posts if post.key] == ["1", "2", "1", "2", "1"]
     assert len({post.id for post in receiver.posts}) == 4
-    assert "again in" in done.output and "given up" in done.output
+    assert "retrying in" in done.output and "skipped after the last attempt" in done.output
 
 
 def test_a_receiver_that_is_not_there_yet_loses_nothing(hook_server: Server, cli: Cli, name: str) -> None:
@@ -114,7 +114,7 @@ def test_a_receiver_that_is_not_there_yet_loses_nothing(hook_server: Server, cli
     running = cli.start(
         "forward", name, "--to", receiver.url, "--secret", SECRET, "--since", "1h", "--limit", 1, "--attempts", 1)
     assert running.stdout
-    while b"again in" not in running.stdout.readline():
+    while b"retrying in" not in running.stdout.readline():
         pass
     with receiver:
         output, _ = running.communicate()
@@ -124,7 +124,7 @@ def test_a_receiver_that_is_not_there_yet_loses_nothing(hook_server: Server, cli
 @pytest.mark.parametrize(("flags", "code", "words"), [
     (("--to", "ftp://localhost/"), 64, "http://localhost:3000/hook"),
     (("--to", "localhost:1", "--secret", "whsec_short"), 64, "24 to 64"),
-    (("--to", "localhost:1"), 3, "no subscription"),
+    (("--to", "localhost:1"), 3, "subscription none does not exist"),
 ])
 def test_what_is_wrong_is_said_with_the_way_out(cli: Cli, flags: tuple[str, ...], code: int, words: str) -> None:
     assert words in cli.run("forward", "none", *flags, code=code).error

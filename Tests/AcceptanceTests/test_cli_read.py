@@ -119,7 +119,7 @@ def test_people_see_time_key_and_value(server: Server, cli: Cli, stream: str) ->
     (("no-such-stream",), 3, "millrace streams create no-such-stream"),
     (("STREAM", "--since", "yesterday"), 64, "10m"),
     (("STREAM", "--grep", "("), 64, "regular expression"),
-    (("STREAM", "--json", "--values"), 64, "Only one of"),
+    (("STREAM", "--json", "--values"), 64, "Use only one of"),
     (("STREAM", "--limit", "0"), 64, "at least 1"),
 ])
 def test_what_is_wrong_is_said_with_the_way_out(

@@ -40,7 +40,7 @@ def test_streams(cli, server, name):
     cli.run("subscriptions", "create", f"{name}-a", "--stream", name)
     refused = cli.run("streams", "delete", name, code=1).error
     assert f"{name}-a" in refused and "--force" in refused
-    assert cli.run("streams", "delete", name, "--force").output == f"{name} is deleted\n"
+    assert cli.run("streams", "delete", name, "--force").output == f"Deleted stream {name}\n"
     absent = cli.run("streams", "show", name, code=3).error
     assert "millrace streams list" in absent and "/v1/" not in absent
     empty = cli.run("streams", "list", "--prefix", name)
@@ -123,7 +123,7 @@ def test_tokens(fresh, tmp_path):
     cli = Cli(tmp_path, server)
     first = cli.run("tokens", "create", "--id", "root", "--scope", "admin")
     admin = {"MILLRACE_TOKEN": first.output.strip()}
-    assert first.output.startswith("mr_") and "root counts from now on" in first.error
+    assert first.output.startswith("mr_") and "Token root was created and is now valid" in first.error
     assert "MILLRACE_TOKEN" in cli.run("tokens", "list", code=4).error
     second = cli.run(
         "tokens", "create", "ci", "--scope", "streams:append:a", "--expire-after", "1h", variables=admin)

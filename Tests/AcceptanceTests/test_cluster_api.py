@@ -63,7 +63,7 @@ def test_status_is_for_people_and_for_scripts(server):
     shown = millrace("cluster", "status", "--url", url)
     assert shown.returncode == 0, shown.stderr
     node = server.get("/v1/cluster").json["node"]
-    assert re.search(rf"^{re.escape(node)} +alive ", shown.stdout, re.M) and "Everything is served." in shown.stdout
+    assert re.search(rf"^{re.escape(node)} +alive ", shown.stdout, re.M) and "No problems found." in shown.stdout
     document = json.loads(millrace("cluster", "status", "--json", "--url", url + "/").stdout)
     assert document["findings"] == [] and document["nodes"][0]["id"] == node
     assert [(loss["of"], loss["spare"]) for loss in document["next_loss"]] == [("node", 0)]
@@ -74,7 +74,7 @@ def test_commands_say_why_they_did_nothing(server, deaf):
     url = f"http://127.0.0.1:{server.port}"
     node = server.get("/v1/cluster").json["node"]
     drained = millrace("cluster", "drain", node, "--url", url)
-    assert drained.returncode == 1 and "no other node" in drained.stderr
+    assert drained.returncode == 1 and "No other node" in drained.stderr
     assert millrace("cluster", "resume", node, "--url", url).returncode == 0
     nobody = millrace("cluster", "status", "--url", f"http://{deaf}")
     assert nobody.returncode == 2 and f"http://{deaf}" in nobody.stderr

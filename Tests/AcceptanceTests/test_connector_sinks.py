@@ -155,7 +155,7 @@ def test_a_sink_goes_on_from_the_end_of_a_stream_that_lost_its_last_records(tmp_
         assert server.append_lines("cut", [{"id": number} for number in range(3, 6)]).status == 200
         wait(lambda: {"id": 5} in lines(file), what=lambda: told(server, "sink"))
         assert [line["id"] for line in lines(file) if "id" in line] == list(range(6))
-        assert any("lost its last records" in line for line in server.log_lines("sink"))
+        assert any("lost its most recent records" in line for line in server.log_lines("sink"))
 
 
 def damage(data, text):

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 import shutil
 import subprocess
 import threading
@@ -91,7 +92,7 @@ def test_a_look_tells_what_there_is_and_changes_nothing(state, request):
     waiting = sum(int(lane["waiting_batches"]) for lane in found["lanes"])
     assert waiting == (60 if state == "killed" else 0)
     text = tool("inspect", data(server)).stdout
-    assert "s1" in text and "No damage shows" in text and "3 streams, 6 shards, 300 records" in text
+    assert "s1" in text and "No corruption found. Run" in text and "3 streams, 6 shards, 300 records" in text
     assert len(tool("inspect", "--shards", data(server)).stdout.splitlines()) > len(text.splitlines())
 
     verified = tool("verify", "--json", data(server))
@@ -100,7 +101,7 @@ def test_a_look_tells_what_there_is_and_changes_nothing(state, request):
     assert not found["damaged"] and found["findings"] == []
     assert found["records"] == ("0" if state == "killed" else "300")
     assert found["log_batches"] == ("60" if state == "killed" else "0")
-    assert "Everything is whole" in tool("verify", data(server)).stdout
+    assert "No corruption found.\n" in tool("verify", data(server)).stdout
     assert fingerprint(data(server)) == before
 
 
@@ -113,7 +114,7 @@ def test_a_look_beside_a_running_server(fresh):
         assert looked.returncode == 0, looked
         found = json.loads(looked.stdout)
         assert found["server"] == {"process": server.process.pid} and found["findings"] == []
-    assert "beside a running server" in tool("verify", data(server)).stdout
+    assert "a server is running" in tool("verify", data(server)).stdout
     assert server.append("s0", {"still": "served"}).status == 200
     server.kill()
     server.start()
@@ -242,7 +243,7 @@ def test_what_comes_before_the_damage_can_be_read(settled):
             found.append((page.json["records"][-1]["offset"], rest.json))
     (last, problem), = found
     assert int(last) > 0 and problem["code"] == "damaged" and int(problem["position"]) > 0, problem
-    assert "the checksum of its" in problem["detail"], problem
+    assert re.search("frame (header|payload) checksum mismatch", problem["detail"]), problem
 
 
 def test_a_missing_and_a_short_segment_show_at_a_glance(settled):
@@ -253,7 +254,7 @@ def test_a_missing_and_a_short_segment_show_at_a_glance(settled):
     looked = tool("inspect", data(settled))
     assert looked.returncode == 1
     assert f"{first.relative_to(data(settled))}: the file is missing" in looked.stdout
-    assert f"{second.relative_to(data(settled))}, byte 100: the file ends there" in looked.stdout
+    assert f"{second.relative_to(data(settled))}, byte 100: the file is truncated" in looked.stdout
     settled.start()
     answers = [settled.read(f"s{number}", shard).status for number in range(3) for shard in (0, 1)]
     assert sorted(answers) == [200, 200, 200, 200, 500, 500]
@@ -267,7 +268,7 @@ def test_a_damaged_log_is_refused_and_cut_only_when_asked(killed):
     with pytest.raises(RuntimeError, match="it ended with 1") as refused:
         killed.start()
     said = str(refused.value)
-    assert f"{name} is damaged at byte {3 * 4096}" in said, said
+    assert f"{name} is corrupt at byte {3 * 4096}" in said, said
     assert "millrace verify" in said and "backup" in said and "--truncate-damaged" in said
     assert "records" in said[said.index("--truncate-damaged"):]
     after = fingerprint(data(killed), "lanes/*/wal-*.log", "shards/**/*", "millrace.store")
@@ -282,7 +283,7 @@ def test_a_damaged_log_is_refused_and_cut_only_when_asked(killed):
     killed.environment = {"MILLRACE_TRUNCATE_DAMAGED": "true"}
     killed.start()
     said = killed.log_text()
-    assert said.index("to be dropped: s") < said.index(" dropped: s"), said
+    assert said.index("about to discard: s") < said.index(" discarded: s"), said
     shards = json.loads(tool("inspect", "--json", data(killed)).stdout)["streams"]
     dropped = 0
     for stream in shards:
@@ -323,7 +324,7 @@ def test_lost_checkpoints_are_not_taken_for_those_of_a_new_store(killed, lost, t
     server = Server(tmp_path / "copy", ("--loops", "1"))
     try:
         for _ in range(2):
-            with pytest.raises(RuntimeError, match="checkpoint.db: it is missing or empty"):
+            with pytest.raises(RuntimeError, match="checkpoint.db: the file is missing or empty"):
                 server.start()
     finally:
         server.close()

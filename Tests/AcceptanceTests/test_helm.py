@@ -189,7 +189,7 @@ def test_grafanas_sidecar_finds_the_dashboard() -> None:
     ({"tls": {"certManager": {"enabled": True}}}, "issuerRef"),
     ({"settings": {"stop-timeout": "1m"}}, "terminationGracePeriodSeconds to 75"),
     ({"persistence": {"size": "1Gi"}}, "needs 1200Mi"),
-    ({"backup": {"enabled": True}, "cluster": {"enabled": True}}, "for a server alone"),
+    ({"backup": {"enabled": True}, "cluster": {"enabled": True}}, "only for a single server"),
     ({"backup": {"schedule": "daily"}}, "/backup/schedule"),
     ({"backup": {"restore": "../data.tar", "enabled": True}}, "/backup/restore"),
     ({"backup": {"restore": "data.tar"}}, "/backup/enabled"),
@@ -247,7 +247,7 @@ def test_a_server_keeps_its_keys_and_records(cluster: Kubernetes) -> None:
         assert job.wait() == 0, job.said()
         return job.said()
 
-    assert "made the secret" in make_keys()
+    assert "Created the Secret" in make_keys()
     keys = dict(cluster.secrets["shop-millrace-keys"])
     assert len(keys) == 6 and len(set(keys.values())) == 6
     # Argo CD would take it for a thing that was left over.
@@ -258,7 +258,7 @@ def test_a_server_keeps_its_keys_and_records(cluster: Kubernetes) -> None:
 
     test = Pod(cluster, "shop-millrace-test", pod_spec(found, "Pod", "shop-millrace-test"), texts).start()
     assert test.wait() == 0, f"{test.said()}\n{server.said()}"
-    assert "What was acknowledged is there" in test.said()
+    assert "the acknowledged record was read back" in test.said()
     server.wait_ready()
 
     def call(method: str, path: str, body: bytes | None = None, status: int = 200) -> bytes:
@@ -283,7 +283,7 @@ def test_a_server_keeps_its_keys_and_records(cluster: Kubernetes) -> None:
     call("POST", "/v1/streams/orders/records", b'{"number":2}')
 
     # An upgrade: the hook runs again, the pod ends in order, the next one takes over the volume.
-    assert "stays as it is" in make_keys()
+    assert "already exists and was not changed" in make_keys()
     assert cluster.secrets["shop-millrace-keys"] == keys
     assert server.delete() == 0, server.said()
     server.start().wait_ready()

@@ -341,7 +341,7 @@ def test_a_provider_in_trouble_is_asked_again(fresh, status, body):
         server = with_provider(fresh, provider).start()
         token = signer.sign("admin", iss=ISSUER, lasts=600)
         assert ask(server, token, path="/v1/streams")[0] == 401
-        assert "were not fetched" in server.log_text()
+        assert "could not fetch the JWT signing keys" in server.log_text()
         provider.answer = None
         wait_for(lambda: ask(server, token, path="/v1/streams")[0] == 200, "it is tried again")
     # Without it those who are known go on.

@@ -28,13 +28,14 @@ def test_an_address_that_is_not_here(tmp_path):
     ended = subprocess.run(
         [BINARY, "serve", "--data", str(tmp_path / "data"), "--listen", f"192.0.2.1:{free_port()}", "--insecure"],
         capture_output=True, text=True, timeout=30, stdin=subprocess.DEVNULL)
-    assert "Cannot assign requested address\nNo interface of this machine has this address" in ended.stderr, ended
+    expected = "Cannot assign requested address\nNo network interface on this machine has this address"
+    assert expected in ended.stderr, ended
 
 
 def test_a_data_directory_that_is_a_file(tmp_path):
     (tmp_path / "data").write_text("not a directory")
     said = refusal(tmp_path / "data", f"127.0.0.1:{free_port()}")
-    assert f"--data: {tmp_path}/data cannot be used: " in said and "Not a directory\n" in said, said
+    assert f"--data: cannot use {tmp_path}/data: " in said and "Not a directory\n" in said, said
 
 
 @pytest.mark.parametrize("file", ["catalog.db", "lanes/0/checkpoint.db"])
@@ -48,5 +49,6 @@ def test_a_database_that_is_none(fresh, file):
         data.joinpath(file + beside).unlink(missing_ok=True)
     data.joinpath(file).write_bytes(b"no database at all" * 100)
     said = refusal(data, f"127.0.0.1:{free_port()}")
-    assert f"{data}/{file} cannot be " in said and 'failed("' not in said, said
+    assert any(f"cannot {verb} {data}/{file}: " in said for verb in ("open", "read")), said
+    assert 'failed("' not in said, said
     assert "from a backup" in said, said

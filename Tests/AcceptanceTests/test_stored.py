@@ -11,8 +11,8 @@ ARCHIVES = archives(of_clusters=False)
 def is_whole(server):
     """Both looks at its directory find nothing wrong."""
     verified, inspected = tool("verify", data(server)), tool("inspect", data(server))
-    assert verified.returncode == 0 and "Everything is whole" in verified.stdout, verified
-    assert inspected.returncode == 0 and "No damage shows" in inspected.stdout, inspected
+    assert verified.returncode == 0 and "No corruption found.\n" in verified.stdout, verified
+    assert inspected.returncode == 0 and "No corruption found. Run" in inspected.stdout, inspected
 
 
 @pytest.mark.parametrize("archive", ARCHIVES)
@@ -54,7 +54,7 @@ def test_damage_in_what_was_written_wrongly_is_still_damage(stored):
     with pytest.raises(RuntimeError, match="it ended with 1") as refused:
         server.start()
     group = place // 4096 * 4096
-    assert f"{log.relative_to(data(server))} is damaged at byte {group}:" in str(refused.value)
+    assert f"{log.relative_to(data(server))} is corrupt at byte {group}:" in str(refused.value)
     verified = tool("verify", data(server))
     assert verified.returncode == 1 and "damage: " in verified.stdout, verified
     flip(log, place)

@@ -232,7 +232,7 @@ def test_a_certificate_that_cannot_be_used_leaves_the_old_one_in_force(secure, f
         secure.pair[1].write_text((files["directory"] / "noise.pem").read_text())
     begun = len(secure.log_text())
     secure.process.send_signal(signal.SIGHUP)
-    assert wait_until(lambda: "the old certificates stay in force" in secure.log_text()[begun:])
+    assert wait_until(lambda: "the previous ones remain in use" in secure.log_text()[begun:])
     assert serial(secure, files) == old
 
 
@@ -275,9 +275,9 @@ def refused(*given):
     ("a key that is no key", "--tls-key", "cannot use the private key"),
     ("an expired certificate", "--tls-cert", "expired on"),
     ("a certificate that is noise", "--tls-cert", "cannot use the certificate"),
-    ("authorities that are noise", "--tls-client-ca", "cannot use the client authorities"),
-    ("no such file", "--tls-cert", "cannot be read"),
-    ("a certificate without a key", "--tls-cert", "without tls-key"),
+    ("authorities that are noise", "--tls-client-ca", "cannot use the client CA certificates"),
+    ("no such file", "--tls-cert", "cannot read"),
+    ("a certificate without a key", "--tls-cert", "also requires --tls-key"),
 ])
 def test_files_that_cannot_be_used_are_named_at_start(files, tmp_path, case, setting, words):
     key, certificate = files["server"]

@@ -358,7 +358,7 @@ def test_attempts_are_listed_and_sent_again(hook):
     assert [item["records"][0]["offsets"] for item in items] == [["2"], ["1"], ["0"]]
     failed, = one.attempts(status="failed")["items"]
     assert failed["http_status"] == 500 and failed["answer"] == "x" * 4096 and failed["answer_cut"]
-    assert failed["error"] == "the endpoint answered 500" and failed["delivery"] == 1
+    assert failed["error"] == "the endpoint returned 500" and failed["delivery"] == 1
     assert failed["next_attempt"] > failed["started_at"]
     assert [item["answer"] for item in one.attempts(status="succeeded")["items"]] == ["thanks"] * 2
     page = one.attempts(page_size=2)

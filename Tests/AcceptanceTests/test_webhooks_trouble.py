@@ -241,7 +241,7 @@ def test_private_addresses_are_refused(server, fresh, own_loopback):
         hook = Hook(server, "egress-by-name", url=f"http://{name}:{own_loopback}/", retry=["50ms"] * 3)
         hook.append(1)
         items = until(lambda: hook.attempts()["items"])
-        assert "not allowed" in items[0]["error"] or "not public" in items[0]["error"], items
+        assert "is not a public address" in items[0]["error"], items
         hook.close()
 
 

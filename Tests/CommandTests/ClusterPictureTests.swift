@@ -105,7 +105,7 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
   @Test func `a cluster in good order has nothing wrong`() {
     let found = diagnosis([:], [node("n1", "alive", shards: 4), node("n2", "alive")])
     #expect(!found.isWrong)
-    #expect(found.text.contains("Everything is served."))
+    #expect(found.text.contains("No problems found."))
     let row = found.text.split(separator: "\n").first { $0.hasPrefix("n1 ") }
     #expect(row?.split(separator: " ").prefix(3) == ["n1", "alive", "4"])
   }
@@ -124,7 +124,7 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
       "without_owner": ["shards": 2, "subscriptions": 1, "connectors": 0], "reason": "no majority",
     ])
     #expect(
-      found.findings[0].text.hasPrefix("Nobody serves 2 shards and 1 subscription: no majority."))
+      found.findings[0].text.hasPrefix("No node owns 2 shards and 1 subscription: no majority."))
   }
 
   @Test func `the dead are wrong, those who leave are not`() {
@@ -135,7 +135,7 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
     ]
     let found = diagnosis([:], nodes)
     #expect(found.findings.map(\.isWrong) == [true, false, false, false])
-    #expect(found.findings[1].text == "n2 is giving away 1 shard.")
+    #expect(found.findings[1].text == "n2 is draining and still owns 1 shard.")
     #expect(found.findings[3].text.contains("versions 1, 2"))
   }
 }

@@ -170,7 +170,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
   @Test func `using a key that somebody has not installed is told, with who`() {
     let check = KeyCheck(members: [("n1", [old, new]), ("n2", [old]), ("n3", [old])])
     #expect(check.trouble(using: old) == nil)
-    #expect(check.trouble(using: new)?.hasPrefix("n2, n3 would not hear") == true)
+    #expect(check.trouble(using: new)?.hasPrefix("key \(new) is not installed on n2, n3,") == true)
   }
 
   @Test func `removing a key that somebody seals with is told, with who`() {

@@ -124,10 +124,10 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     ("{\n  \"lisen\": \"a\"\n}", "millrace.json:2:3, \"lisen\"", "Did you mean \"listen\"?"),
     (
       "{\"data\": \"a\\\"b:\",\r\n\t\"loops\" : {}}", "millrace.json:2:2, \"loops\"",
-      "Write a string"
+      "Use a string"
     ),
-    ("{\n  \"data\": \"é\", x\n}", "millrace.json:2:16", "Write one object"),
-    ("{\"data\": \"", "millrace.json:1:", "Write one object"),
+    ("{\n  \"data\": \"é\", x\n}", "millrace.json:2:16", "The file must contain one JSON object"),
+    ("{\"data\": \"", "millrace.json:1:", "The file must contain one JSON object"),
   ])
   func `a fault in a file is told with its line and column`(
     file: String, place: String, remedy: String

@@ -26,7 +26,7 @@ struct ProblemTests {
       ])
     let document = try JSONValue.parse(problem.document(requestID: "r-\"1\""))
     #expect(document["type"] == "urn:millrace:problem:tail_moved")
-    #expect(document["title"] == "The shard's tail is elsewhere")
+    #expect(document["title"] == "Shard tail does not match If-Match")
     #expect(document["status"] == 412)
     #expect(document["code"] == "tail_moved")
     #expect(document["detail"] == "a \"quoted\"\nthing\u{1}")
@@ -63,8 +63,9 @@ struct ProblemTests {
       subscriptions: StreamUsers((10..<22).map { "s\($0)" }), connectors: StreamUsers(["items"]))
     let problem = Problem(error, of: .stream)
     #expect(
-      problem.detail == "It is used by the subscriptions s10, s11, s12, s13, s14, s15, s16, s17, "
-        + "s18, s19 and 2 more and by the connector items; ?force=true deletes it all the same.")
+      problem.detail == "The stream is used by the subscriptions s10, s11, s12, s13, s14, s15, "
+        + "s16, s17, s18, s19 and 2 more and by the connector items. "
+        + "To delete the stream anyway, add ?force=true.")
     #expect(
       problem.facts.map(\.name)
         == ["subscriptions", "subscription_count", "connectors", "connector_count"])

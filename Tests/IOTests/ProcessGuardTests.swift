@@ -82,7 +82,8 @@ import Testing
     let seen = await stand.run(
       ProcessPlan(program: .command([ProcessStand.program, "guard", "/tmp/any"]), arguments: []))
     #expect(seen.end.cause == .exited(64))
-    #expect(seen.complaints == ["millrace guard is started by the server only"])
+    #expect(
+      seen.complaints == ["millrace guard is an internal command that only the server can start"])
     try await stand.close()
   }
 

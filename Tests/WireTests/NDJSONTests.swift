@@ -51,16 +51,16 @@ private func check(
 
   @Test(
     arguments: [
-      ("1\n2\n{\n}\n", 3, 1, "the line ends within the value"),
-      ("[1,\n2]\n", 1, 3, "the line ends within the value"),
-      ("1\n\n \n{\"a\":\n1}", 4, 5, "the line ends within the value"),
-      ("1\n{\"a\"\n:1}", 2, 4, "the line ends within the value"),
-      ("1\n{\"a\":1,\n\"b\":1}", 2, 7, "the line ends within the value"),
-      ("1\n2 3\n", 2, 2, "something follows the value"),
-      ("1\r2\n", 1, 2, "something follows the value"),
-      ("\n\n  nul\n", 3, 2, "only true, false and null are words"),
-      ("1\n{\"a\":", 2, 5, "the text ends too early"),
-      ("1\n\"a\nb\"\n", 2, 2, "a control character in a string must be escaped"),
+      ("1\n2\n{\n}\n", 3, 1, "the line ends before the value is complete"),
+      ("[1,\n2]\n", 1, 3, "the line ends before the value is complete"),
+      ("1\n\n \n{\"a\":\n1}", 4, 5, "the line ends before the value is complete"),
+      ("1\n{\"a\"\n:1}", 2, 4, "the line ends before the value is complete"),
+      ("1\n{\"a\":1,\n\"b\":1}", 2, 7, "the line ends before the value is complete"),
+      ("1\n2 3\n", 2, 2, "unexpected data after the value"),
+      ("1\r2\n", 1, 2, "unexpected data after the value"),
+      ("\n\n  nul\n", 3, 2, "invalid literal; expected true, false or null"),
+      ("1\n{\"a\":", 2, 5, "unexpected end of input"),
+      ("1\n\"a\nb\"\n", 2, 2, "unescaped control character in a string"),
     ] as [(String, Int, Int, String)])
   func `the wrong line is named`(body: String, line: Int, position: Int, reason: String) {
     #expect(throws: NDJSONFault.line(line, JSONFault(position: position, reason: reason))) {

@@ -108,7 +108,7 @@ def test_a_lost_catalog_is_not_taken_for_a_new_cluster(folder):
         # The second time there is a catalog again, an empty one.
         for _ in range(2):
             assert node.start().process.wait(60) == 1
-            assert "is lost, or an old one" in node.last_words(), node.last_words()
+            assert "is missing or outdated" in node.last_words(), node.last_words()
     finally:
         made.kill()
 
@@ -132,7 +132,7 @@ def test_a_lost_log_is_not_taken_for_a_new_one(folder):
                 ("GET", "/v1/streams/orders/records", None), ("POST", "/v1/streams/orders/records", {"id": 2}),
                 ("GET", "/v1/streams/orders/shards", None)]):
             status, answer = node.call(method, path, body, timeout=40)
-            assert status in (500, 503) and b"shard_1 is gone" in answer, (method, path, status, answer)
+            assert status in (500, 503) and b"shard_1 is missing" in answer, (method, path, status, answer)
         # Its name is free once it is deleted, and nothing of the old log's fate stays with it.
         assert made["n2"].call("DELETE", "/v1/streams/orders")[0] == 204
         assert made["n3"].call("PUT", "/v1/streams/orders", {})[0] == 201
@@ -158,7 +158,7 @@ def test_a_rehearsed_migration_that_gets_no_answer_does_not_call_the_target_empt
                 command, env={**os.environ, "MILLRACE_STORE": servers.store}, capture_output=True, text=True,
                 timeout=120, check=False)
             assert done.returncode == 1 and "is empty" not in done.stdout, done
-            assert "does not say whether it is empty" in done.stderr, done
+            assert "cannot determine whether the target is empty" in done.stderr, done
         finally:
             servers.kill()
 

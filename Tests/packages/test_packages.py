@@ -135,7 +135,7 @@ wait $server"""], stdout=subprocess.PIPE, text=True, check=True).stdout
     for library in tmp_path.glob("millrace/lib/libnats*"):
         library.unlink()
     refused = run(CLUSTER.format(program=program) + " 2>&1 || true")
-    assert "a cluster needs libnats" in refused and "install" in refused
+    assert "a cluster requires libnats" in refused and "install" in refused
 
 
 def test_nothing_names_where_it_was_built(packages: dict[str, pathlib.Path], tmp_path: pathlib.Path) -> None:

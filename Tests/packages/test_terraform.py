@@ -258,9 +258,9 @@ def test_user_data_says_what_a_node_is(module: Module) -> None:
 
 @pytest.mark.parametrize(("wrong", "said"), [
     ({"nodes": {"one": "10.0.0.1", "two": "10.0.0.2"}}, "three nodes or more"),
-    ({"nodes": {"one": "10.0.0.256"}}, "addresses are IPv4"),
+    ({"nodes": {"one": "10.0.0.256"}}, "addresses must be IPv4"),
     ({"millrace_package": {**PACKAGE, "url": "http://packages.example/millrace.deb"}}, "https://"),
-    ({"settings": {"zone": "$(id)"}}, "values have no"),
+    ({"settings": {"zone": "$(id)"}}, "Values must not contain"),
 ])
 def test_nonsense_is_refused(module: Module, wrong: dict[str, Any], said: str) -> None:
     variables = {"name": "one", "nodes": {"one": "10.0.0.1"}, "millrace_package": PACKAGE, **wrong}

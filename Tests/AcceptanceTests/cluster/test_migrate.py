@@ -163,20 +163,20 @@ def moved(machine, folder):
         shutil.copy(machine.directory / "data/connector.key", key)
         data = digests(machine.directory / "data")
         would = run(machine, cluster, "--dry-run")
-        assert would.returncode == 0 and "everything fits" in would.stdout, would
+        assert would.returncode == 0 and "has enough capacity" in would.stdout, would
         assert not any("shard" in name or "meta" in name for name in cluster.logs())
         kill_at(machine, cluster, 0.25)
         made = [BINARY, "member", "keys", "generate", "--key-file", cluster.key]
         subprocess.run(made, check=True, capture_output=True)
         node = cluster["n1"].start()
         assert node.process.wait(60) == 1
-        assert "is being filled by millrace migrate" in node.last_words(), node.last_words()
+        assert "is incomplete: the migration from" in node.last_words(), node.last_words()
         kill_at(machine, cluster, 0.6)
         done = run(machine, cluster)
         assert done.returncode == 0, done
         print(done.stdout)
         again = run(machine, cluster)
-        assert again.returncode == 0 and "It was moved before" in again.stdout, again
+        assert again.returncode == 0 and "The data was already migrated" in again.stdout, again
         assert digests(machine.directory / "data") == data
         for node in cluster.nodes:
             node.start()

@@ -46,13 +46,13 @@ def test_all_nodes_tell_the_same(cluster):
     owners = {shard["owner"] for shard in cluster.shards("s0")}
     assert owners <= {"n1", "n2", "n3"}
     status = millrace(cluster["n2"], "status")
-    assert status.returncode == 0 and "Everything is served." in status.stdout, status
-    assert "One more node may die; the others take over." in status.stdout
+    assert status.returncode == 0 and "No problems found." in status.stdout, status
+    assert "One more node can fail; the remaining nodes will take over." in status.stdout
     # How many servers there are is asked beside all else.
     until(lambda: get(cluster["n2"], "/v1/cluster")["log_servers"] == {"total": 3, "copies": 3, "absent": []}, "NATS")
     losses = json.loads(millrace(cluster["n2"], "status", "--json").stdout)["next_loss"]
     assert [(loss["of"], loss["spare"]) for loss in losses] == [("node", 1), ("nats_server", 1)]
-    assert losses[1]["text"].startswith("One more NATS server may fail and appends go on;")
+    assert losses[1]["text"].startswith("One more NATS server can fail without stopping appends.")
 
 
 def test_every_node_knows_at_once_what_each_shard_got(cluster):
@@ -156,7 +156,7 @@ def test_a_node_with_much_more_to_do_than_the_others_gives_some_of_it_away(clust
     moved = [shard for shard in cluster.shards("busy") if shard["owner"] != homes[shard["shard"]]]
     assert len(moved) == 1 and moved[0]["shard"] in busy
     for node in cluster.nodes:
-        until(lambda node=node: "a shard moved" in node.log.read_text(), f"{node.name} heard of it")
+        until(lambda node=node: "moved a shard" in node.log.read_text(), f"{node.name} heard of it")
     assert cluster["n3"].call("DELETE", "/v1/streams/busy")[0] == 204
 
 
@@ -170,7 +170,7 @@ def test_the_key_is_changed_without_a_gap(cluster, tmp_path):
     new = keys("generate", "--key-file", str(tmp_path / "new"))
     # All three read one file here.
     keys("install", "--key-file", str(cluster.key), "--from", str(tmp_path / "new"))
-    until(lambda: all("keys read again" in node.last_words(1000) for node in cluster.nodes), "all have it")
+    until(lambda: all("reloaded the keys" in node.last_words(1000) for node in cluster.nodes), "all have it")
     keys("use", new, "--key-file", str(cluster.key))
     deadline = time.monotonic() + 5
     while time.monotonic() < deadline:

@@ -26,7 +26,7 @@ def test_a_node_that_is_killed_is_told_of_and_its_shards_go_on(cluster):
     status = millrace(cluster["n2"], "status")
     assert status.returncode == 1 and "n3 is dead" in status.stdout
     until(lambda: view(cluster["n1"]) == ["n1", "n2"] and is_served(cluster["n1"]), "others took over")
-    assert "The loss of one more node stops everything" in millrace(cluster["n1"], "status").stdout
+    assert "If one more node fails, the cluster loses quorum" in millrace(cluster["n1"], "status").stdout
     awaited = ["died", "view", "ownership"]
     while awaited:
         line = lines.readline().decode()
@@ -64,7 +64,7 @@ def test_of_two_processes_with_one_name_the_older_ends(cluster, tmp_path):
         stderr=subprocess.DEVNULL)
     try:
         assert older.process.wait(PATIENCE) == 3
-        assert "another process has this node's name" in older.last_words(200)
+        assert "a newer process is using this node's name" in older.last_words(200)
     finally:
         newer.terminate()
         newer.wait(PATIENCE)

@@ -30,11 +30,11 @@ def test_a_node_with_another_key_founds_no_second_cluster(cluster, tmp_path: pat
             except OSError:
                 return False
             assert status == 503, "it must not serve"
-            return "serve this cluster already and have another --cluster-key" in json.loads(body)["detail"]
+            return "already serve this cluster and have a different --cluster-key" in json.loads(body)["detail"]
 
         until(says_why, "it says why it does not serve")
         assert stranger.call("POST", "/v1/streams/s0/records", {"n": 1}, {"Prefer": "wait=2"})[0] in (503, 504)
-        assert "another --cluster-key" in stranger.log.read_text()
+        assert "a different --cluster-key" in stranger.log.read_text()
     finally:
         stranger.kill()
     assert get(cluster["n1"], "/readyz") == {"status": "ok"}
@@ -50,10 +50,10 @@ def test_a_server_of_nats_that_is_away_is_named(cluster) -> None:
     server = cluster["s3"]
     server.kill()
     try:
-        until(lambda: all("s3 is away" in str(warnings(node)) for node in cluster.nodes), "every node names it")
+        until(lambda: all("s3 is unreachable" in str(warnings(node)) for node in cluster.nodes), "every node names it")
         status = millrace(cluster["n1"], "status")
-        assert status.returncode == 1 and "s3 is away" in status.stdout, status
-        assert "The loss of one more NATS server stops appends." in status.stdout
+        assert status.returncode == 1 and "s3 is unreachable" in status.stdout, status
+        assert "Appends will stop if one more NATS server fails." in status.stdout
         assert "servers=s3" in cluster["n1"].log.read_text() or '"servers":"s3"' in cluster["n1"].log.read_text()
         assert b"millrace_cluster_log_absent_servers 1" in cluster["n1"].call("GET", "/metrics")[1]
     finally:
@@ -98,9 +98,9 @@ def test_nodes_start_beside_a_server_of_nats_whose_jetstream_is_off(copies: int,
             until(lambda node=node: node.call("POST", "/v1/streams/orders/records", {"n": 1})[0] == 200, "it serves")
         # Whoever asks waits for such a server for a moment only, since none of the others counts it.
         # Nobody counts one that never had JetStream.
-        loss = f"The loss of {'any' if copies == 2 else 'one more'} NATS server stops appends."
+        loss = f"Appends will stop if {'any' if copies == 2 else 'one more'} NATS server fails."
         until(lambda: loss in millrace(cluster["n1"], "status").stdout, "it says what comes next")
-        assert any("JetStream is off on s3" in node.log.read_text() for node in cluster.nodes)
+        assert any("JetStream is disabled on s3" in node.log.read_text() for node in cluster.nodes)
     finally:
         cluster.kill()
         shutil.rmtree(folder, ignore_errors=True)

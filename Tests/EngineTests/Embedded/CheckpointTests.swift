@@ -73,12 +73,12 @@ import Wire
     #expect(accepted > 20 && accepted < 199)
     bench.turns.advance(by: .seconds(5))
     let reason = try #require(bench.store.unready)
-    #expect(reason.contains("no checkpoint succeeds") && reason.contains("shards/"))
+    #expect(reason.contains("checkpoints are failing") && reason.contains("shards/"))
     guard case .undecided(.device(let told)) = owner.heard.last else {
       Issue.record("who waits for room must hear that there is none: \(owner.heard.suffix(2))")
       return
     }
-    #expect(told.contains("no checkpoint succeeds"))
+    #expect(told.contains("checkpoints are failing"))
     #expect(bench.values(1).count >= accepted + 4, "reads go on")
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(5))

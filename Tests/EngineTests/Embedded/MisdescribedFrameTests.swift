@@ -50,7 +50,7 @@ import Wire
         Issue.record("\(lengths) was taken")
         continue
       }
-      #expect(reason.contains("together wrongly"))
+      #expect(reason.contains("records incorrectly"))
     }
     #expect(told.withLock { $0.count } == 3, "the 1st, the 2nd and the 4th")
     let count = bench.engine.metrics.first { $0.name == "millrace_appends_misdescribed_total" }
@@ -65,7 +65,7 @@ import Wire
     let wrong = bench.append(
       owner, MisdescribedFrame.make(frame(["3", "44"], owner, bench), lengths: [2, 1]))
     #expect(wrong == nil, "the store takes frames as its owner made them")
-    #expect(bench.values(1).last?.contains("is damaged at byte") == true, "readers hear of it")
+    #expect(bench.values(1).last?.contains("is corrupt at byte") == true, "readers hear of it")
     let crashed = bench.crashed()
     do throws(StoreOpenError) {
       try crashed.open()

@@ -14,8 +14,8 @@ import Wire
     settings.replicas = 1
     change(&settings)
     // What may pass: the server has not started yet, or has no time for us.
-    var passing = ["No connection", "not ready", "broke at once", "no answer"]
-    if options.lendsQuestion { passing.append("import it here") }
+    var passing = ["Cannot connect", "not ready", "lost during startup", "no response"]
+    if options.lendsQuestion { passing.append("import it into this account") }
     for _ in 0..<20 {
       do {
         try await cluster.connect(settings, maxWait: .seconds(10)).close()
@@ -36,7 +36,7 @@ import Wire
     #expect(await refusal(options) { $0.allowsUnsynced = true } == "started")
     options.lendsQuestion = false
     let reason = await refusal(options)
-    #expect(reason.contains("import it here"))
+    #expect(reason.contains("import it into this account"))
   }
 
   @Test func `what else is wrong is said with its remedy`() async {
@@ -45,10 +45,10 @@ import Wire
     #expect(await refusal(small).contains("max_payload: 8MB"))
     var without = NatsCluster.Options(servers: 1)
     without.account = "jetstream: disabled"
-    #expect(await refusal(without).contains("no JetStream"))
+    #expect(await refusal(without).contains("JetStream is not enabled"))
     let one = NatsCluster.Options(servers: 1)
-    #expect(await refusal(one) { $0.replicas = 3 }.contains("Fewer replicas are possible"))
-    #expect(await refusal(one) { $0.name = "a_b" }.contains("The cluster's name"))
+    #expect(await refusal(one) { $0.replicas = 3 }.contains("configure fewer replicas"))
+    #expect(await refusal(one) { $0.name = "a_b" }.contains("The cluster name"))
   }
 
   @Test func `a log has every acknowledged message once, whichever server dies`() async throws {

@@ -166,7 +166,7 @@ struct OwnerTests {
     try bench.ack("sub", [got[1]])
     bench.turns.advance(by: .seconds(10))
     let status = try bench.status("sub")
-    #expect(status.blockedBy == .deadLetter("there is no stream dead"))
+    #expect(status.blockedBy == .deadLetter("the dead-letter stream dead does not exist"))
     #expect(status.shards[0].floor == .zero)
     try bench.stream("dead")
     bench.turns.advance(by: .seconds(40))
@@ -236,7 +236,7 @@ struct OwnerTests {
       return
     }
     #expect(what.contains("subscription sub"))
-    #expect(what.contains("damaged at offset 0"))
+    #expect(what.contains("corrupt at offset 0"))
   }
 
   @Test func `nothing is left in memory of what was deleted`() throws {

@@ -10,7 +10,7 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
   } catch {
     check(0...bytes.count ~= error.position, "a fault lies within the text")
     // Deeper than 512 is refused by the scanner alone.
-    let isDeep = error.reason.hasPrefix("containers are nested")
+    let isDeep = error.reason.hasPrefix("nesting exceeds")
     check(reference != .accepts || isDeep, "jansson accepts this: \(error)")
     walk(bytes)
     return

@@ -15,7 +15,7 @@ import Wire
       records: [AttemptRecords(shard: 0, offsets: [Offset(1044)])], delivery: 2,
       startedAt: Timestamp(milliseconds: 1_767_225_600_000), latency: .microseconds(1200),
       status: status, httpStatus: status == .failed ? 503 : 200,
-      error: status == .failed ? "the endpoint answered 503" : nil,
+      error: status == .failed ? "the endpoint returned 503" : nil,
       answer: answer.map { ByteBuffer(string: $0) })
   }
 
@@ -72,7 +72,7 @@ import Wire
         {"id":"7-1","cause":"delivery","status":"failed","webhook_id":"msg_x",\
         "records":[{"shard":0,"offsets":["1044"]}],"delivery":2,\
         "started_at":"2026-01-01T00:00:00.000Z","latency":"2ms","http_status":503,\
-        "error":"the endpoint answered 503","answer":"out of \\"order\\"",\
+        "error":"the endpoint returned 503","answer":"out of \\"order\\"",\
         "next_attempt":"2026-01-01T00:00:05.000Z"}
         """)
     #expect(AttemptText.serial("7-1", epoch: 7) == 1)

@@ -166,7 +166,7 @@ import Wire
     stage.now += .seconds(3599)
     #expect(stage.attempt(.failed).disable == nil)
     stage.now += .seconds(2)
-    #expect(stage.attempt(.failed).disable == "nothing but failures for 1h")
+    #expect(stage.attempt(.failed).disable == "all attempts have failed for 1h")
     #expect(stage.credit == 0)
   }
 

@@ -64,7 +64,7 @@ import Wire
   func `is refused when others can get at it`(mode: mode_t) throws {
     _ = try ConfigurationVault(keyFile: path)
     chmod(path, mode)
-    #expect(fault()?.remedy == "Keep it to its owner: chmod 600 \(path)")
+    #expect(fault()?.remedy == "Restrict its permissions: chmod 600 \(path)")
   }
 
   @Test(arguments: ["", "# none\n", "AAAA\n", "not base64"])

@@ -88,7 +88,8 @@ import Wire
     #expect(
       found.first { $0.field == "/command/0" }?.description == """
         \(directory.path)/source-c.json, /command/0: /none/faker cannot be found: \
-        No such file or directory. Install it, or give the path of a program that this user may run.
+        No such file or directory. \
+        Install the program, or specify the path of one that this user can execute.
         """)
   }
 
