@@ -67,7 +67,7 @@ def test_no_state_is_kept_behind_a_record_that_is_lost(server, source, how):
     # Eight records, of which one takes two lines and one as many as it has when it is printed for people.
     line = 9 + 1 + json.dumps(record(7), indent=1).count("\n")
     assert f"Line {line} of" in document["last_error"]["message"], document
-    assert "cannot be read" in document["last_error"]["message"], document
+    assert "cannot be parsed" in document["last_error"]["message"], document
     assert server.get(f"/v1/connectors/{source}/state").json["checkpoint"] is None
 
 

@@ -136,6 +136,6 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
     let found = diagnosis([:], nodes)
     #expect(found.findings.map(\.isWrong) == [true, false, false, false])
     #expect(found.findings[1].text == "n2 is draining and still owns 1 shard.")
-    #expect(found.findings[3].text.contains("versions 1, 2"))
+    #expect(found.findings[3].text.contains("different versions (1, 2)"))
   }
 }

@@ -53,7 +53,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     }
     #expect(found.fileText.contains("nats://mill:********@127.0.0.1:4222/demo"))
     let printed = faults(("store", "nats://mill:********@127.0.0.1:4222/demo"))
-    #expect(printed.first?.reason.contains("hidden") == true)
+    #expect(printed.first?.reason.contains("redacted") == true)
   }
 
   @Test(arguments: [

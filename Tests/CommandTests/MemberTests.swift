@@ -175,8 +175,8 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
 
   @Test func `removing a key that somebody seals with is told, with who`() {
     let check = KeyCheck(members: [("n1", [new, old]), ("n2", [old, new])])
-    #expect(check.trouble(removing: new)?.hasPrefix("n1 ") == true)
-    #expect(check.trouble(removing: old)?.hasPrefix("n2 ") == true)
+    #expect(check.trouble(removing: new)?.contains("is still in use on n1, so") == true)
+    #expect(check.trouble(removing: old)?.contains("is still in use on n2, so") == true)
     #expect(KeyCheck(members: [("n1", [new, old])]).trouble(removing: old) == nil)
   }
 

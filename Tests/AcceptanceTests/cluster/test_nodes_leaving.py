@@ -24,7 +24,7 @@ def test_a_node_that_is_killed_is_told_of_and_its_shards_go_on(cluster):
     cluster["n3"].kill()
     until(lambda: nodes(cluster["n1"])["n3"]["status"] == "dead", "its death is known")
     status = millrace(cluster["n2"], "status")
-    assert status.returncode == 1 and "n3 is dead" in status.stdout
+    assert status.returncode == 1 and "n3 has been dead since" in status.stdout
     until(lambda: view(cluster["n1"]) == ["n1", "n2"] and is_served(cluster["n1"]), "others took over")
     assert "If one more node fails, the cluster loses quorum" in millrace(cluster["n1"], "status").stdout
     awaited = ["died", "view", "ownership"]

@@ -70,7 +70,7 @@ import Wire
   @Test(arguments: ["", "# none\n", "AAAA\n", "not base64"])
   func `is refused when it is damaged, and left as it is`(text: String) throws {
     try directory.write("connector.key", text)
-    #expect(fault()?.reason.contains("damaged") == true)
+    #expect(fault()?.reason.contains("corrupt") == true)
     #expect(try SmallFile.read(path, bytesMax: 4096) == Array(text.utf8))
   }
 
