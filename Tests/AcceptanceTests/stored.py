@@ -13,7 +13,7 @@ from server import BINARY, PATIENCE, Server
 from token_server import TokenServer
 
 STORES = pathlib.Path(__file__).with_name("stores")
-MENDED = "mended"
+MENDED = "repaired"
 """How the server's log calls what it found written wrongly, and reads as it was sent."""
 RECORD = ("shard", "offset", "timestamp", "key", "headers", "content_type", "value", "value_base64")
 """What version 1 tells of a record. Later ones may tell more."""

@@ -12,7 +12,8 @@ import Testing
     var configuration = Configuration()
     configuration.connectors = "/none/types"
     let failure = #expect(throws: StartFailure.self) { try configuration.connectorTypes() }
-    #expect(failure?.reason.hasPrefix("--connectors: /none/types") == true)
+    let expected = "--connectors: cannot load the connector types in /none/types"
+    #expect(failure?.reason.hasPrefix(expected) == true)
   }
 
   @Test func `a key that cannot be had is named with its setting`() {
