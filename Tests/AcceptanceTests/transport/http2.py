@@ -149,12 +149,16 @@ class Http2Connection:
             self._credit_owed.pop(event.stream_id, None)
             self._unsent_bodies.pop(event.stream_id, None)
             response.is_complete = True
+            if response.status >= 400:
+                # A rejected write can be the reason why a live read on another stream never ends.
+                print(f"stream {event.stream_id} failed: {response}")
             self.on_complete(response)
         elif isinstance(event, h2.events.StreamReset) and event.stream_id in self._responses:
             raise IncompleteResponseError(f"stream {event.stream_id} was reset with {event.error_code!r}")
 
     def _describe(self) -> str:
-        return (f"{len(self._responses)} streams are open and {len(self._queued)} queued; "
+        received = {stream_id: (one.status, len(one.body)) for stream_id, one in self._responses.items()}
+        return (f"status and bytes received of the open streams: {received}; {len(self._queued)} requests are queued; "
                 f"{sum(map(len, self._unsent_bodies.values()))} body bytes are unsent; "
                 f"the connection's send window is {self._h2.outbound_flow_control_window}")
 

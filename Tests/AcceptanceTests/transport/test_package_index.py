@@ -17,6 +17,9 @@ from .transports import connect
 
 pytestmark = pytest.mark.long
 
+APPENDS_IN_FLIGHT = 16
+"""Sending the whole index at once could fill the disk write queue, which the server reports with status 429."""
+
 
 @pytest.fixture(scope="module")
 def packages():
@@ -32,10 +35,13 @@ def test_the_package_index_round_trips(packages, proxy, transport):
         temporary_stream(server) as model,
         connect(transport, endpoint) as client,
     ):
-        # Over HTTP/2, the live read and all appends are concurrent streams of one connection.
-        batch = [writes.lines(model, 0, values) for values in demo.batches(packages, demo.BATCH_RECORDS)]
-        live_read = Read(model, 0, "live-sse", end=len(packages))
-        *responses, live_response = client.exchange([step.request for step in (*batch, live_read)])
-        model.apply(batch, responses, client.is_ordered)
-        live_read.check(live_response)
+        appends = [writes.lines(model, 0, values) for values in demo.batches(packages, demo.BATCH_RECORDS)]
+        for first in range(0, len(appends), APPENDS_IN_FLIGHT):
+            # Over HTTP/2, a group of appends and their live read are concurrent streams.
+            group, tail = appends[first:first + APPENDS_IN_FLIGHT], len(model.shards[0])
+            live_read = Read(model, 0, "live-sse", tail, tail + sum(len(append.values) for append in group))
+            *responses, live_response = client.exchange([step.request for step in (*group, live_read)])
+            model.apply(group, responses, client.is_ordered)
+            live_read.check(live_response)
+        assert len(model.shards[0]) == len(packages) > 0
         read_all(client, [Read(model, 0, "ndjson"), Read(model, 0, "newline")])

@@ -18,7 +18,7 @@ from .reads import Read
 from .scenarios import SEED_OFFSETS, direct, fill, read_all, temporary_stream, write_all
 from .transports import connect
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.tools("nginx", "haproxy", "caddy", "curl")]
 
 STREAMING_PROXIES = ["nginx", "haproxy", "caddy", "caddy-h2c"]
 PROXIES = [*STREAMING_PROXIES, "nginx-defaults"]

@@ -114,3 +114,9 @@ def test_reads_in_progress_are_completed_after_sigterm(new_server, security):
             read.check(response)
         connections.close()
         assert server.process.wait(PATIENCE) == 0
+
+
+@pytest.mark.parametrize("format_name", ["ndjson", "live-sse"])
+def test_a_pipelined_read_starts_after_a_large_response_has_drained(target, large, format_name):
+    with connect("pipelined", direct(target), CONGESTED) as client:
+        read_all(client, [Read(large, 0, "page", end=300), Read(large, 0, format_name, end=100)])
