@@ -4067,7 +4067,7 @@ components:
       examples:
         - { type: "urn:millrace:problem:tail_moved", title: Shard tail does not match If-Match,
             status: 412, code: tail_moved,
-            detail: "The tail of the shard is 1046, which is not the offset in If-Match.", retryable: false,
+            detail: "If-Match does not match the tail of the shard, which is 1046.", retryable: false,
             applied: "no", request_id: 5f2c1a9b0d3e4f60, tail: "1046" }
     ProblemCode:
       type: string

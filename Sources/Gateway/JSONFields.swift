@@ -86,13 +86,13 @@ struct JSONFields {
     let pointer = Self.pointer(pointer, name)
     guard case .string(let text) = value else {
       throw Self.wrongType(
-        pointer, "a decimal string such as \"50000000000\" (64-bit numbers are strings), or null")
+        pointer, "a string such as \"10GiB\" or \"1000000\" (bytes), or null")
     }
     guard let bytes = Int(decimal: text) ?? ByteCount.parse(text), bytes > 0 else {
       throw Self.badValue(
         pointer,
-        "the value must be a decimal string from \"1\" to \"9223372036854775807\", or a size such "
-          + "as \"10GiB\".")
+        "the value must be a positive size such as \"10GiB\", or a number of bytes such as "
+          + "\"1000000\".")
     }
     return .set(bytes)
   }
@@ -172,8 +172,7 @@ struct JSONFields {
     guard reads ? ResourceName.isStream(text) : ResourceName.isValid(text) else {
       throw Self.badValue(
         Self.pointer(pointer, name),
-        "a name must have 1 to 255 characters from A-Z a-z 0-9 . _ ~ - and start with a letter or "
-          + "digit.")
+        ResourceName.rule)
     }
     return text
   }
@@ -308,7 +307,7 @@ extension Problem {
   /// - Parameter advice: what may have gone wrong before it was sent.
   init(fault: JSONFault, advice: String = "") {
     self.init(
-      .badJSON, "Byte \(fault.position): \(fault.reason).\(advice)",
+      .badJSON, "Invalid JSON at byte offset \(fault.position): \(fault.reason).\(advice)",
       facts: [("position", .text(String(fault.position)))])
   }
 

@@ -342,7 +342,7 @@ extension Problem {
     switch error {
     case .tailMoved(let tail):
       self.init(
-        .tailMoved, "The tail of the shard is \(tail), which is not the offset in If-Match.",
+        .tailMoved, "If-Match does not match the tail of the shard, which is \(tail).",
         facts: [("tail", .long(tail.rawValue))])
     case .sequenceReused:
       self.init(
@@ -352,8 +352,9 @@ extension Problem {
     case .sequenceTooOld(let oldest):
       self.init(
         .sequenceTooOld,
-        "The server cannot check whether this request is a duplicate. "
-          + "The oldest sequence number that it still tracks for this producer is \(oldest).",
+        "The server has already accepted a higher sequence number from this producer, and cannot "
+          + "check whether this request is a duplicate. If the records are not in the stream, "
+          + "send them with a new Producer-Seq.",
         facts: [("oldest_seq", .long(oldest))])
     case .sequenceGap(let expected):
       self.init(
@@ -525,7 +526,7 @@ extension Problem {
     let advice =
       kind == .stream ? Self.advice(onMissing: name) : "create it with PUT /v1/\(thing)s/\(name)"
     self.init(
-      kind.notFound, "The \(thing) \(name) does not exist; \(advice).",
+      kind.notFound, "The \(thing) \"\(name)\" does not exist; \(advice).",
       facts: [(thing, .text(name))])
   }
 
@@ -542,8 +543,8 @@ extension Problem {
     case .existsDifferently(let fields):
       self.init(
         .existsDifferently,
-        "The \(thing) already exists with different values for: "
-          + "\(fields.joined(separator: ", ")).",
+        "The \(thing) already exists, and its settings differ from the request "
+          + "(\(fields.joined(separator: ", "))). Use the same settings, or choose another name.",
         facts: [("fields", .list(fields))])
     case .revisionMismatch(let version):
       let tag = EntityTags.tag(of: version)
@@ -553,18 +554,18 @@ extension Problem {
           + "Get the \(thing) again before you retry.", facts: [("etag", .text(tag))])
     case .fixed(let field):
       self.init(
-        .fixedField, "The field \(field) cannot be changed after the \(thing) is created.",
+        .fixedField, "The field \"\(field)\" cannot be changed after the \(thing) is created.",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .missing(let field):
       self.init(
-        .missingField, "The field \(field) is required for this \(thing).",
+        .missingField, "The field \"\(field)\" is required for this \(thing).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .invalid(let field, let reason):
       self = JSONFields.badValue(Self.pointer(to: field), reason)
     case .noStream(let stream, let field):
       self.init(
         .streamNotFound,
-        "\(field): the stream \(stream) does not exist; \(Self.advice(onMissing: stream)).",
+        "The stream \"\(stream)\" does not exist; \(Self.advice(onMissing: stream)).",
         facts: [("stream", .text(stream)), ("pointer", .text(Self.pointer(to: field)))])
     case .inUse(let subscriptions, let connectors):
       let users = [
@@ -582,7 +583,7 @@ extension Problem {
     case .streamReplaced(let stream):
       self.init(
         .streamReplaced,
-        "The stream \(stream) was deleted, and a subscription does not switch to a new stream "
+        "The stream \"\(stream)\" was deleted, and a subscription does not switch to a new stream "
           + "with the same name. Delete the subscription and create it again.",
         facts: [("stream", .text(stream))])
     case .notWebhook:

@@ -167,7 +167,9 @@ final class Request {
     guard let index = Int(decimal: raw), stream.shards.indices.contains(index) else {
       throw Problem(
         .shardNotFound,
-        "The shards of stream \(stream.name) are numbered 0 to \(stream.shards.count - 1).",
+        "The shard does not exist. The stream \"\(stream.name)\" has "
+          + (stream.shards.count == 1
+            ? "only shard 0." : "shards 0 to \(stream.shards.count - 1)."),
         facts: [("shard", .text(raw))])
     }
     return stream.shards[index]

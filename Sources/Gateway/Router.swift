@@ -215,6 +215,12 @@ struct Router: Sendable {
       problem.headers = [("allow", allow)]
       throw problem
     case .none:
+      if head.path.hasSuffix(":nack") || head.path.hasSuffix(":nak") {
+        throw Problem(
+          .notFound,
+          "No route matches this path. To request redelivery, send "
+            + "{\"nak\":[{\"ack_id\":\"ID\"}]} to /v1/subscriptions/{subscription}:ack.")
+      }
       let meant = nearest(to: head.path).map { "Did you mean \($0)? " } ?? ""
       throw Problem(.notFound, "No route matches this path. \(meant)GET /docs lists all routes.")
     }
@@ -225,6 +231,7 @@ struct Router: Sendable {
     guard path.utf8.count <= Spelling.nameBytesMax else { return nil }
     var given = path.split(separator: "/").map(String.init)
     if given.count > 1, given[0] == "api" { given.removeFirst() }
+    if let index = given.prefix(2).firstIndex(of: "topics") { given[index] = "streams" }
     guard let first = given.first, first != "v1" || given.count > 1 else { return nil }
     if given.count == 1, Self.healthPaths.contains(first) { return "/livez" }
     // /streams/orders, without the version.

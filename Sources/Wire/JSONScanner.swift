@@ -139,7 +139,7 @@ struct JSONScan {
       case .utf8: "invalid UTF-8"
       case .escape: "invalid escape sequence"
       case .surrogate: "unpaired surrogate escape"
-      case .name: "expected a field name"
+      case .name: "expected a field name in double quotes"
       case .colon: "expected a colon"
       case .comma: "expected a comma or a closing bracket"
       case .depth: "nesting exceeds \(JSONScanner.depthMax) levels"

@@ -3,8 +3,8 @@
 public enum ResourceName {
   /// What a name is, for people.
   public static let rule =
-    "A name must have 1 to 255 characters from A-Z a-z 0-9 . _ ~ - and start with a letter or "
-    + "digit."
+    "A name must start with a letter or digit and have at most 255 characters. It can contain "
+    + "ASCII letters, digits, \".\", \"_\", \"~\" and \"-\"."
 
   /// The stream that the server writes itself: administrative calls. No name that a client gives begins so.
   public static let auditStream = "_audit"

@@ -8,8 +8,12 @@ extension Configuration {
     do throws(TypeFaults) {
       return try ConnectorTypes(directory: connectors)
     } catch {
+      let failure = "--connectors: cannot load the connector types in \(connectors):"
+      if let fault = error.faults.first, fault.file == connectors {
+        throw StartFailure(reason: "\(failure) \(fault.reason)", remedy: fault.remedy)
+      }
       throw StartFailure(
-        reason: "--connectors: cannot load the connector types in \(connectors):\n\(error)",
+        reason: "\(failure)\n\(error)",
         remedy: "Fix the files listed above, or move them out of the directory.")
     }
   }

@@ -31,7 +31,40 @@ enum Suggestion {
   private static let otherWords = [
     "publish": "append", "produce": "append", "write": "append", "put": "append", "send": "append",
     "cat": "read", "get": "read", "watch": "tail", "follow": "tail", "subscribe": "consume",
+    "update": "change", "edit": "change", "alter": "change", "describe": "show",
+    "topics": "streams",
   ]
+
+  /// Advice for unknown options whose closest spelling would be misleading.
+  private static let optionAdvice: [(command: String, option: String, advice: String)] = [
+    ("millrace serve", "--port", "Use --listen HOST:PORT."),
+    ("millrace cluster", "--token", "This command reads the token from MILLRACE_TOKEN."),
+    ("millrace streams", "--retention", "Did you mean '--keep'?"),
+    ("millrace streams", "--retention-bytes", "Did you mean '--keep-bytes'?"),
+    ("millrace streams", "--partitions", "Did you mean '--shards'?"),
+  ]
+
+  /// Prints `error` and exits. A usage error refers to the help page of the command that was run.
+  static func exit(with error: any Error) -> Never {
+    var command: any ParsableCommand.Type = Millrace.self
+    var path = "millrace"
+    for word in CommandLine.arguments.dropFirst() {
+      let commands = command.configuration.subcommands
+      guard let next = commands.first(where: { $0._commandName == word }) else { break }
+      command = next
+      path += " \(word)"
+    }
+    var message = (error as? ValidationError)?.message
+    for entry in optionAdvice where path.hasPrefix(entry.command) {
+      let unknown = "Unknown option '\(entry.option)'"
+      if Millrace.message(for: error).hasPrefix(unknown) {
+        message = "\(unknown). \(entry.advice)"
+      }
+    }
+    guard let message else { Millrace.exit(withError: error) }
+    Console.error("Error: \(message)\n  See '\(path) --help' for more information.\n")
+    Millrace.exit(withError: Millrace.exitCode(for: error))
+  }
 
   /// What to say about the first of `arguments` that should be a command and is none.
   static func complaint(
@@ -46,7 +79,7 @@ enum Suggestion {
         continue
       }
       let names = commands.map { $0._commandName }
-      let other = command == root ? otherWords[word] : nil
+      let other = otherWords[word].flatMap { names.contains($0) ? $0 : nil }
       let meant = (other ?? Spelling.nearest(to: word, among: names)).map {
         "Did you mean '\($0)'?"
       }

@@ -6,15 +6,17 @@ import Wire
 
 struct Inspect: ParsableCommand {
   static let configuration = CommandConfiguration(
-    abstract: "Show the streams, shards, sizes, logs and detected corruption in a data directory.",
+    abstract:
+      "Summarize a data directory: streams, shards, sizes, write-ahead logs and corruption.",
     discussion: """
       This command does not modify DIR. With a running server, the numbers come from the latest \
-      checkpoints and are a few seconds old. If no server is running, they include records that \
-      are still in the write-ahead logs, and no server can start until the command finishes.
+      checkpoints and are a few seconds old. If no server is running, the numbers also include \
+      records that are still in the write-ahead logs. In that case, the command locks DIR, so a \
+      server cannot start until the command finishes.
 
-      The command reports only corruption that it can detect without reading every record: logs \
-      that would prevent the server from starting, missing or truncated files, and unreadable \
-      databases. Use `millrace verify DIR` to check every record.
+      The command reports only corruption that it can detect without reading every record: corrupt \
+      write-ahead logs that would prevent the server from starting, missing or truncated files, \
+      and unreadable databases. Use `millrace verify DIR` to check every record.
 
       Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected.
 
@@ -426,16 +428,16 @@ struct Verify: ParsableCommand {
   static let configuration = CommandConfiguration(
     abstract: "Read all data in a data directory and verify every checksum.",
     discussion: """
-      The command checks every frame of every segment, all write-ahead log data that is not yet in \
-      segments, the checkpoints and the catalog. It also checks that these are consistent with \
-      each other and with the files on disk. For each corruption, it reports the file, the byte \
-      position and the lost records. It does not modify DIR.
+      The command checks the segment files that store the records, the write-ahead logs, the \
+      checkpoints and the catalog. It also checks that these are consistent with each other and \
+      with the files on disk. For each corrupt region, it reports the file, the byte position and \
+      the lost records. It does not modify DIR.
 
       With a running server, the command skips the write-ahead logs because they change \
       constantly; the server checks them at startup. All other data is checked as of the latest \
-      checkpoints. If no server is running, none can start until the command finishes. Segment \
-      index files are not checked, because the server validates them and rebuilds them when \
-      necessary.
+      checkpoints. If no server is running, the command locks DIR, so a server cannot start until \
+      the command finishes. Segment index files are not checked, because the server validates them \
+      and rebuilds them when necessary.
 
       An incomplete write at the end of a log after a crash is not corruption, because that write \
       was never acknowledged.

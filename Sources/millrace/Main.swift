@@ -27,7 +27,7 @@ enum Program {
     } catch {
       let complaint = Suggestion.complaint(
         about: CommandLine.arguments.dropFirst(), of: Millrace.self)
-      Millrace.exit(withError: complaint ?? error)
+      Suggestion.exit(with: complaint ?? error)
     }
     // Detached: a task of this function would wait for this thread.
     Task.detached { await runAsynchronously() }
@@ -42,7 +42,7 @@ enum Program {
       }
       try await command.run()
     } catch {
-      Millrace.exit(withError: error)
+      Suggestion.exit(with: error)
     }
     fflush(nil)
     // Not `exit`: the destructors that it runs would meet other threads at work.

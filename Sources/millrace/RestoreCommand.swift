@@ -91,9 +91,9 @@ struct RestoreCommand: ParsableCommand {
         """
     case .cutOff(let bytes):
       return """
-        \(source) is truncated after \(bytes) bytes: the backup did not finish or was not copied \
-        completely.
-        \(nothing) Create the backup again, or copy it again.
+        \(source) is truncated after \(bytes) bytes, or is not a Millrace backup.
+        \(nothing) Check that you specified the right file, and that the backup finished and was \
+        copied completely.
         """
     case .foreign(let byte):
       return """

@@ -229,7 +229,10 @@ final class Server: Sendable {
     let openFilesMax = HTTPServer.raiseOpenFilesLimit()
     guard openFilesMax < configuration.connectionsMax + 1024 else { return }
     logger.warning(
-      "the open file limit is too low for --connections-max; increase `ulimit -n` or LimitNOFILE=",
+      """
+      the open-file limit should exceed --connections-max by at least 1024; raise it with `ulimit \
+      -n` (systemd: LimitNOFILE)
+      """,
       metadata: [
         "open_files_max": "\(openFilesMax)", "connections_max": "\(configuration.connectionsMax)",
       ])

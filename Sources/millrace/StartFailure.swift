@@ -26,7 +26,10 @@ extension StartFailure {
         """
     case .disk(let error):
       reason = "--data: cannot use \(data): \(error)"
-      remedy = "Check that this user can write to the directory and that the disk has free space."
+      remedy =
+        error.code == ENOTDIR
+        ? "This path, or a part of it, is a file. Specify a directory."
+        : "Check that this user can write to the directory and that the disk has free space."
     case .checkpoint(let lane, let error):
       reason = "cannot read \(data)/lanes/\(lane)/checkpoint.db: \(error)"
       remedy = Self.restore(data)

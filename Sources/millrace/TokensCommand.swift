@@ -24,10 +24,14 @@ struct TokensCreate: AsyncParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "create", abstract: "Create a token and print its secret.",
     discussion: """
-      If --url, --profile or MILLRACE_URL specifies a server, the token is created over HTTP. \
-      Otherwise, or if you use --data or --store, the token is written directly to the server's \
-      storage. This requires write access to the storage instead of a token, and works whether or \
-      not the server is running.
+      This command can create the token in two ways.
+
+      Directly in the server's storage: use --data or --store. You need write access to the \
+      storage, but no existing token. The server can be running or stopped.
+
+      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. If you set none of these, \
+      the command writes to storage. Unlike other commands, it does not fall back to the default \
+      URL or the default profile.
 
       Exit codes: 0 the token was created and its secret printed on standard output; 1 the token \
       was not created; 78 invalid settings.
@@ -55,9 +59,9 @@ struct TokensCreate: AsyncParsableCommand {
   var id: String?
   @Option(
     help: ArgumentHelp(
-      "Time from now until the token expires. By default, the token never expires.",
-      valueName: "30d")) var expireAfter: String?
-  @OptionGroup(title: "NATS connection (as for serve)") var nodes: StoreAccessOptions
+      "Time from now until the token expires, such as 30d. By default, the token never expires.",
+      valueName: "DURATION")) var expireAfter: String?
+  @OptionGroup(title: "NATS connection") var nodes: StoreAccessOptions
   @OptionGroup(title: "Server (to create the token over HTTP)") var place: ServerOptions
 
   func validate() throws {
@@ -167,7 +171,8 @@ struct TokensCreate: AsyncParsableCommand {
     if let reason = try? SmallFile.read(refusal, bytesMax: 4096) {
       unlink(refusal)
       throw StartFailure(
-        reason: "the server rejected the token: \(String(decoding: reason, as: UTF8.self))",
+        reason: "cannot create the token \"\(seed.name)\": "
+          + String(decoding: reason, as: UTF8.self),
         remedy: "Choose another name, or omit the name to generate one.")
     }
     guard access(path, F_OK) != 0 else {

@@ -170,7 +170,7 @@ def test_what_is_wrong_is_said_with_the_way_out(server: Server, cli: Cli, stream
     assert "cannot run the command" in typo.error
     assert status(server, stream)["backlog"]["records"] == "1"
     other = cli.run("consume", stream, "--stream", "other", "--exec", "true", code=1)
-    assert f"reads stream {stream}" in other.error
+    assert f'reads stream "{stream}"' in other.error
     assert "--parallel" in cli.run("consume", stream, "--exec", "true", "--parallel", 0, code=64).error
 
 

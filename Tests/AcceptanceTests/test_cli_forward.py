@@ -124,7 +124,7 @@ def test_a_receiver_that_is_not_there_yet_loses_nothing(hook_server: Server, cli
 @pytest.mark.parametrize(("flags", "code", "words"), [
     (("--to", "ftp://localhost/"), 64, "http://localhost:3000/hook"),
     (("--to", "localhost:1", "--secret", "whsec_short"), 64, "24 to 64"),
-    (("--to", "localhost:1"), 3, "subscription none does not exist"),
+    (("--to", "localhost:1"), 3, 'subscription "none" does not exist'),
 ])
 def test_what_is_wrong_is_said_with_the_way_out(cli: Cli, flags: tuple[str, ...], code: int, words: str) -> None:
     assert words in cli.run("forward", "none", *flags, code=code).error

@@ -115,7 +115,7 @@ def test_a_wrong_line_ends_it_and_all_before_it_is_there(server, stream, bad, qu
     status, document = upload.answer()
     assert (document["code"], document["line"], document["lines"], document["appended"]) == (code, 4, 3, 2), document
     assert status == document["status"] and document["applied"] == "yes" and not document["retryable"]
-    assert "Resume from line 4." in document["detail"]
+    assert "Fix the invalid line, then resume from line 4." in document["detail"]
     assert values(server, stream) == [{"n": 1}, {"n": 2}]
 
 

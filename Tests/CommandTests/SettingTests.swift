@@ -160,7 +160,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   @Test func `no line of an example is broken in help`() {
     func check(_ command: any ParsableCommand.Type) {
       let lines = command.configuration.discussion.split(separator: "\n")
-      for line in lines where line.hasPrefix("  ") { #expect(line.count <= 80, "\(line)") }
+      for line in lines where line.hasPrefix("  ") { #expect(line.count < 80, "\(line)") }
       for one in command.configuration.subcommands { check(one) }
     }
     check(Millrace.self)

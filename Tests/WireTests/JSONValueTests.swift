@@ -28,7 +28,7 @@ import Testing
   }
 
   @Test func `faults say where`() {
-    #expect(throws: JSONFault(position: 7, reason: "expected a field name")) {
+    #expect(throws: JSONFault(position: 7, reason: "expected a field name in double quotes")) {
       try JSONValue.parse("{\"a\":1,}")
     }
     let twice = #expect(throws: JSONFault.self) { try JSONValue.parse("{\"a\":1,\"a\":2}") }

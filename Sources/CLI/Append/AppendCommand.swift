@@ -35,8 +35,11 @@ struct AppendCommand: ClientCommand {
 
   @Option(
     help: ArgumentHelp(
-      "JSON field or column to use as the record key. Records with the same key stay in order.",
-      valueName: ".user.id"))
+      """
+      JSON field or CSV column to use as the record key, such as .user.id. Records with the same \
+      key stay in order.
+      """,
+      valueName: "FIELD"))
   var key: String?
   @Option(
     help: ArgumentHelp(
@@ -52,7 +55,7 @@ struct AppendCommand: ClientCommand {
     false
   @Option(
     help: ArgumentHelp(
-      "How long to keep retrying while the server is unavailable.", valueName: "10m"))
+      "How long to keep retrying while the server is unavailable.", valueName: "DURATION"))
   var retryFor = "10m"
 
   @Option(

@@ -164,9 +164,8 @@ final class Appender {
     if let refused = uploader.refused, fault.problem?.status == 413 {
       let file = settings.files[min(refused.start.file, settings.files.count - 1)]
       let last = max(refused.start.line, refused.end.line - 1)
-      fault.reason =
-        "\(file == "-" ? "standard input" : file), lines \(refused.start.line) to \(last): "
-        + fault.reason
+      let lines = last > refused.start.line ? "\(refused.start.line)-\(last)" : "\(last)"
+      fault.reason = "\(file == "-" ? "standard input" : file):\(lines): \(fault.reason)"
     }
     if uploader.failure == nil {
       save(batch.start)
@@ -246,9 +245,12 @@ final class Appender {
       return !"{[n".utf8.contains(record[place.lowerBound])
     }
     guard !isKey else { return }
+    let field = "\(key)".split(separator: "/").joined(separator: ".")
     throw text.fault(
-      "the record has no valid key at \(key)", line: reader.line,
-      remedy: "The --key field must be a string, a number or a boolean in every record.")
+      "the --key field \"\(field)\" is missing or invalid", line: reader.line,
+      remedy:
+        "Every record must have this field or column. Its value must be a string, a number or a "
+        + "boolean.")
   }
 
   private func opened() throws(Fault) -> InputText? {

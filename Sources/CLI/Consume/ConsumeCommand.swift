@@ -10,7 +10,7 @@ struct ConsumeCommand: ClientCommand {
     discussion: """
         millrace consume billing --exec './handle.sh'
         millrace consume billing --stream orders --exec './handle.sh'
-        millrace consume images --exec 'convert - "$MILLRACE_OFFSET.png"' --parallel 8
+        millrace consume images --exec 'cat > "$MILLRACE_OFFSET.png"' --parallel 8
         millrace consume billing --exec './handle.sh' --until-empty
 
       Your command receives the record's value on standard input and its metadata in environment \
@@ -20,8 +20,8 @@ struct ConsumeCommand: ClientCommand {
 
       If your command exits with 0, the record is acknowledged. If it exits with 65, the record is \
       dead-lettered immediately. After any other exit code, the record is redelivered according to \
-      the subscription's backoff. While your command runs, no other consumer receives that record \
-      or, with ordering by key, later records with the same key.
+      the subscription's backoff. While your command runs, no other consumer receives that record. \
+      If the subscription is ordered by key, later records with the same key also wait.
 
       After Ctrl-C or SIGTERM, millrace waits for the running commands to finish. A second signal \
       terminates them.
@@ -57,10 +57,12 @@ struct ConsumeCommand: ClientCommand {
       Time limit for each command, or `none` for no limit. A command that exceeds it is terminated \
       and counts as failed.
       """,
-      valueName: "1h"))
+      valueName: "DURATION"))
   var timeout = "1h"
   @Option(
-    help: ArgumentHelp("Exit code that dead-letters the record without a retry.", valueName: "CODE")
+    help: ArgumentHelp(
+      "If your command exits with this code, the record is dead-lettered without a retry.",
+      valueName: "CODE")
   )
   var refusalCode: Int32 = 65
   @Flag(help: "Pass the whole record to the command as JSON, instead of only its value.")
@@ -119,7 +121,7 @@ struct ConsumeCommand: ClientCommand {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       guard let stream else {
         throw Fault(
-          "subscription \(subscription) does not exist",
+          "subscription \"\(subscription)\" does not exist",
           remedy:
             "Add --stream STREAM to create it, starting at the earliest record of that stream.",
           code: ExitCodes.absent)
@@ -130,13 +132,13 @@ struct ConsumeCommand: ClientCommand {
     let reads = found["stream"]?.asString ?? ""
     if let stream, reads != stream {
       throw Fault(
-        "subscription \(subscription) reads stream \(reads), not \(stream)",
+        "subscription \"\(subscription)\" reads stream \"\(reads)\", not \"\(stream)\"",
         remedy: "Omit --stream, or use another subscription.")
     }
     if found["delivery"]?["type"]?.asString == "webhook" {
       throw Fault(
-        "subscription \(subscription) delivers its records to a webhook, so you cannot consume "
-          + "from it",
+        "subscription \"\(subscription)\" delivers its records to a webhook, so you cannot "
+          + "consume from it",
         remedy:
           "Use a new subscription name, and add --stream \(reads) to create that subscription.")
     }

@@ -259,7 +259,7 @@ final class Consumer {
 
   /// Settles a message by how its command ended.
   private func judge(_ run: Run, _ end: Child.End, _ worker: Worker) {
-    let what = "\(stream)/\(run.place.shard) \(run.place.offset)"
+    let what = "\(stream) shard \(run.place.shard) offset \(run.place.offset)"
     // A command that cannot write is not to blame, nor its record.
     if end != .code(0), Terminal.output.isUnread {
       settle(Settlement(.back, run.id, run.place), worker)

@@ -272,7 +272,8 @@ final class Client {
   func say(_ pause: Duration, because trouble: Trouble) {
     guard pause >= .milliseconds(500) else { return }
     willSpeak?()
-    let reason = Terminal.error.harmless(trouble.fault.reason, breakable: false)
+    var reason = Terminal.error.harmless(trouble.fault.reason, breakable: false)
+    if reason.hasSuffix(".") { reason.removeLast() }
     Terminal.error.write("millrace: \(reason); retrying in \(Words.time(pause))\n")
   }
 }

@@ -87,20 +87,65 @@ struct Problem: Sendable {
     retryAfter = answer["retry-after"].flatMap { Int64($0) }.map { .seconds(max(0, min($0, 3600))) }
   }
 
-  /// The detail, with a command's flags for a request's parameters.
+  /// The flags whose names differ from the last part of the API field that they set.
+  private static let flagsByField: [String: String] = [
+    "/retention/age": "--keep", "/retention/bytes": "--keep-bytes",
+    "/dead_letter/stream": "--dead-letter", "/delivery/url": "--webhook",
+  ]
+
+  /// Advice for HTTP clients at the end of a detail, and the command-line advice that replaces it.
+  private static let endings: [(start: String, replacement: String)] = [
+    ("; create it with PUT /v1/", "."),
+    ("Read from /v1/streams/", "Select a shard with --shard."),
+    ("Read each shard from /v1/streams/", "Select a shard with --shard."),
+    ("GET /v1/connector_types", "Run `millrace connectors types` to list the registered types."),
+    (", and the request has If-None-Match", ". Choose another name."),
+    ("Send the header Authorization", ""),
+    ("the value must be a time or tail", offsetAdvice),
+    ("the value must be earliest, tail, a time", positionAdvice),
+  ]
+  private static let offsetAdvice =
+    "an offset requires --shard. For a relative time, add a unit, such as 5d."
+  private static let positionAdvice = """
+    the value must be earliest, tail, a timestamp, a relative time such as 2h, or SHARD=OFFSET \
+    pairs such as 0=120.
+    """
+
+  private static func isGiven(_ flag: String) -> Bool {
+    CommandLine.arguments.contains { $0 == flag || $0.hasPrefix(flag + "=") }
+  }
+
+  /// The detail in command-line terms: flags and commands replace API fields, headers and routes.
   private var words: String {
+    let field = document["pointer"]?.asString ?? document["parameter"]?.asString ?? ""
+    if field == "/delivery/type", code == "missing_field", !Self.isGiven("--settings") {
+      return "--format, --concurrency and --header apply only to webhooks. Add --webhook URL."
+    }
     var text = detail
-    for (parameter, flag) in [
-      ("DELETE with ?force=true", "--force"), ("?force=true", "--force"),
-      ("Read from /shards/{shard}/records", "Select a shard with --shard"),
-      ("from /shards/{shard}/records", "with --shard"),
-    ] {
-      if let place = text.firstRange(of: parameter) { text.replaceSubrange(place, with: flag) }
+    if let name = field.split(separator: "/").last, text.hasPrefix(field) {
+      let dashed = name.split(separator: "_").joined(separator: "-")
+      let flag = Self.flagsByField[field] ?? "--\(dashed)"
+      if Self.isGiven(flag) { text = flag + String(text.dropFirst(field.count)) }
     }
-    if let route = text.firstRange(of: "; create it with PUT /v1/") {
-      text.removeSubrange(route.lowerBound...)
+    if let range = text.firstRange(of: "?force=true") {
+      text.replaceSubrange(range, with: "--force")
     }
+    if let range = text.firstRange(of: "DELETE with --force") {
+      text.replaceSubrange(range, with: "--force")
+    }
+    for (start, replacement) in Self.endings {
+      guard let range = text.firstRange(of: start) else { continue }
+      text.replaceSubrange(range.lowerBound..., with: replacement)
+    }
+    while text.last == " " { text.removeLast() }
     return text
+  }
+
+  /// The next step after the server rejected the token that was sent.
+  private var tokenAdvice: String {
+    detail.contains("malformed")
+      ? "Check that you copied the whole token. To read a token from a file, use --token @PATH."
+      : "Check that the token is for this server, or ask an administrator for a new token."
   }
 
   /// Of what was not found.
@@ -132,7 +177,7 @@ struct Problem: Sendable {
             ? """
             Set MILLRACE_TOKEN, or save a token in a profile (see `millrace profiles set --help`).
             """
-            : "The token may have expired or been deleted. Ask an administrator for a new token."
+            : tokenAdvice
         )
       case 403: (ExitCodes.forbidden, nil)
       case 404: (ExitCodes.absent, whatThereIs)

@@ -104,7 +104,7 @@ struct ProfilesCommand: ParsableCommand {
       only your user can read. Select a profile with --profile or MILLRACE_PROFILE. If you specify \
       neither a profile nor a URL, commands use the profile named "default".
 
-        millrace profiles set staging --url https://staging.example.com --token @token
+        millrace profiles set staging --url https://staging.example.com
         millrace streams list --profile staging
       """,
     subcommands: [ProfilesList.self, ProfilesSet.self, ProfilesDelete.self],
@@ -133,7 +133,7 @@ struct ProfilesSet: ClientCommand {
       Leave the prompt empty if you do not need a token.
 
         millrace profiles set default --url http://localhost:8420
-        millrace profiles set prod --url https://streams.example.com --token @token
+        millrace profiles set prod --url https://example.com --token @prod.token
       """)
 
   @Argument(help: "Profile name.") var name: String

@@ -224,8 +224,13 @@ final class Transfer {
     var reason = String(cString: errorText)
     if reason.isEmpty { reason = String(cString: curl_easy_strerror(result)) }
     if result == CURLE_WRITE_ERROR { reason = "the response is too large" }
+    let isPlainHTTP = result == CURLE_SSL_CONNECT_ERROR && reason.contains("wrong version number")
+    if isPlainHTTP {
+      reason = "the TLS handshake failed. If the server does not use TLS, use http:// in the URL"
+    }
     return .failure(
       TransferFault(
-        reason: reason, isUnsent: unsent.contains(result), isLasting: lasting.contains(result)))
+        reason: reason, isUnsent: unsent.contains(result),
+        isLasting: isPlainHTTP || lasting.contains(result)))
   }
 }

@@ -28,8 +28,11 @@ struct ForwardCommand: ClientCommand {
   @Option(help: ArgumentHelp("URL to send the requests to.", valueName: "URL")) var to: String
   @Option(
     help: ArgumentHelp(
-      "Also forward existing records, starting at a timestamp or a duration ago, such as 10m.",
-      valueName: "10m"))
+      """
+      Also forward existing records, starting at this time: a timestamp, or a relative time such \
+      as 10m (ten minutes ago).
+      """,
+      valueName: "TIME"))
   var since: String?
   @Option(
     help: ArgumentHelp(
@@ -42,7 +45,8 @@ struct ForwardCommand: ClientCommand {
   var attempts = 5
   @Option(
     help: ArgumentHelp(
-      "Timeout for each request. Defaults to the webhook's timeout, or 15s.", valueName: "15s"))
+      "Timeout for each request. Defaults to the webhook's timeout, or 15s.", valueName: "DURATION")
+  )
   var timeout: String?
   @Option(
     name: [.short, .long],
@@ -118,7 +122,7 @@ struct ForwardCommand: ClientCommand {
     } catch {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       throw Fault(
-        "subscription \(subscription) does not exist",
+        "subscription \"\(subscription)\" does not exist",
         remedy: "Run `millrace subscriptions list` to see the existing subscriptions.",
         code: ExitCodes.absent)
     }

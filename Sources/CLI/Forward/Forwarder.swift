@@ -185,10 +185,10 @@ final class Forwarder {
   ) {
     var parts = [
       output.coloured(RecordPrinter.clockTime, .dim), output.coloured(status, colour), time,
-      "\(settings.stream)/\(delivery.record.shard) \(delivery.record.offset)",
+      "\(settings.stream) shard \(delivery.record.shard) offset \(delivery.record.offset)",
     ]
     if let key = delivery.record.key, !key.isEmpty {
-      parts.append(output.coloured(output.harmless(key, breakable: false), .cyan))
+      parts.append("key " + output.coloured(output.harmless(key, breakable: false), .cyan))
     }
     if delivery.attempts > 1 { parts.append("attempt \(delivery.attempts)") }
     if let more { parts.append(output.harmless(more, breakable: false)) }

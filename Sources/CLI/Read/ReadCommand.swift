@@ -43,15 +43,19 @@ struct ReadCommand: ClientCommand {
     help: ArgumentHelp(
       """
       Start position: `earliest`, a negative count such as -100 (the last 100 records of each \
-      shard), or an offset (requires --shard).
+      shard), or an offset. If the stream has several shards, an offset requires --shard.
       """,
       valueName: "POSITION"))
   var from: String?
   @Option(
-    help: ArgumentHelp("Start at a timestamp or a duration ago, such as 10m.", valueName: "10m"))
+    help: ArgumentHelp(
+      "Start at this time: a timestamp, or a relative time such as 10m (ten minutes ago).",
+      valueName: "TIME"))
   var since: String?
   @Option(
-    help: ArgumentHelp("Stop at a timestamp or a duration ago, such as 10m.", valueName: "10m"))
+    help: ArgumentHelp(
+      "Stop at this time: a timestamp, or a relative time such as 10m (ten minutes ago).",
+      valueName: "TIME"))
   var until: String?
   @Option(
     name: [.short, .long], help: ArgumentHelp("Maximum number of records to print.", valueName: "N")
@@ -129,7 +133,9 @@ struct TailCommand: ClientCommand {
     help: ArgumentHelp("Number of existing records to print first. (default: 10)", valueName: "N"))
   var last: Int?
   @Option(
-    help: ArgumentHelp("Start at a timestamp or a duration ago, such as 10m.", valueName: "10m"))
+    help: ArgumentHelp(
+      "Start at this time: a timestamp, or a relative time such as 10m (ten minutes ago).",
+      valueName: "TIME"))
   var since: String?
   @Option(help: ArgumentHelp("Exit after this many records.", valueName: "N")) var limit: Int?
   @Flag(name: [.customShort("f"), .customLong("follow")], help: .hidden) var follow = false

@@ -26,7 +26,8 @@ struct RecordForm: ParsableArguments {
 
 /// What a record has to hold to be shown.
 struct RecordChoice: ParsableArguments {
-  @Option(help: "Print only records with this key.") var key: String?
+  @Option(help: ArgumentHelp("Print only records with this key.", valueName: "KEY"))
+  var key: String?
   @Option(
     help: ArgumentHelp(
       """

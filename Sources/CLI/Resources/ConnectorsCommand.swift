@@ -50,8 +50,8 @@ enum ResetConnector: Action {
   typealias Of = ConnectorKind
   static let name = "reset"
   static let abstract =
-    "Restart a connector from the beginning. Data that was already copied is kept and will be "
-    + "copied again."
+    "Make a connector copy all data again. Earlier copies are not deleted, so this can create "
+    + "duplicates."
   static let isRepeatable = false
 }
 
@@ -87,8 +87,8 @@ struct ConnectorFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Sources: the name of a source stream or table, and the Millrace stream to append it to. Can \
-      be repeated.
+      Sources: read the table or source stream NAME, and append its records to the Millrace stream \
+      STREAM. Can be repeated.
       """,
       valueName: "NAME=STREAM"))
   var read: [Pair] = []
@@ -96,14 +96,17 @@ struct ConnectorFields: ParsableArguments {
   var stream: String?
   @Option(
     help: ArgumentHelp(
-      "Destinations: the write mode, which is append, append_dedup or overwrite. (default: append)",
+      """
+      Destinations: the write mode (`append`, `append_dedup` or `overwrite`). The default for a \
+      new connector is `append`.
+      """,
       valueName: "MODE"))
   var mode: String?
   @Option(
     help: ArgumentHelp(
       """
-      When to run: continuous, once, an interval such as `every 1h`, or a five-field cron \
-      expression. (default: continuous)
+      When to run: `continuous`, `once`, an interval such as `every 1h`, or a five-field cron \
+      expression. The default for a new connector is `continuous`.
       """,
       valueName: "TEXT"))
   var schedule: String?
@@ -152,7 +155,8 @@ struct ConnectorsCreate: ClientCommand {
 
 struct ConnectorsChange: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "change", abstract: "Change a connector's settings.", discussion: ExitCodes.help)
+    commandName: "change", abstract: "Change a connector's settings.",
+    discussion: "Settings that you omit are not changed.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Connector name.") var name: String
   @OptionGroup var fields: ConnectorFields

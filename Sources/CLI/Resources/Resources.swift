@@ -118,18 +118,18 @@ extension AnswerOptions {
   }
 
   /// One answer, field by field.
-  func show(_ request: Request) throws(Fault) {
+  func show(_ request: Request, none: String = "There are no results.") throws(Fault) {
     let client = try client()
     let answer = try client.send(request)
-    try show(answer, client)
+    try show(answer, client, none: none)
   }
 
-  func show(_ answer: Answer, _ client: Client) throws(Fault) {
+  func show(_ answer: Answer, _ client: Client, none: String) throws(Fault) {
     guard !answer.body.isEmpty else { return }
     if json { return Terminal.output.write(json: answer.body) }
     let document = try client.parsed(answer)
     if let items = document["items"]?.asArray, document.asObject?.count == 1 {
-      return Self.show(items)
+      return Self.show(items, none: none)
     }
     let fields = Self.fields(document)
     let width = fields.map(\.name.count).max() ?? 0
@@ -143,9 +143,9 @@ extension AnswerOptions {
   }
 
   /// A table with a column for each member.
-  private static func show(_ items: [JSONValue]) {
+  private static func show(_ items: [JSONValue], none: String) {
     guard let names = items.first?.asObject?.names else {
-      return Terminal.error.write("The server returned no items.\n")
+      return Terminal.error.write("\(none)\n")
     }
     var table = Table(names.map { $0.uppercased() })
     for item in items { table.add(names.map { item[$0]?.words ?? "" }) }

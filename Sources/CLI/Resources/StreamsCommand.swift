@@ -42,17 +42,24 @@ struct StreamsList: ClientCommand {
 struct StreamFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "Retention period, or `none` to keep records forever. (default: 7d)", valueName: "30d"))
+      """
+      Retention period, such as 30d, or `none` to keep records forever. The default for a new \
+      stream is 7d.
+      """,
+      valueName: "DURATION"))
   var keep: String?
   @Option(
     help: ArgumentHelp(
       """
-      Retention limit in bytes, or `none` for no limit. The oldest records are deleted first. \
-      (default: none)
+      Retention limit by size, such as 50GiB, or `none` for no limit. The oldest records are \
+      deleted first. By default, a new stream has no limit.
       """,
-      valueName: "50GiB"))
+      valueName: "SIZE"))
   var keepBytes: String?
-  @Option(help: ArgumentHelp("Label to set. Can be repeated.", valueName: "NAME=VALUE"))
+  @Option(
+    help: ArgumentHelp(
+      "Label to set. Use NAME= with `change` to remove a label. Can be repeated.",
+      valueName: "NAME=VALUE"))
   var label: [Pair] = []
   @OptionGroup var others: SettingOptions
 
@@ -102,7 +109,9 @@ struct StreamsChange: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "change", abstract: "Change a stream's settings.",
     discussion: """
-        millrace streams change orders --keep 90d --label team=
+        millrace streams change orders --keep 90d --label team=shop
+
+      Settings that you omit are not changed.
 
       \(ExitCodes.help)
       """)
@@ -133,8 +142,8 @@ struct StreamsTrim: ClientCommand {
   @Option(
     help: ArgumentHelp(
       """
-      Delete the records before this position: a duration ago such as 30d, a timestamp, `tail` \
-      (all records), or an offset (requires --shard).
+      Delete the records before this position: a timestamp, a relative time such as 30d (30 days \
+      ago), `tail` (all records), or an offset (requires --shard).
       """,
       valueName: "POSITION"))
   var before: String

@@ -74,22 +74,32 @@ struct SubscriptionsList: ClientCommand {
 struct SubscriptionFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "Redeliver a record if it is not acknowledged within this time. (default: 30s)",
-      valueName: "TIME"))
+      """
+      Pull subscriptions: redeliver a record if it is not acknowledged within this time. The \
+      default for a new subscription is 30s.
+      """,
+      valueName: "DURATION"))
   var ackDeadline: String?
   @Option(
     help: ArgumentHelp(
-      "Maximum number of delivered but unacknowledged records. (default: 1000)", valueName: "N"))
+      """
+      Maximum number of delivered but unacknowledged records. The default for a new subscription \
+      is 1000.
+      """, valueName: "N"))
   var maxInFlight: Int?
   @Option(
     help: ArgumentHelp(
-      "Maximum number of delivery attempts per record. (default: 16)", valueName: "N"))
+      """
+      Pull subscriptions: maximum number of delivery attempts per record. The default for a new \
+      subscription is 16.
+      """, valueName: "N"))
   var maxDeliveries: Int?
   @Option(
     help: ArgumentHelp(
       """
-      Dead-letter stream for records that cannot be delivered. With `none`, they are not copied to \
-      any stream. (default: none)
+      Dead-letter stream for records that cannot be delivered. With `none`, the subscription drops \
+      those records, but they remain in the source stream. The default for a new subscription is \
+      `none`.
       """,
       valueName: "STREAM"))
   var deadLetter: String?
@@ -97,12 +107,16 @@ struct SubscriptionFields: ParsableArguments {
   var webhook: String?
   @Option(
     help: ArgumentHelp(
-      "Webhooks: the payload format, which is record, cloudevents or batch. (default: record)",
+      """
+      Webhooks: the payload format (`record`, `cloudevents` or `batch`). The default for a new \
+      subscription is `record`.
+      """,
       valueName: "FORMAT"))
   var format: String?
   @Option(
     help: ArgumentHelp(
-      "Webhooks: maximum number of concurrent requests. (default: 8)", valueName: "N"))
+      "Webhooks: maximum number of concurrent requests. The default for a new subscription is 8.",
+      valueName: "N"))
   var concurrency: Int?
   @Option(
     help: ArgumentHelp(
@@ -150,7 +164,10 @@ struct SubscriptionsCreate: ClientCommand {
   @Option(help: ArgumentHelp("Stream to subscribe to.", valueName: "NAME")) var stream: String
   @Option(
     help: ArgumentHelp(
-      "Start position: earliest, tail or @TIME. (default: earliest)", valueName: "POSITION"))
+      """
+      Start position: `earliest`, `tail`, or @ followed by a timestamp, such as \
+      @2026-01-01T00:00:00Z. (default: earliest)
+      """, valueName: "POSITION"))
   var start: String?
   @Option(
     help: ArgumentHelp(
@@ -177,6 +194,8 @@ struct SubscriptionsChange: ClientCommand {
     commandName: "change", abstract: "Change a subscription's settings.",
     discussion: """
         millrace subscriptions change mailer --concurrency 32 --header x-env=prod
+
+      Settings that you omit are not changed.
 
       \(ExitCodes.help)
       """)
@@ -225,7 +244,8 @@ struct SubscriptionsSeek: ClientCommand {
   @Option(
     help: ArgumentHelp(
       """
-      New position: earliest, tail, a duration ago such as 10m, a timestamp, or SHARD=OFFSET pairs.
+      New position: `earliest`, `tail`, a timestamp, a relative time such as 10m (ten minutes \
+      ago), or SHARD=OFFSET pairs.
       """,
       valueName: "POSITION"))
   var to: SeekPlace
@@ -266,7 +286,8 @@ struct SubscriptionsReplay: ClientCommand {
     var body: JSONObject = ["from": from?.json ?? "earliest", "only": failed ? "failed" : "all"]
     if let to { body["to"] = to.json }
     try answer.show(
-      Request("POST", Request.path("subscriptions", name + ":replay"), json: .object(body)))
+      Request("POST", Request.path("subscriptions", name + ":replay"), json: .object(body)),
+      none: "There are no \(failed ? "dead-lettered " : "")records to redeliver.")
   }
 }
 
@@ -352,7 +373,7 @@ struct SubscriptionsAttempts: ClientCommand {
 struct SubscriptionsResend: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "resend",
-    abstract: "Resend the message of a webhook delivery attempt and show the response.",
+    abstract: "Repeat a webhook delivery attempt and show the response.",
     discussion: ExitCodes.help)
 
   @Argument(help: "Subscription name.") var name: String
@@ -375,10 +396,10 @@ struct SubscriptionsRotateSecret: ClientCommand {
   @Option(
     help: ArgumentHelp(
       """
-      How long requests are also signed with the old secret. By default, the old secret is used \
-      until the next rotation.
+      Sign requests with both the old and the new secret for this long, such as 24h. By \
+      default, the old secret is used until the next rotation.
       """,
-      valueName: "24h"))
+      valueName: "DURATION"))
   var expireAfter: String?
   @OptionGroup var answer: AnswerOptions
 

@@ -30,6 +30,8 @@ struct TokensChange: ClientCommand {
     discussion: """
         millrace tokens change ci --scope 'streams:append:*' --scope 'streams:read:*'
 
+      Settings that you omit are not changed.
+
       \(ExitCodes.help)
       """)
 
@@ -41,9 +43,12 @@ struct TokensChange: ClientCommand {
   var scope: [String] = []
   @Option(
     help: ArgumentHelp(
-      "Time from now until the token expires, or `none` for no expiry.", valueName: "30d"))
+      "Time from now until the token expires, such as 30d, or `none` for no expiry.",
+      valueName: "DURATION"))
   var expireAfter: String?
-  @Option(help: ArgumentHelp("Label to set. Can be repeated.", valueName: "NAME=VALUE"))
+  @Option(
+    help: ArgumentHelp(
+      "Label to set, or NAME= to remove a label. Can be repeated.", valueName: "NAME=VALUE"))
   var label: [Pair] = []
   @OptionGroup var others: SettingOptions
   @OptionGroup var answer: AnswerOptions
@@ -69,7 +74,8 @@ struct TokensRotate: ClientCommand {
 
   @Argument(help: "Token name.") var name: String
   @Option(
-    help: ArgumentHelp("How long the old secret remains valid. (default: 24h)", valueName: "1h"))
+    help: ArgumentHelp(
+      "How long the old secret remains valid. (default: 24h)", valueName: "DURATION"))
   var expireAfter: String?
   @OptionGroup var answer: AnswerOptions
 

@@ -12,12 +12,12 @@ enum TicketHandlers {
     _ = try request.query([])
     guard let body = try request.jsonBody() else {
       throw Problem(
-        .missingField, "The field path is required.", facts: [("pointer", .text("/path"))])
+        .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
     let object = try JSONFields(body, known: ["path", "ttl"])
     guard let path = try object.text("path") else {
       throw Problem(
-        .missingField, "The field path is required.", facts: [("pointer", .text("/path"))])
+        .missingField, "The field \"path\" is required.", facts: [("pointer", .text("/path"))])
     }
     let ttl = try object.duration("ttl", in: Self.ttl) ?? .seconds(60)
     let router = request.loop.gateway.router

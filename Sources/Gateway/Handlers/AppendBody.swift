@@ -279,7 +279,7 @@ struct AppendBody {
   ) throws(Problem) {
     guard let range = JSONScanner.locate(pointer, in: value) else {
       throw Problem(
-        .keyNotFound, "\(place)no value was found at key_pointer \(pointer).", facts: facts)
+        .keyNotFound, "\(place)The record has no value at \(pointer) (key_pointer).", facts: facts)
     }
     let found = UnsafeRawBufferPointer(rebasing: value[range])
     switch found[0] {
@@ -292,7 +292,7 @@ struct AppendBody {
     case UInt8(ascii: "{"), UInt8(ascii: "["), UInt8(ascii: "n"):
       throw Problem(
         .keyNotFound,
-        "\(place)the value at key_pointer \(pointer) must be a string, a number or a boolean.",
+        "\(place)The value at \(pointer) (key_pointer) must be a string, a number or a boolean.",
         facts: facts)
     default: try body(found)
     }
@@ -343,7 +343,7 @@ extension Problem {
     case .line(let line, let fault):
       self.init(
         .badJSON,
-        "Line \(line), byte \(fault.position): \(fault.reason)."
+        "Line \(line) has invalid JSON at byte offset \(fault.position): \(fault.reason)."
           + (fault.follows
             ? " Note that curl -d removes line breaks; use --data-binary to keep them." : ""),
         facts: [("line", .number(line)), ("position", .text(String(fault.position)))])

@@ -200,7 +200,9 @@ enum AppendHandlers {
     let tail = try headers.expectedTail()
     guard shard != nil || tail == nil else {
       throw AppendHeaders.refusal(
-        "if-match", "A conditional append applies to one shard. Append to …/shards/{shard}/records."
+        "if-match",
+        "A conditional append applies to one shard. Append to "
+          + "/v1/streams/{stream}/shards/{shard}/records."
       )
     }
     return AppendCondition(

@@ -193,7 +193,7 @@ struct AppendHeaders {
     guard all.contains(where: { $0.1 != nil }) else { return nil }
     for (name, value) in all where value == nil {
       throw Self.refusal(
-        name, "Producer-Id, Producer-Epoch and Producer-Seq must be sent together.")
+        name, "This header is missing. Send Producer-Id, Producer-Epoch and Producer-Seq together.")
     }
     try Self.check(producerID!, "producer-id", limits)
     return ProducerStamp(
@@ -211,7 +211,7 @@ struct AppendHeaders {
 
   private static func number(_ text: String, _ name: String) throws(Problem) -> UInt64 {
     guard let number = UInt64(decimal: text) else {
-      throw refusal(name, "The value must be an unsigned 64-bit decimal integer.")
+      throw refusal(name, "The value must be an unsigned 64-bit integer.")
     }
     return number
   }

@@ -376,8 +376,8 @@ final class AppendUpload {
       let nothing = " The request was not applied; retry later."
       if problem.detail.hasSuffix(nothing) { problem.detail.removeLast(nothing.count) }
       problem.detail =
-        "\(lines == 1 ? "Line 1 was" : "Lines 1 to \(lines) were") processed. \(advice(problem)) "
-        + "Cause: \(problem.detail)"
+        "\(problem.detail) The first \(lines == 1 ? "line was" : "\(lines) lines were") processed. "
+        + advice(problem)
     }
     if appended > repeated, problem.applied == .no {
       problem.applied = .yes
@@ -388,9 +388,14 @@ final class AppendUpload {
   }
 
   private func advice(_ problem: Problem) -> String {
+    let lineErrors: [ProblemCode] = [.badJSON, .keyNotFound, .recordTooLarge]
+    let isLineInvalid = lineErrors.contains(problem.code)
     if form.key != nil {
-      return
-        "Resend the entire body with the same Idempotency-Key; lines already stored are skipped."
+      return (isLineInvalid ? "Fix the invalid line, then resend" : "Resend")
+        + " the entire body with the same Idempotency-Key. The server skips the stored lines."
+    }
+    if isLineInvalid, problem.applied != .maybe {
+      return "Fix the invalid line, then resume from line \(lines + 1)."
     }
     return problem.applied == .maybe
       ? "Later lines may or may not have been appended." : "Resume from line \(lines + 1)."

@@ -122,7 +122,7 @@ extension Problem {
     switch error {
     case .unknown:
       self.init(
-        .nodeNotFound, "Node \(node) does not exist. GET /v1/cluster/nodes lists the nodes.",
+        .nodeNotFound, "Node \"\(node)\" does not exist. GET /v1/cluster/nodes lists the nodes.",
         facts: facts)
     case .notThere:
       self.init(

@@ -473,8 +473,8 @@ extension Problem {
     case .unknownType(let name):
       self.init(
         .connectorTypeNotFound,
-        "The connector type \(name) is not registered on this server. GET /v1/connector_types "
-          + "lists the registered types.",
+        "The connector type \"\(name)\" is not registered on this server. "
+          + "GET /v1/connector_types lists the registered types.",
         facts: [("connector_type", .text(name))])
     case .busy:
       self.init(.overloaded, "Too many connector commands are running. Retry shortly.")

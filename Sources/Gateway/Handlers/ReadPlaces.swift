@@ -21,7 +21,7 @@ struct ReadTarget {
       throw Problem(
         .tooManyShards,
         "The stream has \(shards.count) shards, but a whole-stream read supports at most "
-          + "\(Self.shardsMax). Read each shard from /shards/{shard}/records.",
+          + "\(Self.shardsMax). Read each shard from \(shardPath).",
         facts: [("shard_count", .number(shards.count)), ("shards_max", .number(Self.shardsMax))])
     }
     if shards.count > 1 { try refuseOffsets(query) }
@@ -32,30 +32,32 @@ struct ReadTarget {
     switch query.start {
     case .offset:
       throw Query.refusal(
-        "from", "An offset applies to one shard. Read from /shards/{shard}/records.")
+        "from", "An offset applies to one shard. Read from \(shardPath).")
     default: break
     }
     if case .offset = query.until {
       throw Query.refusal(
-        "until", "An offset applies to one shard. Read from /shards/{shard}/records.")
+        "until", "An offset applies to one shard. Read from \(shardPath).")
     }
     if case .raw = query.form {
       throw Problem(
         .notAcceptable,
         "Raw values (\(ReadForm.octets)) can be read from only one shard at a time. Read from "
-          + "/shards/{shard}/records.")
+          + "\(shardPath).")
     }
   }
 
   var shards: [Shard] { shardIndex.map { [stream.shards[$0]] } ?? stream.shards }
+  private var shardPath: String { "/v1/streams/\(stream.name)/shards/{shard}/records" }
   var tails: [Offset] { shards.map(\.tail) }
   var scope: ReadScope { ReadScope(incarnation: stream.incarnation, shardIndex: shardIndex) }
 
   private func replaced(by asked: UInt64) -> Problem {
     Problem(
       .streamReplaced,
-      "The stream \(stream.name) was deleted and recreated. Its incarnation is "
-        + "\(stream.incarnation), but the request specified \(asked).",
+      "The request or its cursor refers to incarnation \(asked), but the stream "
+        + "\"\(stream.name)\" has incarnation \(stream.incarnation). Either the value belongs to "
+        + "another stream, or this stream was deleted and recreated.",
       facts: [("incarnation", .text(String(stream.incarnation)))])
   }
 

@@ -83,8 +83,8 @@ struct ReadQuery {
       throw Problem(
         .badCursor,
         error == .damaged
-          ? "\(name) is not a valid cursor. Send it exactly as the server returned it."
-          : "\(name) has a cursor version that this server does not support.",
+          ? "The value of `\(name)` is not valid. Send a cursor exactly as the server returned it."
+          : "The value of `\(name)` is a cursor in a format that this server does not support.",
         facts: [("parameter", .text(name))])
     }
   }

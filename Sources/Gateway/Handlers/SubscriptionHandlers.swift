@@ -363,7 +363,7 @@ enum SubscriptionDocument {
     }
     guard let stream = try deadLetter.name("stream") else {
       throw Problem(
-        .missingField, "dead_letter requires the field stream.",
+        .missingField, "The field \"dead_letter.stream\" is required.",
         facts: [("pointer", .text("/dead_letter/stream"))])
     }
     return .set(stream)
@@ -389,7 +389,7 @@ enum DeliveryReader {
       fields.kind = .set(kind)
     } else if !isPatch {
       throw Problem(
-        .missingField, "delivery requires the field type: pull or webhook.",
+        .missingField, "The field \"delivery.type\" is required. Set it to pull or webhook.",
         facts: [("pointer", .text("/delivery/type"))])
     }
     fields.webhook = try webhook(object, isPatch: isPatch, policy)

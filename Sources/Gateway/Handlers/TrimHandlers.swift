@@ -86,12 +86,12 @@ enum TrimHandlers {
   }
 
   private static func place(_ request: Request, takesOffset: Bool) throws(Problem) -> Place {
-    let forms = takesOffset ? "an offset, @TIME or tail" : "@TIME or tail"
+    let forms = takesOffset ? "an offset, a time or tail" : "a time or tail"
     guard let body = try request.jsonBody(),
       let text = try JSONFields(body, known: ["before"]).text("before")
     else {
       throw Problem(
-        .missingField, "The field before is required. It must be \(forms).",
+        .missingField, "The field \"before\" is required. It must be \(forms).",
         facts: [("pointer", .text("/before"))])
     }
     if text == "tail" { return .tail }

@@ -134,14 +134,14 @@ enum WebhookHandlers {
   private static func gone(_ subscription: Subscription) -> Problem {
     Problem(
       .streamReplaced,
-      "The stream \(subscription.spec.stream) of subscription \(subscription.name) was deleted.")
+      "The subscription's stream, \"\(subscription.spec.stream)\", was deleted.")
   }
 
   private static func webhook(_ request: Request) throws(Problem) -> Subscription {
     let subscription = try request.subscription()
     guard subscription.spec.webhook != nil else {
       throw Problem(
-        .wrongDelivery, "The subscription \(subscription.name) is not a webhook.",
+        .wrongDelivery, "The subscription \"\(subscription.name)\" is not a webhook.",
         facts: [("subscription", .text(subscription.name))])
     }
     return subscription
@@ -197,7 +197,7 @@ private final class RecordsRead {
             facts: [("earliest", .text(earliest.description))])))
     case .failed(let error): reply(.failure(Problem(error)))
     case .atTail, .beyondTail:
-      preconditionFailure("what was delivered stands in the log")
+      preconditionFailure("a delivered record must be before the tail of its shard")
     }
   }
 

@@ -143,7 +143,7 @@ final class TailReader: RosterMember, HistoryConsumer {
   /// Retention overtook it.
   private func skip(_ slot: Int, to earliest: Offset, _ log: LogPlace) {
     let from = log.history.walk.places[slot]
-    precondition(earliest > from, "records at \(from) are said to be gone, and \(earliest) not")
+    precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
     guard case .events = request.shape else {
       // A line has no way to say it: the client sees that the answer broke off.
       return breakOff()

@@ -107,7 +107,7 @@ final class HTTP1Exchange: Exchange {
 
   func abort() {
     guard let session else { return }
-    precondition(phase == .streaming, "only a streamed answer can break off")
+    precondition(phase == .streaming, "only a streaming response can be aborted")
     session.breakOff(self)
   }
 }

@@ -133,7 +133,7 @@ final class HTTP2Exchange: Exchange {
 
   func abort() {
     guard let session else { return }
-    precondition(phase == .streaming, "only a streamed answer can break off")
+    precondition(phase == .streaming, "only a streaming response can be aborted")
     session.breakOff(self)
   }
 

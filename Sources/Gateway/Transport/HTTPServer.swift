@@ -115,7 +115,7 @@ public final class HTTPServer: Sendable {
     let most = Int(clamping: files.rlim_cur) - spare
     if limits.connectionsMax > most {
       logger.notice(
-        "reduced the connection limit because the open-file limit is too low",
+        "reduced the connection limit to fit the open-file limit",
         metadata: ["connections_max": "\(most)", "open_files": "\(files.rlim_cur)"])
       limits.connectionsMax = most
     }

@@ -485,7 +485,7 @@ package final class StampedAppender {
     underWayBytes -= bytes
     guard failure == nil else { return }
     guard let index = entries.firstIndex(where: { $0.sequence == sequence }) else {
-      preconditionFailure("an answer to frame \(sequence), which nobody sent")
+      preconditionFailure("received a result for frame \(sequence), which was never sent")
     }
     switch result {
     case .success(let appended):

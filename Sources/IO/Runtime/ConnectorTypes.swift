@@ -420,7 +420,7 @@ struct TypeFileReader {
     }
     refuseUnknown(in: fields, at: "/limits", known: Self.limitFields)
     limits.memoryBytes = limit(
-      fields, "memory_bytes", #"a positive decimal string, such as "2000000000""#
+      fields, "memory_bytes", #"a number of bytes as a string, such as "2000000000""#
     ) { $0.asString.flatMap(Self.decimal) }
     limits.processes = limit(fields, "processes", "a positive integer", Self.count)
     limits.openFiles = limit(fields, "open_files", "a positive integer", Self.count)

@@ -255,7 +255,7 @@ public struct ProbeSchedule: Sendable {
     }
     guard let slot = rest.popLast() else { return nil }
     guard let member = roster.member(inSlot: Int(slot)), member.status.isPresent else {
-      preconditionFailure("whoever is gone is taken out by `remove`")
+      preconditionFailure("`remove` must delete departed members from the probe order")
     }
     return member
   }

@@ -182,7 +182,7 @@ final class Lane {
     precondition(
       frame.baseOffset == shard.stagedTail,
       "shard \(shard.id): frame at \(frame.baseOffset), tail \(shard.stagedTail)")
-    precondition(frame.timestamp >= shard.stagedTimestamp, "time goes on within a shard")
+    precondition(frame.timestamp >= shard.stagedTimestamp, "timestamps must not decrease")
     if isClosing { return refuse(shard, .gone) }
     if isFull { return refuse(shard, .full) }
     shard.stagedTail = frame.endOffset

@@ -80,7 +80,7 @@ struct ShardTakeover {
   mutating func receive(_ reply: LogReply, now: Duration) -> Step {
     switch (reply, stage) {
     case (.waited, _):
-      guard let request = pending else { preconditionFailure("nobody waits") }
+      guard let request = pending else { preconditionFailure("no request is pending") }
       pending = nil
       return .ask(request)
     case (.appended(let result), .claiming): return claimed(result, now)

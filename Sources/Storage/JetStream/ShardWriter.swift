@@ -119,7 +119,7 @@ struct ShardWriter {
       precondition(
         frame.baseOffset == queuedTail,
         "shard \(frame.shard): frame at \(frame.baseOffset), tail \(queuedTail)")
-      precondition(frame.timestamp >= queuedTimestamp, "time goes on within a shard")
+      precondition(frame.timestamp >= queuedTimestamp, "timestamps must not decrease")
       queuedTail = frame.endOffset
       queuedTimestamp = frame.timestamp
     case .trim:
@@ -239,7 +239,7 @@ struct ShardWriter {
     guard let flight else { preconditionFailure("nothing was asked") }
     switch reply {
     case .waited:
-      guard let request = pending else { preconditionFailure("nobody waits") }
+      guard let request = pending else { preconditionFailure("no request is pending") }
       pending = nil
       return [.ask(request)]
     case .appended(.success(let sequence)):

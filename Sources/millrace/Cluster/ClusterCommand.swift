@@ -458,12 +458,26 @@ final class NodeClient {
       }
       guard answer.status == 200 else {
         throw NodeFault(
-          description: document["detail"]?.asString
+          description: Self.detail(of: document)
             ?? "\(url) returned HTTP status \(answer.status)",
           isAnswer: true)
       }
       return document
     }
+  }
+
+  /// The detail of a problem document, with command-line advice in place of advice for HTTP clients.
+  private static func detail(of problem: JSONValue) -> String? {
+    guard var text = problem["detail"]?.asString else { return nil }
+    let endings: [(String, String)] = [
+      ("Send the header Authorization", "Set MILLRACE_TOKEN."),
+      ("GET /v1/cluster/nodes", "Run `millrace cluster status` to list the nodes."),
+    ]
+    for (start, replacement) in endings {
+      guard let range = text.firstRange(of: start) else { continue }
+      text.replaceSubrange(range.lowerBound..., with: replacement)
+    }
+    return text
   }
 
   func order(_ node: String, _ action: String) async throws(NodeFault) {

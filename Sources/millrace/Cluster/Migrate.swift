@@ -10,14 +10,14 @@ struct Migrate: AsyncParsableCommand {
     discussion: """
       The command copies streams with their records, subscriptions with their acknowledgements, \
       and connectors with their checkpoints. Offsets, timestamps, cursors and producer state are \
-      preserved. Stop the server first. Its data directory is not modified. The NAME at the end of \
-      --to must be new: no node may have been started with it.
+      preserved. Stop the server first. Its data directory is not modified. The --to URL ends with \
+      a cluster name. Choose a name that no node has used before.
 
       You can interrupt or kill the command at any time, and run it again to resume. Nodes cannot \
       start on the target until the migration is complete.
 
-      Exit codes: 0 the migration is complete (with --dry-run: the data fits); 1 the migration \
-      failed; 78 invalid settings.
+      Exit codes: 0 the migration is complete, or --dry-run found that the cluster's store can \
+      hold the data; 1 the migration failed; 78 invalid settings.
 
       Examples:
         millrace migrate --from file:/srv/millrace --to nats://nats-1/prod --dry-run
@@ -33,10 +33,11 @@ struct Migrate: AsyncParsableCommand {
       "URL of the cluster's store, as passed to `serve --store`. Defaults to MILLRACE_STORE.",
       valueName: "nats://HOST:PORT,…/NAME"))
   var to: String?
-  @Flag(help: "Report what would be copied and whether it fits, without copying anything.")
+  @Flag(
+    help: "Report what would be copied and whether the cluster's store can hold it. Copy nothing.")
   var dryRun = false
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
-  @OptionGroup(title: "NATS connection (as for serve)") var access: StoreAccessOptions
+  @OptionGroup(title: "NATS connection") var access: StoreAccessOptions
 
   func run() async throws {
     let (directory, configuration, place) = try settings()

@@ -20,9 +20,9 @@ struct MemberCommand: ParsableCommand {
 
       The events `joined`, `suspected` (with a "by" field), `refuted`, `died`, `left` and \
       `updated` each describe one member. A member that restarts produces a new `joined` event \
-      with a higher generation. A `view` event lists all members; it is emitted when no member is \
-      suspected, and is the same on every member. A `superseded` event means that another process \
-      is using this member's name, and this process exits.
+      with a higher generation. When no member is suspected, each member prints the same `view` \
+      event, which lists all members. A `superseded` event means that another process is using \
+      this member's name. This process then exits.
 
       Without a key, any host that can reach the gossip port can change the member list. To use a \
       key:
@@ -115,8 +115,8 @@ struct MemberOptions: ParsableArguments {
     parsing: .singleValue,
     help: ArgumentHelp(
       """
-      Address of any existing member. Can be repeated. Host names are resolved again until a \
-      member is found, and connection attempts are retried indefinitely.
+      Address of any existing member. Can be repeated. This member retries until it has joined, \
+      and resolves host names on each attempt.
       """, valueName: "HOST:PORT"))
   var join: [String] = []
 

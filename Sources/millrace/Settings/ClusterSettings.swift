@@ -50,8 +50,8 @@ extension Setting {
     .toggle(
       "allow-unsynced",
       """
-      Start even if NATS acknowledges writes before syncing them to disk. A power failure can then \
-      lose acknowledged records.
+      Allow NATS servers that acknowledge writes before syncing them to disk. A power failure can \
+      then lose acknowledged records.
       """,
       \.cluster.allowUnsynced),
     .value(

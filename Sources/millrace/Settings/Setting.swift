@@ -154,13 +154,12 @@ extension Setting {
       name, "BYTES", help, path,
       read: { text throws(Refusal) in
         guard let value = ByteCount.parse(text), range.contains(value) else {
+          let least = range.lowerBound
+          let minimum =
+            least < 1024 ? "\(least) \(least == 1 ? "byte" : "bytes")" : ByteCount.format(least)
           throw Refusal(
-            reason:
-              """
-              "\(text)" is not a size between \(ByteCount.format(range.lowerBound)) and \
-              \(ByteCount.format(range.upperBound))
-              """,
-            remedy: "Use a number of bytes, or a size such as 512KiB, 4MiB or 2GiB.")
+            reason: "\"\(text)\" is not a valid value",
+            remedy: "Use a size from \(minimum) to \(ByteCount.format(range.upperBound)).")
         }
         return value
       }, show: { .string(ByteCount.format($0)) })
@@ -174,13 +173,11 @@ extension Setting {
       name, "DURATION", help, path,
       read: { text throws(Refusal) in
         guard let value = DurationText.parse(text), range.contains(value) else {
+          let minimum = DurationText.format(range.lowerBound)
+          let maximum = DurationText.format(range.upperBound)
           throw Refusal(
-            reason:
-              """
-              "\(text)" is not a duration between \(DurationText.format(range.lowerBound)) and \
-              \(DurationText.format(range.upperBound))
-              """,
-            remedy: "Use a duration such as 500ms, 30s, 5m or 2h.")
+            reason: "\"\(text)\" is not a valid value",
+            remedy: "Use a duration with a unit, from \(minimum) to \(maximum).")
         }
         return value
       }, show: { .string(DurationText.format($0)) })

@@ -27,7 +27,8 @@ extension Setting {
       "admin-token-file",
       "File that contains an admin token with full access. Intended for containers.",
       \.adminTokenFile),
-    .toggle("open-metrics", "Serve /metrics without authentication.", \.openMetrics),
+    .toggle(
+      "open-metrics", "Make /metrics public: serve it without authentication.", \.openMetrics),
     .toggle(
       "audit", "Write the audit log to the stream _audit even when authentication is not enabled.",
       \.audit),
@@ -47,7 +48,7 @@ extension Setting {
       \.truncateDamaged),
     .count(
       "loops",
-      "Number of event loops and write-ahead log partitions (lanes). Defaults to one per CPU core.",
+      "Number of event loops. Each has its own write-ahead log. Defaults to one per CPU core.",
       \.loops, in: 1...256),
     .count(
       "connections-max",
@@ -125,7 +126,9 @@ extension Setting {
       """,
       \.connectorKey),
     .duration(
-      "heartbeat", "Send a heartbeat when a live stream has been idle for this long.", \.heartbeat,
+      "heartbeat",
+      "Send a heartbeat on a live read (SSE or NDJSON) that has been idle for this long.",
+      \.heartbeat,
       in: .milliseconds(100) ... .seconds(3600)),
     .duration(
       "head-timeout",
@@ -134,13 +137,13 @@ extension Setting {
       in: .seconds(1) ... .seconds(3600)),
     .duration(
       "body-timeout",
-      "Time out a request whose body arrives at less than 64 bytes per second over this period.",
+      "Abort a request if its body arrives more slowly than 64 bytes per second for this long.",
       \.bodyTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(
       "write-timeout",
       """
-      Reset a response that waits this long for its client to read. Every 64 bytes that the client \
-      has received add one second, up to ten times this value.
+      Abort a response if the client stops reading for this long. The timeout grows by one second \
+      for every 64 bytes that the client has received, up to ten times the configured value.
       """,
       \.writeTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(

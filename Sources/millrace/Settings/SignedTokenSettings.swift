@@ -72,7 +72,10 @@ extension Setting {
     },
     .list(
       "jwt-scope-map", "VALUE=SCOPE,…",
-      "Map other values of the scope claims to scopes, as in ops=admin.", \.signed.scopeMap
+      """
+      Map claim values, such as role names, to Millrace scopes. For example, ops=admin grants the \
+      scope `admin` to a JWT whose scope claim contains `ops`.
+      """, \.signed.scopeMap
     ) { text throws(Refusal) in
       if SignedTokenSettings.meaning(text) == nil {
         throw Refusal(

@@ -23,7 +23,8 @@ struct PullQuery {
     if let text = try fields.text("max_bytes") {
       guard let bytes = Int(decimal: text), (1...Self.bytesMaxMax).contains(bytes) else {
         throw JSONFields.badValue(
-          "/max_bytes", "the value must be a decimal string from \"1\" to \"\(Self.bytesMaxMax)\".")
+          "/max_bytes",
+          "the value must be a number of bytes as a string, from \"1\" to \"\(Self.bytesMaxMax)\".")
       }
       bytesMax = bytes
     }

@@ -311,10 +311,11 @@ enum PlaceHandlers {
         throw JSONFields.badValue(pointer, "each key must be a shard number such as \"0\".")
       }
       guard case .string(let text) = value else {
-        throw JSONFields.wrongType(pointer, "a decimal string such as \"120\"")
+        throw JSONFields.wrongType(pointer, "an offset as a string, such as \"120\"")
       }
       guard let offset = UInt64(decimal: text) else {
-        throw JSONFields.badValue(pointer, "an offset must be a decimal string such as \"120\".")
+        throw JSONFields.badValue(
+          pointer, "an offset must be an integer in a string, such as \"120\".")
       }
       offsets[shard] = Offset(offset)
     }
