@@ -250,7 +250,7 @@ def test_a_password_in_a_url_is_told_where_to_go(server, stream):
         delivery = {"type": "webhook", "url": url.replace("://", "://user:secret@")}
         refused = problem(server.request(
             "PUT", f"/v1/subscriptions/of-{stream}", {"stream": stream, "delivery": delivery}), 400, "bad_value")
-    assert "headers" in refused["detail"] and "secret" not in refused["detail"]
+    assert "in a header" in refused["detail"] and "secret" not in refused["detail"]
 
 
 def test_an_event_source_that_cannot_set_headers_resumes(server, stream):

@@ -163,7 +163,7 @@ def test_several_files_and_missing_ones(cli, server, stream, name):
     (cli.home / "3.ndjson.gz").write_bytes(gzip.compress(b'{"n":3}'))
     cli.run("append", stream, "1.csv", "2.json", "3.ndjson.gz")
     assert values(server, stream) == [{"n": 1}, {"n": 2}, {"n": 3}]
-    assert "4.csv cannot be read: No such file" in cli.run("append", stream, "1.csv", "4.csv", code=66).error
+    assert "cannot read 4.csv: No such file" in cli.run("append", stream, "1.csv", "4.csv", code=66).error
     assert len(values(server, stream)) == 3
     done = cli.run("append", name, "1.csv", code=3)
     assert f"millrace streams create {name}" in done.error

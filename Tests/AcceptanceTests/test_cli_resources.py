@@ -28,7 +28,7 @@ def test_streams(cli, server, name):
     assert "retention.age    30d\n" in shown.output
     cli.run("streams", "create", name, "--shards", 2)
     assert "shards" in cli.run("streams", "create", name, "--shards", 3, code=1).error
-    assert rows(cli.run("streams", "list", "--prefix", name).output)[0][:4] == [name, "2", "30d", "all"]
+    assert rows(cli.run("streams", "list", "--prefix", name).output)[0][:4] == [name, "2", "30d", "unlimited"]
     cli.run("streams", "change", name, "--keep", "none", "--keep-bytes", "1GiB", "--label", "team=")
     stream = json.loads(cli.run("streams", "show", name, "--json").output)
     assert stream["retention"] == {"age": None, "bytes": str(1 << 30)} and stream["labels"] == {"b": "c"}

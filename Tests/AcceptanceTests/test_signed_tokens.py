@@ -515,9 +515,9 @@ def test_keys_that_are_too_weak_or_no_keys_are_refused(tmp_path, signers):
     file = tmp_path / "file"
     for setting, text, word in [
             ("keys", pem(rsa.generate_private_key(65537, 1024)), "1024 bits"), ("keys", private, "private key"),
-            ("keys", pem(ec.generate_private_key(ec.SECP384R1())), "P-256"), ("keys", "", "no key"),
-            ("keys", '{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}', "no key"), ("keys", "{", "JSON"),
-            ("secret", "x" * 31, "shorter"), ("secret", public, "public key"), ("secret", "", "no key"),
+            ("keys", pem(ec.generate_private_key(ec.SECP384R1())), "P-256"), ("keys", "", "no supported key"),
+            ("keys", '{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}', "no supported key"), ("keys", "{", "JSON"),
+            ("secret", "x" * 31, "shorter"), ("secret", public, "public key"), ("secret", "", "no supported key"),
             ("secret", "".join(public.splitlines()[1:-1]), "public key")]:
         file.write_text(text)
         said = refusal(tmp_path, f"--jwt-{setting}", str(file), *FOR_US)
