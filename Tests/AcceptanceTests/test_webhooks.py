@@ -322,7 +322,7 @@ def test_an_answer_with_trailers_is_an_answer(hook):
 
 def test_a_redirect_says_where_to(hook):
     seen = hook(lambda post: (302, {"Location": "https://new.example/hook?token=secret"}, b"")).post(":test")
-    assert "302 to https://new.example/hook:" in seen["error"] and "secret" not in seen["error"], seen
+    assert "302 to https://new.example/hook;" in seen["error"] and "secret" not in seen["error"], seen
 
 
 def test_a_webhook_can_be_tried_as_soon_as_it_is_made(hook_server, name):
