@@ -18,7 +18,8 @@ struct Inspect: ParsableCommand {
       write-ahead logs that would prevent the server from starting, missing or truncated files, \
       and unreadable databases. Use `millrace verify DIR` to check every record.
 
-      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected.
+      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected; 64 \
+      invalid arguments.
 
       Examples:
         millrace inspect /var/lib/millrace
@@ -442,7 +443,8 @@ struct Verify: ParsableCommand {
       An incomplete write at the end of a log after a crash is not corruption, because that write \
       was never acknowledged.
 
-      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected.
+      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected; 64 \
+      invalid arguments.
 
       Examples:
         millrace verify /var/lib/millrace

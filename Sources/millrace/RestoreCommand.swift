@@ -15,7 +15,7 @@ struct RestoreCommand: ParsableCommand {
       A server that you start on the restored directory behaves like the original: it delivers \
       webhooks and runs connectors.
 
-      Exit codes: 0 the backup was restored; 1 the restore failed.
+      Exit codes: 0 the backup was restored; 1 the restore failed; 64 invalid arguments.
 
       Examples:
         curl -sSf localhost:8420/v1/backup -o backup.tar

@@ -11,6 +11,9 @@ struct Serve: AsyncParsableCommand {
     discussion: """
       You can specify each setting as a flag, as a MILLRACE_ environment variable, or in the \
       --config file. Flags override environment variables, which override the file.
+
+      Exit codes: 0 the server stopped normally; 1 the server could not start or failed; 3 a newer \
+      process is using this cluster node's name; 64 invalid arguments; 78 invalid settings.
       """)
 
   @OptionGroup var options: ServeOptions

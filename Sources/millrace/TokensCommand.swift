@@ -29,12 +29,15 @@ struct TokensCreate: AsyncParsableCommand {
       Directly in the server's storage: use --data or --store. You need write access to the \
       storage, but no existing token. The server can be running or stopped.
 
-      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. If you set none of these, \
-      the command writes to storage. Unlike other commands, it does not fall back to the default \
-      URL or the default profile.
+      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. The two variables are \
+      ignored if you also specify storage with --data, --store, MILLRACE_DATA or MILLRACE_STORE.
+
+      If you specify no server, the command creates the token directly in the store that \
+      MILLRACE_STORE names, or else in the data directory (./data by default).
 
       Exit codes: 0 the token was created and its secret printed on standard output; 1 the token \
-      was not created; 78 invalid settings.
+      was not created; 64 invalid arguments; 78 invalid settings. Over HTTP, also: 2 server \
+      unreachable or unavailable; 4 authentication failed or permission denied.
 
       Examples:
         millrace tokens create --data /var/lib/millrace --scope admin

@@ -23,9 +23,10 @@ enum ExitCodes {
   static let configuration = EX_CONFIG
 
   static let help = """
-    Exit codes: 0 success; 1 request rejected or failed; 2 server unreachable or unavailable; 3 \
-    not found; 4 authentication failed or permission denied; 64 invalid arguments; 65 invalid \
-    input data; 66 cannot read a file; 78 invalid profile configuration; 130 interrupted.
+    Exit codes: 0 success; 1 request failed, or the server rejected the request or an option \
+    value; 2 server unreachable or unavailable; 3 not found; 4 authentication failed or permission \
+    denied; 64 invalid arguments; 65 invalid input data; 66 cannot read a file; 78 invalid profile \
+    configuration; 130 interrupted.
     """
 }
 

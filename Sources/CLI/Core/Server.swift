@@ -66,22 +66,28 @@ struct Server: Sendable {
 public struct ServerOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
-      "Server URL. Defaults to MILLRACE_URL, then the profile's URL, then \(Server.standardURL).",
+      """
+      Server URL. Defaults to the URL of the profile that you select, then MILLRACE_URL. If you \
+      specify no server, every command except `tokens create` uses the profile named "default", or \
+      \(Server.standardURL) if that profile does not exist.
+      """,
       valueName: "URL"))
   var url: String?
 
   @Option(
     help: ArgumentHelp(
       """
-      Access token. Defaults to MILLRACE_TOKEN or the profile's token. Other users of this machine \
-      can see command-line arguments, so prefer @PATH, which reads the token from a file.
+      Access token. Defaults to the token of the profile that you select. If you select no \
+      profile, MILLRACE_TOKEN is used if it is set. Other users of this machine can see \
+      command-line arguments, so prefer @PATH, which reads the token from a file.
       """, valueName: "TOKEN"))
   var token: String?
 
   @Option(
     help: ArgumentHelp(
       """
-      Profile to use (see `millrace profiles set`). Defaults to MILLRACE_PROFILE, then "default".
+      Profile to use (see `millrace profiles set`). Defaults to MILLRACE_PROFILE, unless you use \
+      --url.
       """,
       valueName: "NAME"))
   var profile: String?

@@ -97,9 +97,9 @@ struct SubscriptionFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Dead-letter stream for records that cannot be delivered. With `none`, the subscription drops \
-      those records, but they remain in the source stream. The default for a new subscription is \
-      `none`.
+      Dead-letter stream for records that cannot be delivered. With `none`, those records are not \
+      copied anywhere. They stay in the source stream, and `replay --failed` can redeliver them. \
+      The default for a new subscription is `none`.
       """,
       valueName: "STREAM"))
   var deadLetter: String?
@@ -264,13 +264,21 @@ struct SubscriptionsReplay: ClientCommand {
         millrace subscriptions replay billing --failed
         millrace subscriptions replay billing --from 2026-01-01T00:00:00Z
 
+      The command starts the replay and prints one row for each shard that has records to \
+      redeliver. ONLY is `failed` if only dead-lettered records are redelivered, and `all` \
+      otherwise. PLACE is the offset that the replay has reached, and END is the offset at which \
+      it stops. LEFT is the number of records that are not yet acknowledged or dead-lettered.
+
       \(ExitCodes.help)
       """)
 
   @Argument(help: "Subscription name.") var name: String
   @Option(
     help: ArgumentHelp(
-      "Start position, in the same format as `seek --to`. (default: earliest)",
+      """
+      Start position, in the same format as `seek --to`. Required unless you use --failed, which \
+      starts at `earliest` by default.
+      """,
       valueName: "POSITION"))
   var from: SeekPlace?
   @Option(help: ArgumentHelp("End position. (default: tail)", valueName: "POSITION")) var to:

@@ -412,6 +412,6 @@ enum RawText {
 
   static let opaque = Problem(
     .opaqueValues,
-    "These records include opaque values, which may contain line feeds. Request "
+    "Newline framing supports only JSON values, and this range contains a non-JSON value. Request "
       + "\(ReadForm.octets);framing=length instead.")
 }

@@ -20,7 +20,7 @@ struct ClusterCommand: ParsableCommand {
       If authentication is enabled, set MILLRACE_TOKEN to a token with the scope `cluster:admin`.
 
       Exit codes: 0 the cluster is healthy or the operation succeeded; 1 the cluster has a problem \
-      or the operation failed; 2 the node could not be queried.
+      or the operation failed; 2 the node could not be queried; 64 invalid arguments.
       """,
     subcommands: [ClusterStatus.self, ClusterDrain.self, ClusterResume.self])
 }

@@ -10,14 +10,15 @@ struct Migrate: AsyncParsableCommand {
     discussion: """
       The command copies streams with their records, subscriptions with their acknowledgements, \
       and connectors with their checkpoints. Offsets, timestamps, cursors and producer state are \
-      preserved. Stop the server first. Its data directory is not modified. The --to URL ends with \
-      a cluster name. Choose a name that no node has used before.
+      preserved. Stop the server first. Its data directory is not modified. The --to URL must end \
+      with a new cluster name, such as /prod. Do not start any node with that URL before the \
+      migration.
 
       You can interrupt or kill the command at any time, and run it again to resume. Nodes cannot \
       start on the target until the migration is complete.
 
       Exit codes: 0 the migration is complete, or --dry-run found that the cluster's store can \
-      hold the data; 1 the migration failed; 78 invalid settings.
+      hold the data; 1 the migration failed; 64 invalid arguments; 78 invalid settings.
 
       Examples:
         millrace migrate --from file:/srv/millrace --to nats://nats-1/prod --dry-run

@@ -20,12 +20,12 @@ struct MemberCommand: ParsableCommand {
 
       The events `joined`, `suspected` (with a "by" field), `refuted`, `died`, `left` and \
       `updated` each describe one member. A member that restarts produces a new `joined` event \
-      with a higher generation. When no member is suspected, each member prints the same `view` \
-      event, which lists all members. A `superseded` event means that another process is using \
-      this member's name. This process then exits.
+      with a higher generation (a number that increases with each restart). When no member is \
+      suspected, each member prints the same `view` event, which lists all members. If a newer \
+      process uses this member's name, this member prints a `superseded` event and exits.
 
-      Without a key, any host that can reach the gossip port can change the member list. To use a \
-      key:
+      Without an encryption key, any host that can reach the gossip port can change the member \
+      list. To use a key:
 
         millrace member keys generate --key-file k
         millrace member --id n1 --key-file k

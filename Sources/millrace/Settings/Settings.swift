@@ -142,8 +142,9 @@ extension Setting {
     .duration(
       "write-timeout",
       """
-      Abort a response if the client stops reading for this long. The timeout grows by one second \
-      for every 64 bytes that the client has received, up to ten times the configured value.
+      Abort a response if the client stops reading for this long. A client that has already \
+      received data gets more time: one extra second per 64 bytes, up to ten times this value (5 \
+      minutes by default).
       """,
       \.writeTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(

@@ -384,7 +384,8 @@ struct SettlementReader {
     guard value[0] == UInt8(ascii: "\"") else { return JSONFields.wrongType(pointer, "an ack_id") }
     return Problem(
       .badAckID,
-      "\(pointer) is not a valid ack_id for this subscription. No part of the request was applied.",
+      "The value at \(pointer) is not a valid ack_id for this subscription. Send the ack_id of a "
+        + "message that you received. No part of the request was applied.",
       facts: [("pointer", .text(pointer))])
   }
 
