@@ -409,6 +409,11 @@ public final class OpenBody {
     return taken
   }
 
+  /// The exchange is over. A handler that reads the body keeps what has arrived; otherwise it is freed here.
+  func abandon() {
+    if onArrival == nil { close() } else { finish(.cut) }
+  }
+
   /// Its handler is done with it.
   func close() {
     onArrival = nil

@@ -454,7 +454,7 @@ final class HTTP1Session {
       gone.session = nil
       dropHeld(gone)
       release(gone)
-      gone.openBody?.finish(.cut)
+      gone.openBody?.abandon()
       if gone.phase != .finished {
         lost = true
         let onClose = gone.onClose
@@ -645,6 +645,7 @@ extension HTTP1Session {
     exchange.onClose = nil
     exchange.onInputEnd = nil
     exchange.onDrain = nil
+    exchange.openBody?.abandon()
     release(exchange)
     loop.log(exchange.request, exchange.status, exchange.bodyBytesSent, exchange.receivedAt) {
       exchange.requestID

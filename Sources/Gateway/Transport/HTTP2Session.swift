@@ -256,7 +256,7 @@ final class HTTP2Session: HTTP2Endpoint {
   private func drop(_ exchange: HTTP2Exchange) {
     let isLost = exchange.phase != .finished
     exchange.session = nil
-    exchange.openBody?.finish(.cut)
+    exchange.openBody?.abandon()
     exchange.dropPieces()
     release(exchange)
     let onClose = exchange.onClose

@@ -7,6 +7,7 @@ import pytest
 
 from consumers import until
 from every_node import EveryNode
+from peer import Peer
 
 from . import scenarios, writes
 from .channel import CONGESTED, Endpoint
@@ -52,3 +53,13 @@ def test_concurrent_requests_share_the_session_to_the_owner(nodes, transport):
             write_all(client, model, batch)
         with connect(transport, reader, CONGESTED) as client:
             read_all(client, [Read(model, 0, name, end=100) for name in BOUNDED_FORMATS] + [Read(model, 0, "page")])
+
+
+def test_a_rejected_upload_releases_its_body(nodes):
+    """A node looks up an unknown stream in the catalog first, and the body arrives meanwhile."""
+    node, body = nodes.cluster.nodes[0], b"1\n" * 10_000
+    head = b"PUT /v1/streams/missing/records HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(body)
+    with Peer(node.port) as peer:
+        peer.send(head + body)
+        peer.answer().is_problem(404, "stream_not_found")
+    until(lambda: "\nmillrace_held_body_bytes 0\n" in str(node.call("GET", "/metrics")[1], "utf-8"))
