@@ -85,6 +85,8 @@ class Runner:
         command = [
             sys.executable, "-m", "pytest", "-q", "--tb=short", "--show-capture=no", "-r", "N",
             f"--rootdir={self.tests.parents[1]}", "-o", "tmp_path_retention_policy=none",
+            # With this policy pytest does not lock its default directory, so a concurrent pytest run would delete it.
+            f"--basetemp={self.tests.parents[2] / 'tmp'}",
             "-p", "no:cacheprovider", "-p", "xdist", "-p", "pool", "-p", "baseline_plugin",
             "-n", str(self.workers), "--dist", "loadgroup", "--no-loadscope-reorder",
             f"--expected-differences={self.expected_differences}", f"--observations={output}", f"@{arguments}"]
