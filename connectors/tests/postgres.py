@@ -29,7 +29,9 @@ SETTINGS = {
 
 
 def binaries():
-    """The directory of initdb and pg_ctl, or None if PostgreSQL's server is not installed."""
+    """The directory of initdb and pg_ctl, or None if PostgreSQL's server is not installed. POSTGRES_BIN overrides it."""
+    if os.environ.get("POSTGRES_BIN"):
+        return pathlib.Path(os.environ["POSTGRES_BIN"]).resolve()
     versions = pathlib.Path("/usr/lib/postgresql").glob("*/bin/initdb")
     newest = max(versions, key=lambda path: int(path.parts[-3]), default=None)
     found = newest or shutil.which("initdb")

@@ -203,6 +203,12 @@ class Destination(Connector):
 
 
 def save(batch: Batch, store: Store, output: Output) -> None:
+    for stream, records in batch.records.items():
+        for member in stream.key:
+            if not all(member in record["data"] for record in records):
+                output.warn_once(f"stream '{stream.name}': records lack the primary key field '{member}', so they may"
+                                 " overwrite each other. If the field was renamed, update 'primary_key' and reload"
+                                 " the table")
     if batch.records or batch.complete:
         store.save(batch.records, batch.complete)
     for state in batch.states:

@@ -25,6 +25,7 @@ import urllib.parse
 
 FLUSH_SECONDS = 1.0
 OUTPUT_BUFFER_BYTES = 1 << 18
+WARNINGS_REMEMBERED_MAX = 1000
 JSON_TYPES = {"string": str, "integer": int, "number": (int, float), "boolean": bool, "object": dict, "array": list}
 
 
@@ -51,8 +52,8 @@ class Connector:
 
     folder: pathlib.Path
 
-    def check(self, config: dict, output: Output) -> None:
-        """Returns if the connector can work with `config`, else raises; any exception makes a FAILED status."""
+    def check(self, config: dict, output: Output) -> str | None:
+        """Raises if the connector cannot work with `config`. May return a warning for the SUCCEEDED status."""
         raise NotImplementedError
 
     def discover(self, config: dict, output: Output) -> list:
@@ -80,6 +81,7 @@ class Output:
         self._file = open(descriptor, "wb", buffering=OUTPUT_BUFFER_BYTES, closefd=False)
         self._secrets: list = []
         self._prefixes: dict = {}
+        self._warnings: set = set()
         self._closing = threading.Event()
         self._flusher = threading.Thread(target=self._flush_regularly, daemon=True)
         self._flusher.start()
@@ -112,6 +114,14 @@ class Output:
     def log(self, level: str, text: str) -> None:
         """Sends a LOG without secrets. `level` is FATAL, ERROR, WARN, INFO, DEBUG or TRACE."""
         self.message({"type": "LOG", "log": {"level": level, "message": self.redact(text)}})
+
+    def warn_once(self, text: str) -> None:
+        """Logs a warning, unless it is empty or was logged recently."""
+        if text and text not in self._warnings:
+            if len(self._warnings) >= WARNINGS_REMEMBERED_MAX:
+                self._warnings.clear()
+            self._warnings.add(text)
+            self.log("WARN", text)
 
     def stream_status(self, stream: str, namespace: str | None, status: str) -> None:
         """Sends a TRACE about a stream's progress: STARTED, RUNNING, COMPLETE or INCOMPLETE."""
@@ -243,8 +253,11 @@ def perform(connector: Connector, arguments: argparse.Namespace, output: Output)
     output.hide(secrets_of(config, schema))
     config = configured(config, schema)
     if arguments.command == "check":
-        connector.check(config, output)
-        output.message({"type": "CONNECTION_STATUS", "connectionStatus": {"status": "SUCCEEDED"}})
+        status = {"status": "SUCCEEDED"}
+        if warning := connector.check(config, output):
+            output.log("WARN", warning)
+            status["message"] = output.redact(warning)
+        output.message({"type": "CONNECTION_STATUS", "connectionStatus": status})
     elif arguments.command == "discover":
         output.message({"type": "CATALOG", "catalog": {"streams": connector.discover(config, output)}})
     elif arguments.command == "read":

@@ -14,32 +14,48 @@ from .table import PostgresTable
 AWAY_SECONDS_MAX = 300
 RETRY_SECONDS_MAX = 10
 # A connection that fails has no SQLSTATE, only text.
-CONFIG_TEXTS = ("authentication failed", "no pg_hba.conf entry", "no password supplied", "does not exist")
-# Authorization, no such database, no such schema, missing rights, a row or a key that is too large.
-CONFIG_STATES = ("28", "3D", "3F", "42501", "54")
+CONFIG_TEXTS = ("authentication failed", "no pg_hba.conf entry", "pg_hba.conf rejects", "no password supplied",
+                "does not exist", "not permitted to log in", "permission denied for database", "does not support SSL",
+                "certificate verify failed", "does not match host name")
+# SQLSTATE prefixes for which a retry may succeed: connection errors, deadlocks and serialization failures, exhausted
+# disk, memory or connections, locks, cancellation and shutdown, I/O errors, and expired sessions.
+TRANSIENT_STATES = ("08", "40", "53000", "53100", "53200", "53300", "55006", "55P03", "57", "58", "25P03", "25P04")
+# Internal errors, and objects that another session created at the same moment. All remaining states are permanent.
+SYSTEM_STATES = ("XX", "42P06", "42P07", "42701", "42710")
+# Replacing a large table, or waiting for the host, can take longer than any timeout that suits an application.
+TIMEOUTS = ["statement_timeout", "transaction_timeout", "idle_in_transaction_session_timeout", "idle_session_timeout"]
 
 
 def connect(config: dict) -> psycopg.Connection:
-    return psycopg.connect(
+    connection = psycopg.connect(
         host=config["host"], port=config["port"], dbname=config["database"], user=config["username"],
         password=config.get("password"), sslmode=config["ssl_mode"], sslrootcert=config.get("ssl_root_certificate"),
         connect_timeout=20, application_name="destination-postgres", client_encoding="UTF8",
         # A server that vanished without a word is noticed after a minute.
         keepalives_idle=30, keepalives_interval=10, keepalives_count=3, tcp_user_timeout=60_000)
+    connection.execute("SELECT set_config(name, '0', false) FROM pg_settings WHERE name = ANY(%s)", [TIMEOUTS])
+    is_standby = connection.execute("SELECT pg_is_in_recovery()").fetchone()[0]
+    connection.commit()
+    if is_standby:  # not a ConfigError, because a failover may be in progress
+        connection.close()
+        raise ConnectorError(f"the server at {config['host']} is a read-only standby. Set 'host' to the primary")
+    return connection
 
 
 def explain(error: psycopg.Error) -> ConnectorError:
     """The error as the host should see it: what only the user can mend is a ConfigError."""
     text = error.diag.message_primary or str(error)
     state = error.sqlstate or ""
-    if state.startswith(CONFIG_STATES) or not state and any(part in text for part in CONFIG_TEXTS):
+    if not state and any(part in text for part in CONFIG_TEXTS):
         return ConfigError(text)
-    if isinstance(error, (psycopg.errors.FeatureNotSupported, psycopg.errors.UniqueViolation)):
-        # A view uses a column that must be widened; a table has several rows with what is now the key.
-        return ConfigError(f"{text}: {error.diag.message_detail}")
-    if isinstance(error, psycopg.OperationalError):
+    if state.startswith(TRANSIENT_STATES) or not state and isinstance(error, psycopg.OperationalError):
         return TransientError(text)
-    return ConnectorError(f"{text} (SQLSTATE {state})")
+    if not state or state.startswith(SYSTEM_STATES):
+        return ConnectorError(f"{text} (SQLSTATE {state})")
+    # The details of other errors, such as a violated check constraint, contain the whole row.
+    has_safe_detail = state.startswith(("0A", "23505", "2B", "42", "55"))
+    parts = (text, error.diag.message_detail if has_safe_detail else None, error.diag.message_hint)
+    return ConfigError(f"{'. '.join(part.rstrip('.') for part in parts if part)} (SQLSTATE {state})")
 
 
 def ensure_schema(connection: psycopg.Connection, name: str) -> None:
@@ -80,19 +96,18 @@ class PostgresStore(Store):
         while True:
             try:
                 return self.save_once(records, complete, frees_types)
-            except psycopg.OperationalError as error:
-                reason = explain(error)
-                if isinstance(reason, ConfigError) or time.monotonic() > deadline:
-                    raise reason from error
-                self.output.log("WARN", f"{reason}; retrying in {pause:g} s")
-                time.sleep(pause)
-                pause = min(pause * 2, RETRY_SECONDS_MAX)
             except psycopg.Error as error:
-                # Someone has changed the tables, or has given columns types that the data does not fit any more.
-                if mended:
-                    raise explain(error) from error
-                mended, frees_types = True, isinstance(error, psycopg.DataError)
-                self.output.log("WARN", f"{explain(error)}; reloading the table definitions and retrying")
+                reason = explain(error)
+                if isinstance(reason, TransientError) and time.monotonic() <= deadline:
+                    self.output.log("WARN", f"{reason}; retrying in {pause:g} s")
+                    time.sleep(pause)
+                    pause = min(pause * 2, RETRY_SECONDS_MAX)
+                elif mended or isinstance(reason, TransientError) or not error.sqlstate:
+                    raise reason from error
+                else:
+                    # A table may have been altered or published since its definition was loaded.
+                    mended, frees_types = True, isinstance(error, psycopg.DataError)
+                    self.output.log("WARN", f"{reason}; reloading the table definitions and retrying")
 
     def save_once(self, records: dict, complete: list, frees_types: bool) -> None:
         try:

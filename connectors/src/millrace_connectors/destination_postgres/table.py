@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import psycopg
 
+from ..protocol import ConfigError
 from ..tables import BOOKKEEPING, DELETED_AT, IS_ANOTHER, Table
 from ..values import Number, quoted
 from . import fields
@@ -15,6 +16,11 @@ SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute
 WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped AND attgenerated = '' AND attidentity = ''
 ORDER BY attnum"""
 INDEXES = "SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid WHERE indrelid = %s::regclass"
+LACKS_IDENTITY = """
+SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE c.oid = %s::regclass AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL
+  AND EXISTS (SELECT FROM pg_publication_tables JOIN pg_publication USING (pubname)
+              WHERE schemaname = nspname AND tablename = relname AND (pubupdate OR pubdelete))"""
 
 
 class PostgresTable(Table):
@@ -28,6 +34,22 @@ class PostgresTable(Table):
         self.batch_columns: list = []
         self.expects_new = True
         super().__init__(*stream_and_names)
+
+    def create(self, table: tuple) -> None:
+        """Also gives a published table the replica identity that PostgreSQL requires for updates and deletes.
+
+        The key's index cannot be the identity, because its columns are nullable.
+        """
+        super().create(table)
+        if self.connection.execute(LACKS_IDENTITY, [quoted(*table)]).fetchone() is None:
+            return
+        self.refuse_foreign(table, dict(self.connection.execute(COLUMNS, [quoted(*table)]).fetchall()))
+        statement = f"ALTER TABLE {quoted(*table)} REPLICA IDENTITY FULL"
+        try:
+            self.execute(statement)
+        except psycopg.errors.InsufficientPrivilege:
+            raise ConfigError(f"the table {quoted(*table)} is in a publication but has no replica identity. Ask its"
+                              f" owner to run: {statement}") from None
 
     def column_for(self, member: str, values: list, kinds: set) -> str | None:
         """The column for these values: made if need be, or given another type, which is jsonb if it has values."""

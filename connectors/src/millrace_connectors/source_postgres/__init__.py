@@ -6,17 +6,20 @@ import sys
 
 from .. import protocol
 from ..protocol import ConfigError, Connector, Output
-from . import replication
+from . import history, problems, replication
 from .capture import capture
+from .catalog import Catalog
 from .connection import connect, explained
 from .cursor import read_all, read_since
+from .progress import Progress
 from .tables import load_tables, require
 
 
 class SourcePostgres(Connector):
     folder = pathlib.Path(__file__).parent
 
-    def check(self, config: dict, output: Output) -> None:
+    def check(self, config: dict, output: Output) -> str:
+        """Fails for tables that the publication lists by name. Other tables may never be selected, so it warns."""
         config = complete(config)
         with explained(config), connect(config) as connection:
             for schema in config["schemas"]:
@@ -24,9 +27,27 @@ class SourcePostgres(Connector):
                                                      " WHERE nspname = %s", [schema]):
                     raise ConfigError(f"the schema '{schema}' does not exist or is not accessible. Check 'schemas', or"
                                       " run GRANT USAGE ON SCHEMA for the user")
-            if config["replication"]["method"] == "cdc":
-                replication.check_server(connection, config["replication"]["slot"])
-                replication.Slot(connection, config["replication"]["slot"])
+            settings = config["replication"]
+            if settings["method"] != "cdc":
+                return problems.describe(problem for table in load_tables(connection, config).values()
+                                         for problem in problems.row_security_problems(connection, table))
+            replication.check_server(connection, settings["slot"])
+            replication.Slot(connection, settings["slot"])
+            history.identify(connection, config)
+            with connection.transaction():
+                connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+                tables = load_tables(connection, config).values()
+                catalog = Catalog(connection, settings["publication"], [table.oid for table in tables])
+            errors, warnings = [], []
+            for table in tables:
+                is_listed = table.oid in catalog.publication.entries
+                (errors if is_listed else warnings).extend(problems.table_problems(connection, catalog, table))
+            errors += problems.publication_problems(catalog)
+            warnings += problems.publication_warnings(catalog)
+            if errors:
+                output.warn_once(problems.describe(problem for problem in warnings if problem not in errors))
+                problems.reject(errors)
+            return problems.describe(warnings)
 
     def discover(self, config: dict, output: Output) -> list:
         config = complete(config)
@@ -42,6 +63,7 @@ class SourcePostgres(Connector):
                 streams = [(configured, require(tables, configured["stream"].get("namespace"),
                                                 configured["stream"]["name"]))
                            for configured in catalog["streams"]]
+                check_queried_streams(connection, config, streams, state, output)
                 for configured, table in streams:
                     output.stream_status(table.name, table.schema, "STARTED")
                     if configured["sync_mode"] == "full_refresh":
@@ -53,6 +75,24 @@ class SourcePostgres(Connector):
                 capture(config, captured, state, output)
             for _, table in streams:
                 output.stream_status(table.name, table.schema, "COMPLETE")
+
+
+def check_queried_streams(connection, config: dict, streams: list, state: list, output: Output) -> None:
+    """Checks the streams that are read by queries instead of change data capture."""
+    is_cdc = config["replication"]["method"] == "cdc"
+    tables = [table for configured, table in streams if not is_cdc or configured["sync_mode"] == "full_refresh"]
+    for table in tables:
+        problems.reject(problems.row_security_problems(connection, table, allows_filter=True))
+        output.warn_once(problems.describe(problems.row_security_problems(connection, table)))
+    if is_cdc and tables:
+        # A host may fall back to full refresh when a captured table loses its replica identity.
+        catalog = Catalog(connection, config["replication"]["publication"], [table.oid for table in tables])
+        progress = Progress(state)
+        for table in tables:
+            definition = catalog.definitions.get(table.oid)
+            if progress[table] and not table.has_identity and definition and catalog.published_as(definition):
+                problems.reject(problems.table_problems(connection, catalog, table))
+        output.warn_once(problems.describe(problems.publication_warnings(catalog)))
 
 
 def complete(config: dict) -> dict:

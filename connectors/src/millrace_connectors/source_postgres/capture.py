@@ -2,12 +2,15 @@
 from __future__ import annotations
 
 import time
+from typing import Callable
 
-from ..protocol import Output
-from . import replication
+from ..protocol import ConfigError, Output, TransientError
+from . import history, publication, replication
 from .changes import Changes
 from .connection import connect
+from .fingerprint import compare, fingerprint
 from .log import LogReader
+from .problems import describe, publication_warnings
 from .progress import Progress
 from .snapshot import copy_table
 from .tables import Table
@@ -15,58 +18,180 @@ from .tables import Table
 STATE_SECONDS = 1.0
 STATE_SECONDS_WHEN_IDLE = 0.1
 HEARTBEAT_SECONDS = 10.0
+POLL_SECONDS_MIN = 2.0
+POLL_TIME_SHARE = 0.05
+"""The largest share of its time that a following run spends on polling the catalogs for DDL."""
+UNPUBLISHED_SECONDS = 30.0
+"""How long a following run leaves a table out of the publication, so that it does not interfere with a migration."""
 
 
 def capture(config: dict, tables: list[Table], states: list, output: Output) -> None:
     """Reads `tables` from where `states` left off."""
-    settings = config["replication"]
     with connect(config) as connection:
-        replication.check_server(connection, settings["slot"])
-        replication.lock(connection, settings["slot"])
-        progress = Progress(states)
-        prepare(connection, settings, tables, progress, output)
-        kept_from = progress.lsn
-        progress.send(output)  # before any record: who keeps records without a state must not miss their deletes
-        for table in tables:
-            copy_table(connection, table, progress, output)
-        end = replication.written_lsn(connection)
-        if config["follow"]:
-            end = kept_from + (config["follow_megabytes_max"] << 20)
-        deadline = time.monotonic() + config["follow_minutes_max"] * 60 if config["follow"] else float("inf")
-        with LogReader(config, settings["slot"], settings["publication"], progress.lsn) as reader:
-            send_changes(reader, Changes(connection, tables, progress, output), progress, output, end, deadline)
+        replication.check_server(connection, config["replication"]["slot"])
+        replication.lock(connection, config["replication"]["slot"])
+        Capture(connection, config, tables, Progress(states), output).run()
 
 
-def prepare(connection, settings: dict, tables: list[Table], progress: Progress, output: Output) -> None:
-    """Makes publication and slot ready and begins new streams.
+class Capture:
+    """One run.
 
-    - Raises: ConfigError if changes since the state are lost.
+    Invariant: a stream's fingerprint is replaced only after the WAL has been read past the DDL that changed it, and in
+    the same state that schedules the resulting copy. An interrupted run therefore detects the same DDL again.
     """
-    added = replication.publish(connection, settings["publication"], tables)  # the slot's log must know it
-    slot = replication.Slot(connection, settings["slot"])
-    known = {table.oid for table in tables if progress[table]}
-    progress.keep([table for table in tables if table.oid not in added])
-    fresh = [table for table in tables if progress[table] is None]
-    for table in fresh:
-        if table.oid in known:
-            output.log("WARN", f"copying {table.title} again, because it was replaced or was temporarily not in the"
-                               " publication. No deletes are sent for rows that were removed in the meantime."
-                               " Refresh the stream to remove them from the destination")
-    if len(fresh) < len(tables):
-        slot.advance(connection, progress.lsn)
-    elif not slot.exists:
-        slot.create(connection, output)
-    if fresh:
-        lsn = replication.settled_lsn(connection, output)
+
+    def __init__(self, connection, config: dict, tables: list[Table], progress: Progress, output: Output):
+        self.connection = connection
+        self.config = config
+        self.progress = progress
+        self.output = output
+        self.tables = tables
+        self.deadline = float("inf")
+        self.next_poll = 0.0
+        self.inspect()
+
+    def run(self) -> None:
+        self.prepare()
+        follow_end = self.progress.lsn + (self.config["follow_megabytes_max"] << 20)
+        self.progress.send(self.output)  # before any record, so that a host that keeps records also gets their deletes
+        self.copy()
+        self.reconcile()
+        if not self.config["follow"]:
+            return self.read_log(replication.written_lsn(self.connection))
+        self.deadline = time.monotonic() + self.config["follow_minutes_max"] * 60
+        while True:
+            self.read_log(follow_end, lambda: time.monotonic() > self.deadline or self.poll())
+            if self.progress.lsn >= follow_end or time.monotonic() > self.deadline:
+                return
+            self.reconcile()
+
+    def inspect(self) -> None:
+        """Reloads the catalogs. Raises ConfigError if the tables cannot be captured safely."""
+        started = time.monotonic()
+        self.tables, self.catalog = publication.load(self.connection, self.config, self.tables)
+        publication.verify(self.connection, self.catalog, self.tables)
+        self.fingerprints = {table.oid: fingerprint(self.catalog, table) for table in self.tables}
+        self.output.warn_once(describe(publication_warnings(self.catalog)))
+        self.next_poll = started + max(POLL_SECONDS_MIN, (time.monotonic() - started) / POLL_TIME_SHARE)
+
+    def prepare(self) -> None:
+        """Prepares the publication and the slot, and starts new streams. Raises ConfigError if changes were lost."""
+        progress = self.progress
+        known = {table.oid for table in self.tables if progress[table]}
+        server = history.identify(self.connection, self.config)
+        if known:
+            history.verify_position(self.connection, self.config, progress, server)
+        progress.keep([table for table in self.tables if self.can_resume(table)])
+        self.publish()  # before the slot is created, because the slot's WAL must contain the publication
+        slot = replication.Slot(self.connection, self.config["replication"]["slot"])
+        fresh = [table for table in self.tables if progress[table] is None]
         for table in fresh:
-            progress.start(table, lsn)
-        if len(fresh) == len(tables):
-            progress.lsn = lsn
+            if table.oid in known:
+                self.output.log("WARN", f"copying {table.title} again, because it was replaced or was temporarily not"
+                                        " in the publication. No deletes are sent for rows that were removed in the"
+                                        " meantime. Refresh the stream to remove them from the destination")
+            if set(self.catalog.definitions[table.oid].inheritors) - self.fingerprints.keys():
+                self.output.log("WARN", f"The stream {table.title} does not include the rows of tables that inherit"
+                                        " from it. Select those tables as separate streams")
+        if len(fresh) < len(self.tables):
+            slot.require(progress.lsn)
+            if progress.server != server:  # a restore requires a restart
+                history.verify_transactions(self.config, progress, slot)
+            slot.advance(self.connection, progress.lsn)
+        elif not slot.exists:
+            slot.create(self.connection, self.output)
+        if fresh:
+            lsn = replication.settled_lsn(self.connection, self.output)
+            for table in fresh:
+                progress.start(table, lsn)
+            if len(fresh) == len(self.tables):
+                progress.lsn, progress.last_commit = lsn, None
+        progress.server = server
+        progress.last_commit = progress.last_commit or (progress.lsn, "")
+        for table in self.tables:
+            stream, now = progress[table], self.fingerprints[table.oid]
+            saved = stream.fingerprint = stream.fingerprint or now
+            if (saved.key_numbers, saved.column_definitions) != (now.key_numbers, now.column_definitions):
+                stream.key = []  # an interrupted copy starts again, because the order of the key may have changed
+
+    def can_resume(self, table: Table) -> bool:
+        """Whether the table is still in the publication that the saved state was read from."""
+        stream, now = self.progress[table], self.fingerprints[table.oid]
+        saved = stream and stream.fingerprint
+        if saved and saved.is_filtered and not now.membership:
+            title = self.catalog.publication.title
+            raise ConfigError(
+                f"{table.title} is no longer in the publication {title}, where it had a column list or a row filter."
+                f" Restore them with ALTER PUBLICATION {title} ADD TABLE ONLY {table.title} (columns) WHERE (filter)")
+        is_published = now.membership and (self.catalog.publication.via_root or not table.is_partitioned)
+        return bool(is_published) and (not saved or saved.publication == now.publication)
+
+    def publish(self) -> None:
+        version = self.catalog.publication.version
+        if not publication.publish(self.connection, self.catalog, self.tables):
+            return
+        self.inspect()
+        for stream in filter(None, (self.progress[table] for table in self.tables)):
+            # This run's own change of an option does not interrupt the other streams.
+            if stream.fingerprint and stream.fingerprint.publication_version == version:
+                stream.fingerprint = stream.fingerprint._replace(publication_version=self.catalog.publication.version)
+
+    def copy(self) -> None:
+        for table in self.tables:
+            copy_table(self.connection, table, self.progress, self.output)
+
+    def poll(self) -> bool:
+        """Whether DDL has changed a fingerprint. Reads the catalogs only when a poll is due."""
+        if time.monotonic() < self.next_poll:
+            return False
+        before = self.catalog.publication
+        self.inspect()
+        if self.catalog.publication.oid != before.oid:
+            raise TransientError(f"The publication {before.title} was dropped; the next run will copy all tables again")
+        unpublished = [table for table in self.tables if not self.fingerprints[table.oid].membership]
+        for table in unpublished:
+            self.deadline = min(self.deadline, time.monotonic() + UNPUBLISHED_SECONDS)
+            self.output.warn_once(f"{table.title} was removed from the publication {before.title}, so its changes are"
+                                  " missing. The table will be copied again when it is added back, or by the next run")
+        return bool(self.changed_tables())
+
+    def changed_tables(self) -> list[Table]:
+        return [table for table in self.tables if self.fingerprints[table.oid].membership
+                and self.progress[table].fingerprint != self.fingerprints[table.oid]]
+
+    def reconcile(self) -> None:
+        """Reports the effects of DDL, and copies the rows that the WAL does not have."""
+        changed = self.changed_tables()
+        if not changed:
+            return
+        # Older changes go first. Otherwise their deletes would be lost, or they would overwrite the copied rows.
+        self.read_log(replication.durable_lsn(self.connection))
+        for table in changed:
+            stream = self.progress[table]
+            drift = compare(stream.fingerprint, self.catalog, table)
+            for warning in drift.warnings:
+                self.output.log("WARN", warning)
+            if drift.copied_partitions:
+                self.output.log("INFO", f"Copying the partitions that were attached to {table.title}")
+            if drift.copies_table or drift.copied_partitions:
+                stream = self.progress.start(table, self.progress.lsn)
+                stream.partitions = drift.copied_partitions
+            stream.fingerprint = self.fingerprints[table.oid]
+        if not all(self.progress[table].is_complete for table in changed):
+            replication.settled_lsn(self.connection, self.output)
+        self.progress.send(self.output)
+        self.copy()
+
+    def read_log(self, end: int, should_stop: Callable[[], bool] = lambda: False) -> None:
+        settings = self.config["replication"]
+        changes = Changes(self.connection, self.config, self.tables, self.progress, self.output)
+        with LogReader(self.config, settings["slot"], settings["publication"], self.progress.lsn) as reader:
+            send_changes(reader, changes, self.progress, self.output, end, should_stop)
 
 
-def send_changes(reader: LogReader, changes: Changes, progress: Progress, output: Output, end: int, deadline: float
-                 ) -> None:
-    """Sends changes with states between transactions, until the place `end` in the log or the time `deadline`.
+def send_changes(reader: LogReader, changes: Changes, progress: Progress, output: Output, end: int,
+                 should_stop: Callable[[], bool]) -> None:
+    """Sends changes with states between transactions, until the WAL position `end` or until `should_stop`.
 
     Which states the host has stored is only known when it starts the next run with one. Until then the server has to
     keep its log; so even who follows for ever ends well every so often, for the host to start it again.
@@ -80,7 +205,7 @@ def send_changes(reader: LogReader, changes: Changes, progress: Progress, output
         if message is None:
             progress.lsn = max(progress.lsn, reader.position)
         now = time.monotonic()
-        is_over = progress.lsn >= end or now > deadline
+        is_over = progress.lsn >= end or should_stop()
         pause = STATE_SECONDS_WHEN_IDLE if message is None else STATE_SECONDS
         if is_over or progress.is_due or now - sent > (pause if progress.has_records else HEARTBEAT_SECONDS):
             progress.send(output)

@@ -1,28 +1,46 @@
 """Turns the messages of the log into records."""
 from __future__ import annotations
 
+import contextlib
+import time
+
 from psycopg import errors, sql
 
 from ..protocol import Output, TransientError
+from . import publication
+from .catalog import quote
+from .fingerprint import REFRESH, current_names
 from .pgoutput import UNCHANGED, Begin, Change, Commit, Relation, Truncate, decode
-from .progress import Progress
+from .problems import reject, row_security_problems
+from .progress import Progress, is_visible
+from .replication import value
 from .snapshot import change_fields, expressions
 from .tables import Table
 from .values import Types, document, string
 
+VISIBLE_SECONDS_MAX = 60
+
 
 class Row:
-    """How the rows of one relation, as the log describes it, become records of its stream."""
+    """Converts the rows of one relation in the WAL to records. `names` are the current names of its columns."""
 
-    def __init__(self, table: Table, relation: Relation, types: Types):
+    def __init__(self, table: Table, relation: Relation, names: list[str], types: Types):
         self.table = table
-        self.is_another = relation.oid != table.oid
-        self.types = {column.name: types[column.type] for column in relation.columns}
+        flagged = [index for index, column in enumerate(relation.columns) if column.is_key]
+        if relation.has_full_identity or not flagged:
+            self.key = [names.index(name) for name in table.key] if set(table.key) <= set(names) else []
+        else:
+            self.key = flagged
+            key = [name for name in table.columns if name in table.key]
+            if len(key) == len(flagged):  # a flagged column whose name is unknown was renamed
+                renamed = {index: name for index, name in zip(flagged, key)
+                           if names[index] not in table.columns and name not in names}
+                names = [renamed.get(index, name) for index, name in enumerate(names)]
+        self.key_names = [names[index] for index in self.key]
+        self.types = {name: types[column.type] for name, column in zip(names, relation.columns)}
         self.names = [string(name) + ":" for name in self.types]
         self.converters = [type.convert for type in self.types.values()]
-        places = {name: place for place, name in enumerate(self.types)}
-        self.key = [places[name] for name in table.key if name in places]
-        self.lookups: dict[tuple, str] = {}
+        self.lookups: dict[tuple, str | None] = {}
 
     def members(self, values: list) -> list:
         """The members of the JSON object; without those that are `UNCHANGED`."""
@@ -36,13 +54,18 @@ class Row:
 class Changes:
     """Sends the records of the streams of `tables`. `connection` looks up what the log leaves out."""
 
-    def __init__(self, connection, tables: list[Table], progress: Progress, output: Output):
+    def __init__(self, connection, config: dict, tables: list[Table], progress: Progress, output: Output):
         self._connection = connection
+        self._config = config
         self._types = Types(connection)
-        self._tables = {(table.schema, table.name): table for table in tables}
+        self._tables = {table.oid: table for table in tables}
+        self._names = {(table.schema, table.name): table for table in tables}
         self._progress = progress
         self._output = output
-        self._rows: dict[int, Row | None] = {}
+        self._relations: dict[int, Relation] = {}
+        self._rows: dict[int, Row] = {}
+        self._last_relation: Relation | None = None
+        self._snapshot = ""
         self._transaction: Begin | None = None
         self.is_in_transaction = False
 
@@ -50,25 +73,79 @@ class Changes:
         """Sends what one message of the log, at the place `lsn`, says about the streams."""
         message = decode(data)
         if isinstance(message, Change):
-            row = self._rows[message.relation]
-            if row and not self._is_seen(row.table):
-                if row.is_another:
-                    raise TransientError(f"{row.table.title} was replaced; the next run will copy the new table")
-                self._change(row, message, lsn)
+            table = self._tables.get(message.relation)
+            if self._last_relation:
+                self._check_origin(table, message.relation)
+            if table and not self._is_seen(table):
+                self._change(self._rows.get(table.oid) or self._row(table), message, lsn)
         elif isinstance(message, Begin):
             self._transaction = message
             self.is_in_transaction = True
         elif isinstance(message, Commit):
             self._progress.lsn = max(self._progress.lsn, message.end_lsn)
+            self._progress.last_commit = self._transaction.commit_lsn, self._transaction.identifier
             self.is_in_transaction = False
         elif isinstance(message, Relation):
-            table = self._tables.get((message.schema, message.name))
-            self._rows[message.oid] = table and Row(table, message, self._types)
+            if self._relations.get(message.oid) != message:
+                self._rows.pop(message.oid, None)
+            self._relations[message.oid] = self._last_relation = message
         elif isinstance(message, Truncate):
+            self._last_relation = None
             self._truncate(message)
 
     def _is_seen(self, table: Table) -> bool:
         return self._progress[table].shows(self._transaction.commit_lsn, self._transaction.transaction)
+
+    def _row(self, table: Table) -> Row:
+        relation = self._relations[table.oid]
+        names = [column.name for column in relation.columns]
+        if names != list(table.columns):
+            self._wait_until_visible()
+            [table], catalog = publication.load(self._connection, self._config, [table])
+            names = current_names(self._progress[table].fingerprint, catalog, table, names)
+        row = self._rows[table.oid] = Row(table, relation, names, self._types)
+        return row
+
+    def _check_origin(self, table: Table | None, oid: int) -> None:
+        """Reports DDL that was reverted before a fingerprint could show it.
+
+        The first change of a partition follows two Relation messages: one for the root, and one for the partition.
+        """
+        origin, self._last_relation = self._last_relation, None
+        own = self._tables.get(origin.oid)
+        named = self._names.get((origin.schema, origin.name))
+        if origin.oid == oid:
+            if named and not own and not self._is_seen(named):
+                self._output.warn_once(f"Another table had the name {named.title}. Its changes are not sent")
+            return
+        if own and not self._is_seen(own):
+            self._output.warn_once(f"{own.title} was temporarily a partition, so changes are missing. {REFRESH}")
+        if not table or self._is_seen(table):
+            return
+        name = f"The partition {quote(origin.schema, origin.name)} of {table.title}"
+        root = self._relations[oid]
+        flagged = {column.name for column in origin.columns if column.is_key}
+        row = self._rows.get(oid) or self._row(table)
+        needed = {root.columns[index].name for index in row.key or range(len(root.columns))}
+        if flagged and not needed <= flagged:
+            self._output.warn_once(f"{name} had a different replica identity, so deletes may be missing. {REFRESH}")
+        partitions = self._progress[table].fingerprint.partitions
+        if str(origin.oid) not in partitions:
+            self._wait_until_visible()
+            if value(self._connection, "SELECT pg_partition_root(%s::oid)::oid", [origin.oid]) != oid:
+                self._output.warn_once(f"{name} was detached or dropped. No deletes are sent for its rows. {REFRESH}")
+
+    def _wait_until_visible(self) -> None:
+        """Waits until queries see the current transaction, which is in the WAL before a synchronous standby has it."""
+        deadline = time.monotonic() + VISIBLE_SECONDS_MAX
+        transaction, delay = self._transaction.transaction, 0.0
+        while not self._snapshot or not is_visible(transaction, self._snapshot):
+            if time.monotonic() > deadline:
+                raise TransientError(f"The committed transaction {transaction} is still not visible after"
+                                     f" {VISIBLE_SECONDS_MAX} s. Check the server's synchronous standbys")
+            time.sleep(delay)
+            delay = 0.01
+            self._snapshot = value(self._connection, "SELECT txid_current_snapshot()::text")
 
     def _change(self, row: Row, change: Change, lsn: int) -> None:
         """An update that changes the key is a delete of the old one first; so is each update of a table without key."""
@@ -76,8 +153,8 @@ class Changes:
         if new is None:
             return self._delete(row, change, lsn)
         if change.old is not None:
-            if not change.old_is_key:
-                new = [old if value is UNCHANGED else value for old, value in zip(change.old, new)]
+            # An out-of-line value is never null, so a null in the old row means that the WAL omits the column.
+            new = [old if value is UNCHANGED and old is not None else value for old, value in zip(change.old, new)]
             if not row.key or row.key_of(change.old) != row.key_of(new):
                 self._delete(row, change, lsn)
         members = row.members(new)
@@ -86,9 +163,13 @@ class Changes:
         self._record(row, members, lsn, False)
 
     def _delete(self, row: Row, change: Change, lsn: int) -> None:
-        members = row.members(change.old)
-        if change.old_is_key:
-            members = [members[place] for place in row.key]
+        old = change.old
+        if change.old_is_key and row.key:
+            old = [value if index in row.key else UNCHANGED for index, value in enumerate(old)]
+        if set(row.key_names) != set(row.table.key) or None in row.key_of(old):
+            self._output.warn_once(f"Rows of {row.table.title} were deleted while it had a different key or replica"
+                                   f" identity, so the destination may not find them. {REFRESH}")
+        members = row.members(old)
         self._record(row, members, lsn, True)
 
     def _record(self, row: Row, members: list, lsn: int, is_deleted: bool) -> None:
@@ -104,28 +185,38 @@ class Changes:
         missing = tuple(name for name, value in zip(row.types, values) if value is UNCHANGED)
         if missing not in row.lookups:
             row.lookups[missing] = self._lookup(row, missing)
-        try:
-            found = self._connection.execute(row.lookups[missing], row.key_of(values)).fetchone()
-        except errors.UndefinedColumn as error:
-            raise TransientError(f"the columns of {row.table.title} changed: {error.diag.message_primary}") from None
-        return [document(found[0])[1:-1]] if found and found[0] != "{}" else []
+        query, key, found = row.lookups[missing], row.key_of(values), None
+        if query and UNCHANGED not in key:
+            self._wait_until_visible()
+            with contextlib.suppress(errors.DataError):  # the key's type has changed, and this value does not fit it
+                found = value(self._connection, query, key)
+        if found is None:
+            reject(row_security_problems(self._connection, row.table))
+            self._output.warn_once(
+                f"An update of {row.table.title} is sent without the unchanged large values of"
+                f" {', '.join(map(quote, missing))}, because its row no longer exists under that key. To always receive"
+                f" such values, run ALTER TABLE {row.table.title} REPLICA IDENTITY FULL, also for each partition")
+        return [document(found)[1:-1]] if found and found != "{}" else []
 
-    def _lookup(self, row: Row, names: tuple) -> str:
-        """The query for those of the columns `names` that are still there, with parameters for the key."""
+    def _lookup(self, row: Row, names: tuple) -> str | None:
+        """The query for the columns `names`, with parameters for the key. None if the key no longer exists."""
         def text(part: sql.Composable) -> str:
             return part.as_string(self._connection).replace("%", "%%")
 
-        there = self._connection.execute(
-            "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attname = ANY(%s)",
-            [row.table.oid, list(names)])
-        columns = text(expressions({name: row.types[name] for name, in there}))
-        key = " AND ".join(f"t.{text(sql.Identifier(name))} = %s" for name in row.table.key)
-        table = text(row.table.identifier)
-        return f"SELECT row_to_json(r.*)::text FROM (SELECT {columns} FROM {table} t WHERE {key}) r"
+        table = row.table
+        if not row.key or not set(row.key_names) <= table.columns.keys():
+            return None
+        # An unknown name belongs to a column that was dropped, or that now has a name which the change lacks.
+        has_unknown = not set(names) <= table.columns.keys()
+        columns = text(expressions({name: type for name, type in table.columns.items()
+                                    if name in names or (has_unknown and name not in row.types)}))
+        key = " AND ".join(f"t.{text(sql.Identifier(name))} = %s" for name in row.key_names)
+        source = ("" if table.is_partitioned else "ONLY ") + text(table.identifier)
+        return f"SELECT row_to_json(r.*)::text FROM (SELECT {columns} FROM {source} t WHERE {key}) r"
 
     def _truncate(self, message: Truncate) -> None:
         for oid in message.relations:
-            if self._rows.get(oid):
-                self._output.log("WARN", f"{self._rows[oid].table.title} was truncated. No deletes are sent, because"
+            if oid in self._tables:
+                self._output.log("WARN", f"{self._tables[oid].title} was truncated. No deletes are sent, because"
                                          " the write-ahead log does not list the removed rows. Refresh the stream to"
                                          " remove them from the destination")

@@ -14,7 +14,11 @@ SETTINGS = {
     "bytea_output": "hex", "extra_float_digits": "1",
     # A long read is no mistake.
     "statement_timeout": "0", "lock_timeout": "0", "idle_in_transaction_session_timeout": "0",
-    "idle_session_timeout": "0", "jit": "off",
+    "idle_session_timeout": "0", "transaction_timeout": "0", "tcp_user_timeout": "0", "jit": "off",
+    # A serializable read could make the application's transactions fail with serialization errors.
+    "default_transaction_isolation": "read committed",
+    # Policies are checked explicitly (problems.py), so that one that shows every row is accepted.
+    "row_security": "on",
     # While the host takes nothing, nobody answers the server; yet its shutdown waits for an answer.
     "wal_sender_timeout": "5min",
     # A reader that was killed gives up its place at once, one whose machine died soon.
@@ -69,6 +73,8 @@ def explain(error: psycopg.Error, config: dict) -> ConnectorError:
     advice = CONFIG_STATES.get(state) or CONFIG_STATES.get((state or "")[:2])
     if advice:
         return ConfigError(f"{text}. {advice}")
+    if isinstance(error, (psycopg.errors.UndefinedColumn, psycopg.errors.UndefinedTable)):
+        return TransientError(f"a table changed while it was being read: {text}. The next run uses its new definition")
     if isinstance(error, psycopg.OperationalError):
         return TransientError(text)
     return ConnectorError(f"{text} (SQLSTATE {state})")

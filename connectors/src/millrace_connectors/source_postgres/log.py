@@ -15,7 +15,7 @@ from psycopg import errors, pq, sql
 
 from ..protocol import ConfigError, TransientError
 from .connection import connect
-from .replication import format_lsn
+from .replication import IN_USE_SECONDS, format_lsn
 
 DATA = ord("w")
 KEEPALIVE = ord("k")
@@ -24,6 +24,15 @@ PLACE = struct.Struct(">Q")
 STATUS = struct.Struct(">cQQQqB")
 IDLE_SECONDS = 0.1
 STATUS_SECONDS = 1.0
+
+
+def run_command(config: dict, command: str) -> list[str]:
+    """Runs a replication command that returns one row."""
+    with connect(config, replication="database", cursor_factory=psycopg.ClientCursor) as connection:
+        result = connection.pgconn.exec_(command.encode())
+        if result.status != pq.ExecStatus.TUPLES_OK:
+            raise errors.error_from_result(result)
+        return [(result.get_value(0, column) or b"").decode(errors="replace") for column in range(result.nfields)]
 
 
 class LogReader:
@@ -38,9 +47,13 @@ class LogReader:
         self._server = self._connection.pgconn
         command = sql.SQL("START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names {})").format(
             sql.Identifier(slot), sql.SQL(format_lsn(start)), sql.Literal(sql.Identifier(publication).as_string(None)))
-        result = self._server.exec_(command.as_bytes(self._connection))
-        if result.status != pq.ExecStatus.COPY_BOTH:
-            raise errors.error_from_result(result)
+        deadline = time.monotonic() + IN_USE_SECONDS
+        while (result := self._server.exec_(command.as_bytes(self._connection))).status != pq.ExecStatus.COPY_BOTH:
+            error = errors.error_from_result(result)
+            # The server releases the slot shortly after the previous reader has disconnected.
+            if not isinstance(error, errors.ObjectInUse) or time.monotonic() > deadline:
+                raise error
+            time.sleep(0.05)
 
     def __enter__(self) -> LogReader:
         return self

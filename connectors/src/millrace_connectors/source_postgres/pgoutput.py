@@ -25,6 +25,11 @@ class Begin(NamedTuple):
     committed_at: str
     transaction: int
 
+    @property
+    def identifier(self) -> str:
+        """Distinguishes this transaction from one that has the same ID on a restored server."""
+        return f"{self.transaction}@{self.committed_at}"
+
 
 class Commit(NamedTuple):
     """`end_lsn` is where reading goes on after this transaction."""
@@ -35,6 +40,8 @@ class Commit(NamedTuple):
 class Column(NamedTuple):
     name: str
     type: int
+    is_key: bool
+    """Whether the column is part of the replica identity."""
 
 
 class Relation(NamedTuple):
@@ -44,6 +51,7 @@ class Relation(NamedTuple):
     schema: str
     name: str
     columns: list
+    has_full_identity: bool
 
 
 class Change(NamedTuple):
@@ -85,14 +93,16 @@ def decode_commit(data: bytes) -> Commit:
 def decode_relation(data: bytes) -> Relation:
     schema, at = decode_name(data, 5)
     name, at = decode_name(data, at)
-    (count,) = INT16.unpack_from(data, at + 1)  # after the replica identity
+    has_full_identity = data[at] == ord("f")
+    (count,) = INT16.unpack_from(data, at + 1)
     at += 3
     columns = []
     for _ in range(count):
-        column, at = decode_name(data, at + 1)  # after the flags
-        columns.append(Column(column, INT32.unpack_from(data, at)[0]))
+        is_key = bool(data[at] & 1)
+        column, at = decode_name(data, at + 1)
+        columns.append(Column(column, INT32.unpack_from(data, at)[0], is_key))
         at += 8  # the type and its modifier
-    return Relation(INT32.unpack_from(data, 1)[0], schema, name, columns)
+    return Relation(INT32.unpack_from(data, 1)[0], schema, name, columns, has_full_identity)
 
 
 def decode_name(data: bytes, at: int) -> tuple:

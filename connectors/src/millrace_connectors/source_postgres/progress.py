@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 from ..protocol import Output
+from .fingerprint import Fingerprint
 from .replication import format_lsn, parse_lsn
 from .tables import Table
 
@@ -16,6 +17,9 @@ class StreamProgress:
     snapshot that is not complete. A table without a key is copied in one piece: `seen` names the transactions after
     `lsn` that this copy shows already (a pg_snapshot), all committed before `seen_until`. `oid` tells the table from
     others that have had its name; states of older versions do not have it.
+
+    `fingerprint` describes the table as it was at or before the saved WAL position, and is None in the states of older
+    versions. `partitions` restricts a running snapshot to partitions that were attached.
     """
 
     def __init__(self, lsn: int, oid: int | None = None):
@@ -25,6 +29,8 @@ class StreamProgress:
         self.key: list = []
         self.seen = ""
         self.seen_until = 0
+        self.fingerprint: Fingerprint | None = None
+        self.partitions: list[int] = []
 
     @classmethod
     def from_state(cls, state: dict) -> StreamProgress:
@@ -33,6 +39,9 @@ class StreamProgress:
         progress.key = state.get("key", [])
         progress.seen = state.get("seen", "")
         progress.seen_until = parse_lsn(state.get("seen_until", "0/0"))
+        progress.partitions = state.get("partitions", [])
+        if "fingerprint" in state:
+            progress.fingerprint = Fingerprint._make(state["fingerprint"][name] for name in Fingerprint._fields)
         return progress
 
     def state(self) -> dict:
@@ -41,6 +50,10 @@ class StreamProgress:
             state["oid"] = self.oid
         if not self.is_complete:
             state["key"] = self.key
+            if self.partitions:
+                state["partitions"] = self.partitions
+        if self.fingerprint:
+            state["fingerprint"] = self.fingerprint._asdict()
         if self.seen:
             state.update(seen=self.seen, seen_until=format_lsn(self.seen_until))
         return state
@@ -49,22 +62,33 @@ class StreamProgress:
         """Whether the snapshot shows this transaction already."""
         if commit_lsn < self.lsn:
             return True
-        if commit_lsn >= self.seen_until:
-            return False
-        _, end, running = self.seen.split(":")
-        # The log has the lower 32 bits of a transaction's number; numbers that far apart are never both alive.
-        began_before = (int(end) - transaction) & 0xFFFFFFFF
-        is_running = transaction in [int(number) & 0xFFFFFFFF for number in running.split(",") if number]
-        return 0 < began_before < 1 << 31 and not is_running
+        return commit_lsn < self.seen_until and is_visible(transaction, self.seen)
+
+
+def is_visible(transaction: int, snapshot: str) -> bool:
+    """Whether a committed transaction is visible in `snapshot`, the text form of a pg_snapshot."""
+    _, end, running = snapshot.split(":")
+    # The WAL has the lower 32 bits of a transaction ID. IDs that far apart are never in use at the same time.
+    began_before = (int(end) - transaction) & 0xFFFFFFFF
+    is_running = transaction in [int(number) & 0xFFFFFFFF for number in running.split(",") if number]
+    return 0 < began_before < 1 << 31 and not is_running
 
 
 class Progress:
-    """The place in the log that a next run starts from, and each stream's progress."""
+    """The place in the log that a next run starts from, and each stream's progress.
+
+    `server` and `last_commit` are the evidence for history.py, and are None in the states of older versions.
+    Invariant: the publication has no transaction after `last_commit` (a position and a transaction identifier) and
+    before `lsn`. The identifier is empty until the first transaction has been read.
+    """
 
     def __init__(self, states: list):
         """`states` are what the host handed back; a state of another kind than GLOBAL counts as none."""
         shared = next((state["global"] for state in states if state.get("type") == "GLOBAL"), {})
-        text = (shared.get("shared_state") or {}).get("lsn")
+        position = shared.get("shared_state") or {}
+        text, commit = position.get("lsn"), position.get("last_commit")
+        self.server = position.get("server")
+        self.last_commit = (parse_lsn(commit["lsn"]), commit["transaction"]) if commit else None
         self.lsn = parse_lsn(text) if text else None
         self._streams = {}
         for stream in shared.get("stream_states", []) if text else []:
@@ -77,8 +101,9 @@ class Progress:
     def __getitem__(self, table: Table) -> StreamProgress | None:
         return self._streams.get((table.schema, table.name))
 
-    def start(self, table: Table, lsn: int) -> None:
-        self._streams[table.schema, table.name] = StreamProgress(lsn, table.oid)
+    def start(self, table: Table, lsn: int) -> StreamProgress:
+        stream = self._streams[table.schema, table.name] = StreamProgress(lsn, table.oid)
+        return stream
 
     def keep(self, tables: list[Table]) -> None:
         """Forgets all other streams: if one comes back, or another table has its name, it needs a new snapshot."""
@@ -105,6 +130,8 @@ class Progress:
         """Sends the state; it covers all records before it."""
         streams = [{"stream_descriptor": {"name": name, "namespace": schema}, "stream_state": stream.state()}
                    for (schema, name), stream in self._streams.items()]
+        position = {"lsn": format_lsn(self.lsn), "server": self.server,
+                    "last_commit": {"lsn": format_lsn(self.last_commit[0]), "transaction": self.last_commit[1]}}
         output.state({"type": "GLOBAL", "sourceStats": {"recordCount": float(self._records)},
-                      "global": {"shared_state": {"lsn": format_lsn(self.lsn)}, "stream_states": streams}})
+                      "global": {"shared_state": position, "stream_states": streams}})
         self._records = self._bytes = 0

@@ -1,4 +1,4 @@
-"""The publication and the replication slot of change data capture: made, checked and moved on.
+"""Creates, checks and advances the replication slot of change data capture.
 
 The slot only ever moves to the place that the host's state names, so that whatever the host lost can be read again.
 """
@@ -9,7 +9,6 @@ import time
 from psycopg import errors, sql
 
 from ..protocol import ConfigError, Output, TransientError
-from .tables import Table
 
 IN_USE_SECONDS = 30
 
@@ -34,13 +33,22 @@ def written_lsn(connection) -> int:
     return parse_lsn(value(connection, "SELECT pg_current_wal_flush_lsn()::text"))
 
 
+def durable_lsn(connection) -> int:
+    """The current end of the WAL, including asynchronous commits. Waits until a crash can no longer undo it."""
+    # Assigning a transaction ID forces a commit record, which makes the WAL writer flush everything before it.
+    lsn = parse_lsn(value(connection, "SELECT pg_current_wal_insert_lsn()::text, txid_current()"))
+    while written_lsn(connection) < lsn:
+        time.sleep(0.01)
+    return lsn
+
+
 def settled_lsn(connection, output: Output) -> int:
     """A place in the log such that any snapshot taken from now on shows all that was committed before it.
 
     A transaction is in the log a moment before others see it. So this waits for all that had begun, as the creation of
     a slot does.
     """
-    lsn = parse_lsn(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
+    lsn = durable_lsn(connection)
     transaction = value(connection, "SELECT txid_current()")
     delay = 0.01
     while value(connection, "SELECT txid_snapshot_xmin(txid_current_snapshot())") <= transaction:
@@ -96,7 +104,8 @@ class Slot:
             raise ConfigError(f"the slot '{name}' belongs to another database or plugin. Configure a different 'slot'")
         if wal_status == "lost" or confirmed is None:
             raise ConfigError(
-                f"the slot '{name}' has lost changes, because the write-ahead log exceeded max_slot_wal_keep_size."
+                f"the slot '{name}' has lost changes, because PostgreSQL invalidated it (see max_slot_wal_keep_size"
+                " and idle_replication_slot_timeout)."
                 f" Run SELECT pg_drop_replication_slot('{name}'), then refresh all streams (clear the state)")
         self.confirmed = parse_lsn(confirmed)
 
@@ -104,11 +113,8 @@ class Slot:
         output.log("INFO", f"creating the replication slot '{self.name}'; this waits for open transactions to finish")
         connection.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput')", [self.name])
 
-    def advance(self, connection, lsn: int) -> None:
-        """Lets the server forget the log before `lsn`, which the host has confirmed.
-
-        - Raises: ConfigError if the slot is beyond it or gone, and with it changes that the host does not have.
-        """
+    def require(self, lsn: int) -> None:
+        """Raises ConfigError unless the slot still has all changes from `lsn` on."""
         if not self.exists:
             raise ConfigError(f"the slot '{self.name}' no longer exists, so the changes since the saved state are lost."
                               " Refresh all streams (clear the state)")
@@ -117,6 +123,9 @@ class Slot:
                 f"the saved state is at {format_lsn(lsn)}, but the slot '{self.name}' has already advanced to"
                 f" {format_lsn(self.confirmed)}, so the changes in between are lost. Refresh all streams (clear the"
                 " state), and make sure that no other program uses the slot")
+
+    def advance(self, connection, lsn: int) -> None:
+        """Lets the server discard the WAL before `lsn`, which the host has confirmed."""
         deadline = time.monotonic() + IN_USE_SECONDS
         while True:
             try:
@@ -127,49 +136,3 @@ class Slot:
                     raise TransientError(f"{error.diag.message_primary}. Stop the process that is reading the slot, or"
                                          " configure a different 'slot'") from None
                 time.sleep(0.1)
-
-
-def publish(connection, name: str, tables: list[Table]) -> set:
-    """Makes sure that the publication holds `tables`.
-
-    Returns the oids of those that it did not hold before: their earlier changes are not in the log.
-
-    - Raises: ConfigError with the SQL to run if the user may not do it, or if it would break writes to a table.
-    """
-    for table in tables:
-        if not table.has_identity:
-            raise ConfigError(f"{table.title} has no primary key. Use full refresh for this table, or run"
-                              f" ALTER TABLE {table.title} REPLICA IDENTITY FULL")
-    publication = sql.Identifier(name)
-    via_root = value(connection, "SELECT pubviaroot FROM pg_publication WHERE pubname = %s", [name])
-    if via_root is None:
-        alter(connection, "CREATE PUBLICATION {} FOR TABLE {} WITH (publish_via_partition_root = true)", publication,
-              names_of(tables))
-        return {table.oid for table in tables}
-    before = published(connection, name)
-    if not via_root and any(table.is_partitioned for table in tables):
-        alter(connection, "ALTER PUBLICATION {} SET (publish_via_partition_root = true)", publication)
-    now = published(connection, name)
-    missing = [table for table in tables if table.oid not in now]
-    if missing:
-        alter(connection, "ALTER PUBLICATION {} ADD TABLE {}", publication, names_of(missing))
-    return {table.oid for table in tables if table.oid not in before}
-
-
-def published(connection, name: str) -> set:
-    return {row[0] for row in connection.execute(
-        "SELECT format('%%I.%%I', schemaname, tablename)::regclass::oid FROM pg_publication_tables WHERE pubname = %s",
-        [name])}
-
-
-def names_of(tables: list[Table]) -> sql.Composed:
-    return sql.SQL(", ").join(table.identifier for table in tables)
-
-
-def alter(connection, statement: str, *parts: sql.Composable) -> None:
-    composed = sql.SQL(statement).format(*parts)
-    try:
-        connection.execute(composed)
-    except errors.InsufficientPrivilege as error:
-        raise ConfigError(f"{error.diag.message_primary}. Ask the table owner to run: {composed.as_string(None)}"
-                          ) from None

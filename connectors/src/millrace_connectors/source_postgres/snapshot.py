@@ -8,6 +8,7 @@ from typing import Iterator
 from psycopg import sql
 
 from ..protocol import Output
+from .problems import reject, row_security_problems
 from .progress import Progress, StreamProgress
 from .replication import parse_lsn, value
 from .tables import Table
@@ -33,11 +34,11 @@ def rows(connection, table: Table, columns: list, where: sql.Composable = sql.SQ
     names = sql.SQL(", ").join(sql.Identifier("t", name) for name in columns)
     query = sql.SQL(
         "COPY (SELECT row_to_json(r.*){extra}"
-        " FROM (SELECT {expressions} FROM {only} {table} t WHERE {where}{order}{limit}) r)"
+        " FROM (SELECT {expressions} FROM {only} {table} t WHERE ({row_filter}) AND {where}{order}{limit}) r)"
         " TO STDOUT (FORMAT csv, QUOTE E'\\x01', DELIMITER E'\\x02')").format(
         extra=sql.SQL("").join(sql.SQL(", r.{}").format(sql.Identifier(name)) for name in columns),
         expressions=expressions(table.columns), table=table.identifier, where=where,
-        only=sql.SQL("" if table.is_partitioned else "ONLY"),
+        row_filter=sql.SQL(table.row_filter or "true"), only=sql.SQL("" if table.is_partitioned else "ONLY"),
         order=sql.SQL(" ORDER BY {}").format(names) if columns else sql.SQL(""),
         limit=sql.SQL(" LIMIT {}").format(limit) if limit else sql.SQL(""))
     with connection.cursor().copy(query) as copy:
@@ -106,6 +107,10 @@ def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progre
         where = sql.SQL("({}) > ({})").format(
             sql.SQL(", ").join(sql.Identifier("t", name) for name in table.key),
             sql.SQL(", ").join(sql.Literal(text) for text in stream.key))
+    if stream.partitions:
+        bounds = value(connection, "SELECT string_agg(coalesce(pg_get_partition_constraintdef(oid), 'true'), ' OR ')"
+                                   " FROM pg_class WHERE oid = ANY(%s::oid[])", [stream.partitions])
+        where = sql.SQL("{} AND ({})").format(where, sql.SQL(bounds or "false"))
     now = datetime.datetime.now(datetime.timezone.utc)
     ending = change_fields(stream.lsn, now.isoformat()).encode()
     emitted_at = int(now.timestamp() * 1000)
@@ -116,4 +121,6 @@ def copy_rows(connection, table: Table, stream: StreamProgress, progress: Progre
         count += 1
         size += len(data)
         progress.count(len(data))
+    # The transaction still locks the table, so these are the policies that applied to the rows above.
+    reject(row_security_problems(connection, table))
     return count, size, key

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from psycopg import sql
 
 from ..protocol import ConfigError
+from .catalog import Publication
 from .values import Type, Types
 
 CHANGE_PROPERTIES = {
@@ -26,12 +27,12 @@ SELECT c.oid, n.nspname, c.relname, c.relkind = 'p', c.relreplident,
      WHERE i.indrelid = c.oid AND i.indimmediate AND i.indisvalid AND k.place <= i.indnkeyatts
        AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END),
     array_agg(a.attname::text ORDER BY a.attnum), array_agg(a.atttypid::bigint ORDER BY a.attnum),
-    array_agg(a.attgenerated <> '' ORDER BY a.attnum)
+    array_agg(a.attgenerated::text ORDER BY a.attnum), n.oid
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
 WHERE n.nspname = ANY(%s) AND c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
   AND has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT')
-GROUP BY c.oid, n.nspname ORDER BY n.nspname, c.relname
+GROUP BY c.oid, n.oid ORDER BY n.nspname, c.relname
 """
 
 
@@ -45,6 +46,8 @@ class Table(NamedTuple):
     """The columns that tell a row from all others; none if there is no such key."""
     key: list
     columns: dict[str, Type]
+    row_filter: str | None = None
+    """The publication's condition for the rows to read, as SQL."""
 
     @property
     def identifier(self) -> sql.Identifier:
@@ -76,18 +79,20 @@ class Table(NamedTuple):
 def load_tables(connection, config: dict) -> dict[tuple, Table]:
     """The tables that the user may read, by schema and name.
 
-    The log does not hold generated columns: with change data capture they are left out everywhere.
+    With change data capture, the tables are restricted to the columns and rows that the publication sends.
     """
     types = Types(connection)
-    is_cdc = config["replication"]["method"] == "cdc"
+    settings = config["replication"]
+    publication = Publication(connection, settings["publication"]) if settings["method"] == "cdc" else None
     tables = {}
     for row in connection.execute(TABLES, [config["schemas"]]):
-        oid, schema, name, is_partitioned, identity, key, names, type_oids, generated = row
-        columns = {column: types[type] for column, type, is_generated in zip(names, type_oids, generated)
-                   if not (is_generated and is_cdc)}
+        oid, schema, name, is_partitioned, identity, key, names, type_oids, generated, schema_oid = row
+        columns = {column: types[type] for column, type, kind in zip(names, type_oids, generated)
+                   if not publication or publication.publishes_column(oid, column, kind)}
         if columns:
             key = key if key and set(key) <= set(columns) else []
-            tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns)
+            tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns,
+                                         publication and publication.row_filter(oid, schema_oid))
     return tables
 
 

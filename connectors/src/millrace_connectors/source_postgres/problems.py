@@ -1,0 +1,163 @@
+"""Finds conditions that make the application's writes fail or make a stream incomplete, with the SQL that fixes them.
+
+`write_problems` mirrors `CheckCmdReplicaIdentity` in PostgreSQL's execReplication.c.
+"""
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from ..protocol import ConfigError
+from .catalog import OPERATIONS, Catalog, Connection, Definition, Publication, quote
+from .tables import Table
+
+PROBLEMS_MAX = 50
+"""The number of problems that one message lists."""
+
+POLICIES = """
+SELECT row_security_active(%(table)s::oid), coalesce(bool_or(polpermissive), false),
+    coalesce(bool_or(polpermissive AND pg_get_expr(polqual, polrelid) = 'true') AND bool_and(polpermissive), false)
+FROM pg_policy WHERE polrelid = %(table)s::oid AND polcmd IN ('r', '*')
+  AND EXISTS (SELECT FROM unnest(polroles) role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)"""
+
+
+class Problem(NamedTuple):
+    text: str
+    fix: str
+
+
+def describe(problems: Iterable[Problem]) -> str:
+    """One message that ends with the SQL for all problems. Empty if there are none."""
+    unique = list(dict.fromkeys(problems))
+    if not unique:
+        return ""
+    texts = [problem.text for problem in unique[:PROBLEMS_MAX]]
+    if len(unique) > PROBLEMS_MAX:
+        texts.append(f"{len(unique) - PROBLEMS_MAX} more problems will be listed after these are fixed")
+    fixes = dict.fromkeys(problem.fix for problem in unique[:PROBLEMS_MAX])
+    return f"{'. '.join(texts)}. To fix this, run: {'; '.join(fixes)}"
+
+
+def reject(problems: Iterable[Problem]) -> None:
+    """Raises ConfigError unless `problems` is empty."""
+    if message := describe(problems):
+        raise ConfigError(message)
+
+
+def row_security_problems(connection: Connection, table: Table, allows_filter: bool = False) -> Iterator[Problem]:
+    """With `allows_filter`, reports only row-level security that hides every row."""
+    for is_active, shows_some, shows_all in connection.execute(POLICIES, {"table": table.oid}):
+        if is_active and not shows_all and not (allows_filter and shows_some):
+            user = quote(connection.info.user)
+            yield Problem(f"Row-level security {'may hide' if shows_some else 'hides all'} rows of {table.title} from"
+                          f" the user {user}", f"ALTER ROLE {user} BYPASSRLS")
+
+
+def write_problems(publication: Publication, table: Definition, root: Definition) -> Iterator[Problem]:
+    """The reasons for PostgreSQL to reject UPDATE and DELETE on `table` when it is published as `root`."""
+    if table.kind != "r" or not table.is_logged:
+        return
+    rejected = f"PostgreSQL rejects UPDATE and DELETE on {table.title} while it is in the publication" \
+               f" {publication.title}, because"
+    if not table.identity_columns:
+        cause = "it has no replica identity" if table.primary_key else "it has no primary key or replica identity"
+        table = table._replace(identity="d" if table.primary_key else "f")
+        yield Problem(f"{rejected} {cause}",
+                      f"ALTER TABLE {table.title} REPLICA IDENTITY {'DEFAULT' if table.primary_key else 'FULL'}")
+    identity, is_full = set(table.identity_columns), table.identity == "f"
+    use_key = f"ALTER TABLE {table.title} REPLICA IDENTITY DEFAULT"
+    entry = publication.entries.get(root.oid)
+    if entry:
+        add_again = (f"ALTER PUBLICATION {publication.title} DROP TABLE {root.publication_title};"
+                     f" ALTER PUBLICATION {publication.title} ADD TABLE {root.publication_title}")
+        where = f" WHERE ({entry.row_filter})" if entry.row_filter else ""
+        filtered = {one.name for one in root.attributes if one.number in entry.filter_column_numbers}
+        if entry.columns and is_full:
+            if table.primary_key and filtered <= set(table.primary_key) <= set(entry.columns):
+                yield Problem(f"{rejected} REPLICA IDENTITY FULL does not allow a column list", use_key)
+            else:
+                yield Problem(f"{rejected} REPLICA IDENTITY FULL does not allow a column list (the fix publishes all"
+                              " columns)", add_again + where)
+        elif entry.columns and (missing := sorted(identity - set(entry.columns))):
+            yield Problem(f"{rejected} the column list omits the key column {quote(missing[0])}",
+                          f"{add_again} ({', '.join(map(quote, entry.columns + missing))}){where}")
+        if outside := sorted(filtered - identity):
+            cause = f"{rejected} the row filter uses {quote(outside[0])}, which is not in the replica identity"
+            if entry.columns:
+                yield Problem(f"{cause} (the fix publishes all rows)",
+                              f"{add_again} ({', '.join(map(quote, sorted(identity.union(entry.columns))))})")
+            else:
+                yield Problem(cause, f"ALTER TABLE {table.title} REPLICA IDENTITY FULL")
+    if publication.server_version < 180000:
+        return
+    generated = [one for one in table.attributes if one.generated and one.name in identity]
+    for column in generated:
+        if publication.publishes_column(root.oid, column.name, column.generated):
+            continue
+        cause = f"{rejected} its replica identity includes the unpublished generated column {quote(column.name)}"
+        if is_full and table.primary_key and not any(one.name in table.primary_key for one in generated):
+            yield Problem(cause, use_key)
+        elif column.generated == "v":
+            yield Problem(f"{cause} (the fix adds a key column)",
+                          f"ALTER TABLE {table.title} ADD row_id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY;"
+                          f" {use_key}")
+        elif publication.oid:
+            yield Problem(cause, f"ALTER PUBLICATION {publication.title} SET (publish_generated_columns = stored)")
+        else:
+            yield Problem(cause, f"CREATE PUBLICATION {publication.title} WITH (publish_via_partition_root = true,"
+                                 " publish_generated_columns = stored)")
+
+
+def table_problems(connection: Connection, catalog: Catalog, table: Table) -> Iterator[Problem]:
+    """The reasons not to capture `table`, whether or not it is in the publication yet."""
+    root = catalog.definitions[table.oid]
+    yield from row_security_problems(connection, table)
+    for part in catalog.tree(root):
+        blocking = list(write_problems(catalog.publication, part, root))
+        yield from blocking
+        use_full = f"ALTER TABLE {part.title} REPLICA IDENTITY FULL"
+        if part.kind == "f":
+            yield Problem(f"The partition {part.title} is a foreign table, so its changes are not in the write-ahead"
+                          " log", f"ALTER TABLE {catalog.definitions[part.parent or 0].title} DETACH PARTITION"
+                                  f" {part.title}")
+        elif part.kind == "r" and not part.is_logged:
+            yield Problem(f"{part.title} is unlogged, so its changes are not in the write-ahead log",
+                          f"ALTER TABLE {part.title} SET LOGGED")
+        elif blocking:
+            continue
+        elif part is root and not table.has_identity:
+            yield Problem(f"{part.title} has no primary key or replica identity that change data capture can use, so"
+                          " it supports only full refresh", use_full)
+        elif part.kind == "r" and not set(table.key or table.columns) <= set(part.identity_columns):
+            yield Problem(f"The replica identity of the partition {part.title} does not identify a row of"
+                          f" {table.title}, so updates and deletes would be incomplete", use_full)
+
+
+def blocked_writes(catalog: Catalog) -> Iterator[Problem]:
+    """The write problems of every table in the publication, including tables that are not streams."""
+    for table in catalog.definitions.values():
+        if root := catalog.published_as(table):
+            yield from write_problems(catalog.publication, table, root)
+
+
+def publication_problems(catalog: Catalog) -> Iterator[Problem]:
+    """Reports omitted operations. Write problems come first, because the fix would otherwise activate them."""
+    publication = catalog.publication
+    if set(publication.omitted) - {"truncate"}:
+        yield from blocked_writes(catalog)
+        yield Problem(f"The publication {publication.title} omits these operations: {', '.join(publication.omitted)}."
+                      " Streams that have already been read from it need a refresh after the fix",
+                      publish_everything(publication))
+
+
+def publication_warnings(catalog: Catalog) -> Iterator[Problem]:
+    """Problems that do not make the selected streams lose rows unnoticed."""
+    publication = catalog.publication
+    if not {"update", "delete"} <= set(publication.omitted):
+        yield from blocked_writes(catalog)
+    if publication.omitted == ["truncate"]:
+        yield Problem(f"The publication {publication.title} omits TRUNCATE", publish_everything(publication))
+
+
+def publish_everything(publication: Publication) -> str:
+    return f"ALTER PUBLICATION {publication.title} SET (publish = '{', '.join(OPERATIONS)}')"

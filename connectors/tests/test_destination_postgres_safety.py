@@ -1,0 +1,51 @@
+"""destination-postgres in a database that has publications, and its handling of permanent errors."""
+import destinations
+import pytest
+from destinations import complete, lines, record, stream
+
+PUBLISH = "CREATE PUBLICATION everything FOR ALL TABLES"
+DEDUP = [stream("append_dedup")]
+
+
+@pytest.fixture
+def target(server, database):
+    target = destinations.postgres_target(server, database)
+    yield target
+    target.connection.close()
+
+
+def test_updates_deletes_and_overwrites_work_when_all_tables_are_published(target):
+    target.connection.execute(PUBLISH)
+    target.write(record({"id": 1, "n": 1}), record({"id": 2, "n": 1}), streams=DEDUP)
+    target.write(record({"id": 1, "n": 2}), record({"id": 2, "_ab_cdc_deleted_at": "now"}), streams=DEDUP)
+    assert target.rows("SELECT id, n FROM orders") == [(1, 2)]
+    target.write(record({"id": 3}), complete(), streams=[stream("overwrite", generation=2, generation_min=2)])
+    assert target.rows("SELECT id FROM orders") == [(3,)]
+
+
+def test_a_publication_may_be_created_during_a_run(target):
+    process = target.start(DEDUP)
+    process.stdin.write(lines([record({"id": 1, "n": 1})]))
+    process.stdin.flush()
+    target.wait_for("SELECT n FROM orders", [(1,)])
+    target.connection.execute(PUBLISH)
+    process.communicate(lines([record({"id": 1, "n": 2})]), timeout=60)
+    assert target.rows("SELECT n FROM orders") == [(2,)]
+
+
+@pytest.mark.parametrize("state, failure_type", [
+    ("55000", "config_error"), ("53400", "config_error"), ("23514", "config_error"), ("P0001", "config_error"),
+    ("XX000", "system_error")])
+def test_a_permanent_error_ends_the_run(target, state, failure_type):
+    target.write(record({"id": 1}))
+    target.connection.execute(
+        f"CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE SQLSTATE '{state}'; END$$;"
+        "CREATE TRIGGER fail BEFORE INSERT ON orders EXECUTE FUNCTION fail()")
+    result = target.write(record({"id": 2}), code=1)
+    assert result.errors[0]["failure_type"] == failure_type
+    assert len(result.all("LOG")) == 1
+
+
+def test_records_without_their_key_are_reported(target):
+    [log] = target.write(record({"order_id": 1}), record({"order_id": 2}), streams=DEDUP).all("LOG")
+    assert log["level"] == "WARN" and "'id'" in log["message"]
