@@ -262,16 +262,24 @@ def long_stages() -> list[Stage]:
     acceptance = pathlib.Path("Tests/AcceptanceTests")
     measuring = [str(acceptance / f"test_{name}.py") for name in ("many_streams", "restart")]
     measuring += sorted(str(path.relative_to(ROOT)) for path in (ROOT / acceptance).glob("test_member*.py"))
+    million_rows = str(acceptance / "cluster/test_postgres_million_rows.py")
+    postgres_18 = ROOT / ".connectors/postgres-18"
     first = [stage for stage in stages() if not stage.is_pytest and not stage.is_swift]
     plan = [
         Stage("connectors", ["scripts/connectors.sh", "whole"], needs=["tools"]),
         Stage("simulations", ["make", "--no-print-directory", "simulations"], needs=["release"]),
         Stage("swift", SWIFT_TEST, needs=["debug", "tools"], environment=everything),
         Stage("measured", [*PYTEST, *measuring], needs=["release", "tools"], environment=everything),
-        Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in measuring), *PLACES],
+        Stage("tests", [*PYTEST, *POOL, *(f"--ignore={file}" for file in (*measuring, million_rows)), *PLACES],
               needs=["release", "connectors"], environment=everything),
         Stage("cluster", [*PYTEST, *POOL, str(acceptance)], needs=["release", "tools"],
               environment={**everything, "MILLRACE_TESTS_ON": "cluster"}),
+        Stage("install-postgres-18", ["micromamba", "create", "--yes", "--quiet", "--prefix", str(postgres_18),
+                                      "--override-channels", "--channel", "conda-forge", "postgresql=18"]),
+        Stage("postgres-18", [*PYTEST, "connectors/tests", str(acceptance / "test_connector_postgres_random.py")],
+              needs=["release", "tools", "install-postgres-18"],
+              environment={**everything, "POSTGRES_BIN": str(postgres_18 / "bin")}),
+        Stage("postgres-cluster", [*PYTEST, million_rows], needs=["release", "tools"], environment=everything),
         Stage("compat", [".venv/bin/python", "scripts/compat/compare.py"], needs=["release", "tools"]),
         Stage("faults", [*PYTEST, "Tests/faults"], needs=["release", "tools"], environment=everything),
         Stage("packages", [*PYTEST, "Tests/packages"], needs=["release", "tools"], environment=everything),

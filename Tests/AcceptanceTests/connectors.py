@@ -205,6 +205,7 @@ class PostgreSQL:
         self._server = module.Server()
         self.create_database, self.config, self.connect = (
             self._server.create_database, self._server.config, self._server.connect)
+        self.restart = self._server.restart
         try:
             self._server.start()
         except BaseException:

@@ -46,6 +46,14 @@ def test_a_permanent_error_ends_the_run(target, state, failure_type):
     assert len(result.all("LOG")) == 1
 
 
+def test_a_schema_that_another_session_creates_at_the_same_time_is_a_transient_error(server, database, target):
+    with server.connect(database) as other, other.transaction():
+        other.execute("CREATE SCHEMA shop")
+        process = target.start([stream(namespace="shop")])
+        target.wait_for("SELECT count(*) FROM pg_locks WHERE NOT granted", [(1,)])
+    assert b'"transient_error"' in process.communicate(timeout=60)[0]
+
+
 def test_records_without_their_key_are_reported(target):
     [log] = target.write(record({"order_id": 1}), record({"order_id": 2}), streams=DEDUP).all("LOG")
     assert log["level"] == "WARN" and "'id'" in log["message"]

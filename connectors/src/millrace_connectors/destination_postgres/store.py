@@ -50,6 +50,8 @@ def explain(error: psycopg.Error) -> ConnectorError:
         return ConfigError(text)
     if state.startswith(TRANSIENT_STATES) or not state and isinstance(error, psycopg.OperationalError):
         return TransientError(text)
+    if state == "23505" and error.diag.schema_name == "pg_catalog":
+        return TransientError(f"another session created the same schema or table at the same time: {text}")
     if not state or state.startswith(SYSTEM_STATES):
         return ConnectorError(f"{text} (SQLSTATE {state})")
     # The details of other errors, such as a violated check constraint, contain the whole row.

@@ -53,12 +53,15 @@ def row_security_problems(connection: Connection, table: Table, allows_filter: b
                           f" the user {user}", f"ALTER ROLE {user} BYPASSRLS")
 
 
-def write_problems(publication: Publication, table: Definition, root: Definition) -> Iterator[Problem]:
+def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Iterator[Problem]:
     """The reasons for PostgreSQL to reject UPDATE and DELETE on `table` when it is published as `root`."""
     if table.kind != "r" or not table.is_logged:
         return
-    rejected = f"PostgreSQL rejects UPDATE and DELETE on {table.title} while it is in the publication" \
-               f" {publication.title}, because"
+    publication = catalog.publication
+    if catalog.published_as(table) and not {"update", "delete"} <= set(publication.omitted):
+        rejected = f"The publication {publication.title} blocks UPDATE and DELETE on {table.title}, because"
+    else:
+        rejected = f"Publishing the changes of {table.title} would block UPDATE and DELETE on it, because"
     if not table.identity_columns:
         cause = "it has no replica identity" if table.primary_key else "it has no primary key or replica identity"
         table = table._replace(identity="d" if table.primary_key else "f")
@@ -113,7 +116,7 @@ def table_problems(connection: Connection, catalog: Catalog, table: Table) -> It
     root = catalog.definitions[table.oid]
     yield from row_security_problems(connection, table)
     for part in catalog.tree(root):
-        blocking = list(write_problems(catalog.publication, part, root))
+        blocking = list(write_problems(catalog, part, root))
         yield from blocking
         use_full = f"ALTER TABLE {part.title} REPLICA IDENTITY FULL"
         if part.kind == "f":
@@ -137,7 +140,7 @@ def blocked_writes(catalog: Catalog) -> Iterator[Problem]:
     """The write problems of every table in the publication, including tables that are not streams."""
     for table in catalog.definitions.values():
         if root := catalog.published_as(table):
-            yield from write_problems(catalog.publication, table, root)
+            yield from write_problems(catalog, table, root)
 
 
 def publication_problems(catalog: Catalog) -> Iterator[Problem]:
