@@ -287,7 +287,7 @@ class Workload:
     def attach(self):
         name, bounds = self.new_partition()
         self.execute(f"CREATE TABLE {name} (LIKE parted INCLUDING STORAGE); INSERT INTO {name}"
-                     f" SELECT {self.counter * PARTITION_WIDTH} + i, i, repeat('a', 5000) FROM generate_series(0, 20) i")
+                     f" SELECT {self.counter * PARTITION_WIDTH} + i, i, repeat('a', 5000) FROM generate_series(0, 9) i")
         self.execute(f"ALTER TABLE parted ATTACH PARTITION {name} {bounds}")
         return Expectation("parted", "attached", "nothing")
 

@@ -256,10 +256,12 @@ def test_the_state_of_an_earlier_release_resumes_without_a_new_copy(source, repl
     saved["shared_state"] = {"lsn": saved["shared_state"]["lsn"]}
     for stream in saved["stream_states"]:
         stream["stream_state"] = {name: stream["stream_state"][name] for name in ("lsn", "snapshot")}
-    source.execute("DELETE FROM item WHERE id = 1")
-    source.execute("ALTER TABLE item RENAME id TO item_id")
+    source.execute("DELETE FROM item WHERE id = 1; UPDATE item SET n = 3")
+    source.execute("ALTER TABLE item RENAME id TO item_id; ALTER TABLE item DROP n, ADD size int")
     replica.choose_all()
-    assert [record["data"]["item_id"] for record in replica.sync().all("RECORD")] == [1]
+    records = [record["data"] for record in replica.sync().all("RECORD")]
+    assert [(data["item_id"], data.get("n"), data.get("size")) for data in records] == [(1, None, None), (2, 3, None)]
+    assert "fingerprint" in replica.state[0]["global"]["stream_states"][0]["stream_state"]
 
 
 @pytest.fixture(scope="module")

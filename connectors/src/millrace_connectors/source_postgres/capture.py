@@ -8,7 +8,7 @@ from ..protocol import ConfigError, Output, TransientError
 from . import history, publication, replication
 from .changes import Changes
 from .connection import connect
-from .fingerprint import compare, fingerprint
+from .fingerprint import Drift, compare, fingerprint
 from .log import LogReader
 from .problems import describe, publication_warnings
 from .progress import Progress
@@ -103,14 +103,14 @@ class Capture:
         if fresh:
             lsn = replication.settled_lsn(self.connection, self.output)
             for table in fresh:
-                progress.start(table, lsn)
+                progress.start(table, lsn).fingerprint = self.fingerprints[table.oid]
             if len(fresh) == len(self.tables):
                 progress.lsn, progress.last_commit = lsn, None
         progress.server = server
         progress.last_commit = progress.last_commit or (progress.lsn, "")
         for table in self.tables:
             stream, now = progress[table], self.fingerprints[table.oid]
-            saved = stream.fingerprint = stream.fingerprint or now
+            saved = stream.fingerprint or now
             if (saved.key_numbers, saved.column_definitions) != (now.key_numbers, now.column_definitions):
                 stream.key = []  # an interrupted copy starts again, because the order of the key may have changed
 
@@ -168,7 +168,7 @@ class Capture:
         self.read_log(replication.durable_lsn(self.connection))
         for table in changed:
             stream = self.progress[table]
-            drift = compare(stream.fingerprint, self.catalog, table)
+            drift = compare(stream.fingerprint, self.catalog, table) if stream.fingerprint else Drift()
             for warning in drift.warnings:
                 self.output.log("WARN", warning)
             if drift.copied_partitions:

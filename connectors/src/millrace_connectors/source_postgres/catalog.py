@@ -73,9 +73,9 @@ class Publication:
         self.server_version = connection.info.server_version
         row = connection.execute(
             "SELECT oid, xmin::text, to_jsonb(p) FROM pg_publication p WHERE pubname = %s", [name]).fetchone()
-        oid, version, options = row or (0, "", {})
-        self.oid: int = oid
-        self.version: str = version
+        options: dict[str, Any] = row[2] if row else {}
+        self.oid: int = row[0] if row else 0
+        self.version: str = row[1] if row else ""
         """Changes whenever an option is set, even if it is set back later."""
         self.omitted = [operation for operation in OPERATIONS if not options.get(f"pub{operation}", True)]
         self.has_all_tables: bool = options.get("puballtables", False)
@@ -85,9 +85,9 @@ class Publication:
         self.entries = {
             table: Entry(entry, columns, row_filter, set(map(int, re.findall(r":varattno (\d+)", tree or ""))))
             for table, entry, columns, row_filter, tree in connection.execute(
-                ENTRIES if is_15 else ENTRIES_BEFORE_15, [oid])}
+                ENTRIES if is_15 else ENTRIES_BEFORE_15, [self.oid])}
         self.schemas: dict[int, int] = dict(connection.execute(
-            "SELECT pnnspid, oid FROM pg_publication_namespace WHERE pnpubid = %s", [oid]).fetchall() if is_15 else [])
+            "SELECT pnnspid, oid FROM pg_publication_namespace WHERE pnpubid = %s", [self.oid]) if is_15 else [])
 
     def publishes_column(self, table: int, name: str, generated: str) -> bool:
         """`generated` is `pg_attribute.attgenerated`: empty, `s` (stored) or `v` (virtual)."""

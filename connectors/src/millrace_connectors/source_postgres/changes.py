@@ -31,11 +31,6 @@ class Row:
             self.key = [names.index(name) for name in table.key] if set(table.key) <= set(names) else []
         else:
             self.key = flagged
-            key = [name for name in table.columns if name in table.key]
-            if len(key) == len(flagged):  # a flagged column whose name is unknown was renamed
-                renamed = {index: name for index, name in zip(flagged, key)
-                           if names[index] not in table.columns and name not in names}
-                names = [renamed.get(index, name) for index, name in enumerate(names)]
         self.key_names = [names[index] for index in self.key]
         self.types = {name: types[column.type] for name, column in zip(names, relation.columns)}
         self.names = [string(name) + ":" for name in self.types]
@@ -102,7 +97,7 @@ class Changes:
         if names != list(table.columns):
             self._wait_until_visible()
             [table], catalog = publication.load(self._connection, self._config, [table])
-            names = current_names(self._progress[table].fingerprint, catalog, table, names)
+            names = current_names(self._progress[table].fingerprint, catalog, table, relation)
         row = self._rows[table.oid] = Row(table, relation, names, self._types)
         return row
 
@@ -129,8 +124,8 @@ class Changes:
         needed = {root.columns[index].name for index in row.key or range(len(root.columns))}
         if flagged and not needed <= flagged:
             self._output.warn_once(f"{name} had a different replica identity, so deletes may be missing. {REFRESH}")
-        partitions = self._progress[table].fingerprint.partitions
-        if str(origin.oid) not in partitions:
+        saved = self._progress[table].fingerprint
+        if not saved or str(origin.oid) not in saved.partitions:
             self._wait_until_visible()
             if value(self._connection, "SELECT pg_partition_root(%s::oid)::oid", [origin.oid]) != oid:
                 self._output.warn_once(f"{name} was detached or dropped. No deletes are sent for its rows. {REFRESH}")
@@ -194,8 +189,8 @@ class Changes:
             reject(row_security_problems(self._connection, row.table))
             self._output.warn_once(
                 f"An update of {row.table.title} is sent without the unchanged large values of"
-                f" {', '.join(map(quote, missing))}, because its row no longer exists under that key. To always receive"
-                f" such values, run ALTER TABLE {row.table.title} REPLICA IDENTITY FULL, also for each partition")
+                f" {', '.join(map(quote, missing))}, because the row was deleted or given another key later. The"
+                " write-ahead log has such values only with REPLICA IDENTITY FULL; see the connector's README")
         return [document(found)[1:-1]] if found and found != "{}" else []
 
     def _lookup(self, row: Row, names: tuple) -> str | None:

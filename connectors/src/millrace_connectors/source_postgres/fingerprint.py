@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from .catalog import Attribute, Catalog, quote
+from .pgoutput import Relation
 from .tables import Table
 
 REFRESH = "Refresh the stream to correct the destination"
@@ -74,21 +75,28 @@ def same_publication(saved: Fingerprint, now: Fingerprint) -> bool:
         now.publication, now.publication_version, now.membership)
 
 
-def current_names(saved: Fingerprint | None, catalog: Catalog, table: Table, logged: list[str]) -> list[str]:
+def current_names(saved: Fingerprint | None, catalog: Catalog, table: Table, relation: Relation) -> list[str]:
     """Translates column names from a WAL position after `saved` into the names that the columns have now.
 
     The WAL has no column numbers. Positions identify columns as long as none was dropped or unpublished. Otherwise only
     the key's columns are translated.
     """
-    if saved is None:
-        return logged
-    now = fingerprint(catalog, table, saved.last_column)
-    columns = published_columns(catalog, table)
-    added = catalog.definitions[table.oid].attributes[saved.last_column:]
-    if (same_publication(saved, now) and saved.column_numbers == now.column_numbers and len(logged) <= len(columns)
-            and all(one in columns for one in added)):
-        return [one.name for one in columns[:len(logged)]]
-    renamed = dict(zip(saved.key, now.key)) if saved.key_numbers == now.key_numbers else {}
+    logged = [column.name for column in relation.columns]
+    renamed: dict[str, str] = {}
+    if saved:
+        now = fingerprint(catalog, table, saved.last_column)
+        columns = published_columns(catalog, table)
+        added = catalog.definitions[table.oid].attributes[saved.last_column:]
+        if (same_publication(saved, now) and saved.column_numbers == now.column_numbers
+                and len(logged) <= len(columns) and all(one in columns for one in added)):
+            return [one.name for one in columns[:len(logged)]]
+        if saved.key_numbers != now.key_numbers:
+            return logged
+        renamed = {name: now.key[index] for index, name in enumerate(saved.key)}
+    flagged = [column.name for column in relation.columns if column.is_key]
+    key = [name for name in table.columns if name in table.key]
+    if not relation.has_full_identity and len(flagged) == len(key):
+        renamed = {name: key[index] for index, name in enumerate(flagged) if saved or name not in table.columns}
     return [name if renamed.get(name, name) in logged else renamed[name] for name in logged]
 
 

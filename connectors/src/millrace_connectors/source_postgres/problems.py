@@ -90,7 +90,8 @@ def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Ite
                 yield Problem(f"{cause} (the fix publishes all rows)",
                               f"{add_again} ({', '.join(map(quote, sorted(identity.union(entry.columns))))})")
             else:
-                yield Problem(cause, f"ALTER TABLE {table.title} REPLICA IDENTITY FULL")
+                yield from full_identity_problems(catalog, table, root, cause)
+                return
     if publication.server_version < 180000:
         return
     generated = [one for one in table.attributes if one.generated and one.name in identity]
@@ -98,8 +99,11 @@ def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Ite
         if publication.publishes_column(root.oid, column.name, column.generated):
             continue
         cause = f"{rejected} its replica identity includes the unpublished generated column {quote(column.name)}"
-        if is_full and table.primary_key and not any(one.name in table.primary_key for one in generated):
+        if (is_full and table.primary_key and not (entry and entry.row_filter)
+                and not any(one.name in table.primary_key for one in generated)):
             yield Problem(cause, use_key)
+        elif column.generated == "v" and table.primary_key:
+            yield Problem(f"{cause} (a row filter may then use only key columns)", use_key)
         elif column.generated == "v":
             yield Problem(f"{cause} (the fix adds a key column)",
                           f"ALTER TABLE {table.title} ADD row_id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY;"
@@ -111,6 +115,12 @@ def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Ite
                                  " publish_generated_columns = stored)")
 
 
+def full_identity_problems(catalog: Catalog, table: Definition, root: Definition, text: str) -> Iterator[Problem]:
+    """A problem that REPLICA IDENTITY FULL fixes, followed by the write problems that this fix would cause."""
+    yield Problem(text, f"ALTER TABLE {table.title} REPLICA IDENTITY FULL")
+    yield from write_problems(catalog, table._replace(identity="f"), root)
+
+
 def table_problems(connection: Connection, catalog: Catalog, table: Table) -> Iterator[Problem]:
     """The reasons not to capture `table`, whether or not it is in the publication yet."""
     root = catalog.definitions[table.oid]
@@ -118,7 +128,6 @@ def table_problems(connection: Connection, catalog: Catalog, table: Table) -> It
     for part in catalog.tree(root):
         blocking = list(write_problems(catalog, part, root))
         yield from blocking
-        use_full = f"ALTER TABLE {part.title} REPLICA IDENTITY FULL"
         if part.kind == "f":
             yield Problem(f"The partition {part.title} is a foreign table, so its changes are not in the write-ahead"
                           " log", f"ALTER TABLE {catalog.definitions[part.parent or 0].title} DETACH PARTITION"
@@ -129,11 +138,16 @@ def table_problems(connection: Connection, catalog: Catalog, table: Table) -> It
         elif blocking:
             continue
         elif part is root and not table.has_identity:
-            yield Problem(f"{part.title} has no primary key or replica identity that change data capture can use, so"
-                          " it supports only full refresh", use_full)
+            yield from full_identity_problems(
+                catalog, part, root, f"{part.title} has no primary key or replica identity that change data capture can"
+                                     " use, so it supports only full refresh")
         elif part.kind == "r" and not set(table.key or table.columns) <= set(part.identity_columns):
-            yield Problem(f"The replica identity of the partition {part.title} does not identify a row of"
-                          f" {table.title}, so updates and deletes would be incomplete", use_full)
+            text = (f"The replica identity of the partition {part.title} does not identify a row of {table.title}, so"
+                    " updates and deletes would be incomplete")
+            if table.key and set(table.key) <= set(part.primary_key):
+                yield Problem(text, f"ALTER TABLE {part.title} REPLICA IDENTITY DEFAULT")
+            else:
+                yield from full_identity_problems(catalog, part, root, text)
 
 
 def blocked_writes(catalog: Catalog) -> Iterator[Problem]:

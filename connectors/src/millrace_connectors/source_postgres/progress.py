@@ -89,7 +89,7 @@ class Progress:
         text, commit = position.get("lsn"), position.get("last_commit")
         self.server = position.get("server")
         self.last_commit = (parse_lsn(commit["lsn"]), commit["transaction"]) if commit else None
-        self.lsn = parse_lsn(text) if text else None
+        self.lsn = parse_lsn(text) if text else 0
         self._streams = {}
         for stream in shared.get("stream_states", []) if text else []:
             descriptor = stream["stream_descriptor"]
