@@ -61,6 +61,7 @@ class Workload:
         self.partitions = [0]
         self.counter = self.generation = 0
         self.log_start = 0
+        self.needs_refresh = False
         self.open_connections()
 
     def open_connections(self):
@@ -83,6 +84,8 @@ class Workload:
         self.random.shuffle(disruptions)
         self.random.shuffle(kills)
         for number in range(rounds):
+            if self.needs_refresh:
+                self.refresh()
             self.log_start = len(self.log())
             self.change_rows(15)
             self.harmless_ddl()
@@ -194,7 +197,7 @@ class Workload:
         # The first marker may arrive as part of a copy. The second one follows all changes made during that copy.
         self.wait_until_delivered()
         self.wait_until_delivered()
-        needs_refresh = False
+        self.needs_refresh = False
         for table in TABLES:
             expected = self.rows(self.source, table if table == "parted" else f"ONLY {table}")
             found = self.rows(self.target, f"{self.name}.{table}")
@@ -202,9 +205,7 @@ class Workload:
             missing, extra = ([row[-150:] for row in rows] for rows in (expected - found, found - expected))
             assert not missing or tolerates == "any difference", (table, missing, extra, self.diagnosis())
             assert not extra or tolerates != "nothing", (table, extra, self.diagnosis())
-            needs_refresh |= expected != found
-        if needs_refresh:
-            self.refresh()
+            self.needs_refresh |= expected != found
 
     # The application
 

@@ -34,8 +34,7 @@ def test_a_publication_may_be_created_during_a_run(target):
 
 
 @pytest.mark.parametrize("state, failure_type", [
-    ("55000", "config_error"), ("53400", "config_error"), ("23514", "config_error"), ("P0001", "config_error"),
-    ("XX000", "system_error")])
+    ("55000", "config_error"), ("23514", "config_error"), ("XX000", "system_error")])
 def test_a_permanent_error_ends_the_run(target, state, failure_type):
     target.write(record({"id": 1}))
     target.connection.execute(

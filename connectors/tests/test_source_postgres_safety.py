@@ -8,7 +8,7 @@ import time
 import host
 import postgres
 import pytest
-from test_source_postgres_changes import Replica, config_error, table
+from test_source_postgres_changes import LONG, Replica, config_error, table
 
 ITEM = "CREATE TABLE item (id int PRIMARY KEY, n int)"
 PARTITIONS = ("CREATE TABLE item (id int {key}, n int NOT NULL) PARTITION BY RANGE (id);"
@@ -16,6 +16,13 @@ PARTITIONS = ("CREATE TABLE item (id int {key}, n int NOT NULL) PARTITION BY RAN
 KEYED = PARTITIONS.format(key="PRIMARY KEY")
 KEYLESS = PARTITIONS.format(key="") + "; ALTER TABLE item REPLICA IDENTITY FULL"
 LARGE = "repeat('x', 2500)"
+long = pytest.mark.skipif(not LONG, reason="runs only in `make test-long`")
+
+
+def variants(cases):
+    """Runs the first case in every test run, and the others only in the long suite."""
+    return [pytest.param(*case if isinstance(case, tuple) else [case], marks=[long] if index else [])
+            for index, case in enumerate(cases)]
 
 
 @pytest.fixture
@@ -44,7 +51,7 @@ def fix(message):
     return message.split("run: ")[1]
 
 
-@pytest.mark.parametrize("version, schema, culprit", [
+@pytest.mark.parametrize("version, schema, culprit", variants([
     (13, KEYLESS, "item_1"),
     (13, f"{KEYED}; ALTER TABLE item_1 REPLICA IDENTITY NOTHING", "item_1"),
     (13, f"{KEYED}; CREATE UNIQUE INDEX other ON item_1 (n); ALTER TABLE item_1 REPLICA IDENTITY USING INDEX other",
@@ -56,8 +63,8 @@ def fix(message):
     (18, "CREATE TABLE item (id int, n int, g int GENERATED ALWAYS AS (n) STORED);"
          "ALTER TABLE item REPLICA IDENTITY FULL", '"g"'),
     (18, f"{ITEM}; ALTER TABLE item ADD g int GENERATED ALWAYS AS (n) VIRTUAL, REPLICA IDENTITY FULL", '"g"'),
-], ids=["keyless partition", "no identity", "other identity", "unlogged", "inserts only", "stored", "keyless stored",
-        "virtual"])
+]), ids=["keyless partition", "no identity", "other identity", "unlogged", "inserts only", "stored", "keyless stored",
+         "virtual"])
 def test_an_unsafe_table_is_rejected_with_sql_that_fixes_it(source, replica, version, schema, culprit):
     if source.info.server_version < version * 10000:
         pytest.skip(f"requires PostgreSQL {version}")
@@ -74,8 +81,8 @@ def test_an_unsafe_table_is_rejected_with_sql_that_fixes_it(source, replica, ver
     assert [(row["id"], row["n"]) for row in replica.table("item")] == [(1, 11)]
 
 
-@pytest.mark.parametrize("entry", ["item (id); ALTER TABLE item REPLICA IDENTITY FULL", "item WHERE (n > 0)",
-                                   "item (n)"])
+@pytest.mark.parametrize("entry", variants([
+    "item (id); ALTER TABLE item REPLICA IDENTITY FULL", "item WHERE (n > 0)", "item (n)"]))
 def test_check_fails_for_a_filter_that_blocks_writes(source, replica, entry):
     source.execute(f"{ITEM}; INSERT INTO item VALUES (1, 1); CREATE PUBLICATION millrace FOR TABLE {entry}")
     status = check(replica)
@@ -131,14 +138,14 @@ def test_the_copy_honours_the_column_list_and_row_filter(source, replica):
     assert "column list" in config_error(replica)
 
 
-@pytest.mark.parametrize("members, begin, end", [
+@pytest.mark.parametrize("members, begin, end", variants([
     ("TABLE item", "ALTER PUBLICATION millrace DROP TABLE item", "ALTER PUBLICATION millrace ADD TABLE item"),
     ("TABLE item", "DROP PUBLICATION millrace", "CREATE PUBLICATION millrace FOR TABLE item"),
     ("TABLE item", "ALTER PUBLICATION millrace SET (publish = 'delete')",
      "ALTER PUBLICATION millrace SET (publish = 'insert, update, delete, truncate')"),
     ("TABLES IN SCHEMA public", "CREATE SCHEMA away; ALTER TABLE item SET SCHEMA away; SET search_path = away, public",
      "ALTER TABLE item SET SCHEMA public"),
-], ids=["table removed", "publication dropped", "operations omitted", "schema changed"])
+]), ids=["table removed", "publication dropped", "operations omitted", "schema changed"])
 def test_a_publication_gap_between_runs_causes_a_new_copy(source, replica, members, begin, end):
     source.execute(f"{ITEM}; INSERT INTO item VALUES (1, 1); CREATE PUBLICATION millrace FOR {members}")
     replica.sync()
@@ -162,7 +169,7 @@ def test_only_an_attached_partition_is_copied_and_older_deletes_come_first(sourc
     assert replica.table("item") == table(source, "item")
 
 
-@pytest.mark.parametrize("statements, cause", [
+@pytest.mark.parametrize("statements, cause", variants([
     (["TRUNCATE item_1"], "truncated"),
     (["DROP TABLE item_1"], "dropped"),
     (["CREATE TABLE item_2 PARTITION OF item DEFAULT", "INSERT INTO item VALUES (11, 1)", "DROP TABLE item_2"],
@@ -170,7 +177,7 @@ def test_only_an_attached_partition_is_copied_and_older_deletes_come_first(sourc
     (["ALTER TABLE item DETACH PARTITION item_1", "ALTER TABLE item ATTACH PARTITION item_1 DEFAULT"], "detached"),
     (["ALTER TABLE item ALTER n TYPE int USING n + 1"], "converted"),
     (["ALTER TABLE item ADD size int DEFAULT 5"], '"size"'),
-], ids=["truncate", "drop", "short-lived partition", "reattach", "convert", "default"])
+]), ids=["truncate", "drop", "short-lived partition", "reattach", "convert", "default"])
 def test_ddl_that_changes_rows_without_wal_records_is_reported(source, replica, statements, cause):
     source.execute(f"{KEYED}; INSERT INTO item VALUES (1, 1)")
     replica.sync()
@@ -202,8 +209,8 @@ def test_changes_under_a_temporary_table_name_arrive(source, replica):
     assert replica.table("item") == table(source, "item")
 
 
-@pytest.mark.parametrize("identity", ["DEFAULT", "FULL"])
-@pytest.mark.parametrize("other_change", ["", ", DROP unused"])
+@pytest.mark.parametrize("identity", variants(["DEFAULT", "FULL"]))
+@pytest.mark.parametrize("other_change", variants(["", ", DROP unused"]))
 def test_changes_before_a_rename_arrive_with_the_new_key_and_their_large_values(
         source, replica, identity, other_change):
     source.execute(f"{ITEM}; ALTER TABLE item ADD unused int, ADD body text, ALTER body SET STORAGE EXTERNAL,"
@@ -236,6 +243,7 @@ def test_unchanged_large_values_do_not_become_null(source, replica, schema):
         assert replica.table("item") == table(source, "item")
 
 
+@long
 def test_server_timeouts_do_not_end_a_copy(source, database, replica):
     source.execute(f"{ITEM}; INSERT INTO item SELECT i, i FROM generate_series(1, 4000) i")
     replica.choose_all()
@@ -280,7 +288,7 @@ def promote(server):
         connection.execute("SELECT pg_promote()")
 
 
-@pytest.mark.parametrize("rows_after, is_promoted", [(1, False), (3000, False), (3000, True)])
+@pytest.mark.parametrize("rows_after, is_promoted", variants([(3000, False), (1, False), (3000, True)]))
 def test_a_restored_database_is_detected(own_server, rows_after, is_promoted):
     server, database = own_server, own_server.create_database()
     replica, data, backup = Replica(server, database), server.directory / "data", server.directory / "backup"
