@@ -72,6 +72,7 @@ class PostgresStore(Store):
         self.output = output
         self.streams = streams
         self.tables: dict = {}
+        self.written: set = set()  # streams for which this run has committed records
         refuse_shared({stream: self.place_of(stream) for stream in streams})
         try:
             self.connection = connect(config)
@@ -87,6 +88,11 @@ class PostgresStore(Store):
         for number, stream in enumerate(self.streams):
             if stream not in self.tables:
                 schema, name = self.place_of(stream)
+                if stream in self.written and not self.connection.execute(
+                        "SELECT to_regclass(%s)", [quoted(schema, name)]).fetchone()[0]:
+                    self.output.log("WARN", f"the table {quoted(schema, name)} was dropped or renamed, so it is created"
+                                            " again without its earlier rows. To load them again, reset this connector")
+                    self.written.remove(stream)
                 ensure_schema(self.connection, schema)
                 self.tables[stream] = PostgresTable(self.connection, number, stream, (schema,), name)
 
@@ -123,6 +129,7 @@ class PostgresStore(Store):
             for stream in complete:
                 self.tables[stream].complete()
             self.connection.commit()
+            self.written.update(records)
         except BaseException:
             self.reset()
             raise

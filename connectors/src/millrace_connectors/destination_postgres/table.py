@@ -69,7 +69,13 @@ class PostgresTable(Table):
                    for table in self.tables)
 
     def retype(self, name: str, type: str, expression: str) -> None:
-        self.alter(f"ALTER COLUMN {quoted(name)} TYPE {type} USING {expression}")
+        try:
+            self.alter(f"ALTER COLUMN {quoted(name)} TYPE {type} USING {expression}")
+        except psycopg.errors.FeatureNotSupported as error:
+            raise ConfigError(
+                f"the column {quoted(name)} of {quoted(*self.target)} must change from {self.columns[name]} to {type}"
+                f" to store a new value, but {error.diag.message_detail or error.diag.message_primary}. Drop the"
+                " dependent object, restart the connector, and then create the object again") from error
         self.columns[name] = type
 
     def free_types(self) -> None:

@@ -53,7 +53,12 @@ class SourcePostgres(Connector):
         config = complete(config)
         with explained(config), connect(config) as connection:
             is_cdc = config["replication"]["method"] == "cdc"
-            return [table.stream(is_cdc) for table in load_tables(connection, config).values()]
+            tables = load_tables(connection, config)
+            unreadable = problems.describe_unreadable(connection, config["schemas"])
+            if unreadable and not tables:
+                raise ConfigError(unreadable)
+            output.warn_once(unreadable)
+            return [table.stream(is_cdc) for table in tables.values()]
 
     def read(self, config: dict, catalog: dict, state: list, output: Output) -> None:
         config = complete(config)

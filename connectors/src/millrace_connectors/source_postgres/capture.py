@@ -10,7 +10,7 @@ from .changes import Changes
 from .connection import connect
 from .fingerprint import Drift, compare, fingerprint
 from .log import LogReader
-from .problems import describe, publication_warnings
+from .problems import describe, publication_warnings, stream_warnings
 from .progress import Progress
 from .snapshot import copy_table
 from .tables import Table
@@ -93,6 +93,8 @@ class Capture:
             if set(self.catalog.definitions[table.oid].inheritors) - self.fingerprints.keys():
                 self.output.log("WARN", f"The stream {table.title} does not include the rows of tables that inherit"
                                         " from it. Select those tables as separate streams")
+            for warning in stream_warnings(self.catalog, table):
+                self.output.log("WARN", warning)
         if len(fresh) < len(self.tables):
             slot.require(progress.lsn)
             if progress.server != server:  # a restore requires a restart

@@ -9,6 +9,7 @@ from psycopg import errors, sql
 from ..protocol import Output, TransientError
 from . import publication
 from .catalog import quote
+from .deferred import DeferredRows
 from .fingerprint import REFRESH, current_names
 from .pgoutput import UNCHANGED, Begin, Change, Commit, Relation, Truncate, decode
 from .problems import reject, row_security_problems
@@ -59,6 +60,7 @@ class Changes:
         self._output = output
         self._relations: dict[int, Relation] = {}
         self._rows: dict[int, Row] = {}
+        self._deferred: dict[Row, DeferredRows] = {}
         self._last_relation: Relation | None = None
         self._snapshot = ""
         self._transaction: Begin | None = None
@@ -77,6 +79,8 @@ class Changes:
             self._transaction = message
             self.is_in_transaction = True
         elif isinstance(message, Commit):
+            for row in list(self._deferred):
+                self._send_deferred(row, self._transaction.commit_lsn)
             self._progress.lsn = max(self._progress.lsn, message.end_lsn)
             self._progress.last_commit = self._transaction.commit_lsn, self._transaction.identifier
             self.is_in_transaction = False
@@ -144,6 +148,10 @@ class Changes:
 
     def _change(self, row: Row, change: Change, lsn: int) -> None:
         """An update that changes the key is a delete of the old one first; so is each update of a table without key."""
+        if self._deferred and row not in self._deferred:
+            # The columns have changed. PostgreSQL allows that only while no uniqueness check is pending.
+            for earlier in [one for one in self._deferred if one.table.oid == row.table.oid]:
+                self._send_deferred(earlier, lsn)
         new = change.new
         if new is None:
             return self._delete(row, change, lsn)
@@ -155,7 +163,15 @@ class Changes:
         members = row.members(new)
         if len(members) < len(new):
             members += self._stored(row, new)
-        self._record(row, members, lsn, False)
+        if row.key or not row.table.has_deferrable_key:
+            return self._record(row, members, lsn, False)
+        if row not in self._deferred:
+            self._deferred[row] = DeferredRows()
+        self._deferred[row].add(members)
+
+    def _send_deferred(self, row: Row, lsn: int) -> None:
+        for members in self._deferred.pop(row).drain():
+            self._record(row, members, lsn, False)
 
     def _delete(self, row: Row, change: Change, lsn: int) -> None:
         old = change.old
@@ -165,7 +181,8 @@ class Changes:
             self._output.warn_once(f"Rows of {row.table.title} were deleted while it had a different key or replica"
                                    f" identity, so the destination may not find them. {REFRESH}")
         members = row.members(old)
-        self._record(row, members, lsn, True)
+        if row not in self._deferred or not self._deferred[row].remove(members):
+            self._record(row, members, lsn, True)
 
     def _record(self, row: Row, members: list, lsn: int, is_deleted: bool) -> None:
         data = "{" + ",".join(members) + change_fields(lsn, self._transaction.committed_at, is_deleted)

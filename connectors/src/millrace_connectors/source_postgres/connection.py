@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 
 import psycopg
 
@@ -25,7 +26,11 @@ SETTINGS = {
     "client_connection_check_interval": "1000", "tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5",
     "tcp_keepalives_count": "3",
 }
+ENCODING_ADVICE = ("A text value cannot be converted to UTF-8. Correct the value. If it was written after the initial"
+                   " snapshot began, it remains in the write-ahead log, so also refresh all streams (clear the state).")
 CONFIG_STATES = {
+    "22021": ENCODING_ADVICE,
+    "22P05": ENCODING_ADVICE,
     "28": "Check 'username' and 'password', and pg_hba.conf on the server.",
     "3D000": "Check 'database'.",
     "42501": "The README of source-postgres lists the required privileges.",
@@ -60,6 +65,15 @@ def explained(config: dict):
         yield
     except psycopg.Error as error:
         raise explain(error, config) from error
+
+
+@contextlib.contextmanager
+def reading(title: str) -> Iterator[None]:
+    """Adds the name of the table `title` to encoding errors, for which PostgreSQL reports only the bytes."""
+    try:
+        yield
+    except (psycopg.errors.CharacterNotInRepertoire, psycopg.errors.UntranslatableCharacter) as error:
+        raise ConfigError(f"Cannot read {title}: {error.diag.message_primary}. {ENCODING_ADVICE}") from error
 
 
 def explain(error: psycopg.Error, config: dict) -> ConnectorError:

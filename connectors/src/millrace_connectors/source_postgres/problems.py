@@ -20,6 +20,11 @@ SELECT row_security_active(%(table)s::oid), coalesce(bool_or(polpermissive), fal
 FROM pg_policy WHERE polrelid = %(table)s::oid AND polcmd IN ('r', '*')
   AND EXISTS (SELECT FROM unnest(polroles) role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END)"""
 
+UNREADABLE = """
+SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE nspname = ANY(%s) AND relkind IN ('r', 'p') AND NOT relispartition AND NOT has_table_privilege(c.oid, 'SELECT')
+ORDER BY nspname, relname"""
+
 
 class Problem(NamedTuple):
     text: str
@@ -51,6 +56,33 @@ def row_security_problems(connection: Connection, table: Table, allows_filter: b
             user = quote(connection.info.user)
             yield Problem(f"Row-level security {'may hide' if shows_some else 'hides all'} rows of {table.title} from"
                           f" the user {user}", f"ALTER ROLE {user} BYPASSRLS")
+
+
+def describe_unreadable(connection: Connection, schemas: list[str]) -> str:
+    """Names the tables that the user cannot read, if any. The SQL is a template, since some are hidden on purpose."""
+    titles = [quote(*names) for names in connection.execute(UNREADABLE, [schemas])]
+    if not titles:
+        return ""
+    user = quote(connection.info.user)
+    more = f" and {len(titles) - PROBLEMS_MAX} more" if len(titles) > PROBLEMS_MAX else ""
+    return (f"These tables are not available as streams, because the user {user} lacks the SELECT privilege on the whole"
+            f" table: {', '.join(titles[:PROBLEMS_MAX])}{more}. To read one, run: GRANT SELECT ON <table> TO {user}")
+
+
+def stream_warnings(catalog: Catalog, table: Table) -> Iterator[str]:
+    """The columns that a reader of the stream would expect in its records, but that the WAL omits."""
+    definition = catalog.definitions[table.oid]
+    entry = catalog.publication.entries.get(table.oid)
+    omitted = [one.name for one in definition.attributes
+               if one.generated and not one.is_dropped and one.name not in table.columns]
+    if omitted and not (entry and entry.columns):
+        yield (f"The records of {table.title} omit the generated columns {', '.join(map(quote, omitted))}, because the"
+               " publication does not include them. Compute them in the destination. PostgreSQL 18 can also publish"
+               " stored generated columns, with the publication option publish_generated_columns")
+    if table.key and not set(definition.primary_key) <= set(table.key):
+        key = ", ".join(map(quote, table.key))
+        yield (f"Deletes from {table.title} contain only its replica identity ({key}), not its primary key. Use ({key})"
+               f" as the destination's primary key, or run: ALTER TABLE {table.title} REPLICA IDENTITY DEFAULT")
 
 
 def write_problems(catalog: Catalog, table: Definition, root: Definition) -> Iterator[Problem]:

@@ -8,6 +8,7 @@ from typing import Iterator
 from psycopg import sql
 
 from ..protocol import Output
+from .connection import reading
 from .problems import reject, row_security_problems
 from .progress import Progress, StreamProgress
 from .replication import parse_lsn, value
@@ -41,7 +42,7 @@ def rows(connection, table: Table, columns: list, where: sql.Composable = sql.SQ
         row_filter=sql.SQL(table.row_filter or "true"), only=sql.SQL("" if table.is_partitioned else "ONLY"),
         order=sql.SQL(" ORDER BY {}").format(names) if columns else sql.SQL(""),
         limit=sql.SQL(" LIMIT {}").format(limit) if limit else sql.SQL(""))
-    with connection.cursor().copy(query) as copy:
+    with reading(table.title), connection.cursor().copy(query) as copy:
         for row in copy:
             row = bytes(row)
             if row.startswith(QUOTE):  # a value of type json has line breaks

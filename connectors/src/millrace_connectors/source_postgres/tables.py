@@ -27,7 +27,8 @@ SELECT c.oid, n.nspname, c.relname, c.relkind = 'p', c.relreplident,
      WHERE i.indrelid = c.oid AND i.indimmediate AND i.indisvalid AND k.place <= i.indnkeyatts
        AND CASE c.relreplident WHEN 'i' THEN i.indisreplident ELSE i.indisprimary END),
     array_agg(a.attname::text ORDER BY a.attnum), array_agg(a.atttypid::bigint ORDER BY a.attnum),
-    array_agg(a.attgenerated::text ORDER BY a.attnum), n.oid
+    array_agg(a.attgenerated::text ORDER BY a.attnum), n.oid,
+    EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND NOT indimmediate)
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped
 WHERE n.nspname = ANY(%s) AND c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence <> 't'
@@ -48,6 +49,7 @@ class Table(NamedTuple):
     columns: dict[str, Type]
     row_filter: str | None = None
     """The publication's condition for the rows to read, as SQL."""
+    has_deferrable_key: bool = False
 
     @property
     def identifier(self) -> sql.Identifier:
@@ -86,13 +88,13 @@ def load_tables(connection, config: dict) -> dict[tuple, Table]:
     publication = Publication(connection, settings["publication"]) if settings["method"] == "cdc" else None
     tables = {}
     for row in connection.execute(TABLES, [config["schemas"]]):
-        oid, schema, name, is_partitioned, identity, key, names, type_oids, generated, schema_oid = row
+        oid, schema, name, is_partitioned, identity, key, names, type_oids, generated, schema_oid, is_deferrable = row
         columns = {column: types[type] for column, type, kind in zip(names, type_oids, generated)
                    if not publication or publication.publishes_column(oid, column, kind)}
         if columns:
             key = key if key and set(key) <= set(columns) else []
             tables[schema, name] = Table(oid, schema, name, is_partitioned, identity, key, columns,
-                                         publication and publication.row_filter(oid, schema_oid))
+                                         publication and publication.row_filter(oid, schema_oid), is_deferrable)
     return tables
 
 
