@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 
 import psycopg
 
@@ -14,14 +15,22 @@ SETTINGS = {
     "bytea_output": "hex", "extra_float_digits": "1",
     # A long read is no mistake.
     "statement_timeout": "0", "lock_timeout": "0", "idle_in_transaction_session_timeout": "0",
-    "idle_session_timeout": "0", "jit": "off",
+    "idle_session_timeout": "0", "transaction_timeout": "0", "tcp_user_timeout": "0", "jit": "off",
+    # A serializable read could make the application's transactions fail with serialization errors.
+    "default_transaction_isolation": "read committed",
+    # Policies are checked explicitly (problems.py), so that one that shows every row is accepted.
+    "row_security": "on",
     # While the host takes nothing, nobody answers the server; yet its shutdown waits for an answer.
     "wal_sender_timeout": "5min",
     # A reader that was killed gives up its place at once, one whose machine died soon.
     "client_connection_check_interval": "1000", "tcp_keepalives_idle": "10", "tcp_keepalives_interval": "5",
     "tcp_keepalives_count": "3",
 }
+ENCODING_ADVICE = ("A text value cannot be converted to UTF-8. Correct the value. If it was written after the initial"
+                   " snapshot began, it remains in the write-ahead log, so also refresh all streams (clear the state).")
 CONFIG_STATES = {
+    "22021": ENCODING_ADVICE,
+    "22P05": ENCODING_ADVICE,
     "28": "Check 'username' and 'password', and pg_hba.conf on the server.",
     "3D000": "Check 'database'.",
     "42501": "The README of source-postgres lists the required privileges.",
@@ -58,6 +67,15 @@ def explained(config: dict):
         raise explain(error, config) from error
 
 
+@contextlib.contextmanager
+def reading(title: str) -> Iterator[None]:
+    """Adds the name of the table `title` to encoding errors, for which PostgreSQL reports only the bytes."""
+    try:
+        yield
+    except (psycopg.errors.CharacterNotInRepertoire, psycopg.errors.UntranslatableCharacter) as error:
+        raise ConfigError(f"Cannot read {title}: {error.diag.message_primary}. {ENCODING_ADVICE}") from error
+
+
 def explain(error: psycopg.Error, config: dict) -> ConnectorError:
     text = error.diag.message_primary or str(error)
     state = error.sqlstate
@@ -69,6 +87,8 @@ def explain(error: psycopg.Error, config: dict) -> ConnectorError:
     advice = CONFIG_STATES.get(state) or CONFIG_STATES.get((state or "")[:2])
     if advice:
         return ConfigError(f"{text}. {advice}")
+    if isinstance(error, (psycopg.errors.UndefinedColumn, psycopg.errors.UndefinedTable)):
+        return TransientError(f"a table changed while it was being read: {text}. The next run uses its new definition")
     if isinstance(error, psycopg.OperationalError):
         return TransientError(text)
     return ConnectorError(f"{text} (SQLSTATE {state})")
