@@ -3931,6 +3931,14 @@ components:
         records: { description: The number of records transferred., $ref: "#/components/schemas/UInt64" }
         bytes: { description: The number of bytes transferred., $ref: "#/components/schemas/UInt64" }
         bad_lines: { description: The number of output lines from the connector program that were not valid Airbyte messages., $ref: "#/components/schemas/UInt64" }
+        ignored_records:
+          description: |
+            The number of records from a source that were not appended, because they were malformed or their stream is
+            not in `streams`. They also count in `bad_lines`.
+          $ref: "#/components/schemas/UInt64"
+        repaired_records:
+          description: The number of records from a source that were invalid JSON and were repaired, for example by replacing `NaN` with `null`.
+          $ref: "#/components/schemas/UInt64"
         lag:
           description: For a running destination, the number of records that it has not yet confirmed.
           oneOf: [{ $ref: "#/components/schemas/UInt64" }, { type: "null" }]

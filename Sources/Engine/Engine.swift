@@ -56,6 +56,7 @@ public final class Engine: Sendable {
             engine.beginBalancing(in: cluster)
             engine.beginPresence(in: cluster)
             engine.watchStalls()
+            for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
           }
           return engine
         })
@@ -401,6 +402,12 @@ public final class Engine: Sendable {
 
   /// What is worth knowing and not wrong.
   public var remarks: [String] { services.log.remarks }
+
+  /// Describes the limit behind a `diskFull` error and how to make room. Nil if that limit is the local disk.
+  public var storageLimit: String? { services.log.storageLimit }
+
+  /// The largest frame that the store accepts.
+  public var frameBytesMax: Int { services.log.frameBytesMax }
 
   /// The servers that keep the logs; nil: this machine does.
   public var logServers: LogServers? { services.log.servers }

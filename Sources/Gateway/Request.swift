@@ -271,6 +271,7 @@ final class Request {
       mayBeServedAgain = false
       return loop.learn(kind, for: self, route)
     }
+    let problem = problem.namingClusterLimit(of: engine)
     respond(
       problem.status, problem.responseHeaders,
       problem.document(requestID: exchange.requestID))

@@ -151,6 +151,11 @@ final class Server: Sendable {
     do {
       return try opened.get()
     } catch {
+      guard cluster == nil else {
+        throw StartFailure(
+          reason: "--store: cannot write the catalog in NATS: \(error)",
+          remedy: "Check the limits and logs of the NATS servers, then start the node again.")
+      }
       throw StartFailure(error, data: configuration.data)
     }
   }

@@ -71,7 +71,8 @@ struct ConnectorsList: ClientCommand {
       Request.path("connectors"), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column("TYPE", "type"), Column("STATE", "state"),
-        Column(">RECORDS", "records"), Column("NEXT RUN", "next_run_at"),
+        Column(">RECORDS", "records"), Column(">IGNORED", "ignored_records"),
+        Column(">REPAIRED", "repaired_records"), Column("NEXT RUN", "next_run_at"),
         Column("LAST ERROR", "last_error.message"),
       ], none: "There are no connectors.")
   }

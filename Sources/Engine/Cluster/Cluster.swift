@@ -389,6 +389,7 @@ extension Engine {
 
   func apply(_ view: ClusterView, isNews: Bool) {
     guard let cluster = services.cluster else { return }
+    services.log.setNodeCount(view.nodes.count)
     let objection = cluster.presence?.objection(to: view, at: services.time.monotonic)
     guard let watchers = cluster.apply(view, objection: objection, isNews: isNews) else { return }
     if let objection { services.notice("this node is not serving requests yet: \(objection)") }

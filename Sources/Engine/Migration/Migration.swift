@@ -34,7 +34,7 @@ public final class Migration: Sendable {
 
   /// - Parameters:
   ///   - executor: where the target's logs are written; not the source's, which blocks.
-  ///   - frameBytesMax: the largest batch that the servers take; `source` has none above it.
+  ///   - frameBytesMax: the largest frame that the servers accept. Larger batches are split.
   ///   - random: no other run may have the same; seed it from the system.
   public init(
     _ plan: MigrationPlan, from source: Confined<MigrationSource>, to logs: any ReplicatedLogs,
@@ -193,7 +193,8 @@ public final class Migration: Sendable {
       guard !Task.isCancelled else { return }
       let (from, bytesMax) = (next, options.messageBytes)
       let frames = try await look { source throws(MigrationFailure) in
-        try source.read(shard.id, from: from, bytesMax: bytesMax).frames(under: epoch)
+        try source.frames(
+          shard.id, from: from, bytesMax: bytesMax, under: epoch, frameBytesMax: self.frameBytesMax)
       }
       guard frames[0].baseOffset == next, frames[0].timestamp >= found.lastTimestamp else {
         await target.release()
@@ -249,8 +250,9 @@ public final class Migration: Sendable {
         "Stop the other process or wait for it to finish, then run this command again to resume.")
     case .full:
       MigrationFailure(
-        "the NATS servers are out of storage space",
-        "Add disk space or raise max_file_store, then run this command again to resume.")
+        "the NATS servers are out of storage space"
+          + (logs.capacity.map { ": \($0.explanation)" } ?? ""),
+        "Raise the limit, then run this command again to resume.")
     default:
       MigrationFailure(
         "shard \(shard) cannot be written: \(error)",
@@ -395,8 +397,9 @@ extension Migration {
     for offset in samples(of: shard) {
       guard !Task.isCancelled else { break }
       let here = try await ask { source throws(MigrationFailure) in
-        try source.read(shard.id, from: offset, bytesMax: Self.sampleBytes)
-          .frames(under: Epoch(0))
+        try source.frames(
+          shard.id, from: offset, bytesMax: Self.sampleBytes, under: Epoch(0),
+          frameBytesMax: self.frameBytesMax)
       }
       guard case .frames(let chunk) = await target.read(from: offset, bytesMax: Self.sampleBytes)
       else { throw difference(shard, "record \(offset) cannot be read from the target") }

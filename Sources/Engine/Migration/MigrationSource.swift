@@ -75,7 +75,7 @@ public final class MigrationSource {
     self.plan = plan
   }
 
-  /// Batches of more than `bytesMax` bytes, which no message of the target's servers could hold.
+  /// Returns the batches of more than `bytesMax` bytes that cannot be split to fit the target's messages.
   public func misfits(above bytesMax: Int) throws(MigrationFailure) -> [RecordLoss] {
     var misfits: [RecordLoss] = []
     for shard in plan.shards {
@@ -97,7 +97,30 @@ public final class MigrationSource {
       // A trimmed one may still lie in its segment; it stays behind.
       misfits.removeAll { $0.shard == shard.id && $0.offsets.upperBound <= shard.earliest }
     }
-    return misfits
+    return try misfits.filter { batch throws(MigrationFailure) in
+      // A connector recovers an interrupted commit from whole frames of its journal.
+      if case .checkpoints = plan.names[batch.shard] { return true }
+      return try read(batch.shard, from: batch.offsets.lowerBound, bytesMax: 1)
+        .frames(under: Epoch(0))[0].split(bytesMax: bytesMax) == nil
+    }
+  }
+
+  /// Returns frames for the target's log, from the one that holds `offset`. Larger batches than `frameBytesMax` are
+  /// split. `offset` and `bytesMax` are as for `read`.
+  func frames(
+    _ shard: ShardID, from offset: Offset, bytesMax: Int, under epoch: Epoch, frameBytesMax: Int
+  ) throws(MigrationFailure) -> [Frame] {
+    var frames: [Frame] = []
+    for frame in try read(shard, from: offset, bytesMax: bytesMax).frames(under: epoch) {
+      guard let pieces = frame.split(bytesMax: frameBytesMax) else {
+        throw MigrationFailure(
+          "the batch at offset \(frame.baseOffset) of shard \(shard) has a record that exceeds the "
+            + "NATS message limit of \(frameBytesMax) bytes",
+          "Raise max_payload in the configuration of every NATS server.")
+      }
+      frames += pieces.filter { $0.endOffset > offset }
+    }
+    return frames
   }
 
   private static func failure(_ error: SegmentReadError, _ directory: String) -> MigrationFailure {

@@ -314,8 +314,14 @@ final class ShardOwner: LogClient, StoppableOwner {
     term?.lost()
     let failed = waiters
     waiters = []
-    // First: whoever claimed a producer may begin another now.
-    failTrimmers(AppendError(error, applied: applied))
+    if error == .full, services.cluster != nil, !failed.isEmpty {
+      // A trim that was dropped together with rejected records is sent again, because it is what frees space.
+      (trimmers, nextTrimmers) = ([], trimmers + nextTrimmers)
+      sendNextTrim()
+    } else {
+      // First: whoever claimed a producer may begin another now.
+      failTrimmers(AppendError(error, applied: applied))
+    }
     for waiter in failed {
       answer(waiter.executor, waiter.reply, .failure(AppendError(error, applied: applied)))
     }

@@ -352,6 +352,8 @@ enum ConnectorDocument {
     document["records"] = .string(String(figures.records))
     document["bytes"] = .string(String(figures.bytes))
     document["bad_lines"] = .string(String(figures.badLines))
+    document["ignored_records"] = .string(String(figures.ignoredRecords))
+    document["repaired_records"] = .string(String(figures.repairedRecords))
     document["lag"] = view?.lag.map { .string(String($0)) } ?? .null
     document["guarantee"] = view?.isAtLeastOnce == true ? "at_least_once" : "exactly_once"
   }

@@ -74,6 +74,8 @@ struct ConfiguredCatalog: Equatable {
       }
     }
 
+    var names: Set<StreamName> { Set(streams.map(\.name)) }
+
     /// A stream by its name; without a namespace, the only one of that name in any.
     func stream(_ wanted: SourceStream) throws(CatalogMismatch) -> (StreamName, JSONValue) {
       let found = streams.filter {

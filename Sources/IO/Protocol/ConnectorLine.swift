@@ -21,6 +21,8 @@ struct RecordLine {
   var emittedAt: UnsafeRawBufferPointer?
   /// CR stands between its tokens: it is to be flattened.
   var hasLineBreaks: Bool
+  /// True if the source wrote invalid JSON, which `LooseJSON.mended` changed.
+  var isRepaired = false
 }
 
 struct StateLine {
@@ -331,10 +333,15 @@ struct SourceOutput {
     } catch {
       return try giveUp(error.reason, say)
     }
+    let isRepaired = text != torn.text
     let isMessage = text.withUnsafeReadableBytes { bytes in
       JSONScanner.flattened(bytes).withUnsafeReadableBytes { bytes in
-        let read = shapes.read(bytes)
+        var read = shapes.read(bytes)
         if case .other = read { return false }
+        if case .record(var record) = read {
+          record.isRepaired = isRepaired
+          read = .record(record)
+        }
         say(read, bytes)
         return true
       }
@@ -401,14 +408,13 @@ private struct TornMessage {
 /// UTF-8, and bare control characters. A record with one of them is worth more than none.
 enum LooseJSON {
   /// Whether `text` says that it is a record or a state. Within another message's text the quotes are escaped.
-  static func isMeant(_ text: UnsafeRawBufferPointer) -> Bool {
+  static func isMeant(_ text: UnsafeRawBufferPointer, onlyRecord: Bool = false) -> Bool {
     text.withMemoryRebound(to: UInt8.self) { bytes in
       bytes.indices.contains { start in
         guard bytes[start] == UInt8(ascii: "\""), start > 0 else { return false }
         let rest = bytes[start...]
-        guard rest.starts(with: "\"RECORD\"".utf8) || rest.starts(with: "\"STATE\"".utf8) else {
-          return false
-        }
+        let isState = !onlyRecord && rest.starts(with: "\"STATE\"".utf8)
+        guard isState || rest.starts(with: "\"RECORD\"".utf8) else { return false }
         let before = bytes[..<start].reversed().drop(while: isSpace)
         guard before.first == UInt8(ascii: ":") else { return false }
         return before.dropFirst().drop(while: isSpace).starts(with: "\"epyt\"".utf8)

@@ -28,8 +28,12 @@ protocol RunClient: AnyObject {
   func run(logs level: LogLevel, _ message: String)
   /// A line that is no message of the protocol, or a record of a stream that nobody asked for.
   func runSentInvalidLine(_ line: String)
-  /// The connector changed its own configuration.
-  func run(changedConfig config: JSONValue)
+  /// A source's record was not appended, because it is malformed or its stream was not requested.
+  func runIgnoredRecord()
+  /// A source's record was invalid JSON, and is appended with changed values.
+  func runRepairedRecord()
+  /// The connector changed the fields in `update` of its own configuration.
+  func run(changedConfig update: JSONValue)
   /// Nothing is left of it.
   func run(ended end: RunEnd)
 }
@@ -52,6 +56,19 @@ extension ConnectorFault {
 }
 
 extension CheckpointFailure {
+  /// Like `end`, but names the NATS limit if the store of a cluster caused the failure.
+  func end(in engine: Engine) -> RunEnd {
+    guard let limit = engine.storageLimit else { return end }
+    switch (self, end) {
+    case (.append(.diskFull), _):
+      return .failed(ConnectorFault(.transient, "Records could not be appended: \(limit)."))
+    case (.append(.tooLarge), .failed(var fault)):
+      fault.message += " To raise the limit, increase max_payload on every NATS server."
+      return .failed(fault)
+    default: return end
+    }
+  }
+
   var end: RunEnd {
     switch self {
     case .fenced: .fenced
@@ -67,7 +84,7 @@ extension CheckpointFailure {
       .failed(
         ConnectorFault(
           .configuration,
-          "A record of \(bytes) bytes exceeds the limit of \(bytesMax) bytes."))
+          "A record or state needs \(bytes) bytes, which exceeds the limit of \(bytesMax) bytes."))
     case .append(let error):
       .failed(ConnectorFault(.transient, "Records could not be appended: \(error)."))
     case .read(let error):

@@ -24,6 +24,11 @@ final class SourceRun: ConnectorRun, ProcessClient {
   private var isReadingPaused = false
   private var fault: ConnectorFault?
   private var hasLostMessage = false
+  /// The first stream that the source reported as `INCOMPLETE`. It fails the run if no error message does.
+  private var incompleteStream: String?
+  /// The warnings that this run has logged, so that each appears once.
+  private var warnings: Set<String> = []
+  private static let warningsMax = 100
   /// Records cannot be written any more: told once the program is gone.
   private var cause: RunEnd?
   private var wasStopped = false
@@ -38,15 +43,16 @@ final class SourceRun: ConnectorRun, ProcessClient {
   ///   - states: where the source goes on from.
   ///   - isRepeating: each run reads some of its streams from the beginning.
   init(
-    _ opened: OpenedRun, _ routes: [SourceRoute], _ states: SourceStates, isRepeating: Bool,
-    _ services: RunServices, client: any RunClient
+    _ opened: OpenedRun, _ routes: [SourceRoute], _ matcher: StreamMatcher, _ states: SourceStates,
+    isRepeating: Bool, _ services: RunServices, client: any RunClient
   ) {
     self.services = services
     self.client = client
     self.states = states
     self.isRepeating = isRepeating
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
-    batches = SourceBatches(routes, extras: writer.extras)
+    batches = SourceBatches(
+      routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
     lastHeard = services.clock.monotonic
     began = services.clock.now
   }
@@ -59,8 +65,9 @@ final class SourceRun: ConnectorRun, ProcessClient {
       goOnReading()
     }
     writer.failed = { [unowned self] failure in
-      cause = failure.end
-      if process == nil { end(failure.end) } else { process?.stop() }
+      let failure = failure.end(in: services.engine)
+      cause = failure
+      if process == nil { end(failure) } else { process?.stop() }
     }
     watchSilence()
     process = ConnectorProcess.start(
@@ -104,11 +111,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     _ read: ConnectorLine, _ line: UnsafeRawBufferPointer, of process: ConnectorProcess
   ) {
     switch read {
-    case .record(let record):
-      if !batches.add(record) {
-        client.runSentInvalidLine(
-          "ignored a record of stream \(record.stream), which was not requested")
-      }
+    case .record(let record): add(record, of: process)
     case .state(let state):
       guard SourceStates.canBeKept(state) else {
         fault = ConnectorFault(
@@ -120,10 +123,53 @@ final class SourceRun: ConnectorRun, ProcessClient {
       states.apply(state)
       writer.commit(batches.drain(state.scope), states.array)
     case .message, .other:
+      if case .other = read, LooseJSON.isMeant(line, onlyRecord: true) {
+        client.runIgnoredRecord()
+        warnOnce("Ignoring RECORD messages that are truncated or lack `stream` or `data`.")
+      }
+      if case .message(type: "TRACE", let message) = read,
+        let status = message["trace"]?["stream_status"], status["status"]?.asString == "INCOMPLETE"
+      {
+        incompleteStream =
+          incompleteStream ?? StreamName(status["stream_descriptor"])?.description ?? "(unnamed)"
+      }
       if let fault = read.report(to: client, line: line) {
         self.fault = fault.summing(up: self.fault)
       }
     }
+  }
+
+  private func add(_ record: RecordLine, of process: ConnectorProcess) {
+    switch batches.add(record) {
+    case .requested:
+      guard record.isRepaired else { return }
+      client.runRepairedRecord()
+      warnOnce(
+        "Repairing records of stream \(record.stream) that are invalid JSON: NaN and Infinity "
+          + "become null, and invalid characters are replaced or escaped.")
+    case .notRequested:
+      client.runIgnoredRecord()
+      client.runSentInvalidLine(
+        "ignored a record of stream \(record.stream), which was not requested")
+      warnOnce("Ignoring records of stream \(record.stream), which is not in `streams`.")
+    case .ambiguous(let indices):
+      let names = indices.map { batches.matcher.requested[$0].description }
+      // No later state may be saved, because it would cover this record.
+      hasLostMessage = true
+      fault = ConnectorFault(
+        .configuration,
+        "The source sent a record of stream \(record.stream), which is not in its catalog and "
+          + "cannot be assigned to \(names.joined(separator: " or ")). The source must send the "
+          + "namespace from its catalog. If it sends none, use one connector per namespace.")
+      process.stop()
+    }
+  }
+
+  private func warnOnce(_ message: String) {
+    guard warnings.count < Self.warningsMax,
+      warnings.insert(message.cut(toBytes: 1 << 10)).inserted
+    else { return }
+    client.run(logs: .warn, message)
   }
 
   private func goOnReading() {
@@ -178,7 +224,13 @@ final class SourceRun: ConnectorRun, ProcessClient {
       // Any other end says itself what is wrong, and keeps no more states.
       if isWell { lose(error) }
     }
-    let isDone = isWell && fault == nil
+    if let incompleteStream, fault == nil, !wasStopped, case .exited = end.cause {
+      fault = ConnectorFault(
+        .system,
+        "The source reported the stream \(incompleteStream) as INCOMPLETE, so it did not send all "
+          + "records. Check its logs.")
+    }
+    let isDone = isWell && fault == nil && incompleteStream == nil
     // What no state covers is the rest of a run that ended well, and nothing of any other.
     if isDone { writer.commit(batches.takeAll(), states.array) }
     let finished = CheckpointNote.Finished(
@@ -228,27 +280,33 @@ struct SourceBatches {
     }
   }
   /// A frame holds so much, or a single record that is larger; the batch goes on in another.
-  private static let frameBytesMax = 8 << 20
+  private let frameBytesMax: Int
 
   private let batches: [Batch]
   /// Records of a stream come one after another, mostly.
   private var last = 0
-  private var indices: [StreamName: Int] = [:]
+  /// Matches names to indices of `batches`.
+  let matcher: StreamMatcher
   private var closed: [(batch: Int, frame: TargetFrame)] = []
   private let extras: FrameExtras
   /// Waiting for a state, all streams together.
   private(set) var bytes = 0
 
-  init(_ routes: [SourceRoute], extras: FrameExtras) {
+  init(
+    _ routes: [SourceRoute], _ matcher: StreamMatcher, extras: FrameExtras, storeFrameBytesMax: Int
+  ) {
     self.extras = extras
+    self.matcher = matcher
     batches = routes.map { Batch($0) }
-    for (index, route) in routes.enumerated() { indices[route.name] = index }
+    // The rest of the store's limit is left for the source's state, which is written in the last frame.
+    frameBytesMax = min(8 << 20, storeFrameBytesMax / 4)
   }
 
-  /// Takes a record; false if its stream was not asked for.
-  mutating func add(_ record: RecordLine) -> Bool {
+  /// Adds the record if it matches a requested stream.
+  mutating func add(_ record: RecordLine) -> StreamMatcher.Match {
     if batches[last].route.name != record.stream {
-      guard let index = indices[record.stream] else { return false }
+      let match = matcher.match(record.stream)
+      guard case .requested(let index) = match else { return match }
       last = index
     }
     let index = last
@@ -259,7 +317,7 @@ struct SourceBatches {
     } else {
       add(record.data, key, to: index)
     }
-    return true
+    return .requested(index)
   }
 
   private mutating func add(_ value: UnsafeRawBufferPointer, _ key: [UInt8]?, to index: Int) {
@@ -269,7 +327,7 @@ struct SourceBatches {
       key.map { $0.withUnsafeBytes { stream.shard(forKeyHash: KeyHash.xxh64($0)).index } }
       ?? batches[index].keylessShard
     if let builder = batch.builders[shard],
-      builder.valuesBytes + value.count > Self.frameBytesMax
+      builder.byteCount + value.count + (key?.count ?? 0) > frameBytesMax
     {
       close(index, shard)
     }
@@ -304,7 +362,12 @@ struct SourceBatches {
   /// Hands over what a state covers: the records of its stream, or of all.
   mutating func drain(_ scope: StateLine.Scope) -> [TargetFrame] {
     guard case .stream(let name) = scope else { return takeAll() }
-    return indices[name].map { drain($0...$0) } ?? []
+    switch matcher.match(name) {
+    case .requested(let index): return drain(index...index)
+    case .notRequested: return []
+    // A state must never be saved before records that it may cover.
+    case .ambiguous(let indices): return indices.flatMap { drain($0...$0) }
+    }
   }
 
   mutating func takeAll() -> [TargetFrame] {

@@ -87,7 +87,8 @@ extension Connectors {
         let secrets = specification.secrets(in: newest)
         let question = Question(
           scrubber: Scrubber(secrets: secrets),
-          renewed: { renewed in
+          renewed: { update in
+            let renewed = renewals.newest(of: config, type: name).updated(with: update)
             renewals.keep(renewed, for: config, type: name)
             return Scrubber(secrets: secrets + specification.secrets(in: renewed))
           })

@@ -241,11 +241,21 @@ private final class MessageListener {
 }
 
 extension JSONValue {
-  /// What a CONTROL message gives for the configuration from now on.
+  /// Returns this configuration with the fields of `update`. Objects are merged at every level, and other values are
+  /// replaced. Unlike in a merge patch, null is a value and removes nothing.
+  func updated(with update: JSONValue) -> JSONValue {
+    guard var merged = asObject, let changes = update.asObject else { return update }
+    for (name, change) in changes {
+      merged[name] = .some((merged[name] ?? .null).updated(with: change))
+    }
+    return .object(merged)
+  }
+
+  /// The configuration fields that a CONTROL message changes. Nil for other messages, and if they are not an object.
   var renewedConfig: JSONValue? {
     let control = self["control"]
     guard let type = control?["type"]?.asString, type != "CONNECTOR_CONFIG" else {
-      return control?["connectorConfig"]?["config"]
+      return control?["connectorConfig"]?["config"]?.asObject.map(JSONValue.object)
     }
     return nil
   }

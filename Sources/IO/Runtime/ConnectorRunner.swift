@@ -272,12 +272,13 @@ final class ConnectorRunner {
     isRepeating = !catalog.wholeStreams.isEmpty
     // Their states say where a run broke off, or that all is done: sources would read nothing again.
     let isAll = catalog.wholeStreams.count == routes.count
+    let matcher = StreamMatcher(requested: routes.map(\.name), offered: offer.names)
     open(
       targets: targets,
-      remainder: { [whole = catalog.wholeStreams] place in
+      remainder: { [whole = matcher.withAliases(catalog.wholeStreams)] place in
         isAll ? nil : SourceStates.place(place, without: whole)
       },
-      then: { [catalog, routes] in $0.startSource(routes, catalog, $1, type) })
+      then: { [catalog, routes] in $0.startSource(routes, matcher, catalog, $1, type) })
   }
 
   private func open(
@@ -293,7 +294,7 @@ final class ConnectorRunner {
       case .success(let opened):
         checkpoint = .some(opened.place)
         then(self, opened)
-      case .failure(let failure): ended(failure.end)
+      case .failure(let failure): ended(failure.end(in: services.engine))
       }
     }
   }
@@ -305,8 +306,8 @@ final class ConnectorRunner {
   }
 
   private func startSource(
-    _ routes: [SourceRoute], _ catalog: ConfiguredCatalog, _ opened: OpenedRun,
-    _ type: ConnectorType
+    _ routes: [SourceRoute], _ matcher: StreamMatcher, _ catalog: ConfiguredCatalog,
+    _ opened: OpenedRun, _ type: ConnectorType
   ) {
     var states = SourceStates()
     if let place = opened.place {
@@ -316,7 +317,7 @@ final class ConnectorRunner {
       states = kept
     }
     let run = SourceRun(
-      opened, routes, states, isRepeating: isRepeating == true, runServices, client: self)
+      opened, routes, matcher, states, isRepeating: isRepeating == true, runServices, client: self)
     self.run = run
     log.write(
       .info,
@@ -438,8 +439,19 @@ extension ConnectorRunner: RunClient {
     log.write(.debug, line)
   }
 
+  func runIgnoredRecord() {
+    figures.ignoredRecords += 1
+    services.totals.ignoredRecords.wrappingAdd(1, ordering: .relaxed)
+  }
+
+  func runRepairedRecord() {
+    figures.repairedRecords += 1
+    services.totals.repairedRecords.wrappingAdd(1, ordering: .relaxed)
+  }
+
   /// Connectors renew tokens that way; the run goes on.
-  func run(changedConfig document: JSONValue) {
+  func run(changedConfig update: JSONValue) {
+    let document = config.document.updated(with: update)
     guard document != config.document else { return }
     if let specification {
       secrets += specification.secrets(in: document)

@@ -265,6 +265,10 @@ public struct ConnectorFigures: Sendable, Equatable {
   public var bytes = 0
   /// Lines that were no messages of the protocol.
   public var badLines = 0
+  /// Records from a source that were malformed or belonged to a stream that was not requested.
+  public var ignoredRecords = 0
+  /// Records from a source that were invalid JSON and were repaired.
+  public var repairedRecords = 0
   /// When its place last became durable.
   public var checkpointAt: Timestamp?
   public init() {}
@@ -294,6 +298,8 @@ final class ConnectorTotals: Sendable {
   private let recordsOut = Atomic<Int>(0)
   private let bytesOut = Atomic<Int>(0)
   private let failures = Atomic<Int>(0)
+  let ignoredRecords = Atomic<Int>(0)
+  let repairedRecords = Atomic<Int>(0)
 
   func add(records: Int, bytes: Int, _ work: ConnectorSettings.Work) {
     switch work {
@@ -330,6 +336,14 @@ final class ConnectorTotals: Sendable {
       MetricSample(
         "millrace_connector_failures_total", .counter, "Failed connector runs.",
         value: value(failures)),
+      MetricSample(
+        "millrace_connector_ignored_records_total", .counter,
+        "Records from sources that were malformed or belonged to a stream that was not requested.",
+        value: value(ignoredRecords)),
+      MetricSample(
+        "millrace_connector_repaired_records_total", .counter,
+        "Records from sources that were invalid JSON and were repaired.",
+        value: value(repairedRecords)),
     ]
   }
 }

@@ -72,6 +72,16 @@ public protocol LogStore: AnyObject, Sendable {
   /// What is worth knowing and not wrong; for people, from any thread.
   var remarks: [String] { get }
 
+  /// Replies with whether a log was ever created for `shard`, without opening it, or with nil if that cannot be
+  /// determined now. Only a cluster's store is asked. *(shard's executor; replies there)*
+  func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void)
+
+  /// Tells a shared store how many nodes write to it. From any thread.
+  func setNodeCount(_ count: Int)
+
+  /// Describes the limit behind `LogError.full` and how to make room. Nil if that limit is the local disk.
+  var storageLimit: String? { get }
+
   /// The servers that keep the logs; nil: this machine does. From any thread.
   var servers: LogServers? { get }
 
@@ -104,6 +114,12 @@ extension LogStore {
     executor(of: shard).execute(reply)
   }
 
+  public func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
+    executor(of: shard).execute { reply(nil) }
+  }
+
+  public func setNodeCount(_ count: Int) {}
+  public var storageLimit: String? { nil }
   public var servers: LogServers? { nil }
   public var warnings: [String] { [] }
   public var remarks: [String] { [] }

@@ -12,6 +12,10 @@ public final class JetStreamLogs: ReplicatedLogs {
   /// The largest message that the servers take, in bytes with its headers.
   public var messageBytesMax: Int { writing.connection.messageBytesMax }
 
+  /// The largest frame that fits into one message. Calls between nodes carry at most 64 MiB, which also limits it.
+  public var frameBytesMax: Int { min(messageBytesMax, 63 << 20) - JetStreamHeader.bytesMax }
+  public let capacity: JetStreamCapacity?
+
   let replicas: Int
   private let names: JetStreamNames
   /// Where time is kept.
@@ -33,6 +37,7 @@ public final class JetStreamLogs: ReplicatedLogs {
     self.clock = clock
     self.writing = writing
     self.reading = reading
+    capacity = JetStreamCapacity(writing, clock: clock, replicas: settings.replicas)
   }
 
   public func create(
@@ -246,6 +251,7 @@ extension JetStreamLogs {
       health.samples += 1
       return health.samples
     }
+    capacity?.measure()
     append(
       [], to: "health", of: Self.healthLog, if: .anything, messageID: "\(node) \(sample)",
       isRemoval: false, on: clock
@@ -499,9 +505,9 @@ struct JetStreamFailure: Error {
     // One is starting, or away: it passes.
     case Self.noPeers: .undecided(text)
     // Limits of the account, the server or the stream, held against a message before the other servers get it.
-    case 10002, 10023, 10028, 10047: .full(text)
+    case 10002, 10023, 10028, 10047: .full(limitReached ?? text)
     case 10077 where text.hasPrefix("maximum"): .full(text)
-    default: status >= 500 ? .undecided(text) : .refused(text)
+    default: status >= 500 ? .undecided(text) : .refused(limitReached ?? text)
     }
   }
 }
@@ -742,6 +748,9 @@ public protocol ReplicatedLogs: AnyObject, Sendable {
   /// Of a cluster that was new at this start, on servers that have others: its name may have been misspelt.
   var neighbourRemark: String? { get }
 
+  /// Admits records against the servers' storage limits. Nil if the servers have no limits to measure.
+  var capacity: JetStreamCapacity? { get }
+
   /// Lets go of the servers. Nothing replies afterwards.
   func close()
 }
@@ -750,6 +759,7 @@ extension ReplicatedLogs {
   public var absentServers: [String] { [] }
   public var servers: LogServers? { nil }
   public var neighbourRemark: String? { nil }
+  public var capacity: JetStreamCapacity? { nil }
 }
 
 // MARK: - Made logs
@@ -872,10 +882,21 @@ enum LogRequest: Sendable {
 }
 
 struct LogAppend: Sendable {
+  /// Decides whether the message may use the space that is reserved for deletion.
+  enum Purpose {
+    /// May not use the reserve.
+    case records
+    /// An empty trim that proves ownership to a reader. May use half of the reserve.
+    case proof
+    /// A trim, state snapshot or epoch frame. May use all of the reserve.
+    case upkeep
+  }
+
   var isState: Bool
   var payload: [ByteBuffer]
   var expectation: AppendExpectation
   var id: String
+  var purpose = Purpose.upkeep
 }
 
 /// The answer to the request of the same kind.

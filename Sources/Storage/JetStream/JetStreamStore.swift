@@ -117,12 +117,28 @@ public final class JetStreamStore: LogStore {
     }
   }
 
+  public func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
+    let names = ShardLogNames(shard)
+    logs.last(names.log, subject: names.states, on: executor(of: shard)) { result in
+      switch result {
+      case .success: reply(true)
+      case .failure(.noLog): reply(false)
+      case .failure: reply(nil)
+      }
+    }
+  }
+
+  public func setNodeCount(_ count: Int) { logs.capacity?.setNodeCount(count) }
+
+  public var storageLimit: String? { logs.capacity?.explanation }
+
   public var unready: String? { logs.unready }
 
   public var warnings: [String] {
     let absent = logs.absentServers
-    guard !absent.isEmpty else { return [] }
-    return [
+    let limits = logs.capacity?.warnings ?? []
+    guard !absent.isEmpty else { return limits }
+    return limits + [
       "\(absent.joined(separator: ", ")) \(absent.count == 1 ? "is" : "are") unreachable; writes "
         + "fail if a majority of the NATS servers that store the records is unreachable"
     ]
@@ -133,7 +149,7 @@ public final class JetStreamStore: LogStore {
   public var servers: LogServers? { logs.servers }
 
   public var metrics: [MetricSample] {
-    counters.samples + [
+    counters.samples + (logs.capacity?.samples ?? []) + [
       MetricSample(
         "millrace_cluster_log_absent_servers", .gauge,
         "NATS servers that store records and are unreachable.",
@@ -587,6 +603,9 @@ extension JetStreamLogs {
     guard case .failure(let failure) = answer, failure.code != JetStreamFailure.exists else {
       return
     }
+    if let limit = failure.limitReached {
+      throw JetStreamStartError(description: "NATS cannot create a log: \(limit).")
+    }
     throw JetStreamStartError(
       description: """
         NATS cannot create a log with \(settings.replicas) replicas: \(failure.text). Check that \
@@ -758,21 +777,18 @@ extension JetStreamLogs {
     if let answer = try? connection.ask("$JS.API.INFO", within: .seconds(3)).first,
       case .success(let account) = JetStreamAnswer.parse(answer.payload)
     {
-      func left(_ used: String, of limit: String) -> Int? {
-        guard let most = account["limits"]?[limit]?.asInteger, most >= 0 else { return nil }
-        return max(0, Int(most - (account[used]?.asInteger ?? 0)))
-      }
-      room.account = left("storage", of: "max_storage")
-      room.logs = left("streams", of: "max_streams")
+      let usage = AccountUsage(account, replicas)
+      room.account = usage.storage.map { max(0, $0.headroom * $0.copies) }
+      room.logs = usage.streamsLeft
     }
     let answers =
       (try? connection.ask(
         JetStreamSync.question, JetStreamSync.options, answersMax: 64, within: .seconds(1))) ?? []
     for answer in answers {
-      guard let data = (try? JSONValue.parse(answer.payload))?["data"],
-        let most = data["config"]?["max_storage"]?.asInteger, most > 0
+      guard let response = try? JSONValue.parse(answer.payload),
+        let limit = StorageLimit(server: response)
       else { continue }
-      room.servers.append(max(0, Int(most - (data["storage"]?.asInteger ?? 0))))
+      room.servers.append(max(0, limit.headroom))
     }
     return room
   }

@@ -24,6 +24,8 @@ final class ReplicatedShard {
   /// Answers to former requests count for nothing.
   private var lastRequest: UInt64 = 0
   private var requestStart = Duration.zero
+  /// The last message that was sent. Its retries bypass admission, because it may already be stored.
+  private var sentMessageID: String?
 
   private var steps = CircularBuffer<ShardWriter.Step>()
   private var isObeying = false
@@ -172,8 +174,16 @@ final class ReplicatedShard {
     loop.executor.execute {
       withExtendedLifetime(owner) {
         shard.value.isFlushQueued = false
-        shard.value.change { writer, now in writer.flush(now: now) }
+        shard.value.flush()
       }
+    }
+  }
+
+  private func flush() {
+    let isStorageLow = loop.logs.capacity?.isLow ?? false
+    change { writer, now in
+      writer.isStorageLow = isStorageLow
+      return writer.flush(now: now)
     }
   }
 
@@ -238,6 +248,8 @@ final class ReplicatedShard {
     let now = writer.account.sequence
     keepLooking(now)
     guard now == last, writer.isIdle, !isReleasing else { return }
+    // Purges records that were trimmed before storage became low.
+    if loop.logs.capacity?.isLow == true { queueFlush() }
     let (shard, owner) = (confined, loop.confined)
     loop.logs.read(
       names.log, subject: nil, from: now + 1, bytesMax: loop.options.fetchBytes, on: loop.executor
@@ -266,11 +278,7 @@ final class ReplicatedShard {
     case .create:
       let settings = ReplicatedLogSettings(subjects: [names.frames, names.states])
       loop.logs.create(names.log, settings, on: executor) { hear(.created($0)) }
-    case .append(let append):
-      loop.logs.append(
-        append.payload, to: append.isState ? names.states : names.frames, of: names.log,
-        if: append.expectation, messageID: append.id, isRemoval: false, on: executor
-      ) { hear(.appended($0)) }
+    case .append(let append): admit(append) { hear(.appended($0)) }
     case .lastState:
       loop.logs.last(names.log, subject: names.states, on: executor) { hear(.lastState($0)) }
     case .read(let first, let statesOnly):
@@ -280,6 +288,47 @@ final class ReplicatedShard {
       ) { hear(.messages($0)) }
     case .wait(let delay): executor.schedule(after: delay) { hear(.waited) }
     }
+  }
+
+  /// Sends `append`, unless it would use space that is reserved for deletion.
+  private func admit(_ append: LogAppend, reply: @escaping ReplicatedLogs.Reply<UInt64>) {
+    guard let capacity = loop.logs.capacity, append.id != sentMessageID else {
+      return send(append, reply: reply)
+    }
+    let (shard, owner) = (confined, loop.confined)
+    switch append.purpose {
+    case .proof where capacity.isReserveLow:
+      // Reads continue after `.refused`. They cannot be stale, because no node admits records now.
+      owner.executor.execute { reply(.failure(.refused(capacity.explanation))) }
+    case .proof, .upkeep: send(append, reply: reply)
+    case .records:
+      let bytes = append.payload.reduce(Self.messageOverheadBytes) { $0 + $1.readableBytes }
+      let sendAdmitted: @Sendable () -> Void = {
+        withExtendedLifetime(owner) {
+          shard.value.send(append) { result in
+            capacity.settle(bytes)
+            reply(result)
+          }
+        }
+      }
+      capacity.admit(bytes) { isAdmitted in
+        guard isAdmitted else {
+          return owner.executor.execute { reply(.failure(.full(capacity.explanation))) }
+        }
+        if owner.executor.isCurrent { sendAdmitted() } else { owner.executor.execute(sendAdmitted) }
+      }
+    }
+  }
+
+  /// An upper bound on what NATS stores with each message: its subject, headers and record header.
+  private static let messageOverheadBytes = 512
+
+  private func send(_ append: LogAppend, reply: @escaping ReplicatedLogs.Reply<UInt64>) {
+    sentMessageID = append.id
+    loop.logs.append(
+      append.payload, to: append.isState ? names.states : names.frames, of: names.log,
+      if: append.expectation, messageID: append.id, isRemoval: false, on: loop.executor,
+      reply: reply)
   }
 
   private func hear(_ reply: LogReply, to number: UInt64) {

@@ -79,7 +79,11 @@ struct ShardWriter {
   private var leaving: Leaving?
   /// No state is tried before more was written than this.
   private var refusedStateAt = -1
+  /// `account.keptFrom` when a snapshot was last rejected. A later trim justifies another attempt.
+  private var refusedStateKeptFrom = 0
   private var purgedBelow: UInt64 = 0
+  /// While storage is low, trims do not share a message with records, and trimmed records are purged without delay.
+  var isStorageLow = false
 
   private(set) var retries = 0
   private(set) var foreignMessages = 0
@@ -169,10 +173,17 @@ struct ShardWriter {
   }
 
   private mutating func send(_ content: Content, _ payload: [ByteBuffer], _ now: Duration) -> Step {
-    var isState = false
-    if case .state = content { isState = true }
-    let append = LogAppend(
-      isState: isState, payload: payload, expectation: .last(account.sequence), id: ids.next())
+    var append = LogAppend(
+      isState: false, payload: payload, expectation: .last(account.sequence), id: ids.next())
+    switch content {
+    case .state: append.isState = true
+    case .frames(let frames, _):
+      if frames.contains(where: { $0.kind == .records }) {
+        append.purpose = .records
+      } else if frames.allSatisfy({ $0.baseOffset <= account.earliest }) {
+        append.purpose = .proof
+      }
+    }
     flight = Flight(content: content, append: append, since: now)
     pace.rest()
     return .ask(.append(append))
@@ -181,11 +192,12 @@ struct ShardWriter {
   /// One frame at least, and as many more as fit.
   private mutating func dequeue() -> [Frame] {
     var bytes = queue.first!.byteCount
+    let onlyKind = isStorageLow ? queue.first!.kind : nil
     let count =
       1
       + queue.dropFirst().prefix { frame in
         bytes += frame.byteCount
-        return bytes <= limits.messageBytes
+        return bytes <= limits.messageBytes && (onlyKind == nil || frame.kind == onlyKind)
       }.count
     defer { queue.removeFirst(count) }
     return Array(queue.prefix(count))
@@ -197,6 +209,8 @@ struct ShardWriter {
     let state = account.state
     let written = account.position - state.position
     if isReleasing { return queue.isEmpty && written > 0 && refusedStateAt < account.position }
+    // Trimmed records can be purged only after a snapshot covers them.
+    if isStorageLow, account.keptFrom > max(state.position, refusedStateKeptFrom) { return true }
     if refusedStateAt >= 0, account.position - refusedStateAt < limits.stateAfterTrimBytes {
       return false
     }
@@ -350,6 +364,7 @@ struct ShardWriter {
     }
     leaving = nil
     refusedStateAt = account.position
+    refusedStateKeptFrom = account.keptFrom
     return flush(now: now)
   }
 

@@ -31,6 +31,7 @@ extension OpenedStore {
         "some NATS servers are unavailable; writes will fail if quorum is lost",
         metadata: ["servers": "\(absent.joined(separator: ", "))"])
     }
+    Self.logLimits(of: logs, configuration, logger)
     let catalogThread = ThreadExecutor(name: "catalog")
     let readers = lanes.indices.map { ThreadExecutor(name: "history-\($0)") }
     // Of names of messages: no other process may ever have the same.
@@ -80,8 +81,7 @@ extension OpenedStore {
           + "streams have a leader.")
     }
     var options = JetStreamOptions()
-    // A message has a few bytes of headers, too.
-    options.frameBytesMax = min(options.frameBytesMax, logs.messageBytesMax - (64 << 10))
+    options.frameBytesMax = logs.frameBytesMax
     self.init(
       log: JetStreamStore(
         logs, options: options, loops: lanes, readers: readers, time: clock,
@@ -92,6 +92,29 @@ extension OpenedStore {
 }
 
 extension OpenedStore {
+  /// Warns if NATS cannot store every request that the settings allow, and whenever its storage becomes low.
+  private static func logLimits(
+    of logs: JetStreamLogs, _ configuration: Configuration, _ logger: Logger
+  ) {
+    // Keys that are copied out of the values can double the size of a body.
+    let neededBytes = min(2 * configuration.bodyBytesMax, 64 << 20)
+    if neededBytes > logs.messageBytesMax {
+      logger.warning(
+        """
+        NATS max_payload is too small for --body-bytes-max, so large appends can be rejected with \
+        413; set max_payload: \((neededBytes + (1 << 20) - 1) >> 20)MB on every NATS server
+        """,
+        metadata: [
+          "max_payload": "\(logs.messageBytesMax)",
+          "body_bytes_max": "\(configuration.bodyBytesMax)",
+        ])
+    }
+    logs.capacity?.whenStorageChanges { limit in
+      guard let limit else { return logger.notice("NATS has free storage again") }
+      logger.warning("NATS storage is full or nearly full: \(limit)")
+    }
+  }
+
   private static func names(
     of logs: JetStreamLogs, on executor: any Executor
   ) async -> Result<[ReplicatedLogName], ReplicatedLogError> {

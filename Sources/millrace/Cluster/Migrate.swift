@@ -232,7 +232,7 @@ struct MigrationJob {
 
   // MARK: Whether it fits
 
-  private var frameBytesMax: Int { logs.messageBytesMax - (64 << 10) }
+  private var frameBytesMax: Int { logs.frameBytesMax }
 
   /// Says what would happen, or throws what speaks against it.
   func rehearse() async throws(MigrationFailure) -> String {
@@ -284,7 +284,8 @@ struct MigrationJob {
     guard let largest = misfits.max(by: { $0.bytes < $1.bytes }) else { return }
     let mebibytes = (largest.bytes >> 20) + 2
     throw MigrationFailure(
-      "\(misfits.count) batches exceed the maximum message size of the NATS servers:\n"
+      "\(misfits.count) batches exceed the maximum message size of the NATS servers, and cannot "
+        + "be split because they hold a larger record or a connector's unfinished commit:\n"
         + misfits.prefix(10).map { "  \($0.words(plan.names))" }.joined(separator: "\n"),
       "Set max_payload: \(mebibytes)MB in the configuration of every NATS server.")
   }

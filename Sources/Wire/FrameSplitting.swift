@@ -1,0 +1,63 @@
+// Splits a frame into smaller frames, for a log that has a lower size limit than the one that it came from.
+import NIOCore
+
+extension Frame {
+  /// Returns frames of at most `bytesMax` bytes with the same records, offsets and timestamp, or nil if a single
+  /// record does not fit. The result depends only on the frame and the limit.
+  ///
+  /// The last frame carries the producer stamp, the idempotency key and the annex, because they state that the whole
+  /// batch is stored.
+  package func split(bytesMax: Int) -> [Frame]? {
+    guard byteCount > bytesMax else { return [self] }
+    let (extras, annex) = (extras, annex)
+    var pieces: [Frame] = []
+    bytes.withUnsafeReadableBytes { raw in
+      let header = FrameHeader(validated: raw)
+      let fixedBytes =
+        header.valuesStart + (annex.map { $0.readableBytes + FrameLayout.annexSizeBytes } ?? 0)
+      var ends = pieceEnds(header, raw, recordBytesMax: bytesMax - fixedBytes)[...]
+      var builder: FrameBuilder?
+      _ = header.forEachRecord(in: raw, from: baseOffset) { record in
+        let isLast = ends.count == 1
+        if builder == nil {
+          builder = FrameBuilder(extras: isLast ? extras : .none, valuesBytesHint: 64 << 10)
+        }
+        var attributes = RecordAttributes()
+        attributes.key = record.key
+        attributes.contentType = record.contentType
+        record.forEachHeader { attributes.headers.append(($0, $1)) }
+        builder!.append(record.value, attributes)
+        guard record.offset + 1 == ends.first else { return true }
+        pieces.append(
+          builder!.finish(annex: isLast ? annex : nil).seal(
+            shard: shard, baseOffset: pieces.last?.endOffset ?? baseOffset, epoch: epoch,
+            timestamp: timestamp))
+        builder = nil
+        ends.removeFirst()
+        return true
+      }
+    }
+    return pieces.allSatisfy { $0.byteCount <= bytesMax } ? pieces : nil
+  }
+
+  /// Returns the offset after each piece. A piece has at least one record.
+  private func pieceEnds(
+    _ header: FrameHeader, _ raw: UnsafeRawBufferPointer, recordBytesMax: Int
+  ) -> [Offset] {
+    var ends: [Offset] = []
+    var pieceBytes = 0
+    _ = header.forEachRecord(in: raw, from: baseOffset) { record in
+      // An upper bound: each length takes at most five bytes.
+      let bytes =
+        record.value.count + (record.key?.count ?? 0) + (record.contentType?.count ?? 0)
+        + (record.headers?.count ?? 0) + 22
+      if pieceBytes > 0, pieceBytes + bytes > recordBytesMax {
+        ends.append(record.offset)
+        pieceBytes = 0
+      }
+      pieceBytes += bytes
+      return true
+    }
+    return ends + [endOffset]
+  }
+}
