@@ -319,7 +319,7 @@ final class ShardOwner: LogClient, StoppableOwner {
       (trimmers, nextTrimmers) = ([], trimmers + nextTrimmers)
       sendNextTrim()
     } else {
-      // First: whoever claimed a producer may begin another now.
+      // Trimmers fail first, so that a caller that claimed a producer can start another claim.
       failTrimmers(AppendError(error, applied: applied))
     }
     for waiter in failed {

@@ -21,7 +21,7 @@ struct RecordLine {
   var emittedAt: UnsafeRawBufferPointer?
   /// CR stands between its tokens: it is to be flattened.
   var hasLineBreaks: Bool
-  /// True if the source wrote invalid JSON, which `LooseJSON.mended` changed.
+  /// True if the source wrote invalid JSON, which `LooseJSON` repaired.
   var isRepaired = false
 }
 

@@ -46,8 +46,13 @@ public final class JetStreamLogs: ReplicatedLogs {
   ) {
     let reply = carried(to: executor, reply)
     let body = names.configuration(of: log, settings, replicas: replicas)
-    call("STREAM.CREATE.\(names.stream(log))", body) { result in
+    call("STREAM.CREATE.\(names.stream(log))", body) { [self] result in
       switch result {
+      // NATS checks its limits first. An existing stream must stay usable after a limit was lowered.
+      case .failure(let failure) where failure.limitReached != nil:
+        call("STREAM.INFO.\(names.stream(log))", [:]) { info in
+          reply(info.map { _ in }.mapError { $0.code == 0 ? $0.meaning : failure.meaning })
+        }
       case .failure(let failure) where failure.code != JetStreamFailure.exists:
         reply(.failure(failure.meaning))
       default: reply(.success(()))

@@ -604,6 +604,7 @@ extension JetStreamLogs {
       return
     }
     if let limit = failure.limitReached {
+      if case .success = try ask(connection, "STREAM.INFO.\(stream)") { return }
       throw JetStreamStartError(description: "NATS cannot create a log: \(limit).")
     }
     throw JetStreamStartError(

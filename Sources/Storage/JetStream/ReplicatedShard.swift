@@ -290,8 +290,10 @@ final class ReplicatedShard {
     }
   }
 
+  private typealias AppendReply = @Sendable (Result<UInt64, ReplicatedLogError>) -> Void
+
   /// Sends `append`, unless it would use space that is reserved for deletion.
-  private func admit(_ append: LogAppend, reply: @escaping ReplicatedLogs.Reply<UInt64>) {
+  private func admit(_ append: LogAppend, reply: @escaping AppendReply) {
     guard let capacity = loop.logs.capacity, append.id != sentMessageID else {
       return send(append, reply: reply)
     }
@@ -323,7 +325,7 @@ final class ReplicatedShard {
   /// An upper bound on what NATS stores with each message: its subject, headers and record header.
   private static let messageOverheadBytes = 512
 
-  private func send(_ append: LogAppend, reply: @escaping ReplicatedLogs.Reply<UInt64>) {
+  private func send(_ append: LogAppend, reply: @escaping AppendReply) {
     sentMessageID = append.id
     loop.logs.append(
       append.payload, to: append.isState ? names.states : names.frames, of: names.log,

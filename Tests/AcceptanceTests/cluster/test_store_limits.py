@@ -108,7 +108,12 @@ def test_the_limit_on_nats_streams_is_named(store):
     responses = [node.append("wide", 1, shard=shard) for shard in range(4)]
     assert "max_streams" in responses[-1].json["detail"]
     until(lambda: "max_streams" in warnings(node), "/readyz names the limit")
+    node.kill()
+    store.nats.kill()
+    store.start(account="{max_streams: 5, max_bytes_required: true}")
+    node.start()
     assert node.request("DELETE", "/v1/streams/wide").status == 204
+    until(lambda: not store.logs(), "the deletion frees NATS streams")
 
 
 def test_an_account_that_requires_max_bytes_is_named(store):
