@@ -97,12 +97,18 @@ public final class MigrationSource {
       // A trimmed one may still lie in its segment; it stays behind.
       misfits.removeAll { $0.shard == shard.id && $0.offsets.upperBound <= shard.earliest }
     }
-    return try misfits.filter { batch throws(MigrationFailure) in
-      // A connector recovers an interrupted commit from whole frames of its journal.
-      if case .checkpoints = plan.names[batch.shard] { return true }
-      return try read(batch.shard, from: batch.offsets.lowerBound, bytesMax: 1)
-        .frames(under: Epoch(0))[0].split(bytesMax: bytesMax) == nil
+    var unsplittable: [RecordLoss] = []
+    for batch in misfits where try !canSplit(batch, bytesMax: bytesMax) {
+      unsplittable.append(batch)
     }
+    return unsplittable
+  }
+
+  private func canSplit(_ batch: RecordLoss, bytesMax: Int) throws(MigrationFailure) -> Bool {
+    // A connector recovers an interrupted commit from whole frames of its journal.
+    if case .checkpoints? = plan.names[batch.shard] { return false }
+    let chunk = try read(batch.shard, from: batch.offsets.lowerBound, bytesMax: 1)
+    return chunk.frames(under: Epoch(0))[0].split(bytesMax: bytesMax) != nil
   }
 
   /// Returns frames for the target's log, from the one that holds `offset`. Larger batches than `frameBytesMax` are

@@ -118,7 +118,7 @@ public final class JetStreamCapacity: Sendable {
   }
 
   /// Describes the storage limit that is closest to being reached, and how to make room.
-  var explanation: String {
+  package var explanation: String {
     state.withLock { $0.budget.tightest?.description }
       ?? "a NATS server has reached max_file_store, or the NATS account has reached max_file "
       + "(max_storage); raise that limit"
