@@ -67,7 +67,7 @@ def test_an_ambiguous_record_fails_the_run(server, name, namespace):
 def test_ignored_and_repaired_records_are_counted(server, name):
     lines = [
         record(1, namespace="crm"), record(2, "others"), {"type": "RECORD", "record": {"stream": "rows"}},
-        record(float("nan")), "INFO " + json.dumps(record(3)), state()]
+        json.dumps(record(float("nan"))), "INFO " + json.dumps(record(3)), state()]
     status = run(server, name, lines, [SHOP], streams=[SHOP, CRM])
     assert (status["state"], status["ignored_records"], status["repaired_records"]) == ("completed", "3", "1")
     assert values(server, name) == [None, 3]

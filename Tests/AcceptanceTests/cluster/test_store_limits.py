@@ -4,6 +4,7 @@ import concurrent.futures
 import contextlib
 import json
 import shutil
+import signal
 import subprocess
 
 import pytest
@@ -109,9 +110,10 @@ def test_the_limit_on_nats_streams_is_named(store):
     assert "max_streams" in responses[-1].json["detail"]
     until(lambda: "max_streams" in warnings(node), "/readyz names the limit")
     node.kill()
-    store.nats.kill()
-    store.start(account="{max_streams: 5, max_bytes_required: true}")
+    store.configuration.write_text(CONFIGURATION % ("8MB", "", "{max_streams: 4, max_bytes_required: true}"))
+    store.nats.signal(signal.SIGHUP)
     node.start()
+    until(lambda: "max_bytes_required" in warnings(node), "/readyz names the new limit")
     assert node.request("DELETE", "/v1/streams/wide").status == 204
     until(lambda: not store.logs(), "the deletion frees NATS streams")
 
@@ -152,10 +154,10 @@ def test_a_source_sends_more_than_one_message_between_states(store, tmp_path):
 def test_migrate_splits_batches_that_exceed_max_payload(store):
     store.start()
     body = b"".join(json.dumps({"id": number, "text": "x" * 500_000}).encode() + b"\n" for number in range(20))
-    request = ("POST", "/v1/streams/large/records?key_pointer=/id", body, {**NDJSON, "Idempotency-Key": "once"})
+    path, headers = "/v1/streams/large/records?key_pointer=/id", {**NDJSON, "Idempotency-Key": "once"}
     with Server(arguments=["--body-bytes-max", "16MiB"]) as single:
         single.create("large", {"shards": 1})
-        assert single.request(*request).status == 200
+        assert single.request("POST", path, body, headers).status == 200
         single.append("large", "last")
         records = single.read_all("large")
         single.stop()
