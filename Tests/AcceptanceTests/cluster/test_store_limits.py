@@ -184,7 +184,8 @@ def test_retention_applies_to_shards_that_no_request_opens(store):
 @pytest.mark.long
 @pytest.mark.parametrize("limited", ["server", "account"])
 def test_three_nodes_that_write_at_once_leave_the_reserve(limited):
-    from cluster import CONFIGURATION as SHIPPED, Cluster, scratch
+    from cluster import CONFIGURATION as SHIPPED
+    from cluster import Cluster, scratch
 
     with contextlib.ExitStack() as cleanup:
         cluster = Cluster(scratch(), BINARY)
