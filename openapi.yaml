@@ -2359,11 +2359,16 @@ components:
       scheme: bearer
       description: |
         A token created with `/v1/tokens`, or a JWT from an issuer that the server is configured to trust.
-        Authentication is required once a token exists.
+        Authentication is required once a token exists. A client that cannot send a bearer token can send it as the
+        password of HTTP Basic authentication, with any user name. The server never sends a Basic challenge.
 
         Each operation lists the scope that it requires. If it lists several scopes, any one of them is sufficient, and
         `admin` includes all of them. Scopes for streams and subscriptions also name the resource: `streams:read:orders`
         applies to one stream, and `streams:read:orders.*` applies to all streams whose names start with `orders.`.
+
+        Changing, seeking or replaying a subscription, or resending an attempt, also requires `streams:read` for its
+        stream. Changing, deleting or controlling a connector also requires `streams:append` for the streams of a source,
+        or `streams:read` for the stream of a destination.
   parameters:
     token:
       name: token
@@ -2757,7 +2762,8 @@ components:
         stored_bytes:
           description: |
             The maximum total size of the streams that the token can append to, regardless of who wrote the records.
-            Usage is checked once per second, or every ten seconds in a cluster.
+            Usage is checked once per second, or every ten seconds in a cluster. The limit also holds back dead letters
+            and source records for these streams, if the token has a scope for that subscription or for connectors.
           $ref: "#/components/schemas/BytesLimit"
       examples:
         - { requests_per_second: 100, bytes_per_second: "1048576", live_connections: 10, streams: 20,
@@ -2775,7 +2781,7 @@ components:
           description: |
             The maximum total size of all shards. An append that would exceed this quota is rejected, whereas
             `retention.bytes` deletes the oldest records. In a cluster, the measured size can be up to one second out of
-            date.
+            date. The quota also applies to dead letters and to the records of source connectors.
           $ref: "#/components/schemas/BytesLimit"
     LabelName:
       type: string

@@ -10,6 +10,7 @@
 #include <openssl/params.h>
 #include <openssl/pem.h>
 #include <openssl/rand.h>
+#include <openssl/rsa.h>
 #include <openssl/sha.h>
 #include <openssl/ssl.h>
 #include <openssl/x509.h>
@@ -70,11 +71,11 @@ static inline EVP_PKEY *millrace_rsa_key(const void *modulus, int modulus_bytes,
   BN_free(e);
   return key;
 }
-static inline EVP_PKEY *millrace_p256_key(const void *point, size_t point_bytes) {
+static inline EVP_PKEY *millrace_ec_key(const char *curve, const void *point, size_t point_bytes) {
   OSSL_PARAM_BLD *numbers = OSSL_PARAM_BLD_new();
   EVP_PKEY *key = NULL;
   if (numbers != NULL &&
-      OSSL_PARAM_BLD_push_utf8_string(numbers, OSSL_PKEY_PARAM_GROUP_NAME, "prime256v1", 0) == 1 &&
+      OSSL_PARAM_BLD_push_utf8_string(numbers, OSSL_PKEY_PARAM_GROUP_NAME, curve, 0) == 1 &&
       OSSL_PARAM_BLD_push_octet_string(numbers, OSSL_PKEY_PARAM_PUB_KEY, point, point_bytes) == 1)
     key = millrace_public_key("EC", numbers);
   OSSL_PARAM_BLD_free(numbers);

@@ -153,7 +153,7 @@ public final class Gateway: Sendable {
       }
       if let route = try route(of: head, reading) {
         let access = try refuseStrangers(head, at: route)
-        if route.needs == .appendToStreams, let name = reading.name {
+        if route.resource == .stream, route.needs == .appendToStreams, let name = reading.name {
           try refuseAppend(head, to: name, access)
         }
       }
@@ -297,7 +297,7 @@ public final class GatewayLoop {
   /// Has the handler answer, here or on the node whose business it is.
   private func serve(_ request: Request, by route: Route) throws(Problem) {
     do throws(Problem) {
-      if route.subject != nil, let peerServer, try peerServer.passesOn(request, route) { return }
+      if route.resource.hasOwner, let peerServer, try peerServer.passesOn(request, route) { return }
       guard route.traits.contains(.asksCatalog), engine.isOneOfSeveral, !request.isInformed else {
         request.mayBeServedAgain = engine.isOneOfSeveral && !request.isInformed
         return try route.handler(request)

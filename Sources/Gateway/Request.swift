@@ -184,10 +184,11 @@ final class Request {
 
   /// The journal of what `route` is about; nil if there is no such thing, or no owner in question.
   func journal(of route: Route) -> Shard? {
-    guard let subject = route.subject, let name = try? name() else { return nil }
-    return switch subject {
+    guard route.resource.hasOwner, let name = try? name() else { return nil }
+    return switch route.resource {
     case .subscription: engine.subscription(named: name)?.journal
     case .connector: engine.connector(named: name)?.journal
+    case .stream, .server, .checkedByHandler: nil
     }
   }
 
@@ -253,7 +254,8 @@ final class Request {
   func staysOpen() -> OpenAnswer? {
     if let openAnswer { return openAnswer }
     guard !isPassedOn, let route, let needed = route.needs else { return nil }
-    let answer = OpenAnswer(self, needed: needed, name: route.isNamed ? try? name() : nil)
+    let answer = OpenAnswer(
+      self, needed: needed, name: route.resource.hasScopedName ? try? name() : nil)
     openAnswer = answer
     loop.access.watch(answer)
     return answer

@@ -18,10 +18,8 @@ final class Route: Sendable {
   /// One of these rights is needed, on what the path names if they are about names. nil: it is open to everybody;
   /// empty: it is closed to everybody.
   let needs: Rights?
-  /// Whether the rights are about the first name in the path.
-  let isNamed: Bool
-  /// What it is about, where only that thing's owner can serve it.
-  let subject: Subject?
+  /// The resource that `needs` is checked against.
+  let resource: Resource
   /// It changes something else than records and deliveries, or gives out what lets somebody in: each call is an entry
   /// of the trail. All are that take a token and neither read, append nor consume; and backups.
   let isAdministrative: Bool
@@ -39,6 +37,9 @@ final class Route: Sendable {
     static let isAudited = Traits(rawValue: 8)
     /// The handler may take the body while it arrives.
     static let takesOpenBody = Traits(rawValue: 16)
+    /// The request makes its subscription or connector read or write streams, so the token also needs the scopes for
+    /// those streams. `Request.subscription()` and `Request.connector()` check them.
+    static let usesStreams = Traits(rawValue: 32)
   }
 
   /// For servers that show their metrics to everybody.
@@ -46,27 +47,49 @@ final class Route: Sendable {
     operation == "metrics" ? Route(method, template, operation, handler, traits, needs: nil) : self
   }
 
-  enum Subject: String { case subscription, connector }
+  /// The resource that a route acts on.
+  enum Resource: String {
+    /// The resource whose name is the first path parameter.
+    case stream, subscription, connector
+    /// The whole server. Scopes that are limited to some names never apply.
+    case server
+    /// Any scope of the required kind is admitted. The handler must filter its results by the token's scopes, or
+    /// authorize the names in the body.
+    case checkedByHandler
+
+    static let named: [Resource] = [.stream, .subscription, .connector]
+
+    /// Whether scopes are matched against the name in the path.
+    var hasScopedName: Bool { self == .stream || self == .subscription }
+    /// Whether only the node that owns the resource's journal can serve the request.
+    var hasOwner: Bool { self == .subscription || self == .connector }
+  }
 
   init(
     _ method: String, _ template: String, _ operation: String, _ handler: @escaping Handler,
-    _ traits: Traits = [], staysOpen: Question? = nil, needs: Rights? = []
+    _ traits: Traits = [], staysOpen: Question? = nil, on resource: Resource = .server,
+    needs: Rights? = []
   ) {
+    for named in Resource.named {
+      let parameter = "{\(named.rawValue)}"
+      precondition(
+        resource == named
+          ? template.drop { $0 != "{" }.hasPrefix(parameter)
+          : !template.split(separator: "/").contains { $0.hasPrefix(parameter) },
+        "\(operation) must declare the resource that its first path parameter names")
+    }
     self.method = method
     self.template = template
     self.operation = operation
     self.handler = handler
     self.staysOpen = staysOpen
     self.needs = needs
-    isNamed = ["/v1/streams/{", "/v1/subscriptions/{"].contains { template.hasPrefix($0) }
+    self.resource = resource
     self.traits = traits
     isAdministrative =
       traits.contains(.isAudited)
       || method != "GET" && needs != nil && needs != .appendToStreams
         && needs != .consumeSubscriptions
-    subject = [Subject.subscription, .connector].first {
-      template.hasPrefix("/v1/\($0.rawValue)s/{")
-    }
   }
 }
 

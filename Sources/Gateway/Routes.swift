@@ -7,120 +7,121 @@ enum Routes {
 
   static let streams: [Route] = [
     Route(
-      "GET", "/v1/streams", "listStreams", StreamHandlers.list, .asksCatalog, needs: .anyOfStreams),
+      "GET", "/v1/streams", "listStreams", StreamHandlers.list, .asksCatalog, on: .checkedByHandler,
+      needs: .anyOfStreams),
     Route(
       "PUT", "/v1/streams/{stream}", "ensureStream", StreamHandlers.ensure, .asksCatalog,
-      needs: .manageStreams),
+      on: .stream, needs: .manageStreams),
     Route(
       "GET", "/v1/streams/{stream}", "getStream", StreamHandlers.get, .asksCatalog,
-      needs: .anyOfStreams),
+      on: .stream, needs: .anyOfStreams),
     Route(
       "PATCH", "/v1/streams/{stream}", "changeStream", StreamHandlers.change, .asksCatalog,
-      needs: .manageStreams),
+      on: .stream, needs: .manageStreams),
     Route(
       "DELETE", "/v1/streams/{stream}", "deleteStream", StreamHandlers.delete, .asksCatalog,
-      needs: .manageStreams),
+      on: .stream, needs: .manageStreams),
     Route(
       "POST", "/v1/streams/{stream}:trim", "trimStream", TrimHandlers.trimStream,
-      needs: .manageStreams),
+      on: .stream, needs: .manageStreams),
     Route(
       "GET", "/v1/streams/{stream}/shards", "listShards", StreamHandlers.shards,
-      needs: .anyOfStreams),
+      on: .stream, needs: .anyOfStreams),
     Route(
       "POST", "/v1/streams/{stream}/shards/{shard}:trim", "trimShard", TrimHandlers.trimShard,
-      needs: .manageStreams),
+      on: .stream, needs: .manageStreams),
   ]
 
   static let records: [Route] = [
     Route(
       "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
-      [.isBulk, .answersWhileStopping], needs: .readStreams),
+      [.isBulk, .answersWhileStopping], on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard", ReadHandlers.readShard,
-      [.isBulk, .answersWhileStopping], needs: .readStreams),
+      [.isBulk, .answersWhileStopping], on: .stream, needs: .readStreams),
     Route(
       "POST", "/v1/streams/{stream}/records", "appendToStream", AppendHandlers.appendToStream,
-      .takesOpenBody, needs: .appendToStreams),
+      .takesOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "PUT", "/v1/streams/{stream}/records", "uploadToStream", AppendHandlers.appendToStream,
-      .takesOpenBody, needs: .appendToStreams),
+      .takesOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "POST", "/v1/streams/{stream}/shards/{shard}/records", "appendToShard",
-      AppendHandlers.appendToShard, .takesOpenBody, needs: .appendToStreams),
+      AppendHandlers.appendToShard, .takesOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "PUT", "/v1/streams/{stream}/shards/{shard}/records", "uploadToShard",
-      AppendHandlers.appendToShard, .takesOpenBody, needs: .appendToStreams),
+      AppendHandlers.appendToShard, .takesOpenBody, on: .stream, needs: .appendToStreams),
   ]
 
   static let subscriptions: [Route] = [
     Route(
       "GET", "/v1/subscriptions", "listSubscriptions", SubscriptionHandlers.list, .asksCatalog,
-      needs: .anyOfSubscriptions),
+      on: .checkedByHandler, needs: .anyOfSubscriptions),
     Route(
       "PUT", "/v1/subscriptions/{subscription}", "ensureSubscription", SubscriptionHandlers.ensure,
-      needs: .manageSubscriptions),
+      on: .subscription, needs: .manageSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}", "getSubscription", StateHandlers.get,
-      .asksCatalog, needs: .anyOfSubscriptions),
+      .asksCatalog, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "PATCH", "/v1/subscriptions/{subscription}", "changeSubscription",
-      SubscriptionHandlers.change, needs: .manageSubscriptions),
+      SubscriptionHandlers.change, .usesStreams, on: .subscription, needs: .manageSubscriptions),
     Route(
       "DELETE", "/v1/subscriptions/{subscription}", "deleteSubscription",
-      SubscriptionHandlers.delete, needs: .manageSubscriptions),
+      SubscriptionHandlers.delete, on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/secrets:rotate", "rotateSecret",
-      SecretHandlers.rotate, needs: .manageSubscriptions),
+      SecretHandlers.rotate, on: .subscription, needs: .manageSubscriptions),
   ]
 
   static let webhooks: [Route] = [
     Route(
       "POST", "/v1/subscriptions/{subscription}:test", "testWebhook", WebhookHandlers.test,
-      needs: .manageSubscriptions),
+      on: .subscription, needs: .manageSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/attempts", "listAttempts", WebhookHandlers.attempts,
-      needs: .manageSubscriptions),
+      on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/attempts/{attempt}:resend", "resendAttempt",
-      WebhookHandlers.resend, needs: .manageSubscriptions),
+      WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
 
   /// Using subscriptions, and looking at them in use.
   static let consumption: [Route] = [
     Route(
       "POST", "/v1/subscriptions/{subscription}:pull", "pull", PullHandlers.pull, .isBulk,
-      staysOpen: PullHandlers.waits, needs: .consumeSubscriptions),
+      staysOpen: PullHandlers.waits, on: .subscription, needs: .consumeSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:ack", "settle", AckHandlers.ack,
-      .answersWhileStopping, needs: .consumeSubscriptions),
+      .answersWhileStopping, on: .subscription, needs: .consumeSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/messages", "streamMessages",
       MessageHandlers.messages, .answersWhileStopping, staysOpen: { _ in true },
-      needs: .consumeSubscriptions),
+      on: .subscription, needs: .consumeSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/consumers", "listConsumers",
-      ConsumptionLists.consumers, needs: .anyOfSubscriptions),
+      ConsumptionLists.consumers, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/in_flight", "listInFlight",
-      ConsumptionLists.inFlight, needs: .anyOfSubscriptions),
+      ConsumptionLists.inFlight, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/dead_letters", "listDeadLetters",
-      ConsumptionLists.deadLetters, needs: .anyOfSubscriptions),
+      ConsumptionLists.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/dead_letters:replay", "replayDeadLetters",
-      PlaceHandlers.replayDeadLetters, needs: .manageSubscriptions),
+      PlaceHandlers.replayDeadLetters, .usesStreams, on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:pause", "pause", StateHandlers.pause,
-      needs: .manageSubscriptions),
+      on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:resume", "resume", StateHandlers.resume,
-      needs: .manageSubscriptions),
+      on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:seek", "seek", PlaceHandlers.seek,
-      needs: .manageSubscriptions),
+      "POST", "/v1/subscriptions/{subscription}:seek", "seek", PlaceHandlers.seek, .usesStreams,
+      on: .subscription, needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:replay", "replay", PlaceHandlers.replay,
-      needs: .manageSubscriptions),
+      .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
 
   static let connectorTypes: [Route] = [
@@ -144,34 +145,35 @@ enum Routes {
       needs: .connectors),
     Route(
       "PUT", "/v1/connectors/{connector}", "ensureConnector", ConnectorHandlers.ensure,
-      needs: .connectors),
+      on: .connector, needs: .connectors),
     Route(
       "GET", "/v1/connectors/{connector}", "getConnector", ConnectorHandlers.get, .asksCatalog,
-      needs: .connectors),
+      on: .connector, needs: .connectors),
     Route(
       "PATCH", "/v1/connectors/{connector}", "changeConnector", ConnectorHandlers.change,
-      needs: .connectors),
+      .usesStreams, on: .connector, needs: .connectors),
     Route(
       "DELETE", "/v1/connectors/{connector}", "deleteConnector", ConnectorHandlers.delete,
-      needs: .connectors),
+      .usesStreams, on: .connector, needs: .connectors),
     Route(
       "POST", "/v1/connectors/{connector}:pause", "pauseConnector", ConnectorHandlers.pause,
-      needs: .connectors),
+      .usesStreams, on: .connector, needs: .connectors),
     Route(
       "POST", "/v1/connectors/{connector}:resume", "resumeConnector", ConnectorHandlers.resume,
-      needs: .connectors),
+      .usesStreams, on: .connector, needs: .connectors),
     Route(
       "POST", "/v1/connectors/{connector}:restart", "restartConnector", ConnectorHandlers.restart,
-      needs: .connectors),
+      .usesStreams, on: .connector, needs: .connectors),
     Route(
       "POST", "/v1/connectors/{connector}:reset", "resetConnector", ConnectorHandlers.reset,
-      needs: .connectors),
+      .usesStreams, on: .connector, needs: .connectors),
     Route(
       "GET", "/v1/connectors/{connector}/state", "getCheckpoint", ConnectorHandlers.state,
-      needs: .connectors),
+      on: .connector, needs: .connectors),
     Route(
       "GET", "/v1/connectors/{connector}/logs", "readLogs", ReadHandlers.readLogs,
-      [.isBulk, .answersWhileStopping], staysOpen: ReadHandlers.staysOpen, needs: .connectors),
+      [.isBulk, .answersWhileStopping], staysOpen: ReadHandlers.staysOpen, on: .connector,
+      needs: .connectors),
   ]
 
   static let cluster: [Route] = [
@@ -210,8 +212,12 @@ enum Routes {
   ]
 
   static let browsers: [Route] = [
-    Route("POST", "/v1/tickets", "makeTicket", TicketHandlers.make, needs: .readStreams),
-    Route("PUT", "/console/session", "signIn", TicketHandlers.signIn, needs: .any),
+    Route(
+      "POST", "/v1/tickets", "makeTicket", TicketHandlers.make, on: .checkedByHandler,
+      needs: .readStreams),
+    Route(
+      "PUT", "/console/session", "signIn", TicketHandlers.signIn, on: .checkedByHandler, needs: .any
+    ),
     Route("DELETE", "/console/session", "signOut", TicketHandlers.signOut, needs: nil),
   ]
 

@@ -80,6 +80,19 @@ public enum Base64 {
     return text.withUTF8 { decode(UnsafeRawBufferPointer($0), alphabet) }
   }
 
+  /// Decodes text in either alphabet, with or without padding. Use it only where one value may have several encodings.
+  package static func decodeAnyVariant(_ text: String) -> [UInt8]? {
+    var letters = text.utf8.map { letter in
+      switch letter {
+      case UInt8(ascii: "+"): UInt8(ascii: "-")
+      case UInt8(ascii: "/"): UInt8(ascii: "_")
+      default: letter
+      }
+    }
+    for _ in 0..<2 where letters.last == UInt8(ascii: "=") { letters.removeLast() }
+    return letters.withUnsafeBytes { decode($0, .url) }
+  }
+
   private static let standardLetters: StaticString =
     "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
   private static let urlLetters: StaticString =

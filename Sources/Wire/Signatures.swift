@@ -1,4 +1,4 @@
-// Signatures that others have made (JWS, RFC 7515), checked by OpenSSL. A key has one algorithm, whatever a token says.
+// Verifies JWS signatures (RFC 7515) with OpenSSL. The key, not the token, determines which algorithms are allowed.
 import COpenSSL
 
 /// What tokens are signed with here (RFC 7518, RFC 8037).
@@ -7,11 +7,46 @@ public enum SignatureAlgorithm: String, Sendable, CaseIterable {
   case es256 = "ES256"
   case rs256 = "RS256"
   case hs256 = "HS256"
+  case es384 = "ES384"
+  case es512 = "ES512"
+  case rs384 = "RS384"
+  case rs512 = "RS512"
+  case ps256 = "PS256"
+  case ps384 = "PS384"
+  case ps512 = "PS512"
 
   /// - Parameter name: as a token's `alg`; RFC 9864 has a name of its own for Ed25519.
   public init?(name: String) {
     if name == "Ed25519" { self = .ed25519 } else { self.init(rawValue: name) }
   }
+
+  fileprivate static let pkcs1: [Self] = [.rs256, .rs384, .rs512]
+  fileprivate static let pss: [Self] = [.ps256, .ps384, .ps512]
+
+  /// The OpenSSL message digest, or nil for Ed25519, which hashes the message itself.
+  fileprivate var digest: OpaquePointer? {
+    switch self {
+    case .ed25519: nil
+    case .es256, .rs256, .ps256, .hs256: EVP_sha256()
+    case .es384, .rs384, .ps384: EVP_sha384()
+    case .es512, .rs512, .ps512: EVP_sha512()
+    }
+  }
+}
+
+/// An elliptic curve for ECDSA. Each curve has exactly one algorithm (RFC 7518 §3.4).
+private struct Curve {
+  let jwkName: String
+  let openSSLName: String
+  let algorithm: SignatureAlgorithm
+  /// The size of one coordinate, and of each half of a signature.
+  let numberBytes: Int
+
+  static let all = [
+    Curve(jwkName: "P-256", openSSLName: "prime256v1", algorithm: .es256, numberBytes: 32),
+    Curve(jwkName: "P-384", openSSLName: "secp384r1", algorithm: .es384, numberBytes: 48),
+    Curve(jwkName: "P-521", openSSLName: "secp521r1", algorithm: .es512, numberBytes: 66),
+  ]
 }
 
 /// Why something cannot be a key: a sentence's worth that repeats nothing of it.
@@ -23,7 +58,10 @@ public struct SignatureKeyFault: Error, Equatable, CustomStringConvertible {
 
 /// Checks signatures that one key has made.
 public final class SignatureKey: Sendable {
-  public let algorithm: SignatureAlgorithm
+  /// The algorithms that this key verifies; never empty. Only an RSA key without an `alg` has more than one.
+  public let algorithms: [SignatureAlgorithm]
+  /// The key's default algorithm.
+  public var algorithm: SignatureAlgorithm { algorithms[0] }
   /// What the signer calls it; nil if it has no name.
   public let id: String?
   /// Tells keys apart, and nothing of a secret.
@@ -47,7 +85,7 @@ public final class SignatureKey: Sendable {
     guard secret.count >= Self.secretBytesMin else {
       throw SignatureKeyFault(reason: "is shorter than \(Self.secretBytesMin) bytes")
     }
-    algorithm = .hs256
+    algorithms = [.hs256]
     id = nil
     let key = HMACKey(secret)
     fingerprint = Array("millrace signer".utf8).withUnsafeBytes {
@@ -60,10 +98,15 @@ public final class SignatureKey: Sendable {
     let key = PublicKey(pointer)
     self.id = id
     switch EVP_PKEY_get_base_id(pointer) {
-    case EVP_PKEY_ED25519: algorithm = .ed25519
-    case EVP_PKEY_EC where key.group == "prime256v1": algorithm = .es256
-    case EVP_PKEY_RSA:
-      algorithm = .rs256
+    case EVP_PKEY_ED25519: algorithms = [.ed25519]
+    case EVP_PKEY_EC:
+      guard let curve = Curve.all.first(where: { $0.openSSLName == key.group }) else {
+        throw Self.unsupportedType
+      }
+      algorithms = [curve.algorithm]
+    case EVP_PKEY_RSA, EVP_PKEY_RSA_PSS:
+      let isPSSOnly = EVP_PKEY_get_base_id(pointer) == EVP_PKEY_RSA_PSS
+      algorithms = (isPSSOnly ? [] : SignatureAlgorithm.pkcs1) + SignatureAlgorithm.pss
       let bits = Int(EVP_PKEY_get_bits(pointer))
       guard Self.modulusBits.contains(bits) else {
         throw SignatureKeyFault(
@@ -71,39 +114,59 @@ public final class SignatureKey: Sendable {
             "is an RSA key of \(bits) bits; the size must be \(Self.modulusBits.lowerBound) to "
             + "\(Self.modulusBits.upperBound) bits")
       }
-    default:
-      throw SignatureKeyFault(
-        reason: "has an unsupported type; the supported types are Ed25519, P-256 and RSA")
+    default: throw Self.unsupportedType
     }
     guard key.isSound else { throw SignatureKeyFault(reason: "has invalid parameters") }
     fingerprint = key.fingerprint
     check = .publicKey(key)
   }
 
-  /// Whether it has made `signature` of `text`.
+  private static let unsupportedType = SignatureKeyFault(
+    reason: "has an unsupported type; the supported types are Ed25519, P-256, P-384, P-521 and RSA")
+
+  private init(_ key: SignatureKey, restrictedTo algorithm: SignatureAlgorithm) {
+    algorithms = [algorithm]
+    id = key.id
+    fingerprint = key.fingerprint
+    check = key.check
+  }
+
+  /// Whether `signature` is this key's signature of `text` with its default algorithm.
   public func signed(_ text: UnsafeRawBufferPointer, _ signature: [UInt8]) -> Bool {
+    signed(text, signature, using: algorithm)
+  }
+
+  /// Whether `signature` is this key's signature of `text`. Returns false if `algorithm` is not one of `algorithms`.
+  public func signed(
+    _ text: UnsafeRawBufferPointer, _ signature: [UInt8], using algorithm: SignatureAlgorithm
+  ) -> Bool {
+    guard algorithms.contains(algorithm) else { return false }
     switch check {
     case .secret(let key):
       return HMACKey.areEqual(
         key.code(text, UnsafeRawBufferPointer(start: nil, count: 0)), signature)
     case .publicKey(let key):
-      guard algorithm == .es256 else {
-        return key.signed(text, signature, hashes: algorithm != .ed25519)
+      guard let curve = Curve.all.first(where: { $0.algorithm == algorithm }) else {
+        return key.signed(text, signature, using: algorithm)
       }
-      guard let signature = Self.sequence(of: signature) else { return false }
-      return key.signed(text, signature, hashes: true)
+      guard let signature = Self.sequence(of: signature, on: curve) else { return false }
+      return key.signed(text, signature, using: algorithm)
     }
   }
 
   /// OpenSSL takes the two numbers of ECDSA as ASN.1; in a token they stand one behind the other.
-  private static func sequence(of signature: [UInt8]) -> [UInt8]? {
-    guard signature.count == 64, let numbers = ECDSA_SIG_new() else { return nil }
+  private static func sequence(of signature: [UInt8], on curve: Curve) -> [UInt8]? {
+    let size = curve.numberBytes
+    guard signature.count == 2 * size, let numbers = ECDSA_SIG_new() else { return nil }
     defer { ECDSA_SIG_free(numbers) }
     let halves = signature.withUnsafeBufferPointer {
-      (BN_bin2bn($0.baseAddress, 32, nil), BN_bin2bn($0.baseAddress.map { $0 + 32 }, 32, nil))
+      (
+        BN_bin2bn($0.baseAddress, CInt(size), nil),
+        BN_bin2bn($0.baseAddress.map { $0 + size }, CInt(size), nil)
+      )
     }
     guard ECDSA_SIG_set0(numbers, halves.0, halves.1) == 1 else { return nil }
-    var bytes = [UInt8](repeating: 0, count: 80)
+    var bytes = [UInt8](repeating: 0, count: 2 * size + 16)
     let count = bytes.withUnsafeMutableBufferPointer { buffer in
       var place = buffer.baseAddress
       return i2d_ECDSA_SIG(numbers, &place)
@@ -118,15 +181,24 @@ private final class PublicKey: @unchecked Sendable {
   init(_ pointer: OpaquePointer) { self.pointer = pointer }
   deinit { EVP_PKEY_free(pointer) }
 
-  func signed(_ text: UnsafeRawBufferPointer, _ signature: [UInt8], hashes: Bool) -> Bool {
+  func signed(
+    _ text: UnsafeRawBufferPointer, _ signature: [UInt8], using algorithm: SignatureAlgorithm
+  ) -> Bool {
     guard let context = EVP_MD_CTX_new() else { preconditionFailure("no memory for a signature") }
     // What is left in this thread's list of errors would be taken for one of TLS.
     defer {
       EVP_MD_CTX_free(context)
       ERR_clear_error()
     }
-    guard EVP_DigestVerifyInit(context, nil, hashes ? EVP_sha256() : nil, nil, pointer) == 1 else {
+    var options: OpaquePointer?
+    guard EVP_DigestVerifyInit(context, &options, algorithm.digest, nil, pointer) == 1 else {
       return false
+    }
+    if SignatureAlgorithm.pss.contains(algorithm) {
+      // The salt is as long as the digest (RFC 7518 §3.5).
+      guard EVP_PKEY_CTX_set_rsa_padding(options, RSA_PKCS1_PSS_PADDING) > 0,
+        EVP_PKEY_CTX_set_rsa_pss_saltlen(options, RSA_PSS_SALTLEN_DIGEST) > 0
+      else { return false }
     }
     return EVP_DigestVerify(
       context, signature, signature.count,
@@ -261,10 +333,14 @@ extension SignatureKey {
         if skipsWeak { continue }
         throw SignatureKeyFault(reason: "contains a key that \(error)")
       }
-      if key["alg"].map({ $0.asString.flatMap(SignatureAlgorithm.init(name:)) == made.algorithm })
-        != false
-      {
+      guard let name = key["alg"] else {
         keys.append(made)
+        continue
+      }
+      if let algorithm = name.asString.flatMap(SignatureAlgorithm.init(name:)),
+        made.algorithms.contains(algorithm)
+      {
+        keys.append(SignatureKey(made, restrictedTo: algorithm))
       }
     }
     return keys
@@ -272,9 +348,11 @@ extension SignatureKey {
 
   private static func publicKey(_ key: JSONValue) -> OpaquePointer? {
     if let use = key["use"], use != "sig" { return nil }
-    func number(_ name: String) -> [UInt8]? {
-      key[name]?.asString.flatMap { Base64.decode($0, .url) }
+    // Some providers pad their base64, use the standard alphabet, or add or omit leading zero bytes.
+    func bytes(_ name: String) -> [UInt8]? {
+      key[name]?.asString.flatMap { Base64.decodeAnyVariant($0) }
     }
+    func number(_ name: String) -> [UInt8]? { bytes(name).map { Array($0.drop { $0 == 0 }) } }
     defer { ERR_clear_error() }
     switch (key["kty"]?.asString, key["crv"]?.asString) {
     case ("RSA", _):
@@ -282,14 +360,16 @@ extension SignatureKey {
         e.count <= 8
       else { return nil }
       return millrace_rsa_key(n, CInt(n.count), e, CInt(e.count))
-    case ("EC", "P-256"):
-      guard let x = number("x"), let y = number("y"), x.count == 32, y.count == 32 else {
-        return nil
+    case ("EC", let name):
+      guard let curve = Curve.all.first(where: { $0.jwkName == name }) else { return nil }
+      var point: [UInt8] = [4]  // not compressed (SEC 1, 2.3.3)
+      for coordinate in [number("x"), number("y")] {
+        guard let coordinate, coordinate.count <= curve.numberBytes else { return nil }
+        point += [UInt8](repeating: 0, count: curve.numberBytes - coordinate.count) + coordinate
       }
-      let point = [4] + x + y  // not compressed (SEC 1, 2.3.3)
-      return millrace_p256_key(point, point.count)
+      return millrace_ec_key(curve.openSSLName, point, point.count)
     case ("OKP", "Ed25519"):
-      guard let x = number("x"), x.count == 32 else { return nil }
+      guard let x = bytes("x"), x.count == 32 else { return nil }
       return EVP_PKEY_new_raw_public_key(EVP_PKEY_ED25519, nil, x, x.count)
     default: return nil
     }

@@ -208,13 +208,14 @@ struct SignedTokenOptions: ParsableArguments {
   @Option(help: .setting("jwt-scope-claims")) var jwtScopeClaims: String?
   @Option(help: .setting("jwt-scope-map")) var jwtScopeMap: String?
   @Option(help: .setting("jwt-leeway")) var jwtLeeway: String?
+  @Option(help: .setting("jwt-issuers")) var jwtIssuers: String?
 
   fileprivate var all: [(String, String?)] {
     [
       ("jwt-keys", jwtKeys), ("jwt-keys-url", jwtKeysURL), ("jwt-secret", jwtSecret),
       ("jwt-issuer", jwtIssuer), ("jwt-audience", jwtAudience),
       ("jwt-scope-claims", jwtScopeClaims), ("jwt-scope-map", jwtScopeMap),
-      ("jwt-leeway", jwtLeeway),
+      ("jwt-leeway", jwtLeeway), ("jwt-issuers", jwtIssuers),
     ]
   }
 }

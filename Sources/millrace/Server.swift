@@ -160,7 +160,7 @@ final class Server: Sendable {
     http.reloadCertificates()
     tokens.reload()
     do throws(StartFailure) {
-      try signedTokens?.configure(configuration.signedTokenKeys())
+      try signedTokens?.configure(byIssuer: configuration.signed.fileKeys())
     } catch {
       logger.error("\(error)")
     }

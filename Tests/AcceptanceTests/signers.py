@@ -19,8 +19,8 @@ def make_key(algorithm):
     """A new private key, or a secret."""
     if algorithm == "HS256":
         return base64.b64encode(ed25519.Ed25519PrivateKey.generate().private_bytes_raw() * 2).decode()
-    if algorithm == "ES256":
-        return ec.generate_private_key(ec.SECP256R1())
+    if algorithm.startswith("ES"):
+        return ec.generate_private_key({"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}[algorithm]())
     if algorithm == "EdDSA":
         return ed25519.Ed25519PrivateKey.generate()
     return rsa.generate_private_key(65537, 2048)
@@ -36,8 +36,7 @@ def encode(data):
 
 
 def public_jwk(key, algorithm, kid, **fields):
-    kind = {"RS256": jwt.algorithms.RSAAlgorithm, "ES256": jwt.algorithms.ECAlgorithm,
-            "EdDSA": jwt.algorithms.OKPAlgorithm}[algorithm]
+    kind = jwt.get_algorithm_by_name(algorithm)
     return {**json.loads(kind.to_jwk(key.public_key())), "kid": kid, "use": "sig", **fields}
 
 

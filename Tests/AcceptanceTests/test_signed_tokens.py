@@ -121,8 +121,6 @@ def bad_tokens(signers):
     yield "an ID token", rsa.sign("admin", typ="ID")
     yield "an ID token of Cognito's", rsa.sign("admin", token_use="id")
     yield "bound to a key", es.sign("admin", cnf={"jkt": "0ZcOCORZNYy-DWpqq30jZyJGHTN0d2HglBV3uiguA4I"})
-    for algorithm in ("RS512", "PS256"):
-        yield algorithm, Signer(algorithm, rsa.key).sign("admin")
     yield "another algorithm's name", f"{encode(json.dumps({'alg': 'ES256'}).encode())}.{body}.{signature}"
     yield "another one's signature", f"{head}.{body}.{rsa.sign('admin', sub='eve').split('.')[2]}"
     yield "no signature", f"{head}.{body}."
@@ -133,7 +131,6 @@ def bad_tokens(signers):
     yield "padded", f"{good}=="
     yield "a name twice", by_secret(hs.key.encode(), payload=b'{"aud":"x",' + json.dumps(claims("admin")).encode()[1:])
     yield "claims that are a list", by_secret(hs.key.encode(), payload=[claims("admin")])
-    yield "too long", hs.sign("admin", note="x" * 8192)
     yield "only dots", ".." + "." * 40
 
 
@@ -515,7 +512,7 @@ def test_keys_that_are_too_weak_or_no_keys_are_refused(tmp_path, signers):
     file = tmp_path / "file"
     for setting, text, word in [
             ("keys", pem(rsa.generate_private_key(65537, 1024)), "1024 bits"), ("keys", private, "private key"),
-            ("keys", pem(ec.generate_private_key(ec.SECP384R1())), "P-256"), ("keys", "", "no key"),
+            ("keys", pem(ec.generate_private_key(ec.SECP256K1())), "P-256"), ("keys", "", "no key"),
             ("keys", '{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}', "no key"), ("keys", "{", "JSON"),
             ("secret", "x" * 31, "shorter"), ("secret", public, "public key"), ("secret", "", "no key"),
             ("secret", "".join(public.splitlines()[1:-1]), "public key")]:

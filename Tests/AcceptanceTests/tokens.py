@@ -71,12 +71,12 @@ class Tokens:
         revoked = self.make("revoked", ["admin"])
         assert self.ask("DELETE", "/v1/tokens/revoked")[0] == 204
         expired = self.make("expired", ["admin"], expires_at="2020-01-01T00:00:00Z")
-        basic = base64.b64encode(f"root:{self.root}".encode()).decode()
+        basic = base64.b64encode(f"{self.root}:".encode()).decode()
         self.wrong = {
             "none": {}, "foreign": bearer(foreign(folder)), "revoked": bearer(revoked), "expired": bearer(expired),
             "mistyped": bearer(self.root[:-1] + ("0" if self.root[-1] != "0" else "1")),
             "cut short": bearer(self.root[:20]), "empty": {"Authorization": "Bearer "}, "too long": bearer("a" * 9000),
-            "basic": {"Authorization": f"Basic {basic}"}, "bare": {"Authorization": self.root},
+            "basic without a password": {"Authorization": f"Basic {basic}"}, "bare": {"Authorization": self.root},
             "two": [*bearer(self.root).items(), *bearer(self.root).items()],
             "a node's word": {"Millrace-Access": "root admin"}}
         """Headers of requests that nobody may be let in with, by what is wrong."""

@@ -288,6 +288,11 @@ extension Quota {
     Refusal(limit: kind, max: max, wait: .seconds(10))
   }
 
+  /// Reverts `Engine.countStored` for bytes that will not be appended.
+  func refundStored(_ bytes: Int) {
+    use.state.withLock { state in state.storedBytes = state.storedBytes.map { max(0, $0 - bytes) } }
+  }
+
   /// Whether it is time to look again at what is stored.
   fileprivate func isOld(at now: Duration, after interval: Duration = .seconds(1)) -> Bool {
     use.state.withLock { state in

@@ -189,6 +189,7 @@ final class TokenIndex: Sendable {
   private let tokens = Mutex<[BodyDigest: Token]>([:])
   private let count = Atomic<Int>(0)
   private let admins = Atomic<Int>(0)
+  let storageLimited = StorageLimitedTokens()
 
   var isEmpty: Bool { count.load(ordering: .acquiring) == 0 }
 
@@ -201,6 +202,7 @@ final class TokenIndex: Sendable {
     admins.wrappingAdd(
       (now?.spec.scopes.isAdmin == true ? 1 : 0) - (before?.spec.scopes.isAdmin == true ? 1 : 0),
       ordering: .releasing)
+    storageLimited.replace(before, with: now)
     before?.retire()
   }
 

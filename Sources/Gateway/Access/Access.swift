@@ -102,31 +102,10 @@ extension Request {
   /// - Throws: `forbidden` unless its sender may see it: whoever may do everything was not asked for a name yet.
   func isAuditStream(_ name: String) throws(Problem) -> Bool {
     guard name == ResourceName.auditStream, let route, let needed = route.needs,
-      route.template.hasPrefix("/v1/streams/{")
+      route.resource == .stream
     else { return false }
     try require(needed, on: name)
     return true
-  }
-
-  /// Up to `limit` of the things that its sender may do one of `rights` to: what `page` gives behind a name, without
-  /// the rest.
-  func visible<Thing>(
-    _ rights: Rights, after: String?, limit: Int, name: (Thing) -> String,
-    _ page: (_ after: String?, _ limit: Int) -> [Thing]
-  ) -> [Thing] {
-    if access.scopes.allowAlways(rights) {
-      // All but the server's own stream, of which there is one.
-      return Array(page(after, limit + 1).filter { may(rights, name($0)) }.prefix(limit))
-    }
-    var found: [Thing] = []
-    var after = after
-    while found.count < limit {
-      let slice = page(after, Page.sizeMax)
-      found += slice.filter { may(rights, name($0)) }.prefix(limit - found.count)
-      guard slice.count == Page.sizeMax, let last = slice.last else { break }
-      after = name(last)
-    }
-    return found
   }
 }
 
@@ -176,7 +155,12 @@ final class AccessControl {
     }
     try request.countUse(readsMuch: route.traits.contains(.isBulk))
     if request.access.scopes.allowAlways(needed) { return }
-    try request.require(needed, on: route.isNamed ? try request.name() : nil)
+    switch route.resource {
+    case .stream, .subscription: try request.require(needed, on: try request.name())
+    case .checkedByHandler: try request.require(needed, on: nil)
+    // No resource is called "*", so only a scope for all names covers it.
+    case .connector, .server: try request.require(needed, on: "*")
+    }
   }
 
   /// - Throws: `unauthenticated`
@@ -324,7 +308,7 @@ extension Gateway {
       return access
     } catch {
       // Whoever comes to the handler waits for the keys that are being fetched.
-      guard error.isOfUnknownKey, signedTokens?.fetcher?.isFetching == true else { throw error }
+      guard error.isOfUnknownKey, keyFetcher(for: head)?.isFetching == true else { throw error }
       return .none
     }
   }
@@ -351,11 +335,7 @@ extension Gateway {
       }
       return access
     case .authorization(let authorization):
-      let parts = authorization.split(separator: " ", maxSplits: 1)
-      guard parts.count == 2, parts[0].lowercased() == "bearer" else {
-        throw Problem(unauthenticated: "The Authorization header must have the form: Bearer TOKEN.")
-      }
-      let secret = parts[1].trimmed()
+      let secret = try AuthorizationHeader.token(in: authorization)
       let hash = TokenSecret.hash(of: secret)
       if let token = try signedToken(secret, hash: hash) {
         return Access(token, token.spec.keys[0], by: .secret(hash: hash))

@@ -30,7 +30,9 @@ public final class KeyFetcher: Sendable {
   private static let wantedInterval = Duration.seconds(10)
   private static let waitingMax = 1024
 
+  /// The key set, or the discovery document if `discovery` is set.
   private let target: OutboundTarget
+  private let discovery: IssuerDiscovery?
   private let client: OutboundClient
   private let thread = ThreadExecutor(name: "jwt-keys")
   private let clock: any TimeSource
@@ -38,11 +40,28 @@ public final class KeyFetcher: Sendable {
   private let state = Mutex(State())
 
   /// - Parameter target: as `target(url:)` gives it.
-  public init(
+  public convenience init(
     _ target: OutboundTarget, userAgent: String, trust: TrustStore, clock: any TimeSource,
     logger: Logger
   ) {
+    self.init(target, nil, userAgent: userAgent, trust: trust, clock: clock, logger: logger)
+  }
+
+  /// Looks up the key set's URL before every fetch, so that the provider can move it.
+  package convenience init(
+    _ discovery: IssuerDiscovery, userAgent: String, trust: TrustStore, clock: any TimeSource,
+    logger: Logger
+  ) {
+    self.init(
+      discovery.target, discovery, userAgent: userAgent, trust: trust, clock: clock, logger: logger)
+  }
+
+  private init(
+    _ target: OutboundTarget, _ discovery: IssuerDiscovery?, userAgent: String, trust: TrustStore,
+    clock: any TimeSource, logger: Logger
+  ) {
     self.target = target
+    self.discovery = discovery
     self.clock = clock
     self.logger = logger
     var settings = OutboundSettings(userAgent: userAgent)
@@ -88,7 +107,7 @@ public final class KeyFetcher: Sendable {
     thread.stop()
   }
 
-  /// A token names a key that is not known.
+  /// Fetches the keys because none of them verifies a token, unless a token caused a fetch recently.
   func want() {
     let now = clock.monotonic
     let begins = state.withLock { state in
@@ -138,22 +157,50 @@ public final class KeyFetcher: Sendable {
   }
 
   private func fetch() {
+    guard let discovery else { return fetchKeys(from: target) }
+    get(target) { [weak self] result in
+      do throws(SignatureKeyFault) {
+        let keySet = try discovery.keySet(in: Self.read(result).document)
+        self?.fetchKeys(from: keySet)
+      } catch {
+        self?.end(.failure(error), from: discovery.target)
+      }
+    }
+  }
+
+  private func fetchKeys(from keySet: OutboundTarget) {
+    get(keySet) { [weak self] result in
+      self?.end(Result { () throws(SignatureKeyFault) in try Self.keys(in: result) }, from: keySet)
+    }
+  }
+
+  /// Calls `then` on the fetcher's thread, unless the fetcher stops first.
+  private func get(
+    _ target: OutboundTarget,
+    then: @escaping @Sendable (Result<OutboundAnswer, OutboundFailure>) -> Void
+  ) {
     var headers = OutboundHeaders()
     headers.add("accept", "application/jwk-set+json, application/json")
     var request = OutboundRequest(
       to: target, headers: headers, body: ByteBuffer(), timeout: Self.timeout)
     request.method = "GET"
-    client.send(request, on: thread) { [weak self] result in self?.end(result) }
+    client.send(request, on: thread) { result in
+      if case .failure(let failure) = result, failure.reason == .stopped { return }
+      then(result)
+    }
   }
 
-  private func end(_ result: Result<OutboundAnswer, OutboundFailure>) {
-    if case .failure(let failure) = result, failure.reason == .stopped { return }
+  private func end(
+    _ result: Result<([SignatureKey], Duration?), SignatureKeyFault>, from target: OutboundTarget
+  ) {
     let age: Duration?
     do throws(SignatureKeyFault) {
-      let (keys, agreed) = try Self.read(result)
+      let (keys, agreed) = try result.get()
       state.withLock { $0.take }(keys)
       age = min(max(agreed ?? Self.usualAge, Self.ages.lowerBound), Self.ages.upperBound)
-      logger.info("fetched the JWT signing keys", metadata: ["keys": "\(keys.count)"])
+      logger.info(
+        "fetched the JWT signing keys",
+        metadata: ["from": "\(target.origin)", "keys": "\(keys.count)"])
     } catch {
       age = nil
       // Once for each time of trouble; those from before go on.
@@ -186,9 +233,21 @@ public final class KeyFetcher: Sendable {
   }
 
   /// The keys of an answer, and for how long they are good if it says so.
+  private static func keys(
+    in result: Result<OutboundAnswer, OutboundFailure>
+  ) throws(SignatureKeyFault) -> ([SignatureKey], Duration?) {
+    let (set, maxAge) = try read(result)
+    let keys = try SignatureKey.keys(set: set, skipsWeak: true)
+    guard !keys.isEmpty else {
+      throw SignatureKeyFault(reason: "the key set contains no usable key")
+    }
+    return (keys, maxAge)
+  }
+
+  /// The JSON body of a successful response, and its `max-age`.
   private static func read(
     _ result: Result<OutboundAnswer, OutboundFailure>
-  ) throws(SignatureKeyFault) -> ([SignatureKey], Duration?) {
+  ) throws(SignatureKeyFault) -> (document: JSONValue, maxAge: Duration?) {
     let answer: OutboundAnswer
     switch result {
     case .success(let success): answer = success
@@ -200,14 +259,10 @@ public final class KeyFetcher: Sendable {
     guard !answer.isCut else {
       throw SignatureKeyFault(reason: "the response is larger than \(answerBytesMax) bytes")
     }
-    guard let set = try? JSONValue.parse(answer.body) else {
+    guard let document = try? JSONValue.parse(answer.body) else {
       throw SignatureKeyFault(reason: "the response is not valid JSON")
     }
-    let keys = try SignatureKey.keys(set: set, skipsWeak: true)
-    guard !keys.isEmpty else {
-      throw SignatureKeyFault(reason: "the key set contains no usable key")
-    }
-    return (keys, answer.cacheControl.flatMap(age))
+    return (document, answer.cacheControl.flatMap(age))
   }
 
   /// `public, max-age=600`: ten minutes (RFC 9111 §5.2.2.1).

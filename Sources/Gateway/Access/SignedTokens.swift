@@ -16,6 +16,8 @@ public struct SignedTokenRules: Sendable, Equatable {
   public var meanings: [String: [Scope]] = [:]
   /// How far clocks may be apart.
   public var leeway = Duration.seconds(60)
+  /// Whether a token's name in the audit log includes `issuer`, because a subject is unique only within its issuer.
+  public var qualifiesSubjects = false
 
   public init(for audiences: [String]) { self.audiences = audiences }
 }
@@ -27,15 +29,20 @@ enum SignedTokenFault: Error, Equatable {
   case unknownKey
   /// It was signed as it should be, but does not hold.
   case refused(String)
+
+  static let wrongIssuer = refused("The token's issuer (iss) does not match a configured issuer.")
 }
 
 /// A token's three parts (RFC 7515 §3.1), read and not yet believed.
 struct SignedText {
-  static let bytesMax = 8 << 10
   private static let types: Set = ["jwt", "at+jwt", "application/at+jwt", "application/jwt"]
 
   let algorithm: SignatureAlgorithm
   let keyID: String?
+  /// Whether the `typ` header declares an access token (RFC 9068 §2.1).
+  let hasAccessTokenType: Bool
+  /// Untrusted until the signature is verified. Nil if the claims are not a JSON object.
+  let claims: JSONValue?
   private let text: String
   /// Of what is signed, from the beginning on.
   private let signedBytes: Int
@@ -47,9 +54,6 @@ struct SignedText {
   }
 
   init(_ text: String) throws(SignedTokenFault) {
-    guard text.utf8.count <= Self.bytesMax else {
-      throw .malformed("The JWT exceeds the limit of \(Self.bytesMax) bytes.")
-    }
     let parts = text.split(separator: ".", omittingEmptySubsequences: false)
     guard parts.count == 3, let header = Self.object(parts[0]),
       let signature = Base64.decode(String(parts[2]), .url)
@@ -66,6 +70,8 @@ struct SignedText {
     }
     self.algorithm = algorithm
     keyID = header["kid"]?.asString
+    hasAccessTokenType = header["typ"]?.asString?.lowercased().hasSuffix("at+jwt") == true
+    claims = Self.object(parts[1])
     self.text = text
     signedBytes = parts[0].utf8.count + 1 + parts[1].utf8.count
     self.signature = signature
@@ -77,22 +83,15 @@ struct SignedText {
     return value?.asObject == nil ? nil : value
   }
 
-  /// A key has one algorithm, whatever the token says.
+  /// Returns false if the token's algorithm is not one that `key` allows.
   func isSigned(by key: SignatureKey) -> Bool {
-    guard key.algorithm == algorithm, keyID == nil || key.id == nil || key.id == keyID else {
-      return false
-    }
+    guard keyID == nil || key.id == nil || key.id == keyID else { return false }
     var text = text
     return text.withUTF8 {
       key.signed(
-        UnsafeRawBufferPointer(rebasing: UnsafeRawBufferPointer($0)[..<signedBytes]), signature)
+        UnsafeRawBufferPointer(rebasing: UnsafeRawBufferPointer($0)[..<signedBytes]), signature,
+        using: algorithm)
     }
-  }
-
-  /// Worth something once its signature was checked.
-  var claims: JSONValue? {
-    let parts = text.split(separator: ".", omittingEmptySubsequences: false)
-    return Self.object(parts[1])
   }
 }
 
@@ -106,7 +105,9 @@ struct SignedClaims: Equatable {
 }
 
 extension SignedTokenRules {
-  func read(_ claims: JSONValue, at now: Timestamp) throws(SignedTokenFault) -> SignedClaims {
+  func read(_ claims: JSONValue, hasAccessTokenType: Bool, at now: Timestamp)
+    throws(SignedTokenFault) -> SignedClaims
+  {
     guard let end = try time("exp", in: claims) else {
       throw .refused("The token has no expiration time (exp).")
     }
@@ -119,21 +120,15 @@ extension SignedTokenRules {
           "The token is not valid yet (\(name)). Check the clocks of the issuer and the server.")
       }
     }
-    if let issuer, claims["iss"]?.asString != issuer {
-      throw .refused("The token's issuer (iss) does not match the configured issuer.")
-    }
+    if let issuer, claims["iss"]?.asString != issuer { throw .wrongIssuer }
     guard isForUs(claims) else {
       throw .refused("The token's audience (aud) does not match the configured audience.")
     }
-    // Keycloak and Cognito say so in claims of their own; what is bound to a client's key is worth nothing by itself.
-    let kind = claims["token_use"] ?? claims["typ"]
-    guard kind != "id", kind != "ID", claims["cnf"] == nil else {
-      throw .refused(
-        "A bearer access token is required. ID tokens and tokens bound to a client key (cnf) are "
-          + "not accepted.")
+    if let reason = TokenKind.rejection(of: claims, hasAccessTokenType: hasAccessTokenType) {
+      throw .refused("A bearer access token is required, but this is \(reason).")
     }
     return SignedClaims(
-      holder: Self.holder(claims), scopes: try scopes(claims), expiresAt: expiresAt)
+      holder: holder(claims), scopes: try scopes(claims), expiresAt: expiresAt)
   }
 
   private func time(_ name: String, in claims: JSONValue) throws(SignedTokenFault) -> Timestamp? {
@@ -166,6 +161,8 @@ extension SignedTokenRules {
     for place in scopeClaims {
       let words: [String] =
         switch value(at: place, in: claims) {
+        // Some providers send a single group as a string, and its name can contain spaces.
+        case .string(let text) where meanings[text] != nil: [text]
         case .string(let text): text.split(separator: " ").map(String.init)
         case .array(let all): all.compactMap(\.asString)
         default: []
@@ -190,16 +187,17 @@ extension SignedTokenRules {
   }
 
   /// Who has it, in a form that fits into a line and is no name of a token in the catalog.
-  private static func holder(_ claims: JSONValue) -> String {
+  private func holder(_ claims: JSONValue) -> String {
     let names = ["sub", "client_id", "azp"].lazy.compactMap { claims[$0]?.asString }
     var text = ""
-    for byte in (names.first ?? "").utf8 {
+    let qualifier = qualifiesSubjects ? issuer.map { $0 + "#" } : nil
+    for byte in ((qualifier ?? "") + (names.first ?? "")).utf8 {
       let isPlain = (33...126).contains(byte) && byte != UInt8(ascii: "%")
-      text += isPlain ? String(UnicodeScalar(byte)) : "%" + hexadecimal(byte)
+      text += isPlain ? String(UnicodeScalar(byte)) : "%" + Self.hexadecimal(byte)
     }
-    guard text.utf8.count > holderBytesMax else { return holderPrefix + text }
-    let digest = TokenSecret.hash(of: text)[..<8].map(hexadecimal).joined()
-    return holderPrefix + text.prefix(holderBytesMax - 17) + "~" + digest
+    guard text.utf8.count > Self.holderBytesMax else { return Self.holderPrefix + text }
+    let digest = TokenSecret.hash(of: text)[..<8].map(Self.hexadecimal).joined()
+    return Self.holderPrefix + text.prefix(Self.holderBytesMax - 17) + "~" + digest
   }
 
   static let holderPrefix = "jwt:"
@@ -212,6 +210,18 @@ extension SignedTokenRules {
 
 // MARK: - Who signs, and what was signed
 
+/// An issuer whose JWTs the server accepts. Its keys are never used with another issuer's rules.
+package struct TrustedIssuer: Sendable {
+  let rules: SignedTokenRules
+  /// Nil if all of the issuer's keys come from files.
+  let fetcher: KeyFetcher?
+
+  package init(_ rules: SignedTokenRules, fetcher: KeyFetcher?) {
+    self.rules = rules
+    self.fetcher = fetcher
+  }
+}
+
 /// Judges signed tokens. Each is checked once, and then known until it ends. Any thread may call it.
 public final class SignedTokens: Sendable {
   private struct Signer {
@@ -222,44 +232,80 @@ public final class SignedTokens: Sendable {
   }
 
   private struct State {
-    var configured: [Signer] = []
-    var fetched: [Signer] = []
+    /// Keys from files and from key set URLs. Both are indexed like `issuers`.
+    var configured: [[Signer]]
+    var fetched: [[Signer]]
     /// By the SHA-256 of each token.
     var known: [[UInt8]: Token] = [:]
-    var all: [Signer] { configured + fetched }
+    var all: [Signer] { Array((configured + fetched).joined()) }
   }
 
   private static let knownMax = 8192
 
-  private let rules: SignedTokenRules
+  private let issuers: [TrustedIssuer]
   private let clock: any TimeSource
-  private let state = Mutex(State())
-  /// nil: all keys are configured.
-  let fetcher: KeyFetcher?
+  private let state: Mutex<State>
   /// What tickets and sessions are sealed with on a server by itself: a restart ends them.
   private let sealing = HMACKey(SecretBytes.generate(count: 32))
 
-  public init(
+  /// Accepts the tokens of a single issuer.
+  public convenience init(
     _ rules: SignedTokenRules, keys: [SignatureKey], fetcher: KeyFetcher?, clock: any TimeSource
   ) {
-    self.rules = rules
-    self.clock = clock
-    self.fetcher = fetcher
-    configure(keys)
-    fetcher?.start { [weak self] keys in self?.take(keys, as: \.fetched) }
+    self.init([TrustedIssuer(rules, fetcher: fetcher)], keys: [keys], clock: clock)
   }
 
-  /// Takes the operator's keys, in place of those from before: what others have signed ends.
-  public func configure(_ keys: [SignatureKey]) { take(keys, as: \.configured) }
+  /// - Parameters:
+  ///   - issuers: No two may have the same `rules.issuer`.
+  ///   - keys: The keys from each issuer's files, in the same order.
+  package init(_ issuers: [TrustedIssuer], keys: [[SignatureKey]], clock: any TimeSource) {
+    self.issuers = issuers
+    self.clock = clock
+    let empty = issuers.map { _ in [Signer]() }
+    state = Mutex(State(configured: empty, fetched: empty))
+    configure(byIssuer: keys)
+    for (index, issuer) in issuers.enumerated() {
+      issuer.fetcher?.start { [weak self] keys in self?.take(keys, as: \.fetched[index]) }
+    }
+  }
 
-  public func stop() { fetcher?.stop() }
+  /// Replaces the first issuer's keys from files. Tokens that a removed key signed become invalid.
+  public func configure(_ keys: [SignatureKey]) { configure(byIssuer: [keys]) }
+
+  /// Replaces the keys from files of each issuer, in the order of the initializer's `issuers`.
+  package func configure(byIssuer keys: [[SignatureKey]]) {
+    for (index, keys) in keys.enumerated() { take(keys, as: \.configured[index]) }
+  }
+
+  public func stop() { for issuer in issuers { issuer.fetcher?.stop() } }
+
+  /// The age of the oldest fetched key set.
+  var metrics: [MetricSample] {
+    issuers.flatMap { $0.fetcher?.metrics ?? [] }.max { $0.value < $1.value }.map { [$0] } ?? []
+  }
+
+  /// The index of the issuer that the token claims to be from, or else of the one that accepts any `iss`.
+  private func issuerIndex(of signed: SignedText) -> Int? {
+    let claimed = signed.claims?["iss"]?.asString
+    return issuers.firstIndex { $0.rules.issuer == claimed }
+      ?? issuers.firstIndex { $0.rules.issuer == nil }
+  }
+
+  /// The fetcher that could provide the signing key of the JWT `text`.
+  func fetcher(for text: String) -> KeyFetcher? {
+    // A key set never contains shared secrets.
+    guard let signed = try? SignedText(text), signed.algorithm != .hs256 else { return nil }
+    return issuerIndex(of: signed).flatMap { issuers[$0].fetcher }
+  }
 
   private func take(_ keys: [SignatureKey], as place: WritableKeyPath<State, [Signer]>) {
     state.withLock { state in
       let before = state[keyPath: place]
       state[keyPath: place] = keys.map { key in
-        before.first { $0.key.fingerprint == key.fingerprint && $0.key.id == key.id }
-          ?? Signer(key: key)
+        before.first {
+          $0.key.fingerprint == key.fingerprint && $0.key.id == key.id
+            && $0.key.algorithms == key.algorithms
+        } ?? Signer(key: key)
       }
       let now = Set(state[keyPath: place].map { ObjectIdentifier($0.standing) })
       for signer in before where !now.contains(ObjectIdentifier(signer.standing)) {
@@ -274,21 +320,25 @@ public final class SignedTokens: Sendable {
 
   /// What `text` allows its holder.
   func token(_ text: String, hash: [UInt8]) throws(SignedTokenFault) -> Token {
-    let (known, signers) = state.withLock { ($0.known[hash], $0.all) }
     let now = clock.now
-    if let known, known.isCurrent, known.holds(at: now) { return known }
+    if let known = known(hash), known.isCurrent, known.holds(at: now) { return known }
     let signed = try SignedText(text)
+    let index = issuerIndex(of: signed)
+    // With an unknown issuer, all keys are tried only to choose the error: a valid signature earns a specific one.
+    let signers = state.withLock { state in
+      index.map { state.configured[$0] + state.fetched[$0] } ?? state.all
+    }
     guard let signer = signers.first(where: { signed.isSigned(by: $0.key) }) else {
-      // A new key of the provider's, as a rule.
-      if signed.keyID == nil || !signers.contains(where: { $0.key.id == signed.keyID }) {
-        fetcher?.want()
-      }
+      // The provider may have added a key, or replaced one and kept its ID.
+      fetcher(for: text)?.want()
       throw .unknownKey
     }
     guard let document = signed.claims else {
       throw .malformed("The token's claims are not a JSON object.")
     }
-    let claims = try rules.read(document, at: now)
+    guard let index else { throw .wrongIssuer }
+    let claims = try issuers[index].rules.read(
+      document, hasAccessTokenType: signed.hasAccessTokenType, at: now)
     let token = Token(
       signedBy: signer.standing, claims.holder, claims.scopes, until: claims.expiresAt,
       keys: [TokenKey(hash: hash, createdAt: now)])
@@ -388,6 +438,14 @@ extension Gateway {
     return signedTokens?.token(behind: text, nodeKeys).map { [$0] } ?? []
   }
 
+  /// The fetcher that could provide the signing key of the request's JWT.
+  func keyFetcher(for head: RequestHead) -> KeyFetcher? {
+    guard let header = head.sharedHeaders["authorization"],
+      let token = try? AuthorizationHeader.token(in: header)
+    else { return nil }
+    return signedTokens?.fetcher(for: token)
+  }
+
   /// The token that `text` is, if it is one that others have signed.
   /// - Throws: `unauthenticated`
   func signedToken(_ text: String, hash: [UInt8]) throws(Problem) -> Token? {
@@ -397,7 +455,7 @@ extension Gateway {
     do throws(SignedTokenFault) {
       return try signedTokens.token(text, hash: hash)
     } catch {
-      throw Problem(error, comeBackAfter: signedTokens.fetcher?.pause)
+      throw Problem(error, comeBackAfter: signedTokens.fetcher(for: text)?.pause)
     }
   }
 }
@@ -410,7 +468,9 @@ extension GatewayLoop {
   func waitsForKeys(
     _ request: Request, _ problem: Problem, then proceed: @escaping () -> Void
   ) -> Bool {
-    guard problem.isOfUnknownKey, let fetcher = gateway.signedTokens?.fetcher else { return false }
+    guard problem.isOfUnknownKey, let fetcher = gateway.keyFetcher(for: request.head) else {
+      return false
+    }
     let exchange = request.exchange
     var isOver = false
     var isInputOver = false

@@ -30,9 +30,6 @@ enum ConnectorHandlers {
     try request.withDocument(
       types: Request.patchTypes, ConnectorReader.fields
     ) { request, fields throws(Problem) in
-      for use in connector.spec.streams {
-        try request.require(connector.isSource ? .appendToStreams : .readStreams, on: use.name)
-      }
       try request.requireStreams(of: fields)
       let revision = try request.expectedRevision(of: connector.version, .connector)
       try request.connectors().change(
@@ -497,6 +494,11 @@ extension Request {
     let name = try name()
     guard let connector = engine.connector(named: name) else {
       throw Problem(missing: .connector, name)
+    }
+    if route?.traits.contains(.usesStreams) == true {
+      for use in connector.spec.streams {
+        try require(connector.isSource ? .appendToStreams : .readStreams, on: use.name)
+      }
     }
     return connector
   }

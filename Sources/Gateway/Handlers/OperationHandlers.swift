@@ -50,7 +50,7 @@ enum OperationHandlers {
       transport + gateway.engine.metrics + gateway.audit.samples
         + (gateway.attachedWebhooks?.metrics ?? [])
         + (gateway.attachedConnectors?.metrics ?? [])
-        + (gateway.signedTokens?.fetcher?.metrics ?? [])
+        + (gateway.signedTokens?.metrics ?? [])
         + clusterSamples(gateway) + gateway.otherMetrics(), into: &buffer)
     return buffer
   }

@@ -111,9 +111,9 @@ enum StreamHandlers {
     let after = page.after
     guard after.map(ResourceName.isStream) ?? true else { throw Page.damaged }
     let prefix = query["prefix"] ?? ""
-    let streams = request.visible(
-      .anyOfStreams, after: after, limit: page.size + 1, name: \.name
-    ) { request.engine.streams(prefix: prefix, after: $0, limit: $1) }
+    let streams = request.access.scopes.visible(
+      .anyOfStreams, prefix: prefix, after: after, limit: page.size + 1, name: \.name,
+      page: request.engine.streams)
     let shown = streams.prefix(page.size)
     request.respondJSON(bytesHint: 256 * shown.count + 64) { buffer in
       page.write(

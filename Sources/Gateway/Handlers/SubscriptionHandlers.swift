@@ -14,7 +14,7 @@ enum SubscriptionHandlers {
     try request.withDocument(bytesMax: request.limits.documentBytesMax) { body throws(Problem) in
       try SubscriptionDocument.fields(of: body, isPatch: false, egress)
     } then: { request, fields throws(Problem) in
-      try request.requireStreams(of: fields, for: nil)
+      try request.requireStreams(of: fields)
       let fresh = SigningSecret.generate()
       let confined = request.confined
       request.engine.ensureSubscription(
@@ -61,7 +61,7 @@ enum SubscriptionHandlers {
     ) { body throws(Problem) in
       try SubscriptionDocument.fields(of: body, isPatch: true, egress)
     } then: { request, fields throws(Problem) in
-      try request.requireStreams(of: fields, for: subscription)
+      try request.requireStreams(of: fields)
       let revision = try request.expectedRevision(of: subscription.version, .subscription)
       let fresh = SigningSecret.generate()
       let confined = request.confined
@@ -104,9 +104,9 @@ enum SubscriptionHandlers {
     let engine = request.engine
     let prefix = query["prefix"] ?? ""
     let stream = query["stream"]
-    let found = request.visible(
-      .anyOfSubscriptions, after: after, limit: page.size + 1, name: \.name
-    ) { after, limit in
+    let found = request.access.scopes.visible(
+      .anyOfSubscriptions, prefix: prefix, after: after, limit: page.size + 1, name: \.name
+    ) { prefix, after, limit in
       if let stream {
         engine.subscriptions(using: stream, prefix: prefix, after: after, limit: limit)
       } else {
@@ -132,10 +132,7 @@ enum SubscriptionHandlers {
 extension Request {
   /// Whoever says where records go has the right to them: those of the stream, and of dead letters.
   /// - Throws: `forbidden`
-  fileprivate func requireStreams(
-    of fields: SubscriptionFields, for subscription: Subscription?
-  ) throws(Problem) {
-    if let subscription { try require(.readStreams, on: subscription.spec.stream) }
+  fileprivate func requireStreams(of fields: SubscriptionFields) throws(Problem) {
     if case .set(let stream) = fields.stream { try require(.readStreams, on: stream) }
     if case .set(let deadLetter?) = fields.deadLetter {
       try require(.appendToStreams, on: deadLetter)
@@ -148,9 +145,10 @@ extension Request {
     guard let subscription = engine.subscription(named: name) else {
       throw Problem(missing: .subscription, name)
     }
-    if subscription.spec.stream == ResourceName.auditStream {
-      // It gives out what only a scope that names that stream lets anybody see.
-      try require(.readStreams, on: ResourceName.auditStream)
+    // Every use of a subscription to the audit stream requires a scope that names that stream.
+    let stream = subscription.spec.stream
+    if stream == ResourceName.auditStream || route?.traits.contains(.usesStreams) == true {
+      try require(.readStreams, on: stream)
     }
     return subscription
   }

@@ -15,6 +15,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
   private let services: RunServices
   private let client: any RunClient
   private let writer: SourceWriter
+  private var quota: SourceQuota
   private var output = SourceOutput()
   private var isLastLineUnended = false
   private var batches: SourceBatches
@@ -47,6 +48,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     self.isRepeating = isRepeating
     writer = SourceWriter(opened, engine: services.engine, on: services.executor)
     batches = SourceBatches(routes, extras: writer.extras)
+    quota = SourceQuota(routes.map(\.stream), engine: services.engine, on: services.executor)
     lastHeard = services.clock.monotonic
     began = services.clock.now
   }
@@ -54,6 +56,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
   /// Starts `read` with the configuration, the catalog and, if there is one, the state.
   func start(_ plan: ProcessPlan) {
     writer.committed = { [unowned self] records, bytes in
+      quota.release(pendingBytes: writer.bytes)
       client.run(moved: records, bytes: bytes)
       client.run(checkpointed: writer.place)
       goOnReading()
@@ -118,7 +121,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
         return process.stop()
       }
       states.apply(state)
-      writer.commit(batches.drain(state.scope), states.array)
+      commit(batches.drain(state.scope))
     case .message, .other:
       if let fault = read.report(to: client, line: line) {
         self.fault = fault.summing(up: self.fault)
@@ -142,7 +145,22 @@ final class SourceRun: ConnectorRun, ProcessClient {
         "The source sent more than \(Self.uncoveredBytesMax >> 20) MiB of records without a state "
           + "message. They are being appended now, and will be duplicated if the run fails.")
     }
-    writer.commit(batches.takeAll(), states.array)
+    commit(batches.takeAll())
+  }
+
+  /// Commits `frames` with the current state, or fails the run if they exceed a quota. Earlier commits still become
+  /// durable, and the next run resumes after them.
+  private func commit(_ frames: [TargetFrame]) {
+    // A later state would skip the rejected records.
+    guard !quota.isExceeded else { return }
+    do throws(StorageQuotaExceeded) {
+      try quota.reserve(frames)
+      writer.commit(frames, states.array)
+    } catch {
+      hasLostMessage = true
+      fault = ConnectorFault(.transient, "Quota exceeded: \(error).")
+      process?.stop()
+    }
   }
 
   func process(_ process: ConnectorProcess, complains line: String) {
@@ -178,9 +196,9 @@ final class SourceRun: ConnectorRun, ProcessClient {
       // Any other end says itself what is wrong, and keeps no more states.
       if isWell { lose(error) }
     }
-    let isDone = isWell && fault == nil
     // What no state covers is the rest of a run that ended well, and nothing of any other.
-    if isDone { writer.commit(batches.takeAll(), states.array) }
+    if isWell, fault == nil { commit(batches.takeAll()) }
+    let isDone = isWell && fault == nil
     let finished = CheckpointNote.Finished(
       began: began, ended: services.clock.now, isRepeating: isRepeating)
     writer.finish(isDone ? finished : nil) { [self] in

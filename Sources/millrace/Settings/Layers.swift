@@ -79,7 +79,7 @@ struct SettingLayer: Sendable {
             remedy: meant ?? "Valid settings: \(names.joined(separator: ", "))."))
         continue
       }
-      guard let valueText = Self.text(of: value) else {
+      guard let valueText = setting.text(of: value) else {
         faults.append(
           SettingFault(
             place: place, reason: "\(value.text()) is not a valid value",
@@ -91,12 +91,16 @@ struct SettingLayer: Sendable {
     guard faults.isEmpty else { throw SettingFaults(faults) }
     return layer
   }
+}
 
-  private static func text(of value: JSONValue) -> String? {
+extension Setting {
+  /// A value from a configuration file as the text that `read` accepts, or nil if it has no such form.
+  func text(of value: JSONValue) -> String? {
     switch value {
     case .string(let text): return text
     case .integer(let number): return String(number)
     case .bool(let flag): return String(flag)
+    case .array where readsJSONArrays: return value.text()
     case .array(let items):
       var texts: [String] = []
       for item in items {

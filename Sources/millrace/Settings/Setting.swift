@@ -12,6 +12,8 @@ struct Setting: Sendable {
   let read: @Sendable (String, inout Configuration) throws(Refusal) -> Void
   /// The value as it would stand in a configuration file; nil if it is not set.
   let show: @Sendable (Configuration) -> JSONValue?
+  /// Whether `read` receives an array from the configuration file as JSON, instead of joined with commas.
+  var readsJSONArrays = false
 
   var flag: String { "--" + name }
   var environmentName: String { "MILLRACE_" + fileName.uppercased() }

@@ -18,10 +18,15 @@ struct SignedTokenSettings: Sendable, Equatable {
   /// VALUE=SCOPE each.
   var scopeMap: [String] = []
   var leeway = SignedTokenRules(for: []).leeway
+  /// The entries of `jwt-issuers`. Their own `additionalIssuers` are empty.
+  var additionalIssuers: [SignedTokenSettings] = []
 }
 
 extension Setting {
-  static let signedTokens: [Setting] = [
+  static let signedTokens: [Setting] = jwtIssuerSettings + [jwtIssuers]
+
+  /// The settings that describe one issuer.
+  static let jwtIssuerSettings: [Setting] = [
     .path(
       "jwt-keys", "File with the public keys for verifying JWTs, as PEM or a JWK set.",
       \.signed.keys),
@@ -46,7 +51,8 @@ extension Setting {
     .path(
       "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret),
     .value(
-      "jwt-issuer", "TEXT", "Required issuer (the `iss` claim) of JWTs. Must match exactly.",
+      "jwt-issuer", "TEXT",
+      "Required issuer (the `iss` claim) of JWTs. Without other keys, they are discovered from this URL.",
       \.signed.issuer,
       read: { text throws(Refusal) in
         guard !text.isEmpty else {
@@ -70,20 +76,7 @@ extension Setting {
         reason: "\"\(text)\" is not a valid JSON pointer",
         remedy: "Use a pointer such as /realm_access/roles.")
     },
-    .list(
-      "jwt-scope-map", "VALUE=SCOPE,…",
-      "Map other values of the scope claims to scopes, as in ops=admin.", \.signed.scopeMap
-    ) { text throws(Refusal) in
-      if SignedTokenSettings.meaning(text) == nil {
-        throw Refusal(
-          reason: "\"\(text)\" is not a valid VALUE=SCOPE mapping",
-          remedy:
-            """
-            Use a mapping such as ops=admin or clerk=streams:read:*. Leave the scope empty to make \
-            a value grant nothing.
-            """)
-      }
-    },
+    jwtScopeMap,
     .duration(
       "jwt-leeway", "Allowed clock skew between this server and the JWT issuer.", \.signed.leeway,
       in: .zero ... .seconds(600)),
@@ -91,10 +84,23 @@ extension Setting {
 }
 
 extension SignedTokenSettings {
-  var isOn: Bool { keys != nil || secret != nil || keysURL != nil }
+  var isOn: Bool { !allIssuers.isEmpty }
+
+  private var hasKeySource: Bool { keys != nil || secret != nil || keysURL != nil }
+  /// Whether the `jwt-…` settings other than `jwt-issuers` describe an issuer.
+  private var hasMainIssuer: Bool { hasKeySource || issuer != nil }
+  fileprivate var allIssuers: [SignedTokenSettings] {
+    (hasMainIssuer ? [self] : []) + additionalIssuers
+  }
+
+  /// Returns nil if the issuer has keys from another source.
+  fileprivate func discovery() throws(OutboundURLFault) -> IssuerDiscovery? {
+    guard let issuer, !hasKeySource else { return nil }
+    return try IssuerDiscovery(issuer: issuer)
+  }
 
   /// `ops=admin`: what a claim says, and the scope that it gives; no scope takes the word its meaning.
-  fileprivate static func meaning(_ text: String) -> (value: String, scope: Scope?)? {
+  static func meaning(_ text: String) -> (value: String, scope: Scope?)? {
     guard let equals = text.lastIndex(of: "="), equals > text.startIndex else { return nil }
     let scope = text[text.index(after: equals)...]
     let value = String(text[..<equals])
@@ -118,7 +124,9 @@ extension SignedTokenSettings {
     func refuse(_ setting: String, _ reason: String, _ remedy: String) {
       faults.append(SettingFault(place: place(setting), reason: reason, remedy: remedy))
     }
-    let given = [("jwt-keys", keys), ("jwt-secret", secret), ("jwt-keys-url", keysURL)]
+    let given = [
+      ("jwt-keys", keys), ("jwt-secret", secret), ("jwt-keys-url", keysURL), ("jwt-issuer", issuer),
+    ]
     if let (setting, _) = given.first(where: { $0.1 != nil }), audience.isEmpty {
       refuse(
         setting,
@@ -134,11 +142,42 @@ extension SignedTokenSettings {
         "an issuer is required, because a provider can use the same keys for many issuers",
         "Set --jwt-issuer to the expected `iss` value.")
     }
-    if !isOn, !audience.isEmpty || issuer != nil {
+    do throws(OutboundURLFault) {
+      _ = try discovery()
+    } catch {
       refuse(
-        audience.isEmpty ? "jwt-issuer" : "jwt-audience",
-        "no key is configured for verifying JWTs",
-        "Set --jwt-keys, --jwt-keys-url or --jwt-secret.")
+        "jwt-issuer",
+        "no key is configured, and keys cannot be discovered from the issuer: \(error)",
+        "Use the issuer's https URL, or set --jwt-keys, --jwt-keys-url or --jwt-secret.")
+    }
+    if !hasMainIssuer, !audience.isEmpty {
+      refuse(
+        "jwt-audience", "no key is configured for verifying JWTs",
+        "Set --jwt-issuer, --jwt-keys, --jwt-keys-url or --jwt-secret.")
+    }
+    let defaults = SignedTokenSettings()
+    if !hasMainIssuer, !additionalIssuers.isEmpty,
+      scopeMap != defaults.scopeMap || scopeClaims != defaults.scopeClaims
+        || leeway != defaults.leeway
+    {
+      refuse(
+        "jwt-issuers",
+        "its entries do not inherit --jwt-scope-claims, --jwt-scope-map or --jwt-leeway",
+        "Set scope_claims, scope_map and leeway in each entry instead.")
+    }
+    var seen = Set([issuer])
+    for (index, entry) in additionalIssuers.enumerated() {
+      let name = "\(place("jwt-issuers")), entry \(index + 1)"
+      faults += entry.faults { _ in name }.map { fault in
+        var fault = fault
+        fault.remedy += " In an entry, use the field of that name without jwt-, such as keys_url."
+        return fault
+      }
+      if !seen.insert(entry.issuer).inserted {
+        refuse(
+          "jwt-issuers", "the issuer \(entry.issuer ?? "") is configured twice",
+          "Configure each issuer once. An issuer can have several audiences.")
+      }
     }
     return faults
   }
@@ -152,31 +191,56 @@ extension Configuration {
     clock: any TimeSource, logger: Logger
   ) throws(StartFailure) -> SignedTokens? {
     guard signed.isOn else { return nil }
-    let keys = try signedTokenKeys()
-    var fetcher: KeyFetcher?
-    if let url = signed.keysURL, let target = try? KeyFetcher.target(url: url) {
-      let trust: TrustStore
-      do throws(TLSError) { trust = try TrustStore() } catch { throw StartFailure(error) }
-      fetcher = KeyFetcher(
-        target, userAgent: "millrace/\(Version.number)", trust: trust, clock: clock, logger: logger)
+    let keys = try signed.fileKeys()
+    var issuers: [TrustedIssuer] = []
+    for settings in signed.allIssuers {
+      var rules = settings.rules
+      rules.qualifiesSubjects = signed.additionalIssuers.contains(settings)
+      issuers.append(TrustedIssuer(rules, fetcher: try settings.fetcher(clock, logger)))
     }
-    return SignedTokens(signed.rules, keys: keys, fetcher: fetcher, clock: clock)
+    return SignedTokens(issuers, keys: keys, clock: clock)
+  }
+}
+
+extension SignedTokenSettings {
+  /// Returns nil if all of the issuer's keys come from files.
+  fileprivate func fetcher(
+    _ clock: any TimeSource, _ logger: Logger
+  ) throws(StartFailure) -> KeyFetcher? {
+    func trust() throws(StartFailure) -> TrustStore {
+      do throws(TLSError) { return try TrustStore() } catch { throw StartFailure(error) }
+    }
+    let agent = "millrace/\(Version.number)"
+    var logger = logger
+    logger[metadataKey: "issuer"] = issuer.map { .string($0) }
+    if let discovery = try? discovery() {
+      return KeyFetcher(
+        discovery, userAgent: agent, trust: try trust(), clock: clock, logger: logger)
+    }
+    guard let keysURL, let target = try? KeyFetcher.target(url: keysURL) else { return nil }
+    return KeyFetcher(target, userAgent: agent, trust: try trust(), clock: clock, logger: logger)
   }
 
-  /// Those of the operator's files.
-  func signedTokenKeys() throws(StartFailure) -> [SignatureKey] {
-    try read(signed.keys, "jwt-keys", Self.publicKeys)
-      + read(signed.secret, "jwt-secret", Self.secrets)
+  /// Reads the key files of each issuer.
+  func fileKeys() throws(StartFailure) -> [[SignatureKey]] {
+    var found: [[SignatureKey]] = []
+    for settings in allIssuers {
+      let isEntry = additionalIssuers.contains(settings)
+      let publicKeys = try read(settings.keys, "jwt-keys", isEntry: isEntry, Self.publicKeys)
+      let secrets = try read(settings.secret, "jwt-secret", isEntry: isEntry, Self.secrets)
+      found.append(publicKeys + secrets)
+    }
+    return found
   }
 
   private func read(
-    _ path: String?, _ setting: String,
+    _ path: String?, _ setting: String, isEntry: Bool,
     _ keys: ([UInt8]) throws(SignatureKeyFault) -> [SignatureKey]
   ) throws(StartFailure) -> [SignatureKey] {
     guard let path else { return [] }
     func failure(_ reason: String) -> StartFailure {
       StartFailure(
-        reason: "--\(setting): \(path) \(reason)",
+        reason: "--\(isEntry ? "jwt-issuers" : setting): \(path) \(reason)",
         remedy: setting == "jwt-keys"
           ? "The file must contain public keys as PEM or as a JSON Web Key set."
           : "Each line must be a secret of at least \(SignatureKey.secretBytesMin) bytes.",

@@ -128,7 +128,7 @@ extension SubscriptionOwner {
     }
     guard !batch.parts.isEmpty else { return batchIsOver(batch) }
     batch.pending = batch.parts.count
-    for part in batch.parts { send(part, of: batch) }
+    for part in batch.parts { send(part, of: batch, to: target) }
   }
 
   /// There is nothing left of the next letter.
@@ -173,7 +173,7 @@ extension SubscriptionOwner {
   // MARK: Appending
 
   /// Appends what the shard does not have yet.
-  private func send(_ part: DeadLetterBatch.Part, of batch: DeadLetterBatch) {
+  private func send(_ part: DeadLetterBatch.Part, of batch: DeadLetterBatch, to target: Stream) {
     guard let engine else { return }
     let (owner, confinedWave) = (confined, Confined(batch, to: executor))
     guard let last = deadLetterWriter.last[part.shard.id] else {
@@ -183,7 +183,7 @@ extension SubscriptionOwner {
         switch result {
         case .success(let place):
           owner.deadLetterWriter.last[part.shard.id] = .some(place)
-          owner.send(part, of: batch)
+          owner.send(part, of: batch, to: target)
         case .failure(let error): owner.partIsOver(batch, "\(error)")
         }
       }
@@ -191,9 +191,25 @@ extension SubscriptionOwner {
     var part = part
     if let last { part.letters.removeFirst(noteThere(part, last, batch)) }
     guard !part.letters.isEmpty else { return partIsOver(batch) }
+    var draft = frame(of: part)
+    var reserved: Quota.Hold?
+    while true {
+      do throws(StorageQuotaExceeded) {
+        reserved = try engine.reserveStorage(
+          draft.byteCount, in: target, for: .subscription(subscription.name), on: executor)
+        break
+      } catch {
+        // Append the dead letters that still fit. The others stay queued and are retried after a backoff.
+        guard part.letters.count > 1 else { return partIsOver(batch, "\(error)") }
+        batch.failure = "\(error)"
+        part.letters.removeLast(part.letters.count / 2)
+        draft = frame(of: part)
+      }
+    }
     let (serials, index) = (part.letters.map(\.undeliverable.serial), part.shard.index)
     deadLetterWriter.unanswered += 1
-    engine.append(frame(of: part), to: part.shard, if: .none, on: executor) { result in
+    engine.append(draft, to: part.shard, if: .none, on: executor) { [reserved] result in
+      withExtendedLifetime(reserved) {}
       let (owner, batch) = (owner.value, confinedWave.value)
       owner.deadLetterWriter.unanswered -= 1
       guard owner.deadLetterWriter.batch === batch, owner.core != nil else {
