@@ -109,7 +109,8 @@ enum Routes {
       ConsumptionLists.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/dead_letters:replay", "replayDeadLetters",
-      PlaceHandlers.replayDeadLetters, .usesStreams, on: .subscription, needs: .manageSubscriptions),
+      PlaceHandlers.replayDeadLetters, .usesStreams, on: .subscription,
+      needs: .manageSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:pause", "pause", StateHandlers.pause,
       on: .subscription, needs: .manageSubscriptions),

@@ -20,7 +20,8 @@ def make_key(algorithm):
     if algorithm == "HS256":
         return base64.b64encode(ed25519.Ed25519PrivateKey.generate().private_bytes_raw() * 2).decode()
     if algorithm.startswith("ES"):
-        return ec.generate_private_key({"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}[algorithm]())
+        curve = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}[algorithm]
+        return ec.generate_private_key(curve())
     if algorithm == "EdDSA":
         return ed25519.Ed25519PrivateKey.generate()
     return rsa.generate_private_key(65537, 2048)

@@ -13,7 +13,7 @@ from server import BINARY, PATIENCE, Server
 from token_server import TokenServer
 
 STORES = pathlib.Path(__file__).with_name("stores")
-MENDED = "mended"
+MENDED = "repaired"
 """How the server's log calls what it found written wrongly, and reads as it was sent."""
 RECORD = ("shard", "offset", "timestamp", "key", "headers", "content_type", "value", "value_base64")
 """What version 1 tells of a record. Later ones may tell more."""
@@ -93,7 +93,7 @@ class Stored:
         hook = server.get("/v1/subscriptions/hook").json
         assert hook["stream"] == "plain" and hook["delivery"]["url"] == self.want.get("hook", HOOK), hook
         attempts = server.get("/v1/subscriptions/hook/attempts").json["items"]
-        assert all("no address is known" in one.get("error", "") for one in attempts), attempts
+        assert all("could not resolve" in one.get("error", "") for one in attempts), attempts
 
     def take_rest(self, server: Server) -> None:
         """What the subscription had not acknowledged comes, all of it, and nothing else."""

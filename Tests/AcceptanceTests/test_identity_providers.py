@@ -209,6 +209,6 @@ ENTRY = {"issuer": "http://127.0.0.1:1", "audience": "streams"}
     [{**ENTRY, "scopes": []}], [{**ENTRY, "scope_map": ["ops=root"]}], [{**ENTRY, "keys": "missing.pem"}]])
 def test_invalid_issuers_prevent_startup(tmp_path, entries):
     done = subprocess.run(
-        [str(BINARY), "serve", "--data", str(tmp_path), "--listen", "127.0.0.1:0", "--jwt-issuers", json.dumps(entries)],
-        capture_output=True, text=True, timeout=PATIENCE)
+        [str(BINARY), "serve", "--data", str(tmp_path), "--listen", "127.0.0.1:0",
+         "--jwt-issuers", json.dumps(entries)], capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == 78 and "--jwt-issuers" in done.stderr, done

@@ -23,7 +23,8 @@ def total(tokens, stream, field):
 def create_limited_stream(tokens, name, limited, scope):
     """Creates a stream whose size is limited by a token or by itself. Returns the path of the limit's owner."""
     limits = {"stored_bytes": str(LIMIT)}
-    assert tokens.ask("PUT", f"/v1/streams/{name}", {"shards": 2, "limits": limits if limited == "streams" else {}})[0] == 201
+    stream = {"shards": 2, "limits": limits if limited == "streams" else {}}
+    assert tokens.ask("PUT", f"/v1/streams/{name}", stream)[0] == 201
     if limited == "tokens":
         tokens.make(name, [f"streams:append:{name}", scope], limits=limits)
     # These tokens are over their limits, but cannot cause the writes.

@@ -1,6 +1,8 @@
 """Authorization uses the resource that each route acts on, including the streams that it uses indirectly."""
 
 import base64
+import concurrent.futures
+import pathlib
 import random
 
 import pytest
@@ -11,7 +13,8 @@ from tokens import Tokens, call
 
 NAMED_SCOPES = ["streams:read", "streams:append", "streams:manage", "subscriptions:consume", "subscriptions:manage"]
 NAMES = {"stream": "orders", "subscription": "billing", "shard": "0", "attempt": "none"}
-NAMED_ROUTES = [(method, path) for (method, path), _, _ in operations() if "{stream}" in path or "{subscription}" in path]
+NAMED_ROUTES = [
+    (method, path) for (method, path), _, _ in operations() if "{stream}" in path or "{subscription}" in path]
 CONNECTOR_CHANGES = [
     (method, path) for (method, path), _, _ in operations() if "{connector}" in path and method not in ("GET", "PUT")]
 
@@ -27,7 +30,8 @@ def tokens(tmp_path_factory):
 def neighbour(tokens):
     """A token with every scope for similar names, and for the right name of the wrong kind of resource."""
     names = {"streams": ["order", "orders.*", "orders2", "billing"], "subscriptions": ["bill", "billing.*", "orders"]}
-    return tokens.make("neighbour", [f"{scope}:{name}" for scope in NAMED_SCOPES for name in names[scope.split(":")[0]]])
+    return tokens.make("neighbour", [
+        f"{scope}:{name}" for scope in NAMED_SCOPES for name in names[scope.split(":")[0]]])
 
 
 @pytest.mark.parametrize("method, path", NAMED_ROUTES)
@@ -57,7 +61,8 @@ def test_rereading_through_a_subscription_requires_read_access_to_its_stream(tok
 def test_controlling_a_connector_requires_access_to_its_streams(tokens, kind, fields, needed, insufficient):
     other = tokens.make(f"other-{kind}", ["connectors:admin", f"{needed}:other", f"{insufficient}:orders"])
     owner = tokens.make(f"owner-{kind}", ["connectors:admin", f"{needed}:orders"])
-    document = {"type": f"{kind}-odd", "config": {"behaviour": "nothing", "path": "/dev/null"}, "schedule": "once", **fields}
+    config = {"behaviour": "nothing", "path": "/dev/null"}
+    document = {"type": f"{kind}-odd", "config": config, "schedule": "once", **fields}
     assert tokens.ask("PUT", f"/v1/connectors/{kind}", document, other)[0] == 403
     status, _, created = tokens.ask("PUT", f"/v1/connectors/{kind}", document, owner)
     assert status == 201, created
@@ -88,6 +93,31 @@ def test_lists_contain_exactly_the_visible_resources_in_order(tokens):
                 found += [item["name"] for item in listed["items"]]
                 page = listed["next_page_token"] or None
             assert found == expected, (path, patterns, prefix)
+
+
+def test_listing_does_not_scan_streams_that_the_token_cannot_see(fresh, tmp_path):
+    server = fresh("--loops", "1").start()
+    tokens = Tokens(server.port, tmp_path)
+    secret = tokens.make("tenant", [f"streams:read:{'tenant' * 10}{number}.*" for number in range(60)])
+
+    def cpu_nanoseconds():
+        threads = pathlib.Path(f"/proc/{server.process.pid}/task").glob("*/schedstat")
+        return sum(int(thread.read_text().split()[0]) for thread in threads)
+
+    def listing_cost():
+        costs = []
+        for _ in range(5):
+            before = cpu_nanoseconds()
+            for _ in range(10):
+                assert tokens.ask("GET", "/v1/streams", secret=secret)[2]["items"] == []
+            costs.append(cpu_nanoseconds() - before)
+        return min(costs)
+
+    baseline = listing_cost()
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        paths = [f"/v1/streams/{'tenant' * 10}-{number}" for number in range(600)]
+        assert set(pool.map(lambda path: tokens.ask("PUT", path)[0], paths)) == {201}
+    assert listing_cost() < 3 * baseline
 
 
 def basic(credentials):

@@ -4,7 +4,7 @@ extension Scopes {
   /// Returns up to `limit` items in name order for which these scopes grant one of `rights`.
   ///
   /// The cost is one index lookup per scope plus the items returned, regardless of how many other items exist.
-  /// - Parameter page: Returns up to `limit` items in name order whose names start with `prefix` and sort after `after`.
+  /// - Parameter page: Returns up to `limit` items in name order that start with `prefix` and sort after `after`.
   package func visible<Item>(
     _ rights: Rights, prefix: String, after: String?, limit: Int, name: (Item) -> String,
     page: (_ prefix: String, _ after: String?, _ limit: Int) -> [Item]

@@ -52,7 +52,7 @@ extension Setting {
       "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret),
     .value(
       "jwt-issuer", "TEXT",
-      "Required issuer (the `iss` claim) of JWTs. Without other keys, they are discovered from this URL.",
+      "Required issuer (the `iss` claim) of JWTs. Also used to discover keys if none are set.",
       \.signed.issuer,
       read: { text throws(Refusal) in
         guard !text.isEmpty else {

@@ -64,13 +64,13 @@ import Wire
   func `is refused when others can get at it`(mode: mode_t) throws {
     _ = try ConfigurationVault(keyFile: path)
     chmod(path, mode)
-    #expect(fault()?.remedy == "Keep it to its owner: chmod 600 \(path)")
+    #expect(fault()?.remedy == "Restrict its permissions: chmod 600 \(path)")
   }
 
   @Test(arguments: ["", "# none\n", "AAAA\n", "not base64"])
   func `is refused when it is damaged, and left as it is`(text: String) throws {
     try directory.write("connector.key", text)
-    #expect(fault()?.reason.contains("damaged") == true)
+    #expect(fault()?.reason.contains("corrupt") == true)
     #expect(try SmallFile.read(path, bytesMax: 4096) == Array(text.utf8))
   }
 
