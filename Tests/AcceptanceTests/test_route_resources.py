@@ -2,8 +2,8 @@
 
 import base64
 import concurrent.futures
-import pathlib
 import random
+import time
 
 import pytest
 
@@ -101,8 +101,8 @@ def test_listing_does_not_scan_streams_that_the_token_cannot_see(fresh, tmp_path
     secret = tokens.make("tenant", [f"streams:read:{'tenant' * 10}{number}.*" for number in range(60)])
 
     def cpu_nanoseconds():
-        threads = pathlib.Path(f"/proc/{server.process.pid}/task").glob("*/schedstat")
-        return sum(int(thread.read_text().split()[0]) for thread in threads)
+        # The clock ID that clock_getcpuclockid(3) returns for the server's process.
+        return time.clock_gettime_ns(~server.process.pid << 3 | 2)
 
     def listing_cost():
         costs = []

@@ -40,34 +40,36 @@ public final class KeyFetcher: Sendable {
   private let state = Mutex(State())
 
   /// - Parameter target: as `target(url:)` gives it.
-  public convenience init(
+  public init(
     _ target: OutboundTarget, userAgent: String, trust: TrustStore, clock: any TimeSource,
     logger: Logger
   ) {
-    self.init(target, nil, userAgent: userAgent, trust: trust, clock: clock, logger: logger)
+    self.target = target
+    discovery = nil
+    self.clock = clock
+    self.logger = logger
+    client = Self.client(for: target, userAgent: userAgent, trust: trust)
   }
 
   /// Looks up the key set's URL before every fetch, so that the provider can move it.
-  package convenience init(
+  package init(
     _ discovery: IssuerDiscovery, userAgent: String, trust: TrustStore, clock: any TimeSource,
     logger: Logger
   ) {
-    self.init(
-      discovery.target, discovery, userAgent: userAgent, trust: trust, clock: clock, logger: logger)
-  }
-
-  private init(
-    _ target: OutboundTarget, _ discovery: IssuerDiscovery?, userAgent: String, trust: TrustStore,
-    clock: any TimeSource, logger: Logger
-  ) {
-    self.target = target
+    target = discovery.target
     self.discovery = discovery
     self.clock = clock
     self.logger = logger
+    client = Self.client(for: discovery.target, userAgent: userAgent, trust: trust)
+  }
+
+  private static func client(
+    for target: OutboundTarget, userAgent: String, trust: TrustStore
+  ) -> OutboundClient {
     var settings = OutboundSettings(userAgent: userAgent)
     settings.answerBytesMax = Self.answerBytesMax
     settings.policy = EgressPolicy(allowing: target.isTLS ? Self.everywhere : Self.thisMachine)
-    client = OutboundClient(settings, trust: trust)
+    return OutboundClient(settings, trust: trust)
   }
 
   /// The operator names the URL, so it may lead into the operator's own network; the certificate says who answers.

@@ -244,15 +244,17 @@ public final class SignedTokens: Sendable {
 
   private let issuers: [TrustedIssuer]
   private let clock: any TimeSource
-  private let state: Mutex<State>
+  private let state = Mutex(State(configured: [], fetched: []))
   /// What tickets and sessions are sealed with on a server by itself: a restart ends them.
   private let sealing = HMACKey(SecretBytes.generate(count: 32))
 
   /// Accepts the tokens of a single issuer.
-  public convenience init(
+  public init(
     _ rules: SignedTokenRules, keys: [SignatureKey], fetcher: KeyFetcher?, clock: any TimeSource
   ) {
-    self.init([TrustedIssuer(rules, fetcher: fetcher)], keys: [keys], clock: clock)
+    issuers = [TrustedIssuer(rules, fetcher: fetcher)]
+    self.clock = clock
+    start(with: [keys])
   }
 
   /// - Parameters:
@@ -261,8 +263,12 @@ public final class SignedTokens: Sendable {
   package init(_ issuers: [TrustedIssuer], keys: [[SignatureKey]], clock: any TimeSource) {
     self.issuers = issuers
     self.clock = clock
+    start(with: keys)
+  }
+
+  private func start(with keys: [[SignatureKey]]) {
     let empty = issuers.map { _ in [Signer]() }
-    state = Mutex(State(configured: empty, fetched: empty))
+    state.withLock { $0 = State(configured: empty, fetched: empty) }
     configure(byIssuer: keys)
     for (index, issuer) in issuers.enumerated() {
       issuer.fetcher?.start { [weak self] keys in self?.take(keys, as: \.fetched[index]) }
