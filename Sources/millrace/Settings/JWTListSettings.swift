@@ -5,7 +5,8 @@ extension Setting {
   static let jwtScopeMap = Setting(
     name: "jwt-scope-map", placeholder: "VALUE=SCOPE,…",
     help: """
-      Map other values of the scope claims to scopes, as in ops=admin. Use a JSON array if a value \
+      Map claim values, such as role names, to Millrace scopes. For example, ops=admin grants the \
+      scope `admin` to a JWT whose scope claim contains `ops`. Use a JSON array if a value \
       contains commas.
       """,
     read: { text, configuration throws(Refusal) in
