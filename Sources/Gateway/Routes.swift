@@ -217,8 +217,8 @@ enum Routes {
       "POST", "/v1/tickets", "makeTicket", TicketHandlers.make, on: .checkedByHandler,
       needs: .readStreams),
     Route(
-      "PUT", "/console/session", "signIn", TicketHandlers.signIn, on: .checkedByHandler, needs: .any
-    ),
+      "PUT", "/console/session", "signIn", TicketHandlers.signIn, on: .checkedByHandler,
+      needs: .any),
     Route("DELETE", "/console/session", "signOut", TicketHandlers.signOut, needs: nil),
   ]
 
