@@ -150,6 +150,18 @@ final class StoreLines: Sendable {
     }
   }
 
+  func write(_ corruption: Corruption) {
+    logger.error(
+      """
+      stored data is corrupt. Run `millrace verify` to list the affected records, and see \
+      docs/troubleshooting.md#repair-corrupt-data
+      """,
+      metadata: [
+        "file": "\(data)/\(corruption.file)", "byte": "\(corruption.position)",
+        "reason": "\(corruption.reason)",
+      ])
+  }
+
   private func write(_ news: CheckpointNews) {
     var facts: Logger.Metadata = [
       "log": "\(data)/lanes/\(news.lane)", "failures": "\(news.failures)",

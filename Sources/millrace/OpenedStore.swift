@@ -45,11 +45,13 @@ struct OpenedStore {
     } catch {
       throw StartFailure(error, data: data)
     }
+    let reserve = DiskReserve(on: disk)
     let meta: SQLiteMeta
     do {
-      meta = try SQLiteMeta(path: "\(data)/catalog.db", on: makeThread("catalog"))
+      meta = try SQLiteMeta(path: "\(data)/catalog.db", on: makeThread("catalog"), reserve: reserve)
     } catch {
-      throw StartFailure(error, data: data)
+      throw reserve.isDiskFull
+        ? .diskFull(data, "catalog.db: \(error)") : StartFailure(error, data: data)
     }
     self.meta = meta
     do {
@@ -58,6 +60,10 @@ struct OpenedStore {
       throw StartFailure(error, data: data)
     }
     var options = configuration.store
+    let descriptors = DescriptorBudget(configuration)
+    options.openFilesMax = descriptors.segmentFiles
+    options.checkpointFilesMax = descriptors.checkpointFiles
+    options.emergencyReserve = reserve
     options.shardsBelow = catalog.shardsBelow
     let liveShards = catalog.liveShards
     let names = catalog.shardNames
@@ -90,10 +96,15 @@ struct OpenedStore {
       } catch {
         throw StartFailure(error, data: data, names: names)
       }
+    } catch .checkpoint(let lane, let error) where reserve.isDiskFull {
+      throw .diskFull(data, "lanes/\(lane)/checkpoint.db: \(error)")
     } catch {
       throw StartFailure(error, data: data, names: names)
     }
     self.log = log
+    log.corruption.observe { lines.write($0) }
+    // Closing the databases deletes their temporary files, and the next start needs that space again.
+    release = { reserve.refill() }
     recovery = log.report
     backups = Backups(
       of: log, meta, disk: disk, directory: data, time: clock, on: makeThread("backup"))

@@ -15,7 +15,10 @@ struct RestoreCommand: ParsableCommand {
       A server that you start on the restored directory behaves like the original: it delivers \
       webhooks and runs connectors.
 
-      Exit codes: 0 the backup was restored; 1 the restore failed.
+      The command then verifies the restored data. If the data was already corrupt when the backup \
+      was taken, the command lists the corruption and keeps DIR.
+
+      Exit codes: 0 the backup was restored; 1 the restore failed, or the data is corrupt.
 
       Examples:
         curl -sSf localhost:8420/v1/backup -o backup.tar
@@ -63,6 +66,28 @@ struct RestoreCommand: ParsableCommand {
       }
       throw failure(words(error))
     }
+    try verifyRestoredData()
+  }
+
+  /// The archive's checksum only proves that it is what the server sent. Backups from earlier releases, and those taken
+  /// with --allow-corrupt, can contain corrupt data. The directory is kept, because it may be the only copy of the rest.
+  private func verifyRestoredData() throws {
+    let inspector: StoreInspector
+    do throws(InspectionFailure) {
+      inspector = try StoreInspector(data)
+    } catch {
+      return Console.error("millrace: warning: the restored data was not verified: \(error)\n")
+    }
+    var progress = Progress(isQuiet: quiet)
+    let verification = inspector.verify { done, total in progress.show(done, total) }
+    progress.end()
+    guard verification.isDamaged else { return }
+    throw failure(
+      """
+      the backup contains corrupt data. It was restored to \(data) so that you can recover the \
+      intact records. Use an earlier backup if you have one.
+      \(InspectionText.text(verification, of: data).dropLast())
+      """)
   }
 
   private func failure(_ reason: String) -> ExitCode {

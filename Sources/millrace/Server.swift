@@ -41,7 +41,8 @@ final class Server: Sendable {
   ) async throws(StartFailure) {
     self.configuration = configuration
     self.logger = logger
-    Self.checkOpenFiles(configuration, logger)
+    let descriptors = DescriptorBudget(configuration)
+    descriptors.warnIfTooLow(logger)
     let loopWatch = LoopWatch { logger.notice("\($0)") }
     group = MultiThreadedEventLoopGroup(
       numberOfThreads: configuration.loops ?? Cores.allowed, metricsDelegate: loopWatch)
@@ -88,6 +89,8 @@ final class Server: Sendable {
       uniqueKeysWithValues: lanes.map { (ObjectIdentifier($0.eventLoop), $0) })
     do {
       var transport = configuration.transport(logger)
+      transport.limits.connectionsMax = descriptors.connections
+      transport.limits.rejectedConnectionsMax = descriptors.rejectedConnections
       transport.admit = { gateway.admit($0, contentLength: $1, origin: $2) }
       transport.isBulk = { gateway.isBulk($0) }
       transport.takesOpenBody = { gateway.takesOpenBody($0) }
@@ -225,16 +228,6 @@ final class Server: Sendable {
     }
   }
 
-  private static func checkOpenFiles(_ configuration: Configuration, _ logger: Logger) {
-    let openFilesMax = HTTPServer.raiseOpenFilesLimit()
-    guard openFilesMax < configuration.connectionsMax + 1024 else { return }
-    logger.warning(
-      "the open file limit is too low for --connections-max; increase `ulimit -n` or LimitNOFILE=",
-      metadata: [
-        "open_files_max": "\(openFilesMax)", "connections_max": "\(configuration.connectionsMax)",
-      ])
-  }
-
   /// Says what recovery found, for it is nobody's daily reading.
   private static func logRecovery(
     _ report: RecoveryReport, _ names: [ShardID: ShardName], _ logger: Logger
@@ -276,6 +269,8 @@ extension Configuration {
     let mebibytes = (2 * bodyBytesMax + (1 << 20) - 1) >> 20
     store.walFileBytes = max(store.walFileBytes, mebibytes << 20)
     store.reserveBytes = store.walFileBytes * store.walFilesPerLane
+    // docs/retention.md promises one minute, which leaves time for a checkpoint and for the writes.
+    store.erasureDelay = .seconds(15)
     return store
   }
 
@@ -294,6 +289,9 @@ extension Configuration {
   var outbound: OutboundSettings {
     var outbound = OutboundSettings(userAgent: "millrace/\(Version.number)")
     outbound.policy = egressPolicy
+    outbound.requestsMax = DescriptorBudget(self).webhookRequests
+    // One slow endpoint must not occupy all of them.
+    outbound.requestsPerOriginMax = min(outbound.requestsPerOriginMax, outbound.requestsMax / 2)
     return outbound
   }
 

@@ -24,6 +24,7 @@ extension StartFailure {
         A server, `millrace inspect` or `millrace verify` holds the lock on this directory. Stop \
         that process first, or choose another directory with --data.
         """
+    case .disk(let error) where error.kind == .full: self = .diskFull(data, "\(error)")
     case .disk(let error):
       reason = "--data: cannot use \(data): \(error)"
       remedy = "Check that this user can write to the directory and that the disk has free space."
@@ -59,6 +60,15 @@ extension StartFailure {
     }
   }
 
+  static func diskFull(_ data: String, _ cause: String) -> StartFailure {
+    StartFailure(
+      reason: "--data: cannot use \(data) because the disk is full (\(cause))",
+      remedy: """
+        Free or add disk space, then try again. Do not delete files in \(data). If you changed \
+        --loops or the number of cores, start with the previous --loops, which needs less space.
+        """)
+  }
+
   init(_ damage: CatalogDamage, data: String) {
     reason = "cannot read the catalog in \(data): \(damage)"
     remedy = Self.restore(data)
@@ -70,7 +80,8 @@ extension StartFailure {
   }
 
   init(_ error: CatalogError, data: String) {
-    reason = "cannot write the catalog in \(data): \(error)"
+    let cause = if case .failed(let cause, _) = error { cause } else { "\(error)" }
+    reason = "cannot write the catalog in \(data): \(cause)"
     remedy = "Check that the disk is writable and has free space, then start the server again."
   }
 

@@ -1,15 +1,16 @@
 // `millrace backup FILE`: a backup of a running server, in a file that is there once it is whole.
 import ArgumentParser
 import Glibc
+import Wire
 
 struct BackupCommand: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "backup", abstract: "Back up a running server.",
     discussion: """
       The backup is a consistent snapshot of all data, and the server keeps running while it is \
-      taken. FILE is created or replaced only when the backup is complete. The backup contains \
-      secrets, so store it securely. If authentication is enabled, this command requires a token \
-      with the scope `admin`.
+      taken. FILE is created or replaced only when the backup is complete and the server has \
+      verified all checksums. The backup contains secrets, so store it securely. If \
+      authentication is enabled, this command requires a token with the scope `admin`.
 
         millrace backup millrace.tar
         millrace backup - | zstd > millrace.tar.zst
@@ -19,6 +20,7 @@ struct BackupCommand: ClientCommand {
       """)
 
   @Argument(help: ArgumentHelp("Output file, or - for standard output.")) var file: String
+  @Flag(help: "Complete the backup even if it contains corrupt data.") var allowCorrupt = false
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func act() throws(Fault) {
@@ -72,17 +74,45 @@ struct BackupCommand: ClientCommand {
   ) throws(Fault) {
     var request = Request("GET", Request.path("backup"))
     request.timeout = nil
+    if allowCorrupt { request.query = [("allow_corrupt", "true")] }
     var bytes = 0
     var told = Clock.now
     let terminal = Terminal.error
     defer { if terminal.isTerminal { terminal.write("\r\u{1b}[K") } }
-    _ = try client.send(request) { piece in
-      bytes += piece.count
-      if terminal.isTerminal, Clock.now - told >= .milliseconds(200) {
-        told = Clock.now
-        terminal.write("\r\u{1b}[K\(Words.bytes(bytes))")
+    do throws(Fault) {
+      _ = try client.send(request) { piece in
+        bytes += piece.count
+        if terminal.isTerminal, Clock.now - told >= .milliseconds(200) {
+          told = Clock.now
+          terminal.write("\r\u{1b}[K\(Words.bytes(bytes))")
+        }
+        return receive(piece)
       }
-      return receive(piece)
+    } catch {
+      let isAborted = bytes > 0 && error.signal == nil && !allowCorrupt
+      let corruption =
+        error.problem?.code == "damaged"
+        ? error.problem?.detail : isAborted ? knownCorruption(client) : nil
+      guard let corruption else { throw error }
+      throw Fault(
+        "the backup failed, and the server reports corrupt data: \(corruption)",
+        remedy: """
+          Keep your earlier backups, and see docs/troubleshooting.md#repair-corrupt-data. To save \
+          the intact data, back up to another file with --allow-corrupt.
+          """)
     }
+  }
+
+  /// The corruption that the server found most recently. An aborted response cannot carry its cause, so this asks
+  /// /readyz, which lists its warnings in `detail` while the server is not ready.
+  private func knownCorruption(_ client: Client) -> String? {
+    let texts: [String]
+    do throws(Fault) {
+      let status = try client.json(Request("GET", "/readyz"), patience: Patience(.zero))
+      texts = status["warnings"]?.asArray?.compactMap(\.asString) ?? []
+    } catch {
+      texts = error.problem.map { [$0.detail] } ?? []
+    }
+    return texts.first { $0.split(separator: " ").contains("corrupt") }
   }
 }

@@ -5,7 +5,7 @@ import Wire
 
 enum BackupHandler {
   static func take(_ request: Request) throws(Problem) {
-    _ = try request.query([])
+    let allowsCorruption = try request.query(["allow_corrupt"]).flag("allow_corrupt") ?? false
     guard let backups = request.loop.gateway.attachedBackups else {
       throw Problem(
         .keptElsewhere,
@@ -14,7 +14,7 @@ enum BackupHandler {
         names start with millrace_. See docs/cluster.md.
         """)
     }
-    BackupAnswer(request).start(backups)
+    BackupAnswer(request, allowsCorruption: allowsCorruption).start(backups)
   }
 }
 
@@ -26,12 +26,14 @@ private final class BackupAnswer {
 
   private let request: Request
   private let exchange: any Exchange
+  private let allowsCorruption: Bool
   private var backup: Backup?
   private var isReading = false
   private var isOver = false
   private var bytes = 0
 
-  init(_ request: Request) {
+  init(_ request: Request, allowsCorruption: Bool) {
+    self.allowsCorruption = allowsCorruption
     self.request = request
     exchange = request.exchange
   }
@@ -69,8 +71,6 @@ private final class BackupAnswer {
     case .success(let backup):
       guard !isOver else { return backup.end() }
       self.backup = backup
-      request.start(200, headers)
-      exchange.onDrain = { [self] in pump() }
       pump()
     case .failure(let failure): fail(Problem(failure))
     }
@@ -82,14 +82,18 @@ private final class BackupAnswer {
     else { return }
     isReading = true
     let answer = confined
-    backup.executor.execute {
-      var failure: BackupFailure?
+    backup.executor.execute { [allowsCorruption] in
+      var failure: Problem?
       let piece = BodyChunk.unlessEmpty(bytesHint: Self.pieceBytes) { buffer in
         do throws(BackupFailure) {
           try backup.read(into: &buffer, bytesMax: Self.pieceBytes - Self.headBytesMax)
         } catch {
-          failure = error
+          failure = Problem(error)
         }
+      }
+      // The chunk is withheld, because it may contain the end of the archive, which marks the backup as complete.
+      if !allowsCorruption, let corruption = backup.firstCorruption {
+        failure = Problem(corruption.error)
       }
       let damaged = piece == nil ? backup.damaged : []
       answer.executor.execute { [failure] in
@@ -98,11 +102,16 @@ private final class BackupAnswer {
     }
   }
 
-  private func read(_ piece: BodyChunk?, _ failure: BackupFailure?, _ damaged: [String]) {
+  private func read(_ piece: BodyChunk?, _ failure: Problem?, _ damaged: [String]) {
     isReading = false
     guard !isOver else { return }
-    if let failure { return fail(Problem(failure)) }
+    if let failure { return fail(failure) }
     guard let piece else { return finish(damaged) }
+    // The status is sent with the first chunk, so that an early failure still gets a problem document.
+    if bytes == 0 {
+      request.start(200, headers)
+      exchange.onDrain = { [self] in pump() }
+    }
     bytes += piece.bytes.readableBytes
     exchange.write(piece)
     pump()
@@ -127,7 +136,7 @@ private final class BackupAnswer {
 
   private func fail(_ problem: Problem) {
     guard !isOver else { return }
-    let isStarted = backup != nil
+    let isStarted = bytes > 0
     leave()
     guard isStarted else { return request.fail(problem) }
     request.loop.gateway.logger.warning(

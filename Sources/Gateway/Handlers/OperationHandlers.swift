@@ -15,7 +15,8 @@ enum OperationHandlers {
   static func readyz(_ request: Request) throws(Problem) {
     _ = try request.query([])
     if let reason = request.loop.gateway.leaving ?? request.engine.unready {
-      throw Problem(.notReady, reason)
+      let warnings = request.engine.warnings.map { "; warning: \($0)" }
+      throw Problem(.notReady, reason + warnings.joined())
     }
     answerOK(request, warnings: request.engine.warnings)
   }

@@ -96,6 +96,11 @@ final class Connection: ChannelInboundHandler {
       return
     }
     refusing(.tooManyConnections(countMax: loop.limits.connectionsMax))
+    guard loop.hasManyRejected else { return }
+    // The descriptor is needed for the next 503, so this client does not get the full linger time.
+    loop.eventLoop.assumeIsolated().scheduleTask(in: .milliseconds(100)) { [weak self] in
+      self?.abort()
+    }
   }
 
   private func refusing(_ problem: TransportProblem) {

@@ -127,16 +127,22 @@ public final class HTTPServer: Sendable {
     _ states: [ObjectIdentifier: NIOLoopBound<LoopState>]
   ) async throws -> any Channel {
     let unsentBytes = configuration.limits.unsentBytesMax / 4
+    let limits = configuration.limits
+    let batchMax = max(1, min(64, limits.rejectedConnectionsMax / 4))
     return try await ServerBootstrap(group: group)
       .serverChannelOption(.backlog, value: 4096)
       .serverChannelOption(.socketOption(.so_reuseaddr), value: 1)
-      .serverChannelOption(.maxMessagesPerRead, value: 64)
+      .serverChannelOption(.maxMessagesPerRead, value: UInt(batchMax))
       .serverChannelInitializer { channel in
         channel.eventLoop.makeCompletedFuture {
           // Out of descriptors: accept again a little later, instead of spinning on a socket that stays readable.
           try channel.pipeline.syncOperations.addHandler(
             AcceptBackoffHandler(
               shouldForwardIOErrorCaught: false, backoffProvider: { _ in .milliseconds(50) }))
+          try channel.pipeline.syncOperations.addHandler(
+            AcceptLimiter(
+              socketsMax: limits.connectionsMax + limits.rejectedConnectionsMax, batchMax: batchMax)
+          )
         }
       }
       .childChannelOption(.tcpOption(.tcp_nodelay), value: 1)

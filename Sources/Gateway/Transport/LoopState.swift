@@ -145,6 +145,12 @@ final class LoopState {
     return true
   }
 
+  /// Whether rejected connections hold so many descriptors that the listener may soon have to pause.
+  var hasManyRejected: Bool {
+    totals.connectionsOpen.load(ordering: .relaxed) - limits.connectionsMax
+      > limits.rejectedConnectionsMax / 4
+  }
+
   func closed(_ connection: Connection, wasRefused: Bool) {
     guard connections.removeValue(forKey: connection.id) != nil else { return }
     totals.connectionsOpen.subtract(1, ordering: .relaxed)

@@ -5,6 +5,8 @@ import NIOCore
 public struct TransportLimits: Sendable, Equatable {
   /// Connections held at once, over all loops; the next ones are answered 503 and closed.
   public var connectionsMax = 50_000
+  /// Further connections that may be open to receive that 503. The listener pauses rather than exceed it.
+  public var rejectedConnectionsMax = 1024
   /// A request line, 414 above it. Cursors take at most 512 bytes of it.
   public var requestLineBytesMax = 8 << 10
   /// A request's whole head, and a chunked body's trailers; 431 above it.

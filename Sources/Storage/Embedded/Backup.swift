@@ -178,6 +178,9 @@ public final class Backups: Sendable {
     } catch {
       throw .failed("the databases cannot be copied: \(error)")
     }
+    var found = BackupChecks.checkManifest(on: disk)
+    found += BackupChecks.check(
+      database: "\(directory)/\(BackupFiles.catalog)", copyOf: "catalog.db")
     var copies: [ArchiveMaker.Lane] = []
     do throws(DiskError) {
       for (lane, view) in zip(moment.lanes, views) {
@@ -185,12 +188,21 @@ public final class Backups: Sendable {
         copies.append(
           ArchiveMaker.Lane(number: lane.number, slots: try copyLogs(of: lane, after: checkpointed))
         )
+        found += try BackupChecks.checkLogs(of: lane, after: checkpointed, on: disk)
+        found += BackupChecks.check(
+          database: "\(directory)/\(BackupFiles.checkpoint(lane.number))",
+          copyOf: "\(LaneFiles.directory(lane.number))/checkpoint.db")
       }
     } catch {
       throw BackupFailure(error)
     }
     for lane in lanes { lane.executor.execute { lane.value.unpinLog() } }
-    let maker = ArchiveMaker(copies, at: moment.time, disk: disk, directory: directory)
+    let maker = ArchiveMaker(copies, at: moment.time, disk: disk, directory: directory) {
+      [lanes] corruption in
+      let lane = lanes[Int((corruption.shard?.rawValue ?? 0) % UInt64(lanes.count))]
+      lane.executor.execute { lane.value.report(corruption) }
+    }
+    maker.note(found)
     return Backup(maker, on: executor) { [self] in end($0) }
   }
 
@@ -308,6 +320,9 @@ public final class Backup: Sendable {
   /// `executor`.
   public var damaged: [String] { maker.value.damaged }
 
+  /// The first corruption in the data that has been read so far. On `executor`.
+  public var firstCorruption: Corruption? { maker.value.firstCorruption }
+
   /// Lets go of everything; has to be called once it is no more read. From any thread.
   /// - Parameter reply: called when another backup may begin, on any thread; not if it was ended before.
   public func end(then reply: @escaping @Sendable () -> Void = {}) {
@@ -335,6 +350,8 @@ struct LaneMoment: Sendable {
     var last: UInt64
   }
   var number: Int
+  var salt: UInt64
+  var blockBytes: Int
   var logs: [Log]
   /// Segments whose files are going or gone, because their records were trimmed.
   var trimmed: [SegmentCheckpoint]
@@ -419,7 +436,8 @@ extension Lane {
     backup.pinned = log.pin()
     backup.spared = SparedSegments(lane: parts.number, use: SparedSegments.Use(lost))
     var moment = LaneMoment(
-      number: parts.number, logs: [], trimmed: [],
+      number: parts.number, salt: parts.salt, blockBytes: options.walBlockBytes, logs: [],
+      trimmed: [],
       removed: (removed + checkpointing.removing).map(\.id))
     for shard in dirty + checkpointing.shards { moment.trimmed += shard.doomed }
     for file in log.files {

@@ -37,12 +37,26 @@ final class ArchiveMaker {
   private var position = 0
   private var checksum: UInt32 = 0
   private(set) var damaged: [String] = []
+  private(set) var firstCorruption: Corruption?
+  private let report: (Corruption) -> Void
 
-  init(_ lanes: [Lane], at time: Timestamp, disk: any Disk, directory: String) {
+  init(
+    _ lanes: [Lane], at time: Timestamp, disk: any Disk, directory: String,
+    report: @escaping (Corruption) -> Void
+  ) {
+    self.report = report
     self.lanes = lanes[...]
     self.time = time
     self.disk = disk
     self.directory = directory
+  }
+
+  func note(_ found: [Corruption]) {
+    for corruption in found {
+      if firstCorruption == nil { firstCorruption = corruption }
+      if damaged.last != corruption.file { damaged.append(corruption.file) }
+      report(corruption)
+    }
   }
 
   func close() {
@@ -100,7 +114,10 @@ final class ArchiveMaker {
         guard error.kind != .full else { throw error }
       }
       if done < count {
-        if damaged.last != member.name { damaged.append(member.name) }
+        if damaged.last != member.name {
+          let reason = "\(count - done) bytes cannot be read"
+          note([Corruption(file: member.name, position: position + done, reason: reason)])
+        }
         buffer.writeRepeatingByte(0, count: count - done)
       }
     } else {
@@ -119,7 +136,7 @@ final class ArchiveMaker {
     while waiting.isEmpty {
       if let segments {
         if try segments.rows.step() {
-          noteSegment(segments.rows)
+          try noteSegment(segments.rows, lane: segments.lane)
         } else {
           segments.database.close()
           self.segments = nil
@@ -176,13 +193,14 @@ final class ArchiveMaker {
     let rows = try database.prepare(
       """
       SELECT shard, base_offset, bytes, base_offset < (
-        SELECT max(base_offset) FROM segments AS others WHERE others.shard = segments.shard)
+        SELECT max(base_offset) FROM segments AS others WHERE others.shard = segments.shard),
+        end_offset, (SELECT earliest FROM shards WHERE shards.shard = segments.shard)
       FROM segments ORDER BY shard, base_offset
       """)
     segments = (database, rows, lane.number)
   }
 
-  private func noteSegment(_ row: SQLiteStatement) {
+  private func noteSegment(_ row: SQLiteStatement, lane: Int) throws(DiskError) {
     let (shard, base) = (ShardID(row.unsigned(0)), Offset(row.unsigned(1)))
     let records = SegmentFiles.records(shard, base)
     if row.integer(3) != 0 {
@@ -191,11 +209,24 @@ final class ArchiveMaker {
         if let member = try? file(path, as: path) { waiting.append(member) }
       }
     }
-    guard let lane = segments?.lane,
-      let file = (try? disk.open(records, create: false))
-        ?? (try? disk.open(SparedSegments.path(lane, records), create: false))
-    else { return damaged.append(records) }
-    waiting.append(Member(name: records, bytes: Int(row.integer(2)), file: file))
+    var file = try openIfPresent(records)
+    if file == nil { file = try openIfPresent(SparedSegments.path(lane, records)) }
+    // The check does not use the timestamps. It leaves the file in the page cache for the copy that follows.
+    let segment = SegmentCheckpoint(
+      shard: shard, baseOffset: base, endOffset: Offset(row.unsigned(4)),
+      bytes: Int(row.integer(2)),
+      firstTimestamp: time, lastTimestamp: time)
+    note(BackupChecks.check(segment, in: file, earliest: Offset(row.unsigned(5))))
+    if let file { waiting.append(Member(name: records, bytes: segment.bytes, file: file)) }
+  }
+
+  private func openIfPresent(_ path: String) throws(DiskError) -> (any DiskFile)? {
+    do {
+      return try disk.open(path, create: false)
+    } catch {
+      guard error.kind == .notFound else { throw error }
+      return nil
+    }
   }
 
   private func writeManifest(into buffer: inout ByteBuffer) throws(DiskError) {

@@ -80,11 +80,19 @@ package final class Checkpointer: Sendable {
   /// Makes what `run` wrote count. May be called again with what it failed with.
   func record(_ outcome: CheckpointOutcome) throws(CheckpointFailure) -> CheckpointOutcome {
     do {
-      try store.commit(outcome.change)
+      try options.emergencyReserve.writeDatabase { () throws(MetaError) in
+        try store.commit(outcome.change)
+      }
     } catch {
       throw .record(error, outcome)
     }
+    options.emergencyReserve?.refill()
     return outcome
+  }
+
+  /// Frees the space of removed shards ahead of the checkpoint that records their removal.
+  func deleteFiles(of shards: [ShardID]) {
+    for shard in shards { try? disk.remove(SegmentFiles.directory(shard)) }
   }
 
   // MARK: Segments
@@ -167,8 +175,14 @@ package final class Checkpointer: Sendable {
   ) throws {
     let byShard = try plan.shards.map { try writers(for: $0, plan, &outcome, &unsynced) }
     let all = Array(byShard.joined())
-    for start in stride(from: 0, to: all.count, by: Self.writersMax) {
-      let writers = Array(all[start...].prefix(Self.writersMax))
+    let writersMax = min(Self.writersMax, options.checkpointFilesMax)
+    for start in stride(from: 0, to: all.count, by: writersMax) {
+      let writers = Array(all[start...].prefix(writersMax))
+      if let held = unsynced.files, held.count + writers.count > options.checkpointFilesMax {
+        unsynced.files = []
+        defer { for file in held { file.close() } }
+        for file in held { try file.sync() }
+      }
       var files: [any DiskFile] = []
       defer {
         if unsynced.files == nil { for file in files { file.close() } }

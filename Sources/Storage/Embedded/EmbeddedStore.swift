@@ -8,6 +8,9 @@ public final class EmbeddedStore: LogStore {
   public let report: RecoveryReport
   public let recovered: [ShardID: ShardSummary]
   public let frameBytesMax: Int
+  /// The corruption that readers and backups have found since the store was opened.
+  public let corruption: CorruptionLog
+  private let reserve: DiskReserve?
   let lanes: [Confined<Lane>]
   private let counters: [LaneCounters]
   private let reader: SegmentReader
@@ -34,6 +37,8 @@ public final class EmbeddedStore: LogStore {
     let opened = try opening.run(laneCount: lanes.count, checkpoints)
     let reader = SegmentReader(disk: disk, options: options)
     let readers = (0..<options.readers).map { blocking("read-\($0)") }
+    let corruption = CorruptionLog()
+    options.emergencyReserve?.refill()
     var store: [Lane] = []
     for (index, lane) in opened.enumerated() {
       let checkpointExecutor = blocking("checkpoint-\(index)")
@@ -42,7 +47,7 @@ public final class EmbeddedStore: LogStore {
         executor: lanes[index], committer: blocking("commit-\(index)"),
         checkpointExecutor: checkpointExecutor, checkpointer: lane.checkpointer,
         reader: reader, readers: readers, reserveBytes: options.reserveBytes * lanes.count,
-        news: news)
+        corruption: corruption, news: news)
       store.append(Lane(parts, taking: lane))
     }
     return EmbeddedStore(
@@ -55,6 +60,8 @@ public final class EmbeddedStore: LogStore {
     self.report = report
     self.frameBytesMax = frameBytesMax
     self.reader = reader
+    corruption = lanes[0].parts.corruption
+    reserve = lanes[0].options.emergencyReserve
     var recovered: [ShardID: ShardSummary] = [:]
     for lane in lanes { recovered.merge(lane.shards.mapValues(\.summary)) { one, _ in one } }
     self.recovered = recovered
@@ -142,7 +149,7 @@ public final class EmbeddedStore: LogStore {
       return
         "checkpoints are failing, and appends will be rejected when the write-ahead log is full: "
         + lane.lastCheckpointFailure.withLock { $0 }
-    }
+    } + corruption.warnings
   }
 
   public var metrics: [MetricSample] {
@@ -155,7 +162,11 @@ public final class EmbeddedStore: LogStore {
       MetricSample(
         "millrace_store_open_segments", .gauge, "Segment files held open for reading.",
         value: Double(reader.openFiles)),
-    ]
+      MetricSample(
+        "millrace_store_emergency_reserve_bytes", .gauge,
+        "Disk space that is allocated for deletions and restarts on a full disk.",
+        value: Double(reserve?.allocatedBytes ?? 0)),
+    ] + corruption.metrics
   }
 }
 
@@ -168,6 +179,7 @@ extension StoreOptions {
         && walFileBytes <= UInt32.max,
       "a log file is a whole number of blocks")
     precondition(walFilesPerLane >= 2, "one file is written while another waits for its checkpoint")
+    precondition(checkpointFilesMax >= 1, "a checkpoint writes at least one file at a time")
     precondition(readers >= 1 && openFilesMax >= 1 && indexEveryBytes >= 1 && segmentBytes >= 1)
   }
 }
@@ -199,6 +211,8 @@ public struct StoreOptions: Sendable {
   public var indexEveryBytes = 64 << 10
   /// Segment files held open for reading, all lanes together.
   public var openFilesMax = 256
+  /// Segment files that one lane's checkpoint holds open.
+  public var checkpointFilesMax = 96
   /// Blocking executors that read segments.
   public var readers = 2
   /// A lane with records outside segments makes a checkpoint after this long.
@@ -210,6 +224,11 @@ public struct StoreOptions: Sendable {
   /// Appends are refused while less than this is free for each lane, so that checkpoints and trims can still go on:
   /// what the lanes' logs hold, up to all of their files, is still to be written to segments.
   public var reserveBytes = 256 << 20
+  /// Provides the space to open the store, trim shards and record checkpoints after another program has filled the disk.
+  public var emergencyReserve: DiskReserve?
+  /// How long after a shard's removal, or the store's opening, a lane starts to overwrite the old records in its log
+  /// files. nil leaves them until the files are reused.
+  public var erasureDelay: Duration?
   /// How long idempotency keys are kept, at least.
   public var keysKept = Duration.seconds(660)
   /// How long an idle producer's last sequences are kept, at least.

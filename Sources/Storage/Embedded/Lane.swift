@@ -22,6 +22,7 @@ final class Lane {
     var readers: [any Executor]
     /// What is to stay free on the disk.
     var reserveBytes: Int
+    var corruption: CorruptionLog
     /// Called on the lane's executor.
     var news: @Sendable (StoreNews) -> Void
   }
@@ -60,6 +61,7 @@ final class Lane {
   var failureTold: Duration?
 
   var backup = BackupState()
+  var erasure = Erasure()
 
   // The end.
   var closing = Closing()
@@ -82,6 +84,8 @@ final class Lane {
     let mayGrow = log.files.count < options.walFilesPerLane
     if log.free == nil, log.active == nil || !mayGrow { requestCheckpoint() }
     if !dirty.isEmpty || !removed.isEmpty { armCheckpoint() }
+    // The previous process may have stopped before it erased the records of a deleted shard.
+    scheduleErasure()
     guard isFull else { return }
     parts.news(.full(lane: parts.number))
     removeSpareFiles()
@@ -153,6 +157,9 @@ final class Lane {
       }
       lane.executor.execute {
         lane.value.unpin(reader)
+        if case .failure(let error) = result {
+          lane.value.report(error, reading: id, at: summary.tail)
+        }
         reply(result)
       }
     }
@@ -167,6 +174,9 @@ final class Lane {
     for segment in shard.segments + shard.doomed { parts.reader.forget(segment) }
     removed.append(shard)
     armCheckpoint()
+    checkpointNowIfSpaceIsLow()
+    scheduleErasure()
+    parts.corruption.forget { $0.shard == id }
   }
 
   // MARK: Queueing
@@ -315,9 +325,11 @@ extension Lane {
       slot: log.files[file].slot)
     let (handle, salt, time) = (log.files[file].handle, parts.salt, parts.time)
     let lane = confined
+    // Only trims are accepted while the disk is full, and only an emergency file needs space for them.
+    let reserve = isFull && log.files[file].isEmergency ? options.emergencyReserve : nil
     parts.committer.execute {
       let start = time.monotonic
-      let result = Self.write(header, frames, to: handle.file, at: position, block, salt)
+      let result = Self.write(header, frames, to: handle.file, at: position, block, salt, reserve)
       let spent = time.monotonic - start
       lane.executor.execute { lane.value.landed(result, spent) }
     }
@@ -331,11 +343,11 @@ extension Lane {
   /// Blocks; on the committer.
   private static func write(
     _ header: GroupHeader, _ frames: [Frame], to file: any DiskFile, at position: Int,
-    _ block: Int, _ salt: UInt64
+    _ block: Int, _ salt: UInt64, _ reserve: DiskReserve?
   ) -> CommitResult {
     let group = header.group(of: frames.lazy.map(\.bytes), block: block, salt: salt)
     do throws(DiskError) {
-      try file.write([group], at: position)
+      try reserve.writeFile { () throws(DiskError) in try file.write([group], at: position) }
     } catch {
       return .notWritten(error)
     }
@@ -412,6 +424,7 @@ extension Lane {
       apply(frame, to: shard, at: address)
       address = address + frame.byteCount
     }
+    if erasure.sealsAfterCommit { sealForErasure() }
     // The next group is on its way while clients answer for this one.
     startCommit()
     for shard in touched { deliver(shard) }
@@ -437,9 +450,13 @@ extension Lane {
   }
 
   private func forgetTrimmed(_ shard: ShardLog, _ trim: () -> Void) {
-    let before = shard.doomed.count
+    let (before, earliest) = (shard.doomed.count, shard.earliest)
     trim()
+    guard shard.earliest > earliest else { return }
     for segment in shard.doomed[before...] { parts.reader.forget(segment) }
+    if shard.doomed.count > before { checkpointNowIfSpaceIsLow() }
+    scheduleErasure(delayFactor: Self.trimErasureDelayFactor)
+    parts.corruption.forget { $0.shard == shard.id && $0.offset < shard.earliest }
   }
 
   private func deliver(_ shard: ShardLog) {
@@ -511,6 +528,8 @@ extension Lane {
     var isWanted = false
     var timer: ScheduledJob?
     var spaceTimer: ScheduledJob?
+    /// `checkpointNowIfSpaceIsLow` is waiting for the amount of free space.
+    var isCheckingSpace = false
     /// The shards of the plan that is being carried out, and those it removes.
     var shards: [ShardLog] = []
     var removing: [ShardLog] = []
@@ -565,7 +584,12 @@ extension Lane {
     let (checkpointer, time, lane) = (parts.checkpointer, parts.time, confined)
     let work: @Sendable () throws(CheckpointFailure) -> CheckpointOutcome
     if let unrecorded = checkpointing.unrecorded {
-      work = { () throws(CheckpointFailure) in try checkpointer.record(unrecorded) }
+      // On a full disk, recording may need the space of shards that were removed since. A backup still needs their files.
+      let deleted = isFull && backup.spared == nil ? removed.map(\.id) : []
+      work = { () throws(CheckpointFailure) in
+        checkpointer.deleteFiles(of: deleted)
+        return try checkpointer.record(unrecorded)
+      }
     } else if let plan = makePlan() {
       work = { () throws(CheckpointFailure) in try checkpointer.run(plan) }
     } else {
@@ -673,6 +697,7 @@ extension Lane {
     if isFull { becomeFull() }
     // Whoever waits for room in the log would wait for ever: none of it was written.
     guard isStalled, flight == nil, !staged.isEmpty else { return }
+    if needsEmergencyFile { return prepareSpareFile() }
     dropStaged(
       isFull
         ? .full : .device("the write-ahead log is full because checkpoints are failing: \(reason)"))
@@ -703,6 +728,9 @@ extension Lane {
     checkpointing.removedSegments = []
     log.checkpointed(upTo: outcome.change.logSequence)
     removeSpareFiles()
+    continueErasure()
+    // The checkpoint has read and verified everything in the log that is still needed.
+    parts.corruption.forget { $0.file.hasPrefix("\(LaneFiles.directory(parts.number))/wal-") }
     cache.drop(before: checkpointing.end)
     counters.logBytesInUse.set(log.bytesInUse)
     counters.cachedBytes.set(cache.byteCount)
@@ -744,33 +772,44 @@ extension Lane {
     if sealed >= enough { requestCheckpoint() }
   }
 
+  /// Whether trims wait for room in the log that no checkpoint can make, because the disk is full. The limit on
+  /// emergency files matters only on a failing disk, where each failed commit ends a file.
+  private var needsEmergencyFile: Bool {
+    isFull && isStalled && !staged.isEmpty && staged.allSatisfy { $0.kind == .trim }
+      && log.files.count(where: \.isEmergency) < options.walFilesPerLane
+  }
+
   func prepareSpareFile() {
-    guard log.free == nil, !log.isMakingFile, log.files.count < options.walFilesPerLane, !isClosing
-    else { return }
+    guard log.free == nil, !log.isMakingFile, !isClosing else { return }
+    let isEmergency = needsEmergencyFile
+    guard isEmergency || log.files.count < options.walFilesPerLane else { return }
     log.isMakingFile = true
-    let taken = Set(log.files.map(\.slot))
-    let slot = (0...).first { !taken.contains($0) }!
+    let (slot, options) = (log.unusedSlot, options)
     let (disk, number, bytes, lane) = (parts.disk, parts.number, log.fileBytes, confined)
     inBackground {
       let result: Result<SharedFile, DiskError>
       do throws(DiskError) {
-        result = .success(try LaneLog.makeFile(disk, lane: number, slot: slot, bytes: bytes))
+        result = .success(
+          isEmergency
+            ? try LaneLog.makeEmergencyFile(disk, lane: number, slot: slot, options)
+            : try LaneLog.makeFile(disk, lane: number, slot: slot, bytes: bytes))
       } catch {
         result = .failure(error)
       }
-      lane.executor.execute { lane.value.madeFile(slot, result) }
+      lane.executor.execute { lane.value.madeFile(slot, result, isEmergency: isEmergency) }
     }
   }
 
-  private func madeFile(_ slot: Int, _ result: Result<SharedFile, DiskError>) {
+  private func madeFile(_ slot: Int, _ result: Result<SharedFile, DiskError>, isEmergency: Bool) {
     log.isMakingFile = false
     switch result {
     case .success(let file):
-      log.addFile(lane: parts.number, slot: slot, file)
+      log.addFile(lane: parts.number, slot: slot, file, isEmergency: isEmergency)
       counters.logFiles.set(log.files.count)
     case .failure(let error):
       // The files that there are must do; the next one that is begun asks again.
       if error.kind == .full { becomeFull() }
+      if isEmergency, isStalled, flight == nil { dropStaged(LogError(error)) }
     }
     if isStalled { startCommit() }
     goOnClosing()
@@ -815,13 +854,29 @@ extension Lane {
     watchSpace()
   }
 
+  /// Skips the usual checkpoint delay if files are waiting to be deleted and space is low. An idle lane does not notice
+  /// by itself that another program has filled the disk.
+  private func checkpointNowIfSpaceIsLow() {
+    guard !checkpointing.isCheckingSpace, !isClosing else { return }
+    checkpointing.isCheckingSpace = true
+    let (disk, reserveBytes, lane) = (parts.disk, parts.reserveBytes, confined)
+    parts.checkpointExecutor.execute {
+      let isLow = ((try? disk.freeBytes()) ?? .max) < reserveBytes
+      lane.executor.execute {
+        lane.value.checkpointing.isCheckingSpace = false
+        if isLow, !lane.value.isClosing { lane.value.requestCheckpoint() }
+      }
+    }
+  }
+
   /// Looks for free space from time to time until there is enough; trims and others make it.
   func watchSpace() {
     guard isFull, checkpointing.spaceTimer == nil, !isClosing else { return }
     let (disk, lane) = (parts.disk, confined)
-    let checkpointExecutor = parts.checkpointExecutor
+    let (checkpointExecutor, reserve) = (parts.checkpointExecutor, options.emergencyReserve)
     checkpointing.spaceTimer = executor.schedule(after: options.retryDelay) {
       checkpointExecutor.execute {
+        reserve?.refill()
         let free = (try? disk.freeBytes()) ?? 0
         lane.executor.execute { lane.value.sawSpace(free) }
       }
@@ -858,7 +913,7 @@ extension Lane {
         counters.readsFromMemory.add(1)
         return target.execute { reply(.frames(chunk)) }
       }
-      readLog(entries, bytesMax: bytesMax, on: target, reply: reply)
+      readLog(entries, of: id, bytesMax: bytesMax, on: target, reply: reply)
     case .segment(let segment):
       counters.readsFromSegments.add(1)
       let (reader, lane) = (parts.reader, confined)
@@ -867,14 +922,9 @@ extension Lane {
           let chunk = try reader.read(segment, from: from, bytesMax: bytesMax)
           target.execute { reply(.frames(chunk)) }
         } catch {
-          switch error {
-          case .failed(let error): target.execute { reply(.failed(error)) }
-          case .gone:
-            // Trimmed while the reader was on its way, or lost: the lane knows which.
-            lane.executor.execute {
-              let missing = lane.value.whyMissing(segment, from)
-              target.execute { reply(missing) }
-            }
+          lane.executor.execute {
+            let outcome = lane.value.readFailed(error, in: segment, at: from)
+            target.execute { reply(outcome) }
           }
         }
       }
@@ -935,16 +985,12 @@ extension Lane {
         let offset = max(try reader.find(time, in: segment), earliest)
         target.execute { reply(.success(offset)) }
       } catch {
-        switch error {
-        case .failed(let error): target.execute { reply(.failure(error)) }
-        case .gone:
-          lane.executor.execute {
-            let last = Offset(segment.endOffset.rawValue - 1)
-            if case .failed(let error) = lane.value.whyMissing(segment, last) {
-              target.execute { reply(.failure(error)) }
-            } else {
-              lane.value.find(time, in: id, on: target, reply: reply)
-            }
+        lane.executor.execute {
+          let last = Offset(segment.endOffset.rawValue - 1)
+          if case .failed(let error) = lane.value.readFailed(error, in: segment, at: last) {
+            target.execute { reply(.failure(error)) }
+          } else {
+            lane.value.find(time, in: id, on: target, reply: reply)
           }
         }
       }
@@ -987,7 +1033,7 @@ extension Lane {
   }
 
   private func readLog(
-    _ entries: ArraySlice<FrameEntry>, bytesMax: Int, on target: any Executor,
+    _ entries: ArraySlice<FrameEntry>, of id: ShardID, bytesMax: Int, on target: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
     counters.readsFromLog.add(1)
@@ -1005,9 +1051,29 @@ extension Lane {
       } catch {
         outcome = .failed(error)
       }
-      lane.executor.execute { lane.value.unpin(reader) }
+      lane.executor.execute {
+        lane.value.unpin(reader)
+        if case .failed(let error) = outcome {
+          lane.value.report(error, reading: id, at: wanted.last!.base)
+        }
+      }
       target.execute { reply(outcome) }
     }
+  }
+
+  /// Reports any corruption, and returns the outcome for the reader.
+  private func readFailed(
+    _ error: SegmentReadError, in segment: SegmentCheckpoint, at offset: Offset
+  )
+    -> ReadOutcome
+  {
+    let outcome: ReadOutcome =
+      switch error {
+      case .failed(let error): .failed(error)
+      case .gone: whyMissing(segment, offset)
+      }
+    if case .failed(let error) = outcome { report(error, reading: segment.shard, at: offset) }
+    return outcome
   }
 
   /// What to say to one who wanted `from` of a segment whose file is not there.
@@ -1058,6 +1124,8 @@ extension Lane {
     isClosed = true
     checkpointing.timer?.cancel()
     checkpointing.spaceTimer?.cancel()
+    erasure.next?.timer.cancel()
+    erasure.stepTimer?.cancel()
     log.files = []
     let (store, reply) = (parts.checkpointer.store, closing.reply!)
     closing.reply = nil

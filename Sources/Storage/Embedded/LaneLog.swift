@@ -23,6 +23,10 @@ package struct LaneLog {
     var pins = 0
     /// Not of the size that the options ask for: removed when it is free.
     var isOdd = false
+    /// Created on a full disk without preallocation, so it grows with each commit. It is used only once.
+    var isEmergency = false
+    /// May contain records of deleted or trimmed shards.
+    var needsErasure = false
   }
 
   var files: [File] = []
@@ -85,11 +89,18 @@ package struct LaneLog {
     files[index].generation = nextGeneration
     files[index].position = 0
     files[index].commits = 0
+    if files[index].isEmergency { files[index].isOdd = true }
     nextGeneration += 1
   }
 
   private mutating func seal(_ index: Int) {
     files[index].state = .sealed(last: durable)
+  }
+
+  /// Ends the active file before it is full. No group may be in flight.
+  mutating func sealActive() {
+    if let active { seal(active) }
+    checkpointed(upTo: checkpointed)
   }
 
   /// After a failed write or sync nothing more is written behind it: what the file holds from there on is unknown.
@@ -157,9 +168,22 @@ extension LaneLog {
     }
   }
 
-  mutating func addFile(lane: Int, slot: Int, _ handle: SharedFile) {
+  /// A file of one block, for a disk that has no room for a full-size file.
+  static func makeEmergencyFile(_ disk: any Disk, lane: Int, slot: Int, _ options: StoreOptions)
+    throws(DiskError) -> SharedFile
+  {
+    try options.emergencyReserve.writeFile { () throws(DiskError) in
+      try makeFile(disk, lane: lane, slot: slot, bytes: options.walBlockBytes)
+    }
+  }
+
+  /// The lowest slot that no file uses.
+  var unusedSlot: Int { (0...).first { slot in !files.contains { $0.slot == slot } }! }
+
+  mutating func addFile(lane: Int, slot: Int, _ handle: SharedFile, isEmergency: Bool = false) {
     let path = LaneFiles.log(lane, slot: slot)
-    files.append(File(slot: slot, path: path, handle: handle, state: .free))
+    files.append(
+      File(slot: slot, path: path, handle: handle, state: .free, isEmergency: isEmergency))
   }
 
   /// Where the next group goes.

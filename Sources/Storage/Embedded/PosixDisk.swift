@@ -206,6 +206,8 @@ public final class PosixDisk: Disk {
     var status = statvfs()
     let root = root
     _ = try call("fstatvfs", ".") { fstatvfs(root, &status) }
+    // Without a free inode, no segment can be created. File systems without a fixed number of inodes report 0 in total.
+    if status.f_files > 0, status.f_favail == 0 { return 0 }
     return Int(status.f_bavail) * Int(status.f_frsize)
   }
 
@@ -330,6 +332,11 @@ private final class PosixFile: DiskFile {
       }
       try pace(end - start, at: start)
     }
+  }
+
+  func allocate(to size: Int) throws(DiskError) {
+    let code = posix_fallocate(descriptor, 0, size)
+    guard code == 0 else { throw DiskError("fallocate", path, code) }
   }
 
   func close() { _ = Glibc.close(descriptor) }

@@ -40,6 +40,16 @@ package final class SQLiteDatabase: @unchecked Sendable {
     _ = Glibc.close(descriptor)
   }
 
+  /// Allocates the write-ahead log of the open database at `path` up to the size at which SQLite starts to reuse it
+  /// (1,000 pages), so that commits need no new disk space. Returns whether that succeeded.
+  static func preallocateLog(of path: String) -> Bool {
+    // SQLite takes no locks on this file, so closing a second descriptor releases none.
+    let descriptor = open(path + "-wal", O_RDWR | O_CLOEXEC)
+    guard descriptor >= 0 else { return false }
+    defer { _ = Glibc.close(descriptor) }
+    return posix_fallocate(descriptor, 0, 1100 * 4096) == 0
+  }
+
   deinit { close() }
 
   package func close() {

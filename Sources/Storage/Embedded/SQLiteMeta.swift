@@ -21,19 +21,31 @@ public final class SQLiteMeta: MetaStore {
   private final class Queue {
     var requests: [Request] = []
     var isClosed = false
+    var isLogPreallocated = false
   }
 
   let path: String
   private let database: SQLiteDatabase
   let executor: any Executor
   private let queue: Confined<Queue>
+  private let reserve: DiskReserve?
 
   /// Opens or makes the database file. Every change is made on `executor`, which may block.
-  public init(path: String, on executor: any Executor) throws(MetaError) {
+  public convenience init(path: String, on executor: any Executor) throws(MetaError) {
+    try self.init(path: path, on: executor, reserve: nil)
+  }
+
+  /// - Parameter reserve: lets the store open, and change or delete existing entries, while the disk is full.
+  public init(path: String, on executor: any Executor, reserve: DiskReserve?) throws(MetaError) {
+    self.reserve = reserve
     self.path = path
     self.executor = executor
     queue = Confined(Queue(), to: executor)
-    database = try SQLiteDatabase(path: path)
+    database = try reserve.writeDatabase { () throws(MetaError) in try Self.open(path) }
+  }
+
+  private static func open(_ path: String) throws(MetaError) -> SQLiteDatabase {
+    let database = try SQLiteDatabase(path: path)
     try database.run(
       """
       CREATE TABLE IF NOT EXISTS entries (
@@ -43,6 +55,21 @@ public final class SQLiteMeta: MetaStore {
         id INTEGER PRIMARY KEY CHECK (id = 1), revision INTEGER);
       INSERT OR IGNORE INTO counter VALUES (1, 0);
       """)
+    return database
+  }
+
+  private func transaction(usesReserve: Bool, _ body: () throws(MetaError) -> Void)
+    throws(MetaError)
+  {
+    try (usesReserve ? reserve : nil).writeDatabase { () throws(MetaError) in
+      try database.transaction(body)
+    }
+    guard let reserve else { return }
+    reserve.refill()
+    // Space that the reserve releases can be taken by a program that is still writing. Space in the log cannot.
+    if !queue.value.isLogPreallocated {
+      queue.value.isLogPreallocated = SQLiteDatabase.preallocateLog(of: path)
+    }
   }
 
   /// Reads by a connection of its own, so that it may be called anywhere.
@@ -74,7 +101,7 @@ public final class SQLiteMeta: MetaStore {
       do throws(MetaError) {
         guard !queue.value.isClosed else { throw .failed("the store is closed") }
         var record: MetaRecord?
-        try database.transaction { () throws(MetaError) in
+        try transaction(usesReserve: true) { () throws(MetaError) in
           // A commit whose sync failed may lie in the log and be believed after a crash: this one is written over it.
           _ = try nextRevision()
           record = try find(bucket, key)
@@ -132,7 +159,10 @@ public final class SQLiteMeta: MetaStore {
     guard !requests.isEmpty else { return }
     var results: [Result<Revision, MetaError>] = []
     do {
-      try database.transaction { () throws(MetaError) in
+      // Creating entries must not use up the reserve that deleting them needs.
+      let usesReserve = requests.contains { $0.condition != .absent }
+      try transaction(usesReserve: usesReserve) { () throws(MetaError) in
+        results = []
         for request in requests { results.append(try make(request)) }
       }
     } catch {

@@ -149,10 +149,15 @@ private final class OpenSegment: Sendable {
     var place = try start(of: from, in: segment)
     // The frame sought may begin anywhere in the stretch that an index entry covers.
     var count = bytesMax + (place.offset == from ? 0 : indexer.every)
-    while place.position < segment.bytes {
-      count = min(max(count, FrameLayout.headerBytes), segment.bytes - place.position)
+    // Less than `segment.bytes` if the file is truncated. The frames before that point are still readable.
+    var end = segment.bytes
+    while place.position < end {
+      count = min(max(count, FrameLayout.headerBytes), end - place.position)
       var bytes = ByteBufferAllocator().buffer(capacity: count)
-      try fill(&bytes, at: place.position, count: count)
+      if try read(into: &bytes, at: place.position, count: count) < count {
+        count = bytes.readableBytes
+        end = place.position + count
+      }
       var next = place
       var found: Int?
       try walk(bytes, segment, &next) { header, _ in
@@ -162,7 +167,7 @@ private final class OpenSegment: Sendable {
       let skipped = next.position - place.position
       let frameBytes = found ?? FrameLayout.headerBytes + Int(UInt16.max)
       guard found != nil, skipped + frameBytes <= count else {
-        guard count < segment.bytes - place.position else { break }
+        guard count < end - place.position else { break }
         // Cut off: read again, from the frame sought on, as much as it takes.
         place = next
         count = max(bytesMax, frameBytes)
@@ -180,6 +185,7 @@ private final class OpenSegment: Sendable {
         throw damage(at: place.position, "\(error)")
       }
     }
+    if end < segment.bytes { throw damage(at: end, "\(segment.bytes - end) bytes are missing") }
     throw damage(at: place.position, "offset \(from) is missing")
   }
 
@@ -192,7 +198,7 @@ private final class OpenSegment: Sendable {
       return known.stops.remove(at: index)
     }
     if let stop { return stop }
-    let index = try index(of: segment)
+    let index = try usableIndex(of: segment)
     let after = index.partitionIndex { $0.offset > offset }
     guard after > 0 else { return Place(offset: segment.baseOffset, position: 0) }
     return Place(offset: index[after - 1].offset, position: index[after - 1].position)
@@ -208,7 +214,7 @@ private final class OpenSegment: Sendable {
   // MARK: By time
 
   func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> Offset {
-    let index = try index(of: segment)
+    let index = try usableIndex(of: segment)
     let after = index.partitionIndex { $0.timestamp >= time }
     var place = Place(offset: segment.baseOffset, position: 0)
     if after > 0 {
@@ -298,13 +304,18 @@ private final class OpenSegment: Sendable {
   private func fill(_ bytes: inout ByteBuffer, at position: Int, count: Int)
     throws(SegmentReadError)
   {
-    let got: Int
+    let got = try read(into: &bytes, at: position, count: count)
+    guard got == count else { throw damage(at: position + got, "\(count - got) bytes are missing") }
+  }
+
+  private func read(into bytes: inout ByteBuffer, at position: Int, count: Int)
+    throws(SegmentReadError) -> Int
+  {
     do {
-      got = try handle.file.read(at: position, count: count, into: &bytes)
+      return try handle.file.read(at: position, count: count, into: &bytes)
     } catch {
       throw .failed(LogError(error))
     }
-    guard got == count else { throw damage(at: position + got, "\(count - got) bytes are missing") }
   }
 
   private func damage(at position: Int, _ reason: String) -> SegmentReadError {
@@ -312,6 +323,21 @@ private final class OpenSegment: Sendable {
   }
 
   // MARK: Index
+
+  /// The complete index or, if corruption prevents building it, the entries of the index file. One corrupt frame must
+  /// not make the rest of the segment unreadable, and readers check the frame that an entry points to.
+  private func usableIndex(of segment: SegmentCheckpoint) throws(SegmentReadError)
+    -> [SegmentIndexEntry]
+  {
+    do {
+      return try index(of: segment)
+    } catch {
+      guard case .failed(.damaged) = error else { throw error }
+      var index: [SegmentIndexEntry] = []
+      readIndexFile(segment, into: &index)
+      return index
+    }
+  }
 
   /// The index up to the segment's size as given; what the file lacks or has wrong is found by walking.
   private func index(of segment: SegmentCheckpoint) throws(SegmentReadError)

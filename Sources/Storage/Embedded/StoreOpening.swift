@@ -120,8 +120,9 @@ package struct StoreOpening {
     }
   }
 
+  /// `body` is repeated with space from the emergency reserve if the disk is full.
   private func onDisk<T>(_ body: () throws(DiskError) -> T) throws(StoreOpenError) -> T {
-    do { return try body() } catch { throw .disk(error) }
+    do { return try options.emergencyReserve.writeFile(body) } catch { throw .disk(error) }
   }
 
   private func findManifest(laneCount: Int) throws(StoreOpenError) -> StoreManifest {
@@ -233,8 +234,10 @@ package struct StoreOpening {
     let store: any CheckpointStore
     let state: CheckpointState
     do {
-      store = try checkpoints(number)
-      state = try store.load()
+      (store, state) = try options.emergencyReserve.writeDatabase { () throws(MetaError) in
+        let store = try checkpoints(number)
+        return (store, try store.load())
+      }
     } catch {
       throw .checkpoint(lane: number, error)
     }
@@ -325,7 +328,7 @@ package struct StoreOpening {
     let options = options
     let size = GroupHeader.groupBytes(
       payloadBytes: lane.last?.payload.readableBytes ?? 0, block: options.walBlockBytes)
-    if lane.log.free == nil, lane.log.files.count > options.walFilesPerLane {
+    if lane.log.free == nil, lane.log.files.count > options.walFilesPerLane, hasSpaceToFlush(lane) {
       // Killed again before its log lay in segments: the log does not grow with every kill.
       try flush(&lane)
     }
@@ -336,8 +339,8 @@ package struct StoreOpening {
       } catch {
         // No room for one more file: what the others hold goes into segments first.
         guard case .disk(let cause) = error, cause.kind == .full else { throw error }
-        try flush(&lane)
-        guard lane.log.free != nil else { throw error }
+        if hasSpaceToFlush(lane) { try flush(&lane) }
+        if lane.log.free == nil { try addEmergencyFile(to: &lane) }
       }
     }
     guard var last = lane.last else { return }
@@ -350,10 +353,9 @@ package struct StoreOpening {
     let group = header.group(
       of: CollectionOfOne(last.payload), block: options.walBlockBytes, salt: salt)
     let handle = lane.log.files[file].handle
-    try onDisk { () throws(DiskError) in
-      try handle.file.write([group], at: 0)
-      try handle.file.sync()
-    }
+    try onDisk { () throws(DiskError) in try handle.file.write([group], at: 0) }
+    // Not through `onDisk`: a failed sync must not be repeated.
+    do { try handle.file.sync() } catch { throw .disk(error) }
     lane.log.files[file].position = group.readableBytes
     lane.log.files[file].commits = 1
     lane.log.nextSequence += 1
@@ -366,12 +368,32 @@ package struct StoreOpening {
   }
 
   private func addFile(to lane: inout RecoveredLane, bytes: Int) throws(StoreOpenError) {
-    let taken = Set(lane.log.files.map(\.slot))
-    let (number, slot) = (lane.number, (0...).first { !taken.contains($0) }!)
-    let handle = try onDisk { () throws(DiskError) in
-      try LaneLog.makeFile(disk, lane: number, slot: slot, bytes: bytes)
+    let slot = lane.log.unusedSlot
+    do {
+      let handle = try LaneLog.makeFile(disk, lane: lane.number, slot: slot, bytes: bytes)
+      lane.log.addFile(lane: lane.number, slot: slot, handle)
+    } catch {
+      throw .disk(error)
     }
-    lane.log.addFile(lane: number, slot: slot, handle)
+  }
+
+  private func addEmergencyFile(to lane: inout RecoveredLane) throws(StoreOpenError) {
+    let slot = lane.log.unusedSlot
+    do {
+      let handle = try LaneLog.makeEmergencyFile(disk, lane: lane.number, slot: slot, options)
+      lane.log.addFile(lane: lane.number, slot: slot, handle, isEmergency: true)
+    } catch {
+      throw .disk(error)
+    }
+  }
+
+  /// Whether the lane's log certainly fits into segments. Each shard also needs a directory, an index and a key filter.
+  private func hasSpaceToFlush(_ lane: RecoveredLane) -> Bool {
+    let last = lane.last?.frames ?? []
+    let bytes =
+      lane.dirty.reduce(0) { $0 + $1.recentBytes } + (lane.last?.payload.readableBytes ?? 0)
+    let needed = 2 * bytes + (lane.dirty.count + last.count + 1) * (32 << 10)
+    return ((try? disk.freeBytes()) ?? .max) >= needed
   }
 
   // MARK: Damage

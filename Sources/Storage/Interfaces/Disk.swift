@@ -46,10 +46,14 @@ public protocol DiskFile: AnyObject, Sendable {
   func truncate(to size: Int) throws(DiskError)
   /// Reserves and writes zeros up to `size`, so that later writes change no metadata.
   func prewrite(to size: Int) throws(DiskError)
+  /// Extends the file to `size` and allocates its disk space, if possible without writing it.
+  func allocate(to size: Int) throws(DiskError)
   func close()
 }
 
 extension DiskFile {
+  public func allocate(to size: Int) throws(DiskError) { try prewrite(to: size) }
+
   public func writePaced(_ buffer: ByteBuffer, at position: Int) throws(DiskError) {
     try write([buffer], at: position)
   }

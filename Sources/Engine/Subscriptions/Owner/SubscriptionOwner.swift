@@ -304,6 +304,7 @@ final class SubscriptionOwner: SubscriptionService {
         upkeep.isDirty = true
       }
       fetching.setback.tick(now.monotonic)
+      for track in fetching.failures.keys { fetching.failures[track]!.tick(now.monotonic) }
       fetching.prefetch.tick(now.monotonic)
       let wasShort = isShort
       if wasShort { fetch(now) }
@@ -410,6 +411,7 @@ final class SubscriptionOwner: SubscriptionService {
     case .active where !isSeeking:
       consider(core!.nextDue)
       consider(fetching.setback.retryAt)
+      for failure in fetching.failures.values { consider(failure.retryAt) }
       consider(fetching.prefetch.resumesAt)
       if !isRefusing { consider(deadLetterWriter.setback.retryAt) }
       consider(lingerDue)
@@ -655,8 +657,10 @@ struct Fetching {
   var reads = 0
   /// Bytes that came since somebody last asked for more.
   var bytesAhead = 0
-  /// The log could not be read.
+  /// Records that were already leased could not be read again. Nothing is fetched or delivered until the retry.
   var setback = Setback()
+  /// Tracks whose next records could not be read. Their earlier records, and other tracks, are still delivered.
+  var failures: [TrackID: Setback] = [:]
   /// When followings are given up, unless somebody asks for more before.
   var idleSince: Duration?
   var prefetch = PrefetchGate()
@@ -754,7 +758,7 @@ extension SubscriptionOwner {
       arrived(chunk, track, shard, end: end)
       return scheduleTurn()
     }
-    guard state.following == nil else { return }
+    guard state.following == nil, fetching.failures[track]?.isResting != true else { return }
     let (owner, life, round) = (confined, life, fetching.round)
     if place < shard.tail {
       setPace(now)
@@ -792,11 +796,17 @@ extension SubscriptionOwner {
     case .atTail: break
     case .trimmed(let earliest): missing(track, below: earliest)
     case .beyondTail(let tail):
-      readFailed(
+      fetchFailed(
+        track,
         "shard \(shard.index) ends at offset \(tail), before records that were already delivered")
-    case .failed(let error): readFailed(error, shard)
+    case .failed where shard.isRemoved: streamRemoved()
+    case .failed(let error): fetchFailed(track, "shard \(shard.index) cannot be read: \(error)")
     }
     scheduleTurn()
+  }
+
+  private func fetchFailed(_ track: TrackID, _ reason: String) {
+    fetching.failures[track, default: Setback()].fail(reason, now: services.time.monotonic, tuning)
   }
 
   func readFailed(_ error: LogError, _ shard: Shard) {
@@ -829,6 +839,7 @@ extension SubscriptionOwner {
   /// Records were trimmed before they were settled.
   func missing(_ track: TrackID, below earliest: Offset) {
     guard core!.trackIndex(of: track) != nil else { return }
+    fetching.failures[track] = nil
     core!.missing(track, below: earliest, now: now)
     upkeep.isDirty = true
     upkeep.hasMoved = true
@@ -843,6 +854,7 @@ extension SubscriptionOwner {
     let most = Offset(place.rawValue + UInt64(fetching.pace.records))
     let offsets = place..<min(chunk.end, end ?? chunk.end, most)
     guard !offsets.isEmpty else { return }
+    fetching.failures[track] = nil
     let count = offsets.upperBound.distance(from: place)
     fetching.pace.recordsSince += count
     let keys = core!.policy.ordering == .key ? chunk.keyHashes(of: offsets) : []
@@ -1841,6 +1853,8 @@ extension SubscriptionOwner {
 
   private func block(_ summary: DispatchSummary) -> SubscriptionStatus.Block? {
     if let failure = fetching.setback.reason { return .log(failure) }
+    let failures = fetching.failures.filter { core!.trackIndex(of: $0.key) != nil }
+    if let failure = failures.values.compactMap(\.reason).min() { return .log(failure) }
     if summary.deadLettersWaiting > 0, let failure = deadLetterWriter.setback.reason {
       return .deadLetter(failure)
     }
