@@ -2226,7 +2226,7 @@ paths:
                   warnings:
                     description: |
                       Human-readable descriptions of conditions that an operator should fix before they block appends,
-                      such as checkpoints that keep failing. Omitted if there are none.
+                      such as checkpoints that keep failing, and of corrupt data. Omitted if there are none.
                     type: array
                     minItems: 1
                     items: { type: string }
@@ -2269,6 +2269,14 @@ paths:
 
         Only one backup can run at a time. A cluster node returns 409 `kept_elsewhere`, because a cluster stores its
         records in NATS.
+
+        The server verifies the data that it copies. If it finds corruption, it returns 500 `damaged`, or aborts the
+        response if that has already started. `/readyz` then names the corrupt file.
+      parameters:
+        - name: allow_corrupt
+          in: query
+          description: Complete the backup even if it contains corrupt data.
+          schema: { type: boolean, default: false }
       responses:
         "200":
           description: The backup archive.

@@ -57,11 +57,16 @@ final class Life {
 
   private func openNow(_ machine: Machine, _ settings: Settings, _ time: SimTime) throws {
     let lanes = Array(loops.dropLast())
+    let real = SimDisk(disk)
+    let files: any Disk = settings.bug.map { SabotagedDisk(real, $0, settings.store) } ?? real
+    var settings = settings
+    settings.store.emergencyReserve = DiskReserve(on: files, fileCount: 6, fileBytes: 64 << 10)
     var meta: any MetaStore = SimMeta(
-      machine.catalog, disk, on: places.value.make("catalog", mayBlock: true))
+      machine.catalog, disk, on: places.value.make("catalog", mayBlock: true),
+      reserve: settings.store.emergencyReserve)
     if let bug = settings.bug { meta = SabotagedMeta(meta, bug) }
     let contents = try CatalogContents.load(meta)
-    let store = try openStore(machine, settings, time, live: contents.liveShards)
+    let store = try openStore(machine, settings, time, on: files, live: contents.liveShards)
     let life = Held(self)
     Engine.open(
       contents, meta: meta, log: store,
@@ -77,13 +82,13 @@ final class Life {
   }
 
   private func openStore(
-    _ machine: Machine, _ settings: Settings, _ time: SimTime, live: Set<ShardID>
+    _ machine: Machine, _ settings: Settings, _ time: SimTime, on files: any Disk,
+    live: Set<ShardID>
   ) throws -> any LogStore {
     let bug = settings.bug
-    let real = SimDisk(disk)
     let store = try EmbeddedStore.open(
       options: settings.store,
-      disk: bug.map { SabotagedDisk(real, $0, settings.store) } ?? real,
+      disk: files,
       lanes: Array(loops.dropLast()),
       blocking: { self.places.value.make($0, mayBlock: true) }, time: time,
       checkpoints: { lane in

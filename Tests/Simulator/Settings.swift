@@ -44,6 +44,8 @@ struct Settings {
     store.retryDelay = .milliseconds(5 << random.below(4))
     store.syncsEachMax = random.below(5)
     store.reserveBytes = random.below(3) * 8192
+    store.checkpointFilesMax = store.openFilesMax
+    store.erasureDelay = store.checkpointDelay * 2
     store.keysKept = .milliseconds(3000)
     var engine = EngineSettings()
     engine.retentionInterval = .milliseconds(20 << random.below(5))

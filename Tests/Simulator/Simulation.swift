@@ -163,6 +163,7 @@ public final class Simulation {
     while world.turns < turns && world.violation == nil { live(turnsMax, drawCrash(turnsMax)) }
     // Seeks are few, and power seldom goes right after one: a life is kept for that.
     if registrar != nil, settings.hasSeeks, world.violation == nil { live(2 * turnsMax, .sought) }
+    if settings.hasFaults, world.violation == nil { liveOnFullDisk() }
     if world.violation == nil { finish() }
     return makeOutcome()
   }
@@ -303,6 +304,52 @@ public final class Simulation {
         return
       }
     }
+  }
+
+  // MARK: A full disk
+
+  var isDiskFilled: Bool { climate.weather.isFilled }
+
+  /// Another program fills the disk under load. Trimming, deleting and restarting must still work.
+  private func liveOnFullDisk() {
+    climate.hold(.fair, world)
+    defer { climate.hold(nil, world) }
+    crash = .never
+    guard let life = open() else { return }
+    runFor(turns: 100 + random.below(300))
+    fillDisk(open: life.disk.open.map(\.file))
+    runFor(turns: random.below(300))
+    let reclaimer = SpaceReclaimer("reclaimer", self, seed: random.next(), medium: machine.medium)
+    reclaimer.begin(life)
+    let maxWait = world.turns + 100_000
+    advance { reclaimer.isSettled || self.world.turns > maxWait }
+    if !reclaimer.isSettled { world.violate(SpaceReclaimer.invariant, reclaimer.waitsFor) }
+    end(life)
+    // The second restart finds the spare log file used by the first.
+    for _ in 0..<2 where world.violation == nil { restartOnFullDisk(lanes: life.loops.count - 1) }
+  }
+
+  private func restartOnFullDisk(lanes: Int) {
+    fillDisk(open: [])
+    lifeCount += 1
+    model.life = lifeCount
+    let life = Life(lifeCount, lanes: lanes, DiskState(machine.medium, climate, world), world)
+    life.open(machine, settings, time)
+    let maxWait = world.turns + 100_000
+    advance { life.started != nil || life.refusal != nil || self.world.turns > maxWait }
+    if life.started == nil {
+      world.violate("the store opens on a full disk", life.refusal ?? "it did not finish opening")
+    }
+    end(life)
+  }
+
+  private func fillDisk(open files: [Medium.File]) {
+    climate.hold(Weather(capacity: machine.medium.usedBytes(open: files), isFilled: true), world)
+  }
+
+  private func runFor(turns: Int) {
+    let end = world.turns + turns
+    advance { self.world.turns >= end }
   }
 
   // MARK: Liveness

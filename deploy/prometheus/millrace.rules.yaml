@@ -57,6 +57,13 @@ groups:
           summary: The disk is full, and appends are being rejected.
           description: Free or add disk space, or shorten a stream's retention.
           runbook: docs/monitoring.md#millracestorefull
+      - alert: MillraceDataCorrupt
+        expr: max(millrace_store_corrupt_locations) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Stored data is corrupt.
+          description: Some records cannot be read, and backups fail. Run `millrace verify` to list the affected records.
+          runbook: docs/monitoring.md#millracedatacorrupt
       - alert: MillraceStoreFilling
         expr: min(predict_linear(millrace_store_free_bytes[6h], 86400)) < 0
         for: 30m

@@ -13,6 +13,8 @@ final class Keeper: Client {
   private let names: [String]
   private var entries: [String: Entry] = [:]
   private var isBusy = false
+  /// Deleted next, ahead of any random change.
+  var streamToDelete: StreamModel?
 
   init(_ name: String, _ simulation: Simulation, seed: UInt64, names: [String]) {
     self.names = names
@@ -49,6 +51,9 @@ final class Keeper: Client {
         if let model { delete(name, model) } else { create(name) }
         return
       }
+    }
+    if let stream = streamToDelete.take(), streams.contains(where: { $0 === stream }) {
+      return delete(stream.name, stream)
     }
     guard !isWindingDown else { return }
     let name = names[random.below(names.count)]
@@ -99,6 +104,9 @@ final class Keeper: Client {
 
   private func failed(_ what: String, _ error: CatalogError) {
     note("cannot \(what): \(error)")
+    if simulation.isDiskFilled, !what.hasPrefix("create") {
+      return violate(SpaceReclaimer.invariant, "\(what): \(error)")
+    }
     if case .failed = error, model.hadFaults { return }
     if case .stopping = error, model.isStopping { return }
     violate("a fault is answered only to a fault", "\(what): \(error)")

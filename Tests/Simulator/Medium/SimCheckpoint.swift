@@ -98,6 +98,7 @@ final class SimCheckpoint: CheckpointStore {
   func commit(_ change: CheckpointChange) throws(MetaError) {
     try begin("commit")
     let state = state.value
+    try state.disk.writeDatabase("checkpoint")
     let climate = state.disk.climate
     if climate.strikes(climate.weather.checkpointFaults) {
       switch climate.below(3) {

@@ -169,6 +169,12 @@ final class DiskState {
     return max(0, capacity - medium.usedBytes(open: open.map(\.file)))
   }
 
+  /// A database commit needs one free page on a disk that another program has filled.
+  func writeDatabase(_ path: String) throws(MetaError) {
+    guard weather.isFilled else { return }
+    do { try takeSpace(Medium.pageBytes, "commit", path) } catch { throw .failed("\(error)") }
+  }
+
   func takeSpace(_ bytes: Int, _ operation: String, _ path: String) throws(DiskError) {
     guard weather.capacity != nil, bytes > 0, freeBytes < bytes else { return }
     note("full: \(operation) \(path)")

@@ -21,7 +21,9 @@ final class SimMeta: MetaStore {
     let disk: DiskState
     /// Where changes wait for the device.
     let place: SimExecutor
-    init(_ rows: MetaRows, _ disk: DiskState, _ place: SimExecutor) {
+    let reserve: DiskReserve?
+    init(_ rows: MetaRows, _ disk: DiskState, _ place: SimExecutor, _ reserve: DiskReserve?) {
+      self.reserve = reserve
       self.rows = rows
       self.disk = disk
       self.place = place
@@ -29,8 +31,8 @@ final class SimMeta: MetaStore {
   }
   private let state: Held<State>
 
-  init(_ rows: MetaRows, _ disk: DiskState, on place: SimExecutor) {
-    state = Held(State(rows, disk, place))
+  init(_ rows: MetaRows, _ disk: DiskState, on place: SimExecutor, reserve: DiskReserve? = nil) {
+    state = Held(State(rows, disk, place, reserve))
   }
 
   func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
@@ -112,6 +114,11 @@ final class SimMeta: MetaStore {
     } catch {
       throw .undecided("the machine is off")
     }
+    // As in `SQLiteMeta`, creating an entry does not use the reserve.
+    try (condition == .absent ? nil : state.reserve).writeDatabase { () throws(MetaError) in
+      try state.disk.writeDatabase("catalog")
+    }
+    guard !state.disk.isDead else { throw .undecided("the machine is off") }
     let (found, apply) = look(state.rows)
     switch condition {
     case .absent: guard found == nil else { throw .conflict(found) }

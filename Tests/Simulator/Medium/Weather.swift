@@ -18,6 +18,8 @@ struct Weather {
   var only = ""
   /// Bytes that files may take; nil is no end.
   var capacity: Int?
+  /// Another program has taken all free space, and the databases need space as well. See `DiskState.writeDatabase`.
+  var isFilled = false
 
   static let fair = Weather()
 
@@ -54,16 +56,25 @@ final class Climate {
   private(set) var weather = Weather.fair
   /// Faults that happened so far.
   var faultCount = 0
+  /// While set, `change` does nothing.
+  private var isHeld = false
   private var random: Random
 
   init(seed: UInt64) { random = Random(seed: seed ^ 0x7765_6174) }
 
   func change(_ weather: Weather, _ world: World) {
-    if weather.isFair && self.weather.isFair { return }
+    if isHeld || weather.isFair && self.weather.isFair { return }
     self.weather = weather
     // A store that sees little space refuses before it runs out.
     if weather.capacity != nil { faultCount += 1 }
     world.note(weather.isFair ? "fair weather" : "\(weather)")
+  }
+
+  /// Changes the weather and keeps it until the next call. nil returns to fair weather that may change again.
+  func hold(_ weather: Weather?, _ world: World) {
+    isHeld = false
+    change(weather ?? .fair, world)
+    isHeld = weather != nil
   }
 
   func strikes(_ oneIn: Int, path: String = "") -> Bool {

@@ -28,6 +28,8 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case maybeToldAsNo
   /// A new term is begun without saying so durably: two lives of the server write under one epoch.
   case epochNotClaimed
+  /// The files of the emergency reserve are created but take no space, so deleting them frees none.
+  case reserveNotAllocated
   /// A deleted stream's document stays.
   case deletedStreamStays
   /// What a subscription journals is answered first and written a moment later: acks hold, and keys go on, too early.

@@ -125,5 +125,8 @@ private final class SabotagedFile: DiskFile {
   func size() throws(DiskError) -> Int { try base.size() }
   func truncate(to size: Int) throws(DiskError) { try base.truncate(to: size) }
   func prewrite(to size: Int) throws(DiskError) { try base.prewrite(to: size) }
+  func allocate(to size: Int) throws(DiskError) {
+    if bug != .reserveNotAllocated { try base.allocate(to: size) }
+  }
   func close() { base.close() }
 }
