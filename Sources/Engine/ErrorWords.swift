@@ -28,6 +28,28 @@ extension AppendError: CustomStringConvertible {
   }
 }
 
+extension CatalogError: CustomStringConvertible {
+  public var description: String {
+    switch self {
+    case .notFound: "the resource does not exist"
+    case .alreadyExists: "the resource already exists"
+    case .existsDifferently(let fields):
+      "the resource already exists with different settings: \(fields.joined(separator: ", "))"
+    case .revisionMismatch: "the resource was modified concurrently"
+    case .fixed(let field): "\(field) cannot be changed"
+    case .missing(let field): "\(field) is required"
+    case .invalid(let field, let reason): "\(field): \(reason)"
+    case .noStream(let name, let field): "\(field): the stream \(name) does not exist"
+    case .inUse: "subscriptions or connectors use the stream"
+    case .streamReplaced(let name): "the stream \(name) was deleted"
+    case .notWebhook: "the subscription is not a webhook"
+    case .lastAdmin: "no token with the scope `admin` would remain"
+    case .limit(let reason), .failed(let reason, _): reason
+    case .stopping: "the server is shutting down"
+    }
+  }
+}
+
 extension CatalogDamage: CustomStringConvertible {
   public var description: String {
     switch self {

@@ -43,7 +43,10 @@ struct DescriptorBudget {
   func warnIfTooLow(_ logger: Logger) {
     guard connections < configuredConnections else { return }
     logger.warning(
-      "the open file limit is too low for --connections-max; increase `ulimit -n` or LimitNOFILE=",
+      """
+      the open-file limit is too low for --connections-max, so fewer connections are allowed; raise \
+      it with `ulimit -n` (systemd: LimitNOFILE)
+      """,
       metadata: [
         "open_files_max": "\(limit)", "connections_max": "\(configuredConnections)",
         "connections_allowed": "\(connections)",

@@ -27,7 +27,10 @@ extension StartFailure {
     case .disk(let error) where error.kind == .full: self = .diskFull(data, "\(error)")
     case .disk(let error):
       reason = "--data: cannot use \(data): \(error)"
-      remedy = "Check that this user can write to the directory and that the disk has free space."
+      remedy =
+        error.code == ENOTDIR
+        ? "This path, or a part of it, is a file. Specify a directory."
+        : "Check that this user can write to the directory and that the disk has free space."
     case .checkpoint(let lane, let error):
       reason = "cannot read \(data)/lanes/\(lane)/checkpoint.db: \(error)"
       remedy = Self.restore(data)
@@ -80,8 +83,7 @@ extension StartFailure {
   }
 
   init(_ error: CatalogError, data: String) {
-    let cause = if case .failed(let cause, _) = error { cause } else { "\(error)" }
-    reason = "cannot write the catalog in \(data): \(cause)"
+    reason = "cannot write the catalog in \(data): \(error)"
     remedy = "Check that the disk is writable and has free space, then start the server again."
   }
 

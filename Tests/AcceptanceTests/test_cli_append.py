@@ -107,8 +107,8 @@ def test_flags_for_tables(cli, server, stream):
     ('{"a":1}\n{"a":}\n', [], ":2: invalid JSON: expected a value at byte 5"),
     ('[{"a":1},\n{"a" 2}]', [], ":2: invalid JSON: expected a colon"),
     ('[{"a":1},\n', [], "the JSON array has no closing bracket"),
-    ('{"a":1}\n{"b":2}\n', ["--key", ".a"], ":2: the record has no valid key at /a"),
-    ('{"a":1}\n\n{"a":{}}\n', ["--key", ".a"], ":3: the record has no valid key at /a"),
+    ('{"a":1}\n{"b":2}\n', ["--key", ".a"], ":2: the --key field \"a\" is missing or invalid"),
+    ('{"a":1}\n\n{"a":{}}\n', ["--key", ".a"], ":3: the --key field \"a\" is missing or invalid"),
     ("a,b\n1,2,3\n", ["--format", "csv"], ":2: the row has 3 cells, but the header on line 1 has 2"),
     ('a,b\n1,"2\n\n', ["--format", "csv"], ":2: a quoted cell has no closing quote"),
     ('a,b\n1,"2"x\n', ["--format", "csv"], ":2: unexpected text between a closing quote and the separator"),
@@ -163,7 +163,7 @@ def test_several_files_and_missing_ones(cli, server, stream, name):
     (cli.home / "3.ndjson.gz").write_bytes(gzip.compress(b'{"n":3}'))
     cli.run("append", stream, "1.csv", "2.json", "3.ndjson.gz")
     assert values(server, stream) == [{"n": 1}, {"n": 2}, {"n": 3}]
-    assert "4.csv cannot be read: No such file" in cli.run("append", stream, "1.csv", "4.csv", code=66).error
+    assert "cannot read 4.csv: No such file" in cli.run("append", stream, "1.csv", "4.csv", code=66).error
     assert len(values(server, stream)) == 3
     done = cli.run("append", name, "1.csv", code=3)
     assert f"millrace streams create {name}" in done.error

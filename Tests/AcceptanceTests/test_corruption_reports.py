@@ -58,7 +58,7 @@ def test_a_subscription_delivers_intact_records_and_the_corruption_is_reported(f
         messages = pull(server, "w", max_messages=1000, wait="100ms")["messages"]
         if messages:
             ack(server, "w", messages)
-        received.update((message["shard"], int(message["offset"])) for message in messages)
+        received.update((one["record"]["shard"], int(one["record"]["offset"])) for one in messages)
         return len(received)
 
     until(lambda: receive() >= 510 and status(server, "w")["blocked_by"], seconds=30)

@@ -58,7 +58,7 @@ def test_deleting_trimming_and_shortening_retention_free_space(server, small_dis
 
 def test_tokens_can_be_revoked_while_the_disk_is_filled_again_and_again(server, small_disk):  # noqa: F811
     def create(name, headers=None):
-        answer = server.request("POST", "/v1/tokens", {"id": name, "scopes": ["admin"]}, headers)
+        answer = server.request("PUT", f"/v1/tokens/{name}", {"scopes": ["admin"]}, headers)
         assert answer.status == 201, answer
         return {"Authorization": f"Bearer {answer.json['secret']}"}
 
