@@ -44,8 +44,8 @@ struct DescriptorBudget {
     guard connections < configuredConnections else { return }
     logger.warning(
       """
-      the open-file limit is too low for --connections-max, so fewer connections are allowed; raise \
-      it with `ulimit -n` (systemd: LimitNOFILE)
+      the open-file limit is too low for --connections-max, so fewer connections are allowed; \
+      raise it with `ulimit -n` (systemd: LimitNOFILE)
       """,
       metadata: [
         "open_files_max": "\(limit)", "connections_max": "\(configuredConnections)",

@@ -60,9 +60,6 @@ struct OpenedStore {
       throw StartFailure(error, data: data)
     }
     var options = configuration.store
-    let descriptors = DescriptorBudget(configuration)
-    options.openFilesMax = descriptors.segmentFiles
-    options.checkpointFilesMax = descriptors.checkpointFiles
     options.emergencyReserve = reserve
     options.shardsBelow = catalog.shardsBelow
     let liveShards = catalog.liveShards

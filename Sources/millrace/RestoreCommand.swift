@@ -70,7 +70,7 @@ struct RestoreCommand: ParsableCommand {
   }
 
   /// The archive's checksum only proves that it is what the server sent. Backups from earlier releases, and those taken
-  /// with --allow-corrupt, can contain corrupt data. The directory is kept, because it may be the only copy of the rest.
+  /// with --allow-corrupt, can contain corrupt data. The directory is kept, because it may be the only copy.
   private func verifyRestoredData() throws {
     let inspector: StoreInspector
     do throws(InspectionFailure) {

@@ -271,6 +271,9 @@ extension Configuration {
     store.reserveBytes = store.walFileBytes * store.walFilesPerLane
     // docs/retention.md promises one minute, which leaves time for a checkpoint and for the writes.
     store.erasureDelay = .seconds(15)
+    let descriptors = DescriptorBudget(self)
+    store.openFilesMax = descriptors.segmentFiles
+    store.checkpointFilesMax = descriptors.checkpointFiles
     return store
   }
 

@@ -47,7 +47,7 @@ def test_deleting_trimming_and_shortening_retention_free_space(server, small_dis
     server.start_unready()
     for left, (method, path, body) in zip((2, 1, 0), [
             ("DELETE", "deleted", None), ("POST", "trimmed/shards/0:trim", {"before": "10"}),
-            ("PATCH", "expired", {"retention": {"age": "1s"}})]):
+            ("PATCH", "expired", {"retention": {"age": "1s"}})], strict=True):
         fill(small_disk)
         answer = server.request(method, f"/v1/streams/{path}", body)
         assert answer.status in (200, 204), answer

@@ -224,7 +224,7 @@ public struct StoreOptions: Sendable {
   /// Appends are refused while less than this is free for each lane, so that checkpoints and trims can still go on:
   /// what the lanes' logs hold, up to all of their files, is still to be written to segments.
   public var reserveBytes = 256 << 20
-  /// Provides the space to open the store, trim shards and record checkpoints after another program has filled the disk.
+  /// Provides the space to open the store, trim shards and record checkpoints on a completely full disk.
   public var emergencyReserve: DiskReserve?
   /// How long after a shard's removal, or the store's opening, a lane starts to overwrite the old records in its log
   /// files. nil leaves them until the files are reused.

@@ -584,7 +584,7 @@ extension Lane {
     let (checkpointer, time, lane) = (parts.checkpointer, parts.time, confined)
     let work: @Sendable () throws(CheckpointFailure) -> CheckpointOutcome
     if let unrecorded = checkpointing.unrecorded {
-      // On a full disk, recording may need the space of shards that were removed since. A backup still needs their files.
+      // On a full disk, recording may need the space of shards removed since. A backup still needs their files.
       let deleted = isFull && backup.spared == nil ? removed.map(\.id) : []
       work = { () throws(CheckpointFailure) in
         checkpointer.deleteFiles(of: deleted)

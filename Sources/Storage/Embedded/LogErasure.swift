@@ -1,6 +1,6 @@
 // Overwrites the records of deleted and trimmed shards in a lane's write-ahead log files.
 //
-// Log files are reused, so on a quiet server they would keep old records indefinitely. A pass marks every file, and then
+// Log files are reused, so on a quiet server they would keep old records indefinitely. A pass marks every file, then
 // fills each one with zeros as soon as a checkpoint has freed it. The active file is sealed early for that purpose.
 import NIOCore
 import Wire
@@ -90,7 +90,7 @@ extension Lane {
     if isErased { continueErasure() } else { continueErasureLater() }
   }
 
-  /// Blocks. The first group header stays: it contains no records, and recovery needs it to keep generations increasing.
+  /// Blocks. The first group header stays: it has no records, and recovery needs it to keep generations increasing.
   private static func overwriteWithZeros(_ file: any DiskFile) throws(DiskError) {
     let chunkBytes = 256 << 10
     let zeros = ByteBuffer(repeating: 0, count: chunkBytes)

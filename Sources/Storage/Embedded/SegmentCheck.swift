@@ -139,7 +139,7 @@ package struct SegmentCheck {
   }
 
   /// Looks in `bytes` for the next frame of this shard, behind one whose head cannot be read.
-  /// - Returns: false if there is none yet: what `bytes` has was passed over.
+  /// - Returns: false if there is none yet: all of `bytes` was skipped.
   private mutating func skip(_ bytes: UnsafeRawBufferPointer, _ reason: String) -> Bool {
     var place = isSkipping ? 0 : 1
     let from = position
