@@ -24,6 +24,7 @@ extension StartFailure {
         A server, `millrace inspect` or `millrace verify` holds the lock on this directory. Stop \
         that process first, or choose another directory with --data.
         """
+    case .disk(let error) where error.kind == .full: self = .diskFull(data, "\(error)")
     case .disk(let error):
       reason = "--data: cannot use \(data): \(error)"
       remedy =
@@ -60,6 +61,15 @@ extension StartFailure {
         the directory from a backup, or copy the directory and start with --truncate-damaged.
         """
     }
+  }
+
+  static func diskFull(_ data: String, _ cause: String) -> StartFailure {
+    StartFailure(
+      reason: "--data: cannot use \(data) because the disk is full (\(cause))",
+      remedy: """
+        Free or add disk space, then try again. Do not delete files in \(data). If you changed \
+        --loops or the number of cores, start with the previous --loops, which needs less space.
+        """)
   }
 
   init(_ damage: CatalogDamage, data: String) {
