@@ -333,7 +333,8 @@ paths:
       description: |
         Deletes the records of one shard before the given offset or time. The `earliest` offset of the shard advances
         immediately, and disk space is reclaimed later. An offset below `earliest` has no effect. An offset beyond the
-        tail returns 416 `beyond_tail`.
+        tail returns 416 `beyond_tail`. So does a cursor that had passed records which a restore lost; the `cursor` in
+        that problem continues with the first record appended after the restore.
       requestBody:
         required: true
         content:
@@ -2596,7 +2597,8 @@ components:
 
         - A retry of an appended request returns the original offsets and `"duplicate":true`.
         - A request that arrives early waits briefly for the requests before it. If they do not arrive, it returns 409
-          `sequence_gap` with `expected_seq`, and you should retry it.
+          `sequence_gap` with `expected_seq`, and you should retry it. Several streams can share one counter: a request
+          to the URL of a stream does not wait for sequence numbers that other streams have stored.
         - A different request with the same sequence number returns 422 `sequence_reused`.
         - A sequence number that is too old to deduplicate returns 409 `sequence_too_old`.
         - A lower epoch returns 403 `stale_producer`.

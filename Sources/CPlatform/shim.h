@@ -10,6 +10,7 @@
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
 #include <sys/signalfd.h>
+#include <sys/syscall.h>
 #include <sys/vfs.h>
 
 // ---- Memory
@@ -180,6 +181,21 @@ struct dl_phdr_info;
 extern int dl_iterate_phdr(int (*visit)(struct dl_phdr_info *, size_t, void *), void *context);
 static inline const struct millrace_segments *millrace_segments_of(struct dl_phdr_info *info) {
   return (const struct millrace_segments *)info;
+}
+
+// When the file was created, or 0 if that is not known. The fields of struct statx that are not needed are padding.
+extern long syscall(long number, ...);
+static inline int64_t millrace_creation_nanoseconds(const char *path) {
+  struct {
+    uint32_t mask;
+    uint8_t before[76];
+    int64_t seconds;
+    uint32_t nanoseconds;
+    uint8_t after[164];
+  } status = {0};
+  const uint32_t wanted = 0x800;  // STATX_BTIME
+  if (syscall(SYS_statx, -100 /* AT_FDCWD */, path, 0, wanted, &status) != 0 || !(status.mask & wanted)) return 0;
+  return status.seconds * 1000000000 + status.nanoseconds;
 }
 
 extern int mallopt(int parameter, int value);

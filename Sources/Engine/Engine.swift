@@ -16,6 +16,9 @@ public struct EngineSettings: Sendable {
   public var notice: @Sendable (String) -> Void = { _ in }
   /// Runs a long computation where it holds up no executor; unless told otherwise at once.
   public var background: @Sendable (@escaping @Sendable () -> Void) -> Void = { $0() }
+  /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
+  /// IDs from after the backup would otherwise be issued again.
+  public var ackNonce: UInt32 = 0
   public init() {}
 }
 
@@ -23,6 +26,7 @@ public final class Engine: Sendable {
   let catalog: Catalog
   let meta: any MetaStore
   let services: OwnerServices
+  let clock: ClockMonitor
   let lanes: [any Executor]
   let settings: EngineSettings
   let subscriptionChanges: SubscriptionChanges
@@ -44,21 +48,25 @@ public final class Engine: Sendable {
     lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
     on executor: any Executor, reply: @escaping @Sendable (Result<Engine, CatalogError>) -> Void
   ) {
+    let clock = ClockMonitor(time, meta: meta, isCluster: cluster != nil, notice: settings.notice)
     CatalogContents.claimEpoch(meta, on: executor) { result in
-      reply(
-        result.map { epoch in
-          let engine = Engine(
-            contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
-            epoch: epoch, cluster: cluster)
-          engine.startRetention()
-          if let cluster = engine.services.cluster {
-            engine.followCatalog()
-            engine.beginBalancing(in: cluster)
-            engine.beginPresence(in: cluster)
-            engine.watchStalls()
-          }
-          return engine
-        })
+      guard case .success(let epoch) = result else { return reply(.failure(result.failure!)) }
+      clock.load(on: executor) { error in
+        if let error { return reply(.failure(.unreadable(error))) }
+        let engine = Engine(
+          contents, meta: meta, log: log, time: time, lanes: lanes, settings: settings,
+          epoch: epoch, cluster: cluster, clock: clock)
+        engine.services.sharedSequences.attach(engine)
+        clock.start(every: settings.retentionInterval, on: lanes[0])
+        engine.startRetention()
+        if let cluster = engine.services.cluster {
+          engine.followCatalog()
+          engine.beginBalancing(in: cluster)
+          engine.beginPresence(in: cluster)
+          engine.watchStalls()
+        }
+        reply(.success(engine))
+      }
     }
   }
 
@@ -76,15 +84,17 @@ public final class Engine: Sendable {
   private init(
     _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
     lanes: [any Executor], settings: EngineSettings, epoch: Epoch,
-    cluster configuration: ClusterConfiguration?
+    cluster configuration: ClusterConfiguration?, clock: ClockMonitor
   ) {
+    self.clock = clock
     self.meta = meta
     self.lanes = lanes
     self.settings = settings
     let cluster = configuration.map { Cluster($0, terms: NodeTerms(epoch, meta: meta)) }
     let services = OwnerServices(
       log: log, time: time, epoch: epoch, limits: settings.shardLimits,
-      mailboxes: Mailboxes(lanes), meters: Meters(), cluster: cluster, notice: settings.notice)
+      mailboxes: Mailboxes(lanes), meters: Meters(), cluster: cluster, notice: settings.notice,
+      clock: clock, ackNonce: settings.ackNonce)
     self.services = services
     let subscriptionChanges = SubscriptionChanges(services)
     self.subscriptionChanges = subscriptionChanges
@@ -372,7 +382,7 @@ public final class Engine: Sendable {
     for shard in stream.shards
     where shard.executor === lane && !shard.isRemoved && home(of: shard) == .here {
       let policy = stream.spec.retention.share(of: stream.shards.count)
-      let now = services.time.now
+      let now = clock.retentionTime(forAge: policy.age)
       guard let before = services.log.expired(shard.id, policy: policy, now: now),
         before > shard.earliest
       else { continue }
@@ -397,7 +407,7 @@ public final class Engine: Sendable {
   public var isStoreAway: Bool { services.log.unready != nil }
 
   /// What somebody should see to although appends are taken.
-  public var warnings: [String] { services.log.warnings }
+  public var warnings: [String] { services.log.warnings + clock.warnings }
 
   /// What is worth knowing and not wrong.
   public var remarks: [String] { services.log.remarks }
@@ -430,7 +440,7 @@ public final class Engine: Sendable {
         "millrace_appends_misdescribed_total", .counter,
         "Batches that the server encoded incorrectly and rejected. Should always be 0.",
         value: Double(meters.misdescribed.load(ordering: .relaxed))),
-    ] + subscriptionSamples + balancingSamples + services.log.metrics
+    ] + subscriptionSamples + balancingSamples + clock.samples + services.log.metrics
   }
 
   /// Refuses new appends and deliveries, finishes those in flight, ends followers, and closes the stores. Replies on
@@ -438,6 +448,7 @@ public final class Engine: Sendable {
   public func stop(on executor: any Executor, reply: @escaping @Sendable () -> Void) {
     isStopping.store(true, ordering: .releasing)
     catalog.stop()
+    clock.stop()
     // What serves a subscription appends to shards until it is settled: those go last.
     stopLanes(lanes[...], owners: { $0.subscriptionOwners(on: $1) }) { [self] in
       stopLanes(lanes[...], owners: { $0.shardOwners(on: $1) }) { [services, meta] in

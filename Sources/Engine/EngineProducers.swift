@@ -53,9 +53,11 @@ extension Engine {
     reply: @escaping @Sendable (Result<[UInt64?], AppendError>) -> Void
   ) {
     let home = stream.home(ofKey: stamp.id)
-    sequencer(of: home).enter(
+    sequencer(of: home, in: stream).enter(
       stamp, for: shards, until: deadline,
-      ask: { [self] producer, reply in traces(of: producer, in: stream, for: home, reply: reply) },
+      ask: { [self] producer, reply in
+        traces(of: producer, in: stream, on: home.executor, reply: reply)
+      },
       reply: { reply($0) })
   }
 
@@ -91,7 +93,7 @@ extension Engine {
     stream.home(ofKey: stamp.id).local.value.sequences?.refuse(stamp, by: shards)
   }
 
-  private func sequencer(of home: Shard) -> ProducerSequencer {
+  private func sequencer(of home: Shard, in stream: Stream) -> ProducerSequencer {
     let local = home.local.value
     let placement = services.cluster?.placement ?? 0
     if let sequencer = local.sequences {
@@ -99,15 +101,16 @@ extension Engine {
       // The home may have been elsewhere meanwhile, and this one have missed what happened there.
       sequencer.close()
     }
-    let sequencer = ProducerSequencer(services, on: home.executor, placement: placement)
+    let sequencer = ProducerSequencer(
+      services, stream: stream.name, on: home.executor, placement: placement)
     // One of a shard that is gone would hold nothing that anybody asks for again.
     if !home.isRemoved { local.sequences = sequencer }
     return sequencer
   }
 
-  /// Asks every shard that holds records what it remembers of a producer; replies on `home`'s executor.
-  private func traces(
-    of producer: String, in stream: Stream, for home: Shard,
+  /// Asks every shard that holds records what it remembers of a producer; replies on `executor`.
+  func traces(
+    of producer: String, in stream: Stream, on executor: any Executor,
     reply: @escaping @Sendable (ProducerSequencer.Traces) -> Void
   ) {
     // A shard that nothing was appended to since the start, nor before, remembers nothing; in a cluster others know.
@@ -132,11 +135,11 @@ extension Engine {
           read: { reader throws(PeerDamage) in
             try reader.optional { reader throws(PeerDamage) in try ProducerTrace(&reader) }
           })
-        ask(call, in: cluster, on: home.executor) { all.finish(place, $0) }
+        ask(call, in: cluster, on: executor) { all.finish(place, $0) }
       } else {
         mailboxes.post(to: shard.executor) { [self] in
           owner(of: shard).trace(of: producer) { trace in
-            mailboxes.post(to: home.executor) { all.finish(place, trace) }
+            mailboxes.post(to: executor) { all.finish(place, trace) }
           }
         }
       }

@@ -66,11 +66,22 @@ public final class Stream: Sendable {
   public let shards: [Shard]
   /// nil without limits.
   public let quota: Quota?
+  public let restores: RestoreHistory
 
-  public init(
+  public convenience init(
     name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
     shards: [Shard], quota: Quota? = nil
   ) {
+    self.init(
+      name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
+      shards: shards, quota: quota, restores: RestoreHistory())
+  }
+
+  init(
+    name: String, incarnation: UInt64, spec: StreamSpec, createdAt: Timestamp, revision: Revision,
+    shards: [Shard], quota: Quota?, restores: RestoreHistory
+  ) {
+    self.restores = restores
     self.name = name
     self.incarnation = incarnation
     self.spec = spec
@@ -104,6 +115,8 @@ public final class Shard: Sendable {
   /// Its place in its stream, from 0.
   public let index: Int
   public let shardCount: Int
+  /// nil for journals and connector logs.
+  let streamName: String?
   /// Where everything about it happens.
   public let executor: any Executor
 
@@ -131,8 +144,12 @@ public final class Shard: Sendable {
     var tail: ShardTail?
   }
 
-  init(id: ShardID, index: Int, shardCount: Int, executor: any Executor, summary: ShardSummary) {
+  init(
+    id: ShardID, index: Int, shardCount: Int, executor: any Executor, summary: ShardSummary,
+    streamName: String? = nil
+  ) {
     self.id = id
+    self.streamName = streamName
     self.index = index
     self.shardCount = shardCount
     self.executor = executor

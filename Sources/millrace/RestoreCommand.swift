@@ -52,8 +52,9 @@ struct RestoreCommand: ParsableCommand {
         Restored the backup taken at \(RFC3339.text(restorer.time)) to \(data) \
         (\(ByteCount.readable(restorer.bytes))).
         Next, run `millrace verify \(data)` to check the data, then `millrace serve --data \(data)`.
-        Before you restart producers, reset the cursors of clients that had read past the end of \
-        the backup.
+        Cursors beyond the end of the backup and earlier ack IDs will be rejected.
+        Warning: tokens that were revoked or rotated since the backup are valid again. Check \
+        `millrace tokens list` and revoke them again before you let clients in.
 
         """)
     } catch {

@@ -69,6 +69,13 @@ final class Server: Sendable {
       logger: logger)
     if case .nats(let place) = configuration.storePlace {
       try await OpenedStore.checkIsWhole(store.meta, place)
+    } else {
+      do {
+        try await RestoreDetection.run(
+          in: configuration.data, engine, store.meta, on: lanes[0], logger: logger)
+      } catch {
+        throw StartFailure(error, data: configuration.data)
+      }
     }
     let gateway = Gateway(
       engine: engine, configuration: configuration.gateway, clock: clock, logger: logger,
@@ -282,6 +289,7 @@ extension Configuration {
   func engine(_ logger: Logger) -> EngineSettings {
     var settings = EngineSettings()
     settings.notice = { logger.warning("\($0)") }
+    settings.ackNonce = .random(in: 0 ... .max)
     settings.background = { job in NIOThreadPool.singleton.submit { _ in job() } }
     settings.catalogLimits.streamsMax = streamsMax
     settings.catalogLimits.shardsMax = shardsMax

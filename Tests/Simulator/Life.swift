@@ -63,9 +63,10 @@ final class Life {
     let contents = try CatalogContents.load(meta)
     let store = try openStore(machine, settings, time, live: contents.liveShards)
     let life = Held(self)
+    let clock: any TimeSource = settings.bug.map { SabotagedClock(time, $0) } ?? time
     Engine.open(
       contents, meta: meta, log: store,
-      time: settings.bug == .leasesNeverEnd ? SabotagedTime(base: time) : time, lanes: lanes,
+      time: settings.bug == .leasesNeverEnd ? SabotagedTime(base: time) : clock, lanes: lanes,
       settings: settings.engine,
       on: loops[0]
     ) { result in

@@ -164,6 +164,7 @@ public final class Simulation {
     // Seeks are few, and power seldom goes right after one: a life is kept for that.
     if registrar != nil, settings.hasSeeks, world.violation == nil { live(2 * turnsMax, .sought) }
     if world.violation == nil { finish() }
+    if world.violation == nil { Accidents(world, settings, seed: seed).run() }
     return makeOutcome()
   }
 

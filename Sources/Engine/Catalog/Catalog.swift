@@ -7,13 +7,13 @@ import Wire
 struct ShardMaker: Sendable {
   let log: any LogStore
 
-  func shards(_ ids: [ShardID]) -> [Shard] {
+  func shards(_ ids: [ShardID], of stream: String? = nil) -> [Shard] {
     let recovered = log.recovered
     let empty = ShardSummary(earliest: .zero, tail: .zero, bytes: 0)
     return ids.enumerated().map { index, id in
       Shard(
         id: id, index: index, shardCount: ids.count, executor: log.executor(of: id),
-        summary: recovered[id] ?? empty)
+        summary: recovered[id] ?? empty, streamName: stream)
     }
   }
 }
@@ -65,7 +65,8 @@ final class Catalog: Sendable {
       contents.streams, meta: meta, isShared: index != nil,
       make: { document, revision, before in
         document.stream(
-          revision: revision, shards: before?.shards ?? maker.shards(document.shards),
+          revision: revision,
+          shards: before?.shards ?? maker.shards(document.shards, of: document.name),
           before: before)
       },
       changed: { before, now in

@@ -40,6 +40,14 @@ struct ShardIDBlock: Sendable {
     return larger
   }
 
+  /// The same counter with `count` IDs that will never be allocated, and none reserved.
+  func skipping(_ count: Int) -> ShardIDBlock {
+    var later = self
+    later.end += UInt64(count)
+    later.next = later.end
+    return later
+  }
+
   var encoded: [UInt8] { Array(String(end).utf8) }
 }
 
@@ -82,6 +90,12 @@ final class ShardIDs: Sendable {
       }
     }
     if !isQueued { reply(.failure(.stopping)) }
+  }
+
+  /// Allocates one ID after leaving `count` IDs unused for good. No other allocation may be in progress.
+  func allocate(afterSkipping count: Int, on executor: any Executor, reply: @escaping Reply) {
+    state.withLock { $0.block = $0.block.skipping(count) }
+    allocate(1, on: executor, reply: reply)
   }
 
   private func reserve(

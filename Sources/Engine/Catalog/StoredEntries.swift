@@ -9,6 +9,7 @@ struct StoredStream: DirectoryDocument {
   var spec: StreamSpec
   var createdAt: Timestamp
   var shards: [ShardID]
+  var restores = RestoreHistory()
 
   init(name: String, spec: StreamSpec, createdAt: Timestamp, shards: [ShardID]) {
     self.name = name
@@ -24,7 +25,8 @@ struct StoredStream: DirectoryDocument {
   func stream(revision: Revision, shards: [Shard], before: Stream?) -> Stream {
     Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
-      shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota))
+      shards: shards, quota: Quota(spec.limits, of: .stream(name), before: before?.quota),
+      restores: restores)
   }
 
   var encoded: [UInt8] {
@@ -40,6 +42,7 @@ struct StoredStream: DirectoryDocument {
       "labels": .object(JSONObject(labels)),
     ]
     spec.limits.store(in: &document)
+    restores.store(in: &document)
     return Array(document.text().utf8)
   }
 
@@ -57,6 +60,7 @@ struct StoredStream: DirectoryDocument {
         age: try kept.optional("age_ms") { $0.asInteger.map { .milliseconds($0) } },
         bytes: try kept.optional("bytes") { $0.asString.flatMap { Int($0) } }),
       labels: try reader.texts("labels"), limits: try Limits(in: reader))
+    restores = try RestoreHistory(in: reader, shardCount: shards.count)
   }
 }
 
@@ -95,7 +99,10 @@ extension StreamFields {
 
 extension Stream: DirectoryEntry {
   var document: StoredStream {
-    StoredStream(name: name, spec: spec, createdAt: createdAt, shards: shards.map(\.id))
+    var document = StoredStream(
+      name: name, spec: spec, createdAt: createdAt, shards: shards.map(\.id))
+    document.restores = restores
+    return document
   }
 }
 

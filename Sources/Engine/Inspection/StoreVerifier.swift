@@ -157,7 +157,6 @@ struct SegmentCheck {
   private var isOver = false
   /// The offset that comes next.
   private var next: Offset
-  private var lastTimestamp = Timestamp(milliseconds: .min)
   /// Behind a head that cannot be read, looking for the next one.
   private var isSkipping = false
 
@@ -258,10 +257,6 @@ struct SegmentCheck {
         "records are missing before this frame, which starts at offset \(header.baseOffset)",
         upTo: header.baseOffset)
     }
-    if header.timestamp < lastTimestamp {
-      note("this frame has an earlier timestamp than the previous frame", upTo: next)
-    }
-    lastTimestamp = max(lastTimestamp, header.timestamp)
     frames += 1
     records += header.count
   }

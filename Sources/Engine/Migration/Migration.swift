@@ -195,7 +195,10 @@ public final class Migration: Sendable {
       let frames = try await look { source throws(MigrationFailure) in
         try source.read(shard.id, from: from, bytesMax: bytesMax).frames(under: epoch)
       }
-      guard frames[0].baseOffset == next, frames[0].timestamp >= found.lastTimestamp else {
+      let continuesTarget =
+        next > found.summary.tail || frames[0].timestamp >= found.lastTimestamp
+        || found.lastTimestamp.isFarAhead(of: frames[0].timestamp)
+      guard frames[0].baseOffset == next, continuesTarget else {
         await target.release()
         throw .stale
       }

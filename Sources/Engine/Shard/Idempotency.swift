@@ -48,6 +48,7 @@ struct IdempotencyTable {
   mutating func remember(
     _ key: String, _ digest: BodyDigest, at offsets: Range<Offset>, timestamp: Timestamp
   ) {
+    limitTimestamps(to: timestamp)
     places[key] = dropped + order.count
     order.append(Entry(key: key, digest: digest, offsets: offsets, timestamp: timestamp))
   }
@@ -60,7 +61,14 @@ struct IdempotencyTable {
     }
   }
 
+  /// After the clock was set back, keys from the future start their lifetime again at `now`.
+  private mutating func limitTimestamps(to now: Timestamp) {
+    guard order.last?.timestamp.isFarAhead(of: now) == true else { return }
+    for index in order.indices { order[index].timestamp = min(order[index].timestamp, now) }
+  }
+
   private mutating func expire(now: Timestamp) {
+    limitTimestamps(to: now)
     let horizon = now.milliseconds - kept.milliseconds
     while oldest < order.count, order[oldest].timestamp.milliseconds < horizon {
       // The log may hold a key twice: used again when its time was over.
@@ -326,6 +334,7 @@ struct KeyRegistry {
     _ key: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant,
     now: Timestamp
   ) {
+    limitTimestamps(to: now)
     guard var entry = entries[key], entry.claimant == claimant else {
       // The claim was given by an owner from before, and this one has heard of no records under it.
       if outcome == .appended, entries[key] == nil {
@@ -347,7 +356,19 @@ struct KeyRegistry {
     entries[key] = entry
   }
 
+  /// After the clock was set back, keys from the future start their lifetime again at `now`.
+  private mutating func limitTimestamps(to now: Timestamp) {
+    guard order.last?.timestamp.isFarAhead(of: now) == true else { return }
+    entries = entries.mapValues { entry in
+      var entry = entry
+      (entry.timestamp, entry.claimedAt) = (min(entry.timestamp, now), min(entry.claimedAt, now))
+      return entry
+    }
+    sortOrder()
+  }
+
   private mutating func expire(now: Timestamp) {
+    limitTimestamps(to: now)
     let horizon = now.milliseconds - kept.milliseconds
     while oldest < order.count, order[oldest].timestamp.milliseconds < horizon {
       let (key, timestamp) = order[oldest]

@@ -26,10 +26,12 @@ final class ProducerSequencer {
   private var lines: [String: Line] = [:]
   private var early = EarlyRequests()
   private var isClosed = false
+  private let stream: String
   /// Which of the cluster's placements it was made in.
   let placement: UInt64
 
-  init(_ services: OwnerServices, on executor: any Executor, placement: UInt64) {
+  init(_ services: OwnerServices, stream: String, on executor: any Executor, placement: UInt64) {
+    self.stream = stream
     self.services = services
     self.executor = executor
     self.placement = placement
@@ -78,6 +80,12 @@ final class ProducerSequencer {
         guard let id = self.early.hold(request) else { return reply(.failure(.busy)) }
         let sequencer = Confined(self, to: executor)
         executor.schedule(after: end - now) { sequencer.value.stopWaiting(id) }
+        guard waitsUntil == nil else { return }
+        services.sharedSequences.watch(
+          WaitingRequest(
+            stamp: stamp, stream: stream, executor: executor,
+            status: { sequencer.value.early.status(of: stamp) },
+            skip: { for stamp in $0 { sequencer.value.refuse(stamp, by: nil) } }))
         return
       }
     }
@@ -426,7 +434,7 @@ struct SequenceGaps {
   /// A request is about to be refused because of what is missing.
   /// - Returns: true if it has been missing for so long that the request is to be taken.
   mutating func giveUp(now: Timestamp) -> Bool {
-    let since = missingSince ?? now
+    let since = min(missingSince ?? now, now)
     missingSince = since
     skipsOnPurpose = now.milliseconds - since.milliseconds >= Self.maxWait.milliseconds
     return skipsOnPurpose
@@ -470,6 +478,11 @@ struct EarlyRequests {
   static func pause(_ early: Early, of stamp: ProducerStamp) -> Duration {
     guard early == .first else { return gapPause }
     return (2..<SequenceGaps.underWayMax).contains(stamp.sequence) ? lateFirstPause : firstPause
+  }
+
+  func status(of stamp: ProducerStamp) -> WaitingRequest.Status {
+    guard let held = requests.first(where: { $0.request.stamp == stamp }) else { return .finished }
+    return held.request.early == .first ? .waitingForFirst : .waitingForMissing
   }
 
   /// nil: there is no room for it.

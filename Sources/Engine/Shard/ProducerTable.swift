@@ -151,7 +151,11 @@ struct ProducerTable {
   /// Makes room for one more producer if `id` is unknown, forgetting those idle for long.
   mutating func makeRoom(for id: String, now: Timestamp) throws(AppendError) {
     guard producers.count >= producersMax, producers[id] == nil else { return }
-    if now < nextRoom { throw .producersFull }
+    if now < nextRoom, !nextRoom.isFarAhead(of: now + idleMin) { throw .producersFull }
+    // After the clock was set back, producers from the future count as seen now.
+    for (id, producer) in producers where producer.lastSeen.isFarAhead(of: now) {
+      producers[id]!.lastSeen = now
+    }
     let horizon = now.milliseconds - idleMin.milliseconds
     let ownHorizon = now.milliseconds - min(idleMin, Self.ownIdleMin).milliseconds
     // Only a full table pays for this walk, and it frees places or is not made again until it would.

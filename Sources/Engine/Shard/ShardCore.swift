@@ -58,7 +58,8 @@ final class ShardCore {
     if let expected = condition.expectedTail, expected != tail { throw .tailMoved(tail: tail) }
     if let producer = extras.producer { try producers?.makeRoom(for: producer.id, now: now) }
 
-    let timestamp = max(now, lastTimestamp)
+    // Ordinary skew is hidden. After a larger step the clock is believed, or one wrong timestamp would stick.
+    let timestamp = lastTimestamp.isFarAhead(of: now) ? now : max(now, lastTimestamp)
     let frame = draft.seal(shard: shard, baseOffset: tail, epoch: epoch, timestamp: timestamp)
     if isStamped { remember(extras, at: tail..<frame.endOffset, timestamp: timestamp) }
     lastTimestamp = timestamp

@@ -98,9 +98,13 @@ final class ShardOwner: LogClient, StoppableOwner {
     guard services.log.room(for: shard.id) > 0 else {
       return answer(executor, reply, .failure(.busy))
     }
+    let now = services.time.now
+    if now.isFarAhead(of: core.lastTimestamp) || core.lastTimestamp.isFarAhead(of: now) {
+      services.clock?.check()
+    }
     let staged: Result<ShardCore.Staged, AppendError>
     do {
-      staged = .success(try core.stage(draft, if: condition, now: services.time.now))
+      staged = .success(try core.stage(draft, if: condition, now: now))
     } catch {
       staged = .failure(error)
     }
@@ -492,6 +496,9 @@ struct OwnerServices: Sendable {
   /// nil for a node by itself.
   let cluster: Cluster?
   var notice: @Sendable (String) -> Void = { _ in }
+  var clock: ClockMonitor?
+  var ackNonce: UInt32 = 0
+  let sharedSequences = SharedSequences()
 
   /// Why `draft` must not get a place in `shard`'s log, or nil. Whoever reads a log relies on what frames say of
   /// themselves, so a mistake that was made while this one was built ends here.
@@ -643,6 +650,13 @@ extension ShardOwner {
     }
     let owner = Confined(self, to: shard.executor)
     shard.executor.schedule(after: end - now) { owner.value.stopWaiting(id) }
+    if condition.order == .near, condition.waitsUntil == nil, let stream = shard.streamName {
+      services.sharedSequences.watch(
+        WaitingRequest(
+          stamp: stamp, stream: stream, executor: shard.executor,
+          status: { owner.value.early.status(of: stamp) },
+          skip: { for stamp in $0 { owner.value.refuse(stamp) } }))
+    }
     return true
   }
 

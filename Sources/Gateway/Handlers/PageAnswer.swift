@@ -321,7 +321,7 @@ struct PageText {
     form = query.form
     recordsMax = query.limit ?? ReadQuery.limitDefault
     bytesMax = query.bytesMax ?? ReadQuery.bytesMaxDefault
-    filter = RecordFilter(key: query.key, remaining: nil, until: query.until)
+    filter = RecordFilter(key: query.key, remaining: nil, until: query.until, clock: query.clock)
     turnRecordsMax = max(1, recordsMax / shardCount)
     turnBytesMax = max(4096, bytesMax / shardCount)
     buffer = ByteBufferAllocator().buffer(capacity: 4096)

@@ -49,27 +49,46 @@ struct ReadTarget {
 
   var shards: [Shard] { shardIndex.map { [stream.shards[$0]] } ?? stream.shards }
   var tails: [Offset] { shards.map(\.tail) }
-  var scope: ReadScope { ReadScope(incarnation: stream.incarnation, shardIndex: shardIndex) }
+  var scope: ReadScope {
+    ReadScope(incarnation: stream.incarnation, shardIndex: shardIndex, restores: stream.restores)
+  }
 
   private func replaced(by asked: UInt64) -> Problem {
     Problem(
       .streamReplaced,
-      "The stream \(stream.name) was deleted and recreated. Its incarnation is "
+      "The stream \(stream.name) was deleted and recreated"
+        + "\(stream.restores.isEmpty ? "" : ", or restored from a backup"). Its incarnation is "
         + "\(stream.incarnation), but the request specified \(asked).",
       facts: [("incarnation", .text(String(stream.incarnation)))])
   }
 
   /// The places a cursor of this stream holds.
-  /// - Throws: `stream_replaced`, or `bad_cursor` if it is one of other shards.
+  /// - Throws: `stream_replaced`, `bad_cursor` if the cursor is for other shards, or `beyond_tail` if it had passed
+  ///   records that a restore lost.
   func places(of cursor: Cursor) throws(Problem) -> [Offset] {
-    guard cursor.incarnation == stream.incarnation else {
-      throw replaced(by: cursor.incarnation)
-    }
+    let validity = stream.restores.validity(of: cursor, incarnation: stream.incarnation)
+    if validity == .unknown { throw replaced(by: cursor.incarnation) }
     guard cursor.shardIndex == shardIndex, cursor.positions.count == shards.count else {
       let whose = cursor.shardIndex.map { "shard \($0)" } ?? "all shards"
       throw Problem(.badCursor, "The cursor was issued for \(whose) and is not valid for this URL.")
     }
+    if case .beyondRestore(let tails) = validity { throw lostInRestore(cursor.positions, tails) }
     return cursor.positions
+  }
+
+  /// The problem's cursor continues with the first record that was appended after the restore.
+  private func lostInRestore(_ positions: [Offset], _ restoredTails: [Offset]) -> Problem {
+    let slot = positions.indices.first { positions[$0] > restoredTails[$0] } ?? 0
+    let resumed = scope.cursor(at: zip(positions, restoredTails).map { min($0, $1) })
+    return Problem(
+      .beyondTail,
+      "The cursor is at offset \(positions[slot]) of shard \(shards[slot].index), but the stream "
+        + "\(stream.name) was restored from a backup that ends at \(restoredTails[slot]). The "
+        + "records in between were lost. Continue with the cursor in this response.",
+      facts: [
+        ("shard", .number(shards[slot].index)), ("tail", .text(shards[slot].tail.description)),
+        ("cursor", .text(resumed.encoded())),
+      ])
   }
 }
 

@@ -1,4 +1,5 @@
 // What a read asks for, checked: its query, `Accept` and `Last-Event-ID` as one value.
+import Engine
 import Wire
 
 struct ReadQuery {
@@ -21,6 +22,8 @@ struct ReadQuery {
   var wait: Duration?
   var key: [UInt8]?
   var until: RecordFilter.Until?
+  /// See `RecordFilter.clock`.
+  var clock: (any TimeSource)?
   var incarnation: UInt64?
   var events = EventShape()
 
@@ -37,6 +40,7 @@ struct ReadQuery {
   init(_ request: Request) throws(Problem) {
     let query = try request.query(Self.parameters)
     try self.init(query, request.head.headers, waitMax: request.loop.configuration.waitMax)
+    if until != nil { clock = request.loop.gateway.clock }
   }
 
   init(_ query: Query, _ headers: Headers, waitMax: Duration) throws(Problem) {
@@ -146,7 +150,7 @@ struct ReadQuery {
   /// nil if it wants everything.
   var filter: RecordFilter? {
     if key == nil, limit == nil, until == nil { return nil }
-    return RecordFilter(key: key, remaining: limit, until: until)
+    return RecordFilter(key: key, remaining: limit, until: until, clock: clock)
   }
 
   var liveShape: LiveShape { form == .events ? .events(events) : .lines }

@@ -153,8 +153,14 @@ struct RecordFilter: Equatable {
   /// Records that may still be given.
   var remaining: Int?
   var until: Until?
+  /// With a clock, a record that was stamped in the future does not end a read that goes up to a time.
+  var clock: (any TimeSource)?
 
   static let everything = RecordFilter()
+
+  static func == (left: Self, right: Self) -> Bool {
+    left.key == right.key && left.remaining == right.remaining && left.until == right.until
+  }
 
   func wants(_ record: RecordView) -> Bool {
     guard let key else { return true }
@@ -167,7 +173,9 @@ struct RecordFilter: Equatable {
     switch until {
     case nil: false
     case .offset(let offset): record.offset >= offset
-    case .time(let time): record.timestamp >= time
+    case .time(let time):
+      record.timestamp >= time
+        && clock.map { record.timestamp <= TimeSearch(for: time, now: $0.now).horizon } ?? true
     }
   }
 }

@@ -1,4 +1,5 @@
 // What a live reader is sent, as text: server-sent events (WHATWG HTML §9.2) or lines of NDJSON.
+import Engine
 import NIOCore
 import Wire
 
@@ -24,9 +25,10 @@ struct ReadScope: Sendable {
   let shardIndex: Int?
   /// Behind every cursor, for readers that came with a ticket.
   var mark: String?
+  var restores = RestoreHistory()
 
   func cursor(at places: [Offset], isEnded: Bool = false) -> Cursor {
-    var cursor = Cursor(
+    var cursor = restores.cursor(
       incarnation: incarnation,
       place: shardIndex.map { .shard($0, places[0]) } ?? .allShards(places), isEnded: isEnded)
     cursor.mark = mark

@@ -73,7 +73,9 @@ final class TailHub {
     let key = TailKey(
       stream: ObjectIdentifier(stream.shards[0]), shardIndex: shardIndex, mark: mark)
     if let known = tails[key], known.isUsable { return known }
-    let scope = ReadScope(incarnation: stream.incarnation, shardIndex: shardIndex, mark: mark)
+    let scope = ReadScope(
+      incarnation: stream.incarnation, shardIndex: shardIndex, mark: mark, restores: stream.restores
+    )
     let shards = shardIndex.map { [stream.shards[$0]] } ?? stream.shards
     let tail = StreamTail(scope, shards, on: self)
     tails[key] = tail

@@ -101,7 +101,8 @@ final class TailReader: RosterMember, HistoryConsumer {
 
   private var scope: ReadScope {
     ReadScope(
-      incarnation: request.stream.incarnation, shardIndex: request.shardIndex, mark: request.mark)
+      incarnation: request.stream.incarnation, shardIndex: request.shardIndex, mark: request.mark,
+      restores: request.stream.restores)
   }
 
   private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }

@@ -370,6 +370,8 @@ public struct BackupRestorer {
   private static let mark = "\(LaneFiles.root)/restoring"
   /// What may be in a directory that counts as empty.
   private static let ignored = ["lock", "lost+found"]
+  /// An empty file that tells the next server on this directory that it was restored. That server removes it.
+  public static let restoredMarker = "restored"
   private static let pieceBytes = 1 << 20
 
   private let archive: CInt
@@ -408,6 +410,7 @@ public struct BackupRestorer {
         let witness = try disk.witness()
         let manifest = try unpack()
         try write(manifest, to: StoreManifest.path + ".new")
+        try disk.open(Self.restoredMarker, create: true).close()
         try witness.syncAll()
         try disk.rename(StoreManifest.path + ".new", to: StoreManifest.path)
         try disk.syncDirectory("")

@@ -203,10 +203,11 @@ package final class Checkpointer: Sendable {
       }
       open = nil
       var bytes = segment.bytes
+      var lastTimestamp = segment.lastTimestamp
       let run = rest.prefix { entry in
-        defer { bytes += Int(entry.byteCount) }
+        defer { (bytes, lastTimestamp) = (bytes + Int(entry.byteCount), entry.timestamp) }
         var soFar = segment
-        soFar.bytes = bytes
+        (soFar.bytes, soFar.lastTimestamp) = (bytes, lastTimestamp)
         return bytes == 0 || takes(entry, in: soFar, shard)
       }
       rest = rest[run.endIndex...]
@@ -224,6 +225,8 @@ package final class Checkpointer: Sendable {
     _ entry: FrameEntry, in segment: SegmentCheckpoint, _ shard: CheckpointPlan.Shard
   ) -> Bool {
     segment.bytes + Int(entry.byteCount) <= shard.segmentBytesMax
+      // Searches by time need the frames of a segment in order.
+      && entry.timestamp >= segment.lastTimestamp
       && entry.timestamp.milliseconds - segment.firstTimestamp.milliseconds
         <= shard.segmentMillisecondsMax
   }

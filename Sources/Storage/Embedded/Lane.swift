@@ -182,7 +182,6 @@ final class Lane {
     precondition(
       frame.baseOffset == shard.stagedTail,
       "shard \(shard.id): frame at \(frame.baseOffset), tail \(shard.stagedTail)")
-    precondition(frame.timestamp >= shard.stagedTimestamp, "time goes on within a shard")
     if isClosing { return refuse(shard, .gone) }
     if isFull { return refuse(shard, .full) }
     shard.stagedTail = frame.endOffset
@@ -918,22 +917,47 @@ extension Lane {
     _ time: Timestamp, in id: ShardID, on target: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
+    find(TimeSearch(for: time, now: parts.time.now), from: .zero, in: id, on: target, reply: reply)
+  }
+
+  /// Continues `search` at `start`. Timestamps never decrease within a segment.
+  private func find(
+    _ search: TimeSearch, from start: Offset, in id: ShardID, on target: any Executor,
+    reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
+  ) {
     guard !isClosed else { return target.execute { reply(.failure(.gone)) } }
     guard let shard = shards[id] else { return target.execute { reply(.success(.zero)) } }
-    let earliest = shard.earliest
-    let index = shard.segments.partitionIndex { $0.lastTimestamp >= time }
-    guard index < shard.segments.count else {
-      let entries = shard.flushing + shard.recent
-      let entry = entries.partitionIndex { $0.timestamp >= time }
-      let offset = entry < entries.count ? max(entries[entry].base, earliest) : shard.tail
-      return target.execute { reply(.success(offset)) }
+    let (earliest, time) = (shard.earliest, search.time)
+    let finish: @Sendable (Offset) -> Void = { offset in
+      target.execute { reply(.success(max(offset, earliest))) }
     }
-    let segment = shard.segments[index]
-    let (reader, lane) = (parts.reader, confined)
+    var progress = search
+    var spanning: SegmentCheckpoint?
+    for segment in shard.segments where segment.endOffset > start {
+      if let found = progress.visit(segment.baseOffset, stamped: segment.firstTimestamp) {
+        return finish(found)
+      }
+      guard segment.firstTimestamp < time, segment.lastTimestamp >= time else { continue }
+      spanning = segment
+      break
+    }
+    guard let segment = spanning else {
+      for entry in shard.flushing + shard.recent {
+        if let found = progress.visit(entry.base, stamped: entry.timestamp) { return finish(found) }
+      }
+      return finish(progress.candidate ?? shard.tail)
+    }
+    let (reader, lane, before) = (parts.reader, confined, progress)
     nextReader(id).execute {
       do throws(SegmentReadError) {
-        let offset = max(try reader.find(time, in: segment), earliest)
-        target.execute { reply(.success(offset)) }
+        let frame = try reader.find(time, in: segment)
+        var progress = before
+        if let found = progress.visit(frame.offset, stamped: frame.timestamp) {
+          return finish(found)
+        }
+        lane.executor.execute { [progress] in
+          lane.value.find(progress, from: segment.endOffset, in: id, on: target, reply: reply)
+        }
       } catch {
         switch error {
         case .failed(let error): target.execute { reply(.failure(error)) }

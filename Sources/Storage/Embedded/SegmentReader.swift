@@ -48,8 +48,10 @@ package final class SegmentReader: Sendable {
     try file(of: segment).read(segment, from: from, bytesMax: bytesMax)
   }
 
-  /// The base offset of the first frame at or after `time`; the segment's end if there is none.
-  func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> Offset {
+  /// The base offset and timestamp of the first frame at or after `time`; the segment's end and `time` if there is none.
+  func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> (
+    offset: Offset, timestamp: Timestamp
+  ) {
     try file(of: segment).find(time, in: segment)
   }
 
@@ -207,15 +209,21 @@ private final class OpenSegment: Sendable {
 
   // MARK: By time
 
-  func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> Offset {
+  func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> (
+    offset: Offset, timestamp: Timestamp
+  ) {
     let index = try index(of: segment)
     let after = index.partitionIndex { $0.timestamp >= time }
     var place = Place(offset: segment.baseOffset, position: 0)
     if after > 0 {
       place = Place(offset: index[after - 1].offset, position: index[after - 1].position)
     }
-    try walkFile(segment, &place) { header, _ in header.timestamp >= time }
-    return place.offset
+    var found = time
+    try walkFile(segment, &place) { header, _ in
+      found = max(time, header.timestamp)
+      return header.timestamp >= time
+    }
+    return (place.offset, found)
   }
 
   // MARK: By size

@@ -234,9 +234,13 @@ package final class ShardLog {
         policy.age.map { now.milliseconds - segment.lastTimestamp.milliseconds > $0.milliseconds }
         ?? false
       let isSurplus = policy.bytes.map { bytesLeft - segment.bytes >= $0 } ?? false
-      guard isOld || isSurplus else { break }
       bytesLeft -= segment.bytes
-      cut = segment.endOffset
+      if isOld || isSurplus {
+        cut = segment.endOffset
+      } else if !segment.lastTimestamp.isFarAhead(of: now) {
+        // A segment that was stamped in the future expires together with the next one.
+        break
+      }
     }
     return cut > earliest ? cut : nil
   }

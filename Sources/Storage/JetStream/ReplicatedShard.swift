@@ -523,36 +523,42 @@ extension ReplicatedShard {
     _ time: Timestamp, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
-    guard let account = writer?.account else {
-      return executor.execute { reply(.failure(.notOpen)) }
-    }
-    guard account.earliest < account.tail, time <= account.lastTimestamp,
-      let stretch = account.index.stretch(reaching: time)
-    else { return executor.execute { reply(.success(account.tail)) } }
-    let start = max(stretch.offset, account.earliest)
-    find(time, from: start, on: executor, reply: reply)
+    find(TimeSearch(for: time, now: loop.time.now), from: .zero, on: executor, reply: reply)
   }
 
   private func find(
-    _ time: Timestamp, from: Offset, on executor: any Executor,
+    _ search: TimeSearch, from offset: Offset, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
+    guard let account = writer?.account else {
+      return executor.execute { reply(.failure(.notOpen)) }
+    }
+    var search = search
+    guard
+      let from = account.index.advance(
+        &search, from: max(offset, account.earliest), lastTimestamp: account.lastTimestamp)
+    else {
+      let found = max(search.candidate ?? account.tail, account.earliest)
+      return executor.execute { reply(.success(found)) }
+    }
     let shard = confined
-    read(from: from, bytesMax: loop.options.fetchBytes, on: loop.executor) { outcome in
+    read(from: from, bytesMax: loop.options.fetchBytes, on: loop.executor) { [search] outcome in
       switch outcome {
       case .frames(let chunk):
+        var search = search
         var found: Offset?
         chunk.forEachFrame { header, _ in
-          if found == nil, header.timestamp >= time { found = max(header.baseOffset, from) }
+          guard found == nil, header.endOffset > from else { return }
+          found = search.visit(max(header.baseOffset, from), stamped: header.timestamp)
         }
         guard let found else {
-          return shard.value.find(time, from: chunk.end, on: executor, reply: reply)
+          return shard.value.find(search, from: chunk.end, on: executor, reply: reply)
         }
         executor.execute { reply(.success(found)) }
-      case .atTail: executor.execute { reply(.success(from)) }
+      case .atTail: executor.execute { reply(.success(search.candidate ?? from)) }
       // Trimmed meanwhile: what is left is younger.
       case .trimmed(let earliest):
-        shard.value.find(time, from: earliest, on: executor, reply: reply)
+        shard.value.find(search, from: earliest, on: executor, reply: reply)
       case .beyondTail(let tail): executor.execute { reply(.success(tail)) }
       case .failed(let error): executor.execute { reply(.failure(error)) }
       }

@@ -129,6 +129,7 @@ package struct ShardAccount: Sendable {
   /// Takes in the frames of the next message: all of them or none.
   mutating func apply(_ frames: [Frame], at sequence: UInt64) throws(FrameDamage) -> Verdict {
     var next = tail
+    var (previous, newest, stepsBack) = (lastTimestamp, lastTimestamp, false)
     for frame in frames {
       guard frame.shard == shard else { throw .field("shard") }
       guard frame.epoch >= epoch else {
@@ -142,6 +143,8 @@ package struct ShardAccount: Sendable {
       case .records:
         guard frame.baseOffset == next else { throw .field("base offset") }
         next = frame.endOffset
+        stepsBack = stepsBack || frame.timestamp < previous
+        (previous, newest) = (frame.timestamp, max(newest, frame.timestamp))
       case .trim: guard frame.baseOffset <= next else { throw .field("base offset") }
       case .epoch: break
       }
@@ -150,7 +153,8 @@ package struct ShardAccount: Sendable {
     if next > tail {
       index.note(
         LogIndex.Entry(
-          sequence: sequence, offset: tail, timeBefore: lastTimestamp, position: position))
+          sequence: sequence, offset: tail, timeBefore: stepsBack ? newest : lastTimestamp,
+          position: position), stepsBack: stepsBack)
     }
     let before = earliest
     for frame in frames { apply(frame) }
@@ -168,7 +172,7 @@ package struct ShardAccount: Sendable {
     case .trim: earliest = max(earliest, frame.baseOffset)
     case .records:
       tail = frame.endOffset
-      lastTimestamp = max(lastTimestamp, frame.timestamp)
+      lastTimestamp = frame.timestamp
       position += frame.byteCount
       if repeatsLengthAt == nil, frame.repeatsLength { repeatsLengthAt = frame.baseOffset }
       guard !frame.flags.isDisjoint(with: [.producer, .idempotency]) else { return }
@@ -219,7 +223,8 @@ package struct LogIndex: Equatable, Sendable {
     var sequence: UInt64
     /// Of its first record.
     var offset: Offset
-    /// Of the last frame before it: nothing in front of it is younger, nothing from here on older.
+    /// The timestamp of the last frame before the stretch. A message in which time steps back always starts a stretch,
+    /// and contributes its own newest timestamp. No frame is therefore newer than both ends of its stretch.
     var timeBefore: Timestamp
     /// Bytes of all frames that were ever written before it.
     var position: Int
@@ -243,8 +248,8 @@ package struct LogIndex: Equatable, Sendable {
   }
 
   /// Says that a message with records follows. It begins a stretch if the last one is long enough.
-  mutating func note(_ next: Entry) {
-    if let last = entries.last {
+  mutating func note(_ next: Entry, stepsBack: Bool = false) {
+    if let last = entries.last, !stepsBack, next.timeBefore >= last.timeBefore {
       let bytes = next.position - last.position
       let isLong = bytes >= min(stride, retention.bytes.map { max($0 / 4, 4096) } ?? .max)
       let isOld =
@@ -255,7 +260,11 @@ package struct LogIndex: Equatable, Sendable {
     }
     entries.append(next)
     guard entries.count > Self.entriesMax else { return }
-    entries = entries.indices.filter { $0.isMultiple(of: 2) }.map { entries[$0] }
+    entries = entries.indices.filter { $0.isMultiple(of: 2) }.map { index in
+      var entry = entries[index]
+      entry.timeBefore = max(entry.timeBefore, entries[max(index - 1, 0)].timeBefore)
+      return entry
+    }
     stride *= 2
   }
 
@@ -277,10 +286,21 @@ package struct LogIndex: Equatable, Sendable {
     return next < entries.count ? entries[next].offset : nil
   }
 
-  /// The stretch in which the first record at or after `time` lies, if there is one.
-  func stretch(reaching time: Timestamp) -> Entry? {
-    let index = entries.partitionIndex { $0.timeBefore >= time }
-    return index > 0 ? entries[index - 1] : entries.first
+  /// Advances `search` from `offset` over the stretches that need not be read: those that are entirely before its time
+  /// or entirely beyond its horizon.
+  /// - Returns: where reading continues, or nil at the end of the log.
+  func advance(_ search: inout TimeSearch, from offset: Offset, lastTimestamp: Timestamp) -> Offset?
+  {
+    for index in entries.indices.dropFirst(
+      max(0, entries.partitionIndex { $0.offset > offset } - 1))
+    {
+      let start = entries[index].timeBefore
+      let end = index + 1 < entries.count ? entries[index + 1].timeBefore : lastTimestamp
+      let first = max(offset, entries[index].offset)
+      guard max(start, end) < search.time || min(start, end) > search.horizon else { return first }
+      _ = search.visit(first, stamped: end)
+    }
+    return nil
   }
 
   /// The offset below which `policy` lets whole stretches go, or nil.
@@ -290,12 +310,16 @@ package struct LogIndex: Equatable, Sendable {
     var cut: Offset?
     for index in entries.indices {
       let next = index + 1 < entries.count ? entries[index + 1] : end
-      let isOld =
-        policy.age.map { now.milliseconds - next.timeBefore.milliseconds > $0.milliseconds }
-        ?? false
+      // A stretch that was stamped in the future expires together with the next one.
+      let start = entries[index].timeBefore
+      let newest = start.isFarAhead(of: now) ? next.timeBefore : max(start, next.timeBefore)
+      let isOld = policy.age.map { newest < now.earlier(by: $0) } ?? false
       let isSurplus = policy.bytes.map { end.position - next.position >= $0 } ?? false
-      guard isOld || isSurplus else { break }
-      cut = next.offset
+      if isOld || isSurplus {
+        cut = next.offset
+      } else if !newest.isFarAhead(of: now) {
+        break
+      }
     }
     return cut
   }
@@ -339,6 +363,12 @@ package struct StampTable: Sendable {
     guard stamp.extras.idempotencyKey != nil else { return }
     var key = stamp
     key.extras.producer = nil
+    if keys.last?.timestamp.isFarAhead(of: key.timestamp) == true {
+      // The clock was set back. A key from the future would keep all later keys from expiring.
+      for index in keys.indices {
+        keys[index].timestamp = min(keys[index].timestamp, key.timestamp)
+      }
+    }
     keys.append(key)
     let horizon = stamp.timestamp.earlier(by: Self.keysKept)
     while keys[firstKey].timestamp < horizon { firstKey += 1 }

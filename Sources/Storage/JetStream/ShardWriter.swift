@@ -69,7 +69,6 @@ struct ShardWriter {
   private var queue = CircularBuffer<Frame>()
   private(set) var queuedBytes = 0
   private var queuedTail: Offset
-  private var queuedTimestamp: Timestamp
   /// Frames came after the end: their owner has to hear why they are gone.
   private var hasRefused = false
   /// Why nothing can be written any more.
@@ -98,7 +97,6 @@ struct ShardWriter {
     ids = MessageNames(run: run)
     pace = RetryPace(seed: run)
     queuedTail = account.tail
-    queuedTimestamp = account.lastTimestamp
   }
 
   var isIdle: Bool { flight == nil && queue.isEmpty }
@@ -119,9 +117,7 @@ struct ShardWriter {
       precondition(
         frame.baseOffset == queuedTail,
         "shard \(frame.shard): frame at \(frame.baseOffset), tail \(queuedTail)")
-      precondition(frame.timestamp >= queuedTimestamp, "time goes on within a shard")
       queuedTail = frame.endOffset
-      queuedTimestamp = frame.timestamp
     case .trim:
       precondition(
         frame.baseOffset <= account.tail, "trim to \(frame.baseOffset), tail \(account.tail)")
@@ -359,7 +355,6 @@ struct ShardWriter {
     queue = []
     queuedBytes = 0
     queuedTail = account.tail
-    queuedTimestamp = account.lastTimestamp
   }
 
   private mutating func give(up error: LogError) -> [Step] {

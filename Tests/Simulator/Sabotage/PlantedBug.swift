@@ -54,6 +54,14 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case lengthsExchanged
   /// Which of a connector's frames a shard has is forgotten for the last one: a part of a group is copied again.
   case lastCopyForgotten
+  /// After the clock was far ahead, records keep getting that time.
+  case futureTimeSticks
+  /// A forward step of the clock counts as elapsed time, so retention deletes young records.
+  case clockStepUnnoticed
+  /// A stream's restores are not stored, so a restart makes lost cursors valid again.
+  case restoresNotStored
+  /// Ack IDs depend only on the epoch, which a restored store repeats.
+  case ackIDsReused
 }
 
 /// A clock with a bug in it.
@@ -88,6 +96,13 @@ final class SabotagedMeta: MetaStore {
   ) {
     if bug == .epochNotClaimed, key == "epoch" {
       return executor.execute { reply(.success(Revision(1))) }
+    }
+    var value = value
+    if bug == .restoresNotStored, bucket == "streams",
+      var stream = value.withUnsafeBytes({ try? JSONValue.parse($0) })?.asObject
+    {
+      stream["restores"] = nil
+      value = Array(JSONValue.object(stream).text().utf8)
     }
     base.put(bucket, key, value, if: condition, on: executor, reply: reply)
   }

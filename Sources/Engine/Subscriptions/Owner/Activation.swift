@@ -27,6 +27,7 @@ final class Activation {
   private let reply: Reply
   private var replay: JournalReplay
   private var bytesRead = 0
+  private var lastWrite: JournalWrite?
 
   init(
     _ engine: Engine, _ subscription: Subscription, _ source: Stream, reply: @escaping Reply
@@ -101,6 +102,9 @@ final class Activation {
     switch outcome {
     case .frames(let chunk):
       bytesRead += chunk.byteCount
+      chunk.forEachFrame { header, _ in
+        lastWrite = JournalWrite(time: header.timestamp, epoch: header.epoch)
+      }
       guard bytesRead <= Self.shortBytes else { return readElsewhere(chunk) }
       do throws(JournalDamage) {
         try replay.read(chunk)
@@ -145,9 +149,37 @@ final class Activation {
       let outcome = Self.outcome(of: replay, tails)
       activation.executor.run {
         switch outcome {
-        case .success(let outcome): activation.value.reply(.success(outcome))
+        case .success(let outcome): activation.value.forgetReplacedRecords(in: outcome)
         case .failure(let damage): activation.value.fail(damage)
         }
+      }
+    }
+  }
+
+  /// Replies with `outcome`, without what it says about offsets that a restored stream has given to new records.
+  private func forgetReplacedRecords(in outcome: Outcome) {
+    // An empty journal stands for the start positions, which the catalog stored when the subscription was created.
+    let write = lastWrite ?? JournalWrite(time: subscription.createdAt, epoch: Epoch(0))
+    guard engine.isOneOfSeveral || (lastWrite != nil && write.epoch < engine.epoch) else {
+      return reply(.success(outcome))
+    }
+    let (activation, engine, tails) = (confined, engine, source.shards.map(\.tail))
+    engine.survivingTails(
+      of: source, for: outcome.state, writtenAt: write, on: activation.executor
+    ) { result in
+      switch result {
+      case .failure(let error):
+        let failure = AppendError(error, applied: .no)
+        activation.value.reply(
+          .failure(SubscriptionError(failure, of: activation.value.subscription)))
+      case .success(let surviving):
+        var outcome = outcome
+        if surviving != tails, let cut = outcome.state.cut(to: surviving) {
+          (outcome.state, outcome.undeliverable, outcome.isCut) = (
+            cut, UndeliverableOffsets(cut), true
+          )
+        }
+        activation.value.reply(.success(outcome))
       }
     }
   }

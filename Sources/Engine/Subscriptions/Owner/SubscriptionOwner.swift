@@ -102,8 +102,10 @@ final class SubscriptionOwner: SubscriptionService {
     policy.windowMax = tuning.windowMax
     return policy
   }
-  /// Of the leases of this life; another one's are stale. Those of one process grow, and so do the serials.
-  var epoch: UInt32 { UInt32(truncatingIfNeeded: services.epoch.rawValue) << 16 | life & 0xffff }
+  /// Identifies the leases of this activation in this process. Leases with another value are stale.
+  var epoch: UInt32 {
+    (UInt32(truncatingIfNeeded: services.epoch.rawValue) << 16 | life & 0xffff) ^ services.ackNonce
+  }
 
   var endError: SubscriptionError? { if case .ended(let error) = phase { error } else { nil } }
 
@@ -179,7 +181,12 @@ final class SubscriptionOwner: SubscriptionService {
       shard.watchTrims { mailboxes.queue(to: owner.executor) { owner.value.scheduleTurn() } }
     }
     // Before anything that goes on from there.
-    if outcome.isCut { appendSnapshot(of: outcome.state) { _ in } }
+    if outcome.isCut {
+      services.notice(
+        "subscription \(subscription.name) was ahead of its stream \(stream.name), which lost "
+          + "records in a restore or a repair. It continues with the first record appended since")
+      appendSnapshot(of: outcome.state) { _ in }
+    }
     if case .active = phase { begin(outcome.state, outcome.undeliverable) }
   }
 

@@ -1,0 +1,135 @@
+// Tells the cursors that are still valid after a restore from those that point at records which the backup lacked.
+import Storage
+import Wire
+
+/// The restores of one stream, oldest first.
+///
+/// A restored stream gives the offsets of lost records to new ones. A cursor that points beyond the restored tails
+/// therefore carries the ID of that restore in place of the stream's incarnation.
+///
+/// Invariants: there are at most `restoresMax` restores, and each has one tail per shard.
+/// - SeeAlso: docs/decisions/021-restores.md
+public struct RestoreHistory: Sendable, Equatable {
+  private struct Restore: Equatable {
+    /// Allocated like a shard ID, so that it differs from every incarnation.
+    var id: UInt64
+    var tails: [Offset]
+  }
+
+  public enum Validity: Sendable, Equatable {
+    case valid
+    /// The cursor had passed records that a restore lost. `restoredTails` has one offset per position of the cursor.
+    case beyondRestore(restoredTails: [Offset])
+    /// The cursor belongs to another stream, or to a restore that the history does not contain.
+    case unknown
+  }
+
+  private static let restoresMax = 16
+  private var restores: [Restore] = []
+
+  public init() {}
+
+  public var isEmpty: Bool { restores.isEmpty }
+
+  mutating func record(id: UInt64, tails: [Offset]) {
+    // Without records since the previous restore, no valid cursor carries its ID.
+    if restores.last?.tails == tails { restores.removeLast() }
+    restores.append(Restore(id: id, tails: tails))
+    guard restores.count > Self.restoresMax else { return }
+    // The earliest tails stay, because they limit the cursors that carry the incarnation. The earliest ID is forgotten.
+    let second = restores.remove(at: 1)
+    restores[0].id = second.id
+  }
+
+  /// The cursor for `place` in the stream that has this history and `incarnation`.
+  public func cursor(incarnation: UInt64, place: Cursor.Place, isEnded: Bool = false) -> Cursor {
+    var cursor = Cursor(incarnation: incarnation, place: place, isEnded: isEnded)
+    for restore in restores {
+      guard Self.tails(of: restore, exceededBy: cursor) != nil else { break }
+      cursor.incarnation = restore.id
+    }
+    return cursor
+  }
+
+  public func validity(of cursor: Cursor, incarnation: UInt64) -> Validity {
+    guard let next = ([incarnation] + restores.map(\.id)).firstIndex(of: cursor.incarnation) else {
+      return .unknown
+    }
+    for restore in restores[next...] {
+      if let tails = Self.tails(of: restore, exceededBy: cursor) {
+        return .beyondRestore(restoredTails: tails)
+      }
+    }
+    return .valid
+  }
+
+  /// The restored tails of the cursor's shards, if the cursor is beyond any of them.
+  private static func tails(of restore: Restore, exceededBy cursor: Cursor) -> [Offset]? {
+    let tails = cursor.shardIndex.map { Array(restore.tails.dropFirst($0).prefix(1)) }
+    return zip(cursor.positions, tails ?? restore.tails).contains { $0 > $1 }
+      ? tails ?? restore.tails : nil
+  }
+
+  // MARK: Storage
+
+  func store(in document: inout JSONValue) {
+    guard !restores.isEmpty, var object = document.asObject else { return }
+    object["restores"] = .array(
+      restores.map { restore in
+        [
+          "id": .string(String(restore.id)),
+          "tails": .array(restore.tails.map { .string($0.description) }),
+        ]
+      })
+    document = .object(object)
+  }
+
+  init(in stream: StoredFields, shardCount: Int) throws(CatalogDamage) {
+    guard stream["restores"] != nil else { return }
+    for fields in try stream.array("restores", { StoredFields(name: stream.name, value: $0) }) {
+      let tails = try fields.array("tails") { $0.asString.flatMap(UInt64.init).map { Offset($0) } }
+      guard tails.count == shardCount else { throw stream.damage("restores") }
+      restores.append(Restore(id: try fields.unsigned("id"), tails: tails))
+    }
+  }
+}
+
+extension Engine {
+  /// Records that the store was restored from a backup, so that nothing issued after the backup is mistaken for
+  /// something issued from now on. Call it on a single server before the first append. It is safe to repeat, and to
+  /// call when nothing was lost.
+  /// - Parameter random: decides how many shard IDs are skipped. Shard IDs are also incarnations, and the lost ones are
+  ///   not known, even those from an earlier restore of the same backup.
+  public func recordRestore(
+    random: UInt32, on executor: any Executor,
+    reply: @escaping @Sendable (CatalogError?) -> Void
+  ) {
+    catalog.shardIDs.allocate(afterSkipping: 1 << 24 + Int(random), on: executor) { [self] result in
+      guard case .success(let ids) = result else { return reply(result.failure) }
+      recordRestore(id: ids[0].rawValue, after: nil, on: executor, reply: reply)
+    }
+  }
+
+  /// Updates the streams a page at a time. The changes of a page share one sync.
+  private func recordRestore(
+    id: UInt64, after: String?, on executor: any Executor,
+    reply: @escaping @Sendable (CatalogError?) -> Void
+  ) {
+    let page = streams(prefix: "", after: after, limit: 1000)
+    guard let last = page.last else { return reply(nil) }
+    let all = JoinAll<CatalogError?>(page.count) { [self] errors in
+      if let error = errors.compactMap({ $0 }).first { return reply(error) }
+      recordRestore(id: id, after: last.name, on: executor, reply: reply)
+    }
+    for (index, stream) in page.enumerated() {
+      catalog.streams.change(
+        stream.name, ifRevision: nil, on: executor,
+        edit: { stream, reply in
+          var document = stream.document
+          document.restores.record(id: id, tails: stream.shards.map(\.tail))
+          reply(.success(document))
+        },
+        reply: { all.finish(index, $0.failure) })
+    }
+  }
+}

@@ -1,0 +1,49 @@
+// Detects at startup that the data directory was restored or copied, and has the Engine record it.
+import CPlatform
+import Engine
+import Glibc
+import Logging
+
+/// A directory counts as restored if it contains the marker file, or if its catalog file is not the one that the
+/// previous process used. The second test covers `tar x` and copies. Both can report a restore that lost nothing, which
+/// is harmless.
+enum RestoreDetection {
+  private static let bucket = "node"
+  private static let key = "catalog_file"
+
+  /// Must finish before the first append.
+  static func run(
+    in data: String, _ engine: Engine, _ meta: any MetaStore, on executor: any Executor,
+    logger: Logger
+  ) async throws(CatalogError) {
+    let marker = "\(data)/\(BackupRestorer.restoredMarker)"
+    // Zero if the file system does not record creation times.
+    let created = Array(String(millrace_creation_nanoseconds("\(data)/catalog.db")).utf8)
+    let stored: [UInt8]?
+    do {
+      stored = try meta.list(bucket).first { $0.key == key }?.value
+    } catch {
+      throw .failed("the catalog cannot be read: \(error)", applied: .no)
+    }
+    let isRestored = access(marker, F_OK) == 0 || (stored != nil && stored != created)
+    if isRestored {
+      let error = await withCheckedContinuation { continuation in
+        engine.recordRestore(random: .random(in: 0 ... .max), on: executor) {
+          continuation.resume(returning: $0)
+        }
+      }
+      if let error { throw error }
+      logger.warning(
+        """
+        the data directory was restored or copied. Cursors beyond its records are rejected from \
+        now on. Tokens that were revoked after the backup are valid again; revoke them again
+        """)
+      unlink(marker)
+    }
+    guard stored != created else { return }
+    // If this write fails, the next start records the restore once more.
+    await withCheckedContinuation { continuation in
+      meta.put(bucket, key, created, if: .always, on: executor) { _ in continuation.resume() }
+    }
+  }
+}

@@ -1,0 +1,53 @@
+"""A producer can number its requests to several streams with one counter, and overtaken requests stay in order."""
+
+import time
+
+import pytest
+
+from test_producers import stamp
+
+
+def sender(server, name, shards):
+    """Creates the streams "a", "b" and "c", and returns a function that sends a numbered request to one of them."""
+    for stream in "abc":
+        server.create(f"{name}-{stream}", {"shards": shards})
+    return lambda stream, number: server.append(
+        f"{name}-{stream}", number, {"Record-Key": "k", **stamp(number, id=name)})
+
+
+def check_shared_counter(server, name, shards):
+    send = sender(server, name, shards)
+    for number, stream in enumerate("ababbacab"):
+        assert send(stream, number).status == 200, number
+    assert send("a", 7).json["duplicate"]
+    # Request 9 for stream "a" is overtaken by requests 10 and 11.
+    assert send("c", 10).json["code"] == "sequence_gap"
+    early = send("a", 11)
+    assert (early.json["code"], early.json["expected_seq"]) == ("sequence_gap", "9")
+    assert [send("a", 9).status, send("c", 10).status, send("a", 11).status] == [200] * 3
+    assert [record["value"] for record in server.read_all(f"{name}-a")] == [0, 2, 5, 7, 9, 11]
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_one_counter_serves_several_streams(server, name, shards):
+    check_shared_counter(server, name, shards)
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_one_counter_continues_after_a_crash(fresh, shards):
+    server = fresh().start()
+    send = sender(server, "s", shards)
+    for number in range(8):
+        if number == 5:
+            server.kill()
+            server.start()
+        assert send("ab"[number % 2], number).status == 200, number
+
+
+def test_separate_counters_do_not_fill_each_others_gaps(server, name):
+    send = sender(server, name, 1)
+    for stream, number in ("c", 1), ("a", 0), ("b", 0), ("b", 1):
+        assert send(stream, number).status == 200
+        time.sleep(0.005)  # Timestamps have a resolution of one millisecond.
+    assert send("a", 2).json["code"] == "sequence_gap"
+    assert [send("a", 1).status, send("a", 2).status] == [200, 200]

@@ -1,0 +1,229 @@
+// Operational accidents that break the main model's assumptions: large clock steps, and a restore that loses records.
+import Engine
+import Wire
+
+/// Runs scripted scenarios on a machine of their own. The seed chooses the sizes, the restarts and the scheduling.
+final class Accidents {
+  /// Ends a scenario after a violation.
+  private struct Violated: Error {}
+  private final class Slot<Value> { var value: Value? }
+
+  private static let day: Int64 = 86_400_000
+
+  private let world: World
+  private let climate: Climate
+  private let time: SimTime
+  private var settings: Settings
+  private var random: Random
+  private var machine: Machine
+  private var life: Life!
+  private var lifeCount = 1000
+
+  private var engine: Engine { life.engine }
+  private var stream: Stream { engine.stream(named: "s")! }
+  private var shard: Shard { stream.shards[0] }
+
+  init(_ world: World, _ settings: Settings, seed: UInt64) {
+    self.world = world
+    self.settings = settings
+    self.settings.engine.retentionInterval = .milliseconds(10)
+    self.settings.store.checkpointDelay = .milliseconds(4)
+    random = Random(seed: seed ^ 0x6163_6369)
+    climate = Climate(seed: seed)
+    time = SimTime(world)
+    machine = Machine(seed: seed)
+  }
+
+  func run() {
+    do {
+      try start()
+      try createStream("s")
+      try stepClock()
+      try restoreBackup()
+    } catch {}
+    life.end()
+  }
+
+  // MARK: Scenarios
+
+  private func stepClock() throws {
+    // A record that is stamped while the clock is behind is protected by the records before it.
+    try append()
+    let size = Int64(2 + random.below(400)) * Self.day * (random.oneIn(3) ? -1 : 1)
+    try step(by: size)
+    try append()
+    try step(by: -size)
+    try append()
+    try pass(milliseconds: 2)
+    let (first, now) = (shard.tail, time.now)
+    try append()
+    try pass(milliseconds: 30)
+    try expect(shard.earliest == .zero, "a clock step deletes no records", "\(shard.earliest)")
+
+    let shard = shard
+    let outcome: ReadOutcome = try call {
+      $0.read(shard, from: first, bytesMax: 1, on: $1, reply: $2)
+    }
+    var stamped = Timestamp(milliseconds: 0)
+    if case .frames(let chunk) = outcome {
+      chunk.forEachFrame { header, _ in stamped = header.timestamp }
+    }
+    try expect(
+      stamped >= now && stamped <= time.now, "records get the time of a corrected clock",
+      "\(stamped), not \(now)")
+    let found: Result<Offset, LogError> = try call { $0.find(now, in: shard, on: $1, reply: $2) }
+    try expect(
+      (try? found.get()) == first, "a search by time ignores wrong timestamps",
+      "\(found), not \(first)")
+  }
+
+  private func restoreBackup() throws {
+    var fields = SubscriptionFields()
+    fields.stream = .set("s")
+    fields.start = .set(.tail)
+    let _: Result<Engine.SubscriptionOutcome, CatalogError> = try call { [fields] in
+      $0.ensureSubscription(
+        "b", fields, createOnly: false, freshSecret: Self.secret, on: $1, reply: $2)
+    }
+    let kept = cursor()
+    crash()
+    let backup = Machine(copying: machine)
+    try start()
+    try append()
+    let (lost, lostAck, lostStream) = (cursor(), try pull(), try createStream("later"))
+
+    crash()
+    machine = backup
+    try start()
+    let skipped = UInt32(truncatingIfNeeded: random.next())
+    let error: CatalogError? = try call { $0.recordRestore(random: skipped, on: $1, reply: $2) }
+    try expect(error == nil, "a restore is recorded", "\(error as Any)")
+    while shard.tail < lost.positions[0] { try append() }
+    let new = cursor()
+    _ = try pull()
+    var settlement = Settlement()
+    settlement.ack = [lostAck]
+    let subscription = engine.subscription(named: "b")!
+    let settled: Result<[SettleStatus], SubscriptionError> = try call { [settlement] in
+      $0.settle(subscription, settlement, on: $1, reply: $2)
+    }
+    try expect((try? settled.get()) == [.stale], "a lost ack ID settles nothing", "\(settled)")
+    try expect(
+      try createStream("later") != lostStream, "incarnations are not reused", "\(lostStream)")
+
+    if random.oneIn(2) { try restart() }
+    let verdicts = [kept, new, lost].map {
+      stream.restores.validity(of: $0, incarnation: stream.incarnation)
+    }
+    try expect(
+      verdicts == [.valid, .valid, .beyondRestore(restoredTails: kept.positions)],
+      "exactly the cursors beyond a restore are rejected", "\(verdicts)")
+  }
+
+  // MARK: Steps
+
+  private static let secret = SigningSecret("whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3")!
+
+  /// Moves the clock while the server runs or while it is down, and lets retention run.
+  private func step(by milliseconds: Int64) throws {
+    try pass(milliseconds: 20)
+    let isDown = random.oneIn(2)
+    if isDown { crash() }
+    time.jump(milliseconds: milliseconds)
+    if isDown { try start() }
+    try pass(milliseconds: 30)
+    if random.oneIn(3) { try restart() }
+  }
+
+  /// - Returns: the stream's incarnation.
+  @discardableResult
+  private func createStream(_ name: String) throws -> UInt64 {
+    var fields = StreamFields()
+    fields.retentionAge = .set(.seconds(3600))
+    let result: Result<Engine.EnsureOutcome, CatalogError> = try call { [fields] in
+      $0.ensureStream(name, fields, createOnly: true, on: $1, reply: $2)
+    }
+    try expect(engine.stream(named: name) != nil, "everything completes", "\(result)")
+    return engine.stream(named: name)!.incarnation
+  }
+
+  private func append() throws {
+    let shard = shard
+    for _ in 0...random.below(3) {
+      var builder = FrameBuilder(extras: .none, valuesBytesHint: RecordContent.bytesMin)
+      RecordContent(of: 0, index: 0, bytes: RecordContent.bytesMin).lend { builder.append($0, $1) }
+      let draft = builder.finish()
+      let result: Result<Appended, AppendError> = try call {
+        $0.append(draft, to: shard, if: .none, on: $1, reply: $2)
+      }
+      try expect((try? result.get()) != nil, "everything completes", "\(result)")
+    }
+  }
+
+  private func pull() throws -> AckID {
+    let subscription = engine.subscription(named: "b")!
+    let result: Result<Pulled, SubscriptionError> = try call {
+      $0.pull(
+        subscription, consumer: "c", max: 1, bytesMax: 1000, wait: .seconds(1), on: $1, reply: $2)
+    }
+    let delivery = (try? result.get())?.delivery
+    try expect(delivery != nil, "new records are delivered", "\(result)")
+    return delivery!.ackID(delivery!.pieces[0].picks[0], in: delivery!.pieces[0])
+  }
+
+  private func cursor() -> Cursor {
+    stream.restores.cursor(incarnation: stream.incarnation, place: .shard(0, shard.tail))
+  }
+
+  // MARK: The server
+
+  private func start() throws {
+    lifeCount += 1
+    if settings.bug != .ackIDsReused {
+      settings.engine.ackNonce = UInt32(truncatingIfNeeded: random.next())
+    }
+    life = Life(lifeCount, lanes: 1, DiskState(machine.medium, climate, world), world)
+    life.open(machine, settings, time)
+    try advance { life.started != nil || life.refusal != nil }
+    try expect(life.started != nil, "the store opens after any crash", life.refusal ?? "")
+  }
+
+  private func crash() {
+    life.end()
+    machine.medium.crash(Medium.Mercy.draw(&random))
+  }
+
+  private func restart() throws {
+    crash()
+    try start()
+  }
+
+  private func call<Value: Sendable>(
+    _ body: @escaping @Sendable (Engine, any Executor, @escaping @Sendable (Value) -> Void) -> Void
+  ) throws -> Value {
+    let (slot, engine, executor) = (Held(Slot<Value>()), engine, life.loops.last!)
+    executor.execute { body(engine, executor) { slot.value.value = .some($0) } }
+    try advance { slot.value.value != nil }
+    return slot.value.value!
+  }
+
+  private func pass(milliseconds: Int) throws {
+    let _: Bool = try call { _, executor, reply in
+      executor.schedule(after: .milliseconds(milliseconds)) { reply(true) }
+    }
+  }
+
+  private func advance(until isOver: () -> Bool) throws {
+    let lastTurn = world.turns + 100_000
+    while !isOver() {
+      try expect(world.turns < lastTurn && world.turn(), "everything completes", "an accident")
+    }
+  }
+
+  private func expect(_ holds: Bool, _ invariant: String, _ detail: @autoclosure () -> String)
+    throws
+  {
+    if !holds { world.violate(invariant, detail()) }
+    if world.violation != nil { throw Violated() }
+  }
+}
