@@ -1,5 +1,4 @@
 // Detects at startup that the data directory was restored or copied, and has the Engine record it.
-import CPlatform
 import Engine
 import Glibc
 import Logging
@@ -17,8 +16,7 @@ enum RestoreDetection {
     logger: Logger
   ) async throws(CatalogError) {
     let marker = "\(data)/\(BackupRestorer.restoredMarker)"
-    // Zero if the file system does not record creation times.
-    let created = Array(String(millrace_creation_nanoseconds("\(data)/catalog.db")).utf8)
+    let created = Array(String(PosixDisk.creationTime(ofFile: "\(data)/catalog.db")).utf8)
     let stored: [UInt8]?
     do {
       stored = try meta.list(bucket).first { $0.key == key }?.value
@@ -27,8 +25,10 @@ enum RestoreDetection {
     }
     let isRestored = access(marker, F_OK) == 0 || (stored != nil && stored != created)
     if isRestored {
+      var random = SystemRandomNumberGenerator()
+      let skipped: UInt32 = random.next()
       let error = await withCheckedContinuation { continuation in
-        engine.recordRestore(random: .random(in: 0 ... .max), on: executor) {
+        engine.recordRestore(random: skipped, on: executor) {
           continuation.resume(returning: $0)
         }
       }

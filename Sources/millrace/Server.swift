@@ -289,7 +289,8 @@ extension Configuration {
   func engine(_ logger: Logger) -> EngineSettings {
     var settings = EngineSettings()
     settings.notice = { logger.warning("\($0)") }
-    settings.ackNonce = .random(in: 0 ... .max)
+    var random = SystemRandomNumberGenerator()
+    settings.ackNonce = random.next()
     settings.background = { job in NIOThreadPool.singleton.submit { _ in job() } }
     settings.catalogLimits.streamsMax = streamsMax
     settings.catalogLimits.shardsMax = shardsMax

@@ -111,7 +111,7 @@ struct ShardCoreTests {
     #expect(throws: Never.self) { try Frame(checking: frame.bytes) }
   }
 
-  @Test func `time never falls within a shard, whatever the clock does`() throws {
+  @Test func `ordinary clock skew does not make timestamps decrease`() throws {
     let core = core()
     _ = try core.place(draft(), now: noon)
     let earlier = Timestamp(milliseconds: noon.milliseconds - 5000)

@@ -63,7 +63,7 @@ final class Life {
     let contents = try CatalogContents.load(meta)
     let store = try openStore(machine, settings, time, live: contents.liveShards)
     let life = Held(self)
-    let clock: any TimeSource = settings.bug.map { SabotagedClock(time, $0) } ?? time
+    let clock: any TimeSource = settings.bug.map { SabotagedClock(base: time, bug: $0) } ?? time
     Engine.open(
       contents, meta: meta, log: store,
       time: settings.bug == .leasesNeverEnd ? SabotagedTime(base: time) : clock, lanes: lanes,

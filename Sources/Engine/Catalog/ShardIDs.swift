@@ -92,7 +92,7 @@ final class ShardIDs: Sendable {
     if !isQueued { reply(.failure(.stopping)) }
   }
 
-  /// Allocates one ID after leaving `count` IDs unused for good. No other allocation may be in progress.
+  /// Allocates one ID after leaving `count` IDs permanently unused. No other allocation may be in progress.
   func allocate(afterSkipping count: Int, on executor: any Executor, reply: @escaping Reply) {
     state.withLock { $0.block = $0.block.skipping(count) }
     allocate(1, on: executor, reply: reply)

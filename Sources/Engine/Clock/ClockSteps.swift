@@ -12,7 +12,7 @@ struct ClockSteps {
     var detectedAt: Duration
   }
 
-  /// Downtime cannot be told from a forward step. A longer gap since the stored time is treated as a step.
+  /// Downtime is indistinguishable from a forward step. A longer gap since the stored time is treated as a step.
   static let downtimeMax = Duration.seconds(86_400)
   private static let reportedFor = Duration.seconds(86_400)
   private static let stepsMax = 32

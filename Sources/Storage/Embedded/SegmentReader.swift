@@ -48,7 +48,7 @@ package final class SegmentReader: Sendable {
     try file(of: segment).read(segment, from: from, bytesMax: bytesMax)
   }
 
-  /// The base offset and timestamp of the first frame at or after `time`; the segment's end and `time` if there is none.
+  /// The offset and timestamp of the first frame at or after `time`; the segment's end and `time` if there is none.
   func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> (
     offset: Offset, timestamp: Timestamp
   ) {

@@ -1,28 +1,22 @@
-// Clocks that make the Engine behave as if it mishandled large steps.
+// A clock that makes the Engine behave as if it mishandled large steps.
 import Engine
 import Wire
 
-final class SabotagedClock: TimeSource {
-  private final class State { var latest = Timestamp(milliseconds: 0) }
+struct SabotagedClock: TimeSource {
+  /// Only `Accidents` moves the clock this far.
+  private static let largeStep = Duration.seconds(3600)
 
-  private let base: SimTime
-  private let bug: PlantedBug
-  private let state = Held(State())
-
-  init(_ base: SimTime, _ bug: PlantedBug) {
-    self.base = base
-    self.bug = bug
-  }
+  let base: SimTime
+  let bug: PlantedBug
 
   var now: Timestamp {
-    guard bug == .futureTimeSticks else { return base.now }
-    if !state.value.latest.isFarAhead(of: base.now) { state.value.latest = base.now }
-    return state.value.latest
+    let correction = base.skew.highest - base.skew.current
+    return bug == .futureTimeSticks && correction > Self.largeStep
+      ? base.now + correction : base.now
   }
 
   var monotonic: Duration {
-    let skew = base.now - Timestamp(milliseconds: SimTime.start) - base.monotonic
-    return bug == .clockStepUnnoticed && skew > .seconds(3600)
-      ? base.monotonic + skew : base.monotonic
+    let skew = base.skew.current
+    return base.monotonic + (bug == .clockStepUnnoticed && skew > Self.largeStep ? skew : .zero)
   }
 }

@@ -32,6 +32,7 @@ public final class SimTime: TimeSource {
     var skewMilliseconds: Int64 = 0
     /// How far it was ever turned forward, all jumps together.
     var turnedForward: Int64 = 0
+    var highestSkewMilliseconds: Int64 = 0
     init(_ world: World) { self.world = world }
   }
   private let state: Held<State>
@@ -51,9 +52,19 @@ public final class SimTime: TimeSource {
   /// In milliseconds; grows by at least as much as the wall clock does between any two moments.
   var age: Int64 { state.value.world.nanoseconds / 1_000_000 + state.value.turnedForward }
 
+  /// How far the wall clock is ahead of the real time, and the largest value that this has had.
+  var skew: (current: Duration, highest: Duration) {
+    (
+      .milliseconds(state.value.skewMilliseconds),
+      .milliseconds(state.value.highestSkewMilliseconds)
+    )
+  }
+
   /// Moves the wall clock, either way.
   func jump(milliseconds: Int64) {
     state.value.skewMilliseconds += milliseconds
+    state.value.highestSkewMilliseconds = max(
+      state.value.highestSkewMilliseconds, state.value.skewMilliseconds)
     if milliseconds > 0 { state.value.turnedForward += milliseconds }
     state.value.world.note("the wall clock jumps by \(milliseconds) ms")
   }
