@@ -34,7 +34,7 @@ def stepped(fresh, library, tmp_path):
 
 
 def at(seconds_from_now):
-    moment = datetime.datetime.fromtimestamp(time.time() + seconds_from_now, datetime.timezone.utc)
+    moment = datetime.datetime.fromtimestamp(time.time() + seconds_from_now, datetime.UTC)
     return "@" + moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

@@ -235,7 +235,7 @@ struct ShardWriter {
     guard let flight else { preconditionFailure("nothing was asked") }
     switch reply {
     case .waited:
-      guard let request = pending else { preconditionFailure("nobody waits") }
+      guard let request = pending else { preconditionFailure("no request is pending") }
       pending = nil
       return [.ask(request)]
     case .appended(.success(let sequence)):
