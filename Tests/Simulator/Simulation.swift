@@ -165,6 +165,7 @@ public final class Simulation {
     if registrar != nil, settings.hasSeeks, world.violation == nil { live(2 * turnsMax, .sought) }
     if settings.hasFaults, world.violation == nil { liveOnFullDisk() }
     if world.violation == nil { finish() }
+    if world.violation == nil { Accidents(world, settings, seed: seed).run() }
     return makeOutcome()
   }
 

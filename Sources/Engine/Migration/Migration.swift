@@ -196,7 +196,10 @@ public final class Migration: Sendable {
         try source.frames(
           shard.id, from: from, bytesMax: bytesMax, under: epoch, frameBytesMax: self.frameBytesMax)
       }
-      guard frames[0].baseOffset == next, frames[0].timestamp >= found.lastTimestamp else {
+      let continuesTarget =
+        next > found.summary.tail || frames[0].timestamp >= found.lastTimestamp
+        || found.lastTimestamp.isFarAhead(of: frames[0].timestamp)
+      guard frames[0].baseOffset == next, continuesTarget else {
         await target.release()
         throw .stale
       }
