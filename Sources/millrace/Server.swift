@@ -71,12 +71,7 @@ final class Server: Sendable {
     if case .nats(let place) = configuration.storePlace {
       try await OpenedStore.checkIsWhole(store.meta, place)
     } else {
-      do {
-        try await RestoreDetection.run(
-          in: configuration.data, engine, store.meta, on: lanes[0], logger: logger)
-      } catch {
-        throw StartFailure(error, data: configuration.data)
-      }
+      try await Self.detectRestore(in: configuration.data, engine, store, on: lanes[0], logger)
     }
     let gateway = Gateway(
       engine: engine, configuration: configuration.gateway, clock: clock, logger: logger,
@@ -116,6 +111,17 @@ final class Server: Sendable {
     webhooks.start(on: lanes[0])
     connectors.start()
     try await cluster?.join(engine, port: http.port, superseded: superseded)
+  }
+
+  private static func detectRestore(
+    in directory: String, _ engine: Engine, _ store: OpenedStore, on lane: any Executor,
+    _ logger: Logger
+  ) async throws(StartFailure) {
+    do {
+      try await RestoreDetection.run(in: directory, engine, store.meta, on: lane, logger: logger)
+    } catch {
+      throw StartFailure(error, data: directory)
+    }
   }
 
   private static func makeConnectors(
