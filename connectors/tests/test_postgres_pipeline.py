@@ -1,4 +1,4 @@
-"""Ordinary schemas and mistakes between source-postgres and destination-postgres: rows arrive, or the cause is named."""
+"""Ordinary schemas and mistakes with the PostgreSQL connectors: every row arrives, or the cause is named."""
 import contextlib
 
 import destinations

@@ -65,8 +65,9 @@ def describe_unreadable(connection: Connection, schemas: list[str]) -> str:
         return ""
     user = quote(connection.info.user)
     more = f" and {len(titles) - PROBLEMS_MAX} more" if len(titles) > PROBLEMS_MAX else ""
-    return (f"These tables are not available as streams, because the user {user} lacks the SELECT privilege on the whole"
-            f" table: {', '.join(titles[:PROBLEMS_MAX])}{more}. To read one, run: GRANT SELECT ON <table> TO {user}")
+    return (f"These tables are not available as streams, because the user {user} lacks the SELECT privilege on the"
+            f" whole table: {', '.join(titles[:PROBLEMS_MAX])}{more}. To read one, run: GRANT SELECT ON <table>"
+            f" TO {user}")
 
 
 def stream_warnings(catalog: Catalog, table: Table) -> Iterator[str]:
