@@ -29,11 +29,12 @@ struct TokensCreate: AsyncParsableCommand {
       Directly in the server's storage: use --data or --store. You need write access to the \
       storage, but no existing token. The server can be running or stopped.
 
-      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. The two variables are \
-      ignored if you also specify storage with --data, --store, MILLRACE_DATA or MILLRACE_STORE.
+      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. If you also specify \
+      storage, the command ignores MILLRACE_URL and MILLRACE_PROFILE.
 
       If you specify no server, the command creates the token directly in the store that \
-      MILLRACE_STORE names, or else in the data directory (./data by default).
+      MILLRACE_STORE names, or else in the data directory (./data by default). Unlike other \
+      commands, it does not fall back to the default profile or the default URL.
 
       Exit codes: 0 the token was created and its secret printed on standard output; 1 the token \
       was not created; 64 invalid arguments; 78 invalid settings. Over HTTP, also: 2 server \

@@ -67,9 +67,8 @@ public struct ServerOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Server URL. Defaults to the URL of the profile that you select, then MILLRACE_URL. If you \
-      specify no server, every command except `tokens create` uses the profile named "default", or \
-      \(Server.standardURL) if that profile does not exist.
+      Server URL. Defaults to the first of these that is set: the selected profile, MILLRACE_URL, \
+      the profile named "default", \(Server.standardURL).
       """,
       valueName: "URL"))
   var url: String?

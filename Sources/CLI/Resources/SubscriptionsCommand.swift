@@ -265,9 +265,9 @@ struct SubscriptionsReplay: ClientCommand {
         millrace subscriptions replay billing --from 2026-01-01T00:00:00Z
 
       The command starts the replay and prints one row for each shard that has records to \
-      redeliver. ONLY is `failed` if only dead-lettered records are redelivered, and `all` \
-      otherwise. PLACE is the offset that the replay has reached, and END is the offset at which \
-      it stops. LEFT is the number of records that are not yet acknowledged or dead-lettered.
+      redeliver. The column ONLY shows `failed` for a replay of dead-lettered records, and `all` \
+      for a full replay. The column PLACE shows the offset that the replay has reached, and END \
+      the offset at which it stops. LEFT counts the records that are not yet settled.
 
       \(ExitCodes.help)
       """)
