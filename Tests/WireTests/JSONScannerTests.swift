@@ -82,7 +82,7 @@ private let bad: [(text: String, position: Int)] = [
         let fault = #expect(throws: JSONFault.self) {
           try withBytes(of: text) { try JSONScanner.value($0) }
         }
-        #expect(fault == JSONFault(position: 1 + before, reason: "not UTF-8"))
+        #expect(fault == JSONFault(position: 1 + before, reason: "invalid UTF-8"))
       }
     }
   }

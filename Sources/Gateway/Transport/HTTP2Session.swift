@@ -429,7 +429,10 @@ final class HTTP2Session: HTTP2Endpoint {
       return now + 1
     }
     if isNode, let end = outdatedEnd(now) {
-      if now >= end { connection.abort() }
+      if now >= end {
+        connection.close()
+        closed()
+      }
       return max(end, now + 1)
     }
     var next = now + loop.ticks(limits.idleTime)
