@@ -3,7 +3,7 @@ import Storage
 import Wire
 
 /// Invariants: `steps` is in order of time and has at most `stepsMax` elements. Each step exceeds `Timestamp.skewMax`.
-/// - SeeAlso: docs/decisions/020-clock-steps.md
+/// - SeeAlso: docs/decisions/016-clock-steps.md
 struct ClockSteps {
   private struct Step {
     /// Positive if the clock moved forward.

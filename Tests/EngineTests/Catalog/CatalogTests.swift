@@ -191,7 +191,7 @@ struct CatalogTests {
     #expect((deleted.word, made.word) == ("waits", "waits"))
     bench.release()
     #expect(deleted.word == "done")
-    #expect(made.word == "noStream(\"orders\", field: \"stream\")")
+    #expect(made.word == "\(CatalogError.noStream("orders", field: "stream"))")
   }
 
   @Test(arguments: [false, true])

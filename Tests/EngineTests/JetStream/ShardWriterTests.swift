@@ -130,7 +130,7 @@ private struct LoneWriter {
     _ = lone.queue("1", "2")
     _ = lone.hear(.appended(.failure(.sequenceMoved)))
     let next = LoneWriter.message(2, LoneWriter.epochFrame(6))
-    #expect(lone.hear(.messages(.success([next]))) == ["undecided epoch 6 owns the shard"])
+    #expect(lone.hear(.messages(.success([next]))) == ["undecided the shard is owned by epoch 6"])
   }
 
   @Test func `when its message's place was removed, nobody knows what became of it`() {
