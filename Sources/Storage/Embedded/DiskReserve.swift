@@ -105,8 +105,15 @@ extension DiskReserve? {
     -> Value
   {
     guard let self else { return try operation() }
-    return try self.retry(
-      while: { (error: MetaError) in if case .failed = error { self.isDiskFull } else { false } },
-      operation)
+    let lacksSpace = { (error: MetaError) -> Bool in
+      if case .failed = error { self.isDiskFull } else { false }
+    }
+    do throws(MetaError) {
+      return try self.retry(while: lacksSpace, operation)
+    } catch {
+      // Another thread may have freed space between the failure and the check for a full disk.
+      guard case .failed = error, !self.isDiskFull else { throw error }
+      return try self.retry(while: lacksSpace, operation)
+    }
   }
 }
