@@ -133,6 +133,10 @@ class Changes:
             self._wait_until_visible()
             if value(self._connection, "SELECT pg_partition_root(%s::oid)::oid", [origin.oid]) != oid:
                 self._output.warn_once(f"{name} was detached or dropped. No deletes are sent for its rows. {REFRESH}")
+            elif saved:
+                # The partition may be dropped before the next poll, which must then find it missing.
+                partitions = {**saved.partitions, str(origin.oid): ""}
+                self._progress[table].fingerprint = saved._replace(partitions=partitions)
 
     def _wait_until_visible(self) -> None:
         """Waits until queries see the current transaction, which is in the WAL before a synchronous standby has it."""

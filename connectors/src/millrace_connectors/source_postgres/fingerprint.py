@@ -119,7 +119,7 @@ def compare(saved: Fingerprint, catalog: Catalog, table: Table) -> Drift:
         partition = catalog.definitions[int(oid)]
         name = f"The partition {partition.title} of {table.title}"
         before = saved.partitions.get(oid)
-        if version == before or (before is None and partition.was_created_as_partition):
+        if version == before or (not before and partition.was_created_as_partition):
             continue
         if before and before.startswith(f"{partition.attachment}:"):
             is_rewritten = True
