@@ -63,9 +63,9 @@ def graph_lines(module: str, graph: dict[str, Any]) -> Iterator[str]:
 
 
 def _signature(fragments: list[dict[str, str]]) -> str:
-    """Omits what callers cannot observe: internal parameter names, and whether a read-only property is stored."""
+    """Omits what callers cannot observe: internal parameter names, `convenience`, and whether a property is stored."""
     text = "".join(fragment["spelling"] for fragment in fragments if fragment["kind"] != "internalParam")
-    text = " ".join(text.split()).replace(" :", ":").replace(" { get set }", "")
+    text = " ".join(text.split()).replace(" :", ":").replace(" { get set }", "").replace("convenience init", "init")
     return re.sub(r"\blet (.*)", r"var \1 { get }", text)
 
 
