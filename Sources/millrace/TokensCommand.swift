@@ -29,8 +29,8 @@ struct TokensCreate: AsyncParsableCommand {
       Directly in the server's storage: use --data or --store. You need write access to the \
       storage, but no existing token. The server can be running or stopped.
 
-      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. If you also specify \
-      storage, the command ignores MILLRACE_URL and MILLRACE_PROFILE.
+      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. \
+      --data and --store take precedence over MILLRACE_URL and MILLRACE_PROFILE.
 
       If you specify no server, the command creates the token directly in the store that \
       MILLRACE_STORE names, or else in the data directory (./data by default). Unlike other \

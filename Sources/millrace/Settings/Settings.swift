@@ -142,9 +142,9 @@ extension Setting {
     .duration(
       "write-timeout",
       """
-      Abort a response if the client stops reading for this long. A client that has already \
-      received data gets more time: one extra second per 64 bytes, up to ten times this value (5 \
-      minutes by default).
+      Abort a response if the client stops reading for this long. The timeout grows by one second \
+      for every 64 bytes that the client has received, up to ten times this setting. With the \
+      default of 30s, the maximum is 5 minutes.
       """,
       \.writeTimeout, in: .seconds(1) ... .seconds(3600)),
     .duration(
