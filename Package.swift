@@ -24,6 +24,7 @@ let package = Package(
   ],
   dependencies: [
     .package(url: "https://github.com/apple/swift-nio", from: "2.101.0"),
+    .package(url: "https://github.com/apple/swift-collections", from: "1.6.0"),
     .package(url: "https://github.com/apple/swift-log", from: "1.16.0"),
     .package(url: "https://github.com/apple/swift-argument-parser", from: "1.8.0"),
   ],
@@ -44,6 +45,8 @@ let package = Package(
       name: "Wire",
       dependencies: [
         "CJansson", "COpenSSL", "CZlib", "CPlatform",
+        .product(name: "DequeModule", package: "swift-collections"),
+        .product(name: "HeapModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
       ],
       swiftSettings: hot),
@@ -137,7 +140,8 @@ let package = Package(
       dependencies: ["Engine", "IO", "Wire", .product(name: "NIOCore", package: "swift-nio")],
       path: "Tests/Simulator", swiftSettings: house),
     .executableTarget(
-      name: "millrace-sim", dependencies: ["Simulator", "Engine"], path: "Tests/SimulatorCommand",
+      name: "millrace-sim", dependencies: ["Simulator", "Engine", "Wire"],
+      path: "Tests/SimulatorCommand",
       swiftSettings: house),
     .testTarget(
       name: "SimulationTests", dependencies: ["Simulator", "Samples"], swiftSettings: house),

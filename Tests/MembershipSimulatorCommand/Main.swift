@@ -19,6 +19,7 @@ struct Main {
 
   static func main() {
     TrapReport.install()
+    Invariants.enable()
     var command = Main()
     command.parse(CommandLine.arguments.dropFirst())
     exit(command.run() ? 0 : 1)

@@ -1,6 +1,7 @@
 // `millrace-sim --seed 42 --seeds 1000`: plays simulations from that seed on, and says what came of them.
 import Glibc
 import Simulator
+import Wire
 
 @main
 struct Main {
@@ -15,6 +16,7 @@ struct Main {
 
   static func main() {
     TrapReport.install()
+    Invariants.enable()
     var command = Main()
     command.parse(CommandLine.arguments.dropFirst())
     exit(command.run() ? 0 : 1)
