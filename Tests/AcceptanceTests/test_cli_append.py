@@ -35,7 +35,7 @@ def lines(count: int, start: int = 0) -> str:
 
 
 TABLE = [
-    {"id": 1, "name": "Jürgen; Ω", "price": 12.5, "note": None},
+    {"id": "1", "name": "Jürgen; Ω", "price": 12.5, "note": None},
     {"id": "007", "name": 'a "b"', "price": 3, "note": "x\ny"}]
 
 
@@ -64,7 +64,7 @@ def table(separator: str = ",", end: str = "\n", rest: str = "") -> str:
     ("a.csv", "a;b\n1.200;12.50\n1,5;0.5", [{"a": "1.200", "b": 12.5}, {"a": "1,5", "b": 0.5}]),
     ("a.ndjson", '[\n {"a":1},\n {"a":2}\n]', [{"a": 1}, {"a": 2}]),
     ("a.csv", "a\n-0.5\n1e5\n+1\n1.\n.5\n00\n1234567890123456\n\n", [
-        {"a": value} for value in (-0.5, "1e5", "+1", "1.", ".5", "00", "1234567890123456")]),
+        {"a": value} for value in ("-0.5", "1e5", "+1", "1.", ".5", "00", "1234567890123456")]),
 ], ids=str)
 def test_files_as_people_have_them(cli, server, stream, name, given, expected):
     (cli.home / name).write_bytes(given.encode())
@@ -235,8 +235,8 @@ def test_flags_may_change_until_something_is_appended(fresh, tmp_path):
     (tmp_path / "a.csv").write_text("A report,,\nplz,count,\n01234,1,\n80331,2,\n")
     assert "--skip 1" in cli.run("append", "s", "a.csv", code=65).error
     done = cli.run("append", "s", "a.csv", "--skip", 1)
-    assert "--text 'plz' to keep the whole column as strings" in done.error
-    assert values(server, "s") == [{"plz": "01234", "count": 1}, {"plz": 80331, "count": 2}]
+    assert done.error == ""
+    assert values(server, "s") == [{"plz": "01234", "count": 1}, {"plz": "80331", "count": 2}]
 
 
 def test_a_changed_file_is_not_gone_on_with(fresh, tmp_path):

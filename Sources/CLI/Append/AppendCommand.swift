@@ -1,15 +1,17 @@
-// `millrace append`: files and pipes into a stream, each record once.
+// `millrace append`: its options, and the setup of an append or a dry run.
 import ArgumentParser
 import Glibc
 import Wire
 
 struct AppendCommand: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "append", abstract: "Append records to a stream from files or standard input.",
+    commandName: "append",
+    abstract: "Append records to a stream from files, standard input or arguments.",
     discussion: """
         millrace append orders orders.ndjson
-        millrace append orders export.csv --key .customer
-        millrace append orders 2026-*.json.gz
+        millrace append orders export.csv --key .customer --dry-run
+        millrace append orders --value '{"id":1}' --record-key ada
+        millrace append images logo.png --binary --content-type image/png
         tail -F app.log | millrace append logs --lines
 
       The input can be NDJSON (one JSON value per line), a JSON array, CSV or TSV with a header, \
@@ -19,10 +21,10 @@ struct AppendCommand: ClientCommand {
       Failed requests are retried and deduplicated, so each record is appended exactly once. If \
       the command is interrupted while it appends files, run it again to resume.
 
-      In CSV and TSV input, a numeric cell such as 12.50 becomes a JSON number. The cell stays a \
-      string if conversion would change it (007, or more than 15 digits) or if it is ambiguous \
-      (1.200 in a semicolon-separated file). Use --text to keep a whole column as strings. Empty \
-      cells become null, and empty rows are skipped.
+      A CSV or TSV column holds JSON numbers if all of its values in the first 4 MiB are numbers. \
+      Other columns hold strings, including those with values such as 007 or long IDs. Empty \
+      cells become null, and empty rows are skipped. If the input is ambiguous, the command \
+      prints a line that starts with "warning:" to standard error. Use --dry-run to check first.
 
       \(ExitCodes.help)
       """)
@@ -34,6 +36,14 @@ struct AppendCommand: ClientCommand {
   var files: [String] = []
 
   @Option(
+    parsing: .unconditionalSingleValue,
+    help: ArgumentHelp(
+      """
+      Append this value instead of reading files. Text that is not JSON becomes a JSON string. \
+      Can be repeated.
+      """, valueName: "VALUE"))
+  var value: [String] = []
+  @Option(
     help: ArgumentHelp(
       """
       JSON field or CSV column to use as the record key, such as .user.id. Records with the same \
@@ -41,6 +51,13 @@ struct AppendCommand: ClientCommand {
       """,
       valueName: "FIELD"))
   var key: String?
+  @Option(help: ArgumentHelp("Literal key for all records.", valueName: "KEY"))
+  var recordKey: String?
+  @Option(
+    help: ArgumentHelp("Header for all records. Can be repeated.", valueName: "NAME=VALUE"))
+  var recordHeader: [String] = []
+  @Option(help: ArgumentHelp("Append all records to this shard.", valueName: "N"))
+  var shard: Int?
   @Option(
     help: ArgumentHelp(
       """
@@ -50,104 +67,155 @@ struct AppendCommand: ClientCommand {
       valueName: "FORMAT"))
   var format: InputFormat?
   @Flag(help: "Append each line of text as one record.") var lines = false
-  @Flag(help: "Create the stream, with one shard, if it does not exist.") var create = false
-  @Flag(help: "Start from the beginning instead of resuming an interrupted run.") var restart =
-    false
+  @Flag(help: "Append the unchanged bytes of each input as one record.") var binary = false
   @Option(
     help: ArgumentHelp(
-      "How long to keep retrying while the server is unavailable.", valueName: "DURATION"))
-  var retryFor = "10m"
-
+      "Media type of --binary records. The default is application/octet-stream.", valueName: "TYPE")
+  )
+  var contentType: String?
   @Option(
     help: ArgumentHelp(
       "Input encoding: \(TextEncoding.names). By default, UTF-8 or UTF-16 is detected.",
       valueName: "NAME"))
   var encoding: String?
+  @Flag(help: "Check the input and show how it is read, without appending anything.")
+  var dryRun = false
+  @Flag(help: "Create the stream, with one shard, if it does not exist.") var create = false
+  @Flag(help: "Start from the beginning instead of resuming an interrupted run.")
+  var restart = false
   @Option(
     help: ArgumentHelp(
-      "CSV/TSV: the field separator. By default, comma, semicolon, tab or | is detected.",
-      valueName: "CHAR"))
-  var separator: String?
-  @Option(
-    help: ArgumentHelp("CSV/TSV: column names, for input that has no header.", valueName: "A,B,…"))
-  var header: String?
-  @Option(help: ArgumentHelp("CSV/TSV: number of lines to skip before the header.", valueName: "N"))
-  var skip = 0
-  @Option(
-    help: ArgumentHelp(
-      "CSV/TSV: columns to keep as strings. Use * for all columns.", valueName: "A,B,…"))
-  var text: String?
-  @Flag(help: "CSV/TSV: treat the comma as the decimal separator, as in 12,5.") var decimalComma =
-    false
-
+      "How long to keep retrying while the server is unavailable.", valueName: "DURATION"))
+  var retryFor = "10m"
   @Flag(help: "Print the number of appended records as JSON.") var json = false
-  @OptionGroup(title: "Server") var place: ServerOptions
+
+  @OptionGroup(title: "CSV and TSV") var table: TableFlags
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
+
+  private var inputFormat: InputFormat? { lines ? .lines : format }
 
   func validate() throws {
-    if lines, format != nil, format != .lines {
-      throw ValidationError("--lines conflicts with --format. Use only one of them.")
+    let conflicts: [(Bool, String, String)] = [
+      (lines && format != nil && format != .lines, "--lines", "--format"),
+      (binary && inputFormat != nil, "--binary", lines ? "--lines" : "--format"),
+      (key != nil && recordKey != nil, "--key", "--record-key"),
+      (!value.isEmpty && !files.isEmpty, "--value", "file arguments"),
+      (!value.isEmpty && format?.isTable == true, "--value", "--format \(format ?? .csv)"),
+    ]
+    for (isConflict, first, second) in conflicts where isConflict {
+      throw ValidationError("\(first) conflicts with \(second). Use only one of them.")
     }
-    if key != nil, lines || format == .lines {
+    if key != nil, binary || inputFormat == .lines {
       throw ValidationError(
-        "--key cannot be used with plain text lines, because they have no fields.")
+        "--key cannot be used with \(binary ? "binary records" : "plain text lines"), because "
+          + "they have no fields. To give all records the same key, use --record-key.")
     }
     if DurationText.parse(retryFor) == nil {
       throw ValidationError("--retry-for must be a duration such as 30s or 10m.")
     }
-    if let encoding, TextEncoding(rawValue: encoding.lowercased()) == nil {
+    if let encoding, TextEncoding(name: encoding) == nil {
       throw ValidationError(
         "--encoding must be one of \(TextEncoding.names). Convert other encodings first: iconv "
           + "-f \(encoding) -t UTF-8 FILE | millrace append \(stream)")
     }
-    if let separator, Self.sign(separator) == nil {
-      throw ValidationError("--separator must be a single ASCII character or the word `tab`.")
+    if let shard, shard < 0 { throw ValidationError("--shard must be 0 or greater.") }
+    guard recordHeaders.count == recordHeader.count else {
+      throw ValidationError("--record-header must have the form NAME=VALUE.")
     }
-    if skip < 0 { throw ValidationError("--skip must be 0 or greater.") }
+    guard Set(recordHeaders.map { $0.0.lowercased() }).count == recordHeader.count else {
+      throw ValidationError("--record-header sets the same name twice. Use each name once.")
+    }
   }
 
-  private static func sign(_ text: String) -> UInt8? {
-    if ["tab", "\\t"].contains(text) { return 0x09 }
-    return text.utf8.count == 1 && text != "\"" && text != "\n" ? text.utf8.first : nil
+  /// The valid `--record-header` options, each written as `NAME=VALUE` or `NAME: VALUE`.
+  private var recordHeaders: [(String, String)] {
+    recordHeader.compactMap { text in
+      guard let index = text.firstIndex(where: { $0 == "=" || $0 == ":" }), index > text.startIndex
+      else { return nil }
+      let value = text[index...].dropFirst()
+      return (String(text[..<index]), text[index] == ":" ? String(value).trimmed : String(value))
+    }
   }
 
   func act() throws(Fault) {
-    let paths = files.isEmpty ? ["-"] : files
-    let sizes = try paths.map { path throws(Fault) in try Self.size(path) }
+    let paths = files.isEmpty && value.isEmpty ? ["-"] : files
+    let sizes = try paths.map { path throws(Fault) in try Self.regularFileSize(path) }
+    let inputs = paths.map(Input.file) + value.map(Input.argument)
+    let options = InputOptions(
+      format: inputFormat, encoding: encoding.flatMap(TextEncoding.init(name:)), isBinary: binary,
+      table: table.options)
+    let encoder = RecordEncoder(
+      keyField: key.map(Self.pointer), key: recordKey, headers: recordHeaders,
+      binaryType: binary ? contentType ?? "application/octet-stream" : nil)
+    // Only named regular files can be read again.
+    let isResumable = value.isEmpty && !paths.contains("-") && !sizes.contains(nil)
+    let warnings = Warnings()
+    let hasTables = inputs.contains { options.tableFormat(of: $0) != nil }
+    warnAboutUnusedFlags(hasTables: hasTables, isResumable: isResumable, warnings)
     if paths == ["-"], isatty(STDIN_FILENO) == 1 {
       Terminal.error.write("millrace: reading records from the terminal; press Ctrl-D to finish\n")
     }
-    let client = Client(try place.server())
-    let incarnation = try find(client)
-    // A pipe's bytes are gone once they are read.
-    let isLasting = !paths.contains("-") && !sizes.contains(nil)
-    let resumption =
-      isLasting ? try Resumption(server: client.server, stream: stream, files: paths) : nil
-    var settings = Appender.Settings(
-      stream: stream, incarnation: incarnation, files: paths,
-      patience: DurationText.parse(retryFor) ?? .zero, fingerprint: fingerprint)
-    settings.format = lines ? .lines : format
-    settings.encoding = encoding.flatMap { TextEncoding(rawValue: $0.lowercased()) }
-    settings.key = key.map(Self.pointer)
-    settings.table = table
-    if let resumption { try look(at: resumption, incarnation) }
-    let total = sizes.contains(nil) ? nil : sizes.compactMap(\.self).reduce(0, +)
-    let appender = Appender(client, settings, resumption, bytesTotal: total)
-    try appender.run()
-    report(appender)
+    let source = RecordSource(inputs, options, encoder, warnings)
+    if dryRun { return try DryRun(source: source).run() }
+
+    let client = Client(try serverOptions.server())
+    let incarnation = try findStream(client)
+    let resumeFile =
+      isResumable
+      ? try ResumeFile(server: client.server, stream: stream, files: paths, warnings) : nil
+    let knownSizes = sizes.compactMap(\.self)
+    var resumed: ResumeFile.State?
+    if let resumeFile, let state = try stateToResume(resumeFile, incarnation) {
+      let check = ResumeCheck(file: resumeFile, inputs: inputs, options: options)
+      resumed = try resume(state, check, source, sizes: knownSizes, warnings)
+    }
+    let settings = AppendJob.Settings(
+      path: shard.map { Request.path("streams", stream, "shards", String($0), "records") }
+        ?? Request.path("streams", stream, "records"),
+      incarnation: incarnation, retryFor: DurationText.parse(retryFor) ?? .zero,
+      fingerprint: fingerprint, totalBytes: sizes.contains(nil) ? nil : knownSizes.reduce(0, +))
+    let job = AppendJob(
+      client, source, encoder, settings, resumeFile: resumeFile, resumed: resumed, warnings)
+    try job.run()
+    report(job)
   }
 
-  /// nil of what is no file.
-  private static func size(_ path: String) throws(Fault) -> Int? {
+  private func warnAboutUnusedFlags(hasTables: Bool, isResumable: Bool, _ warnings: Warnings) {
+    let headerHint = "; to set a record header, use --record-header NAME=VALUE"
+    for flag in table.givenFlags where !hasTables {
+      warnings.print(
+        "\(flag) is ignored, because it applies only to CSV and TSV input"
+          + (flag == "--header" ? headerHint : " (see --format)"))
+    }
+    if hasTables, table.header?.contains("=") == true {
+      warnings.print("--header names the columns of the table" + headerHint)
+    }
+    let unused = [
+      (contentType != nil && !binary, "--content-type", "--binary"),
+      (encoding != nil && (binary || !value.isEmpty), "--encoding", "text files and pipes"),
+      (restart && !isResumable, "--restart", "files, which can be resumed"),
+      (json && dryRun, "--json", "an append without --dry-run"),
+    ]
+    for (isUnused, flag, scope) in unused where isUnused {
+      warnings.print("\(flag) is ignored, because it applies only to \(scope)")
+    }
+  }
+
+  /// Returns nil for a pipe or a device.
+  private static func regularFileSize(_ path: String) throws(Fault) -> Int? {
     var status = stat()
     guard (path == "-" ? fstat(STDIN_FILENO, &status) : stat(path, &status)) == 0 else {
-      throw Fault(
-        "cannot read \(path): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
+      var error = InputBytes.readError(path)
+      if !path.contains(".") || path.contains(where: "{[\" ".contains) {
+        error.remedy = "To append the argument itself as a record, use --value."
+      }
+      throw error
     }
     return status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
 
-  /// Which stream of the name it is.
-  private func find(_ client: Client) throws(Fault) -> String {
+  /// Returns the stream's incarnation, after creating the stream if `--create` allows it.
+  private func findStream(_ client: Client) throws(Fault) -> String {
     let path = Request.path("streams", stream)
     do throws(Fault) {
       return try client.json(Request("GET", path))["incarnation"]?.asString ?? ""
@@ -157,80 +225,79 @@ struct AppendCommand: ClientCommand {
     }
   }
 
-  /// `.user.id`, `/user/id`, or a name as it is.
+  /// Parses `.user.id`, `/user/id` or a plain field name.
   static func pointer(_ text: String) -> JSONPointer {
     if text.hasPrefix("/"), let pointer = JSONPointer(text) { return pointer }
     guard text.hasPrefix("."), text.count > 1 else { return JSONPointer(tokens: [text]) }
     return JSONPointer(tokens: text.dropFirst().split(separator: ".").map(String.init))
   }
 
-  private var table: TableOptions {
-    var table = TableOptions()
-    table.separator = separator.flatMap(Self.sign)
-    table.header = header.map {
-      $0.split(separator: ",", omittingEmptySubsequences: false).map { String($0).trimmed }
-    }
-    table.skipped = skip
-    table.text = Set((text ?? "").split(separator: ",").map { String($0).trimmed })
-    table.hasDecimalCommas = decimalComma
-    return table
-  }
-
-  /// Not the encoding: whoever names it after a fault goes on with the same records.
+  /// A checksum of the options that affect the records. It omits the encoding, so that a run can resume with
+  /// `--encoding` after an invalid byte. Newer options count only if they are set, so that the checksums in the resume
+  /// files of earlier releases still match.
   private var fingerprint: String {
-    let format = lines ? "lines" : format?.rawValue ?? ""
-    var text = [
-      format, key ?? "", separator ?? "", header ?? "", String(skip), text ?? "",
-      String(decimalComma),
-    ].joined(separator: "\n")
+    let original = [
+      inputFormat?.rawValue ?? "", key ?? "", table.separator ?? "", table.header ?? "",
+      String(table.skip), table.text ?? "", String(table.decimalComma),
+    ]
+    let newer: [String?] = [
+      recordKey, shard.map(String.init), binary ? contentType ?? "" : nil, table.number,
+      table.null, table.thousands, table.noQuotes ? "" : nil,
+    ]
+    let numbered = newer.enumerated().compactMap { index, value in value.map { "\(index)=\($0)" } }
+    var text = (original + numbered + recordHeader).joined(separator: "\n")
     return text.withUTF8 { String(CRC32C.checksum(UnsafeRawBufferPointer($0)), radix: 16) }
   }
 
-  private func look(at resumption: Resumption, _ incarnation: String) throws(Fault) {
-    guard let place = resumption.place else { return }
-    let hasSentNothing = place.start.records == 0 && place.ends.isEmpty
-    if restart || place.incarnation != incarnation || hasSentNothing { return resumption.forget() }
-    guard place.options == fingerprint else {
+  private func stateToResume(_ file: ResumeFile, _ incarnation: String) throws(Fault) -> ResumeFile
+    .State?
+  {
+    guard let state = file.interrupted, !restart, state.incarnation == incarnation,
+      state.start.records > 0 || !state.batchEnds.isEmpty
+    else {
+      file.reset()
+      return nil
+    }
+    guard state.options == fingerprint else {
       throw Fault(
         "an earlier run with different options was interrupted after "
-          + Words.count(place.start.records, "record"),
-        remedy:
-          "Use the same options to resume. Or use --restart to append everything, which "
-          + "duplicates the records that were already appended.")
+          + Words.count(state.start.records, "record"),
+        remedy: "Use the same options to resume. \(ResumeCheck.restartHint)")
     }
-    let late = resumption.age > .seconds(86_000) && !place.ends.isEmpty
-    Terminal.error.write(
-      "millrace: resuming an interrupted run after record \(Words.number(place.start.records))"
-        + (late
-          ? "; that run is too old for deduplication, so the next few records may be duplicated\n"
-          : "\n"))
+    return state
   }
 
-  private func report(_ appender: Appender) {
-    if appender.damagedLines > 0 {
-      Terminal.error.write(
-        "millrace: \(Words.count(appender.damagedLines, "line")) contained invalid UTF-8; the "
-          + "invalid bytes were replaced with \u{fffd}\n")
+  /// Verifies the inputs and moves `source` to the position at which the interrupted run stopped.
+  private func resume(
+    _ saved: ResumeFile.State, _ check: ResumeCheck, _ source: RecordSource, sizes: [Int],
+    _ warnings: Warnings
+  ) throws(Fault) -> ResumeFile.State {
+    let state = try check.verify(saved)
+    let start = state.start
+    guard
+      try source.seek(
+        to: start, bytesBefore: sizes.prefix(start.input).reduce(0, +),
+        typingPerCellThrough: state.isVersion1 ? (state.batchEnds.last ?? start).input : nil)
+    else { throw ResumeCheck.changed(source.inputs[min(start.input, sizes.count - 1)].name) }
+    Terminal.error.write(
+      "millrace: resuming an interrupted run after record \(Words.number(start.records))\n")
+    // The server remembers a producer for one day.
+    if time(nil) - check.file.savedAt > 86_000, !state.batchEnds.isEmpty {
+      warnings.print(
+        "that run is too old for deduplication, so the next few records may be duplicated")
     }
-    if appender.hasCommaNumbers {
-      Terminal.error.write(
-        "millrace: cells such as 12,50 were kept as strings; use --decimal-comma to convert them "
-          + "to numbers\n")
-    }
-    if let column = appender.mixedColumn {
-      Terminal.error.write(
-        "millrace: column \"\(Terminal.error.harmless(column))\" contains both numbers and "
-          + "strings such as 007; use --text '\(Terminal.error.harmless(column))' to keep the "
-          + "whole column as strings\n")
-    }
+    return state
+  }
+
+  private func report(_ job: AppendJob) {
     if json {
       let counts: JSONValue = [
-        "appended": .integer(Int64(appender.appended)),
-        "appended_before": .integer(Int64(appender.recordsBefore)),
+        "appended": .integer(Int64(job.appended)),
+        "appended_before": .integer(Int64(job.recordsBefore)),
       ]
       return Terminal.output.write(json: Array(counts.text().utf8))
     }
-    let count = Words.count(appender.appended, "record")
+    let count = Words.count(job.appended, "record")
     Terminal.output.write("\(count) appended to \(Terminal.output.harmless(stream))\n")
   }
 }

@@ -1,329 +1,232 @@
-// Reads the inputs of an append into batches and hands them to the uploader, until all is on the server's disk.
-import Glibc
-import NIOCore
+// The main loop of an append: collects records into batches, uploads them and saves the progress.
 import Wire
 
-final class Appender {
-  /// A batch is sent when it holds so much.
-  private static let batchBytes = 1 << 20
-  private static let batchRecords = 5000
-  /// Or when nothing more comes for a moment.
+final class AppendJob {
+  struct Settings {
+    /// The path to which the records are posted.
+    var path: String
+    var incarnation: String
+    var retryFor: Duration
+    /// A checksum of the options that affect the records.
+    var fingerprint: String
+    /// The size of all inputs. Nil if one of them is a pipe.
+    var totalBytes: Int?
+  }
+
+  private enum BatchStatus { case full, waitingForInput, finished }
+
+  private static let batchBytesMax = 1 << 20
+  private static let batchRecordsMax = 5000
+  /// How long a partial batch waits for more records while other batches are in flight.
   private static let linger = Duration.milliseconds(40)
 
-  struct Settings {
-    var stream: String
-    var incarnation: String
-    var files: [String]
-    var format: InputFormat?
-    var table = TableOptions()
-    var encoding: TextEncoding?
-    var key: JSONPointer?
-    var patience: Duration
-    /// What of the flags changes the records, as text.
-    var fingerprint: String
-  }
-
-  private enum News { case full, starved, finished }
-
-  private let settings: Settings
-  private let client: Client
-  private let resumption: Resumption?
-  private let uploader: Uploader
-  private let progress: Progress
-
-  /// Batches of the run before that are to be cut as they were.
-  private var planned: [Mark] = []
-  private var mark = Mark()
-  private var batch: Batch
-  private var text: InputText?
-  private var reader: (any RecordReader)?
-  private var isPrepared = false
-  private var bytesOfEarlierFiles = 0
-  /// What is wrong with the input; what comes before it is appended first.
-  private var fault: Fault?
-  private(set) var damagedLines = 0
-  private(set) var hasCommaNumbers = false
-  private(set) var mixedColumn: String?
-
-  var appended: Int { uploader.confirmed }
-  /// Appended by runs before this one.
+  /// The number of records that interrupted runs appended.
   let recordsBefore: Int
+  var appended: Int { uploader.confirmedRecords }
 
-  init(_ client: Client, _ settings: Settings, _ resumption: Resumption?, bytesTotal: Int?) {
+  private let client: Client
+  private let source: RecordSource
+  private let settings: Settings
+  private let resumeFile: ResumeFile?
+  private let uploader: BatchUploader
+  private let progress: ProgressLine
+  private var batch: Batch
+  /// The ends of the interrupted run's in-flight batches that have not been resent yet.
+  private var endsToResend: [InputPosition]
+  /// Batches with a lower sequence number may have been appended by the interrupted run.
+  private let firstNewSequence: Int
+  /// The records before an invalid one are appended before this error is reported.
+  private var inputError: Fault?
+
+  /// - Parameter resumed: The verified state of an interrupted run. `source` must be at its start position.
+  init(
+    _ client: Client, _ source: RecordSource, _ encoder: RecordEncoder, _ settings: Settings,
+    resumeFile: ResumeFile?, resumed: ResumeFile.State?, _ warnings: Warnings
+  ) {
     self.client = client
+    self.source = source
     self.settings = settings
-    self.resumption = resumption
-    progress = Progress(bytesTotal: bytesTotal)
-    let place = resumption?.place
-    // What may have been sent is sent again under the same name.
-    let isSame = place.map { !$0.ends.isEmpty } ?? false
+    self.resumeFile = resumeFile
+    endsToResend = resumed?.batchEnds ?? []
+    // The server deduplicates resent batches only if they have the same producer ID and sequence numbers.
+    let previous = endsToResend.isEmpty ? nil : resumed
     var random = SystemRandomNumberGenerator()
-    let name = "cli-\(String(random.next(), radix: 36))\(String(random.next(), radix: 36))"
-    uploader = Uploader(
-      client, stream: settings.stream, key: settings.key,
-      producer: isSame ? place?.producer ?? name : name,
-      sequence: isSame ? place?.sequence ?? 0 : 0,
-      patience: settings.patience)
-    mark = place?.start ?? Mark()
-    recordsBefore = mark.records
-    planned = place?.ends ?? []
-    batch = Batch(after: mark)
-    client.willSpeak = { [progress] in progress.clear() }
+    let producer = "cli-\(String(random.next(), radix: 36))\(String(random.next(), radix: 36))"
+    uploader = BatchUploader(
+      client, path: settings.path, encoder: encoder, producer: previous?.producer ?? producer,
+      sequence: previous?.sequence ?? 0, retryFor: settings.retryFor)
+    firstNewSequence = uploader.nextSequence + endsToResend.count
+    recordsBefore = source.position.records
+    batch = Batch(after: source.position)
+    progress = ProgressLine(totalBytes: settings.totalBytes)
+    client.willSpeak = progress.clear
+    warnings.willPrint = progress.clear
   }
-
-  // MARK: Running
 
   func run() throws(Fault) {
     defer {
       progress.clear()
-      client.willSpeak = nil
+      source.reportReplacedBytes()
     }
     do throws(Fault) {
-      try goOn()
-      try move()
+      try uploadAll()
     } catch {
-      guard error.signal != nil else { throw error }
-      try end(after: error)
+      if error.signal != nil { try drainAfterSignal() }
+      throw error
     }
-    if let fault = uploader.failure ?? fault { throw noted(fault) }
-    resumption?.remove()
+    guard let error = uploader.failure ?? inputError else {
+      resumeFile?.remove()
+      return
+    }
+    saveProgressAfterError()
+    throw explained(error)
   }
 
-  private func move() throws(Fault) {
+  private func uploadAll() throws(Fault) {
     while true {
-      let news = fault == nil && uploader.failure == nil ? build() : .finished
-      let isDue =
-        news != .starved || uploader.isIdle
-        || batch.since.map { Clock.now - $0 >= Self.linger } ?? false
+      let status = uploader.failure == nil ? fillBatch() : .finished
+      let lingerLeft = batch.firstRecordAt.map { max(.zero, Self.linger - (Clock.now - $0)) }
+      let isDue = status != .waitingForInput || uploader.isIdle || lingerLeft == .zero
       let isReady = batch.count > 0 && isDue && uploader.failure == nil
-      let isSent = isReady && uploader.takes(batch)
-      if isSent { send() }
-      if news == .finished, uploader.isIdle { return }
-      progress.show(
-        records: uploader.confirmed, bytes: uploader.bytesConfirmed, before: recordsBefore)
-      if isReady, !isSent {
-        try uploader.turn(for: .seconds(1))
-      } else if news == .full {
-        // There is more to read; what is under way moves on meanwhile.
-        try uploader.turn(for: .zero)
+      let isBlocked = isReady && !uploader.canSend(batch)
+      if isReady, !isBlocked { sendBatch() }
+      if status == .finished, uploader.isIdle { return }
+      progress.show(records: appended, bytes: uploader.confirmedBytes, before: recordsBefore)
+      if isBlocked {
+        try uploader.poll(timeout: .seconds(1))
+      } else if status == .full {
+        try uploader.poll(timeout: .zero)
       } else {
-        let left = batch.since.map { max(.zero, Self.linger - (Clock.now - $0)) }
-        let watched = news == .starved ? text?.descriptor : nil
-        try uploader.turn(for: left ?? .seconds(1), watching: watched)
+        // The timeout also lets a table reader notice that its sampling time is over.
+        try uploader.poll(
+          timeout: (batch.count > 0 ? lingerLeft : nil) ?? .milliseconds(250),
+          descriptor: status == .waitingForInput ? source.text?.source?.descriptor : nil)
       }
     }
   }
 
-  private func send() {
-    if !planned.isEmpty { planned.removeFirst() }
-    let first = uploader.underWay.first
-    save(
-      first?.start ?? batch.start, sequence: first?.sequence ?? uploader.nextSequence,
-      ends: uploader.underWay.map(\.end) + [batch.end] + planned)
+  private func fillBatch() -> BatchStatus {
+    while inputError == nil {
+      if isBatchFull { return .full }
+      let start = batch.body.writerIndex
+      do throws(Fault) {
+        switch try source.next(into: &batch.body) {
+        case .wouldBlock: return .waitingForInput
+        case .finished: return .finished
+        case .inputEnded(let end): resumeFile?.saveEnd(end)
+        case .record:
+          batch.count += 1
+          batch.largestRecordBytes = max(batch.largestRecordBytes, batch.body.writerIndex - start)
+          batch.bytesRead = source.bytesRead
+          if batch.firstRecordAt == nil { batch.firstRecordAt = Clock.now }
+        }
+        batch.end = source.position
+      } catch {
+        inputError = error
+      }
+    }
+    return .finished
+  }
+
+  private var isBatchFull: Bool {
+    if let end = endsToResend.first { return batch.count > 0 && batch.end.records >= end.records }
+    return batch.body.readableBytes >= Self.batchBytesMax || batch.count >= Self.batchRecordsMax
+  }
+
+  /// Saves the batch's end first, so that a killed process resends the same batch.
+  private func sendBatch() {
+    if !endsToResend.isEmpty { endsToResend.removeFirst() }
+    let oldest = uploader.inFlight.first
+    saveProgress(
+      oldest?.start ?? batch.start, sequence: oldest?.sequence,
+      ends: uploader.inFlight.map(\.end) + [batch.end] + endsToResend)
     uploader.send(batch)
     batch = Batch(after: batch.end)
   }
 
-  private func save(_ start: Mark, sequence: Int = 0, ends: [Mark] = []) {
-    resumption?.save(
-      Resumption.Place(
+  private func saveProgress(_ start: InputPosition, sequence: Int? = nil, ends: [InputPosition]) {
+    resumeFile?.save(
+      ResumeFile.State(
         incarnation: settings.incarnation, options: settings.fingerprint,
-        producer: uploader.producer, sequence: sequence, start: start, ends: ends))
+        producer: uploader.producer, sequence: sequence ?? uploader.nextSequence, start: start,
+        batchEnds: ends))
   }
 
-  /// After Ctrl-C: what was read from a pipe is not lost, if the server takes it soon. Files keep what was not sent.
-  private func end(after signal: Fault) throws(Fault) {
+  /// Waits up to five seconds for the in-flight batches. Input that was read from a pipe is sent too, because it
+  /// cannot be read again.
+  private func drainAfterSignal() throws(Fault) {
     client.isEnding = true
     let deadline = Clock.now + .seconds(5)
-    var isRead = resumption != nil
-    if isRead { batch = Batch(after: batch.start) }
+    var isInputDone = resumeFile != nil
+    if isInputDone { batch = Batch(after: batch.start) }
+    source.table?.stopSampling()
     while uploader.failure == nil, Clock.now < deadline {
-      if !isRead { isRead = build() != .full }
-      if batch.count > 0, uploader.takes(batch) { send() }
-      if isRead, batch.count == 0, uploader.isIdle { break }
-      try uploader.turn(for: .milliseconds(100))
+      if !isInputDone { isInputDone = fillBatch() != .full }
+      if batch.count > 0, uploader.canSend(batch) { sendBatch() }
+      if isInputDone, batch.count == 0, uploader.isIdle { break }
+      try uploader.poll(timeout: .milliseconds(100))
     }
     progress.clear()
-    if uploader.isIdle, uploader.failure == nil { save(batch.start) }
+    if uploader.isIdle, uploader.failure == nil { saveProgress(batch.start, ends: endsToResend) }
     Terminal.error.write(
       "millrace: interrupted: \(Words.count(appended, "record")) appended"
-        + (resumption == nil ? "\n" : "; run the same command again to resume\n"))
-    throw signal
+        + (resumeFile == nil ? "\n" : "; run the same command again to resume\n"))
   }
 
-  /// With how far it got, and how to go on.
-  private func noted(_ fault: Fault) -> Fault {
-    var fault = fault
-    if fault.problem?.code == "sequence_reused" {
+  /// Removes the batches that are certainly not appended from the saved state, so that their records may be edited.
+  private func saveProgressAfterError() {
+    guard let failure = uploader.failure else {
+      return saveProgress(batch.start, ends: endsToResend)
+    }
+    guard let rejected = uploader.rejected else { return }
+    // A rejection for another reason than the content says nothing about the interrupted run's attempt.
+    if rejected.sequence >= firstNewSequence || [400, 413].contains(failure.problem?.status) {
+      saveProgress(rejected.start, ends: [])
+    }
+  }
+
+  /// Restates an error in terms of the command, and adds how far the append got.
+  private func explained(_ error: Fault) -> Fault {
+    var error = error
+    switch error.problem?.code {
+    case "sequence_reused":
       return Fault(
         "cannot resume: the files or options have changed since the interrupted run",
-        remedy:
-          "Use --restart to append everything, which duplicates the records that were already "
-          + "appended.")
+        remedy: ResumeCheck.restartHint)
+    case "body_too_large", "batch_too_large":
+      error.reason = String(error.reason.split(separator: " Send ").first ?? "")
+      error.remedy = "Raise this limit on the server, or append smaller inputs."
+    default: break
     }
-    if let refused = uploader.refused, fault.problem?.status == 413 {
-      let file = settings.files[min(refused.start.file, settings.files.count - 1)]
-      let last = max(refused.start.line, refused.end.line - 1)
-      let lines = last > refused.start.line ? "\(refused.start.line)-\(last)" : "\(last)"
-      fault.reason = "\(file == "-" ? "standard input" : file):\(lines): \(fault.reason)"
+    if let rejected = uploader.rejected, [400, 413].contains(error.problem?.status) {
+      error.reason = describeRejection(error, of: rejected)
     }
-    if uploader.failure == nil {
-      save(batch.start)
-    } else if let refused = uploader.refused {
-      save(refused.start)
-    }
-    let count = uploader.confirmed + recordsBefore
-    guard count > 0 else { return fault }
+    let count = appended + recordsBefore
+    guard count > 0 else { return error }
     var note =
       "\(Words.count(count, "record")) \(count == 1 ? "was" : "were") appended before this error."
-    if resumption != nil { note += " Fix the problem, then run the same command again to resume." }
-    fault.remedy = (fault.remedy.map { $0 + "\n" } ?? "") + note
-    return fault
+    if resumeFile != nil { note += " Fix the problem, then run the same command again to resume." }
+    error.remedy = (error.remedy.map { $0 + "\n" } ?? "") + note
+    return error
   }
 
-  // MARK: Reading
-
-  /// Reads records into the batch until it is full, nothing is there, or all is read.
-  private func build() -> News {
-    do throws(Fault) {
-      while true {
-        if isFull { return .full }
-        guard let text = try opened() else { return .finished }
-        guard let reader = try prepared(text) else {
-          if try text.fill() == .nothingYet { return .starved }
-          continue
-        }
-        let before = batch.body.writerIndex
-        switch try reader.next(text, into: &batch.body) {
-        case .wantsMore: if try text.fill() == .nothingYet { return .starved }
-        case .ended: closeFile()
-        case .record: try add(text, reader, from: before)
-        }
-      }
-    } catch {
-      // Half a record may have been written.
-      fault = error
-      return .finished
+  /// Replaces the server's pointer into the request body with the flag or the input lines that it stands for.
+  private func describeRejection(_ error: Fault, of batch: Batch) -> String {
+    var reason = error.reason
+    if let pointer = error.problem?.document["pointer"]?.asString, reason.hasPrefix(pointer) {
+      reason = String(reason.dropFirst(pointer.count).drop { $0 == ":" || $0 == " " })
+      let field = pointer.split(separator: "/").dropFirst(2).first
+      if field == "headers" { return "--record-header: \(reason)" }
+      if field == "content_type" { return "--content-type: \(reason)" }
+      if field == "key" { reason = "the key is invalid: \(reason)" }
     }
-  }
-
-  private var isFull: Bool {
-    if let end = planned.first {
-      guard
-        batch.end.file > end.file || (batch.end.file == end.file && batch.end.offset >= end.offset)
-      else { return false }
-      return true
-    }
-    return batch.body.readableBytes >= Self.batchBytes || batch.count >= Self.batchRecords
-  }
-
-  private func add(_ text: InputText, _ reader: any RecordReader, from start: Int) throws(Fault) {
-    let bytes = batch.body.writerIndex - start
-    if let key = settings.key {
-      do throws(Fault) { try check(key, text, reader, from: start) } catch {
-        batch.body.moveWriterIndex(to: start)
-        throw error
-      }
-    }
-    batch.count += 1
-    batch.largestRecord = max(batch.largestRecord, bytes)
-    if batch.since == nil { batch.since = Clock.now }
-    batch.bytesRead = bytesOfEarlierFiles + text.bytesRead
-    mark = Mark(
-      file: mark.file, offset: text.offset, line: text.line, checksum: text.checksum,
-      records: mark.records + 1)
-    batch.end = mark
-  }
-
-  /// What the server would refuse, together with all that is in the same request.
-  private func check(
-    _ key: JSONPointer, _ text: InputText, _ reader: any RecordReader, from start: Int
-  ) throws(Fault) {
-    let isKey = batch.body.withUnsafeReadableBytes { all in
-      let record = all[slice: (start - batch.body.readerIndex)..<(all.count - 1)]
-      guard let place = JSONScanner.locate(key, in: record) else { return false }
-      return !"{[n".utf8.contains(record[place.lowerBound])
-    }
-    guard !isKey else { return }
-    let field = "\(key)".split(separator: "/").joined(separator: ".")
-    throw text.fault(
-      "the --key field \"\(field)\" is missing or invalid", line: reader.line,
-      remedy:
-        "Every record must have this field or column. Its value must be a string, a number or a "
-        + "boolean.")
-  }
-
-  private func opened() throws(Fault) -> InputText? {
-    if let text { return text }
-    guard mark.file < settings.files.count else { return nil }
-    let opened = try InputText(settings.files[mark.file], encoding: settings.encoding)
-    text = opened
-    return opened
-  }
-
-  private func prepared(_ text: InputText) throws(Fault) -> (any RecordReader)? {
-    if isPrepared { return reader }
-    if reader == nil {
-      if text.isEmpty, !text.isEnded { return nil }
-      if text.offset == 0 {
-        // A character of three bytes, which may come in parts.
-        if text.window.count < 3, !text.isEnded { return nil }
-        text.skipMark()
-      }
-      var format = settings.format
-      if format == nil {
-        let named = InputFormat.ofFile(settings.files[mark.file])
-        let isTable = named == .csv || named == .tsv
-        format =
-          isTable ? named : try FormatGuess.format(text, isNamedLines: named == .ndjson)
-      }
-      guard let format else { return nil }
-      reader = Self.reader(format, settings.table)
-    }
-    guard let reader, try reader.prepare(text) else { return nil }
-    isPrepared = true
-    return reader
-  }
-
-  private static func reader(_ format: InputFormat, _ table: TableOptions) -> any RecordReader {
-    switch format {
-    case .ndjson: LineValueReader()
-    case .json: ValueReader()
-    case .lines: TextLineReader()
-    case .csv: TableReader(table, isTabbed: false)
-    case .tsv: TableReader(table, isTabbed: true)
-    }
-  }
-
-  private func closeFile() {
-    damagedLines += (reader as? TextLineReader)?.damagedCount ?? 0
-    if let table = reader as? TableReader {
-      hasCommaNumbers = hasCommaNumbers || table.hasCommaNumbers
-      mixedColumn = mixedColumn ?? table.mixedColumn
-    }
-    bytesOfEarlierFiles += text?.fileBytes ?? text?.bytesRead ?? 0
-    (text, reader, isPrepared) = (nil, nil, false)
-    mark = Mark(file: mark.file + 1, records: mark.records)
-    batch.end = mark
-  }
-
-  // MARK: Going on
-
-  /// Opens the file in which the run before broke off, and goes where that was.
-  private func goOn() throws(Fault) {
-    let place = mark
-    guard place.offset > 0, let text = try opened() else { return }
-    while try prepared(text) == nil { if try text.fill() == .ended, text.isEmpty { break } }
-    let isThere =
-      text.offset <= place.offset
-      ? try text.skip(to: place.offset, line: place.line) : false
-    guard isThere, text.checksum == place.checksum else {
-      throw Fault(
-        "cannot resume: \(text.name) has changed since the interrupted run",
-        remedy:
-          "Use --restart to append everything, which duplicates the records that were already "
-          + "appended.")
-    }
-    reader?.leap()
+    let first = min(batch.start.input, source.inputs.count - 1)
+    let last = max(first, batch.end.input - (batch.end.offset == 0 ? 1 : 0))
+    let (firstName, lastName) = (source.inputs[first].name, source.inputs[last].name)
+    guard case .file = source.inputs[first] else { return "\(firstName): \(reason)" }
+    let lastLine = batch.end.offset == 0 ? "end" : "\(max(1, batch.end.line - 1))"
+    let end =
+      last > first ? " to \(lastName)" : lastLine == "\(batch.start.line)" ? "" : "-\(lastLine)"
+    return "\(firstName):\(batch.start.line)\(end): \(reason)"
   }
 }

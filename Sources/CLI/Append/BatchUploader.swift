@@ -1,174 +1,165 @@
-// Sends batches, some at once, each exactly once and all in order, however often connections or the server fail.
+// Sends batches of records concurrently, and retries them so that each is appended exactly once and in order.
 import NIOCore
 import Wire
 
-/// A place in the inputs of one command, behind some record.
-struct Mark: Equatable {
-  var file = 0
-  /// In the file's text.
-  var offset = 0
-  var line = 1
-  /// Of the text before it.
-  var checksum: UInt32 = 0
-  /// Records before it.
-  var records = 0
-}
-
-/// Records that go in one request.
+/// The records of one append request.
 final class Batch {
-  let start: Mark
-  var end: Mark
-  var sequence = 0
+  fileprivate enum State { case sent, retrying(at: Duration), confirmed }
+
+  let start: InputPosition
+  var end: InputPosition
   var body = ByteBuffer()
   var count = 0
-  var largestRecord = 0
-  /// Of the inputs, as they lie there: for the progress.
+  var largestRecordBytes = 0
+  /// `RecordSource.bytesRead` after the last record.
   var bytesRead = 0
-  /// When its first record came.
-  var since: Duration?
-
-  fileprivate enum State { case sent, due(Duration), done }
+  var firstRecordAt: Duration?
+  fileprivate(set) var sequence = 0
   fileprivate var state = State.sent
 
-  init(after start: Mark) {
+  init(after start: InputPosition) {
     self.start = start
     end = start
   }
 }
 
-final class Uploader {
-  /// The server remembers so many requests of a producer.
-  static let batchesMax = 5
+/// Invariants: `inFlight` has at most `inFlightMax` batches, whose sequence numbers ascend and are below `nextSequence`.
+final class BatchUploader {
+  /// The server deduplicates this many of a producer's latest requests.
+  private static let inFlightMax = 5
 
   let producer: String
   private(set) var nextSequence: Int
-  /// Without an answer, and those with one that came before others did, in order.
-  private(set) var underWay: [Batch] = []
+  /// The oldest unconfirmed batch and all batches after it.
+  private(set) var inFlight: [Batch] = []
+  /// The first permanent error. Nothing is sent after it.
   private(set) var failure: Fault?
-  /// The batch that was refused, if nothing behind it was appended: whoever goes on begins there.
-  var refused: Batch? {
-    guard let batch = refusedFirst, batch.sequence > lastConfirmed else { return nil }
-    return batch
-  }
-  private var refusedFirst: Batch?
-  private var lastConfirmed = -1
-  /// Records that the server has confirmed, and how far into the inputs all is confirmed.
-  private(set) var confirmed = 0
-  private(set) var bytesConfirmed = 0
+  private(set) var confirmedRecords = 0
+  /// The `bytesRead` of the last batch before `inFlight`.
+  private(set) var confirmedBytes = 0
 
   private let client: Client
-  private let stream: String
-  private let key: JSONPointer?
-  private var patience: Patience
-  private var trialAt = Duration.zero
-  /// What was taken before: as much is taken again, unless the server's settings change.
-  private var proven = (bytes: 0, count: 0, record: 0)
+  private let path: String
+  private let encoder: RecordEncoder
+  private var retryPolicy: Patience
+  private var retryAt = Duration.zero
+  private var firstRejected: Batch?
+  private var lastConfirmedSequence = -1
+  /// The largest sizes that the server has accepted.
+  private var accepted = (bytes: 0, count: 0, recordBytes: 0)
 
   init(
-    _ client: Client, stream: String, key: JSONPointer?, producer: String, sequence: Int,
-    patience: Duration
+    _ client: Client, path: String, encoder: RecordEncoder, producer: String, sequence: Int,
+    retryFor: Duration
   ) {
     self.client = client
-    self.stream = stream
-    self.key = key
+    self.path = path
+    self.encoder = encoder
     self.producer = producer
-    self.patience = Patience(patience)
+    retryPolicy = Patience(retryFor)
     nextSequence = sequence
   }
 
-  var isIdle: Bool { underWay.isEmpty }
+  var isIdle: Bool { inFlight.isEmpty }
 
-  /// Whether a batch may go now. One that is larger than all before goes alone: if it is refused, nothing behind it has
-  /// been appended.
-  func takes(_ batch: Batch) -> Bool {
+  /// The batch that caused `failure`, if neither it nor a later batch was appended.
+  var rejected: Batch? { firstRejected.flatMap { $0.sequence > lastConfirmedSequence ? $0 : nil } }
+
+  /// A batch that is larger than all accepted ones is sent alone, so that no later batch is appended if the server
+  /// rejects it.
+  func canSend(_ batch: Batch) -> Bool {
     guard failure == nil else { return false }
-    guard let oldest = underWay.first else { return true }
-    return isProven(batch) && isProven(oldest) && underWay.count < Self.batchesMax
+    guard let oldest = inFlight.first else { return true }
+    return hasAcceptedSize(batch) && hasAcceptedSize(oldest) && inFlight.count < Self.inFlightMax
   }
 
-  private func isProven(_ batch: Batch) -> Bool {
-    batch.body.readableBytes <= proven.bytes && batch.count <= proven.count
-      && batch.largestRecord <= proven.record
+  private func hasAcceptedSize(_ batch: Batch) -> Bool {
+    batch.body.readableBytes <= accepted.bytes && batch.count <= accepted.count
+      && batch.largestRecordBytes <= accepted.recordBytes
   }
 
   func send(_ batch: Batch) {
     batch.sequence = nextSequence
     nextSequence += 1
-    underWay.append(batch)
-    begin(batch)
+    inFlight.append(batch)
+    startRequest(batch)
+    if Invariants.isEnabled { checkInvariants() }
   }
 
-  private func begin(_ batch: Batch) {
+  private func checkInvariants() {
+    let sequences = inFlight.map(\.sequence) + [nextSequence]
+    precondition(inFlight.count <= Self.inFlightMax, "too many batches are in flight")
+    precondition(zip(sequences, sequences.dropFirst()).allSatisfy(<), "batches are out of order")
+  }
+
+  /// Starts the retries that are due, and waits up to `timeout` for a response or for input on `descriptor`.
+  func poll(timeout: Duration, descriptor: CInt? = nil) throws(Fault) {
+    let now = Clock.now
+    var timeout = timeout
+    for batch in inFlight {
+      guard case .retrying(let time) = batch.state else { continue }
+      if failure != nil {
+        inFlight.removeAll { $0 === batch }
+      } else if time <= now {
+        startRequest(batch)
+      } else {
+        timeout = min(timeout, time - now)
+      }
+    }
+    try client.turn(for: timeout, watching: descriptor)
+  }
+
+  private func startRequest(_ batch: Batch) {
     batch.state = .sent
-    var request = Request("POST", Request.path("streams", stream, "records"), isRepeatable: true)
-    if let key { request.query = [("key_pointer", key.description)] }
-    request.headers = [
-      ("content-type", "application/x-ndjson"), ("producer-id", producer), ("producer-epoch", "1"),
-      ("producer-seq", String(batch.sequence)),
+    var request = encoder.request(path: path, records: batch.body)
+    request.headers += [
+      ("producer-id", producer), ("producer-epoch", "1"), ("producer-seq", String(batch.sequence)),
     ]
-    request.body = .bytes(batch.body)
     request.timeout = .seconds(120)
-    client.begin(request) { [unowned self] in finish(batch, request, $0) }
+    client.begin(request) { [unowned self] in complete(batch, request, $0) }
   }
 
-  private func finish(_ batch: Batch, _ request: Request, _ outcome: Client.Outcome) {
-    if case .success(let answer) = outcome, answer.isSuccess { return confirm(batch) }
-    let trouble = Trouble(outcome, client.server)
-    let code = trouble.fault.problem?.code
-    // No later request than the fifth after it is sent before it is confirmed: so it was, only the answer was lost.
+  private func complete(_ batch: Batch, _ request: Request, _ outcome: Client.Outcome) {
+    if case .success(let response) = outcome, response.isSuccess { return confirm(batch) }
+    let error = Trouble(outcome, client.server)
+    let code = error.fault.problem?.code
+    // A batch leaves the deduplication window only after it was confirmed, here by an interrupted run.
     if code == "sequence_too_old" { return confirm(batch) }
-    // One before it is late; that one says why.
     if code == "sequence_gap" {
-      batch.state = .due(Clock.now + .milliseconds(50))
-    } else if trouble.mayPass(for: request), let moment = nextTrial(after: trouble) {
-      batch.state = .due(moment)
+      // An earlier batch is late or has failed, and reports its own error.
+      batch.state = .retrying(at: Clock.now + .milliseconds(50))
+    } else if error.mayPass(for: request), let time = nextRetryTime(after: error) {
+      batch.state = .retrying(at: time)
     } else {
-      if failure == nil, trouble.fault.problem?.applied == .no { refusedFirst = batch }
-      failure = failure ?? trouble.fault
-      underWay.removeAll { $0 === batch }
+      if failure == nil, error.fault.problem?.applied == .no { firstRejected = batch }
+      failure = failure ?? error.fault
+      inFlight.removeAll { $0 === batch }
     }
   }
 
-  /// The same one for all that fail together; nil: it has lasted long enough.
-  private func nextTrial(after trouble: Trouble) -> Duration? {
+  /// Batches that fail together share one retry time. Returns nil when `--retry-for` has elapsed.
+  private func nextRetryTime(after error: Trouble) -> Duration? {
     let now = Clock.now
-    if trialAt > now { return trialAt }
-    guard let pause = patience.pause(after: trouble) else { return nil }
-    client.say(pause, because: trouble)
-    trialAt = now + pause
-    return trialAt
+    if retryAt > now { return retryAt }
+    guard let delay = retryPolicy.pause(after: error) else { return nil }
+    client.say(delay, because: error)
+    retryAt = now + delay
+    return retryAt
   }
 
   private func confirm(_ batch: Batch) {
-    patience.renew()
-    lastConfirmed = max(lastConfirmed, batch.sequence)
-    // Whoever sets a limit chooses a round one, so a little more is taken as well.
-    func rounded(_ number: Int, _ step: Int) -> Int { (number + step - 1) / step * step }
-    proven.bytes = max(proven.bytes, rounded(batch.body.readableBytes, 64 << 10))
-    proven.count = max(proven.count, rounded(batch.count, 1000))
-    proven.record = max(proven.record, rounded(batch.largestRecord, 64 << 10))
-    batch.state = .done
+    retryPolicy.renew()
+    lastConfirmedSequence = max(lastConfirmedSequence, batch.sequence)
+    // Limits are usually round numbers, so sizes up to the next round number are assumed to be accepted too.
+    func roundedUp(_ number: Int, _ step: Int) -> Int { (number + step - 1) / step * step }
+    accepted.bytes = max(accepted.bytes, roundedUp(batch.body.readableBytes, 64 << 10))
+    accepted.count = max(accepted.count, roundedUp(batch.count, 1000))
+    accepted.recordBytes = max(accepted.recordBytes, roundedUp(batch.largestRecordBytes, 64 << 10))
+    batch.state = .confirmed
     batch.body = ByteBuffer()
-    confirmed += batch.count
-    while case .done? = underWay.first?.state {
-      bytesConfirmed = underWay.removeFirst().bytesRead
+    confirmedRecords += batch.count
+    while case .confirmed? = inFlight.first?.state {
+      confirmedBytes = inFlight.removeFirst().bytesRead
     }
-  }
-
-  /// Sends again what is due, moves all on, and waits for news up to `time`.
-  func turn(for time: Duration, watching: CInt? = nil) throws(Fault) {
-    let now = Clock.now
-    var time = time
-    for batch in underWay {
-      guard case .due(let moment) = batch.state else { continue }
-      if failure != nil {
-        underWay.removeAll { $0 === batch }
-      } else if moment <= now {
-        begin(batch)
-      } else {
-        time = min(time, moment - now)
-      }
-    }
-    try client.turn(for: time, watching: watching)
   }
 }

@@ -1,36 +1,35 @@
-// How far an append is, on terminals: share, records, rate and the time that is left.
-import Glibc
+// Shows the progress of an append on a terminal: percentage, records, rate and remaining time.
 import Wire
 
-final class Progress {
+final class ProgressLine {
   private static let interval = Duration.milliseconds(200)
 
   private let terminal = Terminal.error
-  private let bytesTotal: Int?
-  private let began = Clock.now
-  private var drawn = Duration.zero
+  private let totalBytes: Int?
+  private var drawnAt = Duration.zero
   private var isShown = false
-  /// The last seconds, for a rate that follows what happens.
+  /// The totals of the last ten seconds, from which the current rate is calculated.
   private var samples: [(time: Duration, records: Int, bytes: Int)] = []
 
-  /// - Parameter bytesTotal: nil if nobody knows how much will come.
-  init(bytesTotal: Int?) { self.bytesTotal = bytesTotal }
+  /// - Parameter totalBytes: Nil if the size of the input is unknown.
+  init(totalBytes: Int?) { self.totalBytes = totalBytes }
 
+  /// - Parameter before: The number of records that interrupted runs appended.
   func show(records: Int, bytes: Int, before: Int) {
     let now = Clock.now
-    guard terminal.isTerminal, now - drawn >= Self.interval else { return }
-    drawn = now
+    guard terminal.isTerminal, now - drawnAt >= Self.interval else { return }
+    drawnAt = now
     samples.append((now, records, bytes))
     samples.removeAll { now - $0.time > .seconds(10) }
     guard let first = samples.first, now - first.time >= .milliseconds(400) else { return }
     let seconds = Double((now - first.time).milliseconds) / 1000
     let rate = Double(records - first.records) / seconds
     var parts = [Words.count(before + records, "record"), "\(Words.number(Int(rate)))/s"]
-    if let bytesTotal, bytesTotal > 0 {
-      parts.insert("\(min(100, bytes * 100 / bytesTotal)) %", at: 0)
+    if let totalBytes, totalBytes > 0 {
+      parts.insert("\(min(100, bytes * 100 / totalBytes)) %", at: 0)
       let speed = Double(bytes - first.bytes) / seconds
       if speed > 0 {
-        let left = Double(max(0, bytesTotal - bytes)) / speed
+        let left = Double(max(0, totalBytes - bytes)) / speed
         parts.append("\(Words.time(.milliseconds(Int64(min(left, 1e9) * 1000)))) left")
       }
     }
@@ -39,12 +38,10 @@ final class Progress {
     isShown = true
   }
 
-  /// Makes room for something else.
+  /// Erases the line, so that other output can be printed.
   func clear() {
     guard isShown else { return }
     terminal.write("\r\u{1b}[K")
     isShown = false
   }
-
-  var elapsed: Duration { Clock.now - began }
 }

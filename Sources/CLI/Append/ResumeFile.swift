@@ -1,54 +1,59 @@
-// Where an append of files broke off, in a small file, so that the same command goes on there.
+// Saves the progress of an append of files, so that the same command can resume it.
 import Glibc
 import Wire
 
-/// `$XDG_STATE_HOME/millrace/append/…`, one for each server, stream and list of files. Below 4 KiB, which the kernel
-/// writes whole or not at all even when the process is killed.
-final class Resumption {
-  struct Place: Equatable {
-    /// Which of the streams that had or will have the name.
+/// There is one file under `$XDG_STATE_HOME/millrace/append` for each server, stream and list of inputs.
+///
+/// The first 4 KiB hold the state as padded JSON. The kernel writes one page atomically, even if the process is killed.
+/// A fixed-size line follows for each input that was read completely, with the length and checksum of its text.
+final class ResumeFile {
+  struct State {
+    /// Distinguishes the stream from earlier and later streams with the same name.
     var incarnation: String
-    /// What of the flags changes the records.
+    /// A checksum of the options that affect the records.
     var options: String
     var producer: String
-    /// Of the first batch that may not have been appended.
+    /// The sequence number of the batch that begins at `start`.
     var sequence: Int
-    /// Everything before it has been appended.
-    var start: Mark
-    /// Where the batches end that may have been appended: they are sent again as they were.
-    var ends: [Mark]
+    /// All records before this position are appended.
+    var start: InputPosition
+    /// The ends of the batches that may be appended. They must be resent unchanged, so that the server deduplicates them.
+    var batchEnds: [InputPosition]
+    /// Version 1 has no lines for completed inputs, and its checksums cover only the last 256 bytes.
+    var isVersion1 = false
   }
 
   private static let pageBytes = 4096
+  private static let lineBytes = 32
+  /// The types of further columns do not fit in the page, so a resumed run samples them again.
+  private static let columnTypesMax = 2500
 
-  let path: String
+  private let path: String
   private let descriptor: CInt
-  /// How long ago an earlier run wrote it.
-  private(set) var age = Duration.zero
-  private(set) var place: Place?
+  /// The state that an interrupted run left.
+  private(set) var interrupted: State?
+  /// When that state was saved, in seconds since the Unix epoch.
+  private(set) var savedAt = 0
 
-  /// - Throws: if another command is at it.
-  init?(server: Server, stream: String, files: [String]) throws(Fault) {
+  /// Returns nil, after a warning, if the file cannot be created.
+  /// - Throws: If another process runs the same command.
+  init?(server: Server, stream: String, files: [String], _ warnings: Warnings) throws(Fault) {
     let names = files.map { file in
-      guard let whole = realpath(file, nil) else { return file }
-      defer { free(whole) }
-      return String(cString: whole)
+      guard let resolved = realpath(file, nil) else { return file }
+      defer { free(resolved) }
+      return String(cString: resolved)
     }
-    var text = ([server.url, stream] + names).joined(separator: "\n")
-    let digest = text.withUTF8 { Digest.sha256(UnsafeRawBufferPointer($0)) }
-    let name = digest.prefix(16).map { byte in
-      (byte < 16 ? "0" : "") + String(byte, radix: 16)
-    }.joined()
-    let home = Variables["HOME"] ?? "."
-    let above = Variables["XDG_STATE_HOME"] ?? "\(home)/.local/state"
-    path = "\(above)/millrace/append/\(name).json"
+    var identity = ([server.url, stream] + names).joined(separator: "\n")
+    let digest = identity.withUTF8 { Digest.sha256(UnsafeRawBufferPointer($0)) }
+    let name = digest.prefix(16).map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined()
+    let directory = Variables["XDG_STATE_HOME"] ?? "\(Variables["HOME"] ?? ".")/.local/state"
+    path = "\(directory)/millrace/append/\(name).json"
     Profiles.makeDirectories(above: path)
     descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0o600)
     guard descriptor >= 0 else {
-      let reason = String(cString: strerror(errno))
-      Terminal.error.write(
-        "millrace: cannot save progress in \(path): \(reason); this run cannot be resumed if it "
-          + "is interrupted\n")
+      warnings.print(
+        "cannot save progress in \(path): \(String(cString: strerror(errno))); this run cannot be "
+          + "resumed if it is interrupted")
       return nil
     }
     guard flock(descriptor, LOCK_EX | LOCK_NB) == 0 else {
@@ -56,67 +61,92 @@ final class Resumption {
         "another process is already appending the same files to \(stream)",
         remedy: "Wait for that process to finish, or stop it and run this command again.")
     }
-    read()
+    interrupted = read(at: 0, count: Self.pageBytes).flatMap(State.init)
+    var status = stat()
+    fstat(descriptor, &status)
+    savedAt = status.st_mtim.tv_sec
   }
 
   deinit { if descriptor >= 0 { close(descriptor) } }
 
-  private func read() {
-    var bytes = [UInt8](repeating: 0, count: Self.pageBytes)
-    let count = pread(descriptor, &bytes, bytes.count, 0)
-    guard count > 0, let document = bytes[..<count].withUnsafeBytes({ try? JSONValue.parse($0) }),
-      document["version"] == 1, let incarnation = document["incarnation"]?.asString,
-      let options = document["options"]?.asString, let producer = document["producer"]?.asString,
-      let sequence = document["sequence"]?.asInteger,
-      let start = document["start"].flatMap(Mark.init),
-      let ends = document["ends"]?.asArray?.map(Mark.init), !ends.contains(where: { $0 == nil })
-    else { return }
-    place = Place(
-      incarnation: incarnation, options: options, producer: producer, sequence: Int(sequence),
-      start: start, ends: ends.compactMap(\.self))
-    var status = stat()
-    fstat(descriptor, &status)
-    age = .seconds(max(0, time(nil) - status.st_mtim.tv_sec))
-  }
-
-  func save(_ place: Place) {
-    self.place = place
+  func save(_ state: State) {
+    let types = state.start.columnTypes.prefix(Self.columnTypesMax).map(\.rawValue)
     let document: JSONValue = [
-      "version": 1, "incarnation": .string(place.incarnation), "options": .string(place.options),
-      "producer": .string(place.producer), "sequence": .integer(Int64(place.sequence)),
-      "start": place.start.json, "ends": .array(place.ends.map(\.json)),
+      "version": 2, "incarnation": .string(state.incarnation), "options": .string(state.options),
+      "producer": .string(state.producer), "sequence": .integer(Int64(state.sequence)),
+      "start": state.start.json, "ends": .array(state.batchEnds.map(\.json)),
+      "types": .string(String(types)),
     ]
-    var text = Array(document.text().utf8)
-    precondition(text.count <= Self.pageBytes, "the resume state must fit in one page")
-    text += Array(repeating: 0x20, count: Self.pageBytes - text.count)
-    // Nothing is to be done about a full disk: then there is no going on, which costs no record.
-    _ = pwrite(descriptor, text, text.count, 0)
+    write(document, at: 0, count: Self.pageBytes)
   }
 
-  /// Whoever goes on begins anew.
-  func forget() {
+  /// Records the content of a completed input. Call it before saving a state that is past that input.
+  func saveEnd(_ end: InputPosition) {
+    write(Self.line(for: end), at: Self.offset(ofLine: end.input), count: Self.lineBytes)
+  }
+
+  /// Whether the input had the same content when `saveEnd` was called for it.
+  func matchesEnd(_ end: InputPosition) -> Bool {
+    read(at: Self.offset(ofLine: end.input), count: Self.lineBytes) == Self.line(for: end)
+  }
+
+  /// Discards the interrupted run.
+  func reset() {
     ftruncate(descriptor, 0)
-    place = nil
+    interrupted = nil
   }
 
-  /// All is appended.
-  func remove() {
-    unlink(path)
-    place = nil
+  func remove() { unlink(path) }
+
+  private static func offset(ofLine index: Int) -> Int { pageBytes + index * lineBytes }
+
+  private static func line(for end: InputPosition) -> JSONValue {
+    [.integer(Int64(end.offset)), .integer(Int64(end.checksum))]
+  }
+
+  private func read(at offset: Int, count: Int) -> JSONValue? {
+    var bytes = [UInt8](repeating: 0, count: count)
+    let length = max(0, pread(descriptor, &bytes, count, off_t(offset)))
+    return bytes[..<length].withUnsafeBytes { try? JSONValue.parse($0) }
+  }
+
+  private func write(_ document: JSONValue, at offset: Int, count: Int) {
+    var bytes = Array(document.text().utf8)
+    precondition(bytes.count < count, "the resume state must fit in its slot")
+    bytes += Array(repeating: .space, count: count - bytes.count - 1) + [.lineFeed]
+    // A failed write, such as on a full disk, prevents resuming but does not affect this run.
+    _ = pwrite(descriptor, bytes, count, off_t(offset))
   }
 }
 
-extension Mark {
+extension ResumeFile.State {
+  fileprivate init?(_ document: JSONValue) {
+    guard let version = document["version"]?.asInteger, version == 1 || version == 2,
+      let incarnation = document["incarnation"]?.asString,
+      let options = document["options"]?.asString, let producer = document["producer"]?.asString,
+      let sequence = document["sequence"]?.asInteger,
+      var start = document["start"].flatMap(InputPosition.init),
+      let ends = document["ends"]?.asArray?.map(InputPosition.init), !ends.contains(nil)
+    else { return nil }
+    start.columnTypes = (document["types"]?.asString ?? "").compactMap(ColumnType.init)
+    self.init(
+      incarnation: incarnation, options: options, producer: producer, sequence: Int(sequence),
+      start: start, batchEnds: ends.compactMap(\.self), isVersion1: version == 1)
+  }
+}
+
+extension InputPosition {
   fileprivate var json: JSONValue {
-    .array(
-      [file, offset, line, Int(checksum), records].map { .integer(Int64($0)) })
+    .array([input, offset, line, Int(checksum), records].map { .integer(Int64($0)) })
   }
 
   fileprivate init?(_ json: JSONValue) {
-    let numbers = json.asArray?.compactMap(\.asInteger) ?? []
-    guard numbers.count == 5, let checksum = UInt32(exactly: numbers[3]) else { return nil }
+    let numbers = (json.asArray ?? []).compactMap(\.asInteger).map { Int($0) }
+    guard numbers.count == 5, numbers.allSatisfy({ $0 >= 0 }),
+      let checksum = UInt32(exactly: numbers[3])
+    else { return nil }
     self.init(
-      file: Int(numbers[0]), offset: Int(numbers[1]), line: Int(numbers[2]), checksum: checksum,
-      records: Int(numbers[4]))
+      input: numbers[0], offset: numbers[1], line: numbers[2], checksum: checksum,
+      records: numbers[4])
   }
 }

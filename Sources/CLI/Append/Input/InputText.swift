@@ -1,348 +1,207 @@
-// Files and pipes as UTF-8 text, whatever they are saved as: a window that moves over them.
+// A sliding window over the UTF-8 text of one input.
 import Glibc
-import NIOCore
 import Wire
 
-/// How text is encoded, where it does not say so itself.
-enum TextEncoding: String, CaseIterable {
-  case utf8 = "utf-8"
-  case utf16LittleEndian = "utf-16le"
-  case utf16BigEndian = "utf-16be"
-  case windows1252 = "windows-1252"
-  case latin1 = "iso-8859-1"
-
-  static let names = allCases.map(\.rawValue).joined(separator: ", ")
-}
-
-/// One input. What is in `window` waits to be read; `take` moves on.
+/// `fill` extends the window and `consume` advances its start. Both invalidate earlier values of `window`.
+///
+/// Invariant: `checksummed <= start <= end <= buffer.count`.
 final class InputText {
-  enum News { case more, nothingYet, ended }
+  enum FillResult { case filled, wouldBlock, ended }
 
-  /// What a record, a row or a line may take up.
+  /// The size limit of one record, row or line.
   static let windowBytesMax = 64 << 20
-  private static let pieceBytes = 512 << 10
+  /// How much consumed text stays in the buffer for `recentChecksum`.
+  private static let recentBytes = 256
+  /// Text this long without a line feed is assumed to use carriage returns as line breaks, if it has any.
+  private static let lineFeedSearchBytes = 256 << 10
 
-  /// As messages name it.
   let name: String
-  let descriptor: CInt
-  /// Of a file; nil of a pipe, which may keep its reader waiting.
-  let fileBytes: Int?
-  /// As the file holds them: for the progress.
-  private(set) var bytesRead = 0
-  /// Where `window` begins in the text.
+  /// Nil if the text came from an argument.
+  let source: InputBytes?
+  /// The offset of the window in the decoded text.
   private(set) var offset = 0
-  /// From 1.
+  /// The number of the line on which the window starts, counted from 1.
   private(set) var line = 1
+  /// Whether the window extends to the end of the input.
   private(set) var isEnded = false
+  /// Whether the last `fill` found a pipe empty.
+  private(set) var isStarved = false
 
-  private var text = UnsafeMutableRawBufferPointer.allocate(byteCount: 2 << 20, alignment: 16)
+  private let options: InputOptions
+  private let warnings: Warnings
+  private var warnedTopics = Set<String>()
+  private var decoder: TextDecoder?
+  private var buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 4096, alignment: 16)
   private var start = 0
   private var end = 0
+  /// `runningChecksum` covers the text before this index of the buffer.
+  private var checksummed = 0
+  private var runningChecksum: UInt32 = 0
+  /// The length of the window's prefix that is known to have no line feed.
+  private var searched = 0
+  private var breaksAtCarriageReturns = false
 
-  private let given: TextEncoding?
-  private var encoding: TextEncoding?
-  private var gunzip: Gunzip?
-  private var isOpened = false
-  private var rawIsEnded = false
-  /// What came and is not text yet: the start of a character, or too little to tell what it is.
-  private var raw: [UInt8] = []
-
-  /// - Parameter path: `-` is standard input.
-  init(_ path: String, encoding: TextEncoding?) throws(Fault) {
-    given = encoding
-    if path == "-" {
-      name = "standard input"
-      descriptor = STDIN_FILENO
-    } else {
-      name = path
-      descriptor = Glibc.open(path, O_RDONLY | O_CLOEXEC)
+  init(_ input: Input, _ options: InputOptions, _ warnings: Warnings) throws(Fault) {
+    self.options = options
+    self.warnings = warnings
+    name = input.name
+    switch input {
+    case .file(let path): source = try InputBytes(path, isText: !options.isBinary)
+    case .argument(let value):
+      source = nil
+      append(Array(value.utf8))
+      isEnded = true
     }
-    var status = stat()
-    guard descriptor >= 0, fstat(descriptor, &status) == 0 else {
-      throw Fault(
-        "cannot read \(path): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
-    }
-    guard status.st_mode & S_IFMT != S_IFDIR else {
-      throw Fault(
-        "\(path) is a directory", remedy: "Specify the files in it: \(path)/*",
-        code: ExitCodes.noInput)
-    }
-    fileBytes = status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
 
-  deinit {
-    text.deallocate()
-    if descriptor != STDIN_FILENO { close(descriptor) }
-  }
+  deinit { buffer.deallocate() }
 
-  var window: UnsafeRawBufferPointer { UnsafeRawBufferPointer(rebasing: text[start..<end]) }
+  var window: UnsafeRawBufferPointer { UnsafeRawBufferPointer(rebasing: buffer[start..<end]) }
   var isEmpty: Bool { start == end }
+  var encoding: TextEncoding? { decoder?.encoding }
 
   @inline(__always)
-  func take(_ count: Int, lines: Int) {
+  func consume(_ count: Int, lines: Int) {
+    assert(count <= end - start, "only text in the window can be consumed")
     start += count
     offset += count
     line += lines
+    searched = 0
   }
 
-  func fault(_ reason: String, line: Int? = nil, remedy: String? = nil) -> Fault {
-    Fault("\(name):\(line ?? self.line): \(reason)", remedy: remedy, code: ExitCodes.badInput)
-  }
-
-  // MARK: Reading
-
-  /// Puts more into the window. Of a pipe only what has come.
-  func fill() throws(Fault) -> News {
-    if isEnded { return .ended }
-    while true {
-      makeRoom()
-      let before = end
-      if let gunzip, !gunzip.isHungry {
-        try inflate(gunzip)
-      } else {
-        if fileBytes == nil, !rawIsEnded, !isReadable { return .nothingYet }
-        try readPiece()
+  /// Adds text to the window, without waiting for a pipe.
+  func fill() throws(Fault) -> FillResult {
+    isStarved = false
+    while !isEnded, let source {
+      switch try source.next() {
+      case .wouldBlock:
+        isStarved = true
+        return .wouldBlock
+      case .ended:
+        if decoder?.isInsideCharacter == true {
+          throw error("the input ends in the middle of a character")
+        }
+        isEnded = true
+      case .bytes(let bytes):
+        if decoder == nil, !options.isBinary {
+          decoder = TextDecoder(firstChunk: bytes, requested: options.encoding)
+        }
+        let text = decoder?.decode(bytes) ?? bytes
+        if let warning = decoder?.warning, warnedTopics.insert(warning).inserted {
+          warnings.print("\(name): \(warning)")
+        }
+        append(text)
+        if !text.isEmpty { return .filled }
       }
-      if end > before { return .more }
-      if isEnded { return .ended }
     }
+    return .ended
   }
 
-  private var isReadable: Bool {
-    var wait = pollfd(fd: descriptor, events: Int16(POLLIN), revents: 0)
-    return poll(&wait, 1, 0) > 0
-  }
-
-  private func makeRoom() {
-    // A transcoded character may take three bytes where there was one.
-    let needed = Self.pieceBytes * 3 + 16
-    guard text.count - end < needed else { return }
-    let kept = min(start, Self.knownBytes)
-    if start > kept {
-      let moved = start - kept
-      text.baseAddress!.copyMemory(from: text.baseAddress! + moved, byteCount: end - moved)
-      (start, end) = (kept, end - moved)
+  private func append(_ bytes: [UInt8]) {
+    if buffer.count - end < bytes.count, start > Self.recentBytes {
+      _ = checksum
+      let dropped = start - Self.recentBytes
+      buffer.copyMemory(from: UnsafeRawBufferPointer(rebasing: buffer[dropped..<end]))
+      (checksummed, start, end) = (Self.recentBytes, Self.recentBytes, end - dropped)
     }
-    guard text.count - end < needed else { return }
-    let larger = UnsafeMutableRawBufferPointer.allocate(byteCount: text.count * 2, alignment: 16)
-    larger.baseAddress!.copyMemory(from: text.baseAddress!, byteCount: end)
-    text.deallocate()
-    text = larger
-  }
-
-  private func readPiece() throws(Fault) {
-    guard !rawIsEnded else {
-      // Too short to tell what it is by the first few bytes.
-      if !isOpened { return try open(takeRaw()) }
-      isEnded = true
-      if gunzip?.isWhole == false { throw fault("the compressed file is truncated") }
-      if !raw.isEmpty { throw fault("the input ends in the middle of a character") }
-      return
+    if buffer.count - end < bytes.count {
+      let larger = UnsafeMutableRawBufferPointer.allocate(
+        byteCount: 2 * (end + bytes.count), alignment: 16)
+      larger.copyMemory(from: UnsafeRawBufferPointer(rebasing: buffer[..<end]))
+      buffer.deallocate()
+      buffer = larger
     }
-    // Straight to where it belongs, if that is as it stays.
-    if isOpened, gunzip == nil, encoding == .utf8 {
-      end += try read(
-        into: UnsafeMutableRawBufferPointer(rebasing: text[end..<(end + Self.pieceBytes)]))
-      return
+    bytes.withUnsafeBytes {
+      UnsafeMutableRawBufferPointer(rebasing: buffer[end...]).copyMemory(from: $0)
     }
-    let piece = UnsafeMutableRawBufferPointer.allocate(byteCount: Self.pieceBytes, alignment: 16)
-    defer { piece.deallocate() }
-    let count = try read(into: piece)
-    let bytes = UnsafeRawBufferPointer(rebasing: piece[..<count])
-    if let gunzip { return gunzip.give(bytes) }
-    guard !isOpened else { return decode(bytes) }
-    raw += bytes
-    if raw.count >= 4 { try open(takeRaw()) }
-  }
-
-  private func takeRaw() -> [UInt8] {
-    defer { raw = [] }
-    return raw
-  }
-
-  private func read(into target: UnsafeMutableRawBufferPointer) throws(Fault) -> Int {
-    while true {
-      let count = Glibc.read(descriptor, target.baseAddress, target.count)
-      if count < 0, errno == EINTR { continue }
-      guard count >= 0 else {
-        throw Fault(
-          "cannot read \(name): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
-      }
-      rawIsEnded = count == 0
-      bytesRead += count
-      return count
-    }
-  }
-
-  // MARK: What it is
-
-  private func open(_ bytes: [UInt8]) throws(Fault) {
-    if gunzip == nil, bytes.starts(with: [0x1f, 0x8b]) {
-      let gunzip = Gunzip()
-      self.gunzip = gunzip
-      bytes.withUnsafeBytes { gunzip.give($0) }
-      return
-    }
-    if let (kind, remedy) = Self.foreign(bytes) {
-      throw Fault("\(name) is \(kind)", remedy: remedy, code: ExitCodes.badInput)
-    }
-    isOpened = true
-    encoding = given ?? Self.encoding(of: bytes)
-    bytes.withUnsafeBytes { decode($0) }
-  }
-
-  /// What people have that is no text, and what to do with it.
-  private static func foreign(_ bytes: [UInt8]) -> (String, String)? {
-    if bytes.starts(with: [0x50, 0x4b, 3, 4]) {
-      return (
-        "a ZIP archive or a spreadsheet",
-        "Export the spreadsheet as CSV, or extract the archive first."
-      )
-    }
-    if bytes.starts(with: [0xd0, 0xcf, 0x11, 0xe0]) {
-      return ("a spreadsheet in a legacy binary format", "Export the spreadsheet as CSV.")
-    }
-    if bytes.starts(with: [0x28, 0xb5, 0x2f, 0xfd]) {
-      return (
-        "compressed with zstd", "Decompress it in a pipe: zstdcat FILE | millrace append STREAM"
-      )
-    }
-    if bytes.starts(with: [0xfd, 0x37, 0x7a, 0x58]) {
-      return ("compressed with xz", "Decompress it in a pipe: xzcat FILE | millrace append STREAM")
-    }
-    if bytes.starts(with: Array("BZh".utf8)) {
-      return (
-        "compressed with bzip2", "Decompress it in a pipe: bzcat FILE | millrace append STREAM"
-      )
-    }
-    if bytes.starts(with: Array("PAR1".utf8)) {
-      return ("a Parquet file", "Convert it to NDJSON or CSV first.")
-    }
-    return nil
-  }
-
-  /// By its mark; without one, UTF-16 shows by the zeros of its ASCII characters.
-  private static func encoding(of bytes: [UInt8]) -> TextEncoding {
-    if bytes.starts(with: [0xff, 0xfe]) { return .utf16LittleEndian }
-    if bytes.starts(with: [0xfe, 0xff]) { return .utf16BigEndian }
-    guard bytes.count >= 4 else { return .utf8 }
-    if bytes[0] != 0, bytes[1] == 0, bytes[2] != 0, bytes[3] == 0 { return .utf16LittleEndian }
-    if bytes[0] == 0, bytes[1] != 0, bytes[2] == 0, bytes[3] != 0 { return .utf16BigEndian }
-    return .utf8
-  }
-
-  private func inflate(_ gunzip: Gunzip) throws(Fault) {
-    do throws(GzipFault) {
-      if isOpened, encoding == .utf8 {
-        end += try gunzip.open(
-          into: UnsafeMutableRawBufferPointer(rebasing: text[end..<(end + Self.pieceBytes)]))
-        return
-      }
-      let piece = UnsafeMutableRawBufferPointer.allocate(byteCount: Self.pieceBytes, alignment: 16)
-      defer { piece.deallocate() }
-      let count = try gunzip.open(into: piece)
-      if isOpened { return decode(UnsafeRawBufferPointer(rebasing: piece[..<count])) }
-      raw += piece[..<count]
-    } catch {
-      throw Fault(
-        "\(name) is corrupt and cannot be decompressed", code: ExitCodes.badInput)
-    }
-    if raw.count >= 4 { try open(takeRaw()) }
-  }
-
-  // MARK: Decoding
-
-  /// Appends text as UTF-8; there is room for it.
-  private func decode(_ bytes: UnsafeRawBufferPointer) {
-    switch encoding {
-    case .utf8, nil: append(bytes)
-    case .windows1252, .latin1:
-      for byte in bytes {
-        let isNamed = encoding == .windows1252 && (0x80..<0xa0).contains(byte)
-        append(isNamed ? Self.windows[Int(byte) - 0x80] : UInt32(byte))
-      }
-    case .utf16LittleEndian, .utf16BigEndian:
-      raw += bytes
-      raw = Array(raw[decodeUnits(raw)...])
-    }
-  }
-
-  /// - Returns: how many bytes of `bytes` were whole characters.
-  private func decodeUnits(_ bytes: [UInt8]) -> Int {
-    let isLittle = encoding == .utf16LittleEndian
-    func unit(_ place: Int) -> UInt32 {
-      let (first, second) = (UInt32(bytes[place]), UInt32(bytes[place + 1]))
-      return isLittle ? second << 8 | first : first << 8 | second
-    }
-    var place = 0
-    while place + 2 <= bytes.count {
-      let one = unit(place)
-      guard (0xd800..<0xdc00).contains(one) else {
-        // Half a pair alone stands for nothing.
-        append((0xdc00..<0xe000).contains(one) ? 0xfffd : one)
-        place += 2
-        continue
-      }
-      guard place + 4 <= bytes.count else { return place }
-      let other = unit(place + 2)
-      let isPair = (0xdc00..<0xe000).contains(other)
-      append(isPair ? 0x10000 + (one - 0xd800) << 10 + (other - 0xdc00) : 0xfffd)
-      place += isPair ? 4 : 2
-    }
-    return place
-  }
-
-  private func append(_ bytes: UnsafeRawBufferPointer) {
-    guard let source = bytes.baseAddress else { return }
-    (text.baseAddress! + end).copyMemory(from: source, byteCount: bytes.count)
     end += bytes.count
+    if Invariants.isEnabled { checkInvariants() }
   }
 
-  @inline(__always)
-  private func append(_ scalar: UInt32) {
-    if scalar < 0x80 {
-      text[end] = UInt8(scalar)
-      end += 1
-      return
-    }
-    let character = Unicode.Scalar(scalar) ?? "\u{fffd}"
-    for byte in UTF8.encode(character).unsafelyUnwrapped {
-      text[end] = byte
-      end += 1
-    }
+  private func checkInvariants() {
+    precondition(checksummed <= start && start <= end && end <= buffer.count, "invalid window")
   }
 
-  /// What Windows-1252 has where ISO 8859-1 has control characters.
-  private static let windows: [UInt32] = [
-    0x20ac, 0x81, 0x201a, 0x0192, 0x201e, 0x2026, 0x2020, 0x2021, 0x02c6, 0x2030, 0x0160, 0x2039,
-    0x0152, 0x8d, 0x017d, 0x8f, 0x90, 0x2018, 0x2019, 0x201c, 0x201d, 0x2022, 0x2013, 0x2014,
-    0x02dc, 0x2122, 0x0161, 0x203a, 0x0153, 0x9d, 0x017e, 0x0178,
-  ]
+  // MARK: Lines
 
-  // MARK: Going on
-
-  /// Goes to a place in the text that an earlier run has reached.
-  /// - Returns: false if the text is shorter.
-  func skip(to place: Int, line: Int) throws(Fault) -> Bool {
-    let before = max(0, place - Self.knownBytes)
-    let isPlain = isOpened && gunzip == nil && encoding == .utf8 && fileBytes != nil
-    if isPlain, before > offset + (end - start) {
-      guard lseek(descriptor, off_t(before), SEEK_SET) == off_t(before) else { return false }
-      (start, end, offset, bytesRead) = (0, 0, before, before)
+  /// Returns the first line of the window without its line break and byte order mark, and the number of bytes to
+  /// consume after it. Returns nil if the window is empty or the line is incomplete.
+  ///
+  /// A carriage return alone ends a line only in an input that has no line feeds, because logs use it within lines.
+  func peekLine() throws(Fault) -> (content: UnsafeRawBufferPointer, length: Int)? {
+    let window = window
+    guard !window.isEmpty else { return nil }
+    var lineBreak = window.count..<window.count
+    if breaksAtCarriageReturns {
+      lineBreak = window.lineBreak(from: 0)
+    } else if let found = window.find(.lineFeed, from: searched) {
+      lineBreak = found..<(found + 1)
+    } else if line == 1, isEnded || window.count >= Self.lineFeedSearchBytes,
+      window[slice: 0..<(window.count - 1)].find(.carriageReturn) != nil
+    {
+      breaksAtCarriageReturns = true
+      return try peekLine()
     }
-    while offset < place {
-      if isEmpty, try fill() == .ended { return false }
-      take(min(end - start, place - offset), lines: 0)
+    guard isEnded || lineBreak.upperBound < window.count || window.last == .lineFeed else {
+      searched = window.count
+      try checkSize(of: "the line")
+      return nil
     }
-    self.line = line
-    return true
+    var last = lineBreak.lowerBound
+    if last > 0, window[last - 1] == .carriageReturn { last -= 1 }
+    return (window[slice: window.byteOrderMarkLength()..<last], lineBreak.upperBound)
   }
 
-  /// Of the text right before the window, by which another run knows the place again.
+  // MARK: Errors and warnings
+
+  func error(_ reason: String, line: Int? = nil, hint: String? = nil) -> Fault {
+    let location = source == nil ? name : "\(name):\(line ?? self.line)"
+    return Fault("\(location): \(reason)", remedy: hint, code: ExitCodes.badInput)
+  }
+
+  /// Throws if the incomplete record in the window is already too large.
+  func checkSize(of record: String) throws(Fault) {
+    guard end - start > Self.windowBytesMax else { return }
+    throw error("\(record) exceeds the size limit of \(ByteCount.format(Self.windowBytesMax))")
+  }
+
+  /// Throws unless `bytes`, which start on the window's first line, are valid UTF-8.
+  func checkUTF8(_ bytes: UnsafeRawBufferPointer) throws(Fault) {
+    guard let index = bytes.firstInvalidUTF8 else { return }
+    throw error(
+      "byte 0x\(String(bytes[index], radix: 16, uppercase: true)) is not valid UTF-8",
+      line: line + bytes.lineCount(in: 0..<index),
+      hint: "If the file was created on Windows, try --encoding windows-1252. To append a binary "
+        + "file as one record, use --binary.")
+  }
+
+  /// Prints a warning, unless this input already had one about `topic`.
+  func warn(once topic: String, line: Int? = nil, _ message: @autoclosure () -> String) {
+    guard warnedTopics.insert(topic).inserted else { return }
+    warnings.print("\(name):\(line ?? self.line): \(message())")
+  }
+
+  func warnAboutZeroBytes(in bytes: UnsafeRawBufferPointer) {
+    guard bytes.find(0) != nil else { return }
+    warn(
+      once: "zero bytes",
+      "the text contains NUL bytes; if it is UTF-16, use --encoding utf-16le, and if it is not "
+        + "text, use --binary")
+  }
+
+  // MARK: Checksums
+
+  /// The CRC32C of all consumed text.
   var checksum: UInt32 {
-    CRC32C.checksum(
-      UnsafeRawBufferPointer(rebasing: text[max(0, start - Self.knownBytes)..<start]))
+    runningChecksum = CRC32C.checksum(
+      UnsafeRawBufferPointer(rebasing: buffer[checksummed..<start]), continuing: runningChecksum)
+    checksummed = start
+    return runningChecksum
   }
 
-  private static let knownBytes = 256
+  /// The CRC32C of the last 256 consumed bytes, which version 1 of the resume file stores.
+  var recentChecksum: UInt32 {
+    CRC32C.checksum(
+      UnsafeRawBufferPointer(rebasing: buffer[max(0, start - Self.recentBytes)..<start]))
+  }
 }

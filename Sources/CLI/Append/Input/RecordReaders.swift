@@ -1,310 +1,180 @@
-// Text to records: lines of JSON, arrays, lines of text. Each record becomes a line of JSON.
-import ArgumentParser
-import Glibc
+// Readers that turn JSON, lines of text and whole inputs into record values.
 import NIOCore
 import Wire
 
-enum InputFormat: String, CaseIterable, ExpressibleByArgument {
-  case ndjson, json, csv, tsv, lines
-
-  /// By a file's name, whether it is compressed or not.
-  static func ofFile(_ path: String) -> InputFormat? {
-    var name = path.lowercased()[...]
-    if name.hasSuffix(".gz") { name = name.dropLast(3) }
-    guard let dot = name.lastIndex(of: ".") else { return nil }
-    switch name[name.index(after: dot)...] {
-    case "ndjson", "jsonl", "jsonlines", "ldjson": return .ndjson
-    case "csv": return .csv
-    case "tsv", "tab": return .tsv
-    default: return nil
-    }
-  }
-}
-
-enum Reading {
-  case record
-  /// The input has to be filled first.
-  case wantsMore
+enum ReadResult {
+  /// A value was written. It started on this line of the input.
+  case record(line: Int)
+  /// The caller must fill the window and call again.
+  case needsInput
   case ended
 }
 
-/// Reads one input; each has a reader of its own.
+/// Parses one input.
 protocol RecordReader: AnyObject {
-  /// The line on which the last record began.
-  var line: Int { get }
-  /// Reads what stands before the records.
-  /// - Returns: false if the input has to be filled first.
-  func prepare(_ text: InputText) throws(Fault) -> Bool
-  /// After `prepare`, and a leap to a place behind some record.
-  func leap()
-  /// Writes the next record, and a line break behind it.
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading
+  /// Writes the next value as JSON without line breaks. Writes nothing unless the result is `.record`.
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult
 }
 
-extension RecordReader {
-  func prepare(_ text: InputText) throws(Fault) -> Bool { true }
-  func leap() {}
-
-  /// What to say to a window that holds no whole record: that more is wanted, unless it is too much already.
-  func wait(_ text: InputText, for what: String) throws(Fault) -> Reading {
-    guard text.window.count <= InputText.windowBytesMax else {
-      throw text.fault(
-        "\(what) exceeds the size limit of \(ByteCount.format(InputText.windowBytesMax))")
-    }
-    return .wantsMore
-  }
-}
-
-extension UnsafeRawBufferPointer {
-  /// The place of the first such byte from `start` on.
+extension ByteBuffer {
   @inline(__always)
-  func place(of byte: UInt8, from start: Int = 0) -> Int? {
-    guard let base = baseAddress, start < count,
-      let found = memchr(base + start, CInt(byte), count - start)
-    else { return nil }
-    return UnsafeRawPointer(found) - base
-  }
-
-  func lineBreaks(in range: Range<Int>) -> Int {
-    var count = 0
-    var next = range.lowerBound
-    while let found = place(of: 0x0a, from: next), found < range.upperBound {
-      count += 1
-      next = found + 1
+  fileprivate mutating func writeValue(_ extent: JSONExtent, of bytes: UnsafeRawBufferPointer) {
+    let value = bytes[slice: extent.range]
+    if extent.hasLineBreaks {
+      JSONScanner.writeFlattened(value, into: &self)
+    } else {
+      writeBytes(value)
     }
-    return count
-  }
-
-  subscript(slice range: Range<Int>) -> UnsafeRawBufferPointer {
-    UnsafeRawBufferPointer(rebasing: self[range])
-  }
-
-  /// Such as `007`.
-  var isPaddedNumber: Bool {
-    count > 1 && first == 0x30 && allSatisfy { (0x30...0x39).contains($0) }
-  }
-
-  var isBlank: Bool { allSatisfy { $0 == 0x20 || (0x09...0x0d).contains($0) } }
-
-  /// Where the text stops being UTF-8.
-  var damage: Int? {
-    guard let base = baseAddress?.assumingMemoryBound(to: UInt8.self) else { return nil }
-    var at = 0
-    while at < count {
-      while at + 8 <= count,
-        loadUnaligned(fromByteOffset: at, as: UInt64.self) & 0x8080_8080_8080_8080 == 0
-      { at += 8 }
-      guard at < count else { return nil }
-      if base[at] < 0x80 {
-        at += 1
-        continue
-      }
-      let length = UTF8Check.sequence(base + at, count - at)
-      guard length > 0 else { return at }
-      at += length
-    }
-    return nil
   }
 }
 
-extension InputText {
-  /// The mark that Windows puts before text.
-  func skipMark() { take(UTF8Check.markLength(window), lines: 0) }
-
-  func notUTF8(_ byte: UInt8, line: Int) -> Fault {
-    let digits = String(byte, radix: 16, uppercase: true)
-    return fault(
-      "byte 0x\(digits) is not valid UTF-8", line: line,
-      remedy: "If the file was created on Windows, try --encoding windows-1252.")
-  }
-}
-
-// MARK: - Which one
-
-enum FormatGuess {
-  /// What an input without a telling name holds; nil: more of it is needed.
-  /// - Parameter isNamedLines: its name says that each line is a record.
-  static func format(_ text: InputText, isNamedLines: Bool) throws(Fault) -> InputFormat? {
-    let window = text.window
-    guard let first = window.firstIndex(where: { $0 > 0x20 }) else {
-      return text.isEnded ? .ndjson : nil
-    }
-    let start = window[first...].starts(with: [0xef, 0xbb, 0xbf]) ? first + 3 : first
-    let lineEnd = window.place(of: 0x0a, from: start)
-    guard lineEnd != nil || text.isEnded || window.count > 1 << 20 else { return nil }
-    let line = window[slice: start..<(lineEnd ?? window.count)]
-    if isNamedLines {
-      return line.count(where: { $0 > 0x20 }) == 1 && "{[".utf8.contains(line[0]) ? .json : .ndjson
-    }
-    guard !line.isBlank else { return .json }
-    do throws(JSONFault) {
-      _ = try JSONScanner.extent(line)
-    } catch {
-      if error.isCutShort || (error.follows && lineEnd == nil) { return .json }
-      if line.first == UInt8(ascii: "{") || line.first == UInt8(ascii: "[") { return .ndjson }
-      throw text.fault(
-        "the input is not valid JSON",
-        remedy:
-          "Use --format csv for CSV input, or --lines to append each line of text as one record.")
-    }
-    guard line.first == UInt8(ascii: "["), let lineEnd else {
-      return line.first == UInt8(ascii: "[") ? .json : .ndjson
-    }
-    // One array is many records; a line each of them is a record each.
-    if window[slice: lineEnd..<window.count].isBlank { return text.isEnded ? .json : nil }
-    return .ndjson
-  }
-}
-
-// MARK: - Readers
-
-/// A JSON value a line.
-final class LineValueReader: RecordReader {
-  private(set) var line = 1
-  /// Looked through already, and no line ends there.
-  private var seen = 0
-
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
-    while true {
-      let window = text.window
-      guard !window.isEmpty else { return text.isEnded ? .ended : .wantsMore }
-      let found = window.place(of: 0x0a, from: seen)
-      guard found != nil || text.isEnded else {
-        seen = window.count
-        return try wait(text, for: "the line")
-      }
-      seen = 0
-      let end = found ?? window.count
-      let value = window[slice: 0..<end]
-      line = text.line
+/// Reads one JSON value per line, and skips blank lines.
+final class NDJSONReader: RecordReader {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+    while let (content, length) = try text.peekLine() {
       do throws(JSONFault) {
-        let extent = try JSONScanner.extent(value)
-        write(value[slice: extent.range], isBroken: extent.hasLineBreaks, into: &body)
+        body.writeValue(try JSONScanner.extent(content), of: content)
+        text.consume(length, lines: 1)
+        return .record(line: text.line - 1)
       } catch {
-        guard value.isBlank else {
-          if let damage = value.damage { throw text.notUTF8(value[damage], line: line) }
-          throw text.fault("invalid JSON: \(error)", line: line)
+        guard content.isBlank else {
+          try text.checkUTF8(content)
+          throw text.error("invalid JSON: \(error)")
         }
-        text.take(min(end + 1, window.count), lines: 1)
+        text.consume(length, lines: 1)
+      }
+    }
+    return text.isEnded ? .ended : .needsInput
+  }
+}
+
+/// Reads the elements of one JSON array, or a sequence of JSON values, with any line breaks.
+final class JSONReader: RecordReader {
+  private enum State { case start, sequence, beforeElement, afterElement, afterArray }
+
+  private var state = State.start
+
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+    while true {
+      let window = text.window
+      let blank = window.firstIndex { !$0.isBlank } ?? window.count
+      let skipped = blank + window.byteOrderMarkLength(at: blank)
+      if skipped > 0 {
+        text.consume(skipped, lines: window.lineCount(in: 0..<blank))
         continue
       }
-      text.take(min(end + 1, window.count), lines: 1)
-      return .record
-    }
-  }
-}
-
-/// Writes a checked value as one line.
-@inline(__always)
-private func write(_ value: UnsafeRawBufferPointer, isBroken: Bool, into body: inout ByteBuffer) {
-  if isBroken { JSONScanner.writeFlattened(value, into: &body) } else { body.writeBytes(value) }
-  body.writeInteger(UInt8(0x0a))
-}
-
-/// The elements of an array, or values one after another, however they are broken into lines.
-final class ValueReader: RecordReader {
-  private(set) var line = 1
-  private var isArray = false
-  private var isClosed = false
-  private var wantsComma = false
-
-  func prepare(_ text: InputText) throws(Fault) -> Bool {
-    skipSpace(text)
-    guard let first = text.window.first else { return text.isEnded }
-    isArray = first == UInt8(ascii: "[")
-    if isArray { text.take(1, lines: 0) }
-    return true
-  }
-
-  func leap() { wantsComma = isArray }
-
-  private func skipSpace(_ text: InputText) {
-    let window = text.window
-    let space = window.firstIndex { $0 != 0x20 && !(0x09...0x0d).contains($0) } ?? window.count
-    text.take(space, lines: window.lineBreaks(in: 0..<space))
-  }
-
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
-    while true {
-      skipSpace(text)
-      let window = text.window
       guard let first = window.first else {
-        guard text.isEnded else { return .wantsMore }
-        if isArray, !isClosed {
-          throw text.fault("the JSON array has no closing bracket; the input may be truncated")
-        }
-        return .ended
+        guard text.isEnded else { return .needsInput }
+        guard state == .beforeElement || state == .afterElement else { return .ended }
+        throw text.error("the JSON array has no closing bracket; the input may be truncated")
       }
-      if isClosed {
-        throw text.fault(
+      switch (state, first) {
+      case (.start, UInt8(ascii: "[")), (.afterElement, .comma): state = .beforeElement
+      case (.beforeElement, UInt8(ascii: "]")), (.afterElement, UInt8(ascii: "]")):
+        state = .afterArray
+      case (.afterElement, _):
+        throw text.error("invalid JSON: expected a comma or the end of the array")
+      case (.afterArray, _):
+        throw text.error(
           "unexpected data after the end of the JSON array",
-          remedy: "If each line is one record, use --format ndjson.")
+          hint: "If each line is one record, use --format ndjson.")
+      case (.start, _), (.sequence, _), (.beforeElement, _): return try readValue(text, into: &body)
       }
-      if isArray, first == UInt8(ascii: "]") {
-        isClosed = true
-        text.take(1, lines: 0)
-        continue
-      }
-      if wantsComma {
-        guard first == UInt8(ascii: ",") else {
-          throw text.fault("invalid JSON: expected a comma or the end of the array")
-        }
-        wantsComma = false
-        text.take(1, lines: 0)
-        continue
-      }
-      line = text.line
-      let extent: JSONExtent
-      do throws(JSONFault) {
-        extent = try JSONScanner.leadingValue(window)
-      } catch {
-        // What looks wrong at the end may be half of an escape or a character; two escapes are a pair.
-        if !text.isEnded, error.isCutShort || error.position + 12 > window.count {
-          return try wait(text, for: "the value")
-        }
-        let place = min(error.position, window.count)
-        if let damage = window[slice: 0..<min(place + 4, window.count)].damage, damage == place {
-          throw text.notUTF8(window[place], line: line + window.lineBreaks(in: 0..<place))
-        }
-        throw text.fault(
-          "invalid JSON: \(error.reason)", line: line + window.lineBreaks(in: 0..<place))
-      }
-      // More digits may follow.
-      if extent.range.upperBound == window.count, !text.isEnded { return .wantsMore }
-      let value = window[slice: extent.range]
-      write(value, isBroken: extent.hasLineBreaks, into: &body)
-      text.take(
-        value.count, lines: extent.hasLineBreaks ? value.lineBreaks(in: 0..<value.count) : 0)
-      wantsComma = isArray
-      return .record
+      text.consume(1, lines: 0)
     }
+  }
+
+  private func readValue(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult
+  {
+    let (window, line) = (text.window, text.line)
+    let extent: JSONExtent
+    do throws(JSONFault) {
+      extent = try JSONScanner.leadingValue(window)
+    } catch {
+      // The window may end inside a character or an escape. An escaped surrogate pair has 12 bytes.
+      if !text.isEnded, error.isCutShort || error.position + 12 > window.count {
+        try text.checkSize(of: "the value")
+        return .needsInput
+      }
+      let index = min(error.position, window.count)
+      let context = window[slice: 0..<min(index + 4, window.count)]
+      if context.firstInvalidUTF8 == index { try text.checkUTF8(context) }
+      throw text.error(
+        "invalid JSON: \(error.reason)", line: line + window.lineCount(in: 0..<index))
+    }
+    let end = extent.range.upperBound
+    // A number may continue in the next chunk, as in `1` and `.5`.
+    if window[end - 1].isDigit {
+      if end == window.count, !text.isEnded { return .needsInput }
+      // Otherwise, text such as 2026-10-15 would be read as three numbers.
+      if state != .beforeElement, end < window.count, !window[end].isBlank {
+        throw text.error("invalid JSON: unexpected text after a number")
+      }
+    }
+    body.writeValue(extent, of: window)
+    text.consume(end, lines: extent.hasLineBreaks ? window.lineCount(in: 0..<end) : 0)
+    state = state == .beforeElement ? .afterElement : .sequence
+    return .record(line: line)
   }
 }
 
-/// Lines of text, each a JSON string.
+/// Reads each line of text as a JSON string.
 final class TextLineReader: RecordReader {
-  private(set) var line = 1
-  private var seen = 0
-  /// Lines with bytes that are no text.
-  private(set) var damagedCount = 0
+  /// The number of lines in which invalid UTF-8 was replaced.
+  private(set) var invalidLineCount = 0
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
-    let window = text.window
-    guard !window.isEmpty else { return text.isEnded ? .ended : .wantsMore }
-    let found = window.place(of: 0x0a, from: seen)
-    guard found != nil || text.isEnded else {
-      seen = window.count
-      return try wait(text, for: "the line")
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+    guard let (content, length) = try text.peekLine() else {
+      return text.isEnded ? .ended : .needsInput
     }
-    seen = 0
-    let end = found ?? window.count
-    let hasReturn = end > 0 && window[end - 1] == 0x0d
-    let content = window[slice: 0..<(hasReturn ? end - 1 : end)]
-    if content.damage != nil { damagedCount += 1 }
-    line = text.line
+    // An empty file that has a byte order mark has no lines.
+    if length == text.window.byteOrderMarkLength() { return .ended }
+    if content.firstInvalidUTF8 != nil { invalidLineCount += 1 }
+    text.warnAboutZeroBytes(in: content)
     JSONText.writeEscapedString(content, into: &body)
-    body.writeInteger(UInt8(0x0a))
-    text.take(min(end + 1, window.count), lines: 1)
-    return .record
+    text.consume(length, lines: 1)
+    return .record(line: text.line - 1)
+  }
+}
+
+/// Reads a whole input as one value.
+final class SingleValueReader: RecordReader {
+  enum Kind {
+    /// A JSON string that holds the bytes in base64.
+    case binary
+    case string
+    case json
+    /// JSON if the input is valid JSON or starts like it, and otherwise a string.
+    case jsonOrString
+  }
+
+  private let kind: Kind
+  private var isDone = false
+
+  init(_ kind: Kind) { self.kind = kind }
+
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+    if isDone { return .ended }
+    try text.checkSize(of: "the input")
+    guard text.isEnded else { return .needsInput }
+    let bytes = text.window
+    switch kind {
+    case .binary: JSONText.writeEscapedString(Base64.encode(bytes), into: &body)
+    case .string: JSONText.writeEscapedString(bytes, into: &body)
+    case .json, .jsonOrString:
+      do throws(JSONFault) {
+        body.writeValue(try JSONScanner.extent(bytes), of: bytes)
+      } catch {
+        let first = bytes.first { !$0.isBlank } ?? 0
+        guard kind == .jsonOrString, !"{[\"".utf8.contains(first) else {
+          throw text.error(
+            "invalid JSON: \(error)", hint: "To append the text as a string, add --lines.")
+        }
+        JSONText.writeEscapedString(bytes, into: &body)
+      }
+    }
+    text.consume(bytes.count, lines: 0)
+    isDone = true
+    return .record(line: 1)
   }
 }

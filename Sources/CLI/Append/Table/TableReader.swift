@@ -1,362 +1,291 @@
-// Tables as people and spreadsheets save them, CSV and TSV: each row becomes an object with the header's names.
+// Reads the rows of a CSV or TSV table as JSON objects.
 import NIOCore
 import Wire
 
 struct TableOptions {
   var separator: UInt8?
-  /// Names of the columns, of a table that has none itself.
+  var usesQuotes = true
+  /// The column names of a table that has no header.
   var header: [String]?
-  /// Lines above the header.
-  var skipped = 0
-  /// Columns whose cells stay text; `*` is all of them.
-  var text: Set<String> = []
-  var hasDecimalCommas = false
+  var skippedLines = 0
+  /// The columns that hold strings or numbers regardless of the sample. `*` stands for all columns.
+  var textColumns: Set<String> = []
+  var numberColumns: Set<String> = []
+  /// Cell values that mean null, in addition to the empty cell.
+  var nullValues: [[UInt8]] = []
+  var hasDecimalComma = false
+  var thousands: UInt8?
+  /// See `ColumnType.perCell`.
+  var isTypedPerCell = false
 }
 
+/// Buffers a sample from the start of the input, which decides the separator, the header and the column types.
 final class TableReader: RecordReader {
-  private struct Cell {
-    var range: Range<Int>
-    /// `""` within quotes.
-    var hasQuotes = false
-  }
+  private static let sampleBytes = 4 << 20
+  /// How long the first rows of a slow pipe are held back to enlarge the sample.
+  private static let sampleTime = Duration.seconds(1)
 
-  private struct Column {
-    var title: String
-    /// `"name":`
-    var name: [UInt8]
-    var isText: Bool
-    /// The header says nothing here: the column counts only where something stands in it.
-    var isNameless = false
-    var hasNumbers = false
-    /// Numbers with a leading zero, as postcodes have them.
-    var hasPaddedNumbers = false
-  }
+  private(set) var columns: [TableColumn] = []
+  /// The column types before the first row was read.
+  private(set) var initialTypes: [ColumnType]
+  /// Nil if the names come from `--header`.
+  private(set) var headerLine: Int?
+  var separator: UInt8 { scanner.separator }
 
-  private(set) var line = 1
-  /// Cells such as `12,50` stayed text.
-  private(set) var hasCommaNumbers = false
-  /// The first column that has both numbers and text such as `007`.
-  var mixedColumn: String? {
-    columns.first { $0.hasNumbers && $0.hasPaddedNumbers }?.title
-  }
   private let options: TableOptions
-  private var separator: UInt8
-  private var isSeparated: Bool
-  private var skipped = 0
-  private var columns: [Column] = []
-  private var headerLine = 0
-  private var cells: [Cell] = []
+  private var scanner = RowScanner(separator: .comma, usesQuotes: true)
+  private var numbers: NumberSyntax
+  private var headerCells: [[UInt8]] = []
+  private var sampleDeadline: Duration?
 
-  init(_ options: TableOptions, isTabbed: Bool) {
+  /// - Parameter resumedTypes: The `initialTypes` of the interrupted run, which take precedence over the sample.
+  init(_ options: TableOptions, resumedTypes: [ColumnType]) {
     self.options = options
-    separator = options.separator ?? (isTabbed ? 0x09 : UInt8(ascii: ","))
-    isSeparated = options.separator != nil || isTabbed
+    initialTypes = resumedTypes
+    numbers = NumberSyntax(options, separator: .comma)
   }
 
-  // MARK: The header
+  /// Makes the reader use the rows that have arrived as its sample.
+  func stopSampling() { sampleDeadline = .zero }
 
-  func prepare(_ text: InputText) throws(Fault) -> Bool {
-    while skipped < options.skipped {
-      guard let end = text.window.place(of: 0x0a) else {
-        if text.isEnded {
-          throw text.fault("--skip is greater than the number of lines in the input")
-        }
-        return false
-      }
-      text.take(end + 1, lines: 1)
-      skipped += 1
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+    if columns.isEmpty, let result = try readHeader(text) { return result }
+    while let row = try scanRow(text, from: 0) {
+      let (window, line) = (text.window, text.line)
+      try text.checkUTF8(window[slice: 0..<row.end])
+      let isRecord = try checkRow(row, text)
+      if isRecord { writeRow(text, into: &body) }
+      text.consume(row.end, lines: row.lineCount)
+      if isRecord { return .record(line: line) }
     }
-    if !isSeparated {
-      guard try findSeparator(text) else { return false }
-    }
-    guard columns.isEmpty else { return true }
-    if let header = options.header {
-      try name(header, text)
-      return true
-    }
-    while true {
-      guard let (length, breaks) = try row(text) else { return text.isEnded && text.isEmpty }
-      let names = cells.map { cell in
-        String(decoding: content(of: cell, in: text.window), as: UTF8.self).trimmed
-      }
-      if let damage = text.window[slice: 0..<length].damage {
-        throw text.notUTF8(text.window[damage], line: text.line)
-      }
-      headerLine = text.line
-      if names.contains(where: { !$0.isEmpty }) { try name(names, text) }
-      text.take(length, lines: breaks)
-      if !columns.isEmpty { return true }
+    try text.checkSize(of: "the row")
+    return text.isEnded ? .ended : .needsInput
+  }
+
+  private func scanRow(_ text: InputText, from start: Int) throws(Fault) -> RowScanner.Row? {
+    do throws(RowScanner.SyntaxError) {
+      return try scanner.scan(text.window, from: start, isFinal: text.isEnded)
+    } catch {
+      throw text.error(
+        error.reason, line: text.line + text.window.lineCount(in: 0..<error.index),
+        hint: error.hint)
     }
   }
 
-  /// The one of the usual separators that the first line has most of. Excel may name it there: `sep=;`.
-  private func findSeparator(_ text: InputText) throws(Fault) -> Bool {
+  // MARK: The header and the sample
+
+  /// Returns nil once the columns are known and the window starts after the header.
+  private func readHeader(_ text: InputText) throws(Fault) -> ReadResult? {
+    while text.line <= options.skippedLines {
+      guard let (_, length) = try text.peekLine() else {
+        guard text.isEnded else { return .needsInput }
+        throw text.error("--skip is greater than the number of lines in the input")
+      }
+      text.consume(length, lines: 1)
+    }
     let window = text.window
-    var start = 0
-    while true {
-      guard let end = window.place(of: 0x0a, from: start) ?? (text.isEnded ? window.count : nil)
-      else {
-        _ = try wait(text, for: "the first line")
-        return false
+    if sampleDeadline == nil, !window.isEmpty { sampleDeadline = Clock.now + Self.sampleTime }
+    let isComplete = text.isEnded || window.count >= Self.sampleBytes
+    let isOverdue = text.isStarved && sampleDeadline.map { Clock.now >= $0 } == true
+    guard isComplete || isOverdue else { return .needsInput }
+    let sample = window[slice: 0..<min(window.count, Self.sampleBytes)]
+    let isFinal = text.isEnded && sample.count == window.count
+    let layout = TableLayout(sample, isFinal: isFinal, options)
+    scanner = RowScanner(separator: layout.separator, usesQuotes: options.usesQuotes)
+    numbers = NumberSyntax(options, separator: layout.separator)
+    if layout.rows.count < (options.header == nil ? 2 : 1), !isComplete { return .needsInput }
+    var body = layout.start
+    if options.header == nil {
+      guard let header = layout.rows.first else {
+        // The layout ignores syntax errors, so scan again to report one.
+        while let row = try scanRow(text, from: body.offset) { body.offset = row.end }
+        if isFinal { return .ended }
+        throw text.error("the first \(ByteCount.format(Self.sampleBytes)) contain no header")
       }
-      let line = window[slice: start..<end]
-      if line.isBlank, end < window.count {
-        start = end + 1
-        continue
+      try text.checkUTF8(window[slice: 0..<header.end])
+      text.warnAboutZeroBytes(in: window[slice: 0..<header.end])
+      headerLine = text.line + header.line
+      body = (header.end, header.nextLine)
+    }
+    try HeaderChecks(text, layout, options).run()
+    try nameColumns(options.header ?? layout.rows[0].cells, text)
+    text.consume(body.offset, lines: body.line)
+    chooseTypes(from: sample[slice: body.offset..<sample.count], isFinal: isFinal, text)
+    return nil
+  }
+
+  /// Makes the names unique: an empty third name becomes `column_3`, and a second `a` becomes `a_2`.
+  private func nameColumns(_ names: [String], _ text: InputText) throws(Fault) {
+    let given = Set(names)
+    var used = Set<String>()
+    var lastSuffixes: [String: Int] = [:]
+    for (index, cell) in names.enumerated() {
+      let base = cell.isEmpty ? "column_\(index + 1)" : cell
+      var name = base
+      while used.contains(name) || (name != cell && given.contains(name)) {
+        lastSuffixes[base, default: 1] += 1
+        name = "\(base)_\(lastSuffixes[base, default: 1])"
       }
-      let named = line.starts(with: "sep=".utf8) && (5...6).contains(line.count)
-      if named {
-        separator = line[4]
-        text.take(min(end + 1, window.count), lines: window.lineBreaks(in: 0..<end) + 1)
-      } else {
-        var counts: [UInt8: Int] = [:]
-        var isQuoted = false
-        for byte in line {
-          if byte == UInt8(ascii: "\"") { isQuoted.toggle() }
-          if !isQuoted { counts[byte, default: 0] += 1 }
-        }
-        let usual = ",;\t|".utf8
-        separator = usual.max { counts[$0, default: 0] < counts[$1, default: 0] } ?? separator
+      if name != base {
+        text.warn(
+          once: "duplicate \(base)", line: headerLine,
+          "the header has more than one column \"\(base)\"; the next one is stored as \"\(name)\"")
       }
-      isSeparated = true
-      return true
+      used.insert(name)
+      columns.append(TableColumn(name: name, isUnnamed: cell.isEmpty))
+    }
+    headerCells = names.map { Array($0.utf8) }
+    scanner.width = names.count
+    for (flag, names) in [("--text", options.textColumns), ("--number", options.numberColumns)] {
+      guard let name = names.subtracting(used).subtracting(["*"]).min() else { continue }
+      throw text.error(
+        "\(flag) refers to column \"\(name)\", which does not exist", line: headerLine,
+        hint: Spelling.nearest(to: name, among: used).map { "Did you mean \"\($0)\"?" })
     }
   }
 
-  /// Names come once: a second `a` is `a_2`.
-  private func name(_ names: [String], _ text: InputText) throws(Fault) {
-    if names.count > 2, names.count(where: { !$0.isEmpty }) == 1 {
-      throw text.fault(
-        "only one of the \(names.count) columns in the header has a name",
-        remedy:
-          "If the header is on a later line, skip the lines before it, for example with --skip 1.")
-    }
-    var taken = Set<String>()
-    let isAllText = options.text.contains("*")
-    for (place, given) in names.enumerated() {
-      let base = given.isEmpty ? "column_\(place + 1)" : given
-      var name = base
-      var number = 2
-      while taken.contains(name) || (name != base && names.contains(name)) {
-        name = "\(base)_\(number)"
-        number += 1
+  /// Stops at a syntax error, which is reported after the rows before it are appended.
+  private func chooseTypes(from sample: UnsafeRawBufferPointer, isFinal: Bool, _ text: InputText) {
+    var samples = [ColumnSample](repeating: ColumnSample(), count: columns.count)
+    var (offset, line) = (0, text.line)
+    while let row = try? scanner.scan(sample, from: offset, isFinal: isFinal) {
+      if !isTooWide(sample), !isRepeatedHeader(sample), !isComment(sample) {
+        for (index, cell) in scanner.cells.prefix(columns.count).enumerated() {
+          let bytes = sample[slice: cell.range]
+          if !isNull(bytes) { samples[index].add(bytes, numbers.kind(of: bytes), line: line) }
+        }
       }
-      taken.insert(name)
-      var buffer = ByteBuffer()
-      JSONText.writeEscapedString(name, into: &buffer)
-      buffer.writeInteger(UInt8(ascii: ":"))
-      columns.append(
-        Column(
-          title: name, name: Array(buffer.readableBytesView),
-          isText: isAllText || options.text.contains(name),
-          isNameless: given.isEmpty))
+      (offset, line) = (row.end, line + row.lineCount)
     }
-    for name in options.text where name != "*" && !taken.contains(name) {
-      let meant = Spelling.nearest(to: name, among: taken).map { "Did you mean \"\($0)\"?" }
-      throw text.fault("--text refers to column \"\(name)\", which does not exist", remedy: meant)
+    for (index, column) in columns.enumerated() {
+      let isText = options.textColumns.contains(column.name)
+      let isNumber = options.numberColumns.contains(column.name)
+      if isText || (!isNumber && options.textColumns.contains("*")) {
+        columns[index].type = .string
+      } else if isNumber || options.numberColumns.contains("*") {
+        columns[index].type = .fractional
+      } else if options.isTypedPerCell {
+        columns[index].type = .perCell
+      } else if index < initialTypes.count {
+        columns[index].type = initialTypes[index]
+      } else {
+        setType(of: index, from: samples[index], text)
+      }
     }
+    initialTypes = columns.map(\.type)
+  }
+
+  private func setType(of index: Int, from sample: ColumnSample, _ text: InputText) {
+    columns[index].type = sample.type
+    guard let (message, line) = sample.warning(for: columns[index], separator: separator) else {
+      return
+    }
+    text.warn(once: "type \(index)", line: line, message)
   }
 
   // MARK: Rows
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
-    while true {
-      if text.isEmpty { return text.isEnded ? .ended : .wantsMore }
-      guard let (length, breaks) = try row(text) else { return try wait(text, for: "the row") }
-      let window = text.window
-      line = text.line
-      if let damage = window[slice: 0..<length].damage {
-        throw text.notUTF8(window[damage], line: line + window.lineBreaks(in: 0..<damage))
-      }
-      guard cells.contains(where: { !window[slice: $0.range].isBlank }) else {
-        text.take(length, lines: breaks)
-        continue
-      }
-      try write(window, text, into: &body)
-      text.take(length, lines: breaks)
-      return .record
-    }
+  private func isNull(_ cell: UnsafeRawBufferPointer) -> Bool {
+    cell.isEmpty || options.nullValues.contains { $0.elementsEqual(cell) }
   }
 
-  private func write(
-    _ window: UnsafeRawBufferPointer, _ text: InputText, into body: inout ByteBuffer
-  ) throws(Fault) {
-    if cells.count > columns.count,
-      cells[columns.count...].contains(where: { !window[slice: $0.range].isBlank })
-    {
-      let place = headerLine > 0 ? "the header on line \(headerLine)" : "the header"
-      throw text.fault(
-        "the row has \(Words.count(cells.count, "cell")), but \(place) has \(columns.count)",
-        remedy: """
-          Put quotes around cells that contain the separator. If the header is on a later line, \
-          skip the lines before it (--skip 1). If the file uses another separator, specify it \
-          (--separator ';').
-          """)
-    }
-    var isFirst = true
-    for (place, column) in columns.enumerated() {
-      let cell = place < cells.count ? cells[place] : nil
-      let bytes = cell.map { window[slice: $0.range] }
-      if column.isNameless, bytes?.isBlank ?? true { continue }
-      body.writeInteger(isFirst ? UInt8(ascii: "{") : UInt8(ascii: ","))
-      isFirst = false
-      body.writeBytes(column.name)
-      guard let cell, let bytes, !bytes.isEmpty else {
-        body.writeStaticString("null")
-        continue
-      }
-      if cell.hasQuotes {
-        content(of: cell, in: window).withUnsafeBytes {
-          JSONText.writeEscapedString($0, into: &body)
-        }
-      } else if !column.isText, writeNumber(bytes, into: &body) {
-        columns[place].hasNumbers = true
-      } else {
-        JSONText.writeEscapedString(bytes, into: &body)
-        if !column.isText, bytes.isPaddedNumber { columns[place].hasPaddedNumbers = true }
-      }
-    }
-    body.writeStaticString("}\n")
+  private func isTooWide(_ bytes: UnsafeRawBufferPointer) -> Bool {
+    scanner.cells.dropFirst(columns.count).contains { !bytes[slice: $0.range].isBlank }
   }
 
-  /// Writes the cell as a number if nothing of it is lost that way: not `007`, nor a card's number. What may mean two
-  /// numbers stays text, too: `1.200` where semicolons stand between cells, as they do where commas stand in numbers.
-  private func writeNumber(_ cell: UnsafeRawBufferPointer, into body: inout ByteBuffer) -> Bool {
-    let isNegative = cell.first == UInt8(ascii: "-")
-    let start = isNegative ? 1 : 0
-    guard cell.count > start, cell.count <= 24 else { return false }
-    let point = UInt8(ascii: options.hasDecimalCommas ? "," : ".")
-    let mark = cell.place(of: point, from: start) ?? cell.count
-    let fraction = max(0, cell.count - mark - 1)
-    var digits = 0
-    var groupMarks = 0
-    for place in start..<cell.count where place != mark {
-      if (0x30...0x39).contains(cell[place]) {
-        digits += 1
-      } else if isGroupMark(cell, place, first: start, end: mark) {
-        groupMarks += 1
-      } else {
-        hasCommaNumbers = hasCommaNumbers || isCommaNumber(cell, place)
-        return false
+  /// Concatenated exports repeat their header.
+  private func isRepeatedHeader(_ bytes: UnsafeRawBufferPointer) -> Bool {
+    columns.count > 1 && !options.isTypedPerCell
+      && scanner.cells.elementsEqual(headerCells) {
+        $0.range.count == $1.count && bytes[$0.range].elementsEqual($1)
       }
+  }
+
+  private func isComment(_ bytes: UnsafeRawBufferPointer) -> Bool {
+    scanner.cells.count == 1 && columns.count > 1 && !options.isTypedPerCell
+      && bytes[scanner.cells[0].range].starts(with: "# ".utf8)
+  }
+
+  /// Returns whether the scanned row is a record, and warns about anything unusual in it.
+  private func checkRow(_ row: RowScanner.Row, _ text: InputText) throws(Fault) -> Bool {
+    let window = text.window
+    let count = scanner.cells.count
+    guard scanner.cells.contains(where: { !window[slice: $0.range].isBlank }) else { return false }
+    if count > columns.count, isTooWide(window) {
+      throw text.error(
+        HeaderChecks.widthMismatch(count, columns.count, headerLine: headerLine),
+        hint: HeaderChecks.widthHint)
     }
-    let whole = mark - start
-    let isAmbiguous =
-      separator == UInt8(ascii: ";") && !options.hasDecimalCommas && fraction == 3 && whole <= 3
-      && cell[start] != 0x30
-    guard whole > 0, digits <= 15, groupMarks == 0 || groupMarks == (whole - 1) / 4,
-      mark == cell.count || fraction > 0,
-      cell[start] != 0x30 || whole == 1, !isNegative || digits > 1 || cell[start] != 0x30,
-      !isAmbiguous
-    else { return false }
-    for place in 0..<cell.count where place == mark || cell[place] != UInt8(ascii: ".") {
-      body.writeInteger(place == mark ? UInt8(ascii: ".") : cell[place])
+    if isRepeatedHeader(window) {
+      text.warn(once: "repeated header", "this line repeats the header; such lines are skipped")
+      return false
     }
+    if isComment(window) {
+      text.warn(once: "later comment", "this line is a comment; such lines are skipped")
+      return false
+    }
+    if count < columns.count, columns[count...].contains(where: { !$0.isUnnamed }) {
+      text.warn(
+        once: "short row",
+        HeaderChecks.widthMismatch(count, columns.count, headerLine: headerLine)
+          + "; in such rows, the missing cells become null")
+    }
+    if row.hasStrayQuote {
+      text.warn(
+        once: "quote",
+        "a cell starts with a quote that does not enclose it; in such rows, quotes are kept as "
+          + "text. If the file never quotes cells, use --no-quotes")
+    } else if row.mayHideRows {
+      text.warn(
+        once: "quote",
+        "a quoted cell spans \(row.lineCount) lines that look like separate rows; if the file "
+          + "never quotes cells, use --no-quotes")
+    }
+    text.warnAboutZeroBytes(in: window[slice: 0..<row.end])
     return true
   }
 
-  /// The points of `1.200.000,50`.
-  private func isGroupMark(
-    _ cell: UnsafeRawBufferPointer, _ place: Int, first: Int, end: Int
-  ) -> Bool {
-    options.hasDecimalCommas && cell[place] == UInt8(ascii: ".") && place < end && place > first
-      && (end - place) % 4 == 0
-      && (cell.place(of: UInt8(ascii: "."), from: first) ?? 0) <= first + 3
-  }
-
-  private func isCommaNumber(_ cell: UnsafeRawBufferPointer, _ comma: Int) -> Bool {
-    cell[comma] == UInt8(ascii: ",") && separator == UInt8(ascii: ";") && comma + 1 < cell.count
-      && cell[(comma + 1)...].allSatisfy { (0x30...0x39).contains($0) }
-  }
-
-  private func content(of cell: Cell, in window: UnsafeRawBufferPointer) -> [UInt8] {
-    let bytes = window[slice: cell.range]
-    guard cell.hasQuotes else { return Array(bytes) }
-    var result: [UInt8] = []
-    result.reserveCapacity(bytes.count)
-    var place = 0
-    while place < bytes.count {
-      result.append(bytes[place])
-      place += bytes[place] == UInt8(ascii: "\"") ? 2 : 1
-    }
-    return result
-  }
-
-  /// Finds the cells of the row at the start of the window.
-  /// - Returns: its bytes and line breaks; nil if it is not whole yet.
-  private func row(_ text: InputText) throws(Fault) -> (length: Int, breaks: Int)? {
+  private func writeRow(_ text: InputText, into body: inout ByteBuffer) {
     let window = text.window
-    let end = window.count
-    let quote = UInt8(ascii: "\"")
-    cells.removeAll(keepingCapacity: true)
-    guard end > 0 else { return nil }
-    var at = 0
-    var breaks = 0
-    while true {
-      // People put a space behind the comma.
-      while at < end, window[at] == 0x20 { at += 1 }
-      if at < end, window[at] == quote {
-        guard let (cell, next) = try quoted(text, window, at) else { return nil }
-        breaks += window.lineBreaks(in: cell.range)
-        cells.append(cell)
-        at = next
+    body.writeStaticString("{")
+    let start = body.writerIndex
+    for index in columns.indices {
+      let cell = index < scanner.cells.count ? scanner.cells[index] : RowScanner.Cell(range: 0..<0)
+      let bytes = window[slice: cell.range]
+      if columns[index].isUnnamed, bytes.isBlank { continue }
+      if body.writerIndex > start { body.writeInteger(UInt8.comma) }
+      body.writeBytes(columns[index].encodedName)
+      if isNull(bytes) {
+        body.writeStaticString("null")
+      } else if columns[index].type != .string, isNumber(bytes, inColumn: index, text) {
+        numbers.write(bytes, into: &body)
+      } else if cell.hasEscapedQuotes {
+        cell.content(in: window).withUnsafeBytes { JSONText.writeEscapedString($0, into: &body) }
       } else {
-        let first = at
-        while at < end, window[at] != separator, window[at] != 0x0a, window[at] != 0x0d { at += 1 }
-        var last = at
-        while last > first, window[last - 1] == 0x20 { last -= 1 }
-        cells.append(Cell(range: first..<last))
-      }
-      guard at < end else { return text.isEnded ? (end, breaks) : nil }
-      switch window[at] {
-      case separator: at += 1
-      case 0x0a: return (at + 1, breaks + 1)
-      default:
-        guard at + 1 < end || text.isEnded else { return nil }
-        return (at + 1 < end && window[at + 1] == 0x0a ? at + 2 : at + 1, breaks + 1)
+        JSONText.writeEscapedString(bytes, into: &body)
       }
     }
+    body.writeStaticString("}")
   }
 
-  /// - Returns: the cell whose opening quote is at `start`, and what follows it; nil if it is not whole yet.
-  private func quoted(
-    _ text: InputText, _ window: UnsafeRawBufferPointer, _ start: Int
-  ) throws(Fault) -> (Cell, next: Int)? {
-    let quote = UInt8(ascii: "\"")
-    var cell = Cell(range: (start + 1)..<(start + 1))
-    var at = start + 1
-    while true {
-      guard let found = window.place(of: quote, from: at) else {
-        guard text.isEnded else { return nil }
-        throw text.fault(
-          "a quoted cell has no closing quote", line: text.line + window.lineBreaks(in: 0..<start))
-      }
-      if found + 1 < window.count, window[found + 1] == quote {
-        cell.hasQuotes = true
-        at = found + 2
-        continue
-      }
-      guard found + 1 < window.count || text.isEnded else { return nil }
-      cell.range = (start + 1)..<found
-      at = found + 1
-      break
+  /// Decides the type of a column at its first value, and warns if a cell disagrees with a numeric column.
+  private func isNumber(_ cell: UnsafeRawBufferPointer, inColumn index: Int, _ text: InputText)
+    -> Bool
+  {
+    let kind = numbers.kind(of: cell)
+    if columns[index].type == .undecided {
+      var sample = ColumnSample()
+      sample.add(cell, kind, line: text.line)
+      setType(of: index, from: sample, text)
     }
-    while at < window.count, window[at] == 0x20 { at += 1 }
-    guard at == window.count || [separator, 0x0a, 0x0d].contains(window[at]) else {
-      throw text.fault(
-        "unexpected text between a closing quote and the separator",
-        line: text.line + window.lineBreaks(in: 0..<at),
-        remedy: "To include a quote in a cell, write it twice: \"5\"\" pipe\".")
+    let type = columns[index].type
+    if type.accepts(kind) { return true }
+    if type == .number || type == .fractional {
+      text.warn(
+        once: "type \(index)",
+        "column \"\(columns[index].name)\" holds numbers, but cells such as \"\(cell.excerpt)\" "
+          + "are stored as strings; \(columns[index].textAdvice)")
     }
-    return (cell, at)
-  }
-}
-
-extension String {
-  /// Without white space around it.
-  var trimmed: String {
-    var text = self[...]
-    while let last = text.last, last.isWhitespace { text.removeLast() }
-    return String(text.drop(while: \.isWhitespace))
+    return false
   }
 }
