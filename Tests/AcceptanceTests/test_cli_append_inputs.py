@@ -60,6 +60,7 @@ TEA = column("tea", "cup")
     ("a.csv", "Title\rid,x\r0,tea\r1,cup", ["--skip", 1], TEA),
     ("a.tsv", "sep=\t\nid\tx\r\r\n0\ttea\r\r\n1\tcup\r\r\n", [], TEA),
     ("a.csv", "0;1,5\n1;2,5\n", ["--header", "id,x", "--decimal-comma"], column(1.5, 2.5)),
+    ("a.csv", "x\n1,5\n2,5\n", ["--decimal-comma"], [{"x": 1.5}, {"x": 2.5}]),
     ("a.csv", "PAR1,BZh\n1,2\n", [], [{"PAR1": 1, "BZh": 2}]),
     ("a.csv", "#,x\n1,a\n", [], [{"#": 1, "x": "a"}]),
     ("a.csv", "color,x\n#fff,a\n", [], [{"color": "#fff", "x": "a"}]),
@@ -108,6 +109,9 @@ def test_ordinary_files_produce_no_warning(cli, server, stream, name, content, f
     ("a.csv", table("tea"), ["--separator", ";"], "the delimiter may be ','", None),
     ("a.csv", table("tea", separator=":"), [], "the delimiter may be ':'", None),
     ("a.csv", table("tea", separator=" "), [], "the delimiter may be ' '", None),
+    ("a.csv", "id,x,note\n0,950,\n1,1,200,\n", [], "a.csv:3: the row has 4 cells", None),
+    ("a.tsv", table("950", "1.200", separator="\t"), [], "read as a decimal point", None),
+    ("a.jsonl", '[{"a":1},{"a":2}]\r\n', [], "--format json", [[{"a": 1}, {"a": 2}]]),
     ("a.csv", "a,a\n1,2\n", [], 'stored as "a_2"', [{"a": 1, "a_2": 2}]),
     ("a.csv", table("tea") + "1\n", [], "a.csv:3: the row has 1 cell", column("tea", None)),
     ("a.csv", table("é"), ["--encoding", "latin1"], "looks like UTF-8", None),
@@ -210,8 +214,7 @@ def test_binary_files_are_appended_unchanged(cli, server, stream):
     (['{"a":1}'], 66, "use --value"),
     (["--value", "1", "a.csv"], 64, "--value conflicts with file arguments"),
     (["--value", "1", "--record-header", "a"], 64, "NAME=VALUE"),
-    (["--value", "1", "--record-header", "a" * 300 + "=b"], 1, "--record-header: "),
-    (["--value", "1", "--record-key", "k" * 70_000], 1, "key"),
+    (["--value", "1", *(f"--record-header=h{number}=b" for number in range(65))], 64, "The limit is 64"),
     (["--value", "1", "--binary", "--content-type", "é"], 1, "--content-type: "),
     (["--value", "1", "--shard", 9], 3, "shard"),
 ], ids=lambda value: repr(value)[:60])
@@ -245,6 +248,17 @@ def test_a_resumed_table_keeps_its_column_types(cli, server, stream):
     done = append_file(cli, stream, "a.csv", table("1", "2", '"1,200"', "3"))
     assert 'column "x" holds numbers' in done.error
     assert values(server, stream) == column(1, 2, "1,200", 3)
+
+
+def test_a_rejected_resend_does_not_forget_the_batch_in_flight(cli, server, stream):
+    """The first attempt may have appended the batch, so the next run must still resend it for deduplication."""
+    append_file(cli, stream, "a.jsonl", "1\nx\n", code=65)
+    [path] = cli.home.glob("state/millrace/append/*")
+    ends = [[0, 4, 3, crc32c(b"1\n2\n"), 2]]
+    path.write_text(json.dumps({**json.loads(path.read_text()), "producer": "fenced", "sequence": 0, "ends": ends}))
+    server.append(stream, 0, {"Producer-Id": "fenced", "Producer-Epoch": "2", "Producer-Seq": "0"})
+    append_file(cli, stream, "a.jsonl", "1\n2\n", code=4)
+    assert json.loads(path.read_text())["ends"] == ends
 
 
 def crc32c(data):

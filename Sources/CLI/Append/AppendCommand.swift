@@ -122,6 +122,9 @@ struct AppendCommand: ClientCommand {
     guard recordHeaders.count == recordHeader.count else {
       throw ValidationError("--record-header must have the form NAME=VALUE.")
     }
+    if recordHeader.count > 64 {
+      throw ValidationError("--record-header is used \(recordHeader.count) times. The limit is 64.")
+    }
     guard Set(recordHeaders.map { $0.0.lowercased() }).count == recordHeader.count else {
       throw ValidationError("--record-header sets the same name twice. Use each name once.")
     }
@@ -183,12 +186,12 @@ struct AppendCommand: ClientCommand {
   private func warnAboutUnusedFlags(hasTables: Bool, isResumable: Bool, _ warnings: Warnings) {
     let headerHint = "; to set a record header, use --record-header NAME=VALUE"
     for flag in table.givenFlags where !hasTables {
-      warnings.print(
+      warnings.report(
         "\(flag) is ignored, because it applies only to CSV and TSV input"
           + (flag == "--header" ? headerHint : " (see --format)"))
     }
     if hasTables, table.header?.contains("=") == true {
-      warnings.print("--header names the columns of the table" + headerHint)
+      warnings.report("--header names the columns of the table" + headerHint)
     }
     let unused = [
       (contentType != nil && !binary, "--content-type", "--binary"),
@@ -197,7 +200,7 @@ struct AppendCommand: ClientCommand {
       (json && dryRun, "--json", "an append without --dry-run"),
     ]
     for (isUnused, flag, scope) in unused where isUnused {
-      warnings.print("\(flag) is ignored, because it applies only to \(scope)")
+      warnings.report("\(flag) is ignored, because it applies only to \(scope)")
     }
   }
 
@@ -249,9 +252,9 @@ struct AppendCommand: ClientCommand {
     return text.withUTF8 { String(CRC32C.checksum(UnsafeRawBufferPointer($0)), radix: 16) }
   }
 
-  private func stateToResume(_ file: ResumeFile, _ incarnation: String) throws(Fault) -> ResumeFile
-    .State?
-  {
+  private func stateToResume(
+    _ file: ResumeFile, _ incarnation: String
+  ) throws(Fault) -> ResumeFile.State? {
     guard let state = file.interrupted, !restart, state.incarnation == incarnation,
       state.start.records > 0 || !state.batchEnds.isEmpty
     else {
@@ -283,7 +286,7 @@ struct AppendCommand: ClientCommand {
       "millrace: resuming an interrupted run after record \(Words.number(start.records))\n")
     // The server remembers a producer for one day.
     if time(nil) - check.file.savedAt > 86_000, !state.batchEnds.isEmpty {
-      warnings.print(
+      warnings.report(
         "that run is too old for deduplication, so the next few records may be duplicated")
     }
     return state

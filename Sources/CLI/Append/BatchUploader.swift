@@ -23,7 +23,8 @@ final class Batch {
   }
 }
 
-/// Invariants: `inFlight` has at most `inFlightMax` batches, whose sequence numbers ascend and are below `nextSequence`.
+/// Invariants: `inFlight` has at most `inFlightMax` batches. Their sequence numbers ascend and are below
+/// `nextSequence`.
 final class BatchUploader {
   /// The server deduplicates this many of a producer's latest requests.
   private static let inFlightMax = 5

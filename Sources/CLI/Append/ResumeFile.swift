@@ -17,7 +17,7 @@ final class ResumeFile {
     var sequence: Int
     /// All records before this position are appended.
     var start: InputPosition
-    /// The ends of the batches that may be appended. They must be resent unchanged, so that the server deduplicates them.
+    /// The ends of the batches that may be appended. The server deduplicates them only if they are resent unchanged.
     var batchEnds: [InputPosition]
     /// Version 1 has no lines for completed inputs, and its checksums cover only the last 256 bytes.
     var isVersion1 = false
@@ -51,7 +51,7 @@ final class ResumeFile {
     Profiles.makeDirectories(above: path)
     descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0o600)
     guard descriptor >= 0 else {
-      warnings.print(
+      warnings.report(
         "cannot save progress in \(path): \(String(cString: strerror(errno))); this run cannot be "
           + "resumed if it is interrupted")
       return nil

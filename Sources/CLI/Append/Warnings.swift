@@ -9,7 +9,7 @@ final class Warnings {
 
   init(isSilent: Bool = false) { remaining = isSilent ? 0 : Self.countMax + 1 }
 
-  func print(_ message: String) {
+  func report(_ message: String) {
     guard remaining > 0 else { return }
     remaining -= 1
     willPrint?()

@@ -36,7 +36,15 @@ enum InputFormat: String, CaseIterable, ExpressibleByArgument {
     if lineBreak.isEmpty, !text.isEnded {
       return window.count <= 1 << 20 ? nil : isNamedNDJSON ? .ndjson : .json
     }
+    let isOnlyLine = window[slice: lineBreak.lowerBound..<window.count].isBlank
     if isNamedNDJSON {
+      if isOnlyLine, line.starts(with: "[{".utf8) {
+        guard text.isEnded || window.count > 1 << 20 else { return nil }
+        text.warn(
+          once: "array",
+          "the only line is an array, which becomes one record; to append its elements, use "
+            + "--format json")
+      }
       return isContainer && line.dropFirst().allSatisfy(\.isBlank) ? .json : .ndjson
     }
     do throws(JSONFault) {
@@ -50,9 +58,7 @@ enum InputFormat: String, CaseIterable, ExpressibleByArgument {
           + "record, or --binary to append the whole input as one record.")
     }
     // A single array holds the records. If more lines follow, each line is one record.
-    guard isArray, window[slice: lineBreak.lowerBound..<window.count].isBlank else {
-      return .ndjson
-    }
+    guard isArray, isOnlyLine else { return .ndjson }
     try text.checkSize(of: "the line")
     return text.isEnded ? .json : nil
   }

@@ -88,7 +88,7 @@ final class InputText {
         }
         let text = decoder?.decode(bytes) ?? bytes
         if let warning = decoder?.warning, warnedTopics.insert(warning).inserted {
-          warnings.print("\(name): \(warning)")
+          warnings.report("\(name): \(warning)")
         }
         append(text)
         if !text.isEmpty { return .filled }
@@ -178,7 +178,7 @@ final class InputText {
   /// Prints a warning, unless this input already had one about `topic`.
   func warn(once topic: String, line: Int? = nil, _ message: @autoclosure () -> String) {
     guard warnedTopics.insert(topic).inserted else { return }
-    warnings.print("\(name):\(line ?? self.line): \(message())")
+    warnings.report("\(name):\(line ?? self.line): \(message())")
   }
 
   func warnAboutZeroBytes(in bytes: UnsafeRawBufferPointer) {

@@ -164,7 +164,7 @@ final class RecordSource {
       let isNumeric = column.type != .string
       current[column.name] = isNumeric
       guard previousColumns[column.name] == !isNumeric else { continue }
-      warnings.print(
+      warnings.report(
         "\(text.name): column \"\(column.name)\" holds \(isNumeric ? "numbers" : "strings"), "
           + "unlike in the previous file; \(column.textAdvice)")
     }
@@ -186,7 +186,7 @@ final class RecordSource {
     guard let text, let count = (reader as? TextLineReader)?.invalidLineCount, count > 0 else {
       return
     }
-    warnings.print(
+    warnings.report(
       "\(text.name): \(Words.count(count, "line")) contained invalid UTF-8; the invalid bytes "
         + "were replaced with \u{fffd}. If the file was created on Windows, try --encoding "
         + "windows-1252")

@@ -1,5 +1,4 @@
 // Detects the encoding of an input and converts its chunks to UTF-8.
-import Wire
 
 enum TextEncoding: String, CaseIterable {
   case utf8 = "utf-8"
@@ -38,11 +37,10 @@ struct TextDecoder {
   /// A byte order mark takes precedence over `requested`. Without either, the zero bytes of ASCII characters
   /// identify UTF-16.
   init(firstChunk bytes: [UInt8], requested: TextEncoding?) {
-    let marked: TextEncoding? =
-      bytes.starts(with: [0xff, 0xfe])
-      ? .utf16LittleEndian
-      : bytes.starts(with: [0xfe, 0xff])
-        ? .utf16BigEndian : UTF8Check.markLength(bytes) > 0 ? .utf8 : nil
+    let marks: [TextEncoding: [UInt8]] = [
+      .utf8: [0xef, 0xbb, 0xbf], .utf16LittleEndian: [0xff, 0xfe], .utf16BigEndian: [0xfe, 0xff],
+    ]
+    let marked = marks.first { bytes.starts(with: $0.value) }?.key
     let guessed: TextEncoding =
       switch bytes.prefix(4).map({ $0 == 0 }) {
       case [false, true, false, true]: .utf16LittleEndian

@@ -50,7 +50,6 @@ struct HeaderChecks {
   func run() throws(Fault) {
     guard let first = layout.rows.first else { return }
     let line = text.line + first.line
-    try rejectOtherFormats(first)
     try rejectTitle(headerLine: options.header == nil ? line : nil)
     if layout.commentCount > 0 {
       text.warn(
@@ -70,9 +69,9 @@ struct HeaderChecks {
     }
   }
 
-  private func rejectOtherFormats(_ first: TableLayout.SampleRow) throws(Fault) {
-    guard options.header == nil else { return }
-    let start = text.window[first.start...].prefix(16).map { $0 }
+  /// Rejects documents that were saved under a table's file name. `offset` is the start of the first row.
+  static func rejectOtherFormats(_ text: InputText, at offset: Int) throws(Fault) {
+    let start = text.window[offset...].prefix(16)
     let prefix = String(decoding: start, as: UTF8.self).lowercased().filter { !$0.isWhitespace }
     if ["{\"", "[{"].contains(where: prefix.hasPrefix) {
       throw text.error("the input looks like JSON, not like a table", hint: "Use --format json.")
@@ -153,17 +152,6 @@ struct HeaderChecks {
       text.warn(
         once: "header", line: line,
         "this line looks like a comment, but is used as the header; to skip it, use --skip \(line)")
-    }
-    // Data frames are exported with an unnamed first column for the row index.
-    let unnamed = names.indices.dropFirst().first { index in
-      names[index].isEmpty && body.contains { index < $0.cells.count && !$0.cells[index].isEmpty }
-    }
-    if let unnamed {
-      text.warn(
-        once: "unnamed", line: line,
-        "column \(unnamed + 1) has no name in the header and is stored as "
-          + "\"column_\(unnamed + 1)\"; if this line is a title or the first of two header rows, "
-          + "use --skip \(line)")
     }
   }
 

@@ -67,7 +67,9 @@ struct NumberSyntax {
     guard index == cell.count else { return Self.kindOfNonNumber(cell) }
     if startsWithZero, whole > 1 { return .identifier }
     if fraction == 0 {
-      return whole > 15 ? .identifier : startsWithZero && start == 1 ? .float : .integer
+      let isNegativeZero = startsWithZero && start == 1
+      if isNegativeZero { return .float }
+      return whole <= 15 ? .integer : .identifier
     }
     if isDotAmbiguous, fraction == 3, whole <= 3, !startsWithZero { return .ambiguous }
     if whole + fraction <= 15 { return .decimal }

@@ -51,9 +51,23 @@ struct ColumnSample {
   private var counts = [Int](repeating: 0, count: CellKind.allCases.count)
   private var firstText: (cell: String, line: Int)?
   private var firstFormatted: (cell: String, line: Int)?
+  /// The first decimal such as `1.200`. Programs that print `950` without a fraction would print it as `1.2`.
+  private var firstPadded: (cell: String, line: Int)?
+  /// Whether every number is written as it would be if the dot separated thousands.
+  private var fitsDotGrouping = true
 
   mutating func add(_ cell: UnsafeRawBufferPointer, _ kind: CellKind, line: Int) {
     counts[kind.rawValue] += 1
+    if fitsDotGrouping {
+      let digits = cell.drop { !$0.isDigit }
+      let isGrouped =
+        kind == .decimal && (5...7).contains(digits.count)
+        && cell[cell.count - 4] == .dot && digits.first != UInt8(ascii: "0")
+      fitsDotGrouping = isGrouped || (kind == .integer && digits.count <= 3)
+      if isGrouped, cell.last == UInt8(ascii: "0"), firstPadded == nil {
+        firstPadded = (cell.excerpt, line)
+      }
+    }
     if kind == .text, firstText == nil { firstText = (cell.excerpt, line) }
     if kind == .formatted || kind == .ambiguous, firstFormatted == nil {
       firstFormatted = (cell.excerpt, line)
@@ -70,8 +84,15 @@ struct ColumnSample {
     return count(.integer) > 0 ? .number : .undecided
   }
 
-  /// Explains why a column that looks numeric holds strings. Identifiers such as postcodes need no explanation.
+  /// Explains why a column that looks numeric holds strings, or may hold wrong numbers. Identifiers such as postcodes
+  /// need no explanation.
   func warning(for column: TableColumn, separator: UInt8) -> (message: String, line: Int)? {
+    if fitsDotGrouping, count(.integer) > 0, let (cell, line) = firstPadded {
+      return (
+        "in column \"\(column.name)\", the dot in \(cell) is read as a decimal point; if it "
+          + "separates thousands, use --decimal-comma", line
+      )
+    }
     guard type == .string else { return nil }
     let subject = "column \"\(column.name)\" is stored as strings, because"
     if let (cell, line) = firstText, cell.hasPrefix("=\"") {

@@ -3,8 +3,7 @@
 struct TableLayout {
   /// A row that is not blank.
   struct SampleRow {
-    /// The offsets and line numbers are relative to the start of the sample.
-    let start: Int
+    /// The offset and the line numbers are relative to the start of the sample.
     let end: Int
     let line: Int
     let nextLine: Int
@@ -105,7 +104,7 @@ struct TableLayout {
         }
         rows.append(
           SampleRow(
-            start: offset, end: row.end, line: line, nextLine: line + row.lineCount, cells: cells))
+            end: row.end, line: line, nextLine: line + row.lineCount, cells: cells))
         scanner.width = scanner.width ?? cells.count
       }
       (offset, line) = (row.end, line + row.lineCount)
@@ -122,7 +121,14 @@ struct TableLayout {
         separator: candidate, widths: widths, width: width, matches: widths.count { $0 == width }
       )
     }
-    let fitting = splits.filter { $0.width > 1 && $0.matches > 0 }
+    var fitting = splits.filter { $0.width > 1 && $0.matches > 0 }
+    if options.hasDecimalComma {
+      // Commas are part of the numbers, unless no other separator fits.
+      separator = .semicolon
+      if fitting.contains(where: { $0.separator != .comma }) {
+        fitting.removeAll { $0.separator == .comma }
+      }
+    }
     let best = fitting.max { ($0.matches, $0.width) < ($1.matches, $1.width) }
     if let best {
       separator = best.separator
@@ -132,7 +138,7 @@ struct TableLayout {
       if best.matches * 2 > best.widths.count { return }
     }
     // The first line may be a title. The separator of the rows below it leads to an error that says so.
-    for split in splits {
+    for split in splits where split.separator != .comma || !options.hasDecimalComma {
       let width = split.widths.sorted().dropFirst(split.widths.count / 2).first ?? 0
       let matches = split.widths.count { $0 == width }
       if width >= (best == nil ? 3 : 2), matches >= 2, matches * 2 >= split.widths.count {

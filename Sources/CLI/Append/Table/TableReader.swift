@@ -21,6 +21,7 @@ struct TableOptions {
 
 /// Buffers a sample from the start of the input, which decides the separator, the header and the column types.
 final class TableReader: RecordReader {
+  private static let columnsMax = 100_000
   private static let sampleBytes = 4 << 20
   /// How long the first rows of a slow pipe are held back to enlarge the sample.
   private static let sampleTime = Duration.seconds(1)
@@ -37,6 +38,8 @@ final class TableReader: RecordReader {
   private var numbers: NumberSyntax
   private var headerCells: [[UInt8]] = []
   private var sampleDeadline: Duration?
+  /// Whether the first record had empty cells beyond the header's width.
+  private var hasExtraCells: Bool?
 
   /// - Parameter resumedTypes: The `initialTypes` of the interrupted run, which take precedence over the sample.
   init(_ options: TableOptions, resumedTypes: [ColumnType]) {
@@ -96,6 +99,7 @@ final class TableReader: RecordReader {
     if layout.rows.count < (options.header == nil ? 2 : 1), !isComplete { return .needsInput }
     var body = layout.start
     if options.header == nil {
+      try HeaderChecks.rejectOtherFormats(text, at: body.offset)
       guard let header = layout.rows.first else {
         // The layout ignores syntax errors, so scan again to report one.
         while let row = try scanRow(text, from: body.offset) { body.offset = row.end }
@@ -116,6 +120,11 @@ final class TableReader: RecordReader {
 
   /// Makes the names unique: an empty third name becomes `column_3`, and a second `a` becomes `a_2`.
   private func nameColumns(_ names: [String], _ text: InputText) throws(Fault) {
+    guard names.count <= Self.columnsMax else {
+      throw text.error(
+        "the table has \(Words.count(names.count, "column")), but the limit is "
+          + Words.number(Self.columnsMax), hint: "Check the separator and the line breaks.")
+    }
     let given = Set(names)
     var used = Set<String>()
     var lastSuffixes: [String: Int] = [:]
@@ -230,6 +239,14 @@ final class TableReader: RecordReader {
         HeaderChecks.widthMismatch(count, columns.count, headerLine: headerLine)
           + "; in such rows, the missing cells become null")
     }
+    // An unquoted separator goes unnoticed by the width check if it only pushes an empty cell out of the row.
+    if hasExtraCells == nil { hasExtraCells = count > columns.count }
+    if hasExtraCells != (count > columns.count) {
+      text.warn(
+        once: "extra cells",
+        "the row has \(Words.count(count, "cell")), unlike the first row; if a cell contains the "
+          + "separator, as in 1,200, put quotes around it")
+    }
     if row.hasStrayQuote {
       text.warn(
         once: "quote",
@@ -252,7 +269,11 @@ final class TableReader: RecordReader {
     for index in columns.indices {
       let cell = index < scanner.cells.count ? scanner.cells[index] : RowScanner.Cell(range: 0..<0)
       let bytes = window[slice: cell.range]
-      if columns[index].isUnnamed, bytes.isBlank { continue }
+      if columns[index].isUnnamed {
+        if bytes.isBlank { continue }
+        // Data frames are exported with an unnamed first column for the row index.
+        if index > 0 { warnAboutUnnamedColumn(index, text) }
+      }
       if body.writerIndex > start { body.writeInteger(UInt8.comma) }
       body.writeBytes(columns[index].encodedName)
       if isNull(bytes) {
@@ -266,6 +287,15 @@ final class TableReader: RecordReader {
       }
     }
     body.writeStaticString("}")
+  }
+
+  private func warnAboutUnnamedColumn(_ index: Int, _ text: InputText) {
+    guard let headerLine else { return }
+    text.warn(
+      once: "unnamed",
+      "column \(index + 1) has no name in the header and is stored as \"\(columns[index].name)\"; "
+        + "if line \(headerLine) is a title or the first of two header rows, use --skip "
+        + "\(headerLine)")
   }
 
   /// Decides the type of a column at its first value, and warns if a cell disagrees with a numeric column.
