@@ -19,7 +19,9 @@ public enum ClientCommands {
   }
 
   /// For those who run a server.
-  public static var operation: [any ParsableCommand.Type] { [BackupCommand.self] }
+  public static var operation: [any ParsableCommand.Type] {
+    [StatusCommand.self, BackupCommand.self]
+  }
 
   /// Beside those that work without a server.
   /// The first lists them.

@@ -38,7 +38,6 @@ enum Suggestion {
   /// Advice for unknown options whose closest spelling would be misleading.
   private static let optionAdvice: [(command: String, option: String, advice: String)] = [
     ("millrace serve", "--port", "Use --listen HOST:PORT."),
-    ("millrace cluster", "--token", "This command reads the token from MILLRACE_TOKEN."),
     ("millrace streams", "--retention", "Did you mean '--keep'?"),
     ("millrace streams", "--retention-bytes", "Did you mean '--keep-bytes'?"),
     ("millrace streams", "--partitions", "Did you mean '--shards'?"),
@@ -50,7 +49,7 @@ enum Suggestion {
     var path = "millrace"
     for word in CommandLine.arguments.dropFirst() {
       let commands = command.configuration.subcommands
-      guard let next = commands.first(where: { $0._commandName == word }) else { break }
+      guard let next = commands.first(where: { $0.isCalled(word) }) else { break }
       command = next
       path += " \(word)"
     }
@@ -74,7 +73,7 @@ enum Suggestion {
     for word in arguments {
       let commands = command.configuration.subcommands
       guard !commands.isEmpty, !word.hasPrefix("-"), word != "help" else { return nil }
-      if let next = commands.first(where: { $0._commandName == word }) {
+      if let next = commands.first(where: { $0.isCalled(word) }) {
         command = next
         continue
       }
@@ -89,5 +88,11 @@ enum Suggestion {
       )
     }
     return nil
+  }
+}
+
+extension ParsableCommand {
+  fileprivate static func isCalled(_ word: String) -> Bool {
+    _commandName == word || configuration.aliases.contains(word)
   }
 }

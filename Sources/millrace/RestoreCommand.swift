@@ -8,7 +8,8 @@ struct RestoreCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
     commandName: "restore", abstract: "Restore a backup into a new data directory.",
     discussion: """
-      ARCHIVE is a backup from `millrace backup` or GET /v1/backup. DIR must be empty, and is \
+      ARCHIVE is a backup from `millrace backup` or GET /v1/backup, which may be compressed with \
+      gzip. DIR must be empty, and is \
       created if it does not exist. When you run the command as root, the restored files belong to \
       the owner of DIR. If the archive is truncated or corrupt, nothing is restored.
 
@@ -32,18 +33,19 @@ struct RestoreCommand: ParsableCommand {
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
 
   func run() throws {
-    let isInput = archive == "-"
-    let file = isInput ? STDIN_FILENO : open(archive, O_RDONLY | O_CLOEXEC)
-    guard file >= 0 else {
-      throw failure("cannot read \(archive): \(String(cString: strerror(errno)))")
+    let input: BackupInput
+    do throws(BackupInput.Failure) {
+      input = try BackupInput(archive)
+    } catch {
+      throw failure(error.reason)
     }
-    var status = stat()
-    let total = fstat(file, &status) == 0 && status.st_size > 0 ? Int(status.st_size) : nil
     let isNew = access(data, F_OK) != 0
     takeOwner()
     var progress = Progress(isQuiet: quiet)
     do throws(RestoreFailure) {
-      var restorer = try BackupRestorer(file, to: data) { progress.show($0, total) }
+      var restorer = try BackupRestorer(input.descriptor, to: data) {
+        progress.show($0, input.size)
+      }
       do throws(RestoreFailure) {
         try restorer.run()
       } catch {
@@ -65,6 +67,9 @@ struct RestoreCommand: ParsableCommand {
       if isNew {
         unlink("\(data)/lock")
         rmdir(data)
+      }
+      if case .cutOff = error, let reason = input.failure {
+        throw failure(words(.unreadable(reason)))
       }
       throw failure(words(error))
     }

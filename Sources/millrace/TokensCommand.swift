@@ -29,12 +29,12 @@ struct TokensCreate: AsyncParsableCommand {
       Directly in the server's storage: use --data or --store. You need write access to the \
       storage, but no existing token. The server can be running or stopped.
 
-      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE. \
-      --data and --store take precedence over MILLRACE_URL and MILLRACE_PROFILE.
+      Over HTTP: set --url, --profile, MILLRACE_URL or MILLRACE_PROFILE, or have a profile named \
+      "default". --data, --store, MILLRACE_DATA and MILLRACE_STORE take precedence over \
+      MILLRACE_URL, MILLRACE_PROFILE and the default profile.
 
-      If you specify no server, the command creates the token directly in the store that \
-      MILLRACE_STORE names, or else in the data directory (./data by default). Unlike other \
-      commands, it does not fall back to the default profile or the default URL.
+      If nothing selects a server or a store, the command uses the data directory ./data. It \
+      reports on standard error where it created the token.
 
       Exit codes: 0 the token was created and its secret printed on standard output; 1 the token \
       was not created; 64 invalid arguments; 78 invalid settings. Over HTTP, also: 2 server \
@@ -101,12 +101,16 @@ struct TokensCreate: AsyncParsableCommand {
       throw ValidationError("Invalid token name. \(ResourceName.rule)")
     }
     if isOverHTTP {
+      for (setting, _) in nodes.given {
+        Messages.warning("--\(setting) is ignored, because the token is created over HTTP")
+      }
       return try ClientCommands.createToken(
         name, scopes: scope, expireAfter: expireAfter, at: place)
     }
+    place.warnUnused(because: "the token is created directly in the server's storage")
     var end: Duration?
     if let expireAfter {
-      guard let time = DurationText.parse(expireAfter), time > .zero else {
+      guard let time = DurationArgument.parse(expireAfter), time > .zero else {
         throw ValidationError("--expire-after must be a duration such as 12h or 30d.")
       }
       end = time
@@ -166,9 +170,13 @@ struct TokensCreate: AsyncParsableCommand {
     if stat(data, &owner) == 0 {
       for made in [folder, path] { _ = chown(made, owner.st_uid, owner.st_gid) }
     }
+    let directory = realpath(data, nil)
+    defer { free(directory) }
+    let location = "in the data directory \(directory.map { String(cString: $0) } ?? data)"
     guard isRunning(in: data) else {
       return Console.error(
-        "Token \(seed.name) was created and becomes valid when the server next starts.\n")
+        "Token \(seed.name) was created \(location). No server is running there, so it becomes "
+          + "valid when the server next starts.\n")
     }
     for _ in 0..<150 where access(path, F_OK) == 0 { usleep(100_000) }
     let refusal = path + TokenInbox.refused
@@ -181,10 +189,10 @@ struct TokensCreate: AsyncParsableCommand {
     }
     guard access(path, F_OK) != 0 else {
       return Console.error(
-        "Token \(seed.name) was created, but the server has not loaded it yet. It becomes valid "
-          + "as soon as the server loads it.\n")
+        "Token \(seed.name) was created \(location), but the server has not loaded it yet. It "
+          + "becomes valid as soon as the server loads it.\n")
     }
-    Console.error("Token \(seed.name) was created and is now valid.\n")
+    Console.error("Token \(seed.name) was created and is now valid \(location).\n")
   }
 
   /// Whether somebody has the directory's lock.
@@ -218,7 +226,8 @@ struct TokensCreate: AsyncParsableCommand {
     logs.close()
     thread.stop()
     guard let error else {
-      return Console.error("Token \(seed.name) was created and is valid on every node.\n")
+      return Console.error(
+        "Token \(seed.name) was created and is valid on every node of the cluster \(place.name).\n")
     }
     throw StartFailure(
       reason: "cannot save the token: \(error)",

@@ -64,7 +64,8 @@ def test_subscriptions(cli, server, name):
         "subscriptions", "create", name, "--stream", name, "--ordering", "none", "--max-deliveries", 1,
         "--dead-letter", f"{name}.dead", "--settings", '{"backoff":["0s"]}', "--json").output)
     assert (made["ordering"], made["backoff"], made["dead_letter"]) == ("none", ["0s"], {"stream": f"{name}.dead"})
-    assert rows(cli.run("subscriptions", "list", "--stream", name).output) == [[name, name, "active", "none", "pull"]]
+    assert rows(cli.run("subscriptions", "list", "--stream", name).output) == [
+        [name, name, "active", "none", "pull", "5", "no", "consumers"]]
     cli.run("subscriptions", "change", name, "--max-in-flight", 7, "--dead-letter", "none")
     shown = json.loads(cli.run("subscriptions", "show", name, "--json").output)
     assert (shown["max_in_flight"], shown["dead_letter"]) == (7, None)

@@ -6,15 +6,19 @@ import Wire
 struct ConsumeCommand: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "consume",
-    abstract: "Run a shell command for each record of a subscription, with retries.",
+    abstract: "Print the records of a subscription, or run a shell command for each of them.",
     discussion: """
+        millrace consume billing --values
         millrace consume billing --exec './handle.sh'
         millrace consume billing --stream orders --exec './handle.sh'
         millrace consume images --exec 'cat > "$MILLRACE_OFFSET.png"' --parallel 8
         millrace consume billing --exec './handle.sh' --until-empty
 
-      Your command receives the record's value on standard input and its metadata in environment \
-      variables: MILLRACE_KEY, MILLRACE_STREAM, MILLRACE_SHARD, MILLRACE_OFFSET, \
+      Without --exec, each record is printed and then acknowledged.
+
+      With --exec, your command receives the record's value on standard input and its metadata in \
+      environment variables: \
+      MILLRACE_KEY, MILLRACE_STREAM, MILLRACE_SHARD, MILLRACE_OFFSET, \
       MILLRACE_TIMESTAMP, MILLRACE_DELIVERY (1 for the first attempt), MILLRACE_CONTENT_TYPE, \
       MILLRACE_HEADERS (a JSON object) and MILLRACE_SUBSCRIPTION.
 
@@ -34,7 +38,7 @@ struct ConsumeCommand: ClientCommand {
   @Option(
     name: [.customShort("x"), .long],
     help: ArgumentHelp("Shell command to run for each record.", valueName: "COMMAND"))
-  var exec: String
+  var exec: String?
   @Option(
     help: ArgumentHelp(
       """
@@ -71,6 +75,7 @@ struct ConsumeCommand: ClientCommand {
     name: [.short, .long], help: ArgumentHelp("Exit after this many records.", valueName: "N"))
   var limit: Int?
   @Flag(help: "Exit when the subscription has no backlog.") var untilEmpty = false
+  @OptionGroup(title: "Output (without --exec)") var output: OutputOptions
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func validate() throws {
@@ -81,17 +86,22 @@ struct ConsumeCommand: ClientCommand {
     if !(1...255).contains(refusalCode) {
       throw ValidationError("--refusal-code must be between 1 and 255.")
     }
-    if timeout != "none", DurationText.parse(timeout).map({ $0 > .zero }) != true {
+    if timeout != "none", DurationArgument.parse(timeout).map({ $0 > .zero }) != true {
       throw ValidationError("--timeout must be a duration such as 30s or 2h, or `none`.")
     }
-    if exec.allSatisfy(\.isWhitespace) { throw ValidationError("--exec must not be empty.") }
+    if exec?.allSatisfy(\.isWhitespace) == true {
+      throw ValidationError("--exec must not be empty.")
+    }
   }
 
   func act() throws(Fault) {
     let client = Client(try place.server())
+    guard let exec else { return try printRecords(client) }
+    for flag in output.given { Messages.ignored([flag: true], because: "--exec prints no records") }
     let settings = Consumer.Settings(
       subscription: subscription, command: exec, workers: parallel,
-      timeout: DurationText.parse(timeout), refusal: refusalCode, givesRecord: record, limit: limit,
+      timeout: DurationArgument.parse(timeout), refusal: refusalCode, givesRecord: record,
+      limit: limit,
       untilEmpty: untilEmpty)
     let found = try find(client)
     let deadline = found["ack_deadline"]?.asString.flatMap { DurationText.parse($0) }
@@ -109,6 +119,47 @@ struct ConsumeCommand: ClientCommand {
       }
     }
     try consumer.run()
+  }
+
+  /// Acknowledges records only after they are written, so a failure causes redelivery rather than loss.
+  private func printRecords(_ client: Client) throws(Fault) {
+    Messages.ignored(
+      [
+        "--parallel": parallel != 1, "--timeout": timeout != "1h", "--record": record,
+        "--refusal-code": refusalCode != 65,
+      ], because: "it applies only to --exec")
+    let printer = try RecordPrinter(output)
+    let stream = try find(client)["stream"]?.asString ?? ""
+    let ackPath = Request.path("subscriptions", subscription + ":ack")
+    var remaining = limit ?? .max
+    while remaining > 0 {
+      let pull = Pulled.request(subscription, count: min(remaining, 100), untilEmpty: untilEmpty)
+      let response = try client.send(pull, patience: Patience(Patience.forever))
+      guard let pulled = Pulled(response.body) else { throw Problem(response).fault(client.server) }
+      let ids = pulled.messages.map { JSONValue.string($0.id) }
+      if Terminal.output.isUnread {
+        let naks = JSONValue.array(ids.map { ["ack_id": $0, "delay": "0s"] })
+        if !ids.isEmpty { _ = try client.send(Request("POST", ackPath, json: ["nak": naks])) }
+        throw .interrupted(by: SIGPIPE)
+      }
+      for message in pulled.messages { try printer.add(message.json, of: stream) }
+      printer.flush()
+      if ids.isEmpty {
+        if untilEmpty, pulled.backlog == 0 { return }
+        continue
+      }
+      remaining -= ids.count
+      // Records that were printed are acknowledged even after Ctrl-C.
+      client.isEnding = true
+      let ack = Request("POST", ackPath, json: ["ack": .array(ids)], isRepeatable: true)
+      let results = try client.json(ack, patience: Patience(.seconds(60)))["results"]?.asArray
+      client.isEnding = false
+      if let stale = results?.count(where: { $0["status"] == "stale" }), stale > 0 {
+        Messages.warning(
+          "\(Words.count(stale, "record")) could not be acknowledged in time and will be "
+            + "redelivered")
+      }
+    }
   }
 
   /// The subscription as the server shows it; made if that was asked for.

@@ -22,8 +22,6 @@ final class Consumer {
 
   /// How long a message is one's own without a word.
   private static let deadlineMin = Duration.seconds(30)
-  private static let wait = Duration.seconds(20)
-  private static let forever = Duration.seconds(100 * 365 * 86400)
   private static let killAfter = Duration.seconds(10)
   private static let rememberedMax = 100_000
 
@@ -57,7 +55,7 @@ final class Consumer {
     self.settings = settings
     self.stream = stream
     self.deadline = deadline
-    workers = (0..<settings.workers).map { _ in Worker(patience: Patience(Self.forever)) }
+    workers = (0..<settings.workers).map { _ in Worker(patience: Patience(Patience.forever)) }
   }
 
   // MARK: - Turns
@@ -88,7 +86,7 @@ final class Consumer {
     try? client.turn(for: .zero)
     let running = workers.count { $0.run != nil }
     if fault.signal != nil, running > 0 {
-      say(
+      Messages.notice(
         "waiting for \(Words.count(running, "command")) to finish; interrupt again to exit "
           + "immediately")
     }
@@ -131,10 +129,6 @@ final class Consumer {
     }
   }
 
-  private func say(_ words: String) {
-    Terminal.error.write("millrace: \(Terminal.error.harmless(words, breakable: false))\n")
-  }
-
   /// Of many workers that are in the same trouble one speaks.
   private func say(_ pause: Duration, because trouble: Trouble) {
     let now = Clock.now
@@ -149,23 +143,9 @@ final class Consumer {
 
   private func ask(_ worker: Worker) {
     taken += 1
-    let wait = settings.untilEmpty ? Duration.seconds(1) : Self.wait
-    var request = Request(
-      "POST", Request.path("subscriptions", settings.subscription + ":pull"),
-      json: [
-        "max_messages": 1, "wait": .string(DurationText.format(wait)),
-        "consumer": .string("\(Self.host):\(getpid())"),
-      ], isRepeatable: true)
-    request.timeout = wait + .seconds(20)
+    let request = Pulled.request(settings.subscription, count: 1, untilEmpty: settings.untilEmpty)
     worker.state = .asking(client.begin(request) { worker.state = .answered($0) })
   }
-
-  private static let host: String = {
-    var name = [CChar](repeating: 0, count: 256)
-    guard gethostname(&name, name.count - 1) == 0 else { return "?" }
-    let bytes = name.prefix { $0 != 0 }.map(UInt8.init(bitPattern:))
-    return String(decoding: bytes.filter { $0 > 0x20 && $0 < 0x7f }, as: UTF8.self)
-  }()
 
   private func take(_ outcome: Client.Outcome, _ worker: Worker) {
     guard case .success(let answer) = outcome, answer.isSuccess else {
@@ -181,11 +161,11 @@ final class Consumer {
       return
     }
     worker.patience.renew()
-    guard let pulled = answer.body.withUnsafeBytes({ Pulled($0) }) else {
+    guard let pulled = Pulled(answer.body) else {
       worker.state = .ended
       return finish(because: Problem(answer).fault(client.server))
     }
-    guard let message = pulled.message else {
+    guard let message = pulled.messages.first else {
       taken -= 1
       let isEmpty = settings.untilEmpty && pulled.backlog == 0
       worker.state = isEmpty ? .ended : .due(.zero)
@@ -219,9 +199,8 @@ final class Consumer {
       ("MILLRACE_TIMESTAMP", record.time), ("MILLRACE_DELIVERY", String(message.delivery)),
       ("MILLRACE_CONTENT_TYPE", record.contentType), ("MILLRACE_KEY", record.key ?? ""),
     ]
-    let headers = JSONObject(record.headers.map { ($0.name, .string($0.value)) })
-    variables.append(("MILLRACE_HEADERS", JSONValue.object(headers).text()))
-    let input = settings.givesRecord ? message.text + [0x0a] : record.bytes
+    variables.append(("MILLRACE_HEADERS", record.headersJSON))
+    let input = settings.givesRecord ? Array(message.json.bytes) + [0x0a] : record.bytes
     do throws(Fault) {
       let child = try Child(settings.command, input: input, variables: variables)
       let now = Clock.now
@@ -282,7 +261,7 @@ final class Consumer {
       if done.count < Self.rememberedMax { done.insert(run.place) }
       settle(Settlement(.ack, run.id, run.place), worker)
     case .code(settings.refusal):
-      say(
+      Messages.notice(
         "\(what): the command rejected the record (exit code \(settings.refusal)); "
           + "dead-lettering it")
       settle(Settlement(.never, run.id, run.place), worker)
@@ -293,7 +272,7 @@ final class Consumer {
         case .code(let code): "exited with code \(code)"
         case .signal(let signal): "was terminated by signal \(signal)"
         }
-      say(
+      Messages.notice(
         "\(what): the command \(words) on delivery \(run.delivery); returning the record for retry")
       settle(Settlement(.again, run.id, run.place), worker)
     }
@@ -340,7 +319,7 @@ final class Consumer {
     }
     worker.patience.renew()
     worker.settleTries = 0
-    let results = answer.body.withUnsafeBytes { try? JSONValue.parse($0) }?["results"]
+    let results = JSONValue.parsing(answer.body)?["results"]
     let isStale = results?[0]?["status"]?.asString == "stale"
     switch settlement.word {
     case .ack:
@@ -407,59 +386,4 @@ private final class Worker {
 
   var hasEnded: Bool { if case .ended = state { true } else { false } }
   var run: Run? { if case .running(let run) = state { run } else { nil } }
-}
-
-private struct Message {
-  var id: String
-  /// 1 at the first time.
-  var delivery: Int
-  var record: StoredRecord
-  /// The record as the server wrote it.
-  var text: [UInt8]
-
-  init?(_ text: UnsafeRawBufferPointer) {
-    var id = ""
-    var delivery = 1
-    var record: StoredRecord?
-    var bytes: [UInt8] = []
-    JSONScanner.forEachMember(in: text) { name, range in
-      let member = UnsafeRawBufferPointer(rebasing: text[range])
-      switch name {
-      case "ack_id": id = JSONScanner.text(of: member)
-      case "delivery": delivery = Int(String(decoding: member, as: UTF8.self)) ?? 1
-      case "record":
-        record = StoredRecord(member)
-        bytes = Array(member)
-      default: break
-      }
-      return true
-    }
-    guard let record, !id.isEmpty else { return nil }
-    (self.id, self.delivery, self.record, self.text) = (id, delivery, record, bytes)
-  }
-}
-
-/// The answer to a pull for one message.
-private struct Pulled {
-  var message: Message?
-  /// How many records are not settled; nil if that is not known.
-  var backlog: UInt64?
-
-  init?(_ text: UnsafeRawBufferPointer) {
-    var hasMessages = false
-    JSONScanner.forEachMember(in: text) { name, range in
-      let member = UnsafeRawBufferPointer(rebasing: text[range])
-      if name == "messages" {
-        hasMessages = JSONScanner.forEachElement(in: member) { range in
-          message = Message(UnsafeRawBufferPointer(rebasing: member[range]))
-          return false
-        }
-      } else if name == "backlog" {
-        let value = try? JSONValue.parse(member)
-        backlog = value?["records"]?.asString.flatMap { UInt64($0) }
-      }
-      return true
-    }
-    guard hasMessages else { return nil }
-  }
 }

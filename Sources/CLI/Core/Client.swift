@@ -131,7 +131,7 @@ final class Client {
   /// - Returns: what `cancel` takes, until `then` is called.
   @discardableResult
   func begin(
-    _ request: Request, receive: ((UnsafeRawBufferPointer) -> Bool)? = nil,
+    _ request: Request, receive: (([UInt8]) -> Bool)? = nil,
     then: @escaping (Outcome) -> Void
   ) -> Transfer {
     let transfer = idle.popLast() ?? Transfer(server)
@@ -204,14 +204,14 @@ final class Client {
   /// The answer to one request, if it is a success. What may be tried again is, for as long as `patience` lasts.
   func send(
     _ request: Request, patience: Patience = Patience(),
-    receive: ((UnsafeRawBufferPointer) -> Bool)? = nil
+    receive: (([UInt8]) -> Bool)? = nil
   ) throws(Fault) -> Answer {
     var patience = patience
     while true {
       var outcome: Outcome?
       var hasReceived = false
       let taking = receive.map { receive in
-        { (bytes: UnsafeRawBufferPointer) in
+        { (bytes: [UInt8]) in
           hasReceived = true
           return receive(bytes)
         }
@@ -234,6 +234,17 @@ final class Client {
     }
   }
 
+  /// Sends all requests at once, without retries. Returns nil for each request that failed.
+  func sendConcurrently(_ requests: [Request]) throws(Fault) -> [Answer?] {
+    var responses = [Answer?](repeating: nil, count: requests.count)
+    for (index, request) in requests.enumerated() {
+      begin(request) { responses[index] = (try? $0.get()).flatMap { $0.isSuccess ? $0 : nil } }
+    }
+    defer { cancelAll() }
+    while runningCount > 0 { try turn() }
+    return responses
+  }
+
   /// As `send`, for an answer that is JSON.
   func json(_ request: Request, patience: Patience = Patience()) throws(Fault) -> JSONValue {
     let answer = try send(request, patience: patience)
@@ -241,7 +252,7 @@ final class Client {
   }
 
   func parsed(_ answer: Answer) throws(Fault) -> JSONValue {
-    if let document = answer.body.withUnsafeBytes({ try? JSONValue.parse($0) }) { return document }
+    if let document = JSONValue.parsing(answer.body) { return document }
     throw Fault(
       "the response from \(server.url) is not from a Millrace server",
       remedy: "Check that --url (or MILLRACE_URL) has the correct host and port.")
@@ -265,6 +276,10 @@ final class Client {
   /// Says that it waits, and does, while other requests go on.
   func wait(_ pause: Duration, because trouble: Trouble) throws(Fault) {
     say(pause, because: trouble)
+    try wait(pause)
+  }
+
+  func wait(_ pause: Duration) throws(Fault) {
     let end = Clock.now + pause
     while Clock.now < end { try turn(for: end - Clock.now) }
   }
@@ -335,6 +350,7 @@ struct Trouble {
 
 /// How long to go on trying, and how long to wait in between: longer each time, and as long as the server asks for.
 struct Patience {
+  static let forever = Duration.seconds(100 * 365 * 86400)
   private static let pauses: [Duration] = [
     .milliseconds(100), .milliseconds(200), .milliseconds(500), .seconds(1), .seconds(2),
     .seconds(5),

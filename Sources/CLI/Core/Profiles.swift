@@ -34,7 +34,7 @@ struct Profiles {
           code: ExitCodes.configuration)
       }
     }
-    let document = bytes.withUnsafeBytes { try? JSONValue.parse($0) }
+    let document = JSONValue.parsing(bytes)
     guard let members = document?.asObject, members.allSatisfy({ $0.value["url"]?.asString != nil })
     else {
       throw Fault(
@@ -113,7 +113,7 @@ struct ProfilesCommand: ParsableCommand {
 
 struct ProfilesList: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "list", abstract: "List the profiles. Tokens are not shown.")
+    commandName: "list", abstract: "List the profiles. Tokens are not shown.", aliases: ["ls"])
 
   func act() throws(Fault) {
     let profiles = try Profiles.read()
@@ -134,7 +134,7 @@ struct ProfilesSet: ClientCommand {
 
         millrace profiles set default --url http://localhost:8420
         millrace profiles set prod --url https://example.com --token @prod.token
-      """)
+      """, aliases: ["update"])
 
   @Argument(help: "Profile name.") var name: String
   @Option(help: ArgumentHelp("Server URL.", valueName: "URL")) var url: String?
@@ -206,11 +206,13 @@ struct ProfilesSet: ClientCommand {
 
 struct ProfilesDelete: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "delete", abstract: "Delete a profile.")
+    commandName: "delete", abstract: "Delete a profile.", aliases: ["rm"])
 
   @Argument(help: "Profile name.") var name: String
+  @OptionGroup var confirmation: ConfirmationOptions
 
   func act() throws(Fault) {
+    try confirmation.confirm("Delete profile \"\(name)\" and its saved token?")
     try Profiles.change { members throws(Fault) in
       guard members[name] != nil else {
         throw Fault("profile \"\(name)\" does not exist", code: ExitCodes.absent)

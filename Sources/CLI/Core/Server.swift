@@ -115,10 +115,26 @@ public struct ServerOptions: ParsableArguments {
   /// Whether flags name a server to talk to.
   public var isGiven: Bool { url != nil || profile != nil }
 
-  /// Whether flags or variables do.
+  /// Whether flags, environment variables or the default profile select a server.
   public var namesServer: Bool {
-    isGiven || Variables["MILLRACE_URL"] != nil
-      || Variables["MILLRACE_PROFILE"] != nil
+    if isGiven || Variables["MILLRACE_URL"] != nil || Variables["MILLRACE_PROFILE"] != nil {
+      return true
+    }
+    // An invalid profiles file may contain a default profile, so `server()` gets to report it.
+    do throws(Fault) {
+      return try Profiles.read().standard != nil
+    } catch {
+      return access(Profiles.path, F_OK) == 0
+    }
+  }
+
+  /// Warns about the credentials that were given to a command that sends no request.
+  public func warnUnused(because reason: String) {
+    Messages.ignored(
+      [
+        "--token": token != nil, "--cacert": cacert != nil, "--client-cert": clientCert != nil,
+        "--client-key": clientKey != nil,
+      ], because: reason)
   }
 
   /// A token goes only where whoever gave it meant it to go: a profile's with the profile's URL.
@@ -146,18 +162,26 @@ public struct ServerOptions: ParsableArguments {
     server.authorities = cacert ?? server.authorities ?? Variables["SSL_CERT_FILE"]
     server.certificate = clientCert ?? server.certificate
     server.key = clientKey ?? (clientCert == nil ? server.key : nil)
+    if server.url.hasPrefix("http://") {
+      Messages.ignored(
+        ["--cacert": cacert != nil, "--client-cert": clientCert != nil],
+        because: "\(server.url) does not use TLS")
+    }
+    Messages.ignored(
+      ["--client-key": clientKey != nil && server.certificate == nil],
+      because: "there is no --client-cert")
     return server
   }
 
   /// `--token TOKEN`, `--token @PATH`.
-  static func token(_ text: String) throws(Fault) -> String {
-    guard text.hasPrefix("@") else { return try Server.checked(token: text, from: "--token") }
+  static func token(_ text: String, flag: String = "--token") throws(Fault) -> String {
+    guard text.hasPrefix("@") else { return try Server.checked(token: text, from: flag) }
     let path = String(text.dropFirst())
     let bytes: [UInt8]
     do throws(FileFault) {
       bytes = try SmallFile.read(path, bytesMax: 64 << 10)
     } catch {
-      throw Fault("--token: cannot read \(path): \(error.words)", code: ExitCodes.noInput)
+      throw Fault("\(flag): cannot read \(path): \(error.words)", code: ExitCodes.noInput)
     }
     return try Server.checked(token: String(decoding: bytes, as: UTF8.self), from: path)
   }

@@ -41,35 +41,45 @@ struct Terminal: Sendable {
     return poll(&state, 1, 0) == 1 && state.revents & Int16(POLLERR) != 0
   }
 
-  func write(_ text: String) {
-    var text = text
-    text.withUTF8 { write(UnsafeRawBufferPointer($0)) }
+  func write(_ text: String) { write(Array(text.utf8)) }
+
+  /// Writes all bytes. If the reader of a pipe has exited (`| head`), the command ends with SIGPIPE like other programs.
+  func write(_ bytes: [UInt8]) {
+    guard let code = Self.write(bytes, to: descriptor) else { return }
+    if code == EPIPE { Interruption.end(by: SIGPIPE) }
+    if descriptor == STDOUT_FILENO {
+      Messages.notice("cannot write to standard output: \(String(cString: strerror(code)))")
+    }
+    _exit(ExitCodes.failed)
   }
 
-  /// All of it. Whoever reads it and goes away (`| head`) ends the command, as it does other programs.
-  func write(_ bytes: UnsafeRawBufferPointer) {
-    var rest = bytes
+  /// Writes all bytes to any descriptor, and returns `errno` if that fails.
+  static func write(_ bytes: [UInt8], to descriptor: CInt) -> CInt? {
+    var rest = bytes[...]
     while !rest.isEmpty {
-      let count = Glibc.write(descriptor, rest.baseAddress, rest.count)
+      let count = rest.withUnsafeBytes { Glibc.write(descriptor, $0.baseAddress, $0.count) }
       if count >= 0 {
-        rest = UnsafeRawBufferPointer(rebasing: rest[count...])
-        continue
-      }
-      switch errno {
-      case EINTR: continue
-      case EAGAIN:
-        // Whoever shares the descriptor set it so.
+        rest = rest.dropFirst(count)
+      } else if errno == EAGAIN {
+        // Another process that shares the descriptor made it non-blocking.
         var wait = pollfd(fd: descriptor, events: Int16(POLLOUT), revents: 0)
         poll(&wait, 1, -1)
-      case EPIPE: Interruption.end(by: SIGPIPE)
-      default:
-        let reason = String(cString: strerror(errno))
-        if descriptor == STDOUT_FILENO {
-          Terminal.error.write("millrace: cannot write to standard output: \(reason)\n")
-        }
-        _exit(ExitCodes.failed)
+      } else if errno != EINTR {
+        return errno
       }
     }
+    return nil
+  }
+
+  /// Writes one line for each field, with the values aligned.
+  func write(fields: [(name: String, value: String)]) {
+    let width = fields.map(\.name.count).max() ?? 0
+    let lines = fields.map { name, value in
+      let padding = String(repeating: " ", count: width - name.count + 2)
+      return coloured(harmless(name, breakable: false), .dim) + padding
+        + harmless(value.isEmpty ? "-" : value, breakable: false) + "\n"
+    }
+    write(lines.joined())
   }
 
   // MARK: What others wrote
@@ -116,7 +126,7 @@ struct Terminal: Sendable {
       bytes = Array(safe.utf8)
     }
     if bytes.last != 0x0a { bytes.append(0x0a) }
-    bytes.withUnsafeBytes { write($0) }
+    write(bytes)
   }
 
   // MARK: Colours

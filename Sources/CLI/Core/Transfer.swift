@@ -15,7 +15,7 @@ final class Transfer {
   /// Where the request goes.
   private var server: Server
   private var request: Request?
-  private var receive: ((UnsafeRawBufferPointer) -> Bool)?
+  private var receive: (([UInt8]) -> Bool)?
   private var then: ((Client.Outcome) -> Void)?
   private var lines: UnsafeMutablePointer<curl_slist>?
   /// What keeps the request's bytes in place.
@@ -58,7 +58,7 @@ final class Transfer {
   // MARK: - A request
 
   func load(
-    _ request: Request, receive: ((UnsafeRawBufferPointer) -> Bool)?,
+    _ request: Request, receive: (([UInt8]) -> Bool)?,
     then: @escaping (Client.Outcome) -> Void
   ) {
     precondition(self.then == nil, "a transfer carries one request at a time")
@@ -195,7 +195,7 @@ final class Transfer {
 
   private func take(_ bytes: UnsafeRawBufferPointer) -> Int {
     if let receive, answer.isSuccess {
-      guard receive(bytes) else {
+      guard receive(Array(bytes)) else {
         isSated = true
         return 0  // an error to libcurl, which ends the transfer
       }

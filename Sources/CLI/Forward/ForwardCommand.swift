@@ -58,7 +58,7 @@ struct ForwardCommand: ClientCommand {
   func validate() throws {
     if attempts < 1 { throw ValidationError("--attempts must be at least 1.") }
     if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
-    if let timeout, DurationText.parse(timeout).map({ $0 > .zero }) != true {
+    if let timeout, DurationArgument.parse(timeout).map({ $0 > .zero }) != true {
       throw ValidationError("--timeout must be a duration such as 15s or 10m.")
     }
   }
@@ -66,7 +66,7 @@ struct ForwardCommand: ClientCommand {
   func act() throws(Fault) {
     let target = try Self.target(to)
     let given = try secret.map { text throws(Fault) in try Self.secret(text) }
-    let begin = try since.map { text throws(Fault) in try Moment.place(text, "--since") }
+    let begin = try since.map { text throws(Fault) in try PositionArgument.time(text, "--since") }
     let client = Client(try place.server())
     let found = try find(client)
     let stream = found["stream"]?.asString ?? ""
@@ -83,7 +83,8 @@ struct ForwardCommand: ClientCommand {
       value.asString.flatMap { $0 == "****" ? nil : (name, $0) }
     }
     settings.timeout =
-      (timeout ?? webhook?["timeout"]?.asString).flatMap { DurationText.parse($0) } ?? .seconds(15)
+      (timeout ?? webhook?["timeout"]?.asString).flatMap { DurationArgument.parse($0) }
+      ?? .seconds(15)
     settings.attemptsMax = attempts
     let forwarder = Forwarder(client, settings)
     Terminal.output.write(
@@ -92,9 +93,8 @@ struct ForwardCommand: ClientCommand {
       Verify signatures with the secret \(secret.text)
 
       """)
-    let forever = Duration.seconds(100 * 365 * 86400)
-    let source = Source(stream, shard: nil, from: begin ?? "tail", patience: forever)
-    let reader = PageReader(client, [source], .init(follows: true, patience: forever))
+    let source = Source(stream, shard: nil, from: begin ?? "tail", patience: Patience.forever)
+    let reader = PageReader(client, [source], .init(follows: true, patience: Patience.forever))
     reader.beside = { now in
       let next = forwarder.step(now)
       return (next, forwarder.isFull)

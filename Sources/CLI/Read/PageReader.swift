@@ -19,6 +19,8 @@ final class Source {
   fileprivate var place: (name: String, value: String)
   /// Everything that there was has been read.
   fileprivate(set) var isCaughtUp = false
+  /// The current page contains only records that were appended after the source caught up.
+  fileprivate(set) var isLive = false
   fileprivate var patience: Patience
   /// Shards that are read up to an offset, and no further.
   fileprivate var ends: [Int: UInt64]
@@ -74,7 +76,7 @@ final class PageReader {
   }
 
   /// Takes each record, lent as the server wrote it, until that returns false.
-  typealias Take = (Source, UnsafeRawBufferPointer) throws(Fault) -> Bool
+  typealias Take = (Source, JSONSlice) throws(Fault) -> Bool
 
   /// Ends when everything has been read, or enough.
   /// - Parameter pause: called after each page; false: that was enough.
@@ -144,9 +146,9 @@ final class PageReader {
       return true
     }
     source.patience.renew()
-    let page = answer.body.withUnsafeBytes { Page($0) }
-    guard let page else { throw Problem(answer).fault(client.server) }
+    guard let page = Page(answer.body) else { throw Problem(answer).fault(client.server) }
     source.place = ("cursor", page.cursor)
+    source.isLive = source.isCaughtUp
     if page.isUpToDate { source.isCaughtUp = true }
     if page.isUpToDate, !settings.follows {
       source.state = .ended
@@ -156,33 +158,18 @@ final class PageReader {
     } else {
       source.state = .due(.zero)
     }
-    return try give(page, answer.body, of: source, take)
-  }
-
-  private func give(
-    _ page: Page, _ body: [UInt8], of source: Source, _ take: Take
-  ) throws(Fault) -> Bool {
     let hadEnds = !source.ends.isEmpty
-    for range in page.records {
-      // Typed errors do not pass through `withUnsafeBytes` of an array.
-      var result = Result<Bool, Fault>.success(true)
-      body.withUnsafeBytes { bytes in
-        let record = UnsafeRawBufferPointer(rebasing: bytes[range])
-        if hadEnds, !isBeforeEnd(record, of: source) { return }
-        left -= 1
-        do throws(Fault) { result = .success(try take(source, record)) } catch {
-          result = .failure(error)
-        }
-      }
-      guard try result.get(), left > 0 else { return false }
+    for record in page.records where !hadEnds || isBeforeEnd(record, of: source) {
+      left -= 1
+      guard try take(source, record), left > 0 else { return false }
     }
     if hadEnds, source.ends.isEmpty { source.state = .ended }
     return true
   }
 
   /// Whether a record was there when the command began; takes note of those shards that are through.
-  private func isBeforeEnd(_ record: UnsafeRawBufferPointer, of source: Source) -> Bool {
-    guard let (shard, offset) = StoredRecord.place(of: record) else { return true }
+  private func isBeforeEnd(_ record: JSONSlice, of source: Source) -> Bool {
+    guard let (shard, offset) = StoredRecord.position(of: record) else { return true }
     guard let end = source.ends[shard] else { return false }
     if offset + 1 >= end { source.ends[shard] = nil }
     return offset < end
@@ -195,7 +182,7 @@ final class PageReader {
     switch problem?.code {
     case "trimmed":
       guard let cursor = problem?.document["cursor"]?.asString else { throw trouble.fault }
-      say(
+      Messages.notice(
         "\(source.name): some records were deleted by retention or trimming before they could be "
           + "read")
       source.place = ("cursor", cursor)
@@ -206,7 +193,8 @@ final class PageReader {
       split(source, into: Int(count))
       return
     case "stream_replaced" where settings.follows:
-      say("\(source.name) was deleted and recreated; reading the new stream from the beginning")
+      Messages.notice(
+        "\(source.name) was deleted and recreated; reading the new stream from the beginning")
       source.place = ("from", "earliest")
       source.state = .due(.zero)
       return
@@ -226,7 +214,7 @@ final class PageReader {
     }
     source.state = .ended
     guard source.isCaughtUp, !sources.allSatisfy(\.hasEnded) else { throw trouble.fault }
-    say("\(source.name): \(trouble.fault.reason)")
+    Messages.notice("\(source.name): \(trouble.fault.reason)")
   }
 
   private func split(_ source: Source, into count: Int) {
@@ -238,36 +226,27 @@ final class PageReader {
         ends: end.map { [shard: $0] } ?? [:])
     }
   }
-
-  private func say(_ words: String) {
-    Terminal.error.write("millrace: \(Terminal.error.harmless(words, breakable: false))\n")
-  }
 }
 
-/// One answer with records: where they are in its text, and where to go on.
-private struct Page {
-  var records: [Range<Int>] = []
-  var cursor = ""
-  var isUpToDate = false
+/// One response to a read request.
+struct Page {
+  let records: [JSONSlice]
+  let cursor: String
+  let isUpToDate: Bool
 
-  /// nil if it is none.
-  init?(_ text: UnsafeRawBufferPointer) {
-    var hasRecords = false
-    JSONScanner.forEachMember(in: text) { name, range in
-      let member = UnsafeRawBufferPointer(rebasing: text[range])
+  /// Returns nil if `body` is not a page.
+  init?(_ body: [UInt8]) {
+    var (records, cursor, isUpToDate): ([JSONSlice]?, String, Bool) = (nil, "", false)
+    JSONSlice(body[...]).forEachMember { name, member in
       switch name {
-      case "records":
-        hasRecords = JSONScanner.forEachElement(in: member) { record in
-          records.append(
-            record.lowerBound + range.lowerBound..<record.upperBound + range.lowerBound)
-          return true
-        }
-      case "cursor": cursor = JSONScanner.text(of: member)
-      case "up_to_date": isUpToDate = member.first == UInt8(ascii: "t")
+      case "records": records = member.elements
+      case "cursor": cursor = member.text
+      case "up_to_date": isUpToDate = member.source == "true"
       default: break
       }
       return true
     }
-    guard hasRecords, !cursor.isEmpty else { return nil }
+    guard let records, !cursor.isEmpty else { return nil }
+    (self.records, self.cursor, self.isUpToDate) = (records, cursor, isUpToDate)
   }
 }

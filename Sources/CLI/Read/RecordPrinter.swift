@@ -1,10 +1,9 @@
-// Records on standard output: lines of JSON for programs, and for people what they look for first.
+// Prints records on standard output in the format that the user selected.
 import ArgumentParser
 import Glibc
 import Wire
 
-/// How records are written.
-struct RecordForm: ParsableArguments {
+struct OutputOptions: ParsableArguments {
   @Flag(
     help:
       """
@@ -12,144 +11,111 @@ struct RecordForm: ParsableArguments {
       file.
       """) var json = false
   @Flag(help: "Print only the record values, one per line.") var values = false
+  @Flag(help: "Like --values, but print JSON strings without quotes or escapes, as `jq -r` does.")
+  var raw = false
   @Flag(
     help:
       "Print the time, key and value in a human-readable format. This is the default on a terminal."
   ) var text = false
-
-  func validate() throws {
-    if [json, values, text].filter(\.self).count > 1 {
-      throw ValidationError("Use only one of --json, --values and --text.")
-    }
-  }
-}
-
-/// What a record has to hold to be shown.
-struct RecordChoice: ParsableArguments {
-  @Option(help: ArgumentHelp("Print only records with this key.", valueName: "KEY"))
-  var key: String?
+  @Flag(
+    help:
+      "Print CSV with a header row. Text that a spreadsheet would run as a formula is prefixed with '."
+  ) var csv = false
   @Option(
     help: ArgumentHelp(
-      """
-      Print only records whose value matches this extended regular expression (as in `grep -E`). \
-      If you repeat the option, a record must match at least one pattern.
-      """, valueName: "PATTERN"))
-  var grep: [String] = []
-  @Flag(name: [.short, .long], help: "Make --grep case-insensitive.")
-  var ignoreCase = false
+      "Print CSV with these columns. The fields are \(RecordField.names).", valueName: "FIELD,…"))
+  var columns: String?
+  @Option(
+    help: ArgumentHelp(
+      "Print a line such as '{key}\\t{value.total}' for each record, with the fields of --columns.",
+      valueName: "TEXT"))
+  var template: String?
 
-  func patterns() throws(Fault) -> [TextPattern] {
-    try grep.map { text throws(Fault) in try TextPattern(text, ignoresCase: ignoreCase) }
+  /// The format flags that were given. `--raw` refines `--values`, and `--columns` refines `--csv`.
+  var given: [String] {
+    [
+      ("--json", json), (raw ? "--raw" : "--values", values || raw), ("--text", text),
+      (csv ? "--csv" : "--columns", csv || columns != nil), ("--template", template != nil),
+    ].filter(\.1).map(\.0)
   }
-}
 
-/// A POSIX extended regular expression.
-final class TextPattern {
-  private var expression = regex_t()
-
-  init(_ text: String, ignoresCase: Bool) throws(Fault) {
-    // What a character is, in any language.
-    setlocale(LC_CTYPE, "C.UTF-8")
-    let flags = REG_EXTENDED | REG_NOSUB | (ignoresCase ? REG_ICASE : 0)
-    let code = regcomp(&expression, text, flags)
-    guard code == 0 else {
-      var reason = [CChar](repeating: 0, count: 200)
-      regerror(code, &expression, &reason, reason.count)
-      let words = String(
-        decoding: reason.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
-      throw Fault(
-        "--grep: \(text) is not a valid regular expression: \(words)",
-        remedy: "To match a special character literally, escape it with a backslash: \\(, \\[, \\+",
-        code: ExitCodes.usage)
+  func validate() throws {
+    if given.count > 1 {
+      throw ValidationError("Use only one of \(given.joined(separator: " and ")).")
     }
   }
-
-  deinit { regfree(&expression) }
-
-  func matches(_ text: String) -> Bool { regexec(&expression, text, 0, nil, 0) == 0 }
 }
 
-/// Gathers what a page gives, and writes it at once.
+/// Buffers its output until `flush`, or until the buffer is full.
 final class RecordPrinter {
-  private enum Form { case json, values, people }
+  private enum Format {
+    case json, values, raw, text
+    case csv(RecordCSV)
+    case template(RecordTemplate)
+  }
 
   private static let bytesMax = 1 << 20
 
-  private let form: Form
-  private let patterns: [TextPattern]
-  /// Several streams are shown, each with its name.
+  private var format: Format
+  /// Whether each record shows its stream, because several streams are read.
   private let namesStreams: Bool
   private let output = Terminal.output
   private var lines: [UInt8] = []
 
-  init(_ form: RecordForm, _ patterns: [TextPattern], namesStreams: Bool) {
-    let looks = form.text || (output.isTerminal && !form.json && !form.values)
-    self.form = form.values ? .values : looks ? .people : .json
-    self.patterns = patterns
+  init(_ options: OutputOptions, namesStreams: Bool = false) throws(Fault) {
     self.namesStreams = namesStreams
+    if let template = options.template {
+      format = .template(try RecordTemplate(template))
+    } else if options.csv || options.columns != nil {
+      let all = (namesStreams ? "stream," : "") + "shard,offset,timestamp,key,headers,value"
+      let csv = try RecordCSV(columns: options.columns ?? all)
+      format = .csv(csv)
+      lines = Array(csv.header.utf8) + [0x0a]
+    } else if options.raw || options.values {
+      format = options.raw ? .raw : .values
+    } else {
+      format = options.text || (output.isTerminal && !options.json) ? .text : .json
+    }
   }
 
-  /// Whether the record is one that is shown.
-  @discardableResult
-  func add(_ text: UnsafeRawBufferPointer, of stream: String) throws(Fault) -> Bool {
-    if form == .json, patterns.isEmpty {
-      addJSON(text, of: stream)
-      return true
+  func add(_ json: JSONSlice, of stream: String) throws(Fault) {
+    func record() throws(Fault) -> StoredRecord { try StoredRecord.checked(json) }
+    switch format {
+    case .json where output.isTerminal:
+      return output.write(json: jsonPrefix(stream) + json.bytes.dropFirst())
+    case .json where namesStreams: lines += jsonPrefix(stream) + json.bytes.dropFirst()
+    case .json: lines += json.bytes
+    case .values: lines += escaped(try record().bytes)
+    case .raw: lines += escaped(try record().rawBytes)
+    case .text: lines += textLine(try record(), of: stream).utf8
+    case .template(let template): lines += template.line(try record(), in: stream, escape: escaped)
+    case .csv(var csv):
+      lines += escaped(Array(csv.row(try record(), in: stream).utf8))
+      format = .csv(csv)
     }
-    guard let record = StoredRecord(text) else {
-      throw Fault(
-        "the server returned a record without a valid shard and offset", code: ExitCodes.unreachable
-      )
-    }
-    if !patterns.isEmpty {
-      guard let value = record.text, patterns.contains(where: { $0.matches(value) }) else {
-        return false
-      }
-    }
-    switch form {
-    case .json: addJSON(text, of: stream)
-    case .values: addValue(record.bytes)
-    case .people: lines += Array(sentence(record, of: stream).utf8)
-    }
+    lines.append(0x0a)
     if lines.count >= Self.bytesMax { flush() }
-    return true
   }
 
   func flush() {
-    lines.withUnsafeBytes { output.write($0) }
+    output.write(lines)
     lines.removeAll(keepingCapacity: true)
   }
 
-  private func addJSON(_ text: UnsafeRawBufferPointer, of stream: String) {
-    var text = text
-    if output.isTerminal {
-      // Through what keeps a terminal from being steered.
-      flush()
-      let name = namesStreams ? "{\"stream\":\"\(stream)\"," : "{"
-      return output.write(json: Array(name.utf8) + text.dropFirst())
-    }
-    if namesStreams {
-      lines += Array("{\"stream\":\"\(stream)\",".utf8)
-      text = UnsafeRawBufferPointer(rebasing: text.dropFirst())
-    }
-    lines.append(contentsOf: text)
-    lines.append(0x0a)
-    if lines.count >= Self.bytesMax { flush() }
+  /// Replaces the opening brace of a record. Stream names need no escaping.
+  private func jsonPrefix(_ stream: String) -> [UInt8] {
+    Array((namesStreams ? "{\"stream\":\"\(stream)\"," : "{").utf8)
   }
 
-  private func addValue(_ bytes: [UInt8]) {
-    if output.isTerminal {
-      lines += Array(output.harmless(String(decoding: bytes, as: UTF8.self)).utf8)
-    } else {
-      lines += bytes
-    }
-    lines.append(0x0a)
+  /// Escapes control characters for a terminal. Pipes and files get the exact bytes.
+  private func escaped(_ bytes: [UInt8]) -> [UInt8] {
+    output.isTerminal ? Array(output.harmless(String(decoding: bytes, as: UTF8.self)).utf8) : bytes
   }
 
   // MARK: - For people
 
   /// `2026-01-01 12:00:00.123  orders  ada  {"total":12.5}`
-  private func sentence(_ record: StoredRecord, of stream: String) -> String {
+  private func textLine(_ record: StoredRecord, of stream: String) -> String {
     var parts = [output.coloured(Self.localTime(record.time), .dim)]
     if namesStreams { parts.append(output.coloured(stream, colour(of: stream))) }
     if let key = record.key, !key.isEmpty {
@@ -166,7 +132,7 @@ final class RecordPrinter {
       let size = "(\(Words.bytes(bytes.count)) of \(output.harmless(type, breakable: false)))"
       parts.append(record.text.map { output.harmless($0) } ?? output.coloured(size, .dim))
     }
-    return parts.joined(separator: "  ") + "\n"
+    return parts.joined(separator: "  ")
   }
 
   private func colour(of stream: String) -> Terminal.Colour {

@@ -4,7 +4,7 @@ import Wire
 struct StoredRecord {
   enum Value {
     /// As it was sent.
-    case json([UInt8])
+    case json(JSONSlice)
     case opaque([UInt8], type: String)
   }
 
@@ -14,29 +14,27 @@ struct StoredRecord {
   var time = ""
   var key: String?
   var headers: [(name: String, value: String)] = []
-  var value = Value.json([])
+  var value = Value.json(JSONSlice([]))
 
-  /// - Parameter text: a checked JSON text; nil if it is no record.
-  init?(_ text: UnsafeRawBufferPointer) {
+  /// Returns nil if `json` is not a record.
+  init?(_ json: JSONSlice) {
     var offset: UInt64?
     var opaque: [UInt8]?
     var type = "application/octet-stream"
-    JSONScanner.forEachMember(in: text) { name, range in
-      let member = UnsafeRawBufferPointer(rebasing: text[range])
+    json.forEachMember { name, member in
       switch name {
-      case "shard": shard = Int(String(decoding: member, as: UTF8.self)) ?? 0
-      case "offset": offset = UInt64(JSONScanner.text(of: member))
-      case "timestamp": time = JSONScanner.text(of: member)
-      case "key": key = JSONScanner.text(of: member)
+      case "shard": shard = Int(member.source) ?? 0
+      case "offset": offset = UInt64(member.text)
+      case "timestamp": time = member.text
+      case "key": key = member.text
       case "headers":
-        JSONScanner.forEachMember(in: member) { name, range in
-          let value = JSONScanner.text(of: UnsafeRawBufferPointer(rebasing: member[range]))
-          headers.append((name, value))
+        member.forEachMember { name, value in
+          headers.append((name, value.text))
           return true
         }
-      case "value": value = .json(Array(member))
-      case "value_base64": opaque = Base64.decode(JSONScanner.text(of: member))
-      case "content_type": type = JSONScanner.text(of: member)
+      case "value": value = .json(member)
+      case "value_base64": opaque = Base64.decode(member.text)
+      case "content_type": type = member.text
       default: break
       }
       return true
@@ -46,11 +44,25 @@ struct StoredRecord {
     if let opaque { value = .opaque(opaque, type: type) }
   }
 
-  /// The value as it was sent.
+  static func checked(_ json: JSONSlice) throws(Fault) -> StoredRecord {
+    if let record = StoredRecord(json) { return record }
+    throw Fault(
+      "the server returned a record without a valid shard and offset", code: ExitCodes.unreachable)
+  }
+
+  /// The value exactly as it was appended.
   var bytes: [UInt8] {
     switch value {
-    case .json(let bytes), .opaque(let bytes, _): bytes
+    case .json(let json): Array(json.bytes)
+    case .opaque(let bytes, _): bytes
     }
+  }
+
+  /// Like `bytes`, but with a JSON string unquoted.
+  var rawBytes: [UInt8] { if case .json(let json) = value { json.raw } else { bytes } }
+
+  var headersJSON: String {
+    JSONValue.object(JSONObject(headers.map { ($0.name, .string($0.value)) })).text()
   }
 
   var contentType: String {
@@ -63,7 +75,7 @@ struct StoredRecord {
   /// The value as people read it, if it is JSON or text: `"\u00f6"` is `"ö"`.
   var text: String? {
     switch value {
-    case .json(let bytes): Self.readable(bytes)
+    case .json: Self.readable(bytes)
     case .opaque(let bytes, let type):
       type.hasPrefix("text/") ? String(validating: bytes, as: UTF8.self) : nil
     }
@@ -100,16 +112,13 @@ struct StoredRecord {
     return String(decoding: result, as: UTF8.self)
   }
 
-  /// Where a record stands, without looking at the rest of it.
-  static func place(
-    of text: UnsafeRawBufferPointer
-  ) -> (shard: Int, offset: UInt64)? {
+  /// Reads only the shard and offset, which come first in a record.
+  static func position(of json: JSONSlice) -> (shard: Int, offset: UInt64)? {
     var shard: Int?
     var offset: UInt64?
-    JSONScanner.forEachMember(in: text) { name, range in
-      let member = UnsafeRawBufferPointer(rebasing: text[range])
-      if name == "shard" { shard = Int(String(decoding: member, as: UTF8.self)) }
-      if name == "offset" { offset = UInt64(JSONScanner.text(of: member)) }
+    json.forEachMember { name, member in
+      if name == "shard" { shard = Int(member.source) }
+      if name == "offset" { offset = UInt64(member.text) }
       return shard == nil || offset == nil
     }
     guard let shard, let offset else { return nil }

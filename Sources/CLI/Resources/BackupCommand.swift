@@ -9,7 +9,8 @@ struct BackupCommand: ClientCommand {
     discussion: """
       The backup is a consistent snapshot of all data, and the server keeps running while it is \
       taken. FILE is created or replaced only when the backup is complete and the server has \
-      verified all checksums. The backup contains secrets, so store it securely. If \
+      verified all checksums. A symbolic link is followed, and a pipe or device is written \
+      directly. The backup contains secrets, so store it securely. If \
       authentication is enabled, this command requires a token with the scope `admin`.
 
         millrace backup millrace.tar
@@ -24,53 +25,77 @@ struct BackupCommand: ClientCommand {
   @OptionGroup(title: "Server") var place: ServerOptions
 
   func act() throws(Fault) {
-    let client = Client(try place.server())
-    guard file != "-" else {
-      guard !Terminal.output.isTerminal else {
-        throw Fault(
-          "cannot write a binary backup to a terminal",
-          remedy: "Specify a file name, or redirect standard output.", code: ExitCodes.usage)
-      }
-      return try take(client) {
-        Terminal.output.write($0)
-        return true
-      }
+    let server = try place.server()
+    if [".gz", ".tgz", ".zst", ".xz", ".bz2", ".lz4", ".zip"].contains(where: file.hasSuffix) {
+      Messages.warning(
+        "\(file) will not be compressed; to compress a backup, use: millrace backup - | gzip > FILE"
+      )
     }
-    // Nobody takes half a backup for a whole one, nor loses the last one for it.
-    let draft = "\(file).part"
-    let target = open(draft, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o600)
-    guard target >= 0 else { throw failure("created", errno) }
-    defer { close(target) }
-    var trouble: CInt = 0
+    let (descriptor, target) = try openOutput()
+    defer { close(descriptor) }
+    guard isatty(descriptor) != 1 else {
+      throw Fault(
+        "cannot write a binary backup to a terminal",
+        remedy: "Specify a file name, or redirect standard output.", code: ExitCodes.usage)
+    }
+    var writeError: CInt?
     do throws(Fault) {
-      try take(client) { piece in
-        var rest = piece
-        while !rest.isEmpty {
-          let count = write(target, rest.baseAddress, rest.count)
-          if count < 0, errno == EINTR { continue }
-          guard count > 0 else {
-            trouble = errno
-            return false
-          }
-          rest = UnsafeRawBufferPointer(rebasing: rest[count...])
-        }
-        return true
+      try take(Client(server)) { chunk in
+        writeError = Terminal.write(chunk, to: descriptor)
+        return writeError == nil
       }
-      if trouble == 0, fsync(target) != 0 || rename(draft, file) != 0 { trouble = errno }
-      guard trouble == 0 else { throw failure("written", trouble) }
+      if writeError == EPIPE, file == "-" { throw Fault.interrupted(by: SIGPIPE) }
+      if let writeError { throw failure("written", writeError) }
+      guard let target else { return }
+      guard fsync(descriptor) == 0, rename(target + ".part", target) == 0 else {
+        throw failure("written", errno)
+      }
       if Terminal.output.isTerminal { Terminal.output.write("Backup saved to \(file)\n") }
     } catch {
-      unlink(draft)
+      if let target { unlink(target + ".part") }
       throw error
     }
   }
 
+  /// A regular file is written as `target.part` and renamed at the end, so that a failure keeps the previous backup.
+  /// - Returns: no target if the output is written directly.
+  private func openOutput() throws(Fault) -> (descriptor: CInt, target: String?) {
+    if file == "-" || file == "/dev/stdout" { return (STDOUT_FILENO, nil) }
+    var status = stat()
+    let isSpecial = stat(file, &status) == 0 && status.st_mode & S_IFMT != S_IFREG
+    let target = isSpecial ? nil : try resolvedPath()
+    if let target { unlink(target + ".part") }
+    let descriptor =
+      target.map { open($0 + ".part", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0o600) }
+      ?? open(file, O_WRONLY | O_TRUNC | O_NOCTTY | O_CLOEXEC)
+    guard descriptor >= 0 else { throw failure("created", errno) }
+    return (descriptor, target)
+  }
+
+  /// Follows symbolic links. Unlike `realpath`, this works for a link to a file that does not exist yet.
+  /// - Returns: nil for the link to an open descriptor, whose file must not be replaced.
+  private func resolvedPath() throws(Fault) -> String? {
+    var path = file
+    var buffer = [UInt8](repeating: 0, count: Int(PATH_MAX))
+    for _ in 0..<40 {
+      if path.hasPrefix("/dev/fd/") || path.hasPrefix("/proc/") { return nil }
+      let count = readlink(path, &buffer, buffer.count)
+      guard count > 0 else { return path }
+      let link = String(decoding: buffer[..<count], as: UTF8.self)
+      let directory = path.lastIndex(of: "/").map { String(path[...$0]) } ?? ""
+      path = link.hasPrefix("/") ? link : directory + link
+    }
+    throw failure("created", ELOOP)
+  }
+
   private func failure(_ what: String, _ code: CInt) -> Fault {
-    Fault("\(file) cannot be \(what): \(String(cString: strerror(code)))")
+    Fault(
+      "\(file == "-" ? "standard output" : file) cannot be \(what): \(String(cString: strerror(code)))"
+    )
   }
 
   private func take(
-    _ client: Client, _ receive: @escaping (UnsafeRawBufferPointer) -> Bool
+    _ client: Client, _ receive: @escaping ([UInt8]) -> Bool
   ) throws(Fault) {
     var request = Request("GET", Request.path("backup"))
     request.timeout = nil

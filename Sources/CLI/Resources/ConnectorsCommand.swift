@@ -58,7 +58,7 @@ enum ResetConnector: Action {
 struct ConnectorsList: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "list", abstract: "List the connectors and their status.",
-    discussion: ExitCodes.help)
+    discussion: ExitCodes.help, aliases: ["ls"])
 
   @Option(
     help: ArgumentHelp(
@@ -122,7 +122,11 @@ struct ConnectorFields: ParsableArguments {
     }
     if let stream { fields["stream"] = .string(stream) }
     if let mode { fields["mode"] = .string(mode) }
-    if let schedule { fields["schedule"] = .string(schedule) }
+    if let schedule {
+      let interval = schedule.hasPrefix("every ") ? String(schedule.dropFirst(6)) : nil
+      fields["schedule"] = .string(
+        interval.map { "every " + DurationArgument.json($0).words } ?? schedule)
+    }
     return try others.merged(fields)
   }
 }
@@ -157,7 +161,7 @@ struct ConnectorsCreate: ClientCommand {
 struct ConnectorsChange: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "change", abstract: "Change a connector's settings.",
-    discussion: "Settings that you omit are not changed.\n\n\(ExitCodes.help)")
+    discussion: "Settings that you omit are not changed.\n\n\(ExitCodes.help)", aliases: ["update"])
 
   @Argument(help: "Connector name.") var name: String
   @OptionGroup var fields: ConnectorFields
@@ -165,8 +169,7 @@ struct ConnectorsChange: ClientCommand {
 
   func act() throws(Fault) {
     let path = Request.path("connectors", name)
-    try answer.show(
-      asksProgram(Request("PATCH", path, json: try fields.body(), isRepeatable: true)))
+    try answer.change(path, try fields.body(), timeout: .seconds(300))
   }
 }
 
@@ -221,7 +224,7 @@ struct ConnectorsLogs: ClientCommand {
 
   private func show(_ line: [UInt8]) {
     let output = Terminal.output
-    guard !json, let record = line.withUnsafeBytes({ try? JSONValue.parse($0) }) else {
+    guard !json, let record = JSONValue.parsing(line) else {
       return output.write(json: line)
     }
     let level = record.at("value.level")?.words ?? ""

@@ -48,7 +48,8 @@ enum TokenKind: Kind {
 struct ShowCommand<K: Kind>: ClientCommand {
   static var configuration: CommandConfiguration {
     CommandConfiguration(
-      commandName: "show", abstract: "Show a \(K.thing).", discussion: ExitCodes.help)
+      commandName: "show", abstract: "Show a \(K.thing).", discussion: ExitCodes.help,
+      aliases: ["info"])
   }
 
   @Argument(help: "Name of the \(K.thing).") var name: String
@@ -61,21 +62,29 @@ struct DeleteCommand<K: Kind>: ClientCommand {
   static var configuration: CommandConfiguration {
     CommandConfiguration(
       commandName: "delete", abstract: "Delete a \(K.thing) \(K.loss).",
-      discussion: ExitCodes.help)
+      discussion: ExitCodes.help, aliases: ["rm"])
   }
 
   @Argument(help: "Name of the \(K.thing).") var name: String
   @Flag(
     help: ArgumentHelp(K.protection ?? "", visibility: K.protection == nil ? .private : .default))
   var force = false
+  @OptionGroup var confirmation: ConfirmationOptions
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
-    let query = force ? [(name: "force", value: "true")] : []
-    try answer.done(
-      // Twice it would say that there is none.
-      Request("DELETE", Request.path(K.collection, name), query: query, isRepeatable: false),
-      "Deleted \(K.thing) \(name)")
+    let server = try answer.place.server()
+    if !force { try confirmation.confirm("Delete \(K.thing) \"\(name)\" on \(server.url)?") }
+    let query = force && K.protection != nil ? [(name: "force", value: "true")] : []
+    // A repeated request would report that the resource does not exist.
+    let request = Request(
+      "DELETE", Request.path(K.collection, name), query: query, isRepeatable: false)
+    let response = try Client(server).send(request)
+    if !answer.json {
+      Terminal.output.write(Terminal.output.harmless("Deleted \(K.thing) \(name)") + "\n")
+    } else if !response.body.isEmpty {
+      Terminal.output.write(json: response.body)
+    }
   }
 }
 

@@ -103,18 +103,22 @@ extension AnswerOptions {
   /// A list, whole: a table for people, and one document like a page of the server's for programs.
   func list(
     _ path: String, query: [(name: String, value: String?)] = [], _ columns: [Column],
-    none: String
+    none: String,
+    details: (inout Statistics, [JSONValue]) throws(Fault) -> [JSONValue] = { $1 }
   ) throws(Fault) {
     let given = query.compactMap { name, value in value.map { (name: name, value: $0) } }
-    let items = try client().list(path, query: given)
+    let client = try client()
+    let items = try client.list(path, query: given)
     if json {
       let page: JSONValue = ["items": .array(items), "next_page_token": nil]
       return Terminal.output.write(json: Array(page.text().utf8))
     }
     guard !items.isEmpty else { return Terminal.error.write("\(none)\n") }
     var table = Table(columns.map(\.title))
-    for item in items { table.add(columns.map { $0.cell(item) }) }
+    var statistics = Statistics(client)
+    for item in try details(&statistics, items) { table.add(columns.map { $0.cell(item) }) }
     table.write()
+    if let warning = statistics.warning { Messages.warning(warning) }
   }
 
   /// One answer, field by field.
@@ -131,15 +135,25 @@ extension AnswerOptions {
     if let items = document["items"]?.asArray, document.asObject?.count == 1 {
       return Self.show(items, none: none)
     }
-    let fields = Self.fields(document)
-    let width = fields.map(\.name.count).max() ?? 0
-    let output = Terminal.output
-    let text = fields.map { name, value in
-      let padding = String(repeating: " ", count: width - name.count)
-      return output.coloured(output.harmless(name, breakable: false), .dim) + padding + "  "
-        + output.harmless(value.isEmpty ? "-" : value, breakable: false) + "\n"
-    }
-    output.write(text.joined())
+    Terminal.output.write(fields: Self.fields(document))
+  }
+
+  /// Applies a merge patch to a resource and shows the result.
+  func change(_ path: String, _ patch: JSONValue, timeout: Duration = .seconds(60)) throws(Fault) {
+    if patch == [:] { Messages.warning("no setting was given, so nothing is changed") }
+    var request = Request("PATCH", path, json: patch, isRepeatable: true)
+    request.timeout = timeout
+    try show(request)
+  }
+
+  /// Makes the server call a webhook, shows the attempt, and fails if the endpoint did.
+  func showAttempt(_ path: String) throws(Fault) {
+    let client = try client()
+    let response = try client.send(Request("POST", path))
+    try show(response, client, none: "")
+    let attempt = try client.parsed(response)
+    guard attempt["status"] == "failed" else { return }
+    throw Fault("the webhook request failed: \(attempt["error"]?.words ?? "no reason given")")
   }
 
   /// A table with a column for each member.
@@ -165,14 +179,6 @@ extension AnswerOptions {
     default: return [(path, value.words)]
     }
   }
-
-  /// For what has no answer: says so at a terminal.
-  func done(_ request: Request, _ words: String) throws(Fault) {
-    let client = try client()
-    let answer = try client.send(request)
-    if !answer.body.isEmpty, json { return Terminal.output.write(json: answer.body) }
-    if !json { Terminal.output.write(Terminal.output.harmless(words) + "\n") }
-  }
 }
 
 /// `team=a`: labels and headers, as flags give them; `team=` takes one away.
@@ -195,6 +201,3 @@ struct Pair: ExpressibleByArgument {
     return .object(object)
   }
 }
-
-/// A limit or a duration, or `none` for none.
-func orNone(_ text: String) -> JSONValue { text == "none" ? .null : .string(text) }

@@ -4,7 +4,7 @@ import Wire
 
 struct StreamsCommand: ParsableCommand {
   static let configuration = CommandConfiguration(
-    commandName: "streams", abstract: "Create, list, change and delete streams.",
+    commandName: "streams", abstract: "Create, list, change, copy and delete streams.",
     discussion: """
         millrace streams create orders --shards 4 --keep 30d
         millrace streams list
@@ -13,13 +13,13 @@ struct StreamsCommand: ParsableCommand {
       """,
     subcommands: [
       StreamsList.self, ShowCommand<StreamKind>.self, StreamsCreate.self, StreamsChange.self,
-      DeleteCommand<StreamKind>.self, StreamsTrim.self, StreamsShards.self,
+      DeleteCommand<StreamKind>.self, StreamsTrim.self, StreamsShards.self, StreamsCopy.self,
     ], defaultSubcommand: StreamsList.self)
 }
 
 struct StreamsList: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "list", abstract: "List the streams.", discussion: ExitCodes.help)
+    commandName: "list", abstract: "List the streams.", discussion: ExitCodes.help, aliases: ["ls"])
 
   @Option(
     help: ArgumentHelp("List only streams whose names start with this prefix.", valueName: "TEXT"))
@@ -33,8 +33,10 @@ struct StreamsList: ClientCommand {
         Column("NAME", "name"), Column(">SHARDS", "shards"),
         Column("RETENTION") { $0.at("retention.age")?.asString ?? "forever" },
         Column("MAX BYTES") { $0.at("retention.bytes")?.asString ?? "unlimited" },
-        Column("LABELS", "labels"), Column("CREATED", "created_at"),
-      ], none: "There are no streams. Create one with: millrace streams create NAME")
+        Column("LABELS", "labels"), Column("CREATED", "created_at"), Column(">RECORDS", "records"),
+        Column(">SIZE") { $0["bytes"]?.asCount.map(Words.bytes) ?? "" },
+      ], none: "There are no streams. Create one with: millrace streams create NAME"
+    ) { statistics, streams throws(Fault) in try statistics.addSizes(to: streams) }
   }
 }
 
@@ -43,7 +45,7 @@ struct StreamFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Retention period, such as 30d, or `none` to keep records forever. The default for a new \
+      Retention period, such as 30d or 2w, or `none` to keep records forever. The default for a new \
       stream is 7d.
       """,
       valueName: "DURATION"))
@@ -51,7 +53,7 @@ struct StreamFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Retention limit by size, such as 50GiB, or `none` for no limit. The oldest records are \
+      Retention limit by size, such as 10GB or 50GiB, or `none` for no limit. The oldest records are \
       deleted first. By default, a new stream has no limit.
       """,
       valueName: "SIZE"))
@@ -66,8 +68,10 @@ struct StreamFields: ParsableArguments {
   func body(_ more: JSONObject = [:], isChange: Bool) throws(Fault) -> JSONValue {
     var fields = more
     var retention = JSONObject()
-    if let keep { retention["age"] = .some(orNone(keep)) }
-    if let keepBytes { retention["bytes"] = .some(orNone(keepBytes)) }
+    if let keep { retention["age"] = .some(keep == "none" ? .null : DurationArgument.json(keep)) }
+    if let keepBytes {
+      retention["bytes"] = .some(keepBytes == "none" ? .null : SizeArgument.json(keepBytes))
+    }
     if !retention.isEmpty { fields["retention"] = .object(retention) }
     if !label.isEmpty { fields["labels"] = Pair.object(label, isChange: isChange) }
     return try others.merged(fields)
@@ -114,7 +118,7 @@ struct StreamsChange: ClientCommand {
       Settings that you omit are not changed.
 
       \(ExitCodes.help)
-      """)
+      """, aliases: ["update"])
 
   @Argument(help: "Stream name.") var name: String
   @OptionGroup var fields: StreamFields
@@ -122,8 +126,7 @@ struct StreamsChange: ClientCommand {
 
   func act() throws(Fault) {
     let body = try fields.body(isChange: true)
-    try answer.show(
-      Request("PATCH", Request.path("streams", name), json: body, isRepeatable: true))
+    try answer.change(Request.path("streams", name), body)
   }
 }
 
@@ -148,16 +151,22 @@ struct StreamsTrim: ClientCommand {
       valueName: "POSITION"))
   var before: String
   @Option(help: ArgumentHelp("Trim only this shard.", valueName: "N")) var shard: Int?
+  @OptionGroup var confirmation: ConfirmationOptions
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
-    let isPlace = before == "tail" || UInt64(before) != nil
-    let place = isPlace ? before : try Moment.place(before, "--before")
+    let isOffset = UInt64(before) != nil
+    let position =
+      ["tail", "latest"].contains(before)
+      ? "tail" : isOffset ? before : try PositionArgument.time(before, "--before")
+    let records = position == "tail" ? "all records" : "the records before \(position)"
+    try confirmation.confirm(
+      "Delete \(records) from \(shard.map { "shard \($0) of " } ?? "")stream \"\(name)\"?")
     let path =
       shard.map { Request.path("streams", name, "shards", "\($0):trim") }
       ?? Request.path("streams", name + ":trim")
     try answer.show(
-      Request("POST", path, json: ["before": .string(place)], isRepeatable: before != "tail"))
+      Request("POST", path, json: ["before": .string(position)], isRepeatable: position != "tail"))
   }
 }
 
@@ -175,9 +184,7 @@ struct StreamsShards: ClientCommand {
       Request.path("streams", name, "shards"),
       [
         Column(">SHARD", "shard"), Column(">EARLIEST", "earliest"), Column(">TAIL", "tail"),
-        Column(">SIZE") { item in
-          item["bytes"]?.asString.flatMap { Int($0) }.map(Words.bytes) ?? ""
-        },
+        Column(">SIZE") { $0["bytes"]?.asCount.map(Words.bytes) ?? "" },
         Column("OWNER", "owner"),
         Column("KEYS") { item in
           (item["key_range"]?.asArray ?? []).map(\.words).joined(separator: "…")

@@ -20,7 +20,7 @@ struct SubscriptionsCommand: ParsableCommand {
       ActionCommand<PauseSubscription>.self, ActionCommand<ResumeSubscription>.self,
       SubscriptionsSeek.self, SubscriptionsReplay.self, SubscriptionsDeadLetters.self,
       SubscriptionsConsumers.self, SubscriptionsInFlight.self, SubscriptionsAttempts.self,
-      SubscriptionsResend.self, ActionCommand<TestWebhook>.self, SubscriptionsRotateSecret.self,
+      SubscriptionsResend.self, SubscriptionsTest.self, SubscriptionsRotateSecret.self,
     ], defaultSubcommand: SubscriptionsList.self)
 }
 
@@ -37,16 +37,10 @@ enum ResumeSubscription: Action {
     "Resume delivery after a pause, or after the server disabled a failing webhook."
 }
 
-enum TestWebhook: Action {
-  typealias Of = SubscriptionKind
-  static let name = "test"
-  static let abstract = "Send a test event to a webhook endpoint and show the response."
-  static let isRepeatable = false
-}
-
 struct SubscriptionsList: ClientCommand {
   static let configuration = CommandConfiguration(
-    commandName: "list", abstract: "List the subscriptions.", discussion: ExitCodes.help)
+    commandName: "list", abstract: "List the subscriptions.", discussion: ExitCodes.help,
+    aliases: ["ls"])
 
   @Option(
     help: ArgumentHelp(
@@ -63,10 +57,12 @@ struct SubscriptionsList: ClientCommand {
         Column("NAME", "name"), Column("STREAM", "stream"), Column("STATE", "state"),
         Column("ORDERING", "ordering"),
         Column("DELIVERY") { $0.at("delivery.url")?.words ?? $0.at("delivery.type")?.words ?? "" },
+        Column(">LAG", "lag"), Column("HEALTH", "health"),
       ],
       none:
         "There are no subscriptions. Create one with: millrace subscriptions create NAME "
-        + "--stream STREAM")
+        + "--stream STREAM"
+    ) { statistics, subscriptions throws(Fault) in try statistics.addHealth(to: subscriptions) }
   }
 }
 
@@ -126,7 +122,7 @@ struct SubscriptionFields: ParsableArguments {
 
   func body(_ more: JSONObject = [:], isChange: Bool) throws(Fault) -> JSONValue {
     var fields = more
-    if let ackDeadline { fields["ack_deadline"] = .string(ackDeadline) }
+    if let ackDeadline { fields["ack_deadline"] = DurationArgument.json(ackDeadline) }
     if let maxInFlight { fields["max_in_flight"] = .integer(Int64(maxInFlight)) }
     if let maxDeliveries { fields["max_deliveries"] = .integer(Int64(maxDeliveries)) }
     if let deadLetter {
@@ -165,8 +161,8 @@ struct SubscriptionsCreate: ClientCommand {
   @Option(
     help: ArgumentHelp(
       """
-      Start position: `earliest`, `tail`, or @ followed by a timestamp, such as \
-      @2026-01-01T00:00:00Z. (default: earliest)
+      Start position: `earliest`, `latest` (or `tail`), or a timestamp such as \
+      2026-01-01T00:00:00Z. (default: earliest)
       """, valueName: "POSITION"))
   var start: String?
   @Option(
@@ -182,7 +178,7 @@ struct SubscriptionsCreate: ClientCommand {
 
   func act() throws(Fault) {
     var more: JSONObject = ["stream": .string(stream)]
-    if let start { more["start"] = .string(start) }
+    if let start { more["start"] = .string(try PositionArgument.parse(start, "--start")) }
     if let ordering { more["ordering"] = .string(ordering) }
     let body = try fields.body(more, isChange: false)
     try answer.show(Request("PUT", Request.path("subscriptions", name), json: body))
@@ -198,7 +194,7 @@ struct SubscriptionsChange: ClientCommand {
       Settings that you omit are not changed.
 
       \(ExitCodes.help)
-      """)
+      """, aliases: ["update"])
 
   @Argument(help: "Subscription name.") var name: String
   @OptionGroup var fields: SubscriptionFields
@@ -206,26 +202,29 @@ struct SubscriptionsChange: ClientCommand {
 
   func act() throws(Fault) {
     let body = try fields.body(isChange: true)
-    try answer.show(
-      Request("PATCH", Request.path("subscriptions", name), json: body, isRepeatable: true))
+    try answer.change(Request.path("subscriptions", name), body)
   }
 }
 
 // MARK: - Where it is
 
-/// `earliest`, `tail`, `10m` ago, a time, or offsets by shard: `0=120,3=77`.
+/// A position as `PositionArgument` accepts it, or offsets by shard, such as `0=120,3=77`.
 struct SeekPlace: ExpressibleByArgument {
-  var json: JSONValue
+  private let text: String
+  private var offsets: [Pair] = []
 
   init?(argument: String) {
-    guard argument.contains("="), !argument.hasPrefix("@") else {
-      // Times as people say them; whatever else it is, the server says what is wrong with it.
-      json = .string((try? Moment.place(argument, "")) ?? argument)
-      return
+    text = argument
+    guard argument.contains("=") else { return }
+    for part in argument.split(separator: ",") {
+      guard let pair = Pair(argument: String(part)) else { return nil }
+      offsets.append(pair)
     }
-    let pairs = argument.split(separator: ",").map { Pair(argument: String($0)) }
-    guard !pairs.contains(where: { $0 == nil }) else { return nil }
-    json = Pair.object(pairs.compactMap(\.self), isChange: false)
+  }
+
+  func json(_ flag: String) throws(Fault) -> JSONValue {
+    guard offsets.isEmpty else { return Pair.object(offsets, isChange: false) }
+    return .string(try PositionArgument.parse(text, flag, or: "SHARD=OFFSET pairs such as 0=120, "))
   }
 }
 
@@ -244,8 +243,8 @@ struct SubscriptionsSeek: ClientCommand {
   @Option(
     help: ArgumentHelp(
       """
-      New position: `earliest`, `tail`, a timestamp, a relative time such as 10m (ten minutes \
-      ago), or SHARD=OFFSET pairs.
+      New position: `earliest`, `latest` (or `tail`), a timestamp, a relative time such as 10m \
+      (ten minutes ago), or SHARD=OFFSET pairs.
       """,
       valueName: "POSITION"))
   var to: SeekPlace
@@ -253,7 +252,8 @@ struct SubscriptionsSeek: ClientCommand {
 
   func act() throws(Fault) {
     try answer.show(
-      Request("POST", Request.path("subscriptions", name + ":seek"), json: ["to": to.json]))
+      Request(
+        "POST", Request.path("subscriptions", name + ":seek"), json: ["to": try to.json("--to")]))
   }
 }
 
@@ -291,8 +291,10 @@ struct SubscriptionsReplay: ClientCommand {
   }
 
   func act() throws(Fault) {
-    var body: JSONObject = ["from": from?.json ?? "earliest", "only": failed ? "failed" : "all"]
-    if let to { body["to"] = to.json }
+    var body: JSONObject = [
+      "from": try from?.json("--from") ?? "earliest", "only": failed ? "failed" : "all",
+    ]
+    if let to { body["to"] = try to.json("--to") }
     try answer.show(
       Request("POST", Request.path("subscriptions", name + ":replay"), json: .object(body)),
       none: "There are no \(failed ? "dead-lettered " : "")records to redeliver.")
@@ -378,19 +380,29 @@ struct SubscriptionsAttempts: ClientCommand {
   }
 }
 
+struct SubscriptionsTest: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "test", abstract: "Send a test event to a webhook endpoint and show the response.",
+    discussion: "The command exits with 1 if the endpoint fails.\n\n\(ExitCodes.help)")
+
+  @Argument(help: "Subscription name.") var name: String
+  @OptionGroup var answer: AnswerOptions
+
+  func act() throws(Fault) { try answer.showAttempt(Request.path("subscriptions", name + ":test")) }
+}
+
 struct SubscriptionsResend: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "resend",
     abstract: "Repeat a webhook delivery attempt and show the response.",
-    discussion: ExitCodes.help)
+    discussion: "The command exits with 1 if the endpoint fails.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Subscription name.") var name: String
   @Argument(help: "Attempt ID, as listed by `millrace subscriptions attempts`.") var attempt: String
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
-    try answer.show(
-      Request("POST", Request.path("subscriptions", name, "attempts", "\(attempt):resend")))
+    try answer.showAttempt(Request.path("subscriptions", name, "attempts", "\(attempt):resend"))
   }
 }
 
@@ -412,7 +424,7 @@ struct SubscriptionsRotateSecret: ClientCommand {
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
-    let body: JSONValue = expireAfter.map { ["expire_after": .string($0)] } ?? [:]
+    let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
     try answer.show(
       Request("POST", Request.path("subscriptions", name, "secrets:rotate"), json: body))
   }

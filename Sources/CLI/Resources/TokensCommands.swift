@@ -5,7 +5,7 @@ import Wire
 struct TokensList: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "list", abstract: "List the tokens. Secrets are not shown.",
-    discussion: ExitCodes.help)
+    discussion: ExitCodes.help, aliases: ["ls"])
 
   @OptionGroup var answer: AnswerOptions
 
@@ -33,7 +33,7 @@ struct TokensChange: ClientCommand {
       Settings that you omit are not changed.
 
       \(ExitCodes.help)
-      """)
+      """, aliases: ["update"])
 
   @Argument(help: "Token name.") var name: String
   @Option(
@@ -62,8 +62,7 @@ struct TokensChange: ClientCommand {
     }
     if !label.isEmpty { fields["labels"] = Pair.object(label, isChange: true) }
     let body = try others.merged(fields)
-    try answer.show(
-      Request("PATCH", Request.path("tokens", name), json: body, isRepeatable: true))
+    try answer.change(Request.path("tokens", name), body)
   }
 }
 
@@ -80,7 +79,7 @@ struct TokensRotate: ClientCommand {
   @OptionGroup var answer: AnswerOptions
 
   func act() throws(Fault) {
-    let body: JSONValue = expireAfter.map { ["expire_after": .string($0)] } ?? [:]
+    let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
     let client = try answer.client()
     let said = try client.send(
       Request("POST", Request.path("tokens", name, "secrets:rotate"), json: body))
@@ -91,7 +90,7 @@ struct TokensRotate: ClientCommand {
 
 enum TokenEnd {
   static func json(after text: String) throws(Fault) -> JSONValue {
-    guard let duration = DurationText.parse(text), duration > .zero else {
+    guard let duration = DurationArgument.parse(text), duration > .zero else {
       throw Fault("--expire-after must be a duration such as 12h or 30d.", code: ExitCodes.usage)
     }
     return .string(RFC3339.text(Clock.today + duration))
@@ -112,7 +111,7 @@ extension ClientCommands {
       request.headers.append(("if-none-match", "*"))
       let client = Client(try place.server())
       let secret = try client.json(request)["secret"]?.words ?? ""
-      Terminal.error.write("Token \(name) was created and is now valid.\n")
+      Terminal.error.write("Token \(name) was created and is now valid on \(client.server.url).\n")
       Terminal.output.write(secret + "\n")
     }
   }

@@ -1,0 +1,64 @@
+// The requests of `millrace cluster`, whose commands have their own exit codes.
+import ArgumentParser
+import Wire
+
+public struct ClusterClientOptions: ParsableArguments {
+  @OptionGroup(title: "Server (any node of the cluster)") var place: ServerOptions
+  // The names that these commands had for --client-cert and --client-key.
+  @Option(help: .hidden) var cert: String?
+  @Option(help: .hidden) var key: String?
+
+  public init() {}
+}
+
+/// Every method prints its error and throws an `ExitCode`: 1 if a node rejected an operation, and otherwise 2.
+public struct ClusterClient {
+  private let client: Client
+  private let isOperation: Bool
+
+  /// - Parameter isOperation: false for `cluster status`, whose exit code 1 means that the cluster has a problem.
+  public init(_ options: ClusterClientOptions, isOperation: Bool) throws {
+    var place = options.place
+    place.clientCert = place.clientCert ?? options.cert
+    place.clientKey = place.clientKey ?? options.key
+    self.isOperation = isOperation
+    client = Client(try Self.reporting(isOperation: false, place.server))
+  }
+
+  public func cluster() throws -> JSONValue {
+    try reporting { () throws(Fault) in try client.json(Request("GET", Request.path("cluster"))) }
+  }
+
+  public func nodes() throws -> [JSONValue] {
+    try reporting { () throws(Fault) in try client.list(Request.path("cluster", "nodes")) }
+  }
+
+  public func send(_ action: String, to node: String) throws {
+    let path = Request.path("cluster", "nodes", "\(node):\(action)")
+    _ = try reporting { () throws(Fault) in
+      try client.json(Request("POST", path, isRepeatable: true))
+    }
+  }
+
+  public func wait(_ duration: Duration) throws {
+    try reporting { () throws(Fault) in try client.wait(duration) }
+  }
+
+  private func reporting<Value>(_ body: () throws(Fault) -> Value) throws -> Value {
+    try Self.reporting(isOperation: isOperation, body)
+  }
+
+  private static func reporting<Value>(
+    isOperation: Bool, _ body: () throws(Fault) -> Value
+  ) throws -> Value {
+    try Fault.told { () throws(Fault) in
+      do throws(Fault) {
+        return try body()
+      } catch var error {
+        let isRejected = isOperation && error.problem?.code.isEmpty == false
+        error.code = isRejected ? ExitCodes.failed : ExitCodes.unreachable
+        throw error
+      }
+    }
+  }
+}

@@ -1,0 +1,166 @@
+// `millrace streams copy`: prepares the destination stream and starts or resumes a copy.
+import ArgumentParser
+import Wire
+
+struct StreamsCopy: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "copy",
+    abstract: "Copy a stream's records to another stream, on this server or another one.",
+    discussion: """
+        millrace streams copy orders orders-wide --shards 16
+        millrace streams copy orders orders --to-profile staging
+
+      Keys, headers and values are copied exactly. The copies get new offsets and timestamps. If \
+      the destination does not exist, it is created with the source's retention and labels.
+
+      With the same number of shards, each record keeps its shard. Otherwise its key selects the \
+      shard, and records with the same key stay in order.
+
+      The command copies the records that exist when it starts. Run it again to resume an \
+      interrupted copy, or to copy newer records. No record is copied twice.
+
+      \(ExitCodes.help)
+      """, aliases: ["cp"])
+
+  @Argument(help: "Stream to read.") var source: String
+  @Argument(help: "Stream to append to.") var destination: String
+  @Option(
+    help: ArgumentHelp(
+      "Number of shards of the destination. Defaults to that of the source.", valueName: "N"))
+  var shards: Int?
+  @Flag(help: "Allow the destination to contain records that this copy did not write.")
+  var append = false
+  @Flag(help: "Discard the saved progress and copy from the earliest record.") var restart = false
+  @Option(
+    help: ArgumentHelp(
+      "How long to keep retrying while a server is unavailable.", valueName: "DURATION"))
+  var retryFor = "10m"
+  @Flag(help: "Print the number of copied records as JSON.") var json = false
+  @OptionGroup(title: "Source server") var place: ServerOptions
+  @OptionGroup(title: "Destination server (by default, the source server)")
+  var target: DestinationOptions
+
+  func validate() throws {
+    if DurationArgument.parse(retryFor) == nil {
+      throw ValidationError("--retry-for must be a duration such as 30s or 10m.")
+    }
+  }
+
+  func act() throws(Fault) {
+    let reader = Client(try place.server())
+    let writer = Client(try target.server(source: reader.server))
+    let original = try reader.json(Request("GET", Request.path("streams", source)))
+    let sourceShards = try reader.shards(of: source)
+    let file = try CopyStateFile(for: [reader.server.url, source, writer.server.url, destination])
+    let copy = try findOrCreate(like: original, writer)
+    let streams = [original, copy].map { stream in
+      ["name", "incarnation", "created_at"].map { stream[$0]?.words ?? "" }.joined(separator: " ")
+    }
+    guard streams[0] != streams[1] else {
+      throw Fault(
+        "the source and the destination are the same stream",
+        remedy: "Choose another name, or select another server with --to-url or --to-profile.",
+        code: ExitCodes.usage)
+    }
+    let state = try startingState(
+      saved: restart ? nil : try file.read(), streams: streams, sourceShards,
+      try writer.shards(of: destination))
+    let patience = Patience(DurationArgument.parse(retryFor) ?? .zero)
+    let copier = StreamCopier(
+      from: CopyEndpoint(reader, original, patience), to: CopyEndpoint(writer, copy, patience),
+      state: state, file: file, allowsOtherRecords: append)
+    do throws(Fault) {
+      try copier.run(upTo: sourceShards.map(\.tail))
+    } catch {
+      Messages.notice(
+        "\(Words.count(copier.copied, "record")) copied; run the same command again to resume")
+      throw error
+    }
+    if json {
+      let counts: JSONValue = [
+        "copied": .integer(Int64(copier.copied)), "missed": .integer(Int64(copier.missed)),
+      ]
+      return Terminal.output.write(json: Array(counts.text().utf8))
+    }
+    Terminal.output.write("\(Words.count(copier.copied, "record")) copied to \(destination)\n")
+  }
+
+  private func findOrCreate(like original: JSONValue, _ writer: Client) throws(Fault) -> JSONValue {
+    let path = Request.path("streams", destination)
+    let existing: JSONValue
+    do throws(Fault) {
+      existing = try writer.json(Request("GET", path))
+    } catch {
+      guard error.problem?.code == "stream_not_found" else { throw error }
+      var settings = JSONObject()
+      for field in ["shards", "retention", "labels"] { settings[field] = original[field] }
+      if let shards { settings["shards"] = .integer(Int64(shards)) }
+      return try writer.json(Request("PUT", path, json: .object(settings)))
+    }
+    if let shards, let count = existing["shards"]?.asInteger, count != shards {
+      throw Fault(
+        "the stream \"\(destination)\" already exists with \(Words.count(Int(count), "shard")), "
+          + "not \(shards)", remedy: "Omit --shards, or copy to a new stream.")
+    }
+    return existing
+  }
+
+  private func startingState(
+    saved: CopyState?, streams: [String], _ sources: [ShardInfo], _ destinations: [ShardInfo]
+  ) throws(Fault) -> CopyState {
+    let tails = destinations.map(\.tail)
+    guard var state = saved, state.streams == streams, state.positions.count == sources.count,
+      state.tails.count == tails.count
+    else {
+      let records = destinations.reduce(0) { $0 + $1.records }
+      guard records == 0 || append else {
+        throw Fault(
+          "the stream \"\(destination)\" already contains \(Words.count(records, "record")), and "
+            + "there is no saved progress to resume from",
+          remedy: "Copy to a new stream, or use --append to add all records after them.")
+      }
+      return CopyState(streams: streams, positions: sources.map(\.earliest), tails: tails)
+    }
+    guard zip(state.tails, tails).allSatisfy(<=),
+      zip(state.positions, sources.map(\.tail)).allSatisfy(<=)
+    else {
+      throw Fault(
+        "cannot resume: one of the streams is shorter than it was during the earlier copy, for "
+          + "example because it was restored from a backup", remedy: "Copy to a new stream.")
+    }
+    // With no page pending, everything after the saved tails is from other clients.
+    if state.pending == nil, append { state.tails = tails }
+    Messages.notice("resuming an earlier copy")
+    return state
+  }
+}
+
+/// The source's token and client certificate are never sent to another server.
+struct DestinationOptions: ParsableArguments {
+  @Option(help: ArgumentHelp("Server URL.", valueName: "URL")) var toUrl: String?
+  @Option(help: ArgumentHelp("Profile to use.", valueName: "NAME")) var toProfile: String?
+  @Option(help: ArgumentHelp("Access token. Use @PATH to read it from a file.", valueName: "TOKEN"))
+  var toToken: String?
+  @Option(
+    help: ArgumentHelp(
+      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
+  var toCacert: String?
+
+  func validate() throws {
+    if toUrl != nil, toProfile != nil {
+      throw ValidationError("--to-url conflicts with --to-profile. Use only one of them.")
+    }
+  }
+
+  func server(source: Server) throws(Fault) -> Server {
+    var server = source
+    if let toProfile { server = try Profiles.read().server(toProfile) }
+    if let toUrl {
+      let url = try Server.checked(url: toUrl, from: "--to-url")
+      if url != source.url { server = Server(url: url) }
+    }
+    if let toToken { server.token = try ServerOptions.token(toToken, flag: "--to-token") }
+    server.authorities = toCacert ?? server.authorities ?? Variables["SSL_CERT_FILE"]
+    return server
+  }
+}
