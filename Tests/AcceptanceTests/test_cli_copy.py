@@ -35,7 +35,7 @@ def fill(server, stream, rng, count):
 def by_key(server, stream):
     records = collections.defaultdict(list)
     for record in server.read_all(stream):
-        records[record.get("key")].append({k: v for k, v in record.items() if k not in ("shard", "offset", "timestamp")})
+        records[record["key"]].append({k: v for k, v in record.items() if k not in ("shard", "offset", "timestamp")})
     return records
 
 

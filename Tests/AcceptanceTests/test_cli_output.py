@@ -61,9 +61,9 @@ def test_csv_has_default_columns_and_reports_binary_values(server, cli, stream):
 
 
 def test_tail_prints_the_last_matching_records(server, cli, name):
-    server.create(name)
-    server.append_lines(name, [f"rare {n}" for n in range(5)], {"Record-Key": "a"})
-    server.append_lines(name, range(3000), {"Record-Key": "b"})
+    server.create(name, {"shards": 2})
+    records = [{"key": "a", "value": f"rare {n}"} for n in range(5)] + [{"key": "b", "value": n} for n in range(3000)]
+    assert server.append(name, {"records": records}, ENVELOPE, shard=0).status == 200
     for flags in (["--key", "a"], ["--grep", "^rare"]):
         assert cli.run("tail", name, *flags, "-n", 2, "--limit", 2, "--raw").output == "rare 3\nrare 4\n"
     assert cli.run("tail", name, "--key", "b", "-n", 2, "--limit", 2, "--raw").output == "2998\n2999\n"

@@ -37,7 +37,7 @@ struct CopyEndpoint {
       offsets.contains(end)
     else {
       throw Fault(
-        "the server returned no records at offset \(offsets.lowerBound) of shard \(shard) of \(name)"
+        "shard \(shard) of \(name) returned no records at offset \(offsets.lowerBound)"
       )
     }
     return (page.records.map(CopiedRecord.init), end + 1)

@@ -43,7 +43,7 @@ struct Terminal: Sendable {
 
   func write(_ text: String) { write(Array(text.utf8)) }
 
-  /// Writes all bytes. If the reader of a pipe has exited (`| head`), the command ends with SIGPIPE like other programs.
+  /// Writes all bytes. If the reader of a pipe has exited (`| head`), the command ends with SIGPIPE.
   func write(_ bytes: [UInt8]) {
     guard let code = Self.write(bytes, to: descriptor) else { return }
     if code == EPIPE { Interruption.end(by: SIGPIPE) }

@@ -19,7 +19,7 @@ struct OutputOptions: ParsableArguments {
   ) var text = false
   @Flag(
     help:
-      "Print CSV with a header row. Text that a spreadsheet would run as a formula is prefixed with '."
+      "Print CSV with a header row. Text that looks like a formula gets a leading apostrophe."
   ) var csv = false
   @Option(
     help: ArgumentHelp(

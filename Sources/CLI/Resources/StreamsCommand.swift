@@ -45,16 +45,16 @@ struct StreamFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       """
-      Retention period, such as 30d or 2w, or `none` to keep records forever. The default for a new \
-      stream is 7d.
+      Retention period, such as 30d or 2w, or `none` to keep records forever. The default for \
+      a new stream is 7d.
       """,
       valueName: "DURATION"))
   var keep: String?
   @Option(
     help: ArgumentHelp(
       """
-      Retention limit by size, such as 10GB or 50GiB, or `none` for no limit. The oldest records are \
-      deleted first. By default, a new stream has no limit.
+      Retention limit by size, such as 10GB or 50GiB, or `none` for no limit. The oldest \
+      records are deleted first. By default, a new stream has no limit.
       """,
       valueName: "SIZE"))
   var keepBytes: String?
