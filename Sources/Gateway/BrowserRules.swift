@@ -18,11 +18,11 @@ struct BrowserRules: Sendable {
 
   /// - Parameter byAnyName: callers are asked who they are, which no page can say for them.
   /// - Throws: `foreign_host`, `foreign_origin` or `unsupported_media_type`.
-  func admit(_ head: RequestHead, byAnyName: Bool = false) throws(Problem) {
-    if !byAnyName { try checkHost(head) }
+  func admit(_ head: RequestHead, allowsAnyHost: Bool = false) throws(Problem) {
+    if !allowsAnyHost { try checkHost(head) }
     for (name, value) in head.sharedHeaders.fields {
       if value.utf8.count == 1, value == FieldText.undecodable {
-        throw AppendHeaders.refusal(name, "The value is not valid UTF-8.")
+        throw AppendHeaders.invalid(name, "The value is not valid UTF-8.")
       }
       switch name.utf8.count {
       case 6 where name == "origin": try checkOrigin(value, head)
@@ -33,12 +33,12 @@ struct BrowserRules: Sendable {
   }
 
   /// HTTP/1.0 may come without a Host; no browser speaks it.
-  func isOwnHost(_ head: RequestHead) -> Bool {
+  func isAllowedHost(_ head: RequestHead) -> Bool {
     !loopbackHostsOnly || head.authority.isEmpty || Self.isLoopback(head.authority)
   }
 
   private func checkHost(_ head: RequestHead) throws(Problem) {
-    guard isOwnHost(head) else {
+    guard isAllowedHost(head) else {
       throw Problem(
         .foreignHost,
         "The host \(head.authority) is not allowed. Until a token exists, this server accepts only "
@@ -49,7 +49,7 @@ struct BrowserRules: Sendable {
   }
 
   private func checkOrigin(_ origin: String, _ head: RequestHead) throws(Problem) {
-    guard isSameOrigin(origin, head) || isNamed(origin) else {
+    guard isSameOrigin(origin, head) || isAllowed(origin) else {
       throw Problem(
         .foreignOrigin,
         "Cross-origin requests from \(origin) are not allowed. The operator can allow this origin "
@@ -69,11 +69,11 @@ struct BrowserRules: Sendable {
   }
 
   /// Adds what a browser needs to let the page see the answer.
-  func dress(_ headers: Headers, for head: RequestHead) -> Headers {
+  func withCORS(_ headers: Headers, for head: RequestHead) -> Headers {
     if origins.isEmpty { return headers }
     var headers = headers
     headers.fields.append(("vary", "Origin"))
-    guard let origin = head.sharedHeaders["origin"], isNamed(origin) else { return headers }
+    guard let origin = head.sharedHeaders["origin"], isAllowed(origin) else { return headers }
     headers.fields.append(("access-control-allow-origin", origin))
     headers.fields.append(("access-control-expose-headers", Self.exposedHeaders))
     // A page behind a proxy that knows its users by cookie. Never for whoever asks (Fetch §3.2.5).
@@ -84,8 +84,8 @@ struct BrowserRules: Sendable {
   }
 
   /// Adds what a browser asks before a request that a form could not have made.
-  func answerPreflight(_ head: RequestHead, allow: String, into headers: inout Headers) {
-    guard let origin = head.sharedHeaders["origin"], isNamed(origin),
+  func addPreflightHeaders(_ head: RequestHead, allow: String, into headers: inout Headers) {
+    guard let origin = head.sharedHeaders["origin"], isAllowed(origin),
       head.sharedHeaders["access-control-request-method"] != nil
     else { return }
     headers.fields.append(("access-control-allow-methods", allow))
@@ -103,29 +103,29 @@ struct BrowserRules: Sendable {
     "ETag, Location, Millrace-Cursor, Millrace-Up-To-Date, RateLimit, RateLimit-Policy, "
     + "Request-Id, Retry-After"
 
-  private static let takenHeaders =
+  private static let knownHeaderList =
     "Accept, Authorization, Cache-Control, Content-Encoding, Content-Type, Idempotency-Key, "
     + "If-Match, If-None-Match, Last-Event-ID, Producer-Epoch, Producer-Id, Producer-Seq, "
     + "Prefer, Record-Key, Request-Id, Traceparent"
 
-  private static let taken = Set(
-    takenHeaders.split(separator: ",").map { $0.trimmed().lowercased() } + ["origin"])
+  private static let knownHeaders = Set(
+    knownHeaderList.split(separator: ",").map { $0.trimmed().lowercased() } + ["origin"])
 
   /// Whether the server has a use for the header.
-  static func isTaken(_ name: String) -> Bool {
-    taken.contains(name) || name.hasPrefix("record-header-") || name.hasPrefix("ce-")
+  static func isKnownHeader(_ name: String) -> Bool {
+    knownHeaders.contains(name) || name.hasPrefix("record-header-") || name.hasPrefix("ce-")
   }
 
   /// The usual ones, and all that are asked for: what the server has no use for does no harm, and libraries add many.
   private static func allowedHeaders(_ headers: Headers) -> String {
-    guard let asked = headers["access-control-request-headers"] else { return takenHeaders }
-    let names = asked.split(separator: ",").map { $0.trimmed().lowercased() }.filter { name in
-      !name.isEmpty && name.utf8.allSatisfy { HeaderText.isToken($0) }
+    guard let requested = headers["access-control-request-headers"] else { return knownHeaderList }
+    let names = requested.split(separator: ",").map { $0.trimmed().lowercased() }.filter { name in
+      !name.isEmpty && name.utf8.allSatisfy { HeaderSyntax.isToken($0) }
     }
-    return names.isEmpty ? takenHeaders : takenHeaders + ", " + names.joined(separator: ", ")
+    return names.isEmpty ? knownHeaderList : knownHeaderList + ", " + names.joined(separator: ", ")
   }
 
-  private func isNamed(_ origin: String) -> Bool {
+  private func isAllowed(_ origin: String) -> Bool {
     anyOrigin || origins.contains(origin.lowercased())
   }
 
@@ -189,7 +189,7 @@ struct BrowserRules: Sendable {
 }
 
 /// Small readers of header values.
-enum HeaderText {
+enum HeaderSyntax {
   /// A character of a token, RFC 9110 §5.6.2.
   static func isToken(_ byte: UInt8) -> Bool {
     switch byte {
@@ -205,9 +205,9 @@ extension StringProtocol {
   /// Without spaces and tabs at both ends.
   func trimmed() -> String {
     let isBlank = { (byte: UInt8) in byte == UInt8(ascii: " ") || byte == UInt8(ascii: "\t") }
-    var rest = Substring(self).utf8
-    while let byte = rest.first, isBlank(byte) { rest.removeFirst() }
-    while let byte = rest.last, isBlank(byte) { rest.removeLast() }
-    return String(Substring(rest))
+    var remainder = Substring(self).utf8
+    while let byte = remainder.first, isBlank(byte) { remainder.removeFirst() }
+    while let byte = remainder.last, isBlank(byte) { remainder.removeLast() }
+    return String(Substring(remainder))
   }
 }

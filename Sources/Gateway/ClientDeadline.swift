@@ -6,23 +6,23 @@ import Wire
 
 struct ClientDeadline: Sendable {
   /// From the request's arrival to the begin of its answer.
-  let time: Duration
+  let timeout: Duration
 
   /// What is left of a client's time when another node passes its request on: milliseconds.
-  static let passedName = "millrace-patience"
+  static let forwardedHeader = "millrace-patience"
 
   /// nil if nothing is said, or nothing that means anything: preferences are never refused (RFC 7240 §2).
-  init?(_ headers: Headers, isPassedOn: Bool) {
+  init?(_ headers: Headers, isForwarded: Bool) {
     for (name, value) in headers.fields {
-      if isPassedOn {
-        guard name == Self.passedName, let left = Int(decimal: value) else { continue }
-        time = .milliseconds(min(left, 3_600_000))
+      if isForwarded {
+        guard name == Self.forwardedHeader, let remaining = Int(decimal: value) else { continue }
+        timeout = .milliseconds(min(remaining, 3_600_000))
         return
       }
       guard name.utf8.count == 6, name == "prefer", let seconds = Self.wait(in: value) else {
         continue
       }
-      time = .seconds(seconds)
+      timeout = .seconds(seconds)
       return
     }
     return nil
@@ -38,7 +38,7 @@ struct ClientDeadline: Sendable {
   }
 
   /// For what is done on its behalf: what comes of that is still to be told in time.
-  var inner: Duration { time - min(time / 10, .milliseconds(100)) }
+  var internalTimeout: Duration { timeout - min(timeout / 10, .milliseconds(100)) }
 }
 
 /// Passes everything on to the exchange behind it, until the time is over in which an answer must have begun. From then
@@ -54,10 +54,10 @@ final class TimedExchange: ExchangeWrapper {
   init(_ exchange: any Exchange) { self.exchange = exchange }
 
   /// - Parameter expired: answers.
-  func begin(_ time: Duration, on executor: any Executor, expired: @escaping () -> Void) {
-    let held = Confined((exchange: self, expired: expired), to: executor)
-    timer = executor.schedule(after: time) {
-      let (timed, expired) = held.value
+  func begin(_ timeout: Duration, on executor: any Executor, expired: @escaping () -> Void) {
+    let confined = Confined((exchange: self, expired: expired), to: executor)
+    timer = executor.schedule(after: timeout) {
+      let (timed, expired) = confined.value
       guard timed.timer != nil else { return }
       timed.timer = nil
       timed.close()
@@ -80,7 +80,7 @@ final class TimedExchange: ExchangeWrapper {
     close?()
   }
 
-  private func begins() -> Bool {
+  private func beginResponse() -> Bool {
     if isExpired { return false }
     timer?.cancel()
     timer = nil
@@ -88,9 +88,11 @@ final class TimedExchange: ExchangeWrapper {
   }
 
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
-    begins() && exchange.respond(status, headers, body)
+    beginResponse() && exchange.respond(status, headers, body)
   }
-  func start(_ status: Int, _ headers: Headers) { if begins() { exchange.start(status, headers) } }
+  func start(_ status: Int, _ headers: Headers) {
+    if beginResponse() { exchange.start(status, headers) }
+  }
   func write(_ chunk: BodyChunk) { if !isExpired { exchange.write(chunk) } }
   func finish() { if !isExpired { exchange.finish() } }
   func abort() { if !isExpired { exchange.abort() } }

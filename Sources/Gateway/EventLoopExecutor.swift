@@ -9,17 +9,17 @@ public final class EventLoopExecutor: Executor {
   private struct Jobs {
     var waiting = CircularBuffer<@Sendable () -> Void>()
     /// The loop was asked for a turn, which is not over.
-    var hasTurn = false
+    var isScheduled = false
   }
   /// A loop looks at its sockets only once it knows of no job. So after a while it is told of none for a moment.
-  private static let turnMilliseconds: Int64 = 4
+  private static let sliceMilliseconds: Int64 = 4
   private static let pause = TimeAmount.microseconds(100)
 
   public let eventLoop: any EventLoop
   private let watch: LoopWatch?
   private let jobs = Mutex(Jobs())
   /// The address of what was noted by the job that runs, as a C string; 0: nothing.
-  private let noted = Atomic<UInt>(0)
+  private let currentWork = Atomic<UInt>(0)
 
   public init(_ eventLoop: any EventLoop) {
     self.eventLoop = eventLoop
@@ -35,20 +35,20 @@ public final class EventLoopExecutor: Executor {
 
   public func execute(_ job: @escaping @Sendable () -> Void) {
     guard watch != nil else { return eventLoop.execute(job) }
-    let needsTurn = jobs.withLock { jobs in
+    let needsScheduling = jobs.withLock { jobs in
       jobs.waiting.append(job)
-      defer { jobs.hasTurn = true }
-      return !jobs.hasTurn
+      defer { jobs.isScheduled = true }
+      return !jobs.isScheduled
     }
-    if needsTurn { eventLoop.execute { [self] in takeTurn() } }
+    if needsScheduling { eventLoop.execute { [self] in runJobs() } }
   }
 
-  private func takeTurn() {
+  private func runJobs() {
     let start = LoopWatch.now
     while let job = nextJob() {
-      watched(job)
-      if LoopWatch.now - start >= Self.turnMilliseconds {
-        _ = eventLoop.scheduleTask(in: Self.pause) { [self] in takeTurn() }
+      runTimed(job)
+      if LoopWatch.now - start >= Self.sliceMilliseconds {
+        _ = eventLoop.scheduleTask(in: Self.pause) { [self] in runJobs() }
         return
       }
     }
@@ -57,7 +57,7 @@ public final class EventLoopExecutor: Executor {
   private func nextJob() -> (@Sendable () -> Void)? {
     jobs.withLock { jobs in
       let job = jobs.waiting.popFirst()
-      if job == nil { jobs.hasTurn = false }
+      if job == nil { jobs.isScheduled = false }
       return job
     }
   }
@@ -65,24 +65,26 @@ public final class EventLoopExecutor: Executor {
   @discardableResult
   public func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void) -> ScheduledJob
   {
-    let scheduled = eventLoop.scheduleTask(in: TimeAmount(delay)) { [self] in watched(job) }
+    let scheduled = eventLoop.scheduleTask(in: TimeAmount(delay)) { [self] in runTimed(job) }
     return ScheduledJob { scheduled.cancel() }
   }
 
   public func note(_ work: StaticString) {
-    noted.store(UInt(bitPattern: work.utf8Start), ordering: .relaxed)
+    currentWork.store(UInt(bitPattern: work.utf8Start), ordering: .relaxed)
   }
 
-  private func watched(_ job: () -> Void) {
+  private func runTimed(_ job: () -> Void) {
     guard let watch else { return job() }
-    noted.store(0, ordering: .relaxed)
+    currentWork.store(0, ordering: .relaxed)
     let start = LoopWatch.now
     job()
     watch.ended(work, since: start)
   }
 
   private var work: String {
-    UnsafePointer<CChar>(bitPattern: noted.load(ordering: .relaxed)).map { String(cString: $0) }
+    UnsafePointer<CChar>(bitPattern: currentWork.load(ordering: .relaxed)).map {
+      String(cString: $0)
+    }
       ?? "work of shards and readers"
   }
 }
@@ -100,9 +102,9 @@ public final class LoopWatch: NIOEventLoopMetricsDelegate {
   }
   private static let limit: Int64 = 10
   /// Above it the log says so, the 1st, 2nd, 4th, 8th … time.
-  private static let toldFrom: Int64 = 100
+  private static let logThreshold: Int64 = 100
 
-  private let step: Int64
+  private let clockResolution: Int64
   private let stalls = Mutex<[String: Stall]>([:])
   private let notice: @Sendable (String) -> Void
 
@@ -110,7 +112,7 @@ public final class LoopWatch: NIOEventLoopMetricsDelegate {
     self.notice = notice
     var time = timespec()
     clock_getres(CLOCK_MONOTONIC_COARSE, &time)
-    step = Int64(time.tv_nsec / 1_000_000)
+    clockResolution = Int64(time.tv_nsec / 1_000_000)
   }
 
   /// Milliseconds.
@@ -122,23 +124,23 @@ public final class LoopWatch: NIOEventLoopMetricsDelegate {
 
   /// What began at `start` is over.
   func ended(_ work: @autoclosure () -> String, since start: Int64) {
-    let took = Self.now - start
-    if took > Self.limit + step { stood(still: took, by: work()) }
+    let elapsed = Self.now - start
+    if elapsed > Self.limit + clockResolution { recordStall(milliseconds: elapsed, by: work()) }
   }
 
   /// Many small things in a row keep others waiting, too.
   public func processedTick(info: NIOEventLoopTickInfo) {
-    let took = (info.endTime - info.startTime).nanoseconds / 1_000_000
-    if took > Self.limit { stood(still: took, by: "a whole turn") }
+    let elapsed = (info.endTime - info.startTime).nanoseconds / 1_000_000
+    if elapsed > Self.limit { recordStall(milliseconds: elapsed, by: "a whole turn") }
   }
 
-  private func stood(still time: Int64, by work: String) {
+  private func recordStall(milliseconds time: Int64, by work: String) {
     let count = stalls.withLock { stalls in
       stalls[work, default: Stall()].count += 1
       stalls[work]!.longest = max(stalls[work]!.longest, time)
       return stalls[work]!.count
     }
-    guard time >= Self.toldFrom, count.nonzeroBitCount == 1 else { return }
+    guard time >= Self.logThreshold, count.nonzeroBitCount == 1 else { return }
     notice("an event loop stalled for \(time) ms, or the machine was overloaded: \(work)")
   }
 

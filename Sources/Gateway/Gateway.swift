@@ -109,7 +109,7 @@ public final class Gateway: Sendable {
   /// From now on /readyz says that the server stops, so that balancers send nobody here any more. All else goes on.
   public func leave() { isLeaving.store(true, ordering: .releasing) }
   /// Why nothing should be sent here, or nil.
-  var leaving: String? {
+  var shutdownReason: String? {
     isLeaving.load(ordering: .acquiring) ? "the server is about to shut down" : nil
   }
 
@@ -138,22 +138,22 @@ public final class Gateway: Sendable {
   ) -> Answer? {
     // Without a body nothing is saved.
     if contentLength == 0 { return nil }
-    let reading = reading(of: head)
-    if head.isHTTP2, reading.isForPeers, attachedPeers != nil,
+    let headInfo = headInfo(of: head)
+    if head.isHTTP2, headInfo.isForPeers, attachedPeers != nil,
       PeerServer.admits(head, contentLength: contentLength)
     {
       return nil
     }
     do throws(Problem) {
-      try keepPagesOut(head, reading)
+      try checkBrowserRules(head, headInfo)
       if isDraining.load(ordering: .relaxed), !engine.isOneOfSeveral { throw Problem.stopping }
       // A small body is sooner read than its sender is judged twice.
-      if let contentLength, contentLength <= Self.smallBodyBytes, !reading.hasExpectation {
+      if let contentLength, contentLength <= Self.smallBodyBytes, !headInfo.hasExpectation {
         return nil
       }
-      if let route = try route(of: head, reading) {
+      if let route = try route(of: head, headInfo) {
         let access = try refuseStrangers(head, at: route)
-        if route.resource == .stream, route.needs == .appendToStreams, let name = reading.name {
+        if route.resource == .stream, route.needs == .appendToStreams, let name = headInfo.name {
           try refuseAppend(head, to: name, access)
         }
       }
@@ -161,11 +161,11 @@ public final class Gateway: Sendable {
     } catch {
       earlyMetrics.count(route: nil, status: error.status)
       let origin = origin()
-      AuditedCall.begin(head, origin, reading.route, of: self)?
+      AuditedCall.begin(head, origin, headInfo.route, of: self)?
         .end(.none, error.status, code: error.code.rawValue)
-      var answer = error.answer(requestID: origin.requestID)
-      answer.headers = browserRules.dress(answer.headers, for: head)
-      return answer
+      var response = error.answer(requestID: origin.requestID)
+      response.headers = browserRules.withCORS(response.headers, for: head)
+      return response
     }
   }
 
@@ -173,14 +173,15 @@ public final class Gateway: Sendable {
 
   /// Whether its handler takes the body while it arrives.
   public func takesOpenBody(_ head: RequestHead) -> Bool {
-    let reading = reading(of: head)
-    return !reading.isPlainJSON && reading.route?.traits.contains(.takesOpenBody) == true
-      && (head.method == "PUT" || (head.method == "POST" && AppendUpload.isAsked(by: head.query)))
+    let headInfo = headInfo(of: head)
+    return !headInfo.isPlainJSON && headInfo.route?.traits.contains(.acceptsOpenBody) == true
+      && (head.method == "PUT"
+        || (head.method == "POST" && StreamingUpload.isRequested(by: head.query)))
   }
 
   /// Whether its answer counts towards what untaken answers may hold together: what operators look at does not.
   public func isBulk(_ head: RequestHead) -> Bool {
-    !head.isHEAD && reading(of: head).route?.traits.contains(.isBulk) == true
+    !head.isHEAD && headInfo(of: head).route?.traits.contains(.isBulk) == true
   }
 }
 
@@ -202,20 +203,20 @@ public final class GatewayLoop {
   let access: AccessControl
   /// Readers of the cluster's events.
   let clusterReaders: LiveReaders<ClusterEventReader>
-  let uploads = UploadRoster()
+  let uploads = UploadRegistry()
   let frames = FramePool()
   /// Turns records without keys round the shards.
-  var nextShard = 0
+  var shardRotation = 0
   /// The last answer to an append. The next is written over it, unless a connection still holds it.
-  var appendAnswer = ByteBuffer()
+  var appendResponse = ByteBuffer()
   /// For other nodes; nil while this is the only one.
   var peerServer: PeerServer? {
-    if knownPeerServer == nil {
-      knownPeerServer = gateway.attachedPeers.map { PeerServer($0, on: self) }
+    if cachedPeerServer == nil {
+      cachedPeerServer = gateway.attachedPeers.map { PeerServer($0, on: self) }
     }
-    return knownPeerServer
+    return cachedPeerServer
   }
-  private var knownPeerServer: PeerServer?
+  private var cachedPeerServer: PeerServer?
 
   init(gateway: Gateway, eventLoop: any EventLoop, executor: any Executor) {
     self.gateway = gateway
@@ -238,33 +239,33 @@ public final class GatewayLoop {
   /// Answers `exchange`, now or later.
   func handle(_ exchange: any Exchange) {
     let head = exchange.request
-    let reading = gateway.reading(of: head)
-    if reading.isForPeers, let peerServer, peerServer.answers(exchange) { return }
-    let request = Request(exchange, head, reading, on: self)
+    let headInfo = gateway.headInfo(of: head)
+    if headInfo.isForPeers, let peerServer, peerServer.answers(exchange) { return }
+    let request = Request(exchange, head, headInfo, on: self)
     do throws(Problem) {
-      if !request.isPassedOn { try gateway.keepPagesOut(head, reading) }
-      guard let route = try gateway.route(of: head, reading) else {
-        if case .preflight(let allow) = reading.match.outcome {
+      if !request.isForwarded { try gateway.checkBrowserRules(head, headInfo) }
+      guard let route = try gateway.route(of: head, headInfo) else {
+        if case .preflight(let allow) = headInfo.match.outcome {
           request.respondToOptions(allow: allow)
         }
         return
       }
       do throws(Problem) {
-        try enter(request, route)
+        try authorize(request, route)
       } catch {
         let isWaiting = waitsForKeys(request, error) { [self] in
-          request.penalty = .zero
-          do throws(Problem) { try enter(request, route) } catch { refuse(request, error) }
+          request.authFailureDelay = .zero
+          do throws(Problem) { try authorize(request, route) } catch { reject(request, error) }
         }
         if !isWaiting { throw error }
       }
     } catch {
-      refuse(request, error)
+      reject(request, error)
     }
   }
 
   /// Serves `request` if its sender may come in.
-  private func enter(_ request: Request, _ route: Route) throws(Problem) {
+  private func authorize(_ request: Request, _ route: Route) throws(Problem) {
     try access.admit(request, to: route)
     guard let ticket = request.access.ticket else { return try begin(request, route) }
     // Whoever is told to come back later does so with the same ticket.
@@ -274,10 +275,10 @@ public final class GatewayLoop {
     }
   }
 
-  private func refuse(_ request: Request, _ problem: Problem) {
-    guard request.penalty > .zero else { return request.refuse(problem) }
-    let late = Confined((request, problem), to: executor)
-    executor.schedule(after: request.penalty) { late.value.0.fail(late.value.1) }
+  private func reject(_ request: Request, _ problem: Problem) {
+    guard request.authFailureDelay > .zero else { return request.refuse(problem) }
+    let delayed = Confined((request, problem), to: executor)
+    executor.schedule(after: request.authFailureDelay) { delayed.value.0.fail(delayed.value.1) }
   }
 
   /// Serves what was let in.
@@ -285,7 +286,7 @@ public final class GatewayLoop {
     // One node of several goes on to answer on the connections that there are: others own what is asked for by now.
     // What has a body was admitted before the server began to stop: an upload is not refused after its last byte.
     if tails.isDraining, !engine.isOneOfSeveral, request.exchange.body.readableBytes == 0,
-      !route.traits.contains(.answersWhileStopping)
+      !route.traits.contains(.servesWhileStopping)
     {
       throw Problem.stopping
     }
@@ -298,8 +299,10 @@ public final class GatewayLoop {
   private func serve(_ request: Request, by route: Route) throws(Problem) {
     do throws(Problem) {
       if route.resource.hasOwner, let peerServer, try peerServer.passesOn(request, route) { return }
-      guard route.traits.contains(.asksCatalog), engine.isOneOfSeveral, !request.isInformed else {
-        request.mayBeServedAgain = engine.isOneOfSeveral && !request.isInformed
+      guard route.traits.contains(.refreshesCatalog), engine.isOneOfSeveral,
+        !request.hasRefreshedCatalog
+      else {
+        request.mayRetryAfterRefresh = engine.isOneOfSeveral && !request.hasRefreshedCatalog
         return try route.handler(request)
       }
       let proceed = pause(request, route)
@@ -307,9 +310,9 @@ public final class GatewayLoop {
     } catch {
       guard engine.isOneOfSeveral, let kind = error.code.missing, let name = try? request.name()
       else { throw error }
-      guard request.isInformed else {
+      guard request.hasRefreshedCatalog else {
         // Another node may have made it a moment ago.
-        return learn(kind, named: name, for: request, route)
+        return refreshCatalog(kind, named: name, for: request, route)
       }
       // Who cannot ask does not know that it is missing; what is there may be shown all the same.
       throw request.catalogError.map { Problem($0, of: kind) } ?? error
@@ -317,17 +320,17 @@ public final class GatewayLoop {
   }
 
   /// Serves `request` again once the catalog was asked for what it names.
-  func learn(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
+  func refreshCatalog(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
     guard let name = try? request.name() else {
       return request.fail(Problem(kind.notFound, "No \(kind.rawValue) with this name exists."))
     }
-    learn(kind, named: name, for: request, route)
+    refreshCatalog(kind, named: name, for: request, route)
   }
 
-  private func learn(
+  private func refreshCatalog(
     _ kind: Engine.CatalogKind, named name: String, for request: Request, _ route: Route
   ) {
-    request.mayBeServedAgain = false
+    request.mayRetryAfterRefresh = false
     let proceed = pause(request, route)
     engine.learn(kind, named: name, on: executor, then: proceed)
   }
@@ -339,36 +342,36 @@ public final class GatewayLoop {
   private func pause(
     _ request: Request, _ route: Route
   ) -> @Sendable (CatalogError?) -> Void {
-    var isInputOver = false
-    var isGone = false
-    request.exchange.onInputEnd = { isInputOver = true }
-    request.exchange.onClose = { isGone = true }
+    var hasInputEnded = false
+    var isClosed = false
+    request.exchange.onInputEnd = { hasInputEnded = true }
+    request.exchange.onClose = { isClosed = true }
     let resume = Confined(
-      { [self] (unknown: CatalogError?) in
+      { [self] (catalogError: CatalogError?) in
         // Its body is gone with its client.
-        if request.isInformed || isGone { return }
-        request.isInformed = true
-        request.catalogError = unknown
+        if request.hasRefreshedCatalog || isClosed { return }
+        request.hasRefreshedCatalog = true
+        request.catalogError = catalogError
         request.exchange.onInputEnd = nil
         request.exchange.onClose = nil
         do throws(Problem) {
           // What was known may be old, and other nodes have answered with something newer.
-          if let unknown, route.traits.contains(.asksCatalog) {
-            throw Problem(unknown, of: .stream)
+          if let catalogError, route.traits.contains(.refreshesCatalog) {
+            throw Problem(catalogError, of: .stream)
           }
           try serve(request, by: route)
         } catch {
           request.fail(error)
         }
         // Said while nobody listened.
-        if isInputOver { request.exchange.onInputEnd?() }
+        if hasInputEnded { request.exchange.onInputEnd?() }
       }, to: executor)
     let timer = executor.schedule(after: min(Self.maxWait, request.timeLeft ?? Self.maxWait)) {
       resume.value(.failed("the cluster store is not responding", applied: .no))
     }
-    return { unknown in
+    return { catalogError in
       timer.cancel()
-      resume.value(unknown)
+      resume.value(catalogError)
     }
   }
 }

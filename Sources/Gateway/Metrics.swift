@@ -6,26 +6,28 @@ import Synchronization
 import Wire
 
 /// The forms of answers that do not end by themselves.
-enum LiveForm: String, CaseIterable, Sendable { case sse, ndjson, poll, messages, pull, cluster }
+enum LiveReaderKind: String, CaseIterable, Sendable {
+  case sse, ndjson, poll, messages, pull, cluster
+}
 
 /// Counters of one event loop: written there, read by whoever answers `/metrics`. The lock is hardly ever contended.
 final class LoopMetrics: Sendable {
   struct Counts {
     /// By route (the last is "none"), then by place in `statuses`.
-    var answers: [Int]
+    var responses: [Int]
     var appendLatency = LatencyHistogram()
     var recordsRead = 0
     /// Open now, by form.
-    var liveReaders = [LiveForm: Int]()
+    var liveReaders = [LiveReaderKind: Int]()
   }
 
   /// Every status the gateway gives, and 0 for any other.
   static let statuses: [Int] =
     [0] + Set([200, 201, 202, 204, 304] + ProblemCode.allCases.map(\.row.status)).sorted()
-  private static let places: [UInt8] = {
-    var places = [UInt8](repeating: 0, count: 600)
-    for (place, status) in statuses.enumerated() { places[status] = UInt8(place) }
-    return places
+  private static let columns: [UInt8] = {
+    var columns = [UInt8](repeating: 0, count: 600)
+    for (column, status) in statuses.enumerated() { columns[status] = UInt8(column) }
+    return columns
   }()
 
   private let routeCount: Int
@@ -34,23 +36,23 @@ final class LoopMetrics: Sendable {
   init(routeCount: Int) {
     self.routeCount = routeCount
     counts = Mutex(
-      Counts(answers: [Int](repeating: 0, count: (routeCount + 1) * Self.statuses.count)))
+      Counts(responses: [Int](repeating: 0, count: (routeCount + 1) * Self.statuses.count)))
   }
 
   func count(route: Int?, status: Int) {
-    let place = Int(Self.places[min(status, Self.places.count - 1)])
-    let cell = (route ?? routeCount) * Self.statuses.count + place
-    counts.withLock { $0.answers[cell] += 1 }
+    let column = Int(Self.columns[min(status, Self.columns.count - 1)])
+    let cell = (route ?? routeCount) * Self.statuses.count + column
+    counts.withLock { $0.responses[cell] += 1 }
   }
 
-  func countAppend(took duration: Duration) {
+  func countAppend(elapsed duration: Duration) {
     counts.withLock { $0.appendLatency.record(duration) }
   }
 
   func countRead(records: Int) { counts.withLock { $0.recordsRead += records } }
 
-  func countLive(_ form: LiveForm, _ change: Int) {
-    counts.withLock { $0.liveReaders[form, default: 0] += change }
+  func countLive(_ kind: LiveReaderKind, _ change: Int) {
+    counts.withLock { $0.liveReaders[kind, default: 0] += change }
   }
 
   func read() -> Counts { counts.withLock { $0 } }
@@ -78,12 +80,12 @@ final class GatewayMetrics: Sendable {
     let width = LoopMetrics.statuses.count
     for route in 0...routes.count {
       let operation = route < routes.count ? routes[route].operation : "none"
-      for place in 0..<width {
-        let count = all.reduce(0) { $0 + $1.answers[route * width + place] }
+      for column in 0..<width {
+        let count = all.reduce(0) { $0 + $1.responses[route * width + column] }
         if count == 0 { continue }
         buffer.writeString(
           "millrace_http_requests_total{operation=\"\(operation)\","
-            + "status=\"\(LoopMetrics.statuses[place])\"} \(count)\n")
+            + "status=\"\(LoopMetrics.statuses[column])\"} \(count)\n")
       }
     }
     var appends = LatencyHistogram()
@@ -98,11 +100,11 @@ final class GatewayMetrics: Sendable {
           "millrace_records_read_total", .counter, "Records returned to readers.",
           value: Double(all.reduce(0) { $0 + $1.recordsRead })),
       ]
-      + LiveForm.allCases.map { form in
+      + LiveReaderKind.allCases.map { kind in
         MetricSample(
           "millrace_live_readers", .gauge, "Open responses that are waiting for records, by form.",
-          labels: [("form", form.rawValue)],
-          value: Double(all.reduce(0) { $0 + ($1.liveReaders[form] ?? 0) }))
+          labels: [("form", kind.rawValue)],
+          value: Double(all.reduce(0) { $0 + ($1.liveReaders[kind] ?? 0) }))
       }
     PrometheusText.write(ownSamples + others, into: &buffer)
   }
@@ -129,25 +131,25 @@ final class MetricsPage: Sendable {
       defer { state.isBusy = true }
       return !state.isBusy
     }
-    if isFirst { makeNext(gateway) }
+    if isFirst { renderNext(gateway) }
   }
 
-  private func makeNext(_ gateway: Gateway) {
+  private func renderNext(_ gateway: Gateway) {
     let replies = state.withLock { state in
       defer { state.waiting = [] }
       state.isBusy = !state.waiting.isEmpty
       return state.waiting
     }
     guard !replies.isEmpty else { return }
-    let make: @Sendable ([MetricSample]) -> Void = { transport in
+    let render: @Sendable ([MetricSample]) -> Void = { transport in
       NIOThreadPool.singleton.submit { [self] _ in
         let text = OperationHandlers.writeMetrics(gateway, transport)
         for reply in replies { reply(text) }
-        makeNext(gateway)
+        renderNext(gateway)
       }
     }
-    guard let server = gateway.attachedServer else { return make([]) }
-    server.counters { make($0.samples) }
+    guard let server = gateway.attachedServer else { return render([]) }
+    server.counters { render($0.samples) }
   }
 }
 

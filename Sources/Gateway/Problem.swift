@@ -442,8 +442,8 @@ extension Problem {
   /// What the transport refused before a handler saw it.
   public init(_ problem: TransportProblem) {
     switch problem {
-    case .malformed(let how):
-      self.init(.malformedRequest, "The request is malformed: \(how.rawValue).")
+    case .malformed(let reason):
+      self.init(.malformedRequest, "The request is malformed: \(reason.rawValue).")
     case .requestLineTooLong(let bytesMax):
       self.init(
         .uriTooLong, "The request line exceeds the limit of \(bytesMax) bytes. Shorten the URL.",
@@ -522,43 +522,43 @@ extension Engine.CatalogKind {
 extension Problem {
   /// There is nothing of this name.
   init(missing kind: Engine.CatalogKind, _ name: String) {
-    let thing = kind.rawValue
-    let advice =
-      kind == .stream ? Self.advice(onMissing: name) : "create it with PUT /v1/\(thing)s/\(name)"
+    let noun = kind.rawValue
+    let hint =
+      kind == .stream ? Self.advice(onMissing: name) : "create it with PUT /v1/\(noun)s/\(name)"
     self.init(
-      kind.notFound, "The \(thing) \"\(name)\" does not exist; \(advice).",
-      facts: [(thing, .text(name))])
+      kind.notFound, "The \(noun) \"\(name)\" does not exist; \(hint).",
+      facts: [(noun, .text(name))])
   }
 
   init(_ error: CatalogError, of kind: Engine.CatalogKind) {
-    let thing = kind.rawValue
+    let noun = kind.rawValue
     switch error {
     case .notFound:
-      self.init(kind.notFound, "The \(thing) does not exist.")
+      self.init(kind.notFound, "The \(noun) does not exist.")
     case .alreadyExists:
       self.init(
         .alreadyExists,
-        "The \(thing) already exists, and the request has If-None-Match: * (create only). "
-          + "Omit that header to accept an existing \(thing) with the same settings.")
+        "The \(noun) already exists, and the request has If-None-Match: * (create only). "
+          + "Omit that header to accept an existing \(noun) with the same settings.")
     case .existsDifferently(let fields):
       self.init(
         .existsDifferently,
-        "The \(thing) already exists, and its settings differ from the request "
+        "The \(noun) already exists, and its settings differ from the request "
           + "(\(fields.joined(separator: ", "))). Use the same settings, or choose another name.",
         facts: [("fields", .list(fields))])
     case .revisionMismatch(let version):
       let tag = EntityTags.tag(of: version)
       self.init(
         .revisionMismatch,
-        "If-Match does not match the current ETag of the \(thing), which is \(tag). "
-          + "Get the \(thing) again before you retry.", facts: [("etag", .text(tag))])
+        "If-Match does not match the current ETag of the \(noun), which is \(tag). "
+          + "Get the \(noun) again before you retry.", facts: [("etag", .text(tag))])
     case .fixed(let field):
       self.init(
-        .fixedField, "The field \"\(field)\" cannot be changed after the \(thing) is created.",
+        .fixedField, "The field \"\(field)\" cannot be changed after the \(noun) is created.",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .missing(let field):
       self.init(
-        .missingField, "The field \"\(field)\" is required for this \(thing).",
+        .missingField, "The field \"\(field)\" is required for this \(noun).",
         facts: [("pointer", .text(Self.pointer(to: field)))])
     case .invalid(let field, let reason):
       self = JSONFields.badValue(Self.pointer(to: field), reason)
@@ -569,7 +569,7 @@ extension Problem {
         facts: [("stream", .text(stream)), ("pointer", .text(Self.pointer(to: field)))])
     case .inUse(let subscriptions, let connectors):
       let users = [
-        Self.words(subscriptions, "subscription"), Self.words(connectors, "connector"),
+        Self.describe(subscriptions, "subscription"), Self.describe(connectors, "connector"),
       ]
       self.init(
         .streamInUse,
@@ -605,7 +605,7 @@ extension Problem {
   }
 
   /// `the subscriptions a, b and 3 more`; nil if there are none.
-  private static func words(_ users: StreamUsers, _ kind: String) -> String? {
+  private static func describe(_ users: StreamUsers, _ kind: String) -> String? {
     guard users.count > 0 else { return nil }
     let others =
       users.count > users.names.count ? " and \(users.count - users.names.count) more" : ""

@@ -9,17 +9,17 @@ final class Request {
   private(set) var exchange: any Exchange
   let head: RequestHead
   let loop: GatewayLoop
-  let reading: HeadReading
+  let headInfo: HeadInfo
   /// nil if there is none for it.
-  var route: Route? { reading.route }
+  var route: Route? { headInfo.route }
   /// The catalog was asked what other nodes had changed before it came.
-  var isInformed = false
+  var hasRefreshedCatalog = false
   /// By what the catalog says then: what was found missing on the way may have been made again.
-  var mayBeServedAgain = false
+  var mayRetryAfterRefresh = false
   /// Why that is not known all the same.
   var catalogError: CatalogError?
   /// When it came, monotonic.
-  let arrived: Duration
+  let arrivalTime: Duration
   /// How long its client waits, if it says so.
   let maxWait: ClientDeadline?
   private let timed: TimedExchange?
@@ -30,29 +30,28 @@ final class Request {
   /// Whose limits it counts against; told with the answer.
   var quotas: [Quota] = []
   /// What is kept for it until the answer.
-  var held: Quota.Hold?
+  var quotaHold: Quota.Hold?
   /// Why an append has no room that may have been stored before.
   var fullness: Problem?
   private(set) var metered: MeteredExchange?
   /// How long the answer to a wrong token waits.
-  var penalty = Duration.zero
-  private var openAnswer: OpenAnswer?
+  var authFailureDelay = Duration.zero
+  private var openResponse: OpenAnswer?
 
-  init(_ exchange: any Exchange, _ head: RequestHead, _ reading: HeadReading, on loop: GatewayLoop)
-  {
+  init(_ exchange: any Exchange, _ head: RequestHead, _ headInfo: HeadInfo, on loop: GatewayLoop) {
     self.head = head
-    self.reading = reading
+    self.headInfo = headInfo
     self.loop = loop
-    isPassedOn = exchange.caller?.node != nil
-    arrived = loop.gateway.clock.monotonic
-    maxWait = isPassedOn ? ClientDeadline(head.sharedHeaders, isPassedOn: true) : reading.maxWait
+    isForwarded = exchange.caller?.node != nil
+    arrivalTime = loop.gateway.clock.monotonic
+    maxWait = isForwarded ? ClientDeadline(head.sharedHeaders, isForwarded: true) : headInfo.maxWait
     timed = maxWait.map { _ in TimedExchange(exchange) }
     self.exchange = timed ?? exchange
     audited =
-      isPassedOn
-      ? nil : AuditedCall.begin(head, RequestOrigin(exchange), reading.route, of: loop.gateway)
+      isForwarded
+      ? nil : AuditedCall.begin(head, RequestOrigin(exchange), headInfo.route, of: loop.gateway)
     if let timed, let maxWait {
-      timed.begin(maxWait.time, on: loop.executor) { [self] in deadlinePassed(maxWait) }
+      timed.begin(maxWait.timeout, on: loop.executor) { [self] in deadlinePassed(maxWait) }
     }
   }
 
@@ -70,7 +69,7 @@ final class Request {
     let problem = Problem(
       .deadlineExceeded,
       "The request did not complete within the client's deadline of "
-        + "\(DurationText.format(maxWait.time)).",
+        + "\(DurationText.format(maxWait.timeout)).",
       applied: isSafe ? .no : .maybe)
     // Its client waits no longer.
     audited?.end(access, problem.status, code: problem.code.rawValue)
@@ -78,7 +77,7 @@ final class Request {
   }
 
   /// What is done for it is to be over by then, monotonic; nil: its client has not said how long it waits.
-  var deadline: Duration? { maxWait.map { arrived + $0.inner } }
+  var deadline: Duration? { maxWait.map { arrivalTime + $0.internalTimeout } }
   var timeLeft: Duration? { deadline.map { max(.zero, $0 - loop.gateway.clock.monotonic) } }
 
   var engine: Engine { loop.engine }
@@ -88,7 +87,7 @@ final class Request {
   /// It only reads (RFC 9110 §9.2.1).
   var isSafe: Bool { head.method == "GET" || isHead }
   /// Another node passed it on: that one has judged its client, and dresses the answer.
-  let isPassedOn: Bool
+  let isForwarded: Bool
   /// For closures that come back to this event loop.
   var confined: Confined<Request> { Confined(self, to: loop.executor) }
 
@@ -111,7 +110,7 @@ final class Request {
 
   /// Does what takes long on another thread, since others on this event loop would wait for it, and comes back here
   /// with what became of it.
-  func aside<Value: Sendable>(
+  func offload<Value: Sendable>(
     _ work: @escaping @Sendable () throws(Problem) -> Value,
     then proceed: @escaping (Request, Result<Value, Problem>) -> Void
   ) {
@@ -131,7 +130,7 @@ final class Request {
     then proceed: @escaping (Request, Value) throws(Problem) -> Void
   ) throws(Problem) {
     guard exchange.hasBody(over: bytes) else { return try proceed(self, try read()) }
-    aside(read) { request, value in
+    offload(read) { request, value in
       do throws(Problem) { try proceed(request, try value.get()) } catch { request.fail(error) }
     }
   }
@@ -141,8 +140,8 @@ final class Request {
   /// The first path parameter as a name.
   /// - Throws: `bad_name` unless it is `[A-Za-z0-9][A-Za-z0-9._~-]{0,254}` once decoded.
   func name() throws(Problem) -> String {
-    if let name = reading.name { return name }
-    let raw = text(of: reading.match.first!)
+    if let name = headInfo.name { return name }
+    let raw = text(of: headInfo.match.first!)
     let name = PercentCoding.decoded(raw, plusIsSpace: false)
     if let name, try isAuditStream(name) { return name }
     guard let name, ResourceName.isValid(name) else {
@@ -163,7 +162,7 @@ final class Request {
 
   /// The shard of `stream` that the second path parameter numbers.
   func shard(of stream: Stream) throws(Problem) -> Shard {
-    let raw = text(of: reading.match.second!)
+    let raw = text(of: headInfo.match.second!)
     guard let index = Int(decimal: raw), stream.shards.indices.contains(index) else {
       throw Problem(
         .shardNotFound,
@@ -176,7 +175,7 @@ final class Request {
   }
 
   /// The second path parameter as it came, not decoded.
-  var secondText: String { text(of: reading.match.second!) }
+  var rawSecondParameter: String { text(of: headInfo.match.second!) }
 
   private func text(of range: Range<Int>) -> String {
     let bytes = head.path.utf8
@@ -207,19 +206,19 @@ final class Request {
 
   /// Answers whole and counts it; an administrative call once it is written down, or cannot be for now.
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) {
-    guard let audited, !audited.isOver else { return _ = handOver(status, headers, body) }
+    guard let audited, !audited.isOver else { return _ = trySend(status, headers, body) }
     let confined = confined
     audited.end(access, status, code: status < 400 ? nil : body?.problemCode) {
-      confined.executor.run { _ = confined.value.handOver(status, headers, body) }
+      confined.executor.run { _ = confined.value.trySend(status, headers, body) }
     }
   }
 
   /// Answers whole and counts it.
   /// - Returns: false if the client does not get it: what was taken for it alone is to be put back.
-  func handOver(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
+  func trySend(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
     count(status)
-    held = nil
-    return exchange.respond(status, browser(headers), body)
+    quotaHold = nil
+    return exchange.respond(status, finalHeaders(headers), body)
   }
 
   /// Answers with JSON that `write` writes.
@@ -246,21 +245,21 @@ final class Request {
   func start(_ status: Int, _ headers: Headers) {
     audited?.end(access, status)
     count(status)
-    let isEvents = headers["content-type"]?.hasPrefix(ReadForm.eventStream) ?? false
+    let isEvents = headers["content-type"]?.hasPrefix(ReadFormat.eventStream) ?? false
     staysOpen()?.form = isEvents ? .events : .other
-    exchange.start(status, browser(headers))
+    exchange.start(status, finalHeaders(headers))
   }
 
   /// Its answer may be long in coming, or never end: it does as soon as its sender may not have it any more.
   @discardableResult
   func staysOpen() -> OpenAnswer? {
-    if let openAnswer { return openAnswer }
-    guard !isPassedOn, let route, let needed = route.needs else { return nil }
-    let answer = OpenAnswer(
+    if let openResponse { return openResponse }
+    guard !isForwarded, let route, let needed = route.needs else { return nil }
+    let response = OpenAnswer(
       self, needed: needed, name: route.resource.hasScopedName ? try? name() : nil)
-    openAnswer = answer
-    loop.access.watch(answer)
-    return answer
+    openResponse = response
+    loop.access.watch(response)
+    return response
   }
 
   /// HEAD of an answer that would be streamed: its length is not known, so none is said (RFC 9110 §8.6).
@@ -271,19 +270,19 @@ final class Request {
 
   /// Answers with a problem document.
   func fail(_ problem: Problem) {
-    if problem.applied == .no, let kind = problem.code.missing, mayBeServedAgain, let route {
-      mayBeServedAgain = false
-      return loop.learn(kind, for: self, route)
+    if problem.applied == .no, let kind = problem.code.missing, mayRetryAfterRefresh, let route {
+      mayRetryAfterRefresh = false
+      return loop.refreshCatalog(kind, for: self, route)
     }
-    let problem = problem.namingClusterLimit(of: engine)
+    let problem = problem.withClusterLimit(of: engine)
     respond(
       problem.status, problem.responseHeaders,
       problem.document(requestID: exchange.requestID))
   }
 
-  private func browser(_ headers: Headers) -> Headers {
-    if isPassedOn { return headers }
-    var headers = loop.gateway.browserRules.dress(headers, for: head)
+  private func finalHeaders(_ headers: Headers) -> Headers {
+    if isForwarded { return headers }
+    var headers = loop.gateway.browserRules.withCORS(headers, for: head)
     if !quotas.isEmpty {
       RateLimitFields.add(for: quotas, at: loop.gateway.clock.monotonic, to: &headers.fields)
     }
@@ -292,18 +291,18 @@ final class Request {
 
   private func count(_ status: Int) {
     if timed?.isExpired == true { return }
-    loop.metrics.count(route: reading.routeIndex, status: status)
+    loop.metrics.count(route: headInfo.routeIndex, status: status)
   }
 
   /// Counts an append that is durable.
   func countAppend() {
-    loop.metrics.countAppend(took: loop.gateway.clock.monotonic - arrived)
+    loop.metrics.countAppend(elapsed: loop.gateway.clock.monotonic - arrivalTime)
   }
 
   /// OPTIONS: what the path takes, and a browser's preflight.
   func respondToOptions(allow: String) {
     var headers = Headers([("allow", allow)])
-    loop.gateway.browserRules.answerPreflight(head, allow: allow, into: &headers)
+    loop.gateway.browserRules.addPreflightHeaders(head, allow: allow, into: &headers)
     respond(204, headers, nil)
   }
 }

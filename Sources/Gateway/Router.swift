@@ -6,7 +6,7 @@ import Wire
 /// One operation: `openapi.yaml` has the same, by method, template and id.
 final class Route: Sendable {
   typealias Handler = @Sendable (Request) throws(Problem) -> Void
-  typealias Question = @Sendable (Request) throws(Problem) -> Bool
+  typealias Predicate = @Sendable (Request) throws(Problem) -> Bool
   let method: String
   /// `/v1/streams/{stream}:trim`: a segment is literal or one parameter, the last may end in a verb.
   let template: String
@@ -14,7 +14,7 @@ final class Route: Sendable {
   let traits: Traits
   let handler: Handler
   /// Asked before another node answers: whether that goes on, or waits. nil: it never does.
-  let staysOpen: Question?
+  let staysOpen: Predicate?
   /// One of these rights is needed, on what the path names if they are about names. nil: it is open to everybody;
   /// empty: it is closed to everybody.
   let needs: Rights?
@@ -27,16 +27,16 @@ final class Route: Sendable {
   struct Traits: OptionSet {
     let rawValue: Int
     /// It goes by what the catalog says, which any node may have changed a moment ago: that is asked first.
-    static let asksCatalog = Traits(rawValue: 1)
+    static let refreshesCatalog = Traits(rawValue: 1)
     /// Reads and messages refuse by themselves, live ones with an event; what was worked off may still be settled; and
     /// whether the process lives is asked to the end.
-    static let answersWhileStopping = Traits(rawValue: 2)
+    static let servesWhileStopping = Traits(rawValue: 2)
     /// Its answers may be so large that those which nobody takes have a budget.
     static let isBulk = Traits(rawValue: 4)
     /// It only reads, and gives away what lets somebody in: an entry of the trail.
     static let isAudited = Traits(rawValue: 8)
     /// The handler may take the body while it arrives.
-    static let takesOpenBody = Traits(rawValue: 16)
+    static let acceptsOpenBody = Traits(rawValue: 16)
     /// The request makes its subscription or connector read or write streams, so the token also needs the scopes for
     /// those streams. `Request.subscription()` and `Request.connector()` check them.
     static let usesStreams = Traits(rawValue: 32)
@@ -67,7 +67,7 @@ final class Route: Sendable {
 
   init(
     _ method: String, _ template: String, _ operation: String, _ handler: @escaping Handler,
-    _ traits: Traits = [], staysOpen: Question? = nil, on resource: Resource = .server,
+    _ traits: Traits = [], staysOpen: Predicate? = nil, on resource: Resource = .server,
     needs: Rights? = []
   ) {
     for named in Resource.named {
@@ -188,7 +188,7 @@ struct Router: Sendable {
     }
     var node = 0
     var position = 1
-    var hasForeignVerb = false
+    var hasUnknownVerb = false
     while position <= path.count {
       var end = position
       while end < path.count, path[end] != UInt8(ascii: "/") { end += 1 }
@@ -204,7 +204,7 @@ struct Router: Sendable {
             node = action
             range = position..<(position + colon)
           } else {
-            hasForeignVerb = true
+            hasUnknownVerb = true
           }
         }
         if match.first == nil { match.first = range } else { match.second = range }
@@ -213,15 +213,15 @@ struct Router: Sendable {
       }
       position = end + 1
     }
-    match.outcome = outcome(method, nodes[node], hasForeignVerb: hasForeignVerb)
+    match.outcome = outcome(method, nodes[node], hasUnknownVerb: hasUnknownVerb)
     return match
   }
 
   private static func node(
-    for word: UnsafeBufferPointer<UInt8>, among known: [(text: [UInt8], node: Int)]
+    for segment: UnsafeBufferPointer<UInt8>, among known: [(text: [UInt8], node: Int)]
   ) -> Int? {
     known.first {
-      $0.text.count == word.count && memcmp($0.text, word.baseAddress!, word.count) == 0
+      $0.text.count == segment.count && memcmp($0.text, segment.baseAddress!, segment.count) == 0
     }?.node
   }
 
@@ -244,8 +244,9 @@ struct Router: Sendable {
           "No route matches this path. To request redelivery, send "
             + "{\"nak\":[{\"ack_id\":\"ID\"}]} to /v1/subscriptions/{subscription}:ack.")
       }
-      let meant = nearest(to: head.path).map { "Did you mean \($0)? " } ?? ""
-      throw Problem(.notFound, "No route matches this path. \(meant)GET /docs lists all routes.")
+      let suggestion = nearest(to: head.path).map { "Did you mean \($0)? " } ?? ""
+      throw Problem(
+        .notFound, "No route matches this path. \(suggestion)GET /docs lists all routes.")
     }
   }
 
@@ -271,8 +272,8 @@ struct Router: Sendable {
         return "/\(given.prefix { $0 != ":" || verb.isEmpty })\(verb)"
       }.joined()
     }
-    let sought = given.map { "/\($0)" }.joined()
-    return Spelling.nearest(to: sought, among: paths.filter { $0 != path }.sorted())
+    let target = given.map { "/\($0)" }.joined()
+    return Spelling.nearest(to: target, among: paths.filter { $0 != path }.sorted())
   }
 
   /// How other servers call what tells whether they live.
@@ -289,13 +290,13 @@ struct Router: Sendable {
   }
 
   private func outcome(
-    _ method: String, _ node: Node, hasForeignVerb: Bool
+    _ method: String, _ node: Node, hasUnknownVerb: Bool
   ) -> RouteMatch.Outcome {
     if node.methods.isEmpty { return .none }
-    let sought = method == "HEAD" ? "GET" : method
-    if let known = node.methods.first(where: { $0.name == sought }) { return .route(known.route) }
+    let target = method == "HEAD" ? "GET" : method
+    if let known = node.methods.first(where: { $0.name == target }) { return .route(known.route) }
     if method == "OPTIONS" { return .preflight(allow: node.allow) }
     // POST /v1/streams/orders:nope is an action that does not exist, not a wrong method on a stream.
-    return hasForeignVerb && method == "POST" ? .none : .method(allow: node.allow)
+    return hasUnknownVerb && method == "POST" ? .none : .method(allow: node.allow)
   }
 }

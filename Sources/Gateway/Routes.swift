@@ -7,19 +7,20 @@ enum Routes {
 
   static let streams: [Route] = [
     Route(
-      "GET", "/v1/streams", "listStreams", StreamHandlers.list, .asksCatalog, on: .checkedByHandler,
+      "GET", "/v1/streams", "listStreams", StreamHandlers.list, .refreshesCatalog,
+      on: .checkedByHandler,
       needs: .anyOfStreams),
     Route(
-      "PUT", "/v1/streams/{stream}", "ensureStream", StreamHandlers.ensure, .asksCatalog,
+      "PUT", "/v1/streams/{stream}", "ensureStream", StreamHandlers.ensure, .refreshesCatalog,
       on: .stream, needs: .manageStreams),
     Route(
-      "GET", "/v1/streams/{stream}", "getStream", StreamHandlers.get, .asksCatalog,
+      "GET", "/v1/streams/{stream}", "getStream", StreamHandlers.get, .refreshesCatalog,
       on: .stream, needs: .anyOfStreams),
     Route(
-      "PATCH", "/v1/streams/{stream}", "changeStream", StreamHandlers.change, .asksCatalog,
+      "PATCH", "/v1/streams/{stream}", "changeStream", StreamHandlers.change, .refreshesCatalog,
       on: .stream, needs: .manageStreams),
     Route(
-      "DELETE", "/v1/streams/{stream}", "deleteStream", StreamHandlers.delete, .asksCatalog,
+      "DELETE", "/v1/streams/{stream}", "deleteStream", StreamHandlers.delete, .refreshesCatalog,
       on: .stream, needs: .manageStreams),
     Route(
       "POST", "/v1/streams/{stream}:trim", "trimStream", TrimHandlers.trimStream,
@@ -35,34 +36,34 @@ enum Routes {
   static let records: [Route] = [
     Route(
       "GET", "/v1/streams/{stream}/records", "readStream", ReadHandlers.readStream,
-      [.isBulk, .answersWhileStopping], on: .stream, needs: .readStreams),
+      [.isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
     Route(
       "GET", "/v1/streams/{stream}/shards/{shard}/records", "readShard", ReadHandlers.readShard,
-      [.isBulk, .answersWhileStopping], on: .stream, needs: .readStreams),
+      [.isBulk, .servesWhileStopping], on: .stream, needs: .readStreams),
     Route(
       "POST", "/v1/streams/{stream}/records", "appendToStream", AppendHandlers.appendToStream,
-      .takesOpenBody, on: .stream, needs: .appendToStreams),
+      .acceptsOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "PUT", "/v1/streams/{stream}/records", "uploadToStream", AppendHandlers.appendToStream,
-      .takesOpenBody, on: .stream, needs: .appendToStreams),
+      .acceptsOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "POST", "/v1/streams/{stream}/shards/{shard}/records", "appendToShard",
-      AppendHandlers.appendToShard, .takesOpenBody, on: .stream, needs: .appendToStreams),
+      AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams),
     Route(
       "PUT", "/v1/streams/{stream}/shards/{shard}/records", "uploadToShard",
-      AppendHandlers.appendToShard, .takesOpenBody, on: .stream, needs: .appendToStreams),
+      AppendHandlers.appendToShard, .acceptsOpenBody, on: .stream, needs: .appendToStreams),
   ]
 
   static let subscriptions: [Route] = [
     Route(
-      "GET", "/v1/subscriptions", "listSubscriptions", SubscriptionHandlers.list, .asksCatalog,
+      "GET", "/v1/subscriptions", "listSubscriptions", SubscriptionHandlers.list, .refreshesCatalog,
       on: .checkedByHandler, needs: .anyOfSubscriptions),
     Route(
       "PUT", "/v1/subscriptions/{subscription}", "ensureSubscription", SubscriptionHandlers.ensure,
       on: .subscription, needs: .manageSubscriptions),
     Route(
-      "GET", "/v1/subscriptions/{subscription}", "getSubscription", StateHandlers.get,
-      .asksCatalog, on: .subscription, needs: .anyOfSubscriptions),
+      "GET", "/v1/subscriptions/{subscription}", "getSubscription", SubscriptionStateHandlers.get,
+      .refreshesCatalog, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "PATCH", "/v1/subscriptions/{subscription}", "changeSubscription",
       SubscriptionHandlers.change, .usesStreams, on: .subscription, needs: .manageSubscriptions),
@@ -93,35 +94,35 @@ enum Routes {
       staysOpen: PullHandlers.waits, on: .subscription, needs: .consumeSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}:ack", "settle", AckHandlers.ack,
-      .answersWhileStopping, on: .subscription, needs: .consumeSubscriptions),
+      .servesWhileStopping, on: .subscription, needs: .consumeSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/messages", "streamMessages",
-      MessageHandlers.messages, .answersWhileStopping, staysOpen: { _ in true },
+      MessageHandlers.messages, .servesWhileStopping, staysOpen: { _ in true },
       on: .subscription, needs: .consumeSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/consumers", "listConsumers",
-      ConsumptionLists.consumers, on: .subscription, needs: .anyOfSubscriptions),
+      DeliveryListHandlers.consumers, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/in_flight", "listInFlight",
-      ConsumptionLists.inFlight, on: .subscription, needs: .anyOfSubscriptions),
+      DeliveryListHandlers.inFlight, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "GET", "/v1/subscriptions/{subscription}/dead_letters", "listDeadLetters",
-      ConsumptionLists.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
+      DeliveryListHandlers.deadLetters, on: .subscription, needs: .anyOfSubscriptions),
     Route(
       "POST", "/v1/subscriptions/{subscription}/dead_letters:replay", "replayDeadLetters",
-      PlaceHandlers.replayDeadLetters, .usesStreams, on: .subscription,
+      SeekHandlers.replayDeadLetters, .usesStreams, on: .subscription,
       needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:pause", "pause", StateHandlers.pause,
+      "POST", "/v1/subscriptions/{subscription}:pause", "pause", SubscriptionStateHandlers.pause,
       on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:resume", "resume", StateHandlers.resume,
+      "POST", "/v1/subscriptions/{subscription}:resume", "resume", SubscriptionStateHandlers.resume,
       on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:seek", "seek", PlaceHandlers.seek, .usesStreams,
+      "POST", "/v1/subscriptions/{subscription}:seek", "seek", SeekHandlers.seek, .usesStreams,
       on: .subscription, needs: .manageSubscriptions),
     Route(
-      "POST", "/v1/subscriptions/{subscription}:replay", "replay", PlaceHandlers.replay,
+      "POST", "/v1/subscriptions/{subscription}:replay", "replay", SeekHandlers.replay,
       .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
 
@@ -142,13 +143,13 @@ enum Routes {
 
   static let connectors: [Route] = [
     Route(
-      "GET", "/v1/connectors", "listConnectors", ConnectorHandlers.list, .asksCatalog,
+      "GET", "/v1/connectors", "listConnectors", ConnectorHandlers.list, .refreshesCatalog,
       needs: .connectors),
     Route(
       "PUT", "/v1/connectors/{connector}", "ensureConnector", ConnectorHandlers.ensure,
       on: .connector, needs: .connectors),
     Route(
-      "GET", "/v1/connectors/{connector}", "getConnector", ConnectorHandlers.get, .asksCatalog,
+      "GET", "/v1/connectors/{connector}", "getConnector", ConnectorHandlers.get, .refreshesCatalog,
       on: .connector, needs: .connectors),
     Route(
       "PATCH", "/v1/connectors/{connector}", "changeConnector", ConnectorHandlers.change,
@@ -173,16 +174,16 @@ enum Routes {
       on: .connector, needs: .connectors),
     Route(
       "GET", "/v1/connectors/{connector}/logs", "readLogs", ReadHandlers.readLogs,
-      [.isBulk, .answersWhileStopping], staysOpen: ReadHandlers.staysOpen, on: .connector,
+      [.isBulk, .servesWhileStopping], staysOpen: ReadHandlers.staysOpen, on: .connector,
       needs: .connectors),
   ]
 
   static let cluster: [Route] = [
     Route(
-      "GET", "/v1/cluster", "getCluster", ClusterHandlers.get, .answersWhileStopping,
+      "GET", "/v1/cluster", "getCluster", ClusterHandlers.get, .servesWhileStopping,
       needs: .cluster),
     Route(
-      "GET", "/v1/cluster/nodes", "listNodes", ClusterHandlers.nodes, .answersWhileStopping,
+      "GET", "/v1/cluster/nodes", "listNodes", ClusterHandlers.nodes, .servesWhileStopping,
       needs: .cluster),
     Route(
       "POST", "/v1/cluster/nodes/{node}:drain", "drainNode", ClusterHandlers.drain,
@@ -191,25 +192,26 @@ enum Routes {
       "POST", "/v1/cluster/nodes/{node}:resume", "resumeNode", ClusterHandlers.resume,
       needs: .cluster),
     Route(
-      "GET", "/v1/cluster/events", "followCluster", ClusterHandlers.events, .answersWhileStopping,
+      "GET", "/v1/cluster/events", "followCluster", ClusterHandlers.events, .servesWhileStopping,
       needs: .cluster),
   ]
 
   static let tokens: [Route] = [
-    Route("GET", "/v1/tokens", "listTokens", TokenHandlers.list, .asksCatalog, needs: .admin),
+    Route("GET", "/v1/tokens", "listTokens", TokenHandlers.list, .refreshesCatalog, needs: .admin),
     Route(
-      "PUT", "/v1/tokens/{token}", "ensureToken", TokenHandlers.ensure, .asksCatalog,
-      needs: .admin),
-    Route("GET", "/v1/tokens/{token}", "getToken", TokenHandlers.get, .asksCatalog, needs: .admin),
-    Route(
-      "PATCH", "/v1/tokens/{token}", "changeToken", TokenHandlers.change, .asksCatalog,
+      "PUT", "/v1/tokens/{token}", "ensureToken", TokenHandlers.ensure, .refreshesCatalog,
       needs: .admin),
     Route(
-      "DELETE", "/v1/tokens/{token}", "deleteToken", TokenHandlers.delete, .asksCatalog,
+      "GET", "/v1/tokens/{token}", "getToken", TokenHandlers.get, .refreshesCatalog, needs: .admin),
+    Route(
+      "PATCH", "/v1/tokens/{token}", "changeToken", TokenHandlers.change, .refreshesCatalog,
+      needs: .admin),
+    Route(
+      "DELETE", "/v1/tokens/{token}", "deleteToken", TokenHandlers.delete, .refreshesCatalog,
       needs: .admin),
     Route(
       "POST", "/v1/tokens/{token}/secrets:rotate", "rotateToken", TokenHandlers.rotate,
-      .asksCatalog, needs: .admin),
+      .refreshesCatalog, needs: .admin),
   ]
 
   static let browsers: [Route] = [
@@ -223,10 +225,10 @@ enum Routes {
   ]
 
   static let operation: [Route] = [
-    Route("GET", "/livez", "livez", OperationHandlers.livez, .answersWhileStopping, needs: nil),
+    Route("GET", "/livez", "livez", OperationHandlers.livez, .servesWhileStopping, needs: nil),
     Route("GET", "/readyz", "readyz", OperationHandlers.readyz, needs: nil),
     Route(
-      "GET", "/metrics", "metrics", OperationHandlers.metrics, .answersWhileStopping,
+      "GET", "/metrics", "metrics", OperationHandlers.metrics, .servesWhileStopping,
       needs: .metrics),
     Route(
       "GET", "/v1/backup", "takeBackup", BackupHandler.take, [.isBulk, .isAudited], needs: .admin),

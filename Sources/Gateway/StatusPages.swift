@@ -30,8 +30,8 @@ public final class StatusPages {
       exchange.respond(
         200, Headers([("content-type", page.contentType), ("cache-control", "no-store")]), body)
     } catch {
-      let answer = error.answer(requestID: exchange.requestID)
-      exchange.respond(answer.status, answer.headers, answer.body)
+      let response = error.answer(requestID: exchange.requestID)
+      exchange.respond(response.status, response.headers, response.body)
     }
   }
 

@@ -83,7 +83,7 @@ def test_openapi_scopes_are_those_of_the_code():
 
 
 def test_openapi_parameters_of_reads_are_those_of_the_code():
-    source = (ROOT / "Sources/Gateway/Handlers/ReadQuery.swift").read_text(encoding="utf-8")
+    source = (ROOT / "Sources/Gateway/Read/ReadQuery.swift").read_text(encoding="utf-8")
     names = re.search(r"static let parameters = \[(.*?)\]", source, re.S).group(1)
     taken = set(re.findall(r'"(\w+)"', names))
     for _, operation, _ in operations():

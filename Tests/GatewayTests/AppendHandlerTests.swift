@@ -36,8 +36,8 @@ struct AppendHandlerTests {
   ) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
-      let answer = try await gateway.append(records, ndjson, body)
-      #expect(answer.json["appended"] == .integer(Int64(values.count)), "\(answer.text)")
+      let response = try await gateway.append(records, ndjson, body)
+      #expect(response.json["appended"] == .integer(Int64(values.count)), "\(response.text)")
       #expect(
         await gateway.records(of: "s") == values.enumerated().map { "0/\($0.offset) \($0.element)" }
       )
@@ -47,11 +47,11 @@ struct AppendHandlerTests {
   @Test func `a bad line is named, and nothing is appended`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
-      let answer = try await gateway.append(records, ndjson, "1\n\n{\"a\":}\n4\n")
-      #expect(answer.status == 400)
-      #expect(answer.code == "bad_json")
-      #expect(answer.json["line"] == 3)
-      #expect(answer.json["position"] == "5")
+      let response = try await gateway.append(records, ndjson, "1\n\n{\"a\":}\n4\n")
+      #expect(response.status == 400)
+      #expect(response.code == "bad_json")
+      #expect(response.json["line"] == 3)
+      #expect(response.json["position"] == "5")
       #expect(await gateway.records(of: "s") == [])
     }
   }
@@ -62,9 +62,9 @@ struct AppendHandlerTests {
   func `what is no JSON is refused`(body: String) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
-      let answer = try await gateway.append(records, "application/json", body)
-      #expect(answer.status == 400)
-      #expect(answer.code == (body.isEmpty ? "empty_body" : "bad_json"))
+      let response = try await gateway.append(records, "application/json", body)
+      #expect(response.status == 400)
+      #expect(response.code == (body.isEmpty ? "empty_body" : "bad_json"))
     }
   }
 
@@ -75,9 +75,9 @@ struct AppendHandlerTests {
   func `a body without a record is refused`(type: String, body: String) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
-      let answer = try await gateway.append(records, type, body)
-      #expect(answer.status == 400)
-      #expect(answer.code == "empty_body")
+      let response = try await gateway.append(records, type, body)
+      #expect(response.status == 400)
+      #expect(response.code == "empty_body")
     }
   }
 
@@ -92,8 +92,8 @@ struct AppendHandlerTests {
           {"key":null,"value":null}
         ]}
         """
-      let answer = try await gateway.append(records, envelope, body)
-      #expect(answer.json["appended"] == 4, "\(answer.text)")
+      let response = try await gateway.append(records, envelope, body)
+      #expect(response.json["appended"] == 4, "\(response.text)")
       let found = await gateway.records(of: "s")
       #expect(found[0] == "0/0 key=ué1 trace:a b: {\"x\":     1}")
       #expect(found[1] == "0/1 type=application/octet-stream ab")
@@ -126,10 +126,10 @@ struct AppendHandlerTests {
   ) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
-      let answer = try await gateway.append(records, envelope, body)
-      #expect(answer.status == 400)
-      #expect(answer.code == code, "\(answer.text)")
-      #expect(answer.json["pointer"]?.asString == pointer)
+      let response = try await gateway.append(records, envelope, body)
+      #expect(response.status == 400)
+      #expect(response.code == code, "\(response.text)")
+      #expect(response.json["pointer"]?.asString == pointer)
       #expect(await gateway.records(of: "s") == [])
     }
   }
@@ -158,9 +158,9 @@ struct AppendHandlerTests {
         ])
       for type in [ndjson, envelope, "application/cloudevents-batch+json"] {
         for header in extra {
-          let answer = try await gateway.append(records, type, "1", [header])
-          #expect(answer.code == "bad_header", "\(type) \(header): \(answer.text)")
-          #expect(answer.json["header"]?.asString == header.0)
+          let response = try await gateway.append(records, type, "1", [header])
+          #expect(response.code == "bad_header", "\(type) \(header): \(response.text)")
+          #expect(response.json["header"]?.asString == header.0)
         }
       }
       let twice = try await gateway.append(
@@ -186,15 +186,15 @@ struct AppendHandlerTests {
           "0/2 key=é\n {\"u\":{\"id\":\"\\u00e9\\n\"}}", #"0/3 key=true h:x {"u":{"id":true}}"#,
         ])
       for bad in [#"{"u":{}}"#, #"{"u":{"id":null}}"#, #"{"u":{"id":{}}}"#, "[1]"] {
-        let answer = try await gateway.append(path, ndjson, #"{"u":{"id":"a"}}"# + "\n" + bad)
-        #expect(answer.code == "key_not_found", "\(bad)")
-        #expect(answer.json["record"] == 1)
+        let response = try await gateway.append(path, ndjson, #"{"u":{"id":"a"}}"# + "\n" + bad)
+        #expect(response.code == "key_not_found", "\(bad)")
+        #expect(response.json["record"] == 1)
       }
       for (type, pointer) in [
         ("application/json", "u"), ("application/json", "/~2"), (envelope, "/u"),
       ] {
-        let answer = try await gateway.append(records + "?key_pointer=\(pointer)", type, "{}")
-        #expect(answer.code == "bad_parameter")
+        let response = try await gateway.append(records + "?key_pointer=\(pointer)", type, "{}")
+        #expect(response.code == "bad_parameter")
       }
       let both = try await gateway.append(path, "application/json", "{}", [("record-key", "a")])
       #expect(both.code == "bad_parameter")
@@ -207,9 +207,9 @@ struct AppendHandlerTests {
       try await gateway.makeStream("s", shards: 4)
       let stream = try #require(gateway.engine.stream(named: "s"))
       let lines = (0..<64).map { "{\"k\":\"u\($0 % 16)\",\"n\":\($0)}\n" }.joined()
-      let answer = try await gateway.append(records + "?key_pointer=/k", ndjson, lines).json
-      #expect(answer["appended"] == 64)
-      #expect(answer["ranges"]?.asArray?.map { $0["shard"] } == [0, 1, 2, 3])
+      let response = try await gateway.append(records + "?key_pointer=/k", ndjson, lines).json
+      #expect(response["appended"] == 64)
+      #expect(response["ranges"]?.asArray?.map { $0["shard"] } == [0, 1, 2, 3])
       let found = await gateway.records(of: "s")
       #expect(found.count == 64)
       for line in found {
@@ -249,9 +249,9 @@ struct AppendHandlerTests {
       let ranges = try await gateway.append(path, ndjson, lines).json["ranges"]
       #expect(ranges == [["shard": 2, "start": "0", "end": "16"]])
       for bad in ["4", "-1", "00", "x", "99999999999999999999"] {
-        let answer = try await gateway.append(
+        let response = try await gateway.append(
           "/v1/streams/s/shards/\(bad)/records", "application/json", "1")
-        #expect(answer.code == "shard_not_found", "\(bad)")
+        #expect(response.code == "shard_not_found", "\(bad)")
       }
     }
   }

@@ -20,7 +20,7 @@ private func rules(_ origins: [String] = [], loopbackOnly: Bool = true) -> Brows
 }
 
 extension BrowserRules {
-  fileprivate func refusal(_ head: RequestHead) -> ProblemCode? {
+  fileprivate func rejection(_ head: RequestHead) -> ProblemCode? {
     do throws(Problem) {
       try admit(head)
       return nil
@@ -37,7 +37,7 @@ struct BrowserRulesTests {
   ])
   func `loopback names are hosts of this machine`(host: String) {
     #expect(BrowserRules.isLoopback(host))
-    #expect(rules().refusal(head(host: host)) == nil)
+    #expect(rules().rejection(head(host: host)) == nil)
   }
 
   @Test(arguments: [
@@ -49,13 +49,13 @@ struct BrowserRulesTests {
     // A colon without digits is an empty port, which RFC 3986 allows.
     let isAllowed = host == "localhost:"
     #expect(BrowserRules.isLoopback(host) == isAllowed)
-    #expect(rules().refusal(head(host: host)) == (isAllowed ? nil : .foreignHost))
-    #expect(rules(loopbackOnly: false).refusal(head(host: host)) == nil)
+    #expect(rules().rejection(head(host: host)) == (isAllowed ? nil : .foreignHost))
+    #expect(rules(loopbackOnly: false).rejection(head(host: host)) == nil)
   }
 
   @Test func `a page of this very server may call`() {
-    #expect(rules().refusal(head([("origin", "http://localhost:8420")])) == nil)
-    #expect(rules().refusal(head([("origin", "https://localhost:8420")], isTLS: true)) == nil)
+    #expect(rules().rejection(head([("origin", "http://localhost:8420")])) == nil)
+    #expect(rules().rejection(head([("origin", "https://localhost:8420")], isTLS: true)) == nil)
   }
 
   @Test(arguments: [
@@ -63,37 +63,37 @@ struct BrowserRulesTests {
     "http://localhost:8420.evil.example", "file://", "",
   ])
   func `a page of elsewhere may not`(origin: String) {
-    #expect(rules().refusal(head([("origin", origin)])) == .foreignOrigin)
+    #expect(rules().rejection(head([("origin", origin)])) == .foreignOrigin)
   }
 
   @Test func `a named origin may call, and is let see the answer`() {
     let rules = rules(["https://app.example"])
     let named = head([("origin", "https://app.example")])
-    #expect(rules.refusal(named) == nil)
-    #expect(rules.refusal(head([("origin", "https://app.example.evil")])) == .foreignOrigin)
-    let dressed = rules.dress(Headers(), for: named)
+    #expect(rules.rejection(named) == nil)
+    #expect(rules.rejection(head([("origin", "https://app.example.evil")])) == .foreignOrigin)
+    let dressed = rules.withCORS(Headers(), for: named)
     #expect(dressed["access-control-allow-origin"] == "https://app.example")
     #expect(dressed["vary"] == "Origin")
     #expect(dressed["access-control-expose-headers"]?.contains("Millrace-Cursor") == true)
     // Caches must know that the answer depends on it even when there was none.
-    #expect(rules.dress(Headers(), for: head())["vary"] == "Origin")
-    #expect(rules.dress(Headers(), for: head())["access-control-allow-origin"] == nil)
+    #expect(rules.withCORS(Headers(), for: head())["vary"] == "Origin")
+    #expect(rules.withCORS(Headers(), for: head())["access-control-allow-origin"] == nil)
   }
 
   @Test func `without named origins answers carry nothing of CORS`() {
-    let dressed = rules().dress(
+    let dressed = rules().withCORS(
       Headers([("etag", "1")]), for: head([("origin", "http://localhost:8420")]))
     #expect(dressed.fields.count == 1)
   }
 
   @Test func `any origin may be named`() {
-    #expect(rules(["*"]).refusal(head([("origin", "https://any.example")])) == nil)
+    #expect(rules(["*"]).rejection(head([("origin", "https://any.example")])) == nil)
   }
 
   @Test func `a preflight is told methods and headers`() {
     let rules = rules(["https://app.example"])
     var headers = Headers()
-    rules.answerPreflight(
+    rules.addPreflightHeaders(
       head([
         ("origin", "https://app.example"), ("access-control-request-method", "POST"),
         (
@@ -112,7 +112,7 @@ struct BrowserRulesTests {
 
   @Test func `a preflight without a named origin gets nothing`() {
     var headers = Headers()
-    rules().answerPreflight(
+    rules().addPreflightHeaders(
       head([("origin", "http://localhost:8420"), ("access-control-request-method", "POST")]),
       allow: "GET", into: &headers)
     #expect(headers.fields.isEmpty)
@@ -123,6 +123,6 @@ struct BrowserRulesTests {
     "Application/X-WWW-Form-Urlencoded ; charset=utf-8",
   ])
   func `form types are refused, whoever sends them`(type: String) {
-    #expect(rules().refusal(head([("content-type", type)])) == .unsupportedMediaType)
+    #expect(rules().rejection(head([("content-type", type)])) == .unsupportedMediaType)
   }
 }

@@ -84,9 +84,9 @@ private final class TestCluster: ClusterSource {
     try await TestGateway.with { gateway in
       let cluster = TestCluster()
       gateway.gateway.attach(cluster)
-      let answer = try await gateway.send("POST", "/v1/cluster/nodes/local:drain").json
-      #expect(answer["draining"] == true)
-      #expect(answer["status"] == "leaving")
+      let response = try await gateway.send("POST", "/v1/cluster/nodes/local:drain").json
+      #expect(response["draining"] == true)
+      #expect(response["status"] == "leaving")
       let other = try await gateway.send("POST", "/v1/cluster/nodes/n2:resume").json
       #expect(other["draining"] == false)
       #expect(other["status"] == "suspect")
@@ -97,10 +97,10 @@ private final class TestCluster: ClusterSource {
   @Test func `a node that does not answer may have heard it`() async throws {
     try await TestGateway.with { gateway in
       gateway.gateway.attach(TestCluster(.failure(.unreachable("no route"))))
-      let answer = try await gateway.send("POST", "/v1/cluster/nodes/n2:drain")
-      #expect(answer.status == 503)
-      #expect(answer.code == "node_unreachable")
-      #expect(answer.json["applied"] == "maybe")
+      let response = try await gateway.send("POST", "/v1/cluster/nodes/n2:drain")
+      #expect(response.status == 503)
+      #expect(response.code == "node_unreachable")
+      #expect(response.json["applied"] == "maybe")
     }
   }
 
@@ -166,18 +166,18 @@ private final class TestCluster: ClusterSource {
       for name in ["joined", "died"] {
         cluster.events?.add(name, NodeID("n2"), at: Timestamp(milliseconds: 0))
       }
-      async let answer = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "1000-1")])
+      async let response = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "1000-1")])
       async let all = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "999-1")])
       async let new = gateway.send("GET", "/v1/cluster/events")
       // All three are reading once one more has reached them.
       while cluster.events?.followerCount != 3 { await Task.yield() }
       cluster.events?.add("left", NodeID("n2"), at: Timestamp(milliseconds: 0))
       await gateway.gateway.drain()
-      func names(_ answer: TestAnswer) -> [String] {
-        answer.text.split(separator: "\n").filter { $0.hasPrefix("event: ") }
+      func names(_ response: TestResponse) -> [String] {
+        response.text.split(separator: "\n").filter { $0.hasPrefix("event: ") }
           .map { String($0.dropFirst(7)) }
       }
-      let (since, kept, coming) = try await (answer, all, new)
+      let (since, kept, coming) = try await (response, all, new)
       #expect(names(since) == ["open", "died", "left", "problem"])
       #expect(names(kept) == ["open", "joined", "died", "left", "problem"])
       #expect(names(coming) == ["open", "left", "problem"])

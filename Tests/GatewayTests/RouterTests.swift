@@ -81,8 +81,8 @@ struct RouterTests {
   @Test func `the contract's routes have names of their own, and no template twice`() {
     let operations = Routes.all.map(\.operation)
     #expect(Set(operations).count == operations.count)
-    let places = Routes.all.map { "\($0.method) \($0.template)" }
-    #expect(Set(places).count == places.count)
+    let offsets = Routes.all.map { "\($0.method) \($0.template)" }
+    #expect(Set(offsets).count == offsets.count)
   }
 }
 

@@ -109,8 +109,8 @@ struct StreamHandlerTests {
         #expect(try await gateway.send("GET", "/v1/streams?\(bad)").code == "bad_parameter")
       }
       for bad in ["!", "cDE6", "eA", "cDE6Li4"] {
-        let answer = try await gateway.send("GET", "/v1/streams?page_token=\(bad)")
-        #expect(answer.code == "bad_page_token", "\(bad): \(answer.text)")
+        let response = try await gateway.send("GET", "/v1/streams?page_token=\(bad)")
+        #expect(response.code == "bad_page_token", "\(bad): \(response.text)")
       }
     }
   }
@@ -192,11 +192,11 @@ struct StreamHandlerTests {
     body: String, code: String, pointer: String
   ) async throws {
     try await TestGateway.with { gateway in
-      let answer = try await gateway.json("PUT", "/v1/streams/s", body)
-      #expect(answer.status == 400)
-      #expect(answer.code == code, "\(answer.text)")
-      #expect(answer.json["pointer"]?.asString == pointer)
-      #expect(answer.json["applied"] == "no")
+      let response = try await gateway.json("PUT", "/v1/streams/s", body)
+      #expect(response.status == 400)
+      #expect(response.code == code, "\(response.text)")
+      #expect(response.json["pointer"]?.asString == pointer)
+      #expect(response.json["applied"] == "no")
       #expect(gateway.engine.stream(named: "s") == nil)
     }
   }
@@ -245,9 +245,9 @@ struct StreamHandlerTests {
   @Test func `names, methods and paths that are not of the contract`() async throws {
     try await TestGateway.with { gateway in
       for bad in ["_x", "a:b", "..%2f..%2fetc", "%2e%2e", "a%20b", "a%", "%ff"] {
-        let answer = try await gateway.json("PUT", "/v1/streams/\(bad)", "{}")
-        #expect(answer.status == 400, "\(bad)")
-        #expect(answer.code == "bad_name", "\(bad)")
+        let response = try await gateway.json("PUT", "/v1/streams/\(bad)", "{}")
+        #expect(response.status == 400, "\(bad)")
+        #expect(response.code == "bad_name", "\(bad)")
       }
       let method = try await gateway.json("POST", "/v1/streams/s", "{}")
       #expect(method.status == 405)

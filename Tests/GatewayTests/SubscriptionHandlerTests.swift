@@ -61,16 +61,16 @@ struct SubscriptionHandlerTests {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 2)
       _ = try await gateway.append("/v1/streams/s/shards/0/records", "application/json", "1")
-      for (start, places) in [
+      for (start, offsets) in [
         ("earliest", [0, 0]), ("tail", [1, 0]), ("@1999-01-01T00:00:00Z", [0, 0]),
         ("@2999-01-01T00:00:00Z", [1, 0]),
       ] as [(String, [UInt64])] {
-        let name = "at-\(places[0])-\(start.count)"
+        let name = "at-\(offsets[0])-\(start.count)"
         let made = try await gateway.json(
           "PUT", "/v1/subscriptions/\(name)", #"{"stream":"s","start":"\#(start)"}"#)
         #expect(made.status == 201, "\(made.text)")
         let spec = try #require(gateway.engine.subscription(named: name)).spec
-        #expect(spec.startPlaces.map(\.rawValue) == places, "\(start)")
+        #expect(spec.startPlaces.map(\.rawValue) == offsets, "\(start)")
       }
       let shown = try await gateway.send("GET", "/v1/subscriptions/at-0-21")
       #expect(shown.json["start"] == "@1999-01-01T00:00:00.000Z")
@@ -179,9 +179,9 @@ struct SubscriptionHandlerTests {
       #expect(webhook.keys(at: expiry).map(\.text) == [fresh])
 
       for bad in [#"{"secret":"****"}"#, #"{"secret":"whsec_AA=="}"#] {
-        let answer = try await gateway.json("POST", rotate, bad)
-        #expect(answer.code == "bad_value")
-        #expect(answer.json["pointer"] == "/secret")
+        let response = try await gateway.json("POST", rotate, bad)
+        #expect(response.code == "bad_value")
+        #expect(response.json["pointer"] == "/secret")
       }
       _ = try await gateway.json("PUT", "/v1/subscriptions/p", #"{"stream":"orders"}"#)
       let pull = try await gateway.send("POST", "/v1/subscriptions/p/secrets:rotate")
@@ -254,10 +254,10 @@ struct SubscriptionHandlerTests {
         let shown = try await gateway.send("GET", "/v1/subscriptions/s10")
         #expect(shown.json["state"] == "stream_replaced")
         for method in ["PUT", "PATCH"] {
-          let answer = try await gateway.json(
+          let response = try await gateway.json(
             method, "/v1/subscriptions/s10", #"{"stream":"orders"}"#)
-          #expect(answer.status == 410, "\(answer.text)")
-          #expect(answer.code == "stream_replaced")
+          #expect(response.status == 410, "\(response.text)")
+          #expect(response.code == "stream_replaced")
         }
       }
       // Those of the old stream do not hold the new one.
@@ -386,10 +386,10 @@ struct SubscriptionFieldTests {
   ) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
-      let answer = try await gateway.json("PUT", path, body)
-      #expect(answer.code == code, "\(answer.text)")
-      #expect(answer.json["pointer"]?.asString == pointer, "\(answer.text)")
-      #expect(answer.json["applied"] == "no")
+      let response = try await gateway.json("PUT", path, body)
+      #expect(response.code == code, "\(response.text)")
+      #expect(response.json["pointer"]?.asString == pointer, "\(response.text)")
+      #expect(response.json["applied"] == "no")
       #expect(gateway.engine.subscription(named: "billing") == nil)
     }
   }
@@ -429,10 +429,10 @@ struct SubscriptionFieldTests {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let url = field.hasPrefix(#""url""#) ? "" : #","url":"https://a.example/""#
-      let answer = try await gateway.json(
+      let response = try await gateway.json(
         "PUT", path, #"{"stream":"s","delivery":{"type":"webhook",\#(field)\#(url)}}"#)
-      #expect(answer.code == "bad_value", "\(answer.text)")
-      #expect(answer.json["pointer"]?.asString == pointer, "\(answer.text)")
+      #expect(response.code == "bad_value", "\(response.text)")
+      #expect(response.json["pointer"]?.asString == pointer, "\(response.text)")
       #expect(gateway.engine.subscription(named: "billing") == nil)
     }
   }
@@ -442,7 +442,7 @@ struct SubscriptionFieldTests {
     configuration.egressPolicy = EgressPolicy(allowing: [try #require(AddressRange("127.0.0.0/8"))])
     try await TestGateway.with(configuration) { gateway in
       try await gateway.makeStream("s")
-      func webhook(_ url: String) async throws -> TestAnswer {
+      func webhook(_ url: String) async throws -> TestResponse {
         try await gateway.json(
           "PUT", path, #"{"stream":"s","delivery":{"type":"webhook","url":"\#(url)"}}"#)
       }

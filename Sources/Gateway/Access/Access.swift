@@ -136,7 +136,7 @@ final class AccessControl {
   /// - Throws: `unauthenticated`, `forbidden`, `rate_limited`.
   func admit(_ request: Request, to route: Route) throws(Problem) {
     guard let needed = route.needs else { return }
-    if request.isPassedOn {
+    if request.isForwarded {
       let text = request.head.sharedHeaders[Access.header]
       // Nodes of older versions say nothing, and ask nobody.
       request.access =
@@ -146,7 +146,7 @@ final class AccessControl {
         request.access = try access(for: request.head)
       } catch {
         if error.isGuess {
-          request.penalty = guesses.count(request.exchange, at: gateway.clock.monotonic)
+          request.authFailureDelay = guesses.count(request.exchange, at: gateway.clock.monotonic)
         }
         throw error
       }

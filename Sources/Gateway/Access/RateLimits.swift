@@ -40,7 +40,7 @@ extension Request {
         try engine.countStored(bytes, quota, access.scopes, on: executor)
       }
     }
-    held = try stream.quota?.check { () throws(Quota.Refusal) in
+    quotaHold = try stream.quota?.check { () throws(Quota.Refusal) in
       try engine.holdRoom(for: bytes, in: stream, on: executor)
     }
   }
@@ -49,7 +49,7 @@ extension Request {
   /// - Throws: `quota_full`
   func holdStream(_ name: String) throws(Problem) {
     guard let quota = access.basis?.token.quota else { return }
-    held = try quota.check { () throws(Quota.Refusal) in
+    quotaHold = try quota.check { () throws(Quota.Refusal) in
       try engine.holdStream(name, quota, access.scopes)
     }
   }
@@ -62,9 +62,9 @@ extension Request {
   /// event that says when to come back; whoever sends a token is none.
   func refuse(_ problem: Problem) {
     guard problem.code == .rateLimited || problem.code == .quotaFull,
-      head.headers["authorization"] == nil, head.headers["accept"] == ReadForm.eventStream
+      head.headers["authorization"] == nil, head.headers["accept"] == ReadFormat.eventStream
     else { return fail(problem) }
-    start(200, ReadForm.events.liveHeaders)
+    start(200, ReadFormat.events.liveHeaders)
     exchange.finish(problem, retry: problem.retryAfter ?? .seconds(1))
   }
 }
@@ -88,11 +88,13 @@ extension Gateway {
       access.scopes.allow(.appendToStreams, on: name)
     else { return }
     // It may have been stored before.
-    let isStamped = ["idempotency-key", "producer-id"].contains { head.sharedHeaders[$0] != nil }
+    let isDeduplicated = ["idempotency-key", "producer-id"].contains {
+      head.sharedHeaders[$0] != nil
+    }
     let now = clock.monotonic
     try quota.check(early: now) { () throws(Quota.Refusal) in
       try quota.admit(bytes: 1, readsMuch: false, isComing: true, at: now)
-      if !isStamped { try engine.checkRoom(in: stream) }
+      if !isDeduplicated { try engine.checkRoom(in: stream) }
     }
   }
 }
@@ -309,9 +311,9 @@ final class MeteredExchange: ExchangeWrapper {
 
   private func slowDown() {
     guard rest == nil, !isClosed, let wait = quota.rest(at: clock.monotonic) else { return }
-    let held = Confined(self, to: executor)
+    let quotaHold = Confined(self, to: executor)
     rest = executor.schedule(after: min(wait, .seconds(1))) {
-      let metered = held.value
+      let metered = quotaHold.value
       guard metered.rest != nil else { return }
       metered.rest = nil
       metered.slowDown()

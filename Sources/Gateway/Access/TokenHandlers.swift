@@ -111,7 +111,7 @@ enum TokenHandlers {
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix"])
     let page = try Page(query)
-    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.damaged }
+    guard page.after.map(ResourceName.isValid) ?? true else { throw Page.invalidToken }
     let tokens = request.engine.tokens(
       prefix: query["prefix"] ?? "", after: page.after, limit: page.size + 1)
     let shown = tokens.prefix(page.size)
@@ -182,7 +182,7 @@ enum TokenDocument {
   ) throws(Problem) -> TokenFields {
     var fields = fields
     if let labels = try object.object("labels", known: nil) {
-      fields.labels = .set(try StreamDocument.labels(labels, mayRemove: isPatch))
+      fields.labels = .set(try StreamDocument.labels(labels, allowsRemoval: isPatch))
     }
     return fields
   }

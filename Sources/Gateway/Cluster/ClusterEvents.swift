@@ -20,15 +20,15 @@ public final class ClusterEvents: Sendable {
   private struct State {
     var events: [ClusterEvent] = []
     var last: UInt64 = 0
-    var followers: [(id: Int, woken: @Sendable () -> Void)] = []
-    var followersMade = 0
+    var followers: [(id: Int, notify: @Sendable () -> Void)] = []
+    var lastFollowerID = 0
   }
 
   /// Tells numbers of this life from those of another.
-  let life: UInt64
+  let generation: UInt64
   private let state = Mutex(State())
 
-  public init(startedAt: Timestamp) { life = UInt64(max(0, startedAt.milliseconds)) }
+  public init(startedAt: Timestamp) { generation = UInt64(max(0, startedAt.milliseconds)) }
 
   /// Adds an event about `node`, or about all; `facts` follow its time and node.
   public func add(_ name: String, _ node: NodeID?, _ facts: JSONObject = [:], at time: Timestamp) {
@@ -42,7 +42,7 @@ public final class ClusterEvents: Sendable {
       state.events.append(ClusterEvent(number: state.last, name: name, data: text))
       return state.followers
     }
-    for follower in followers { follower.woken() }
+    for follower in followers { follower.notify() }
   }
 
   /// Those that are kept.
@@ -61,11 +61,11 @@ public final class ClusterEvents: Sendable {
   var last: UInt64 { state.withLock { $0.last } }
 
   /// Calls `woken` after each new event, on the thread that adds it, until `unfollow` of what this returns.
-  func follow(_ woken: @escaping @Sendable () -> Void) -> Int {
+  func follow(_ notify: @escaping @Sendable () -> Void) -> Int {
     state.withLock { state in
-      state.followersMade += 1
-      state.followers.append((state.followersMade, woken))
-      return state.followersMade
+      state.lastFollowerID += 1
+      state.followers.append((state.lastFollowerID, notify))
+      return state.lastFollowerID
     }
   }
 
@@ -81,7 +81,7 @@ public final class ClusterEvents: Sendable {
 
 /// Writes what its client has not seen yet, as fast as that takes it: what is new, or kept of what it missed.
 final class ClusterEventReader: LiveReader {
-  var rosterSlot = 0
+  var listSlot = 0
   private static let sliceCount = 100
 
   private let request: Request
@@ -89,7 +89,7 @@ final class ClusterEventReader: LiveReader {
   private let events: ClusterEvents
   private let readers: LiveReaders<ClusterEventReader>
   /// The number of the last event that was written.
-  private var place: UInt64
+  private var lastSent: UInt64
   private var lastWriteTick: Int
   private var following: Int?
 
@@ -102,23 +102,23 @@ final class ClusterEventReader: LiveReader {
     readers = request.loop.clusterReaders
     lastWriteTick = readers.heartbeat.tick
     guard let last, !last.isEmpty else {
-      place = events.last
+      lastSent = events.last
       return
     }
     let parts = last.split(separator: "-")
-    let isOurs = parts.count == 2 && parts[0] == String(events.life)
-    place = isOurs ? min(UInt64(parts[1]) ?? 0, events.last) : 0
+    let isOurs = parts.count == 2 && parts[0] == String(events.generation)
+    lastSent = isOurs ? min(UInt64(parts[1]) ?? 0, events.last) : 0
   }
 
   func start() {
     if readers.isDraining {
-      request.start(200, ReadForm.events.liveHeaders)
-      return exchange.finish(.stopping, retry: readers.settings.troubleDelay)
+      request.start(200, ReadFormat.events.liveHeaders)
+      return exchange.finish(.stopping, retry: readers.settings.errorRetryDelay)
     }
     readers.add(self)
-    exchange.onClose = { [self] in leave() }
+    exchange.onClose = { [self] in close() }
     exchange.onDrain = { [self] in pump() }
-    request.start(200, ReadForm.events.liveHeaders)
+    request.start(200, ReadFormat.events.liveHeaders)
     let settings = readers.settings
     let node = request.loop.gateway.cluster.report.node
     send(
@@ -139,16 +139,16 @@ final class ClusterEventReader: LiveReader {
   private func pump() {
     guard following != nil else { return }
     while exchange.unsentBytes <= readers.settings.unsentBytesMax {
-      let slice = events.after(place, countMax: Self.sliceCount)
+      let slice = events.after(lastSent, countMax: Self.sliceCount)
       guard let first = slice.first, let last = slice.last else { return }
-      let missed = first.number - place - 1
-      place = last.number
+      let missed = first.number - lastSent - 1
+      lastSent = last.number
       send(
         BodyChunk(bytesHint: 256 * slice.count) { buffer in
           if missed > 0 { buffer.writeString("event: gap\ndata: {\"missed\":\(missed)}\n\n") }
           for event in slice {
             buffer.writeString("event: \(event.name)\ndata: \(event.data)\n")
-            buffer.writeString("id: \(events.life)-\(event.number)\n")
+            buffer.writeString("id: \(events.generation)-\(event.number)\n")
             SSEText.endEvent(into: &buffer)
           }
         })
@@ -163,15 +163,15 @@ final class ClusterEventReader: LiveReader {
   func ticked() {
     pump()
     guard exchange.unsentBytes == 0, readers.heartbeat.isDue(since: lastWriteTick) else { return }
-    send(LiveText.heartbeat(.events(EventShape())))
+    send(LiveEventEncoder.heartbeat(.events(EventFormat())))
   }
 
   func end() {
-    leave()
-    exchange.finish(.stopping, retry: readers.settings.troubleDelay)
+    close()
+    exchange.finish(.stopping, retry: readers.settings.errorRetryDelay)
   }
 
-  private func leave() {
+  private func close() {
     guard let following else { return }
     events.unfollow(following)
     self.following = nil

@@ -4,7 +4,7 @@ import Engine
 extension Problem {
   /// Returns the problem with the NATS limit that caused it. Other problems, and those of a single server, are
   /// returned unchanged. The node that responds adds the limit, because errors between nodes carry only their code.
-  func namingClusterLimit(of engine: Engine) -> Problem {
+  func withClusterLimit(of engine: Engine) -> Problem {
     var problem = self
     if code == .diskFull, let limit = engine.storageLimit {
       // Uploads and trims first say how far they got.

@@ -177,9 +177,9 @@ public struct ShardHomes: Sendable, Equatable {
     switch home {
     case .here: own[keyPath: kind] += 1
     case .node(let node): nodes[node, default: Counts()][keyPath: kind] += 1
-    case .nowhere(let why):
+    case .nowhere(let cause):
       nowhere[keyPath: kind] += 1
-      if reason == nil { reason = why }
+      if reason == nil { reason = cause }
     }
   }
 

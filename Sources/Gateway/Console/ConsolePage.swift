@@ -47,11 +47,11 @@ enum ConsolePage {
 
   /// One past the first `text` at or after `start`.
   private static func end(of text: String, in bytes: [UInt8], from start: Int) -> Int? {
-    let sought = Array(text.utf8)
-    guard bytes.count >= start + sought.count else { return nil }
-    return (start...(bytes.count - sought.count)).first {
-      bytes[$0..<($0 + sought.count)].elementsEqual(sought)
-    }.map { $0 + sought.count }
+    let needle = Array(text.utf8)
+    guard bytes.count >= start + needle.count else { return nil }
+    return (start...(bytes.count - needle.count)).first {
+      bytes[$0..<($0 + needle.count)].elementsEqual(needle)
+    }.map { $0 + needle.count }
   }
 }
 

@@ -14,22 +14,22 @@ struct MessageQuery {
 /// From the request on: attaches to the subscription, begins the answer once it is attached, and writes each delivery
 /// as it comes. A few deliveries may be on their way; whatever its client does not take holds the next ones back.
 final class MessageReader: LiveReader {
-  var rosterSlot = 0
+  var listSlot = 0
   private let request: Request
   private let exchange: any Exchange
   private let subscription: Subscription
   private let query: MessageQuery
   private let hub: MessageHub
-  private var text: MessageText
+  private var text: MessageEncoder
   private var phase = Phase.attaching
   /// Deliveries that the client has taken, or will soon, without the subscription having been told so.
-  private var taken = 0
+  private var unreportedCredit = 0
   private var lastWriteTick: Int
 
   private enum Phase {
     case attaching
     case attached(Attachment)
-    case gone
+    case closed
   }
 
   /// Frame bytes of one delivery: what a socket may be given at once.
@@ -43,13 +43,13 @@ final class MessageReader: LiveReader {
     self.subscription = subscription
     self.query = query
     hub = request.loop.messages
-    text = MessageText(.events, salt: subscription.incarnation)
+    text = MessageEncoder(.events, salt: subscription.incarnation)
     lastWriteTick = hub.heartbeat.tick
   }
 
   func start() {
     hub.add(self)
-    exchange.onClose = { [self] in leave() }
+    exchange.onClose = { [self] in close() }
     var options = ConsumerOptions(
       name: query.consumer, kind: .sse, share: query.share, credit: Self.deliveriesMax)
     options.bytesMax = Self.deliveryBytesMax
@@ -70,15 +70,15 @@ final class MessageReader: LiveReader {
       // The client, or the server, did not wait for it.
       attachment.close()
     case (.failure(let error), .attaching):
-      leave()
+      close()
       MessageHandlers.fail(request, Problem(error))
     case (.failure, _): break
     }
   }
 
   private func begin() {
-    request.start(200, ReadForm.events.liveHeaders)
-    exchange.onDrain = { [self] in proceed() }
+    request.start(200, ReadFormat.events.liveHeaders)
+    exchange.onDrain = { [self] in grantCredit() }
     let name = subscription.name
     let consumer = query.consumer
     let settings = hub.settings
@@ -103,9 +103,10 @@ final class MessageReader: LiveReader {
     switch event {
     case .delivery(let delivery):
       send(
-        BodyChunk(bytesHint: MessageText.bytesHint(delivery)) { text.write(delivery, into: &$0) })
-      taken += 1
-      proceed()
+        BodyChunk(bytesHint: MessageEncoder.bytesHint(delivery)) { text.write(delivery, into: &$0) }
+      )
+      unreportedCredit += 1
+      grantCredit()
     case .ended(let reason): end(reason)
     }
   }
@@ -113,11 +114,12 @@ final class MessageReader: LiveReader {
   private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
 
   /// Asks for more once the client has taken half of what may be on its way: a word for each delivery would cost more.
-  private func proceed() {
-    guard taken >= Self.deliveriesMax / 2, !isSlow, case .attached(let attachment) = phase
+  private func grantCredit() {
+    guard unreportedCredit >= Self.deliveriesMax / 2, !isSlow,
+      case .attached(let attachment) = phase
     else { return }
-    attachment.more(taken)
-    taken = 0
+    attachment.more(unreportedCredit)
+    unreportedCredit = 0
   }
 
   private func send(_ chunk: BodyChunk) {
@@ -128,9 +130,9 @@ final class MessageReader: LiveReader {
   func ticked() {
     guard case .attached = phase else { return }
     // The transport says when it has drained; this is for what it never held.
-    proceed()
+    grantCredit()
     guard !isSlow, hub.heartbeat.isDue(since: lastWriteTick) else { return }
-    send(LiveText.heartbeat(.events(EventShape())))
+    send(LiveEventEncoder.heartbeat(.events(EventFormat())))
   }
 
   // MARK: Ending
@@ -140,7 +142,7 @@ final class MessageReader: LiveReader {
   /// The subscription has no more for it, or the server stops.
   func end(_ reason: ConsumerEnd) {
     if case .attaching = phase {
-      leave()
+      close()
       return MessageHandlers.fail(request, .stopping)
     }
     guard case .attached = phase else { return }
@@ -158,7 +160,7 @@ final class MessageReader: LiveReader {
 
   /// For good: whoever comes back gets the status that says so, and a browser gives up on that.
   private func finish(_ reason: StaticString) {
-    leave()
+    close()
     exchange.write(
       BodyChunk { buffer in
         buffer.writeStaticString("event: end\ndata: {\"reason\":\"")
@@ -169,18 +171,18 @@ final class MessageReader: LiveReader {
   }
 
   private func fail(_ problem: Problem) {
-    leave()
-    exchange.finish(problem, retry: hub.settings.troubleDelay)
+    close()
+    exchange.finish(problem, retry: hub.settings.errorRetryDelay)
   }
 
   /// Lets go of everything; what it has not settled goes back at once.
-  private func leave() {
+  private func close() {
     switch phase {
-    case .gone: return
+    case .closed: return
     case .attaching: break
     case .attached(let attachment): attachment.close()
     }
-    phase = .gone
+    phase = .closed
     hub.remove(self)
     exchange.onDrain = nil
     exchange.onClose = nil
@@ -192,19 +194,19 @@ final class MessageReader: LiveReader {
 // The consumers of one event loop: pulls that wait and readers of messages, with their heartbeat.
 
 final class MessageHub: LiveReaders<MessageReader> {
-  private var pulls = LiveRoster<PullAnswer>()
+  private var pulls = SlotList<PullResponse>()
 
   init(on executor: any Executor, metrics: LoopMetrics, settings: TailSettings) {
     super.init(.messages, on: executor, metrics: metrics, settings: settings)
   }
 
-  func add(_ pull: PullAnswer) {
+  func add(_ pull: PullResponse) {
     pulls.compact()
     pulls.add(pull)
     metrics.countLive(.pull, 1)
   }
 
-  func remove(_ pull: PullAnswer) {
+  func remove(_ pull: PullResponse) {
     pulls.remove(pull)
     metrics.countLive(.pull, -1)
   }
@@ -222,41 +224,41 @@ final class MessageHub: LiveReaders<MessageReader> {
 
 /// Writes `{"ack_id":"a…","delivery":1,"deadline":"2026-01-01T00:00:30.000Z","record":{…}}`; the record is as in reads.
 /// Never writes CR or LF. For one subscription.
-struct MessageText {
+struct MessageEncoder {
   /// What stands before and after each message, and between two.
-  struct Form {
-    let lead: StaticString
+  struct Framing {
+    let prefix: StaticString
     let separator: StaticString
-    let trail: StaticString
+    let suffix: StaticString
 
     /// Elements of an array.
-    static let array = Form(lead: "", separator: ",", trail: "")
+    static let array = Framing(prefix: "", separator: ",", suffix: "")
     /// Events, each for itself. They have no id: the place is the server's, not the client's.
-    static let events = Form(lead: "event: message\ndata: ", separator: "", trail: "\n\n")
+    static let events = Framing(prefix: "event: message\ndata: ", separator: "", suffix: "\n\n")
   }
 
   private let salt: UInt64
-  private let form: Form
+  private let framing: Framing
   private let head: [UInt8]
   /// One a shard, made when the shard first comes.
-  private var records: [RecordText?] = []
+  private var records: [RecordEncoder?] = []
   /// Of the delivery being written: `,"deadline":"…"`, or nothing.
   private var deadline: [UInt8] = []
   /// `","delivery":1,"deadline":"…","record":`, of this count: most messages share it.
   private var middle: (delivery: UInt32, text: [UInt8]) = (0, [])
 
   /// - Parameter salt: the subscription's incarnation.
-  init(_ form: Form, salt: UInt64) {
+  init(_ framing: Framing, salt: UInt64) {
     self.salt = salt
-    self.form = form
-    head = form.lead.withUTF8Buffer { Array($0) } + Array("{\"ack_id\":\"".utf8)
+    self.framing = framing
+    head = framing.prefix.withUTF8Buffer { Array($0) } + Array("{\"ack_id\":\"".utf8)
   }
 
   /// About how many bytes `delivery` takes.
   static func bytesHint(_ delivery: Delivery) -> Int {
     delivery.pieces.reduce(160 * delivery.recordCount) { sum, piece in
-      let held = max(1, piece.chunk.end.distance(from: piece.chunk.start))
-      return sum + piece.chunk.byteCount / held * piece.picks.count
+      let chunkRecords = max(1, piece.chunk.end.distance(from: piece.chunk.start))
+      return sum + piece.chunk.byteCount / chunkRecords * piece.picks.count
     }
   }
 
@@ -268,7 +270,7 @@ struct MessageText {
       var record = recordText(piece.shardIndex)
       var written = 0
       piece.forEachRecord { view, pick in
-        if !isFirst { buffer.writeStaticString(form.separator) }
+        if !isFirst { buffer.writeStaticString(framing.separator) }
         isFirst = false
         if pick.delivery != middle.delivery { prepare(count: pick.delivery) }
         buffer.writeBytes(head)
@@ -276,7 +278,7 @@ struct MessageText {
         buffer.writeBytes(middle.text)
         record.write(view, into: &buffer)
         buffer.writeInteger(UInt8(ascii: "}"))
-        buffer.writeStaticString(form.trail)
+        buffer.writeStaticString(framing.suffix)
         written += 1
         return true
       }
@@ -285,12 +287,12 @@ struct MessageText {
     }
   }
 
-  private mutating func recordText(_ shard: Int) -> RecordText {
+  private mutating func recordText(_ shard: Int) -> RecordEncoder {
     if shard >= records.count {
       records.append(contentsOf: repeatElement(nil, count: shard + 1 - records.count))
     }
     defer { records[shard] = nil }
-    return records[shard] ?? RecordText(shard: shard)
+    return records[shard] ?? RecordEncoder(shard: shard)
   }
 
   private mutating func prepare(_ delivery: Delivery) {

@@ -7,30 +7,30 @@ import Wire
 enum TailEnd: Sendable { case deleted, stopping }
 
 /// Records that came to a tail in one commit of one shard.
-struct TailPiece {
+struct TailChunk {
   let slot: Int
   let chunk: FrameChunk
 }
 
 /// Readers that are level with the tail and take the same bytes.
 final class TailChannel {
-  let shape: LiveShape
-  var readers = LiveRoster<TailReader>()
+  let format: LiveFormat
+  var readers = SlotList<TailReader>()
   /// When it last wrote, in the hub's ticks.
   var lastWriteTick: Int
-  init(_ shape: LiveShape, tick: Int) {
-    self.shape = shape
+  init(_ format: LiveFormat, tick: Int) {
+    self.format = format
     lastWriteTick = tick
   }
 }
 
 /// Whoever wants to hear, once, that there is more than it has seen: a long poll.
-final class TailPoller: RosterMember {
-  var rosterSlot = 0
-  let places: [Offset]
+final class TailPoller: SlotListMember {
+  var listSlot = 0
+  let offsets: [Offset]
   let wake: () -> Void
-  init(places: [Offset], wake: @escaping () -> Void) {
-    self.places = places
+  init(offsets: [Offset], wake: @escaping () -> Void) {
+    self.offsets = offsets
     self.wake = wake
   }
 }
@@ -52,24 +52,24 @@ final class StreamTail {
   /// Shards not yet followed.
   private var unopened: Int
   /// What level readers have, or will have at the end of the round under way. Holds once it is open.
-  private(set) var level: [Offset]
-  private var pending: [TailPiece] = []
+  private(set) var sharedOffsets: [Offset]
+  private var pending: [TailChunk] = []
   private var pendingBytes = 0
   /// Where the shards are by now, if pieces had to be dropped.
   private var overrun: [Offset]?
   private var channels: [TailChannel] = []
-  private var feeds = LiveRoster<TailReader>()
-  private var pollers = LiveRoster<TailPoller>()
+  private var individualReaders = SlotList<TailReader>()
+  private var pollers = SlotList<TailPoller>()
   private var round: TailRound?
-  private var errands: [ReaderTask] = []
-  private var errandsDone = 0
+  private var tasks: [ReaderTask] = []
+  private var tasksDone = 0
   private var isScheduled = false
   private var idleTicks = 0
 
   /// What is done for one reader at a time, outside rounds.
   private enum ReaderTask {
     case wake(TailPoller)
-    case walk(TailReader)
+    case catchUp(TailReader)
     case end(TailReader, TailEnd)
   }
 
@@ -78,7 +78,7 @@ final class StreamTail {
     self.shards = shards
     self.hub = hub
     followings = Array(repeating: nil, count: shards.count)
-    level = Array(repeating: .zero, count: shards.count)
+    sharedOffsets = Array(repeating: .zero, count: shards.count)
     unopened = shards.count
   }
 
@@ -107,7 +107,7 @@ final class StreamTail {
     case .following(let following):
       guard phase == .opening else { return following.cancel() }
       followings[slot] = following
-      level[slot] = following.start
+      sharedOffsets[slot] = following.start
       unopened -= 1
       if unopened == 0 { opened() }
     case .behind: follow(slot)
@@ -117,7 +117,7 @@ final class StreamTail {
 
   private func opened() {
     phase = .open
-    for slot in 0..<feeds.end { feeds[slot]?.tailOpened() }
+    for slot in 0..<individualReaders.end { individualReaders[slot]?.tailOpened() }
     wakePollers()
     schedule()
   }
@@ -125,12 +125,12 @@ final class StreamTail {
   private func delivered(_ event: Engine.FollowEvent, _ slot: Int) {
     guard isUsable else { return }
     switch event {
-    case .ended(let gone): end(gone ? .deleted : .stopping)
+    case .ended(let isDeleted): end(isDeleted ? .deleted : .stopping)
     case .records(let chunk):
       if overrun != nil {
         overrun![slot] = chunk.end
       } else {
-        pending.append(TailPiece(slot: slot, chunk: chunk))
+        pending.append(TailChunk(slot: slot, chunk: chunk))
         pendingBytes += chunk.byteCount
         if pendingBytes > hub.settings.pendingBytesMax { dropPending() }
       }
@@ -141,8 +141,8 @@ final class StreamTail {
 
   private var received: [Offset] {
     if let overrun { return overrun }
-    var received = level
-    for piece in pending { received[piece.slot] = piece.chunk.end }
+    var received = sharedOffsets
+    for item in pending { received[item.slot] = item.chunk.end }
     return received
   }
 
@@ -154,25 +154,25 @@ final class StreamTail {
   }
 
   /// Everybody has what was in the last round; what was dropped after it they read from the log.
-  private func recover(to places: [Offset]) {
+  private func recover(to offsets: [Offset]) {
     overrun = nil
-    leaveLevel { .walk($0) }
-    for slot in 0..<feeds.end {
-      guard let reader = feeds[slot] else { continue }
-      feeds.remove(reader)
-      reader.loseFeed()
-      errands.append(.walk(reader))
+    fallBehind { .catchUp($0) }
+    for slot in 0..<individualReaders.end {
+      guard let reader = individualReaders[slot] else { continue }
+      individualReaders.remove(reader)
+      reader.detachFromTail()
+      tasks.append(.catchUp(reader))
     }
-    level = places
+    sharedOffsets = offsets
   }
 
-  private func leaveLevel(_ errand: (TailReader) -> ReaderTask) {
+  private func fallBehind(_ task: (TailReader) -> ReaderTask) {
     for channel in channels {
       for slot in 0..<channel.readers.end {
         guard let reader = channel.readers[slot] else { continue }
         channel.readers.remove(reader)
-        reader.leaveLevel(at: level)
-        errands.append(errand(reader))
+        reader.fallBehind(at: sharedOffsets)
+        tasks.append(task(reader))
       }
     }
   }
@@ -193,12 +193,12 @@ final class StreamTail {
   }
 
   private func endAll(_ reason: TailEnd) {
-    leaveLevel { .end($0, reason) }
-    for slot in 0..<feeds.end {
-      guard let reader = feeds[slot] else { continue }
-      feeds.remove(reader)
-      reader.loseFeed()
-      errands.append(.end(reader, reason))
+    fallBehind { .end($0, reason) }
+    for slot in 0..<individualReaders.end {
+      guard let reader = individualReaders[slot] else { continue }
+      individualReaders.remove(reader)
+      reader.detachFromTail()
+      tasks.append(.end(reader, reason))
     }
     wakeAllPollers()
     phase = .closed
@@ -216,22 +216,22 @@ final class StreamTail {
 
   // MARK: Readers
 
-  func add(feed reader: TailReader) {
-    feeds.add(reader)
+  func add(individual reader: TailReader) {
+    individualReaders.add(reader)
     idleTicks = 0
     if case .ending = phase { schedule() }
   }
 
-  func remove(feed reader: TailReader) { feeds.remove(reader) }
+  func remove(individual reader: TailReader) { individualReaders.remove(reader) }
 
   /// `reader` has exactly what is before `level`, and takes part in every round that begins from now on.
-  func addLevel(_ reader: TailReader, _ shape: LiveShape) -> TailChannel {
+  func addShared(_ reader: TailReader, _ format: LiveFormat) -> TailChannel {
     idleTicks = 0
     let channel: TailChannel
-    if let known = channels.first(where: { $0.shape == shape }) {
+    if let known = channels.first(where: { $0.format == format }) {
       channel = known
     } else {
-      channel = TailChannel(shape, tick: hub.heartbeat.tick)
+      channel = TailChannel(format, tick: hub.heartbeat.tick)
       channels.append(channel)
     }
     channel.readers.add(reader)
@@ -241,7 +241,7 @@ final class StreamTail {
   /// Wakes `poller` once when there is more than it has seen. False if that is so already.
   func add(_ poller: TailPoller) -> Bool {
     guard isUsable else { return false }
-    if isOpen, isAhead(received, of: poller.places) { return false }
+    if isOpen, isAhead(received, of: poller.offsets) { return false }
     pollers.add(poller)
     idleTicks = 0
     return true
@@ -249,20 +249,20 @@ final class StreamTail {
 
   func remove(_ poller: TailPoller) {
     // It may be about to be woken, out of the roster already.
-    if pollers[poller.rosterSlot] === poller { pollers.remove(poller) }
+    if pollers[poller.listSlot] === poller { pollers.remove(poller) }
   }
 
-  private func isAhead(_ places: [Offset], of seen: [Offset]) -> Bool {
-    places.indices.contains { places[$0] > seen[$0] }
+  private func isAhead(_ offsets: [Offset], of seen: [Offset]) -> Bool {
+    offsets.indices.contains { offsets[$0] > seen[$0] }
   }
 
   private func wakePollers() {
     guard isOpen, !pollers.isEmpty else { return }
-    let places = received
+    let offsets = received
     for slot in 0..<pollers.end {
-      guard let poller = pollers[slot], isAhead(places, of: poller.places) else { continue }
+      guard let poller = pollers[slot], isAhead(offsets, of: poller.offsets) else { continue }
       pollers.remove(poller)
-      errands.append(.wake(poller))
+      tasks.append(.wake(poller))
     }
     pollers.compact()
   }
@@ -271,7 +271,7 @@ final class StreamTail {
     for slot in 0..<pollers.end {
       guard let poller = pollers[slot] else { continue }
       pollers.remove(poller)
-      errands.append(.wake(poller))
+      tasks.append(.wake(poller))
     }
     pollers.compact()
   }
@@ -293,8 +293,8 @@ final class StreamTail {
     while budget > 0 {
       if round != nil {
         serve(&budget)
-      } else if errandsDone < errands.count {
-        runErrands(&budget)
+      } else if tasksDone < tasks.count {
+        runTasks(&budget)
       } else if !beginRound() {
         return
       }
@@ -305,27 +305,27 @@ final class StreamTail {
     hub.executor.schedule(after: .microseconds(10)) { tail.value.run() }
   }
 
-  private func runErrands(_ budget: inout Int) {
-    while errandsDone < errands.count, budget > 0 {
-      let errand = errands[errandsDone]
-      errandsDone += 1
+  private func runTasks(_ budget: inout Int) {
+    while tasksDone < tasks.count, budget > 0 {
+      let task = tasks[tasksDone]
+      tasksDone += 1
       budget -= 8
-      switch errand {
+      switch task {
       case .wake(let poller): poller.wake()
-      case .walk(let reader): reader.pump()
+      case .catchUp(let reader): reader.pump()
       case .end(let reader, let reason): reader.end(reason)
       }
     }
-    guard errandsDone == errands.count else { return }
-    errands = []
-    errandsDone = 0
+    guard tasksDone == tasks.count else { return }
+    tasks = []
+    tasksDone = 0
   }
 
   /// Begins the next round, or does what was put off until the end of one. False if there is nothing to do.
   private func beginRound() -> Bool {
     if phase == .opening || phase == .closed { return false }
-    if let places = overrun {
-      recover(to: places)
+    if let offsets = overrun {
+      recover(to: offsets)
       return true
     }
     if pending.isEmpty {
@@ -339,70 +339,73 @@ final class StreamTail {
       bytes += pending[count].chunk.byteCount
       count += 1
     }
-    let pieces = Array(pending[..<count])
+    let chunks = Array(pending[..<count])
     pending.removeFirst(count)
     pendingBytes -= bytes
-    let start = level
-    for piece in pieces { level[piece.slot] = piece.chunk.end }
-    var works: [TailRound.Work] = []
+    let start = sharedOffsets
+    for item in chunks { sharedOffsets[item.slot] = item.chunk.end }
+    var broadcasts: [TailRound.Broadcast] = []
     for channel in channels where !channel.readers.isEmpty {
       channel.lastWriteTick = hub.heartbeat.tick
-      works.append(
-        TailRound.Work(
-          channel: channel, chunk: encode(pieces, channel.shape, from: start, bytesHint: 2 * bytes),
+      broadcasts.append(
+        TailRound.Broadcast(
+          channel: channel,
+          chunk: encode(chunks, channel.format, from: start, bytesHint: 2 * bytes),
           end: channel.readers.end))
     }
-    begin(TailRound(pieces: pieces, start: start, works: works, feedEnd: feeds.end))
+    begin(
+      TailRound(
+        chunks: chunks, start: start, broadcasts: broadcasts, individualEnd: individualReaders.end))
     return true
   }
 
   private func begin(_ next: TailRound) {
-    if !next.works.isEmpty || next.feedEnd > 0 { round = next }
+    if !next.broadcasts.isEmpty || next.individualEnd > 0 { round = next }
   }
 
   private func encode(
-    _ pieces: [TailPiece], _ shape: LiveShape, from start: [Offset], bytesHint: Int
+    _ chunks: [TailChunk], _ format: LiveFormat, from start: [Offset], bytesHint: Int
   ) -> BodyChunk {
     BodyChunk(bytesHint: bytesHint) { buffer in
-      var writer = LiveWriter(shape, scope, at: start)
-      for piece in pieces { writer.writeAll(piece.chunk, slot: piece.slot, into: &buffer) }
+      var writer = LiveWriter(format, scope, at: start)
+      for item in chunks { writer.writeAll(item.chunk, slot: item.slot, into: &buffer) }
       writer.closeBatch(into: &buffer)
     }
   }
 
   private func serve(_ budget: inout Int) {
-    while round!.work < round!.works.count {
-      let work = round!.works[round!.work]
-      let end = min(work.end, round!.slot + budget)
+    while round!.nextBroadcast < round!.broadcasts.count {
+      let broadcast = round!.broadcasts[round!.nextBroadcast]
+      let end = min(broadcast.end, round!.slot + budget)
       budget -= end - round!.slot
-      serve(work, round!.slot..<end)
+      serve(broadcast, round!.slot..<end)
       round!.slot = end
-      guard end == work.end else { return }
-      round!.work += 1
+      guard end == broadcast.end else { return }
+      round!.nextBroadcast += 1
       round!.slot = 0
     }
-    while round!.slot < round!.feedEnd, budget > 0 {
+    while round!.slot < round!.individualEnd, budget > 0 {
       let slot = round!.slot
       round!.slot += 1
       budget -= 4
-      feeds[slot]?.deliver(round!.pieces)
+      individualReaders[slot]?.deliver(round!.chunks)
     }
-    guard round!.slot == round!.feedEnd else { return }
+    guard round!.slot == round!.individualEnd else { return }
     round = nil
     channels.removeAll { $0.readers.isEmpty }
     for channel in channels { channel.readers.compact() }
-    feeds.compact()
+    individualReaders.compact()
   }
 
-  private func serve(_ work: TailRound.Work, _ slots: Range<Int>) {
+  private func serve(_ broadcast: TailRound.Broadcast, _ slots: Range<Int>) {
     let unsentBytesMax = hub.settings.unsentBytesMax
     for slot in slots {
-      guard let reader = work.channel.readers[slot] else { continue }
+      guard let reader = broadcast.channel.readers[slot] else { continue }
       if reader.exchange.unsentBytes <= unsentBytesMax {
-        reader.exchange.write(work.chunk)
+        reader.exchange.write(broadcast.chunk)
       } else if !round!.isHeartbeat {
-        work.channel.readers.remove(reader)
-        reader.leaveLevel(at: round!.start)
+        broadcast.channel.readers.remove(reader)
+        reader.fallBehind(at: round!.start)
       }
     }
   }
@@ -410,39 +413,40 @@ final class StreamTail {
   // MARK: Time
 
   func ticked() {
-    for slot in 0..<feeds.end { feeds[slot]?.ticked() }
+    for slot in 0..<individualReaders.end { individualReaders[slot]?.ticked() }
     let isEmpty =
-      feeds.isEmpty && pollers.isEmpty && channels.allSatisfy(\.readers.isEmpty)
+      individualReaders.isEmpty && pollers.isEmpty && channels.allSatisfy(\.readers.isEmpty)
     idleTicks = isEmpty ? idleTicks + 1 : 0
     guard round == nil, isOpen else { return }
-    var works: [TailRound.Work] = []
+    var broadcasts: [TailRound.Broadcast] = []
     for channel in channels where !channel.readers.isEmpty {
       guard hub.heartbeat.isDue(since: channel.lastWriteTick) else { continue }
       channel.lastWriteTick = hub.heartbeat.tick
-      works.append(
-        TailRound.Work(
-          channel: channel, chunk: LiveText.heartbeat(channel.shape), end: channel.readers.end))
+      broadcasts.append(
+        TailRound.Broadcast(
+          channel: channel, chunk: LiveEventEncoder.heartbeat(channel.format),
+          end: channel.readers.end))
     }
-    guard !works.isEmpty else { return }
-    begin(TailRound(pieces: [], start: level, works: works, feedEnd: 0))
+    guard !broadcasts.isEmpty else { return }
+    begin(TailRound(chunks: [], start: sharedOffsets, broadcasts: broadcasts, individualEnd: 0))
     schedule()
   }
 }
 
 /// A pass over everybody who was there when it began.
 struct TailRound {
-  struct Work {
+  struct Broadcast {
     let channel: TailChannel
     let chunk: BodyChunk
     /// One past the last reader of this round.
     let end: Int
   }
-  let pieces: [TailPiece]
+  let chunks: [TailChunk]
   /// What level readers had before it.
   let start: [Offset]
-  let works: [Work]
-  let feedEnd: Int
-  var work = 0
+  let broadcasts: [Broadcast]
+  let individualEnd: Int
+  var nextBroadcast = 0
   var slot = 0
-  var isHeartbeat: Bool { pieces.isEmpty }
+  var isHeartbeat: Bool { chunks.isEmpty }
 }

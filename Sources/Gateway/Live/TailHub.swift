@@ -8,7 +8,7 @@ struct TailSettings: Sendable {
   /// What `retry:` tells a browser.
   var reconnectDelay = Duration.seconds(2)
   /// What it tells when the server is in trouble or stops.
-  var troubleDelay = Duration.seconds(5)
+  var errorRetryDelay = Duration.seconds(5)
   /// Unsent bytes above which a reader is served from the log; the transport's own limit, so that it says when it fell.
   var unsentBytesMax = 256 << 10
   /// Frames that wait for a round to end; above it the readers go to the log.
@@ -18,7 +18,7 @@ struct TailSettings: Sendable {
   /// Readers served before the loop does something else.
   var sliceReadersMax = 256
   /// Frames kept for one reader that is about to become level.
-  var feedBytesMax = 1 << 20
+  var joinBufferBytesMax = 1 << 20
   /// Of one read of history, when few readers ask; with many each gets less (`historyBytesMax`).
   var readBytesMax = 1 << 20
   /// Records that were given a time before `until` may still be on their way to the disk for this long.
@@ -43,10 +43,10 @@ final class TailHub {
   let heartbeat: Heartbeat
   private var tails: [TailKey: StreamTail] = [:]
   /// Readers that are served from the log.
-  private var walking = LiveRoster<TailReader>()
+  private var catchingUp = SlotList<TailReader>()
   /// Answers that are not live but read history too.
-  var walkingAnswers = 0
-  private(set) lazy var pages = PageTurns(on: executor)
+  var streamedResponseCount = 0
+  private(set) lazy var pages = PageLimiter(on: executor)
   private(set) var isDraining = false
 
   private struct TailKey: Hashable {
@@ -84,22 +84,22 @@ final class TailHub {
     return tail
   }
 
-  func beginWalking(_ reader: TailReader) {
-    walking.add(reader)
+  func beginCatchUp(_ reader: TailReader) {
+    catchingUp.add(reader)
     startTicking()
   }
 
-  func endWalking(_ reader: TailReader) { walking.remove(reader) }
+  func endCatchUp(_ reader: TailReader) { catchingUp.remove(reader) }
 
   /// Bytes of one read of history: 128 MiB are shared by all that read it on this loop, because an answer to a slow
   /// client lies in memory until it is taken.
   var historyBytesMax: Int {
-    let share = (128 << 20) / (walking.count + walkingAnswers + 1)
+    let share = (128 << 20) / (catchingUp.count + streamedResponseCount + 1)
     return min(settings.readBytesMax, max(32 << 10, share))
   }
 
   /// True while few enough read history that each may have a read under way while the last is being sent.
-  var mayReadAhead: Bool { walking.count + walkingAnswers <= 8 }
+  var mayReadAhead: Bool { catchingUp.count + streamedResponseCount <= 8 }
 
   // MARK: Time
 
@@ -116,16 +116,16 @@ final class TailHub {
         tails[key] = nil
       }
     }
-    for slot in 0..<walking.end { walking[slot]?.ticked() }
-    walking.compact()
-    return !tails.isEmpty || !walking.isEmpty
+    for slot in 0..<catchingUp.end { catchingUp[slot]?.ticked() }
+    catchingUp.compact()
+    return !tails.isEmpty || !catchingUp.isEmpty
   }
 
   /// Sends every live reader away: the server stops. New ones are sent away at once.
   func drain() {
     isDraining = true
     for tail in tails.values { tail.end(.stopping) }
-    for slot in 0..<walking.end { walking[slot]?.end(.stopping) }
+    for slot in 0..<catchingUp.end { catchingUp[slot]?.end(.stopping) }
   }
 }
 
@@ -169,7 +169,7 @@ final class Heartbeat {
 
 /// A page of 16 MiB takes its loop tens of milliseconds, and a loop runs all work that is ready before it looks at its
 /// sockets again; so pages that are asked for together take turns.
-final class PageTurns {
+final class PageLimiter {
   /// What the pages being made may come to, together.
   private static let bytesMax = 64 << 20
   /// Later than now, so that the loop looks at its sockets before.
@@ -183,19 +183,19 @@ final class PageTurns {
   init(on executor: any Executor) { self.executor = executor }
 
   /// Calls `begin` now, or when enough others are made. Whoever entered leaves.
-  func enter(bytes wanted: Int, _ begin: @escaping () -> Void) {
+  func acquire(bytes wanted: Int, _ begin: @escaping () -> Void) {
     guard waiting.isEmpty, mayBegin(wanted) else { return waiting.append((wanted, begin)) }
     bytes += wanted
     begin()
   }
 
-  func leave(bytes made: Int) {
-    bytes -= made
+  func release(bytes released: Int) {
+    bytes -= released
     precondition(bytes >= 0, "more pages left than entered")
     if waiting.isEmpty || isScheduled { return }
     isScheduled = true
-    let turns = Confined(self, to: executor)
-    _ = executor.schedule(after: Self.pause) { turns.value.beginWaiting() }
+    let limiter = Confined(self, to: executor)
+    _ = executor.schedule(after: Self.pause) { limiter.value.beginWaiting() }
   }
 
   private func mayBegin(_ wanted: Int) -> Bool { bytes == 0 || bytes + wanted <= Self.bytesMax }
@@ -216,14 +216,14 @@ final class PageTurns {
 //
 // Members in the order they came, served a slice at a time while others come and go.
 
-protocol RosterMember: AnyObject {
+protocol SlotListMember: AnyObject {
   /// Where it stands in its roster; kept by the roster.
-  var rosterSlot: Int { get set }
+  var listSlot: Int { get set }
 }
 
 /// Leaving takes constant time and keeps the others' order and slots, so a slice under way passes nobody over and
 /// serves nobody twice; `compact` closes the holes between rounds.
-struct LiveRoster<Member: RosterMember> {
+struct SlotList<Member: SlotListMember> {
   private var slots: ContiguousArray<Member?> = []
   private(set) var count = 0
 
@@ -232,14 +232,14 @@ struct LiveRoster<Member: RosterMember> {
   var end: Int { slots.count }
 
   mutating func add(_ member: Member) {
-    member.rosterSlot = slots.count
+    member.listSlot = slots.count
     slots.append(member)
     count += 1
   }
 
   mutating func remove(_ member: Member) {
-    precondition(slots[member.rosterSlot] === member, "a member leaves the roster it is in")
-    slots[member.rosterSlot] = nil
+    precondition(slots[member.listSlot] === member, "a member leaves the roster it is in")
+    slots[member.listSlot] = nil
     count -= 1
   }
 
@@ -251,12 +251,12 @@ struct LiveRoster<Member: RosterMember> {
   mutating func compact() {
     guard slots.count > 2 * count + 8 || (count == 0 && !slots.isEmpty) else { return }
     slots.removeAll { $0 == nil }
-    for slot in slots.indices { slots[slot]!.rosterSlot = slot }
+    for slot in slots.indices { slots[slot]!.listSlot = slot }
   }
 }
 
 /// A reader that goes on until it leaves, or the server stops.
-protocol LiveReader: RosterMember {
+protocol LiveReader: SlotListMember {
   func ticked()
   func end()
 }
@@ -267,12 +267,14 @@ class LiveReaders<Reader: LiveReader> {
   let metrics: LoopMetrics
   let settings: TailSettings
   let heartbeat: Heartbeat
-  private let form: LiveForm
-  private var readers = LiveRoster<Reader>()
+  private let kind: LiveReaderKind
+  private var readers = SlotList<Reader>()
   private(set) var isDraining = false
 
-  init(_ form: LiveForm, on executor: any Executor, metrics: LoopMetrics, settings: TailSettings) {
-    self.form = form
+  init(
+    _ kind: LiveReaderKind, on executor: any Executor, metrics: LoopMetrics, settings: TailSettings
+  ) {
+    self.kind = kind
     self.executor = executor
     self.metrics = metrics
     self.settings = settings
@@ -281,13 +283,13 @@ class LiveReaders<Reader: LiveReader> {
 
   func add(_ reader: Reader) {
     readers.add(reader)
-    metrics.countLive(form, 1)
+    metrics.countLive(kind, 1)
     heartbeat.run { [self] in ticked() }
   }
 
   func remove(_ reader: Reader) {
     readers.remove(reader)
-    metrics.countLive(form, -1)
+    metrics.countLive(kind, -1)
   }
 
   /// True if there must be a next tick.

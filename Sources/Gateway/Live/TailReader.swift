@@ -8,7 +8,7 @@ struct TailRequest {
   let stream: Stream
   /// The one shard, or nil for all.
   let shardIndex: Int?
-  let shape: LiveShape
+  let format: LiveFormat
   /// nil: everything, for ever.
   let filter: RecordFilter?
   /// What its cursors end with.
@@ -19,36 +19,36 @@ struct TailRequest {
 /// to where the tail stood when it joined while what comes later is kept for it, so that there is no hole. Without
 /// a filter it is then *level*: it keeps no place of its own and costs one write a round. Whenever its client takes
 /// too little it walks again, from exactly what it was last sent.
-final class TailReader: RosterMember, HistoryConsumer {
-  var rosterSlot = 0
+final class TailReader: SlotListMember, HistoryConsumer {
+  var listSlot = 0
   let exchange: any Exchange
   private let hub: TailHub
   private let request: TailRequest
   private var phase: Phase
   /// What only a reader needs that is not level.
-  private var log: LogPlace? { didSet { oldValue?.history.end() } }
+  private var state: ReadState? { didSet { oldValue?.history.end() } }
   private var lastWriteTick: Int
 
   private enum Phase {
-    case walking
-    case feed(StreamTail)
-    case level(TailChannel)
-    case gone
+    case catchingUp
+    case individual(StreamTail)
+    case shared(TailChannel)
+    case closed
   }
 
-  private final class LogPlace {
+  private final class ReadState {
     let history: HistoryReader
     var filter: RecordFilter?
     /// A bit for each shard that holds nothing more for it.
     var finishedSlots: UInt64 = 0
     /// Read since the stops were set.
-    var sweepBytes = 0
+    var scannedBytes = 0
     /// A feed that has not yet reached the place where it joined; what came since is kept.
     var isJoining = false
-    var kept: [TailPiece] = []
-    var keptBytes = 0
+    var buffered: [TailChunk] = []
+    var bufferedBytes = 0
     /// The place moved since the client was last told.
-    var hasMovedUntold = false
+    var hasUnreportedProgress = false
 
     init(_ history: HistoryReader, _ filter: RecordFilter?) {
       self.history = history
@@ -58,40 +58,40 @@ final class TailReader: RosterMember, HistoryConsumer {
     func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
 
     func setStops(_ stops: [Offset]) {
-      history.walk.setStops(
-        stops.indices.map { isFinished($0) ? history.walk.places[$0] : stops[$0] })
+      history.scan.setStops(
+        stops.indices.map { isFinished($0) ? history.scan.offsets[$0] : stops[$0] })
     }
   }
 
   /// The answer has been started; `places` are where it begins.
-  init(_ request: TailRequest, from places: [Offset], _ exchange: any Exchange, on hub: TailHub) {
-    precondition(places.count <= 64, "handlers refuse more shards")
+  init(_ request: TailRequest, from offsets: [Offset], _ exchange: any Exchange, on hub: TailHub) {
+    precondition(offsets.count <= 64, "handlers refuse more shards")
     self.request = request
     self.exchange = exchange
     self.hub = hub
-    phase = .walking
+    phase = .catchingUp
     lastWriteTick = hub.heartbeat.tick
-    walk(from: places, to: places, request.filter)
+    beginScan(from: offsets, to: offsets, request.filter)
   }
 
-  private func walk(from places: [Offset], to stops: [Offset], _ filter: RecordFilter?) {
-    let walk = HistoryWalk(from: places, to: stops)
-    let history = HistoryReader(shards, walk, key: filter?.key, on: hub)
+  private func beginScan(from offsets: [Offset], to stops: [Offset], _ filter: RecordFilter?) {
+    let scan = HistoryScan(from: offsets, to: stops)
+    let history = HistoryReader(shards, scan, key: filter?.key, on: hub)
     history.consumer = self
-    log = LogPlace(history, filter)
+    state = ReadState(history, filter)
   }
 
-  private var form: LiveForm { if case .events = request.shape { .sse } else { .ndjson } }
+  private var kind: LiveReaderKind { if case .events = request.format { .sse } else { .ndjson } }
 
   func start() {
-    hub.metrics.countLive(form, 1)
-    hub.beginWalking(self)
+    hub.metrics.countLive(kind, 1)
+    hub.beginCatchUp(self)
     exchange.onDrain = { [self] in pump() }
-    exchange.onClose = { [self] in leave() }
-    guard let log else { return }
-    log.setStops(shards.map(\.tail))
-    finishReached(log)
-    if endIfSatisfied(log) { return }
+    exchange.onClose = { [self] in close() }
+    guard let state else { return }
+    state.setStops(shards.map(\.tail))
+    finishReached(state)
+    if endIfSatisfied(state) { return }
     pump()
   }
 
@@ -109,32 +109,33 @@ final class TailReader: RosterMember, HistoryConsumer {
 
   // MARK: From the log
 
-  func pump() { log?.history.pump() }
+  func pump() { state?.history.pump() }
 
   var isReady: Bool { !isSlow }
   var readBytesMax: Int { min(hub.historyBytesMax, 256 << 10) }
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
-    guard let log else { return }
+    guard let state else { return }
     if hasMoved {
-      log.hasMovedUntold = true
-      finishReached(log)
+      state.hasUnreportedProgress = true
+      finishReached(state)
     }
-    _ = endIfSatisfied(log)
+    _ = endIfSatisfied(state)
   }
 
   func handle(_ outcome: ReadOutcome, _ slot: Int) {
-    guard let log else { return }
+    guard let state else { return }
     switch outcome {
     case .frames(let chunk):
-      log.sweepBytes += chunk.byteCount
-      write([TailPiece(slot: slot, chunk: chunk)], log)
-      log.history.walk.endTurn(of: slot)
-    case .atTail: log.history.walk.stop(slot, at: log.history.walk.places[slot])
-    case .trimmed(let earliest): skip(slot, to: earliest, log)
+      state.scannedBytes += chunk.byteCount
+      write([TailChunk(slot: slot, chunk: chunk)], state)
+      state.history.scan.advanceShard(of: slot)
+    case .atTail: state.history.scan.stop(slot, at: state.history.scan.offsets[slot])
+    case .trimmed(let earliest): skip(slot, to: earliest, state)
     case .beyondTail(let tail):
       fail(
-        ReadProblem.beyondTail(log.history.walk.places[slot], tail: tail, shard: shards[slot].index)
+        ReadProblem.beyondTail(
+          state.history.scan.offsets[slot], tail: tail, shard: shards[slot].index)
       )
     case .failed(.gone): end(shards[slot].isRemoved ? .deleted : .stopping)
     case .failed(let error): fail(Problem(error))
@@ -142,53 +143,53 @@ final class TailReader: RosterMember, HistoryConsumer {
   }
 
   /// Retention overtook it.
-  private func skip(_ slot: Int, to earliest: Offset, _ log: LogPlace) {
-    let from = log.history.walk.places[slot]
+  private func skip(_ slot: Int, to earliest: Offset, _ state: ReadState) {
+    let from = state.history.scan.offsets[slot]
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
-    guard case .events = request.shape else {
+    guard case .events = request.format else {
       // A line has no way to say it: the client sees that the answer broke off.
-      return breakOff()
+      return abort()
     }
-    log.history.walk.move(slot, to: earliest)
-    finishReached(log)
-    let cursor = scope.cursor(at: log.history.walk.places)
+    state.history.scan.move(slot, to: earliest)
+    finishReached(state)
+    let cursor = scope.cursor(at: state.history.scan.offsets)
     let shard = shards[slot].index
     send(
       BodyChunk { buffer in
-        LiveText.writeGap(shard: shard, from: from, to: earliest, at: cursor, into: &buffer)
-      }, log)
-    _ = endIfSatisfied(log)
+        LiveEventEncoder.writeGap(shard: shard, from: from, to: earliest, at: cursor, into: &buffer)
+      }, state)
+    _ = endIfSatisfied(state)
   }
 
   /// At its stops: goes on to where the tail is by now, or joins it. False if it must wait.
   func reachedStops() -> Bool {
-    guard let log else { return false }
+    guard let state else { return false }
     switch phase {
-    case .walking:
-      if log.sweepBytes > hub.settings.feedBytesMax / 4 {
-        log.sweepBytes = 0
-        log.setStops(shards.map(\.tail))
+    case .catchingUp:
+      if state.scannedBytes > hub.settings.joinBufferBytesMax / 4 {
+        state.scannedBytes = 0
+        state.setStops(shards.map(\.tail))
         return true
       }
       let tail = hub.tail(
         of: request.stream, shardIndex: request.shardIndex, mark: request.mark)
-      hub.endWalking(self)
-      phase = .feed(tail)
-      log.isJoining = true
-      tail.add(feed: self)
+      hub.endCatchUp(self)
+      phase = .individual(tail)
+      state.isJoining = true
+      tail.add(individual: self)
       guard tail.isOpen else { return false }
-      log.setStops(tail.level)
+      state.setStops(tail.sharedOffsets)
       return true
-    case .feed(let tail):
-      guard log.isJoining, tail.isOpen else { return false }
-      log.isJoining = false
-      let kept = log.kept
-      log.kept = []
-      log.keptBytes = 0
-      write(kept, log)
-      becomeLevel(with: tail)
+    case .individual(let tail):
+      guard state.isJoining, tail.isOpen else { return false }
+      state.isJoining = false
+      let buffered = state.buffered
+      state.buffered = []
+      state.bufferedBytes = 0
+      write(buffered, state)
+      shareEncoding(with: tail)
       return false
-    case .level, .gone: return false
+    case .shared, .closed: return false
     }
   }
 
@@ -196,112 +197,115 @@ final class TailReader: RosterMember, HistoryConsumer {
 
   /// The tail it waits for is followed from now on.
   func tailOpened() {
-    guard let log, case .feed(let tail) = phase else { return }
-    log.setStops(tail.level)
+    guard let state, case .individual(let tail) = phase else { return }
+    state.setStops(tail.sharedOffsets)
     pump()
   }
 
   /// A round of the tail it is a feed of.
-  func deliver(_ pieces: [TailPiece]) {
-    guard let log, case .feed(let tail) = phase else { return }
-    if log.isJoining {
-      log.kept.append(contentsOf: pieces)
-      log.keptBytes += pieces.reduce(0) { $0 + $1.chunk.byteCount }
-      if log.keptBytes > hub.settings.feedBytesMax { leaveFeed(of: tail) }
+  func deliver(_ chunks: [TailChunk]) {
+    guard let state, case .individual(let tail) = phase else { return }
+    if state.isJoining {
+      state.buffered.append(contentsOf: chunks)
+      state.bufferedBytes += chunks.reduce(0) { $0 + $1.chunk.byteCount }
+      if state.bufferedBytes > hub.settings.joinBufferBytesMax { detach(of: tail) }
     } else if isSlow {
-      leaveFeed(of: tail)
+      detach(of: tail)
     } else {
-      write(pieces, log)
-      becomeLevel(with: tail)
+      write(chunks, state)
+      shareEncoding(with: tail)
     }
   }
 
-  private func becomeLevel(with tail: StreamTail) {
-    guard let log, log.filter == nil, case .feed = phase, log.history.walk.places == tail.level
+  private func shareEncoding(with tail: StreamTail) {
+    guard let state, state.filter == nil, case .individual = phase,
+      state.history.scan.offsets == tail.sharedOffsets
     else {
       return
     }
-    tail.remove(feed: self)
-    phase = .level(tail.addLevel(self, request.shape))
-    self.log = nil
+    tail.remove(individual: self)
+    phase = .shared(tail.addShared(self, request.format))
+    self.state = nil
   }
 
-  private func leaveFeed(of tail: StreamTail) {
-    tail.remove(feed: self)
-    loseFeed()
+  private func detach(of tail: StreamTail) {
+    tail.remove(individual: self)
+    detachFromTail()
     pump()
   }
 
   /// The tail has let go of it as a feed: it walks on.
-  func loseFeed() {
-    guard let log else { return }
-    phase = .walking
-    log.isJoining = false
-    log.kept = []
-    log.keptBytes = 0
-    log.sweepBytes = 0
-    log.setStops(shards.map(\.tail))
-    hub.beginWalking(self)
+  func detachFromTail() {
+    guard let state else { return }
+    phase = .catchingUp
+    state.isJoining = false
+    state.buffered = []
+    state.bufferedBytes = 0
+    state.scannedBytes = 0
+    state.setStops(shards.map(\.tail))
+    hub.beginCatchUp(self)
   }
 
   /// The tail has let go of it as a level reader: it has everything before `places` and walks on from there.
-  func leaveLevel(at places: [Offset]) {
-    phase = .walking
+  func fallBehind(at offsets: [Offset]) {
+    phase = .catchingUp
     lastWriteTick = hub.heartbeat.tick
-    walk(from: places, to: shards.map(\.tail), nil)
-    hub.beginWalking(self)
+    beginScan(from: offsets, to: shards.map(\.tail), nil)
+    hub.beginCatchUp(self)
   }
 
   // MARK: Writing
 
-  private func write(_ pieces: [TailPiece], _ log: LogPlace) {
-    var writer = LiveWriter(request.shape, scope, at: log.history.walk.places)
-    let bytes = pieces.reduce(0) { $0 + $1.chunk.byteCount }
-    let chunk = BodyChunk.unlessEmpty(bytesHint: log.filter == nil ? 2 * bytes : 512) { buffer in
-      for piece in pieces where !log.isFinished(piece.slot) {
-        if log.filter?.remaining == 0 { break }
-        let place = writer.places[piece.slot]
-        precondition(piece.chunk.start <= place, "a hole from \(place) to \(piece.chunk.start)")
-        if log.filter == nil {
-          writer.writeAll(piece.chunk, slot: piece.slot, into: &buffer)
-        } else if writer.write(piece.chunk, slot: piece.slot, &log.filter!, into: &buffer) {
-          log.finishedSlots |= 1 << UInt64(piece.slot)
+  private func write(_ chunks: [TailChunk], _ state: ReadState) {
+    var writer = LiveWriter(request.format, scope, at: state.history.scan.offsets)
+    let bytes = chunks.reduce(0) { $0 + $1.chunk.byteCount }
+    let chunk = BodyChunk.unlessEmpty(bytesHint: state.filter == nil ? 2 * bytes : 512) { buffer in
+      for item in chunks where !state.isFinished(item.slot) {
+        if state.filter?.remaining == 0 { break }
+        let offset = writer.offsets[item.slot]
+        precondition(item.chunk.start <= offset, "a hole from \(offset) to \(item.chunk.start)")
+        if state.filter == nil {
+          writer.writeAll(item.chunk, slot: item.slot, into: &buffer)
+        } else if writer.write(item.chunk, slot: item.slot, &state.filter!, into: &buffer) {
+          state.finishedSlots |= 1 << UInt64(item.slot)
         }
       }
       writer.closeBatch(into: &buffer)
     }
-    for slot in writer.places.indices { log.history.walk.move(slot, to: writer.places[slot]) }
-    if let chunk { send(chunk, log) }
-    if writer.hasSkipped { log.hasMovedUntold = true }
-    finishReached(log)
-    _ = endIfSatisfied(log)
+    for slot in writer.offsets.indices { state.history.scan.move(slot, to: writer.offsets[slot]) }
+    if let chunk { send(chunk, state) }
+    if writer.hasSkipped { state.hasUnreportedProgress = true }
+    finishReached(state)
+    _ = endIfSatisfied(state)
   }
 
-  private func send(_ chunk: BodyChunk, _ log: LogPlace) {
+  private func send(_ chunk: BodyChunk, _ state: ReadState) {
     lastWriteTick = hub.heartbeat.tick
-    log.hasMovedUntold = false
+    state.hasUnreportedProgress = false
     exchange.write(chunk)
   }
 
   /// Marks the shards whose place is at an `until` offset, and keeps them from being read.
-  private func finishReached(_ log: LogPlace) {
-    guard let filter = log.filter else { return }
-    for slot in log.history.walk.places.indices {
-      if case .offset(let until) = filter.until, log.history.walk.places[slot] >= until {
-        log.finishedSlots |= 1 << UInt64(slot)
+  private func finishReached(_ state: ReadState) {
+    guard let filter = state.filter else { return }
+    for slot in state.history.scan.offsets.indices {
+      if case .offset(let until) = filter.until, state.history.scan.offsets[slot] >= until {
+        state.finishedSlots |= 1 << UInt64(slot)
       }
-      if log.isFinished(slot) { log.history.walk.stop(slot, at: log.history.walk.places[slot]) }
+      if state.isFinished(slot) {
+        state.history.scan.stop(slot, at: state.history.scan.offsets[slot])
+      }
     }
   }
 
   /// True if the client has all it asked for.
-  private func endIfSatisfied(_ log: LogPlace) -> Bool {
-    guard self.log === log, let filter = log.filter else { return false }
+  private func endIfSatisfied(_ state: ReadState) -> Bool {
+    guard self.state === state, let filter = state.filter else { return false }
     if filter.remaining == 0 {
       finish(.limit)
       return true
     }
-    if log.history.walk.places.indices.allSatisfy(log.isFinished) {
+    if state.history.scan.offsets.indices.allSatisfy(state.isFinished) {
       finish(.until)
       return true
     }
@@ -311,26 +315,26 @@ final class TailReader: RosterMember, HistoryConsumer {
   // MARK: Time
 
   func ticked() {
-    guard let log else { return }
-    if case .feed = phase, !log.isJoining, case .time(let until) = log.filter?.until {
+    guard let state else { return }
+    if case .individual = phase, !state.isJoining, case .time(let until) = state.filter?.until {
       let grace = hub.settings.lateCommitGrace.components.seconds * 1000
       if hub.clock.now.milliseconds > until.milliseconds + grace { return finish(.until) }
     }
     if isSlow { return }
     // The transport says when it has drained; this is for what it never held.
     pump()
-    guard self.log === log, hub.heartbeat.isDue(since: lastWriteTick) else { return }
-    if log.hasMovedUntold, case .events = request.shape {
+    guard self.state === state, hub.heartbeat.isDue(since: lastWriteTick) else { return }
+    if state.hasUnreportedProgress, case .events = request.format {
       var isUpToDate = false
-      if case .feed = phase, !log.isJoining { isUpToDate = true }
-      let cursor = scope.cursor(at: log.history.walk.places)
+      if case .individual = phase, !state.isJoining { isUpToDate = true }
+      let cursor = scope.cursor(at: state.history.scan.offsets)
       send(
         BodyChunk { buffer in
-          LiveText.writeCheckpoint(isUpToDate: isUpToDate, at: cursor, into: &buffer)
-        }, log)
+          LiveEventEncoder.writeCheckpoint(isUpToDate: isUpToDate, at: cursor, into: &buffer)
+        }, state)
     } else {
       lastWriteTick = hub.heartbeat.tick
-      exchange.write(LiveText.heartbeat(request.shape))
+      exchange.write(LiveEventEncoder.heartbeat(request.format))
     }
   }
 
@@ -342,7 +346,7 @@ final class TailReader: RosterMember, HistoryConsumer {
     case .deleted: finish(.deleted)
     case .stopping:
       // Lines have no way to say it, but nothing is missing from them either.
-      if case .lines = request.shape { return finishStopped() }
+      if case .lines = request.format { return finishStopped() }
       fail(
         Problem(
           .stopping, "The server is shutting down. Reconnect after the delay in the retry field."))
@@ -350,45 +354,45 @@ final class TailReader: RosterMember, HistoryConsumer {
   }
 
   private func finish(_ reason: LiveEnd) {
-    guard let log else { return }
-    let cursor = scope.cursor(at: log.history.walk.places, isEnded: true)
-    leave()
-    if case .events = request.shape {
-      exchange.write(BodyChunk { LiveText.writeEnd(reason, at: cursor, into: &$0) })
+    guard let state else { return }
+    let cursor = scope.cursor(at: state.history.scan.offsets, isEnded: true)
+    close()
+    if case .events = request.format {
+      exchange.write(BodyChunk { LiveEventEncoder.writeEnd(reason, at: cursor, into: &$0) })
     }
     exchange.finish()
   }
 
   private func finishStopped() {
-    guard log != nil else { return }
-    leave()
+    guard state != nil else { return }
+    close()
     exchange.finish()
   }
 
   /// A trouble that passes, or should: the client comes back to the place it knows.
   private func fail(_ problem: Problem) {
-    guard log != nil else { return }
-    guard case .events = request.shape else { return breakOff() }
-    leave()
-    exchange.finish(problem, retry: hub.settings.troubleDelay)
+    guard state != nil else { return }
+    guard case .events = request.format else { return abort() }
+    close()
+    exchange.finish(problem, retry: hub.settings.errorRetryDelay)
   }
 
-  private func breakOff() {
-    leave()
+  private func abort() {
+    close()
     exchange.abort()
   }
 
   /// Lets go of everything: the client went away or has been told that it is over.
-  private func leave() {
+  private func close() {
     switch phase {
-    case .walking: hub.endWalking(self)
-    case .feed(let tail): tail.remove(feed: self)
-    case .level(let channel): channel.readers.remove(self)
-    case .gone: return
+    case .catchingUp: hub.endCatchUp(self)
+    case .individual(let tail): tail.remove(individual: self)
+    case .shared(let channel): channel.readers.remove(self)
+    case .closed: return
     }
-    phase = .gone
-    log = nil
-    hub.metrics.countLive(form, -1)
+    phase = .closed
+    state = nil
+    hub.metrics.countLive(kind, -1)
     exchange.onDrain = nil
     exchange.onClose = nil
   }

@@ -4,8 +4,8 @@ import NIOCore
 import Wire
 
 /// Lives on the event loop of the client's connection, until the client has its answer or is gone.
-final class ForwardedRequest: RosterMember {
-  var rosterSlot = 0
+final class ForwardedRequest: SlotListMember {
+  var listSlot = 0
   private let request: Request
   private let route: Route
   private let services: PeerServices
@@ -193,7 +193,7 @@ final class ForwardedRequest: RosterMember {
     if isStreaming {
       leave()
       guard isEvents, endsEvent else { return exchange.abort() }
-      exchange.finish(.stopping, retry: request.loop.tails.settings.troubleDelay)
+      exchange.finish(.stopping, retry: request.loop.tails.settings.errorRetryDelay)
     } else if attempt == nil {
       leave()
       request.fail(.stopping)
@@ -229,7 +229,7 @@ private final class ForwardAttempt: PeerTransfer {
     fields.append((RequestID.name, request.exchange.requestID))
     fields.append((Access.header, request.access.passedOn))
     if let left = request.timeLeft {
-      fields.append((ClientDeadline.passedName, String(max(1, left.milliseconds))))
+      fields.append((ClientDeadline.forwardedHeader, String(max(1, left.milliseconds))))
     }
     super.init(
       PeerRequestHead(
@@ -242,7 +242,7 @@ private final class ForwardAttempt: PeerTransfer {
   private static let ownFields: Set = [
     "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "te", "host",
     "http2-settings", "expect", "content-length", "date", RequestID.name,
-    "prefer", ClientDeadline.passedName,
+    "prefer", ClientDeadline.forwardedHeader,
     // Who asks is judged once, and secrets go no further.
     "authorization", "cookie", Access.header,
   ]

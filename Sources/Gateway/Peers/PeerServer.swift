@@ -14,8 +14,8 @@ struct PeerServices: Sendable {
 final class PeerServer {
   private let services: PeerServices
   private unowned let loop: GatewayLoop
-  private var streams = LiveRoster<PeerStreamAnswer>()
-  private var passed = LiveRoster<ForwardedRequest>()
+  private var streams = SlotList<PeerStreamAnswer>()
+  private var passed = SlotList<ForwardedRequest>()
   private static let plain = Headers()
 
   init(_ services: PeerServices, on loop: GatewayLoop) {
@@ -128,7 +128,7 @@ final class PeerServer {
   func passesOn(_ request: Request, _ route: Route) throws(Problem) -> Bool {
     guard let journal = request.journal(of: route) else { return false }
     if case .here = services.home(journal) { return false }
-    if request.isPassedOn {
+    if request.isForwarded {
       throw Problem(
         .ownerMoved, "This node does not own the resource. The request was not applied.")
     }
@@ -150,8 +150,8 @@ final class PeerServer {
 }
 
 /// One answer that goes on: messages, each behind its length.
-final class PeerStreamAnswer: RosterMember {
-  var rosterSlot = 0
+final class PeerStreamAnswer: SlotListMember {
+  var listSlot = 0
   private let exchange: any Exchange
   private let left: (PeerStreamAnswer) -> Void
   private var stream: PeerStream?

@@ -37,7 +37,7 @@ public struct RequestHead: Sendable {
     let isHEAD: Bool
     let requestID: String?
     // Not `AtomicLazyReference`, which looks its type up on each call.
-    let reading = Mutex<HeadReading?>(nil)
+    let reading = Mutex<HeadInfo?>(nil)
 
     init(_ parts: consuming Parts) {
       isHEAD = parts.method == "HEAD"
@@ -71,7 +71,7 @@ public struct RequestHead: Sendable {
   var requestID: String? { box.requestID }
 
   /// What `make` gave when this head was asked first.
-  func reading(_ make: () -> HeadReading) -> HeadReading {
+  func reading(_ make: () -> HeadInfo) -> HeadInfo {
     if let known = box.reading.withLock({ $0 }) { return known }
     let made = make()
     box.reading.withLock { $0 = made }

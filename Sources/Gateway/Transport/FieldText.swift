@@ -107,7 +107,7 @@ enum FieldText {
     case "authorization", "traceparent": return "?"
     default:
       if name.hasPrefix(":") { throw .malformed(.fieldValue) }
-      return BrowserRules.isTaken(name) ? undecodable : nil
+      return BrowserRules.isKnownHeader(name) ? undecodable : nil
     }
   }
 

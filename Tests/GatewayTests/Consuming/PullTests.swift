@@ -9,7 +9,7 @@ import Wire
 private let jsonType = [("content-type", "application/json")]
 
 extension TestGateway {
-  fileprivate func pull(isLost: Bool = false) async throws -> TestAnswer {
+  fileprivate func pull(isLost: Bool = false) async throws -> TestResponse {
     try await send(
       "POST", "/v1/subscriptions/work:pull", jsonType,
       body: ByteBuffer(string: "{\"wait\":\"5s\"}"),
@@ -17,8 +17,8 @@ extension TestGateway {
   }
 }
 
-private func messages(_ answer: TestAnswer) -> [String] {
-  (answer.json["messages"]?.asArray ?? []).map {
+private func messages(_ response: TestResponse) -> [String] {
+  (response.json["messages"]?.asArray ?? []).map {
     "\($0["record"]?["value"]?.asInteger ?? -1) for the \($0["delivery"]?.asInteger ?? -1). time"
   }
 }
@@ -38,8 +38,8 @@ struct PullTests {
       #expect(appended.status == 200, "\(appended.text)")
       let all = (0..<3).map { "\($0) for the 1. time" }
       for isLost in [true, true, true, false] {
-        let answer = try await gateway.pull(isLost: isLost)
-        #expect(messages(answer) == all, "\(answer.text)")
+        let response = try await gateway.pull(isLost: isLost)
+        #expect(messages(response) == all, "\(response.text)")
       }
     }
   }

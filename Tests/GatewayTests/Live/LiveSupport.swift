@@ -8,7 +8,7 @@ import Wire
 @testable import Storage
 
 /// Runs jobs when told to. The test's thread counts as the executor.
-final class TurnExecutor: Executor, @unchecked Sendable {
+final class ManualExecutor: Executor, @unchecked Sendable {
   private var jobs: [@Sendable () -> Void] = []
   private var timers: [(due: Duration, id: Int, job: @Sendable () -> Void)] = []
   private var lastTimer = 0
@@ -47,8 +47,8 @@ final class TurnExecutor: Executor, @unchecked Sendable {
   }
 }
 
-struct TurnClock: TimeSource {
-  let executor: TurnExecutor
+struct ManualClock: TimeSource {
+  let executor: ManualExecutor
   static let start = Timestamp(milliseconds: 1_767_225_600_000)
   var now: Timestamp {
     let (seconds, attoseconds) = executor.now.components
@@ -60,7 +60,7 @@ struct TurnClock: TimeSource {
 
 /// A log in memory, with what can happen to it.
 final class ScriptedLog: RecordSource, @unchecked Sendable {
-  let executor: TurnExecutor
+  let executor: ManualExecutor
   /// Replies come within the call, as when the shard lives on the caller's loop.
   var repliesAtOnce = false
   var readFailure: LogError?
@@ -71,7 +71,7 @@ final class ScriptedLog: RecordSource, @unchecked Sendable {
   private var lastFollower = 0
   private var isStopped = false
 
-  init(_ executor: TurnExecutor) { self.executor = executor }
+  init(_ executor: ManualExecutor) { self.executor = executor }
 
   func makeStream(_ name: String = "orders", shards count: Int = 1, firstID: UInt64 = 7) -> Stream {
     let shards = (0..<count).map {
@@ -97,7 +97,7 @@ final class ScriptedLog: RecordSource, @unchecked Sendable {
   @discardableResult
   func append(
     _ values: [String], key: String? = nil, contentType: String? = nil, to shard: Shard,
-    at time: Timestamp = TurnClock.start
+    at time: Timestamp = ManualClock.start
   ) -> Range<Offset> {
     var builder = FrameBuilder(valuesBytesHint: 64)
     for value in values {
@@ -282,7 +282,7 @@ final class FakeExchange: Exchange {
 }
 
 /// An event as a browser would see it.
-struct SeenEvent: Equatable {
+struct ReceivedEvent: Equatable {
   var name = ""
   var data = ""
   var id: String?
@@ -290,13 +290,13 @@ struct SeenEvent: Equatable {
 }
 
 extension FakeExchange {
-  var events: [SeenEvent] {
-    var events: [SeenEvent] = []
-    var event = SeenEvent()
+  var events: [ReceivedEvent] {
+    var events: [ReceivedEvent] = []
+    var event = ReceivedEvent()
     for line in text.split(separator: "\n", omittingEmptySubsequences: false) {
       if line.isEmpty {
-        if event != SeenEvent() { events.append(event) }
-        event = SeenEvent()
+        if event != ReceivedEvent() { events.append(event) }
+        event = ReceivedEvent()
         continue
       }
       guard let colon = line.firstIndex(of: ":"), colon != line.startIndex else { continue }
@@ -319,13 +319,13 @@ extension FakeExchange {
 
   /// The same of NDJSON.
   var lines: [String] {
-    text.split(separator: "\n").map { SeenEvent(data: String($0)).place }
+    text.split(separator: "\n").map { ReceivedEvent(data: String($0)).place }
   }
 
   var heartbeats: Int { text.split(separator: "\n").filter { $0 == ": hb" }.count }
 }
 
-extension SeenEvent {
+extension ReceivedEvent {
   /// `0:17`, from `{"shard":0,"offset":"17",…`.
   var place: String {
     let parts = data.split(separator: "\"", maxSplits: 6)
@@ -336,8 +336,8 @@ extension SeenEvent {
 }
 
 /// A hub with its surroundings.
-struct LiveStage {
-  let executor = TurnExecutor()
+struct LiveFixture {
+  let executor = ManualExecutor()
   let log: ScriptedLog
   let hub: TailHub
   let stream: Stream
@@ -346,27 +346,27 @@ struct LiveStage {
     log = ScriptedLog(executor)
     stream = log.makeStream(shards: shards)
     hub = TailHub(
-      source: log, executor: executor, clock: TurnClock(executor: executor),
+      source: log, executor: executor, clock: ManualClock(executor: executor),
       metrics: LoopMetrics(routeCount: 1), settings: settings)
   }
 
   var shard: Shard { stream.shards[0] }
 
-  static let events = LiveShape.events(EventShape())
+  static let events = LiveFormat.events(EventFormat())
 
   /// A reader as the handler starts it.
   @discardableResult
   func read(
-    from places: [UInt64]? = nil, shape: LiveShape = events, filter: RecordFilter? = nil,
+    from offsets: [UInt64]? = nil, format: LiveFormat = events, filter: RecordFilter? = nil,
     shardIndex: Int? = nil
   ) -> FakeExchange {
     let exchange = FakeExchange()
     exchange.start(200, Headers())
     let shards = shardIndex.map { [stream.shards[$0]] } ?? stream.shards
-    let places = places?.map { Offset($0) } ?? shards.map(\.tail)
+    let offsets = offsets?.map { Offset($0) } ?? shards.map(\.tail)
     let request = TailRequest(
-      stream: stream, shardIndex: shardIndex, shape: shape, filter: filter)
-    TailReader(request, from: places, exchange, on: hub).start()
+      stream: stream, shardIndex: shardIndex, format: format, filter: filter)
+    TailReader(request, from: offsets, exchange, on: hub).start()
     return exchange
   }
 

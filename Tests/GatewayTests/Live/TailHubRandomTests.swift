@@ -9,8 +9,8 @@ import Wire
 @Suite struct TailHubRandomTests {
   private struct Reader {
     let exchange: FakeExchange
-    let places: [UInt64]
-    let shape: LiveShape
+    let offsets: [UInt64]
+    let format: LiveFormat
     let key: String?
     let limit: Int?
     let shardIndex: Int?
@@ -23,28 +23,28 @@ import Wire
     var settings = TailSettings()
     settings.sliceReadersMax = 1 + random.below(5)
     settings.unsentBytesMax = 200 + random.below(2000)
-    settings.feedBytesMax = 300 + random.below(3000)
+    settings.joinBufferBytesMax = 300 + random.below(3000)
     settings.roundBytesMax = 200 + random.below(2000)
     settings.pendingBytesMax = 1000 + random.below(8000)
-    let stage = LiveStage(shards: 1 + random.below(4), settings: settings)
-    stage.log.repliesAtOnce = random.oneIn(3)
+    let fixture = LiveFixture(shards: 1 + random.below(4), settings: settings)
+    fixture.log.repliesAtOnce = random.oneIn(3)
     // Of each record by shard and offset.
-    var keys: [[String?]] = Array(repeating: [], count: stage.stream.shards.count)
+    var keys: [[String?]] = Array(repeating: [], count: fixture.stream.shards.count)
     var readers: [Reader] = []
 
     func append() {
       let shard = random.below(keys.count)
       let key: String? = random.oneIn(3) ? nil : random.oneIn(2) ? "a" : "b"
       let count = 1 + random.below(6)
-      stage.log.append(
-        (0..<count).map { "{\"n\":\($0)}" }, key: key, to: stage.stream.shards[shard])
+      fixture.log.append(
+        (0..<count).map { "{\"n\":\($0)}" }, key: key, to: fixture.stream.shards[shard])
       for _ in 0..<count { keys[shard].append(key) }
     }
 
     for _ in 0..<random.below(30) { append() }
     for _ in 0..<400 {
       switch random.below(10) {
-      case 0 where readers.count < 25: readers.append(makeReader(stage, keys, &random))
+      case 0 where readers.count < 25: readers.append(makeReader(fixture, keys, &random))
       case 1: if !readers.isEmpty { readers[random.below(readers.count)].exchange.takes.toggle() }
       case 2: if let reader = readers.randomElement(using: &random) { reader.exchange.drain() }
       case 3 where random.oneIn(4):
@@ -54,8 +54,8 @@ import Wire
           readers[index].exchange.goAway()
         }
       case 4, 5, 6: append()
-      case 7: stage.executor.run(for: .milliseconds(random.below(3000)))
-      default: for _ in 0..<random.below(4) { _ = stage.executor.turn() }
+      case 7: fixture.executor.run(for: .milliseconds(random.below(3000)))
+      default: for _ in 0..<random.below(4) { _ = fixture.executor.turn() }
       }
     }
     for _ in 0..<20 {
@@ -63,37 +63,37 @@ import Wire
         reader.exchange.takes = true
         reader.exchange.drain()
       }
-      stage.executor.run(for: .milliseconds(1100))
+      fixture.executor.run(for: .milliseconds(1100))
     }
-    for reader in readers { try check(reader, keys, stage) }
+    for reader in readers { try check(reader, keys, fixture) }
   }
 
   private func makeReader(
-    _ stage: LiveStage, _ keys: [[String?]], _ random: inout Random
+    _ fixture: LiveFixture, _ keys: [[String?]], _ random: inout Random
   ) -> Reader {
     let shardIndex: Int? = random.oneIn(3) ? random.below(keys.count) : nil
     let parts = shardIndex.map { [keys[$0]] } ?? keys
-    let places = parts.map { UInt64(random.oneIn(2) ? $0.count : random.below($0.count + 1)) }
-    let shapes: [LiveShape] = [
-      .events(EventShape()), .events(EventShape(name: .message)),
-      .events(EventShape(isBatched: true)), .lines,
+    let offsets = parts.map { UInt64(random.oneIn(2) ? $0.count : random.below($0.count + 1)) }
+    let formats: [LiveFormat] = [
+      .events(EventFormat()), .events(EventFormat(name: .message)),
+      .events(EventFormat(isBatched: true)), .lines,
     ]
-    let shape = shapes[random.below(shapes.count)]
+    let format = formats[random.below(formats.count)]
     let key: String? = random.oneIn(3) ? "a" : nil
     let limit: Int? = random.oneIn(6) ? 1 + random.below(60) : nil
     var filter: RecordFilter?
     if key != nil || limit != nil {
       filter = RecordFilter(key: key.map { Array($0.utf8) }, remaining: limit)
     }
-    let exchange = stage.read(
-      from: places, shape: shape, filter: filter, shardIndex: shardIndex)
+    let exchange = fixture.read(
+      from: offsets, format: format, filter: filter, shardIndex: shardIndex)
     return Reader(
-      exchange: exchange, places: places, shape: shape, key: key, limit: limit,
+      exchange: exchange, offsets: offsets, format: format, key: key, limit: limit,
       shardIndex: shardIndex)
   }
 
-  private func check(_ reader: Reader, _ keys: [[String?]], _ stage: LiveStage) throws {
-    var next = reader.places
+  private func check(_ reader: Reader, _ keys: [[String?]], _ fixture: LiveFixture) throws {
+    var next = reader.offsets
     var count = 0
     /// The shard's offsets up to the one given that the reader must have been given before it.
     func advance(_ place: String) throws {
@@ -108,7 +108,7 @@ import Wire
       next[slot] += 1
       count += 1
     }
-    switch reader.shape {
+    switch reader.format {
     case .lines: for place in reader.exchange.lines { try advance(place) }
     case .events:
       for event in reader.exchange.events {
@@ -117,12 +117,12 @@ import Wire
         case "batch":
           for part in event.data.split(separator: "},{") {
             let isFirst = part.hasPrefix("[")
-            try advance(SeenEvent(data: isFirst ? String(part.dropFirst()) : "{" + part).place)
+            try advance(ReceivedEvent(data: isFirst ? String(part.dropFirst()) : "{" + part).place)
           }
         default: continue
         }
         let cursor = try event.cursor
-        #expect(cursor.incarnation == stage.stream.incarnation)
+        #expect(cursor.incarnation == fixture.stream.incarnation)
         // A cursor may be past records that do not match, never past one that does.
         for (slot, position) in cursor.positions.enumerated() {
           #expect(position.rawValue >= next[slot] || reader.key != nil)

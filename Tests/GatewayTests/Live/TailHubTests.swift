@@ -11,36 +11,36 @@ import Wire
   }
 
   @Test func `history comes first and the live tail joins without a hole`() {
-    let stage = LiveStage()
-    stage.append(5)
-    let exchange = stage.read(from: [2])
-    stage.executor.run()
+    let fixture = LiveFixture()
+    fixture.append(5)
+    let exchange = fixture.read(from: [2])
+    fixture.executor.run()
     #expect(exchange.records == offsets(2..<5))
-    stage.append(3)
-    stage.executor.run()
+    fixture.append(3)
+    fixture.executor.run()
     #expect(exchange.records == offsets(2..<8))
   }
 
   @Test func `records that commit while a reader is joining reach it once`() {
     for turns in 0..<24 {
-      let stage = LiveStage()
-      stage.append(3)
-      let exchange = stage.read(from: [0])
-      for _ in 0..<turns { _ = stage.executor.turn() }
-      stage.append(1)
-      _ = stage.executor.turn()
-      stage.append(1)
-      stage.executor.run()
+      let fixture = LiveFixture()
+      fixture.append(3)
+      let exchange = fixture.read(from: [0])
+      for _ in 0..<turns { _ = fixture.executor.turn() }
+      fixture.append(1)
+      _ = fixture.executor.turn()
+      fixture.append(1)
+      fixture.executor.run()
       #expect(exchange.records == offsets(0..<5), "after \(turns) turns")
     }
   }
 
   @Test func `level readers are written the same buffer`() {
-    let stage = LiveStage()
-    let exchanges = (0..<10).map { _ in stage.read() }
-    stage.executor.run()
-    stage.append(1)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    let exchanges = (0..<10).map { _ in fixture.read() }
+    fixture.executor.run()
+    fixture.append(1)
+    fixture.executor.run()
     let first = exchanges[0].chunks.last!.bytes
     for exchange in exchanges {
       #expect(exchange.records == ["0:0"])
@@ -49,16 +49,16 @@ import Wire
       }
       #expect(isShared)
     }
-    #expect(stage.log.followerCount == 1)
+    #expect(fixture.log.followerCount == 1)
   }
 
   @Test func `commits of one turn go out as one chunk`() {
-    let stage = LiveStage()
-    let exchange = stage.read()
-    stage.executor.run()
+    let fixture = LiveFixture()
+    let exchange = fixture.read()
+    fixture.executor.run()
     let before = exchange.chunks.count
-    stage.append(16)
-    stage.executor.run()
+    fixture.append(16)
+    fixture.executor.run()
     #expect(exchange.chunks.count == before + 1)
     #expect(exchange.records == offsets(0..<16))
   }
@@ -66,17 +66,17 @@ import Wire
   @Test func `a reader of a later slice gets the earlier chunk before the later one`() {
     var settings = TailSettings()
     settings.sliceReadersMax = 3
-    let stage = LiveStage(settings: settings)
-    var exchanges = (0..<10).map { _ in stage.read() }
-    stage.executor.run()
-    stage.append(1)
+    let fixture = LiveFixture(settings: settings)
+    var exchanges = (0..<10).map { _ in fixture.read() }
+    fixture.executor.run()
+    fixture.append(1)
     // The round begins, and while it is under way more commits and another reader come.
-    while exchanges[0].records.isEmpty { _ = stage.executor.turn() }
+    while exchanges[0].records.isEmpty { _ = fixture.executor.turn() }
     #expect(exchanges[9].records.isEmpty)
-    stage.append(2)
-    exchanges.append(stage.read(from: [0]))
+    fixture.append(2)
+    exchanges.append(fixture.read(from: [0]))
     exchanges[4].goAway()
-    stage.executor.run()
+    fixture.executor.run()
     for (index, exchange) in exchanges.enumerated() where index != 4 {
       #expect(exchange.records == offsets(0..<3), "reader \(index)")
     }
@@ -86,54 +86,54 @@ import Wire
   @Test func `a slow reader goes to the log, holds nobody up, and loses nothing`() {
     var settings = TailSettings()
     settings.unsentBytesMax = 100
-    let stage = LiveStage(settings: settings)
-    let slow = stage.read()
-    let fast = stage.read()
-    stage.executor.run()
+    let fixture = LiveFixture(settings: settings)
+    let slow = fixture.read()
+    let fast = fixture.read()
+    fixture.executor.run()
     slow.takes = false
-    stage.append(1)
-    stage.executor.run()
+    fixture.append(1)
+    fixture.executor.run()
     for _ in 0..<50 {
-      stage.append(1)
-      stage.executor.run()
+      fixture.append(1)
+      fixture.executor.run()
     }
     #expect(fast.records == offsets(0..<51))
     #expect(slow.records == offsets(0..<1))
-    let readsBefore = stage.log.reads
+    let readsBefore = fixture.log.reads
     slow.takes = true
     slow.drain()
-    stage.executor.run()
-    #expect(stage.log.reads > readsBefore)
+    fixture.executor.run()
+    #expect(fixture.log.reads > readsBefore)
     #expect(slow.records == offsets(0..<51))
     // Level again: the next record needs no read.
-    let readsAfter = stage.log.reads
-    stage.append(1)
-    stage.executor.run()
+    let readsAfter = fixture.log.reads
+    fixture.append(1)
+    fixture.executor.run()
     #expect(slow.records == offsets(0..<52))
-    #expect(stage.log.reads == readsAfter)
+    #expect(fixture.log.reads == readsAfter)
   }
 
   @Test func `when more commits than can be served the readers go to the log`() {
     var settings = TailSettings()
     settings.sliceReadersMax = 1
     settings.pendingBytesMax = 1000
-    let stage = LiveStage(settings: settings)
-    let exchanges = (0..<5).map { _ in stage.read() }
-    stage.executor.run()
-    stage.append(1)
-    while exchanges[0].records.isEmpty { _ = stage.executor.turn() }
-    stage.append(40)
-    stage.executor.run()
+    let fixture = LiveFixture(settings: settings)
+    let exchanges = (0..<5).map { _ in fixture.read() }
+    fixture.executor.run()
+    fixture.append(1)
+    while exchanges[0].records.isEmpty { _ = fixture.executor.turn() }
+    fixture.append(40)
+    fixture.executor.run()
     for exchange in exchanges { #expect(exchange.records == offsets(0..<41)) }
-    #expect(stage.log.reads > 0)
+    #expect(fixture.log.reads > 0)
   }
 
   @Test func `retention that overtakes a reader is told as a gap`() throws {
-    let stage = LiveStage()
-    stage.append(10)
-    stage.log.trim(stage.shard, before: Offset(6))
-    let exchange = stage.read(from: [2])
-    stage.executor.run()
+    let fixture = LiveFixture()
+    fixture.append(10)
+    fixture.log.trim(fixture.shard, before: Offset(6))
+    let exchange = fixture.read(from: [2])
+    fixture.executor.run()
     let gap = exchange.events[0]
     #expect(gap.name == "gap")
     #expect(gap.data == #"{"shard":0,"from":"2","to":"6","reason":"trimmed"}"#)
@@ -142,47 +142,47 @@ import Wire
   }
 
   @Test func `lines that retention overtook are broken off`() {
-    let stage = LiveStage()
-    stage.append(10)
-    stage.log.trim(stage.shard, before: Offset(6))
-    let exchange = stage.read(from: [2], shape: .lines)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    fixture.append(10)
+    fixture.log.trim(fixture.shard, before: Offset(6))
+    let exchange = fixture.read(from: [2], format: .lines)
+    fixture.executor.run()
     #expect(exchange.isAborted)
     #expect(exchange.text.isEmpty)
   }
 
   @Test func `only records with the key come, and the place is told when nothing matches`() throws {
-    let stage = LiveStage()
-    stage.append(2, key: "a")
-    stage.append(2, key: "b")
+    let fixture = LiveFixture()
+    fixture.append(2, key: "a")
+    fixture.append(2, key: "b")
     let filter = RecordFilter(key: Array("a".utf8))
-    let exchange = stage.read(from: [0], filter: filter)
-    stage.executor.run()
+    let exchange = fixture.read(from: [0], filter: filter)
+    fixture.executor.run()
     #expect(exchange.records == ["0:0", "0:1"])
-    stage.append(1, key: "a")
-    stage.append(3, key: "b")
-    stage.append(1)
-    stage.executor.run()
+    fixture.append(1, key: "a")
+    fixture.append(3, key: "b")
+    fixture.append(1)
+    fixture.executor.run()
     #expect(exchange.records == ["0:0", "0:1", "0:4"])
-    stage.executor.run(for: .seconds(16))
+    fixture.executor.run(for: .seconds(16))
     let last = exchange.events.last!
     #expect(last.name == "checkpoint")
     #expect(last.data == #"{"up_to_date":true}"#)
     #expect(try last.cursor.positions == [Offset(9)])
     // Told once; from then on it is a heartbeat.
     let count = exchange.events.count
-    stage.executor.run(for: .seconds(16))
+    fixture.executor.run(for: .seconds(16))
     #expect(exchange.events.count == count)
     #expect(exchange.heartbeats == 1)
   }
 
   @Test func `an answer ends after its limit, and its last id says so`() throws {
-    let stage = LiveStage()
-    stage.append(3)
-    let exchange = stage.read(from: [0], filter: RecordFilter(remaining: 5))
-    stage.executor.run()
-    stage.append(4)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    fixture.append(3)
+    let exchange = fixture.read(from: [0], filter: RecordFilter(remaining: 5))
+    fixture.executor.run()
+    fixture.append(4)
+    fixture.executor.run()
     #expect(exchange.records == offsets(0..<5))
     let end = exchange.events.last!
     #expect(end.name == "end")
@@ -193,63 +193,63 @@ import Wire
   }
 
   @Test func `an answer ends before its until offset`() {
-    let stage = LiveStage()
-    stage.append(3)
-    let exchange = stage.read(from: [1], filter: RecordFilter(until: .offset(Offset(4))))
-    stage.executor.run()
+    let fixture = LiveFixture()
+    fixture.append(3)
+    let exchange = fixture.read(from: [1], filter: RecordFilter(until: .offset(Offset(4))))
+    fixture.executor.run()
     #expect(!exchange.isFinished)
-    stage.log.append(["1", "2", "3"], to: stage.shard)
-    stage.executor.run()
+    fixture.log.append(["1", "2", "3"], to: fixture.shard)
+    fixture.executor.run()
     #expect(exchange.records == offsets(1..<4))
     #expect(exchange.isFinished)
   }
 
   @Test func `an until offset that is reached already ends at once`() {
-    let stage = LiveStage()
-    stage.append(3)
-    let exchange = stage.read(from: [3], filter: RecordFilter(until: .offset(Offset(2))))
+    let fixture = LiveFixture()
+    fixture.append(3)
+    let exchange = fixture.read(from: [3], filter: RecordFilter(until: .offset(Offset(2))))
     #expect(exchange.events.map(\.name) == ["end"])
     #expect(exchange.isFinished)
   }
 
   @Test func `until a time ends each shard at its first later record`() {
-    let stage = LiveStage(shards: 2)
-    let until = Timestamp(milliseconds: TurnClock.start.milliseconds + 100)
-    let later = Timestamp(milliseconds: TurnClock.start.milliseconds + 200)
-    let exchange = stage.read(from: [0, 0], filter: RecordFilter(until: .time(until)))
-    stage.executor.run()
-    stage.log.append(["1"], to: stage.stream.shards[0])
-    stage.log.append(["2"], to: stage.stream.shards[0], at: later)
-    stage.log.append(["3"], to: stage.stream.shards[1])
-    stage.executor.run()
+    let fixture = LiveFixture(shards: 2)
+    let until = Timestamp(milliseconds: ManualClock.start.milliseconds + 100)
+    let later = Timestamp(milliseconds: ManualClock.start.milliseconds + 200)
+    let exchange = fixture.read(from: [0, 0], filter: RecordFilter(until: .time(until)))
+    fixture.executor.run()
+    fixture.log.append(["1"], to: fixture.stream.shards[0])
+    fixture.log.append(["2"], to: fixture.stream.shards[0], at: later)
+    fixture.log.append(["3"], to: fixture.stream.shards[1])
+    fixture.executor.run()
     #expect(!exchange.isFinished)
-    stage.log.append(["4"], to: stage.stream.shards[1])
-    stage.log.append(["5"], to: stage.stream.shards[1], at: later)
-    stage.executor.run()
+    fixture.log.append(["4"], to: fixture.stream.shards[1])
+    fixture.log.append(["5"], to: fixture.stream.shards[1], at: later)
+    fixture.executor.run()
     #expect(exchange.records == ["0:0", "1:0", "1:1"])
     #expect(exchange.isFinished)
   }
 
   @Test func `until a time that passes without a record ends after a while`() {
-    let stage = LiveStage()
-    let until = Timestamp(milliseconds: TurnClock.start.milliseconds + 2000)
-    let exchange = stage.read(filter: RecordFilter(until: .time(until)))
-    stage.executor.run(for: .seconds(4))
+    let fixture = LiveFixture()
+    let until = Timestamp(milliseconds: ManualClock.start.milliseconds + 2000)
+    let exchange = fixture.read(filter: RecordFilter(until: .time(until)))
+    fixture.executor.run(for: .seconds(4))
     #expect(!exchange.isFinished)
-    stage.executor.run(for: .seconds(6))
+    fixture.executor.run(for: .seconds(6))
     #expect(exchange.events.last?.name == "end")
     #expect(exchange.isFinished)
   }
 
   @Test func `a deleted stream ends its readers after what was committed`() throws {
-    let stage = LiveStage()
-    let level = stage.read()
-    let keyed = stage.read(filter: RecordFilter(key: Array("a".utf8)))
-    let lines = stage.read(shape: .lines)
-    stage.executor.run()
-    stage.append(1, key: "a")
-    stage.log.delete(stage.stream)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    let level = fixture.read()
+    let keyed = fixture.read(filter: RecordFilter(key: Array("a".utf8)))
+    let lines = fixture.read(format: .lines)
+    fixture.executor.run()
+    fixture.append(1, key: "a")
+    fixture.log.delete(fixture.stream)
+    fixture.executor.run()
     for exchange in [level, keyed] {
       #expect(exchange.records == ["0:0"])
       #expect(exchange.events.last?.data == #"{"reason":"deleted"}"#)
@@ -261,12 +261,12 @@ import Wire
   }
 
   @Test func `a server that stops tells its readers when to come back`() {
-    let stage = LiveStage()
-    let level = stage.read()
-    let lines = stage.read(shape: .lines)
-    stage.executor.run()
-    stage.log.stop(stage.stream)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    let level = fixture.read()
+    let lines = fixture.read(format: .lines)
+    fixture.executor.run()
+    fixture.log.stop(fixture.stream)
+    fixture.executor.run()
     let problem = level.events.last!
     #expect(problem.name == "problem")
     #expect(problem.data.contains(#""code":"stopping""#))
@@ -280,63 +280,63 @@ import Wire
   @Test func `draining reaches readers that are far behind`() {
     var settings = TailSettings()
     settings.unsentBytesMax = 10
-    let stage = LiveStage(settings: settings)
-    stage.append(100)
-    let exchange = stage.read(from: [0])
+    let fixture = LiveFixture(settings: settings)
+    fixture.append(100)
+    let exchange = fixture.read(from: [0])
     exchange.takes = false
-    stage.executor.run()
+    fixture.executor.run()
     #expect(!exchange.isFinished)
-    stage.hub.drain()
-    stage.executor.run()
+    fixture.hub.drain()
+    fixture.executor.run()
     #expect(exchange.events.last?.name == "problem")
     #expect(exchange.isFinished)
   }
 
   @Test func `a failing disk is told as a problem and the stream closes`() {
-    let stage = LiveStage()
-    stage.append(3)
-    stage.log.readFailure = .device("EIO")
-    let exchange = stage.read(from: [0])
-    stage.executor.run()
+    let fixture = LiveFixture()
+    fixture.append(3)
+    fixture.log.readFailure = .device("EIO")
+    let exchange = fixture.read(from: [0])
+    fixture.executor.run()
     #expect(exchange.events.last?.name == "problem")
     #expect(exchange.isFinished)
   }
 
   @Test func `silence is broken by a heartbeat every 15 seconds`() {
-    let stage = LiveStage()
-    let exchange = stage.read()
-    let lines = stage.read(shape: .lines)
-    stage.executor.run(for: .seconds(14))
+    let fixture = LiveFixture()
+    let exchange = fixture.read()
+    let lines = fixture.read(format: .lines)
+    fixture.executor.run(for: .seconds(14))
     #expect(exchange.heartbeats == 0)
-    stage.executor.run(for: .seconds(2))
+    fixture.executor.run(for: .seconds(2))
     #expect(exchange.heartbeats == 1)
     #expect(lines.text == "\n")
-    stage.append(1)
-    stage.executor.run(for: .seconds(14))
+    fixture.append(1)
+    fixture.executor.run(for: .seconds(14))
     #expect(exchange.heartbeats == 1)
-    stage.executor.run(for: .seconds(2))
+    fixture.executor.run(for: .seconds(2))
     #expect(exchange.heartbeats == 2)
     #expect(exchange.text.contains("\n\n: hb\n"), "a comment line without a blank line after it")
   }
 
   @Test func `a tail without readers lets go of its shards`() {
-    let stage = LiveStage(shards: 3)
-    let exchange = stage.read()
-    stage.executor.run()
-    #expect(stage.log.followerCount == 3)
+    let fixture = LiveFixture(shards: 3)
+    let exchange = fixture.read()
+    fixture.executor.run()
+    #expect(fixture.log.followerCount == 3)
     exchange.goAway()
-    stage.executor.run(for: .seconds(5))
-    #expect(stage.log.followerCount == 0)
+    fixture.executor.run(for: .seconds(5))
+    #expect(fixture.log.followerCount == 0)
     #expect(exchange.onClose == nil && exchange.onDrain == nil)
   }
 
   @Test func `a batch event carries an array and one id`() throws {
-    let stage = LiveStage()
-    let shape = LiveShape.events(EventShape(name: nil, isBatched: true))
-    let exchange = stage.read(shape: shape)
-    stage.executor.run()
-    stage.append(3)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    let format = LiveFormat.events(EventFormat(name: nil, isBatched: true))
+    let exchange = fixture.read(format: format)
+    fixture.executor.run()
+    fixture.append(3)
+    fixture.executor.run()
     let event = exchange.events[0]
     #expect(exchange.events.count == 1)
     #expect(event.name == "batch")
@@ -346,37 +346,37 @@ import Wire
   }
 
   @Test func `events are named as asked`() {
-    let stage = LiveStage()
-    let exchange = stage.read(shape: .events(EventShape(name: .message)))
-    stage.executor.run()
-    stage.append(1)
-    stage.executor.run()
+    let fixture = LiveFixture()
+    let exchange = fixture.read(format: .events(EventFormat(name: .message)))
+    fixture.executor.run()
+    fixture.append(1)
+    fixture.executor.run()
     #expect(exchange.events.map(\.name) == ["message"])
   }
 
   @Test func `a long poll is woken once by the next record`() {
-    let stage = LiveStage()
+    let fixture = LiveFixture()
     var wakes = 0
-    let tail = stage.hub.tail(of: stage.stream, shardIndex: nil)
-    let poller = TailPoller(places: [.zero]) { wakes += 1 }
+    let tail = fixture.hub.tail(of: fixture.stream, shardIndex: nil)
+    let poller = TailPoller(offsets: [.zero]) { wakes += 1 }
     #expect(tail.add(poller))
-    stage.executor.run()
+    fixture.executor.run()
     #expect(wakes == 0)
-    stage.append(2)
-    stage.executor.run()
+    fixture.append(2)
+    fixture.executor.run()
     #expect(wakes == 1)
-    #expect(!tail.add(TailPoller(places: [Offset(1)]) {}), "there is more already")
+    #expect(!tail.add(TailPoller(offsets: [Offset(1)]) {}), "there is more already")
   }
 
   @Test func `an idle level reader keeps neither place nor read buffers`() {
-    let stage = LiveStage()
-    stage.append(3)
-    let exchange = stage.read(from: [0])
-    stage.executor.run()
-    let reads = stage.log.reads
-    for _ in 0..<100 { stage.append(1) }
-    stage.executor.run()
-    #expect(stage.log.reads == reads)
+    let fixture = LiveFixture()
+    fixture.append(3)
+    let exchange = fixture.read(from: [0])
+    fixture.executor.run()
+    let reads = fixture.log.reads
+    for _ in 0..<100 { fixture.append(1) }
+    fixture.executor.run()
+    #expect(fixture.log.reads == reads)
     #expect(exchange.records.count == 103)
   }
 }

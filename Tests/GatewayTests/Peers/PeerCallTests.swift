@@ -108,7 +108,7 @@ struct PeerCallTests {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       async let answer = one.call(two, "never")
-      #expect(await two.isAsked())
+      #expect(await two.isRequested())
       one.peers.know([:])
       #expect(await answer.text == "lost")
     }
@@ -118,7 +118,7 @@ struct PeerCallTests {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       async let answer = one.call(two, "never")
-      #expect(await two.isAsked())
+      #expect(await two.isRequested())
       try await two.server.drain(within: .milliseconds(50))
       #expect(await answer.text == "lost")
       #expect(await one.call(two, "hello").text == "unreachable")
@@ -134,7 +134,7 @@ struct PeerCallTests {
       one.peers.know([two.id: PeerAddress(host: "127.0.0.1", port: relay.port, isTLS: false)])
       #expect(await one.call(two, "hello").text == "hello")
       async let answer = one.call(two, "never", within: .seconds(120))
-      #expect(await two.isAsked())
+      #expect(await two.isRequested())
       let asked = ContinuousClock.now
       if isCut { relay.cut() } else { relay.freeze(true) }
       #expect(await answer.text == "lost")

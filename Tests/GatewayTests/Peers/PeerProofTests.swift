@@ -175,7 +175,7 @@ struct PeerProofTests {
       let (_, proof) = try raw.greet()
       #expect(try raw.ask(PeerPath.proof, proof).isOK)
       try raw.send("POST", PeerPath.call, Array("never".utf8))
-      #expect(await two.isAsked())
+      #expect(await two.isRequested())
       two.peers.use(PeerSecret(clusterKeys: [[UInt8](repeating: 9, count: 32)]))
       // What it waits for does not keep it here. Reading gives up, with an error, after a minute.
       _ = try raw.client.receiveToEnd()

@@ -159,7 +159,7 @@ final class TestNode: Sendable {
   }
 
   /// Waits until a message has come that it will not answer.
-  func isAsked() async -> Bool {
+  func isRequested() async -> Bool {
     await until { [host] in host.unanswered.load(ordering: .relaxed) > 0 }
   }
 

@@ -6,13 +6,13 @@ import Wire
 @testable import Gateway
 
 @Suite struct ReadAcceptTests {
-  private func form(_ accept: String?, live: String? = nil) throws -> ReadForm {
-    try ReadForm(accept: accept.map { [$0] } ?? [], live: live)
+  private func form(_ accept: String?, live: String? = nil) throws -> ReadFormat {
+    try ReadFormat(accept: accept.map { [$0] } ?? [], live: live)
   }
 
   @Test(
     arguments: [
-      (nil, ReadForm.page), ("", .page), ("*/*", .page), ("application/json", .page),
+      (nil, ReadFormat.page), ("", .page), ("*/*", .page), ("application/json", .page),
       ("application/*", .page), ("text/html,application/xhtml+xml,*/*;q=0.8", .page),
       ("application/x-ndjson", .lines), ("APPLICATION/X-NDJSON ; q=1", .lines),
       ("text/event-stream", .events), ("text/*", .events), ("*/*, text/event-stream", .events),
@@ -23,8 +23,8 @@ import Wire
       ("application/octet-stream; framing=\"newline\"", .raw(.newline)),
       ("application/json;q=0, */*", .lines),
       ("application/octet-stream;framing=odd, application/json;q=0.1", .page),
-    ] as [(String?, ReadForm)])
-  func `Accept chooses the form`(accept: String?, expected: ReadForm) throws {
+    ] as [(String?, ReadFormat)])
+  func `Accept chooses the form`(accept: String?, expected: ReadFormat) throws {
     #expect(try form(accept) == expected)
   }
 
@@ -44,7 +44,7 @@ import Wire
   }
 
   @Test func `several Accept headers are one list`() throws {
-    let form = try ReadForm(accept: ["image/png", "application/x-ndjson"], live: nil)
+    let form = try ReadFormat(accept: ["image/png", "application/x-ndjson"], live: nil)
     #expect(form == .lines)
   }
 }
@@ -73,9 +73,9 @@ import Wire
     #expect(try query("from=1044").start == .offset(Offset(1044)))
     #expect(try query("from=-100").start == .last(100))
     #expect(
-      try query("from=@2026-01-01T00:00:00Z").start == .time(TurnClock.start))
+      try query("from=@2026-01-01T00:00:00Z").start == .time(ManualClock.start))
     #expect(
-      try query("from=@2026-01-01T02:00:00%2B02:00").start == .time(TurnClock.start))
+      try query("from=@2026-01-01T02:00:00%2B02:00").start == .time(ManualClock.start))
   }
 
   @Test(arguments: [
@@ -138,7 +138,7 @@ import Wire
 }
 
 @Suite struct ReadTargetTests {
-  private let log = ScriptedLog(TurnExecutor())
+  private let log = ScriptedLog(ManualExecutor())
 
   private func target(_ text: String, shards: Int, shardIndex: Int? = nil, accept: String? = nil)
     throws -> ReadTarget
@@ -189,7 +189,7 @@ import Wire
     let shard = try self.target("", shards: 2, shardIndex: 1)
     func code(_ target: ReadTarget, _ cursor: Cursor) -> ProblemCode? {
       do {
-        _ = try target.places(of: cursor)
+        _ = try target.offsets(of: cursor)
         return nil
       } catch { return error.code }
     }

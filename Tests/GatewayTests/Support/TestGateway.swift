@@ -10,7 +10,7 @@ import Wire
 @testable import Gateway
 
 /// What a test reads of an answer.
-struct TestAnswer: Sendable {
+struct TestResponse: Sendable {
   var status: Int
   var headers: Headers
   var body: ByteBuffer
@@ -37,8 +37,8 @@ final class TestExchange: Exchange {
   let body: ByteBuffer
   let eventLoop: any EventLoop
   let requestID = "test-1"
-  private let promise: EventLoopPromise<TestAnswer>
-  private var answer: TestAnswer?
+  private let promise: EventLoopPromise<TestResponse>
+  private var response: TestResponse?
   /// Whole answers do not reach the client.
   private let isLost: Bool
   var unsentBytes = 0
@@ -47,7 +47,7 @@ final class TestExchange: Exchange {
   var onInputEnd: (() -> Void)?
 
   init(
-    _ request: RequestHead, _ body: ByteBuffer, _ promise: EventLoopPromise<TestAnswer>,
+    _ request: RequestHead, _ body: ByteBuffer, _ promise: EventLoopPromise<TestResponse>,
     isLost: Bool = false
   ) {
     self.request = request
@@ -60,19 +60,19 @@ final class TestExchange: Exchange {
   @discardableResult
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
     eventLoop.preconditionInEventLoop()
-    precondition(answer == nil, "answered twice")
-    let whole = TestAnswer(status: status, headers: headers, body: body ?? ByteBuffer())
-    answer = whole
+    precondition(response == nil, "answered twice")
+    let whole = TestResponse(status: status, headers: headers, body: body ?? ByteBuffer())
+    response = whole
     promise.succeed(whole)
     return !isLost
   }
 
   func start(_ status: Int, _ headers: Headers) {
-    precondition(answer == nil, "answered twice")
-    answer = TestAnswer(status: status, headers: headers, body: ByteBuffer())
+    precondition(response == nil, "answered twice")
+    response = TestResponse(status: status, headers: headers, body: ByteBuffer())
   }
-  func write(_ chunk: BodyChunk) { answer!.body.writeImmutableBuffer(chunk.bytes) }
-  func finish() { promise.succeed(answer!) }
+  func write(_ chunk: BodyChunk) { response!.body.writeImmutableBuffer(chunk.bytes) }
+  func finish() { promise.succeed(response!) }
   func abort() { promise.fail(Aborted()) }
   struct Aborted: Error {}
 }
@@ -148,12 +148,12 @@ final class TestGateway: Sendable {
   func send(
     _ method: String, _ path: String, _ headers: [(String, String)] = [],
     body: ByteBuffer = ByteBuffer(), isLost: Bool = false
-  ) async throws -> TestAnswer {
+  ) async throws -> TestResponse {
     let parts = path.split(separator: "?", maxSplits: 1)
     let head = RequestHead(
       method: method, path: String(parts[0]), query: parts.count > 1 ? String(parts[1]) : nil,
       headers: Headers(headers.map { ($0.0, $0.1) }), authority: "localhost:8420")
-    let promise = loop.makePromise(of: TestAnswer.self)
+    let promise = loop.makePromise(of: TestResponse.self)
     loop.execute { [handler] in
       handler.value(TestExchange(head, body, promise, isLost: isLost))
     }
@@ -162,26 +162,26 @@ final class TestGateway: Sendable {
 
   func send(
     _ method: String, _ path: String, _ headers: [(String, String)] = [], _ text: String
-  ) async throws -> TestAnswer {
+  ) async throws -> TestResponse {
     try await send(method, path, headers, body: ByteBuffer(string: text))
   }
 
   /// Sends a JSON document.
   func json(
     _ method: String, _ path: String, _ text: String, _ headers: [(String, String)] = []
-  ) async throws -> TestAnswer {
+  ) async throws -> TestResponse {
     try await send(method, path, headers + [("content-type", "application/json")], text)
   }
 
   func append(
     _ path: String, _ type: String, _ text: String, _ headers: [(String, String)] = []
-  ) async throws -> TestAnswer {
+  ) async throws -> TestResponse {
     try await send("POST", path, headers + [("content-type", type)], text)
   }
 
   func makeStream(_ name: String, shards: Int = 1) async throws {
-    let answer = try await json("PUT", "/v1/streams/\(name)", "{\"shards\":\(shards)}")
-    #expect(answer.status == 201, "\(answer.text)")
+    let response = try await json("PUT", "/v1/streams/\(name)", "{\"shards\":\(shards)}")
+    #expect(response.status == 201, "\(response.text)")
   }
 
   /// Every record of a stream as `shard/offset key headers value`, read from the engine itself.

@@ -33,7 +33,7 @@ struct PullQuery {
       self.wait = min(wait, request.timeLeft ?? wait)
     }
     if let name = try fields.text("consumer") {
-      guard ConsumerName.isGood(name) else {
+      guard ConsumerName.isValid(name) else {
         throw JSONFields.badValue("/consumer", ConsumerName.rule)
       }
       consumer = name
@@ -47,7 +47,7 @@ enum PullHandlers {
     let subscription = try request.subscription()
     let query = try PullQuery(request)
     if query.wait > .zero { try request.countLive() }
-    PullAnswer(request, subscription, query).start()
+    PullResponse(request, subscription, query).start()
   }
 
   static func waits(_ request: Request) throws(Problem) -> Bool {
@@ -56,14 +56,14 @@ enum PullHandlers {
 }
 
 /// One pull, from the question to its answer. Whatever was leased for it and does not reach the client is given back.
-final class PullAnswer: RosterMember {
-  var rosterSlot = 0
+final class PullResponse: SlotListMember {
+  var listSlot = 0
   private let request: Request
   private let subscription: Subscription
   private let query: PullQuery
   private let hub: MessageHub
   private var ticket: PullTicket?
-  private var isOver = false
+  private var isFinished = false
   /// A client that half-closes right after its request still gets the messages that are available within this time.
   private static let halfCloseGrace = Duration.milliseconds(250)
 
@@ -75,7 +75,7 @@ final class PullAnswer: RosterMember {
   }
 
   func start() {
-    let answer = Confined(self, to: request.executor)
+    let response = Confined(self, to: request.executor)
     request.exchange.onClose = { [self] in abandon() }
     if query.wait > .zero {
       let clock = request.loop.gateway.clock
@@ -84,7 +84,7 @@ final class PullAnswer: RosterMember {
       request.exchange.onInputEnd = { [self] in
         let grace = graceEnd - clock.monotonic
         if grace <= .zero { return end() }
-        request.executor.schedule(after: grace) { answer.value.end() }
+        request.executor.schedule(after: grace) { response.value.end() }
       }
       request.staysOpen()
     }
@@ -92,7 +92,7 @@ final class PullAnswer: RosterMember {
     ticket = request.engine.pull(
       subscription, consumer: query.consumer, max: query.recordsMax, bytesMax: query.bytesMax,
       wait: query.wait, on: request.executor
-    ) { answer.value.receive($0) }
+    ) { response.value.receive($0) }
     // It came just before the server began to stop.
     if hub.isDraining { end() }
   }
@@ -100,20 +100,20 @@ final class PullAnswer: RosterMember {
   private func receive(_ result: Result<Pulled, SubscriptionError>) {
     switch result {
     case .success(let pulled):
-      if isOver {
-        giveBack(pulled)
+      if isFinished {
+        release(pulled)
       } else {
-        leave()
-        if !respond(pulled.delivery, pulled.backlog, pulled.state) { giveBack(pulled) }
+        close()
+        if !respond(pulled.delivery, pulled.backlog, pulled.state) { release(pulled) }
       }
     case .failure(let error):
-      guard !isOver else { return }
-      leave()
+      guard !isFinished else { return }
+      close()
       request.fail(Problem(error))
     }
   }
 
-  private func giveBack(_ pulled: Pulled) {
+  private func release(_ pulled: Pulled) {
     guard let delivery = pulled.delivery else { return }
     request.engine.giveBack(subscription, delivery.lease)
   }
@@ -122,23 +122,23 @@ final class PullAnswer: RosterMember {
   private func respond(
     _ delivery: Delivery?, _ backlog: Backlog?, _ state: SubscriptionSpec.State
   ) -> Bool {
-    let hint = delivery.map(MessageText.bytesHint) ?? 0
+    let hint = delivery.map(MessageEncoder.bytesHint) ?? 0
     var buffer = request.loop.allocator.buffer(capacity: hint + 128)
     buffer.writeStaticString("{\"messages\":[")
     if let delivery {
-      var text = MessageText(.array, salt: subscription.incarnation)
+      var text = MessageEncoder(.array, salt: subscription.incarnation)
       text.write(delivery, into: &buffer)
     }
     buffer.writeStaticString("],\"backlog\":")
     if let backlog {
-      SubscriptionStatusText.write(backlog, into: &buffer)
+      SubscriptionStatusDocument.write(backlog, into: &buffer)
     } else {
       buffer.writeStaticString("null")
     }
     buffer.writeStaticString(",\"state\":\"")
-    buffer.writeStaticString(state.word)
+    buffer.writeStaticString(state.name)
     buffer.writeStaticString("\"}\n")
-    return request.handOver(200, Self.headers, buffer)
+    return request.trySend(200, Self.headers, buffer)
   }
 
   private static let headers = Headers([
@@ -147,19 +147,19 @@ final class PullAnswer: RosterMember {
 
   /// The server stops, or the client may be gone: it is told that there is nothing, whatever comes.
   func end() {
-    guard !isOver else { return }
+    guard !isFinished else { return }
     abandon()
     _ = respond(nil, nil, subscription.spec.state)
   }
 
   private func abandon() {
-    guard !isOver else { return }
-    leave()
+    guard !isFinished else { return }
+    close()
     ticket?.cancel()
   }
 
-  private func leave() {
-    isOver = true
+  private func close() {
+    isFinished = true
     request.exchange.onClose = nil
     request.exchange.onInputEnd = nil
     hub.remove(self)
@@ -180,7 +180,7 @@ enum MessageHandlers {
     try checkAccept(request)
     if request.loop.messages.isDraining { return fail(request, .stopping) }
     let subscription = try request.subscription()
-    if request.isHead { return request.respondHead(200, ReadForm.events.liveHeaders) }
+    if request.isHead { return request.respondHead(200, ReadFormat.events.liveHeaders) }
     do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
     MessageReader(request, subscription, query).start()
   }
@@ -190,8 +190,8 @@ enum MessageHandlers {
     var query = MessageQuery()
     query.share = try parameters.integer("max_in_flight", in: SubscriptionLimits.maxInFlight)
     if let name = parameters["consumer"] {
-      guard ConsumerName.isGood(name) else {
-        throw Query.refusal("consumer", ConsumerName.rule)
+      guard ConsumerName.isValid(name) else {
+        throw Query.invalid("consumer", ConsumerName.rule)
       }
       query.consumer = name
     }
@@ -200,19 +200,19 @@ enum MessageHandlers {
 
   private static func checkAccept(_ request: Request) throws(Problem) {
     let accept = request.head.sharedHeaders.all("accept")
-    guard ReadForm.takesEvents(accept) else {
+    guard ReadFormat.acceptsEvents(accept) else {
       throw Problem(
         .notAcceptable,
-        "This endpoint returns only \(ReadForm.eventStream). Use POST …:pull to receive JSON.",
-        facts: [("offered", .text(ReadForm.eventStream))])
+        "This endpoint returns only \(ReadFormat.eventStream). Use POST …:pull to receive JSON.",
+        facts: [("offered", .text(ReadFormat.eventStream))])
     }
   }
 
   /// A browser's EventSource gives up for good on any answer but 200, so a trouble that passes is an event.
   static func fail(_ request: Request, _ problem: Problem) {
     guard problem.retryable else { return request.fail(problem) }
-    request.start(200, ReadForm.events.liveHeaders)
-    request.exchange.finish(problem, retry: request.loop.messages.settings.troubleDelay)
+    request.start(200, ReadFormat.events.liveHeaders)
+    request.exchange.finish(problem, retry: request.loop.messages.settings.errorRetryDelay)
   }
 }
 
@@ -236,7 +236,7 @@ enum AckHandlers {
             + "{\"ack\":[…],\"nak\":[…],\"extend\":[…],\"term\":[…]}.")
       }
       return try bytes.withUnsafeReadableBytes { bytes throws(Problem) in
-        try SettlementReader.read(bytes, salt: subscription.incarnation, entriesMax: entriesMax)
+        try SettlementParser.read(bytes, salt: subscription.incarnation, entriesMax: entriesMax)
       }
     } then: { request, settlement in
       settle(request, subscription, settlement)
@@ -250,40 +250,40 @@ enum AckHandlers {
     request.engine.settle(subscription, settlement, on: request.executor) { result in
       let request = confined.value
       switch result {
-      case .success(let statuses): answer(request, subscription, settlement, statuses)
+      case .success(let statuses): respond(request, subscription, settlement, statuses)
       case .failure(let error): request.fail(Problem(error))
       }
     }
   }
 
   /// The ids are written again rather than kept: an id has one spelling.
-  private static func answer(
+  private static func respond(
     _ request: Request, _ subscription: Subscription, _ settlement: Settlement,
     _ statuses: [SettleStatus]
   ) {
-    let ids = Ids(settlement)
+    let ids = AckIDs(settlement)
     precondition(ids.count == statuses.count, "\(statuses.count) results for \(ids.count) entries")
     let salt = subscription.incarnation
     request.respondJSON(
       headers: [("cache-control", "no-store")], bytesHint: 72 * statuses.count + 32
     ) { buffer in
       buffer.writeStaticString("{\"results\":[")
-      var place = 0
+      var index = 0
       ids.forEach { id in
-        buffer.writeStaticString(place == 0 ? "{\"ack_id\":\"" : ",{\"ack_id\":\"")
+        buffer.writeStaticString(index == 0 ? "{\"ack_id\":\"" : ",{\"ack_id\":\"")
         id.write(into: &buffer, salt: salt)
-        switch statuses[place] {
+        switch statuses[index] {
         case .ok: buffer.writeStaticString("\",\"status\":\"ok\"}")
         case .stale: buffer.writeStaticString("\",\"status\":\"stale\"}")
         }
-        place += 1
+        index += 1
       }
       buffer.writeStaticString("]}")
     }
   }
 
   /// A settlement's ids in the order of its answer.
-  private struct Ids {
+  private struct AckIDs {
     let settlement: Settlement
     init(_ settlement: Settlement) { self.settlement = settlement }
 
@@ -307,7 +307,7 @@ enum AckHandlers {
 
 /// Reads `{"ack":["a1"],"nak":[{"ack_id":"a2","delay":"5s"}],"extend":[{"ack_id":"a3","by":"60s"}],
 /// "term":[{"ack_id":"a4","reason":"bad"}]}`. Strict: whatever is wrong, with its pointer, refuses the whole.
-struct SettlementReader {
+struct SettlementParser {
   private(set) var settlement = Settlement()
   private let salt: UInt64
   private let entriesMax: Int
@@ -324,7 +324,7 @@ struct SettlementReader {
   static func read(
     _ bytes: UnsafeRawBufferPointer, salt: UInt64, entriesMax: Int
   ) throws(Problem) -> Settlement {
-    var reader = SettlementReader(salt: salt, entriesMax: entriesMax)
+    var reader = SettlementParser(salt: salt, entriesMax: entriesMax)
     try reader.read(try JSONBody(bytes).value)
     return reader.settlement
   }
@@ -340,7 +340,7 @@ struct SettlementReader {
       guard Self.lists.contains(name) else {
         throw JSONFields.unknown(JSONFields.pointer("", name), known: Self.lists)
       }
-      guard seen.insert(name).inserted else { throw Self.twice("/\(name)") }
+      guard seen.insert(name).inserted else { throw Self.duplicate("/\(name)") }
       let list = UnsafeRawBufferPointer(rebasing: body[range])
       if name == "ack" { try readAcks(list) } else { try readEntries(list, name) }
       return true
@@ -353,7 +353,7 @@ struct SettlementReader {
       try count()
       let text = UnsafeRawBufferPointer(rebasing: list[range])
       guard let id = ackID(text) else {
-        throw Self.refusal(text, "/ack/\(settlement.ack.count)")
+        throw Self.invalidID(text, "/ack/\(settlement.ack.count)")
       }
       settlement.ack.append(id)
       return true
@@ -380,7 +380,7 @@ struct SettlementReader {
     }
   }
 
-  private static func refusal(_ value: UnsafeRawBufferPointer, _ pointer: String) -> Problem {
+  private static func invalidID(_ value: UnsafeRawBufferPointer, _ pointer: String) -> Problem {
     guard value[0] == UInt8(ascii: "\"") else { return JSONFields.wrongType(pointer, "an ack_id") }
     return Problem(
       .badAckID,
@@ -389,7 +389,7 @@ struct SettlementReader {
       facts: [("pointer", .text(pointer))])
   }
 
-  private static func twice(_ pointer: String) -> Problem {
+  private static func duplicate(_ pointer: String) -> Problem {
     Problem(
       .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
   }
@@ -420,19 +420,20 @@ struct SettlementReader {
     var text: String?
     let isObject = try JSONScanner.forEachMember(in: entry) { name, range throws(Problem) in
       let value = UnsafeRawBufferPointer(rebasing: entry[range])
-      let place = JSONFields.pointer(pointer, name)
+      let memberPointer = JSONFields.pointer(pointer, name)
       switch name {
       case "ack_id":
-        guard id == nil else { throw Self.twice(place) }
-        guard let read = ackID(value) else { throw Self.refusal(value, place) }
+        guard id == nil else { throw Self.duplicate(memberPointer) }
+        guard let read = ackID(value) else { throw Self.invalidID(value, memberPointer) }
         id = read
       case detail:
-        guard text == nil else { throw Self.twice(place) }
+        guard text == nil else { throw Self.duplicate(memberPointer) }
         guard value[0] == UInt8(ascii: "\"") else {
-          throw JSONFields.wrongType(place, "a string", isNull: value[0] == UInt8(ascii: "n"))
+          throw JSONFields.wrongType(
+            memberPointer, "a string", isNull: value[0] == UInt8(ascii: "n"))
         }
         text = String(decoding: JSONScanner.unescaped(value), as: UTF8.self)
-      default: throw JSONFields.unknown(place, known: ["ack_id", detail])
+      default: throw JSONFields.unknown(memberPointer, known: ["ack_id", detail])
       }
       return true
     }

@@ -1,0 +1,246 @@
+// The headers that say how an append is meant, found in one pass over the request's.
+import Engine
+import NIOCore
+import Wire
+
+struct AppendHeaders {
+  var contentType: String?
+  var contentEncoding: String?
+  var key: String?
+  /// `Record-Header-NAME`: names in lower case, in order.
+  var recordHeaders: [(name: String, value: String)] = []
+  /// `ce-NAME` of a CloudEvent in binary mode, names without the prefix.
+  var eventAttributes: [(name: String, value: String)] = []
+  var producerID: String?
+  var producerEpoch: String?
+  var producerSequence: String?
+  var idempotencyKey: String?
+  var ifMatch: String?
+  /// W3C Trace Context: whose work the request is a part of.
+  private var traceParent: String?
+
+  /// The headers that mean something to an append.
+  private enum Field {
+    case ifMatch, key, producerID, traceParent, contentType, producerSequence, producerEpoch
+    case idempotencyKey, contentEncoding, eventAttribute, recordHeader
+
+    static let eventPrefix = "ce-"
+    static let recordPrefix = "record-header-"
+
+    init?(_ name: String) {
+      // Lengths first: comparing each name with each known one was a third of a pass.
+      switch name.utf8.count {
+      case 4 where name == "host", 14 where name == "content-length": return nil
+      case 8 where name == "if-match": self = .ifMatch
+      case 10 where name == "record-key": self = .key
+      case 11 where name == "producer-id": self = .producerID
+      case 11 where name == "traceparent": self = .traceParent
+      case 12 where name == "content-type": self = .contentType
+      case 12 where name == "producer-seq": self = .producerSequence
+      case 14 where name == "producer-epoch": self = .producerEpoch
+      case 15 where name == "idempotency-key": self = .idempotencyKey
+      case 16 where name == "content-encoding": self = .contentEncoding
+      case 4... where name.hasPrefix(Self.eventPrefix): self = .eventAttribute
+      case 14... where name.hasPrefix(Self.recordPrefix): self = .recordHeader
+      default: return nil
+      }
+    }
+  }
+
+  /// - Throws: `bad_header` for one that comes twice.
+  init(_ headers: Headers) throws(Problem) {
+    for (name, value) in headers.fields {
+      switch Field(name) {
+      case nil: break
+      case .ifMatch: try Self.set(&ifMatch, name, value)
+      case .key: try Self.set(&key, name, value)
+      case .producerID: try Self.set(&producerID, name, value)
+      case .traceParent: traceParent = value
+      case .contentType: if !value.isEmpty { try Self.set(&contentType, name, value) }
+      case .producerSequence: try Self.set(&producerSequence, name, value)
+      case .producerEpoch: try Self.set(&producerEpoch, name, value)
+      case .idempotencyKey: try Self.set(&idempotencyKey, name, value)
+      case .contentEncoding: try Self.set(&contentEncoding, name, value)
+      case .eventAttribute:
+        let short = String(name.dropFirst(Field.eventPrefix.count))
+        try Self.add(short, name, value, to: &eventAttributes)
+      case .recordHeader:
+        let short = String(name.dropFirst(Field.recordPrefix.count))
+        guard !short.isEmpty else {
+          throw Self.invalid(name, "A header name must follow the prefix record-header-.")
+        }
+        try Self.add(short, name, value, to: &recordHeaders)
+      }
+    }
+  }
+
+  /// Whether they say that the body is JSON, and nothing else that matters to an append.
+  static func specifyOnlyJSON(_ headers: Headers) -> Bool {
+    var isJSON = false
+    for (name, value) in headers.fields {
+      guard let field = Field(name) else { continue }
+      guard field == .contentType, value == "application/json", !isJSON else { return false }
+      isJSON = true
+    }
+    return isJSON
+  }
+
+  private static func set(
+    _ field: inout String?, _ name: String, _ value: String
+  ) throws(Problem) {
+    if let field {
+      throw invalid(
+        name, "The header appears more than once, as \(field) and as \(value). Send it once.")
+    }
+    field = value
+  }
+
+  private static func add(
+    _ short: String, _ name: String, _ value: String, to list: inout [(name: String, value: String)]
+  ) throws(Problem) {
+    guard !list.contains(where: { $0.name == short }) else {
+      throw invalid(name, "The header appears more than once.")
+    }
+    list.append((short, value))
+  }
+
+  static func invalid(_ name: String, _ reason: String) -> Problem {
+    Problem(.badHeader, "\(name): \(reason)", facts: [("header", .text(name))])
+  }
+
+  /// Lets the record carry the request's own `traceparent`, unless it brings one: webhooks pass it on. For a single
+  /// record, once the digest is made: a retry may be another span of the trace and is the same request still.
+  mutating func propagateTrace(_ limits: RequestLimits) {
+    guard let traceParent, Self.isTraceParent(traceParent),
+      recordHeaders.count < limits.recordHeadersMax,
+      !recordHeaders.contains(where: { $0.name == "traceparent" })
+    else { return }
+    recordHeaders.append(("traceparent", traceParent))
+  }
+
+  /// Lets JSON under a name of its own be told from other JSON: the record's header `content-type` has the name.
+  mutating func recordJSONType(_ limits: RequestLimits) {
+    guard let contentType, contentType != "application/json" else { return }
+    let type = MediaType(contentType)
+    guard type.isNamedJSON, recordHeaders.count < limits.recordHeadersMax,
+      !recordHeaders.contains(where: { $0.name == "content-type" })
+    else { return }
+    recordHeaders.append(("content-type", type.essence))
+  }
+
+  /// Version, trace, span and flags in hexadecimal (W3C Trace Context §3.2).
+  private static func isTraceParent(_ text: String) -> Bool {
+    let parts = text.utf8.split(separator: UInt8(ascii: "-"), omittingEmptySubsequences: false)
+    return parts.map(\.count) == [2, 32, 16, 2]
+      && text.utf8.allSatisfy { byte in
+        (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte)
+          || (UInt8(ascii: "a")...UInt8(ascii: "f")).contains(byte) || byte == UInt8(ascii: "-")
+      }
+  }
+
+  // MARK: Exactly once
+
+  /// Whether the frames must carry a digest of the body.
+  var isDeduplicated: Bool {
+    producerID != nil || producerEpoch != nil || producerSequence != nil || idempotencyKey != nil
+  }
+
+  /// The stamps that each frame of the request carries.
+  /// - Throws: `bad_header` unless all three of a producer's are there and well-formed.
+  func extras(
+    for body: ByteBuffer, keyPointer: JSONPointer?, shard: Int?, _ limits: RequestLimits
+  ) throws(Problem) -> FrameExtras {
+    guard isDeduplicated else { return .none }
+    if let idempotencyKey {
+      try Self.check(idempotencyKey, "idempotency-key", limits)
+    }
+    return FrameExtras(
+      producer: try producer(limits), idempotencyKey: idempotencyKey,
+      digest: digest(of: body, keyPointer: keyPointer, shard: shard))
+  }
+
+  /// What tells a repeated request from another one under the same stamps: the body as it was before compression, and
+  /// everything beside it that its records are made of.
+  private func digest(of body: ByteBuffer, keyPointer: JSONPointer?, shard: Int?) -> BodyDigest {
+    let digest = Digest.bodyDigest(of: body)
+    var parts = ByteBuffer()
+    parts.writeInteger(digest.high)
+    parts.writeInteger(digest.low)
+    func add(_ name: String, _ value: String?) {
+      guard let value else { return }
+      // Lengths first, so that no two requests read alike.
+      parts.writeString("\(name.utf8.count) \(name) \(value.utf8.count) \(value) ")
+    }
+    add("content-type", contentType)
+    add("key_pointer", keyPointer?.description)
+    add("shard", shard.map(String.init))
+    add("record-key", key)
+    // A proxy may send headers in another order.
+    for header in recordHeaders.sorted(by: { $0.name < $1.name }) {
+      add("record-header-" + header.name, header.value)
+    }
+    for attribute in eventAttributes.sorted(by: { $0.name < $1.name }) {
+      add("ce-" + attribute.name, attribute.value)
+    }
+    return Digest.bodyDigest(of: parts)
+  }
+
+  func producer(_ limits: RequestLimits) throws(Problem) -> ProducerStamp? {
+    let all = [
+      ("producer-id", producerID), ("producer-epoch", producerEpoch),
+      ("producer-seq", producerSequence),
+    ]
+    guard all.contains(where: { $0.1 != nil }) else { return nil }
+    for (name, value) in all where value == nil {
+      throw Self.invalid(
+        name, "This header is missing. Send Producer-Id, Producer-Epoch and Producer-Seq together.")
+    }
+    try Self.check(producerID!, "producer-id", limits)
+    return ProducerStamp(
+      id: producerID!, epoch: try Self.number(producerEpoch!, "producer-epoch"),
+      sequence: try Self.number(producerSequence!, "producer-seq"))
+  }
+
+  static func check(
+    _ text: String, _ name: String, _ limits: RequestLimits
+  ) throws(Problem) {
+    guard (1...limits.stampBytesMax).contains(text.utf8.count) else {
+      throw invalid(name, "The value must be 1 to \(limits.stampBytesMax) bytes long.")
+    }
+  }
+
+  private static func number(_ text: String, _ name: String) throws(Problem) -> UInt64 {
+    guard let number = UInt64(decimal: text) else {
+      throw invalid(name, "The value must be an unsigned 64-bit integer.")
+    }
+    return number
+  }
+
+  /// The tail that `If-Match` asks for.
+  /// - Throws: `bad_header` unless it is one offset in quotes.
+  func expectedTail() throws(Problem) -> Offset? {
+    guard let ifMatch else { return nil }
+    let text = ifMatch.trimmed()
+    guard text.utf8.count > 2, text.hasPrefix("\""), text.hasSuffix("\""),
+      let tail = UInt64(decimal: text.dropFirst().dropLast())
+    else {
+      throw Self.invalid(
+        "if-match",
+        "For an append, the value must be the expected tail offset in quotes, such as \"1044\".")
+    }
+    return Offset(tail)
+  }
+
+  /// Refuses what goes with a single record only.
+  func rejectSingleRecordHeaders(_ body: String) throws(Problem) {
+    if key != nil {
+      throw Self.invalid(
+        "record-key", "This header applies only to a single record, not to \(body).")
+    }
+    if let header = recordHeaders.first {
+      throw Self.invalid(
+        "record-header-\(header.name)",
+        "This header applies only to a single record, not to \(body).")
+    }
+  }
+}

@@ -1,0 +1,418 @@
+// Uploads: appends whose body is taken while it arrives, in batches, for as long as the client sends.
+import Engine
+import NIOCore
+import Wire
+
+/// One upload, on its event loop: takes what has come, has `UploadLines` make a batch of it, and appends batch after
+/// batch, so that what is there is always a beginning of the body. While one is on its way to the disk the next is
+/// read; what is behind that stays with the client.
+final class StreamingUpload {
+  /// How long a batch waits for more lines, unless it has so many bytes.
+  private static let linger = Duration.milliseconds(20)
+  private static let eagerBytes = 128 << 10
+  /// Less is read here, and not beside the event loop.
+  private static let shortBytes = 16 << 10
+  /// Between attempts while the queue to the disk is full.
+  private static let busyPause = Duration.milliseconds(20)
+
+  private let request: Request
+  private let body: OpenBody
+  private let stream: Stream
+  private let options: UploadOptions
+  private let reader: UploadReader
+  private var isFinished = false
+
+  // What comes.
+  private var isReading = true
+  private var hasMore = false
+  private var lastLine = 0
+  /// The end of the body has been read.
+  private var isBodyRead = false
+  private var hasLingered = false
+  private var lingering: ScheduledJob?
+  private var deadline: ScheduledJob?
+  /// It comes faster than its sender may send.
+  private var isThrottled = false
+  private var pendingClaim: (() -> Void)?
+  private var ready: UploadBatch?
+  /// What ends it once the batches before it are appended.
+  private var inputProblem: Problem?
+
+  // What was appended.
+  private var isAppending = false
+  /// What ends it at once, but for the batch that is on its way.
+  private var abortProblem: Problem?
+  private var lines = 0
+  private var appended = 0
+  private var repeated = 0
+  private var ranges: [Int: Range<Offset>] = [:]
+  private var hasText = false
+
+  private init(_ request: Request, _ options: UploadOptions, to stream: Stream, shard: Shard?) {
+    self.request = request
+    self.options = options
+    self.stream = stream
+    body = request.exchange.openBody ?? OpenBody(whole: request.exchange.body)
+    if options.key == nil { request.loop.shardRotation &+= 1 }
+    let defaultShard = shard ?? options.defaultShard(in: stream, next: request.loop.shardRotation)
+    reader = UploadReader(
+      UploadLines(
+        options, to: stream, defaultShard: defaultShard, isFixed: shard != nil, request.limits))
+  }
+
+  /// Whether a request's query asks for it; PUT does so by itself.
+  static func isRequested(by query: String?) -> Bool {
+    guard var query else { return false }
+    return query.withUTF8 { bytes in
+      bytes.split(separator: UInt8(ascii: "&")).contains { $0.elementsEqual("stream=true".utf8) }
+    }
+  }
+
+  static func begin(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
+    let options = try UploadOptions(request, shard)
+    try request.countLive()
+    let upload = StreamingUpload(request, options, to: stream, shard: shard)
+    // By what the catalog says now; later it would be served twice.
+    request.mayRetryAfterRefresh = false
+    request.loop.uploads.add(upload)
+    upload.watch()
+    guard let key = options.key else {
+      upload.isReading = false
+      return upload.step()
+    }
+    upload.claim(
+      key, epoch: UploadKey.epoch(at: UInt64(max(1, request.loop.gateway.clock.now.milliseconds))))
+  }
+
+  private func watch() {
+    let confined = Confined(self, to: request.executor)
+    body.onArrival = { confined.value.step() }
+    // What has come is appended, whether or not its client is still there.
+    request.exchange.onClose = {}
+    request.staysOpen()?.onEnd = { [weak self] in self?.end($0) }
+    guard let left = request.timeLeft else { return }
+    deadline = request.executor.schedule(after: left) {
+      confined.value.end(Problem(.deadlineExceeded, "The deadline set by the client was exceeded."))
+    }
+  }
+
+  /// Ends it before its client does.
+  func end(_ problem: Problem) {
+    if abortProblem == nil { abortProblem = problem }
+    step()
+  }
+
+  // MARK: Exactly once
+
+  /// Takes over from an earlier upload under the same key, and learns how far that one got.
+  private func claim(_ key: UploadKey, epoch: UInt64, attempts: Int = 5) {
+    let isComplete = if case .whole = body.end { true } else { false }
+    if !isComplete, request.exchange.hasHungUp {
+      // Its client may have begun anew already, and must not be shut out by what it has given up.
+      if let bodyProblem {
+        inputProblem = bodyProblem
+        isReading = false
+        return step()
+      }
+      pendingClaim = { [unowned self] in claim(key, epoch: epoch, attempts: attempts) }
+      return
+    }
+    let shards = key.shard.map { [stream.shards[$0]] } ?? stream.shards
+    let confined = Confined(self, to: request.executor)
+    let all = JoinAll<Result<ProducerPlace?, AppendError>>(shards.count) { results in
+      confined.executor.run { confined.value.claimed(key, epoch, attempts, shards, results) }
+    }
+    for (index, shard) in shards.enumerated() {
+      request.engine.claimProducer(key.producer, epoch: epoch, in: shard, on: request.executor) {
+        all.finish(index, $0)
+      }
+    }
+  }
+
+  private func claimed(
+    _ key: UploadKey, _ epoch: UInt64, _ attempts: Int, _ shards: [Shard],
+    _ results: [Result<ProducerPlace?, AppendError>]
+  ) {
+    var storedSequences: [Int: UInt64] = [:]
+    var newest: UInt64?
+    for (shard, result) in zip(shards, results) {
+      switch result {
+      case .success(let position): storedSequences[shard.index] = position?.sequence
+      case .failure(.staleProducer(let current)): newest = max(newest ?? 0, current)
+      case .failure(let error):
+        inputProblem = request.problem(error, by: shard)
+        isReading = false
+        return step()
+      }
+    }
+    if let newest, attempts > 0 {
+      return claim(key, epoch: UploadKey.epoch(after: newest), attempts: attempts - 1)
+    }
+    if newest != nil { inputProblem = Self.superseded }
+    reader.lines.withLock { $0.resume(epoch: epoch, after: storedSequences) }
+    isReading = false
+    step()
+  }
+
+  private static let superseded = Problem(
+    .staleProducer, "A newer upload with the same Idempotency-Key has replaced this one.")
+
+  // MARK: Reading
+
+  private func step() {
+    if abortProblem == nil, let retryClaim = pendingClaim.take() { return retryClaim() }
+    while !isFinished {
+      if !isAppending, let problem = abortProblem { return respond(problem) }
+      if !isAppending, let batch = ready.take() {
+        append(batch)
+      } else if abortProblem != nil || !read() {
+        break
+      }
+    }
+    if isFinished || isAppending || isReading || ready != nil || hasMore { return }
+    if let inputProblem { return respond(inputProblem) }
+    if isBodyRead { respond() }
+  }
+
+  /// Has what came read, if there is enough of it. Returns whether that is done already.
+  private func read() -> Bool {
+    guard !isReading, !isThrottled, ready == nil, inputProblem == nil, !isBodyRead else {
+      return false
+    }
+    if !hasMore, body.end == nil, body.count < Self.eagerBytes {
+      if body.count == 0 { return false }
+      guard hasLingered, !isAppending else {
+        wait()
+        return false
+      }
+    }
+    hasLingered = false
+    // New input stays with the body until the earlier input is used up, so that backpressure reaches the client.
+    let chunks = hasMore ? [] : body.take()
+    let hasEnded = body.end != nil && body.count == 0
+    let bytes = chunks.reduce(0) { $0 + $1.readableBytes }
+    throttle(after: bytes)
+    isReading = true
+    let isLast = if case .whole = body.end { hasEnded } else { false }
+    let reader = reader
+    guard bytes > Self.shortBytes || hasMore || options.isCompressed else {
+      didRead(reader.lines.withLock { $0.next(chunks, isLast: isLast) }, hasEnded)
+      return true
+    }
+    let confined = Confined(self, to: request.executor)
+    request.offload { () throws(Problem) in
+      reader.lines.withLock { $0.next(chunks, isLast: isLast) }
+    } then: { _, batch in
+      guard case .success(let batch) = batch else { return }
+      confined.value.didRead(batch, hasEnded)
+      confined.value.step()
+    }
+    return false
+  }
+
+  /// Lets a few lines wait for more of them.
+  private func wait() {
+    guard lingering == nil, !hasLingered else { return }
+    let confined = Confined(self, to: request.executor)
+    lingering = request.executor.schedule(after: Self.linger) {
+      confined.value.lingering = nil
+      confined.value.hasLingered = true
+      confined.value.step()
+    }
+  }
+
+  /// Counts what has come against the limits for a second: whoever is above them is not refused, but read later.
+  private func throttle(after bytes: Int) {
+    let now = request.loop.gateway.clock.monotonic
+    guard bytes > 0, let delay = request.quotas.compactMap({ $0.received(bytes, at: now) }).max()
+    else { return }
+    isThrottled = true
+    let confined = Confined(self, to: request.executor)
+    request.executor.schedule(after: delay) {
+      confined.value.isThrottled = false
+      confined.value.step()
+    }
+  }
+
+  private func didRead(_ batch: UploadBatch, _ hadEnded: Bool) {
+    isReading = false
+    if isFinished { return }
+    hasMore = batch.hasMore
+    body.keptBytes = batch.bufferedBytes
+    inputProblem = batch.problem
+    if batch.endLine > lastLine { ready = batch }
+    lastLine = batch.endLine
+    if hadEnded, !hasMore, inputProblem == nil {
+      isBodyRead = true
+      inputProblem = bodyProblem
+    } else if batch.bufferedBytes > Self.eagerBytes, ready == nil, body.isMemoryShort {
+      inputProblem = Problem(
+        .overloaded,
+        "The server does not have enough request memory to buffer a line this long. Retry later.")
+    }
+  }
+
+  /// Why a body that ended is not whole.
+  private var bodyProblem: Problem? {
+    switch body.end {
+    case .whole, nil: nil
+    case .broken(let problem): Problem(problem)
+    case .cut:
+      Problem(
+        .malformedRequest, "The body ended unexpectedly. Any incomplete last line was discarded.")
+    }
+  }
+
+  // MARK: Appending
+
+  private func append(_ batch: UploadBatch) {
+    do throws(Problem) {
+      try request.holdRoom(for: batch.drafts.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
+    } catch {
+      abortProblem = error
+      return
+    }
+    isAppending = true
+    send(batch, batch.drafts, since: request.loop.gateway.clock.monotonic)
+  }
+
+  private func send(
+    _ batch: UploadBatch, _ drafts: [(shard: Shard, draft: FrameDraft)], since begin: Duration
+  ) {
+    if drafts.isEmpty { return done(batch, since: begin) }
+    let confined = Confined(self, to: request.executor)
+    let all = JoinAll<Result<Appended, AppendError>>(drafts.count) { results in
+      confined.executor.run { confined.value.sent(batch, drafts, results, since: begin) }
+    }
+    for (index, (shard, draft)) in drafts.enumerated() {
+      request.engine.append(draft, to: shard, if: .none, on: request.executor) {
+        all.finish(index, $0)
+      }
+    }
+  }
+
+  private func sent(
+    _ batch: UploadBatch, _ drafts: [(shard: Shard, draft: FrameDraft)],
+    _ results: [Result<Appended, AppendError>], since begin: Duration
+  ) {
+    var left: [(shard: Shard, draft: FrameDraft)] = []
+    var isFinal = false
+    for (sent, result) in zip(drafts, results) {
+      switch result {
+      case .success(let done):
+        let known = ranges[sent.shard.index] ?? done.offsets
+        ranges[sent.shard.index] =
+          min(
+            known.lowerBound, done.offsets.lowerBound)..<max(
+            known.upperBound, done.offsets.upperBound)
+      case .failure(.busy): left.append(sent)
+      case .failure: isFinal = true
+      }
+    }
+    if isFinal {
+      isAppending = false
+      let joined = JoinedAppend(request: request, shards: drafts.map(\.shard), settle: nil)
+      var problem = joined.problem(in: results)!
+      if results.contains(where: { if case .failure(.staleProducer) = $0 { true } else { false } })
+      {
+        problem = Self.superseded
+      }
+      abortProblem = problem
+      return step()
+    }
+    if left.isEmpty {
+      done(batch, since: begin)
+      return step()
+    }
+    // Its client is held back by what it has sent.
+    let confined = Confined((upload: self, left: left), to: request.executor)
+    request.executor.schedule(after: Self.busyPause) {
+      confined.value.upload.send(batch, confined.value.left, since: begin)
+    }
+  }
+
+  private func done(_ batch: UploadBatch, since begin: Duration) {
+    isAppending = false
+    request.quotaHold = nil
+    lines = batch.endLine
+    appended += batch.count
+    repeated += batch.repeated
+    hasText = hasText || batch.hasText
+    if !batch.drafts.isEmpty {
+      let loop = request.loop
+      loop.metrics.countAppend(elapsed: loop.gateway.clock.monotonic - begin)
+    }
+  }
+
+  // MARK: Answers
+
+  private func close() {
+    isFinished = true
+    pendingClaim = nil
+    lingering?.cancel()
+    deadline?.cancel()
+    body.close()
+    request.loop.uploads.remove(self)
+  }
+
+  private func respond() {
+    close()
+    let sortedRanges = ranges.sorted { $0.key < $1.key }.map { (shard: $0.key, offsets: $0.value) }
+    let text = AppendResponse.text(
+      count: appended, isDuplicate: appended > 0 && repeated == appended, sortedRanges,
+      repeated: options.key == nil ? nil : repeated,
+      opaqueType: hasText ? UploadOptions.textType : nil,
+      request.loop.allocator)
+    request.respond(200, Request.json, text)
+  }
+
+  /// Says how far it got, and how to go on.
+  private func respond(_ problem: Problem) {
+    close()
+    // Of another body than the one that was sent before, nothing is done.
+    guard appended > repeated || problem.code != .idempotencyMismatch else {
+      return request.fail(problem)
+    }
+    var problem = problem
+    problem.facts += [("appended", .number(appended)), ("lines", .number(lines))]
+    if lines > 0 {
+      // As a request that is appended at once is told.
+      let nothing = " The request was not applied; retry later."
+      if problem.detail.hasSuffix(nothing) { problem.detail.removeLast(nothing.count) }
+      problem.detail =
+        "\(problem.detail) The first \(lines == 1 ? "line was" : "\(lines) lines were") processed. "
+        + hint(problem)
+    }
+    if appended > repeated, problem.applied == .no {
+      problem.applied = .yes
+      // The same request would append them twice.
+      if options.key == nil { problem.isFinal = true }
+    }
+    request.fail(problem)
+  }
+
+  private func hint(_ problem: Problem) -> String {
+    let lineErrors: [ProblemCode] = [.badJSON, .keyNotFound, .recordTooLarge]
+    let isLineInvalid = lineErrors.contains(problem.code)
+    if options.key != nil {
+      return (isLineInvalid ? "Fix the invalid line, then resend" : "Resend")
+        + " the entire body with the same Idempotency-Key. The server skips the stored lines."
+    }
+    if isLineInvalid, problem.applied != .maybe {
+      return "Fix the invalid line, then resume from line \(lines + 1)."
+    }
+    return problem.applied == .maybe
+      ? "Later lines may or may not have been appended." : "Resume from line \(lines + 1)."
+  }
+}
+
+/// The uploads of one event loop.
+final class UploadRegistry {
+  private var uploads: [ObjectIdentifier: StreamingUpload] = [:]
+
+  fileprivate func add(_ upload: StreamingUpload) { uploads[ObjectIdentifier(upload)] = upload }
+  fileprivate func remove(_ upload: StreamingUpload) { uploads[ObjectIdentifier(upload)] = nil }
+
+  /// The server stops: each is told how far it got.
+  func drain() { for upload in Array(uploads.values) { upload.end(.stopping) } }
+}

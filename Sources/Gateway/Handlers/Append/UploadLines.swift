@@ -1,0 +1,457 @@
+// The lines of an upload: from bytes as they come to frames for shards.
+import Engine
+import Glibc
+import NIOCore
+import Synchronization
+import Wire
+
+/// What an upload's lines are, as its headers and query say.
+struct UploadOptions: Sendable {
+  enum Kind { case json, text, either }
+  static let textType = "text/plain"
+
+  let kind: Kind
+  let isCompressed: Bool
+  let keyPointer: JSONPointer?
+  /// What every record has beside its value, and what it has if that is text.
+  let parts: RecordParts
+  let textParts: RecordParts
+  let recordKey: String?
+  let key: UploadKey?
+
+  init(_ request: Request, _ shard: Shard?) throws(Problem) {
+    let headers = try AppendHeaders(request.head.headers)
+    let query = try request.query(["stream", "key_pointer"])
+    guard try query.flag("stream") != false else {
+      throw Query.invalid(
+        "stream", "PUT always streams the upload. Use POST to append without streaming.")
+    }
+    try Self.rejectUnsupported(headers)
+    kind = try Self.kind(of: headers.contentType)
+    isCompressed = try Self.isCompressed(headers.contentEncoding)
+    keyPointer = try AppendHandlers.keyPointer(
+      query, kind == .text ? .opaque : .ndjson, headers)
+    var parts = RecordParts(request.limits)
+    try parts.set(headers)
+    self.parts = parts
+    parts.setContentType(Self.textType.utf8)
+    textParts = parts
+    recordKey = headers.key
+    guard let name = headers.idempotencyKey else {
+      key = nil
+      return
+    }
+    try AppendHeaders.check(name, "idempotency-key", request.limits)
+    key = UploadKey(
+      name, shard: shard?.index,
+      seed: "\(kind) \(keyPointer?.description ?? "") \(headers.key ?? "") \(shard?.index ?? -1)")
+  }
+
+  private static func rejectUnsupported(_ headers: AppendHeaders) throws(Problem) {
+    for (name, value) in [
+      ("producer-id", headers.producerID), ("producer-epoch", headers.producerEpoch),
+      ("producer-seq", headers.producerSequence),
+    ] where value != nil {
+      throw AppendHeaders.invalid(
+        name,
+        "Producer headers are not supported on a streaming upload, which is appended in several "
+          + "batches. Use Idempotency-Key instead.")
+    }
+    if headers.ifMatch != nil {
+      throw AppendHeaders.invalid("if-match", "This header is not supported on a streaming upload.")
+    }
+    if let attribute = headers.eventAttributes.first {
+      throw AppendHeaders.invalid(
+        "ce-\(attribute.name)",
+        "This header applies only to a single event, not to a streaming upload.")
+    }
+  }
+
+  private static func kind(of type: String?) throws(Problem) -> Kind {
+    guard let type else { return .either }
+    let media = MediaType(type)
+    // What curl calls anything that comes by --data-binary.
+    if media.essence == "application/x-www-form-urlencoded" { return .either }
+    if media.isLines { return .json }
+    if media.essence == textType { return .text }
+    let hint =
+      media.essence == "application/json" || media.isNamedJSON
+      ? " To convert to NDJSON, use jq -c '.[]' for an array or jq -c . for other JSON." : ""
+    throw Problem(
+      .unsupportedMediaType,
+      "\(type) is not supported for a streaming upload. Use application/x-ndjson for lines of JSON "
+        + "or text/plain for lines of text.\(hint)",
+      facts: [("content_type", .text(type))])
+  }
+
+  private static func isCompressed(_ encoding: String?) throws(Problem) -> Bool {
+    switch encoding?.trimmed().lowercased() {
+    case nil, "", "identity": return false
+    case "gzip", "x-gzip": return true
+    case .some(let other): throw Problem(unsupportedEncoding: other)
+    }
+  }
+
+  /// The shard of the records without a key: one for the whole upload, and the same one under the same key.
+  func defaultShard(in stream: Stream, next: Int) -> Shard {
+    if let recordKey { return stream.shard(forKeyHash: KeyHash.xxh64(recordKey)) }
+    if let key { return stream.home(ofKey: key.producer) }
+    return stream.shards[Int(UInt(bitPattern: next) % UInt(stream.shards.count))]
+  }
+}
+
+/// An upload's idempotency key. Its batches carry the stamp of a producer whose sequence says where in the body they
+/// end, so that each shard knows how far it got, whatever the batches were.
+struct UploadKey: Sendable {
+  /// No client's producer can have such a name: headers hold no control characters.
+  let producer: String
+  let shard: Int?
+  /// Begins the digest of the lines: another way to read them is another upload.
+  let seed: UInt64
+
+  init(_ name: String, shard: Int?, seed: String) {
+    let digest = Digest.bodyDigest(of: ByteBuffer(string: name))
+    producer = "\u{1}\(String(digest.high, radix: 36)).\(String(digest.low, radix: 36))"
+    self.shard = shard
+    self.seed = KeyHash.xxh64(seed)
+  }
+
+  /// Milliseconds above 20 bits of chance: of two uploads that begin in one moment, one shuts the other out. With the
+  /// same epoch both would append.
+  static func epoch(at milliseconds: UInt64) -> UInt64 {
+    let random = SecretBytes.generate(count: 4).withUnsafeBytes {
+      $0.loadUnaligned(as: UInt32.self)
+    }
+    return milliseconds << 20 | UInt64(random >> 12)
+  }
+  static func epoch(after other: UInt64) -> UInt64 { epoch(at: other >> 20 + 1) }
+
+  /// The number of the line that a batch ends with, above 24 bits of the digest of all lines up to it.
+  static func sequence(line: Int, digest: UInt64) -> UInt64 {
+    UInt64(line) << 24 | digest & 0xFF_FFFF
+  }
+  static func line(of sequence: UInt64) -> Int { Int(sequence >> 24) }
+}
+
+/// What was made of the next lines.
+struct UploadBatch: Sendable {
+  var drafts: [(shard: Shard, draft: FrameDraft)] = []
+  /// Records, with those that were there before.
+  var count = 0
+  var repeated = 0
+  var hasText = false
+  /// The number of its last line, from 1 on.
+  var endLine = 0
+  /// What is wrong behind it.
+  var problem: Problem?
+  /// There are more lines without anything more coming.
+  var hasMore = false
+  /// Bytes that wait for the rest of their line.
+  var bufferedBytes = 0
+}
+
+/// Lends the lines to one thread at a time.
+final class UploadReader: Sendable {
+  let lines: Mutex<UploadLines>
+  init(_ lines: UploadLines) { self.lines = Mutex(lines) }
+}
+
+struct UploadLines: Sendable {
+  /// Of a batch, unless one line is longer.
+  private static let batchBytes = 256 << 10
+  /// A byte order mark and a carriage return belong to a line but not to its record.
+  private static let lineOverheadBytes = 4
+
+  private let options: UploadOptions
+  private let stream: Stream
+  private let defaultShard: Shard
+  private let isFixed: Bool
+  private let limits: RequestLimits
+  private let gzip: GzipReader?
+  /// What is in no batch yet.
+  private var text = ByteBuffer()
+  private var line = 0
+  private var hasBegun = false
+
+  // Under an idempotency key.
+  private var epoch: UInt64 = 0
+  private var digest: UInt64 = 0
+  /// By shard, the sequences up to which an earlier upload got.
+  private var storedSequences: [Int: UInt64] = [:]
+
+  init(
+    _ options: UploadOptions, to stream: Stream, defaultShard: Shard, isFixed: Bool,
+    _ limits: RequestLimits
+  ) {
+    self.options = options
+    self.stream = stream
+    self.defaultShard = defaultShard
+    self.isFixed = isFixed
+    self.limits = limits
+    gzip = options.isCompressed ? GzipReader() : nil
+    digest = options.key?.seed ?? 0
+  }
+
+  mutating func resume(epoch: UInt64, after storedSequences: [Int: UInt64]) {
+    self.epoch = epoch
+    self.storedSequences = storedSequences
+  }
+
+  /// Makes a batch of the next lines, as many as fit. A call that sets `hasMore` has consumed a line or compressed
+  /// input, so a loop over it ends.
+  /// - Parameter isLast: nothing comes behind `pieces`, so that the last line may lack its end.
+  mutating func next(_ chunks: [ByteBuffer], isLast: Bool) -> UploadBatch {
+    var batch = UploadBatch()
+    var isCorrupt = false
+    text.discardReadBytes()
+    if let gzip {
+      gzip.add(chunks)
+      do throws(GzipFault) {
+        // A line that is longer than a batch needs more text, or no call would ever make progress.
+        if text.readableBytes < Self.batchBytes || !text.readableBytesView.contains(10) {
+          try gzip.read(Self.batchBytes, into: &text)
+        }
+      } catch {
+        isCorrupt = true
+      }
+    } else {
+      for chunk in chunks { text.writeImmutableBuffer(chunk) }
+    }
+    let isComplete = isLast && !isCorrupt && gzip?.isWhole != false
+    // Another holder only while nothing is written to it.
+    let snapshot = text
+    let (consumed, remainder) = snapshot.withUnsafeReadableBytes { bytes in
+      let end = Self.end(of: bytes, isComplete: isComplete)
+      let consumed =
+        end == 0 ? 0 : read(UnsafeRawBufferPointer(rebasing: bytes[..<end]), into: &batch)
+      let remainder = UnsafeRawBufferPointer(rebasing: bytes[consumed...])
+      return (
+        consumed,
+        (count: remainder.count, hasLine: Self.end(of: remainder, isComplete: isComplete) > 0)
+      )
+    }
+    text.moveReaderIndex(forwardBy: consumed)
+    batch.endLine = line
+    batch.bufferedBytes = remainder.count + (gzip?.count ?? 0)
+    if batch.problem != nil { return batch }
+    let isLineTooLong =
+      !remainder.hasLine && remainder.count > limits.recordBytesMax + Self.lineOverheadBytes
+    batch.hasMore = remainder.hasLine || (gzip?.isEmpty == false && !isCorrupt && !isLineTooLong)
+    if batch.hasMore { return batch }
+    if isLineTooLong {
+      batch.problem = withLineNumber(Problem(recordOver: limits, bytes: remainder.count, facts: []))
+    } else if isCorrupt || (isLast && !isComplete) {
+      batch.problem = Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
+    } else if isComplete {
+      batch.problem = truncationProblem
+    }
+    if remainder.count < 4 << 10, text.storageCapacity > 64 << 10, consumed < 64 << 10 {
+      // Whoever sends little at a time holds little.
+      text = ByteBuffer(bytes: text.readableBytesView)
+    }
+    return batch
+  }
+
+  /// Where the last line ends that is whole and fits into a batch.
+  private static func end(of bytes: UnsafeRawBufferPointer, isComplete: Bool) -> Int {
+    guard let base = bytes.baseAddress, !bytes.isEmpty else { return 0 }
+    let window = min(bytes.count, batchBytes)
+    if isComplete, window == bytes.count { return window }
+    if let found = bytes[..<window].lastIndex(of: 10) { return found + 1 }
+    if let found = memchr(base + window, 10, bytes.count - window) {
+      return UnsafeRawPointer(found) - base + 1
+    }
+    return isComplete ? bytes.count : 0
+  }
+
+  /// The body is shorter than what an earlier upload under the key has sent.
+  private var truncationProblem: Problem? {
+    guard storedSequences.values.contains(where: { UploadKey.line(of: $0) > line }) else {
+      return nil
+    }
+    return Self.mismatch(line)
+  }
+
+  private static func mismatch(_ line: Int) -> Problem {
+    Problem(
+      .idempotencyMismatch,
+      "The body up to line \(line) differs from the earlier upload with this Idempotency-Key. Use "
+        + "a new key for a different body.", facts: [("line", .number(line))])
+  }
+
+  // MARK: One batch
+
+  /// Reads lines until there are enough, or one is wrong. Returns how many bytes they take.
+  private mutating func read(
+    _ bytes: UnsafeRawBufferPointer, into batch: inout UploadBatch
+  ) -> Int {
+    if !hasBegun, let problem = begin(bytes) {
+      batch.problem = problem
+      return 0
+    }
+    var extras = FrameExtras.none
+    if let key = options.key {
+      extras = FrameExtras(
+        producer: ProducerStamp(id: key.producer, epoch: epoch, sequence: 0),
+        digest: BodyDigest(high: digest, low: UInt64(line)))
+    }
+    var partitioner = RecordPartitioner(
+      stream, defaultShard: defaultShard, isFixed: isFixed, extras: extras, limits: limits,
+      bytesHint: bytes.count)
+    let begin = line
+    let consumed =
+      readVerbatim(bytes, into: &partitioner) ?? readEach(bytes, into: &partitioner, &batch)
+    if batch.problem?.code == .idempotencyMismatch {
+      // It is not known which of them are there.
+      line = begin
+      return 0
+    }
+    if partitioner.count == 0 { return consumed }
+    batch.count = partitioner.count
+    let sequence = options.key.map { _ in UploadKey.sequence(line: line, digest: digest) }
+    for (shard, draft) in partitioner.finish(sequence: sequence) {
+      if let stored = storedSequences[shard.index], UploadKey.line(of: stored) >= line {
+        batch.repeated += draft.count
+      } else {
+        batch.drafts.append((shard, draft))
+      }
+    }
+    return consumed
+  }
+
+  private mutating func begin(_ bytes: UnsafeRawBufferPointer) -> Problem? {
+    if UTF16Detector.isLikely(bytes) {
+      return Problem(
+        .badEncoding,
+        "The body is encoded as UTF-16, which PowerShell and Excel often use. Convert it to UTF-8.")
+    }
+    hasBegun = true
+    return nil
+  }
+
+  /// JSON lines that lie as a frame wants them: one copy for all. nil if they do not.
+  private mutating func readVerbatim(
+    _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
+  ) -> Int? {
+    guard options.kind == .json, options.keyPointer == nil, options.parts.isEmpty,
+      let lines = try? JSONScanner.lines(
+        bytes,
+        limits: NDJSONLimits(
+          recordsMax: limits.batchRecordsMax, recordBytesMax: limits.recordBytesMax)),
+      lines.isVerbatim, lines.count > 0
+    else { return nil }
+    if options.key != nil {
+      let end = line + lines.count
+      // A batch ends where an earlier upload did, so that it is new to a shard or not.
+      guard !storedSequences.values.contains(where: { (line + 1...end) ~= UploadKey.line(of: $0) })
+      else { return nil }
+      lines.forEachRange {
+        digest = KeyHash.xxh64(UnsafeRawBufferPointer(rebasing: bytes[$0]), seed: digest)
+      }
+    }
+    line += lines.count
+    partitioner.addPlainRegion(bytes, lengths: lines.lengths)
+    return bytes.count
+  }
+
+  private mutating func readEach(
+    _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner,
+    _ batch: inout UploadBatch
+  ) -> Int {
+    var position = 0
+    while position < bytes.count, partitioner.count < limits.batchRecordsMax {
+      let remainder = UnsafeRawBufferPointer(rebasing: bytes[position...])
+      let end = memchr(remainder.baseAddress!, 10, remainder.count).map {
+        UnsafeRawPointer($0) - remainder.baseAddress!
+      }
+      let text = UnsafeRawBufferPointer(rebasing: remainder[..<(end ?? remainder.count)])
+      do throws(Problem) {
+        try add(text, to: &partitioner, &batch.hasText)
+      } catch {
+        batch.problem = withLineNumber(error)
+        break
+      }
+      line += 1
+      position += end.map { $0 + 1 } ?? remainder.count
+      guard options.key != nil else { continue }
+      digest = KeyHash.xxh64(text, seed: digest)
+      let sequences = storedSequences.values.filter { UploadKey.line(of: $0) == line }
+      if sequences.isEmpty { continue }
+      if sequences.contains(where: { $0 != UploadKey.sequence(line: line, digest: digest) }) {
+        batch.problem = Self.mismatch(line)
+      }
+      break
+    }
+    return position
+  }
+
+  /// A problem of the line behind the last one.
+  private func withLineNumber(_ problem: Problem) -> Problem {
+    var problem = problem
+    problem.facts.removeAll { $0.name == "record" || $0.name == "line" }
+    problem.facts.append(("line", .number(line + 1)))
+    return problem
+  }
+
+  // MARK: One line
+
+  private func add(
+    _ text: UnsafeRawBufferPointer, to partitioner: inout RecordPartitioner, _ hasText: inout Bool
+  ) throws(Problem) {
+    var text = UnsafeRawBufferPointer(rebasing: text[UTF8Check.markLength(text)...])
+    if text.last == UInt8(ascii: "\r") { text = UnsafeRawBufferPointer(rebasing: text.dropLast()) }
+    guard let first = text.first(where: { $0 != 32 && $0 != 9 && $0 != 13 }) else { return }
+    let isJSON =
+      switch options.kind {
+      case .json: true
+      case .text: false
+      case .either: first == UInt8(ascii: "{") || first == UInt8(ascii: "[")
+      }
+    if isJSON {
+      let extent: JSONExtent?
+      do throws(JSONFault) { extent = try JSONScanner.extent(text) } catch {
+        try rejectUnlessText(error)
+        extent = nil
+      }
+      if let extent {
+        let value = UnsafeRawBufferPointer(rebasing: text[extent.range])
+        guard extent.hasLineBreaks else { return try addJSON(value, to: &partitioner) }
+        return try JSONScanner.flattened(value).withUnsafeReadableBytes { value throws(Problem) in
+          try addJSON(value, to: &partitioner)
+        }
+      }
+    }
+    hasText = true
+    try partitioner.add(text, options.textParts)
+  }
+
+  /// Throws unless the line may be text.
+  private func rejectUnlessText(_ syntaxError: JSONFault) throws(Problem) {
+    let isMultilineValue = line == 0 && syntaxError.isCutShort
+    guard options.kind == .json || isMultilineValue else { return }
+    var problem = Problem(parseError: .line(line + 1, syntaxError), limits)
+    if isMultilineValue {
+      problem.detail += " Each JSON value must be on one line; use jq -c . to convert the input."
+    }
+    if options.kind == .either {
+      problem.detail += " To send plain text, use Content-Type: text/plain."
+    }
+    throw problem
+  }
+
+  private func addJSON(
+    _ value: UnsafeRawBufferPointer, to partitioner: inout RecordPartitioner
+  ) throws(Problem) {
+    guard let pointer = options.keyPointer else {
+      return options.parts.isEmpty
+        ? try partitioner.addPlain(value) : try partitioner.add(value, options.parts)
+    }
+    try AppendBody.withKey(of: value, pointer, location: "Line \(line + 1): ", facts: []) {
+      key throws(Problem) in
+      if options.parts.isEmpty { return try partitioner.add(value, key: key) }
+      var parts = options.parts
+      parts.setKey(key)
+      try partitioner.add(value, parts)
+    }
+  }
+}

@@ -1,0 +1,174 @@
+// A backup of the whole server, streamed at the client's pace.
+import Engine
+import NIOCore
+import Wire
+
+enum BackupHandler {
+  static func take(_ request: Request) throws(Problem) {
+    let allowsCorruption = try request.query(["allow_corrupt"]).flag("allow_corrupt") ?? false
+    guard let backups = request.loop.gateway.attachedBackups else {
+      throw Problem(
+        .keptElsewhere,
+        """
+        This node stores its records in NATS. Use the NATS tools to back up the NATS streams whose \
+        names start with millrace_. See docs/cluster.md.
+        """)
+    }
+    BackupResponse(request, allowsCorruption: allowsCorruption).start(backups)
+  }
+}
+
+/// What keeps it from getting to the archive's end breaks the answer off, so that the client sees it.
+private final class BackupResponse {
+  private static let chunkBytes = 512 << 10
+  /// What a piece may get beyond its size: a file's head, or the archive's end.
+  private static let overheadBytesMax = 8 << 10
+
+  private let request: Request
+  private let exchange: any Exchange
+  private let allowsCorruption: Bool
+  private var backup: Backup?
+  private var isReading = false
+  private var isFinished = false
+  private var bytes = 0
+
+  init(_ request: Request, allowsCorruption: Bool) {
+    self.allowsCorruption = allowsCorruption
+    self.request = request
+    exchange = request.exchange
+  }
+
+  private var confined: Confined<BackupResponse> { Confined(self, to: request.executor) }
+
+  private var headers: Headers {
+    let name = RFC3339.text(request.loop.gateway.clock.now).prefix(19).map { $0 == ":" ? "-" : $0 }
+    return Headers([
+      ("content-type", "application/x-tar"), ("cache-control", "no-store"),
+      ("content-disposition", "attachment; filename=\"millrace-\(String(name)).tar\""),
+    ])
+  }
+
+  func start(_ backups: Backups) {
+    if request.isHead { return request.respondHead(200, headers) }
+    exchange.onClose = { [self] in close() }
+    let response = confined
+    Task.detached {
+      let result: Result<Backup, BackupFailure>
+      do throws(BackupFailure) {
+        result = .success(
+          try await backups.begin { failure in
+            response.executor.execute { response.value.fail(Problem(failure)) }
+          })
+      } catch {
+        result = .failure(error)
+      }
+      response.executor.execute { response.value.began(result) }
+    }
+  }
+
+  private func began(_ result: Result<Backup, BackupFailure>) {
+    switch result {
+    case .success(let backup):
+      guard !isFinished else { return backup.end() }
+      self.backup = backup
+      pump()
+    case .failure(let failure): fail(Problem(failure))
+    }
+  }
+
+  private func pump() {
+    guard let backup, !isFinished, !isReading,
+      exchange.unsentBytes <= request.loop.tails.settings.unsentBytesMax
+    else { return }
+    isReading = true
+    let response = confined
+    backup.executor.execute { [allowsCorruption] in
+      var failure: Problem?
+      let chunk = BodyChunk.unlessEmpty(bytesHint: Self.chunkBytes) { buffer in
+        do throws(BackupFailure) {
+          try backup.read(into: &buffer, bytesMax: Self.chunkBytes - Self.overheadBytesMax)
+        } catch {
+          failure = Problem(error)
+        }
+      }
+      // The chunk is withheld, because it may contain the end of the archive, which marks the backup as complete.
+      if !allowsCorruption, let corruption = backup.firstCorruption {
+        failure = Problem(corruption.error)
+      }
+      let corruptFiles = chunk == nil ? backup.damaged : []
+      response.executor.execute { [failure] in
+        response.value.read(chunk, failure, corruptFiles)
+      }
+    }
+  }
+
+  private func read(_ chunk: BodyChunk?, _ failure: Problem?, _ corruptFiles: [String]) {
+    isReading = false
+    guard !isFinished else { return }
+    if let failure { return fail(failure) }
+    guard let chunk else { return finish(corruptFiles) }
+    // The status is sent with the first chunk, so that an early failure still gets a problem document.
+    if bytes == 0 {
+      request.start(200, headers)
+      exchange.onDrain = { [self] in pump() }
+    }
+    bytes += chunk.bytes.readableBytes
+    exchange.write(chunk)
+    pump()
+  }
+
+  private func finish(_ corruptFiles: [String]) {
+    let (backup, response) = (backup, confined)
+    self.backup = nil
+    close()
+    // Whoever has it to its end may ask for the next one at once.
+    backup?.end { response.executor.execute { response.value.exchange.finish() } }
+    let logger = request.loop.gateway.logger
+    logger.notice("backup completed", metadata: ["bytes": "\(bytes)"])
+    guard !corruptFiles.isEmpty else { return }
+    logger.warning(
+      """
+      the backup includes corrupt files from the data directory; run millrace verify to see which \
+      records are lost
+      """,
+      metadata: ["files": "\(corruptFiles.count)", "first": "\(corruptFiles[0])"])
+  }
+
+  private func fail(_ problem: Problem) {
+    guard !isFinished else { return }
+    let isStarted = bytes > 0
+    close()
+    guard isStarted else { return request.fail(problem) }
+    request.loop.gateway.logger.warning(
+      "backup aborted: \(problem.detail)", metadata: ["bytes": "\(bytes)"])
+    exchange.abort()
+  }
+
+  private func close() {
+    guard !isFinished else { return }
+    isFinished = true
+    backup?.end()
+    exchange.onDrain = nil
+    exchange.onClose = nil
+  }
+}
+
+extension Problem {
+  fileprivate init(_ failure: BackupFailure) {
+    switch failure {
+    case .isRunning:
+      self.init(.backupRunning, "Another backup is in progress. Retry after it finishes.")
+      retryAfter = .seconds(10)
+    case .stopping: self = .stopping
+    case .noQuiet:
+      self.init(.overloaded, "The disk is too busy to start a backup. Retry later.")
+    case .noSpace:
+      self.init(
+        .diskFull,
+        "The disk is running out of space, because files deleted during a backup are kept until "
+          + "the backup finishes.")
+    case .failed(let reason):
+      self.init(.storageFailed, "The backup failed: \(reason)")
+    }
+  }
+}

@@ -1,0 +1,139 @@
+// The cluster: who is there, who has what, and taking a node out of it.
+import Engine
+import NIOCore
+import Wire
+
+enum ClusterHandlers {
+  /// `GET /v1/cluster`.
+  static func get(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let report = request.loop.gateway.cluster.report
+    let ownership = ShardHomes(request.engine, here: report.node)
+    request.respond([
+      "id": report.name.map(JSONValue.string) ?? .null,
+      "store": .string(report.store.rawValue),
+      "node": .string(report.node.text),
+      "view": report.view.map { view in
+        ["id": .string(view.id), "nodes": .array(view.nodes.map { .string($0.text) })]
+      } ?? .null,
+      "shards": .integer(Int64(ownership.total.shards)),
+      "without_owner": .object(document(of: ownership.nowhere)),
+      "reason": ownership.reason.map(JSONValue.string) ?? .null,
+      "unready": request.engine.unready.map(JSONValue.string) ?? .null,
+      "warnings": .array(request.engine.warnings.map(JSONValue.string)),
+      "remarks": .array(request.engine.remarks.map(JSONValue.string)),
+      "log_servers": request.engine.logServers.map { servers in
+        [
+          "total": servers.total.map { .integer(Int64($0)) } ?? .null,
+          "copies": .integer(Int64(servers.copies)),
+          "absent": .array(servers.absent.map(JSONValue.string)),
+        ]
+      } ?? .null,
+    ])
+  }
+
+  /// `GET /v1/cluster/nodes`.
+  static func nodes(_ request: Request) throws(Problem) {
+    let page = try Page(try request.query(["page_size", "page_token"]))
+    let report = request.loop.gateway.cluster.report
+    let ownership = ShardHomes(request.engine, here: report.node)
+    let found = report.nodes.filter { node in page.after.map { node.id.text > $0 } ?? true }
+    let listed = found.prefix(page.size)
+    request.respondJSON(headers: [("cache-control", "no-store")], bytesHint: 384 * listed.count) {
+      page.write(listed, next: found.count > page.size ? listed.last?.id.text : nil, into: &$0) {
+        JSONValue.object(document(of: $0, ownership)).write(into: &$1)
+      }
+    }
+  }
+
+  private static func document(of counts: ShardHomes.Counts) -> JSONObject {
+    [
+      "shards": .integer(Int64(counts.shards)),
+      "subscriptions": .integer(Int64(counts.subscriptions)),
+      "connectors": .integer(Int64(counts.connectors)),
+    ]
+  }
+
+  private static func document(of node: NodeReport, _ ownership: ShardHomes) -> JSONObject {
+    var document: JSONObject = [
+      "id": .string(node.id.text), "status": .string(node.status.rawValue),
+      "draining": .bool(node.isDraining), "reaches_store": .bool(node.reachesStore),
+      "address": node.address.map(JSONValue.string) ?? .null,
+      "zone": node.zone.map(JSONValue.string) ?? .null,
+      "version": node.version.map(JSONValue.string) ?? .null,
+      "generation": .string(String(node.generation)),
+      "incarnation": .string(String(node.incarnation)), "since": .string(RFC3339.text(node.since)),
+    ]
+    for (name, count) in Self.document(of: ownership[node.id]) { document[name] = count }
+    return document
+  }
+
+  // MARK: Draining
+
+  /// `POST /v1/cluster/nodes/{node}:drain`.
+  static func drain(_ request: Request) throws(Problem) { try setDraining(true, request) }
+
+  /// `POST /v1/cluster/nodes/{node}:resume`.
+  static func resume(_ request: Request) throws(Problem) { try setDraining(false, request) }
+
+  private static func setDraining(_ isDraining: Bool, _ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let node = NodeID(try request.name())
+    let cluster = request.loop.gateway.cluster
+    let confined = request.confined
+    cluster.setDraining(isDraining, of: node, on: request.executor) { result in
+      let request = confined.value
+      if case .failure(let error) = result { return request.fail(Problem(error, node)) }
+      let report = cluster.report
+      guard var listed = report[node] else { return request.fail(Problem(.unknown, node)) }
+      // What another node was told comes back by gossip, a moment later.
+      listed.isDraining = isDraining
+      if listed.status == .alive || listed.status == .leaving {
+        listed.status = isDraining ? .leaving : .alive
+      }
+      request.respond(document(of: listed, ShardHomes(request.engine, here: report.node)))
+    }
+  }
+
+  // MARK: Events
+
+  /// `GET /v1/cluster/events`.
+  static func events(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    guard ReadFormat.acceptsEvents(request.head.headers.all("accept")) else {
+      throw Problem(
+        .notAcceptable, "Cluster events are available only as \(ReadFormat.eventStream).",
+        facts: [("offered", .text(ReadFormat.eventStream))])
+    }
+    let last = try request.header("last-event-id")
+    // A browser's EventSource does not come back after this.
+    guard let events = request.loop.gateway.cluster.events else {
+      return request.respond(204, Headers(), nil)
+    }
+    if request.isHead { return request.respondHead(200, ReadFormat.events.liveHeaders) }
+    do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
+    ClusterEventReader(request, events, after: last).start()
+  }
+}
+
+extension Problem {
+  fileprivate init(_ error: DrainError, _ node: NodeID) {
+    let facts: [(name: String, value: Fact)] = [("node", .text(node.text))]
+    switch error {
+    case .unknown:
+      self.init(
+        .nodeNotFound, "Node \"\(node)\" does not exist. GET /v1/cluster/nodes lists the nodes.",
+        facts: facts)
+    case .notThere:
+      self.init(
+        .nodeNotFound,
+        "Node \(node) is no longer an active member of the cluster and owns nothing.", facts: facts)
+    case .noHeir:
+      self.init(
+        .lastNode, "No other node is available to take over from \(node).", facts: facts)
+    case .unreachable(let reason):
+      self.init(
+        .nodeUnreachable, "Node \(node) did not respond: \(reason)", applied: .maybe, facts: facts)
+    }
+  }
+}

@@ -1,0 +1,139 @@
+// For those who run the server: is it alive, is it ready, what has it counted, what does it promise.
+import CDocuments
+import Engine
+import NIOCore
+import Wire
+
+enum OperationHandlers {
+  /// The process runs and its event loops turn.
+  static func livez(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    respondOK(request)
+  }
+
+  /// An append can be taken now. What may come to prevent that is in the answer.
+  static func readyz(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    if let reason = request.loop.gateway.shutdownReason ?? request.engine.unready {
+      let warnings = request.engine.warnings.map { "; warning: \($0)" }
+      throw Problem(.notReady, reason + warnings.joined())
+    }
+    respondOK(request, warnings: request.engine.warnings)
+  }
+
+  private static func respondOK(_ request: Request, warnings: [String] = []) {
+    var document: JSONObject = ["status": "ok"]
+    if !warnings.isEmpty { document["warnings"] = .array(warnings.map(JSONValue.string)) }
+    request.respondJSON(headers: [("cache-control", "no-store")]) {
+      JSONValue.object(document).write(into: &$0)
+    }
+  }
+
+  static func metrics(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let confined = request.confined
+    let gateway = request.loop.gateway
+    gateway.metricsPage.get(of: gateway) { text in
+      confined.executor.run {
+        confined.value.respond(
+          200,
+          Headers([
+            ("content-type", PrometheusText.contentType), ("cache-control", "no-store"),
+          ]), text)
+      }
+    }
+  }
+
+  /// The whole of it. From any thread; it looks at every subscription, so not from an event loop.
+  static func writeMetrics(_ gateway: Gateway, _ transport: [MetricSample]) -> ByteBuffer {
+    var buffer = ByteBufferAllocator().buffer(capacity: 16 << 10)
+    gateway.metrics.write(
+      transport + gateway.engine.metrics + gateway.audit.samples
+        + (gateway.attachedWebhooks?.metrics ?? [])
+        + (gateway.attachedConnectors?.metrics ?? [])
+        + (gateway.signedTokens?.metrics ?? [])
+        + clusterSamples(gateway) + gateway.otherMetrics(), into: &buffer)
+    return buffer
+  }
+
+  /// Every line is there from the start, so that an alert's rule has something to look at.
+  private static func clusterSamples(_ gateway: Gateway) -> [MetricSample] {
+    let report = gateway.cluster.report
+    let ownership = ShardHomes(gateway.engine, here: report.node)
+    func kinds(_ name: String, _ help: String, _ counts: ShardHomes.Counts) -> [MetricSample] {
+      [
+        ("shard", counts.shards), ("subscription", counts.subscriptions),
+        ("connector", counts.connectors),
+      ].map { kind, count in
+        MetricSample(name, .gauge, help, labels: [("kind", kind)], value: Double(count))
+      }
+    }
+    return NodeReport.Status.allCases.map { status in
+      MetricSample(
+        "millrace_cluster_nodes", .gauge, "Nodes known to this node, including itself, by status.",
+        labels: [("status", status.rawValue)],
+        value: Double(report.nodes.count { $0.status == status }))
+    } + [
+      MetricSample(
+        "millrace_cluster_view_nodes", .gauge, "Nodes that shards are distributed across.",
+        value: Double(report.view?.nodes.count ?? 0)),
+      MetricSample(
+        "millrace_cluster_view_changes_total", .counter,
+        "Cluster view changes since the server started.",
+        value: Double(report.viewChanges)),
+    ]
+      + kinds(
+        "millrace_cluster_owned", "Resources owned by this node, by kind.", ownership[report.node])
+      + kinds(
+        "millrace_cluster_without_owner", "Resources that currently have no owner node, by kind.",
+        ownership.nowhere)
+  }
+
+  static func openapi(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    request.respond(
+      200, Headers([("content-type", "application/yaml"), ("cache-control", "no-cache")]),
+      specification)
+  }
+
+  private static let specification = ByteBuffer(bytes: millrace_openapi.bytes)
+}
+
+extension TransportCounters {
+  /// The transport's lines of `/metrics`.
+  var samples: [MetricSample] {
+    func counter(_ name: String, _ help: String, _ value: Int) -> MetricSample {
+      MetricSample("millrace_\(name)_total", .counter, help, value: Double(value))
+    }
+    func requests(_ version: String, _ value: Int) -> MetricSample {
+      MetricSample(
+        "millrace_http_received_total", .counter, "Requests received, by HTTP version.",
+        labels: [("version", version)], value: Double(value))
+    }
+    return [
+      MetricSample(
+        "millrace_connections", .gauge, "Open connections.", value: Double(connectionsOpen)),
+      MetricSample(
+        "millrace_held_body_bytes", .gauge,
+        "Bytes of request bodies held in memory while awaiting a response.",
+        value: Double(heldBodyBytes)),
+      MetricSample(
+        "millrace_held_answer_bytes", .gauge,
+        "Bytes of large responses that clients have not read yet.",
+        value: Double(heldAnswerBytes)),
+      counter("connections_accepted", "Connections accepted.", connectionsTotal),
+      counter(
+        "connections_refused", "Connections rejected because of the connection limit.",
+        connectionsRefused),
+      counter(
+        "connections_broken", "Connections closed before a response was complete.",
+        connectionsBroken),
+      counter("tls_handshakes_failed", "Failed TLS handshakes.", tlsHandshakesFailed),
+      requests("1", requestsHTTP1), requests("2", requestsHTTP2),
+      counter("requests_refused", "Requests rejected by the HTTP transport.", requestsRefused),
+      counter("streams_reset", "HTTP/2 streams reset by the peer.", streamsReset),
+      counter("received_bytes", "Bytes received.", bytesIn),
+      counter("sent_bytes", "Bytes sent.", bytesOut),
+    ]
+  }
+}

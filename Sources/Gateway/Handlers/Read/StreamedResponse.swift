@@ -1,0 +1,149 @@
+// A read of everything up to the tail as it stood at the request: NDJSON or raw, streamed at the client's pace.
+import Engine
+import NIOCore
+import Wire
+
+/// Where it stops is known beforehand and stands in the head: `Millrace-Cursor` goes on from there. What keeps it from
+/// getting there (records trimmed meanwhile, a failing disk) breaks the answer off, so that the client sees it.
+final class StreamedResponse: HistoryResponse, HistoryConsumer {
+  private var isStarted = false
+  private var records = 0
+
+  init(
+    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
+  ) {
+    super.init(request, query, target, range, key: query.key)
+  }
+
+  func start() {
+    if request.isHead { return request.respondHead(200, headers) }
+    tails.streamedResponseCount += 1
+    history.consumer = self
+    exchange.onDrain = { [self] in history.pump() }
+    exchange.onClose = { [self] in close() }
+    history.pump()
+  }
+
+  private var headers: Headers {
+    let ends = history.scan.offsets.indices.map {
+      max(history.scan.offsets[$0], history.scan.stops[$0])
+    }
+    return Headers([
+      ("content-type", query.format.contentType), ("cache-control", "no-store"), ("vary", "Accept"),
+      (ReadHeader.cursor, target.scope.cursor(at: ends).encoded()), (ReadHeader.upToDate, "true"),
+    ])
+  }
+
+  private func respondEmpty() { request.respond(200, headers, ByteBuffer()) }
+
+  var isReady: Bool { !isFinished && exchange.unsentBytes <= tails.settings.unsentBytesMax }
+  var readBytesMax: Int { tails.historyBytesMax }
+
+  func skipped(scannedBytes: Int, hasMoved: Bool) {}
+
+  func reachedStops() -> Bool {
+    finish()
+    return false
+  }
+
+  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+    switch outcome {
+    case .frames(let chunk): send(chunk, slot)
+    case .trimmed(let earliest): trimmed(slot, earliest)
+    case .atTail, .beyondTail:
+      // The tail was past the stop when the answer began, and never goes back.
+      fail(Problem(.internalError, "The log of shard \(shards[slot].index) ended unexpectedly."))
+    case .failed(let error): fail(Problem(error))
+    }
+  }
+
+  private func send(_ chunk: FrameChunk, _ slot: Int) {
+    let start = history.scan.offsets[slot]
+    let end = min(chunk.end, history.scan.stops[slot])
+    if query.format == .raw(.newline), chunk.hasOpaque, hasOpaque(chunk, from: start, to: end) {
+      return fail(RawEncoder.opaque)
+    }
+    history.scan.move(slot, to: end)
+    history.scan.advanceShard(of: slot)
+    // The next read is under way while this one is encoded and sent.
+    if tails.mayReadAhead { history.readAhead() }
+    guard let encoded = encode(chunk, slot, from: start, to: end) else { return }
+    if !isStarted {
+      isStarted = true
+      request.start(200, headers)
+    }
+    exchange.write(encoded)
+  }
+
+  /// Whether one of the records that are asked for may hold line feeds; its neighbours do not matter.
+  private func hasOpaque(_ chunk: FrameChunk, from start: Offset, to end: Offset) -> Bool {
+    let filter = query.filter ?? .everything
+    var isFound = false
+    chunk.forEachRecord(from: start) { record in
+      guard record.offset < end, !isFound else { return false }
+      isFound = record.contentType != nil && filter.matches(record)
+      return true
+    }
+    return isFound
+  }
+
+  private func encode(
+    _ chunk: FrameChunk, _ slot: Int, from start: Offset, to end: Offset
+  ) -> BodyChunk? {
+    let filter = query.filter ?? .everything
+    switch query.format {
+    case .raw(let framing) where filter.key == nil:
+      records += end.distance(from: start)
+      return BodyChunk.unlessEmpty(bytesHint: RawEncoder.bytesHint(chunk, framing)) { buffer in
+        RawEncoder.write(chunk, from: start, to: end, framing, into: &buffer)
+      }
+    default:
+      var encoder = RecordEncoder(shard: shards[slot].index)
+      let bytesHint = filter.key == nil ? chunk.byteCount + chunk.byteCount / 4 : 4096
+      return BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
+        chunk.forEachRecord(from: start) { record in
+          guard record.offset < end else { return false }
+          guard filter.matches(record) else { return true }
+          records += 1
+          if case .raw(let framing) = query.format {
+            RawEncoder.write(record.value, framing, into: &buffer)
+          } else {
+            encoder.write(record, into: &buffer)
+            buffer.writeInteger(UInt8(ascii: "\n"))
+          }
+          return true
+        }
+      }
+    }
+  }
+
+  /// The first record kept moves on: before anything was promised, so does the answer's beginning.
+  private func trimmed(_ slot: Int, _ earliest: Offset) {
+    if !isStarted, !range.isFixed {
+      history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
+    } else {
+      fail(
+        ReadProblem.trimmed(target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
+    }
+  }
+
+  private func finish() {
+    close()
+    if isStarted { exchange.finish() } else { respondEmpty() }
+  }
+
+  private func fail(_ problem: Problem) {
+    close()
+    if isStarted { exchange.abort() } else { request.fail(problem) }
+  }
+
+  private func close() {
+    guard !isFinished else { return }
+    isFinished = true
+    history.end()
+    tails.streamedResponseCount -= 1
+    exchange.onDrain = nil
+    exchange.onClose = nil
+    request.loop.metrics.countRead(records: records)
+  }
+}

@@ -1,0 +1,261 @@
+// Streams: made, listed, shown, changed and deleted.
+import Engine
+import NIOCore
+import Wire
+
+enum StreamHandlers {
+  // MARK: One stream
+
+  static func ensure(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let name = try request.name()
+    if name == ResourceName.auditStream { throw Problem.auditIsOurs }
+    let createOnly = try request.createsOnly()
+    let limits = request.limits
+    try request.withDocument(bytesMax: limits.documentBytesMax) { body throws(Problem) in
+      let fields = try StreamDocument.fields(of: body, isPatch: false)
+      if case .set(let labels) = fields.labels { try checkCount(labels.count, limits) }
+      return fields
+    } then: { request, fields throws(Problem) in
+      try request.holdStream(name)
+      let confined = request.confined
+      request.engine.ensureStream(name, fields, createOnly: createOnly, on: request.executor) {
+        let request = confined.value
+        switch $0 {
+        case .success(.created(let stream)):
+          show(stream, status: 201, headers: [("location", "/v1/streams/\(name)")], request)
+        case .success(.exists(let stream)): show(stream, request)
+        case .failure(let error): request.fail(Problem(error, of: .stream))
+        }
+      }
+    }
+  }
+
+  private static func checkCount(_ labels: Int, _ limits: RequestLimits) throws(Problem) {
+    guard labels <= limits.labelsMax else {
+      throw JSONFields.badValue("/labels", "a stream can have at most \(limits.labelsMax) labels.")
+    }
+  }
+
+  static func get(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let stream = try request.stream()
+    let tag = StreamDocument.entityTag(of: stream)
+    if let known = request.head.headers["if-none-match"], EntityTags(known).matchesWeakly(tag) {
+      return request.respond(304, Headers([("etag", tag), ("cache-control", "no-cache")]), nil)
+    }
+    show(stream, request)
+  }
+
+  private static func show(
+    _ stream: Stream, status: Int = 200, headers: [(name: String, value: String)] = [],
+    _ request: Request
+  ) {
+    let tag = StreamDocument.entityTag(of: stream)
+    request.respondJSON(status, headers: headers + [("etag", tag), ("cache-control", "no-cache")]) {
+      StreamDocument.write(stream, into: &$0)
+    }
+  }
+
+  static func change(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let stream = try request.stream()
+    let limits = request.limits
+    try request.withDocument(
+      types: Request.patchTypes, bytesMax: limits.documentBytesMax
+    ) { body throws(Problem) in
+      let fields = try StreamDocument.fields(of: body, isPatch: true)
+      if case .set(let changes) = fields.labels {
+        let merged = stream.spec.labels.keys.filter { changes[$0] == nil }.count
+        try checkCount(merged + changes.values.count { $0 != nil }, limits)
+      }
+      return fields
+    } then: { request, fields throws(Problem) in
+      let revision = try request.expectedRevision(of: stream.version, .stream)
+      let confined = request.confined
+      request.engine.changeStream(stream.name, fields, ifRevision: revision, on: request.executor) {
+        switch $0 {
+        case .success(let stream): show(stream, confined.value)
+        case .failure(let error): confined.value.fail(Problem(error, of: .stream))
+        }
+      }
+    }
+  }
+
+  static func delete(_ request: Request) throws(Problem) {
+    let force = try request.query(["force"]).flag("force") ?? false
+    let stream = try request.stream()
+    let revision = try request.expectedRevision(of: stream.version, .stream)
+    let confined = request.confined
+    request.engine.deleteStream(
+      stream.name, ifRevision: revision, force: force, on: request.executor
+    ) {
+      let request = confined.value
+      switch $0 {
+      case .success: request.respond(204, Headers(), nil)
+      case .failure(.inUse(var subscriptions, var connectors)):
+        subscriptions.names.removeAll { !request.may(.anyOfSubscriptions, $0) }
+        connectors.names.removeAll { !request.may(.connectors, $0) }
+        request.fail(
+          Problem(.inUse(subscriptions: subscriptions, connectors: connectors), of: .stream))
+      case .failure(let error): request.fail(Problem(error, of: .stream))
+      }
+    }
+  }
+
+  // MARK: Lists
+
+  static func list(_ request: Request) throws(Problem) {
+    let query = try request.query(["page_size", "page_token", "prefix"])
+    let page = try Page(query)
+    let after = page.after
+    guard after.map(ResourceName.isStream) ?? true else { throw Page.invalidToken }
+    let prefix = query["prefix"] ?? ""
+    let streams = request.access.scopes.visible(
+      .anyOfStreams, prefix: prefix, after: after, limit: page.size + 1, name: \.name,
+      page: request.engine.streams)
+    let shown = streams.prefix(page.size)
+    request.respondJSON(bytesHint: 256 * shown.count + 64) { buffer in
+      page.write(
+        shown, next: streams.count > page.size ? shown.last?.name : nil, into: &buffer
+      ) { stream, buffer in StreamDocument.write(stream, into: &buffer) }
+    }
+  }
+
+  static func shards(_ request: Request) throws(Problem) {
+    let query = try request.query(["page_size", "page_token"])
+    let page = try Page(query)
+    let stream = try request.stream()
+    var first = 0
+    if let after = page.after {
+      guard let index = Int(decimal: after) else { throw Page.invalidToken }
+      first = min(index + 1, stream.shards.count)
+    }
+    let shown = stream.shards[first...].prefix(page.size)
+    let engine = request.engine
+    let nodeName = request.loop.configuration.nodeName
+    let confined = request.confined
+    engine.refresh(Array(shown), within: .seconds(5), on: request.executor) { error in
+      // Old numbers would pass for true ones.
+      if let error { return confined.value.fail(Problem(error)) }
+      confined.value.respondJSON(bytesHint: 192 * shown.count + 64) { buffer in
+        page.write(
+          shown, next: shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil,
+          into: &buffer
+        ) { shard, buffer in
+          write(
+            shard, owner: engine.home(of: shard).name(nodeName), engine.epoch(of: shard),
+            into: &buffer)
+        }
+      }
+    }
+  }
+
+  private static func write(
+    _ shard: Shard, owner: String?, _ epoch: Epoch, into buffer: inout ByteBuffer
+  ) {
+    let range = shard.keyRange
+    // The tail is read last: records that arrive meanwhile never leave it below the earliest.
+    let earliest = shard.earliest
+    buffer.writeString("{\"shard\":\(shard.index),\"key_range\":[\"")
+    writeHexadecimal(range.lowerBound, into: &buffer)
+    buffer.writeString("\",\"")
+    writeHexadecimal(range.upperBound, into: &buffer)
+    buffer.writeString("\"],\"earliest\":\"\(earliest)\",\"tail\":\"\(shard.tail)\"")
+    buffer.writeString(",\"bytes\":\"\(shard.bytes)\",\"owner\":")
+    if let owner {
+      JSONText.writeEscapedString(owner, into: &buffer)
+    } else {
+      buffer.writeStaticString("null")
+    }
+    buffer.writeString(",\"epoch\":\"\(epoch)\"}")
+  }
+
+  private static func writeHexadecimal(_ value: UInt64, into buffer: inout ByteBuffer) {
+    let digits = String(value, radix: 16)
+    buffer.writeRepeatingByte(UInt8(ascii: "0"), count: 16 - digits.utf8.count)
+    buffer.writeString(digits)
+  }
+}
+
+// MARK: - Stream document
+//
+// A stream as clients see it: the document of GET and its ETag, and the fields of PUT and PATCH.
+
+enum StreamDocument {
+  static let shardsMax = 1024
+  static let labelNameBytesMax = 63
+  /// Unicode scalars, as JSON Schema counts them.
+  static let labelValueCharactersMax = 255
+
+  static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
+
+  static func write(_ stream: Stream, into buffer: inout ByteBuffer) {
+    let spec = stream.spec
+    buffer.writeString("{\"name\":\"\(stream.name)\",\"incarnation\":\"\(stream.incarnation)\"")
+    buffer.writeString(",\"shards\":\(spec.shardCount),\"retention\":{\"age\":")
+    buffer.writeString(spec.retention.age.map { "\"\(DurationText.format($0))\"" } ?? "null")
+    buffer.writeString(",\"bytes\":")
+    buffer.writeString(spec.retention.bytes.map { "\"\($0)\"" } ?? "null")
+    buffer.writeString("},\"labels\":{")
+    var separator = ""
+    for (name, value) in spec.labels.sorted(by: { $0.key < $1.key }) {
+      buffer.writeString(separator)
+      JSONText.writeEscapedString(name, into: &buffer)
+      buffer.writeString(":")
+      JSONText.writeEscapedString(value, into: &buffer)
+      separator = ","
+    }
+    buffer.writeString("}")
+    if let limits = LimitText.value(spec.limits) {
+      buffer.writeString(",\"limits\":")
+      limits.write(into: &buffer)
+    }
+    buffer.writeString(",\"created_at\":\"")
+    RFC3339.write(stream.createdAt, into: &buffer)
+    buffer.writeString("\"}")
+  }
+
+  /// The fields that a PUT names, or that a PATCH changes (`isPatch`: a label may be null to be removed).
+  static func fields(of body: JSONValue?, isPatch: Bool) throws(Problem) -> StreamFields {
+    var fields = StreamFields()
+    guard let body else { return fields }
+    let object = try JSONFields(body, known: ["shards", "retention", "labels", "limits"])
+    if let shards = try object.integer("shards", in: 1...shardsMax) {
+      fields.shardCount = .set(shards)
+    }
+    if let retention = try object.object("retention", known: ["age", "bytes"]) {
+      fields.retentionAge = try retention.durationOrNull("age")
+      fields.retentionBytes = try retention.bytesOrNull("bytes")
+    }
+    if let labels = try object.object("labels", known: nil) {
+      fields.labels = .set(try self.labels(labels, allowsRemoval: isPatch))
+    }
+    fields.limits = try LimitText.changes(in: object, LimitKind.ofStreams)
+    return fields
+  }
+
+  static func labels(
+    _ object: JSONFields, allowsRemoval: Bool
+  ) throws(Problem) -> [String: String?] {
+    var labels: [String: String?] = [:]
+    try object.forEach { name, value, pointer throws(Problem) in
+      guard (1...labelNameBytesMax).contains(name.utf8.count), ResourceName.isValid(name) else {
+        throw JSONFields.badValue(
+          pointer,
+          "a label name must be a valid resource name of at most \(labelNameBytesMax) bytes.")
+      }
+      switch value {
+      case .string(let text):
+        guard text.unicodeScalars.count <= labelValueCharactersMax else {
+          throw JSONFields.badValue(
+            pointer, "a label value can have at most \(labelValueCharactersMax) characters.")
+        }
+        labels[name] = .some(text)
+      case .null where allowsRemoval: labels[name] = .some(nil)
+      default: throw JSONFields.wrongType(pointer, "a string", isNull: value == .null)
+      }
+    }
+    return labels
+  }
+}

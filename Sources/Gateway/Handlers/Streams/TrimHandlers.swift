@@ -1,0 +1,136 @@
+// Trims: records below an offset or a time are dropped, of one shard or of all.
+import Engine
+import NIOCore
+import Wire
+
+enum TrimHandlers {
+  /// What `before` says.
+  private enum Position {
+    case offset(Offset)
+    case time(Timestamp)
+    case tail
+  }
+
+  /// `POST /v1/streams/{stream}:trim {"before":"@2026-01-01T00:00:00Z"}`.
+  static func trimStream(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let stream = try request.stream()
+    let position = try position(request, allowsOffset: false)
+    let confined = request.confined
+    let all = JoinAll<Result<Offset, Problem>>(stream.shards.count) {
+      respond(confined.value, stream, $0)
+    }
+    request.engine.refresh(stream.shards, on: request.executor) { error in
+      if let error { return confined.value.fail(Problem(error)) }
+      for shard in stream.shards {
+        trim(shard, position, confined.value) { all.finish(shard.index, $0) }
+      }
+    }
+  }
+
+  private static func respond(
+    _ request: Request, _ stream: Stream, _ results: [Result<Offset, Problem>]
+  ) {
+    var done: [(shard: Shard, earliest: Offset)] = []
+    var problem: Problem?
+    for (shard, result) in zip(stream.shards, results) {
+      switch result {
+      case .success(let earliest): done.append((shard, earliest))
+      case .failure(let failure): problem = failure
+      }
+    }
+    if var problem {
+      if !done.isEmpty {
+        problem = Problem(
+          .partlyApplied,
+          "Only \(done.count) of \(stream.shards.count) shards were trimmed. Retry the request. "
+            + problem.detail,
+          applied: .maybe)
+      }
+      return request.fail(problem)
+    }
+    request.respondJSON(bytesHint: 48 * done.count + 32) { buffer in
+      buffer.writeString("{\"items\":[")
+      for (index, trimmed) in done.enumerated() {
+        if index > 0 { buffer.writeString(",") }
+        write(trimmed.shard, trimmed.earliest, into: &buffer)
+      }
+      buffer.writeString("]}")
+    }
+  }
+
+  /// `POST /v1/streams/{stream}/shards/{shard}:trim {"before":"500"}`.
+  static func trimShard(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let stream = try request.stream()
+    let shard = try request.shard(of: stream)
+    let position = try position(request, allowsOffset: true)
+    let confined = request.confined
+    request.engine.refresh([shard], on: request.executor) { error in
+      let request = confined.value
+      if let error { return request.fail(Problem(error)) }
+      if case .offset(let offset) = position, offset > shard.tail {
+        return request.fail(
+          Problem(
+            .beyondTail, "The offset is beyond the tail of the shard, which is \(shard.tail).",
+            facts: [("tail", .text(shard.tail.description))]))
+      }
+      trim(shard, position, request) {
+        switch $0 {
+        case .success(let earliest):
+          confined.value.respondJSON { write(shard, earliest, into: &$0) }
+        case .failure(let problem): confined.value.fail(problem)
+        }
+      }
+    }
+  }
+
+  private static func position(_ request: Request, allowsOffset: Bool) throws(Problem) -> Position {
+    let forms = allowsOffset ? "an offset, a time or tail" : "a time or tail"
+    guard let body = try request.jsonBody(),
+      let text = try JSONFields(body, known: ["before"]).text("before")
+    else {
+      throw Problem(
+        .missingField, "The field \"before\" is required. It must be \(forms).",
+        facts: [("pointer", .text("/before"))])
+    }
+    if text == "tail" { return .tail }
+    if text.hasPrefix("@"), let time = RFC3339.parse(String(text.dropFirst())) {
+      return .time(time)
+    }
+    if allowsOffset, let offset = UInt64(decimal: text) { return .offset(Offset(offset)) }
+    throw JSONFields.badValue(
+      "/before",
+      "the value must be \(forms), for example \"@2026-01-01T00:00:00Z\"." + TimeZoneHint.text(text)
+    )
+  }
+
+  private static func trim(
+    _ shard: Shard, _ position: Position, _ request: Request,
+    reply: @escaping @Sendable (Result<Offset, Problem>) -> Void
+  ) {
+    let executor = request.executor
+    let engine = request.engine
+    let deadline = request.deadline
+    @Sendable func trim(before offset: Offset) {
+      engine.trim(shard, before: offset, until: deadline, on: executor) {
+        reply($0.mapError { Problem($0) })
+      }
+    }
+    switch position {
+    case .offset(let offset): trim(before: offset)
+    case .tail: trim(before: shard.tail)
+    case .time(let time):
+      engine.find(time, in: shard, on: executor) {
+        switch $0 {
+        case .success(let offset): trim(before: offset)
+        case .failure(let error): reply(.failure(Problem(error)))
+        }
+      }
+    }
+  }
+
+  static func write(_ shard: Shard, _ earliest: Offset, into buffer: inout ByteBuffer) {
+    buffer.writeString("{\"shard\":\(shard.index),\"earliest\":\"\(earliest)\"}")
+  }
+}

@@ -1,0 +1,211 @@
+// What people do with a webhook by hand: look at its attempts, send one again, send a test.
+import Engine
+import NIOCore
+import Wire
+
+enum WebhookHandlers {
+  /// `GET /v1/subscriptions/{subscription}/attempts?status=failed`: newest first.
+  static func attempts(_ request: Request) throws(Problem) {
+    let query = try request.query(["status", "page_size", "page_token"])
+    let page = try Page(query)
+    let subscription = try webhook(request)
+    var status: WebhookAttempt.Status?
+    if let text = query["status"] {
+      status = WebhookAttempt.Status(rawValue: text)
+      guard status != nil else {
+        throw Query.invalid("status", "The value must be succeeded or failed.")
+      }
+    }
+    let epoch = request.engine.epoch.rawValue
+    var before: UInt64?
+    if let after = page.after {
+      before = AttemptText.serial(after, epoch: epoch)
+      // Of an earlier life of the server: those attempts are forgotten, and so is all that came before them.
+      if before == nil { before = 0 }
+    }
+    let confined = request.confined
+    request.loop.gateway.withRunner(of: subscription) { [status, before] runner in
+      let found = runner?.log.page(status: status, before: before, limit: page.size + 1) ?? []
+      confined.executor.run { respond(confined.value, page, found, epoch: epoch) }
+    }
+  }
+
+  private static func respond(
+    _ request: Request, _ page: Page, _ found: [WebhookAttempt], epoch: UInt64
+  ) {
+    let shown = found.prefix(page.size)
+    let next = found.count > page.size ? shown.last : nil
+    request.respondJSON(headers: noStore, bytesHint: 512 * shown.count + 64) { buffer in
+      page.write(
+        shown, next: next.map { AttemptText.id($0.serial, epoch: epoch) }, into: &buffer
+      ) { AttemptText.write($0, epoch: epoch, into: &$1) }
+    }
+  }
+
+  /// `POST /v1/subscriptions/{subscription}:test`: an event that says so, now; the answer is what came of it.
+  static func test(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let subscription = try webhook(request)
+    try request.requireNoFields()
+    // The runner hears of it only when it next asks for records.
+    guard request.engine.source(of: subscription) != nil else { throw streamDeleted(subscription) }
+    let confined = request.confined
+    request.loop.gateway.withRunner(of: subscription) { runner in
+      guard let runner, let message = runner.testMessage() else {
+        return fail(confined, streamDeleted(subscription))
+      }
+      runner.postAside(.test, message) { respond($0, confined) }
+    }
+  }
+
+  /// `POST /v1/subscriptions/{subscription}/attempts/{attempt}:resend`: the same message, now.
+  static func resend(_ request: Request) throws(Problem) {
+    _ = try request.query([])
+    let subscription = try webhook(request)
+    try request.requireNoFields()
+    guard let stream = request.engine.source(of: subscription) else {
+      throw streamDeleted(subscription)
+    }
+    let id = request.rawSecondParameter
+    let serial = AttemptText.serial(id, epoch: request.engine.epoch.rawValue)
+    let missing = Problem(
+      .attemptNotFound,
+      "Attempt \(id) was not found. The server keeps only recent attempts and discards them when "
+        + "it restarts.",
+      facts: [("attempt", .text(id))])
+    guard let serial else { throw missing }
+    let confined = request.confined
+    let engine = request.engine
+    request.loop.gateway.withRunner(of: subscription) { runner in
+      guard let runner, let attempt = runner.log[serial] else { return fail(confined, missing) }
+      let confinedRunner = Confined(runner, to: subscription.journal.executor)
+      // A test, or a test that was sent again.
+      if attempt.records.isEmpty {
+        guard let message = runner.testMessage() else {
+          return fail(confined, streamDeleted(subscription))
+        }
+        return runner.postAside(.resend, message) { respond($0, confined) }
+      }
+      AttemptRecordLoader(attempt.records, engine, stream, on: confinedRunner.executor) {
+        switch $0 {
+        case .success(let pieces):
+          guard let messages = confinedRunner.value.messages else {
+            return fail(confined, streamDeleted(subscription))
+          }
+          confinedRunner.value.postAside(.resend, messages.message(pieces)) {
+            respond($0, confined)
+          }
+        case .failure(let problem): fail(confined, problem)
+        }
+      }.next()
+    }
+  }
+
+  /// Calls `then` on the request's event loop with what writes the subscription's `webhook` member: nothing, if it is
+  /// no webhook that has begun.
+  static func withStatus(
+    of subscription: Subscription, _ request: Request,
+    then: @escaping @Sendable (Request, (inout ByteBuffer) -> Void) -> Void
+  ) {
+    guard subscription.spec.webhook != nil else { return then(request) { _ in } }
+    let confined = request.confined
+    request.loop.gateway.withRunner(of: subscription) { runner in
+      let status = runner?.status
+      confined.executor.run {
+        then(confined.value) { buffer in
+          guard let status else { return }
+          buffer.writeStaticString(",\"webhook\":")
+          WebhookStatusText.write(status, into: &buffer)
+        }
+      }
+    }
+  }
+
+  private static func respond(_ attempt: WebhookAttempt, _ confined: Confined<Request>) {
+    confined.executor.run {
+      let request = confined.value
+      let epoch = request.engine.epoch.rawValue
+      request.respondJSON(headers: noStore, bytesHint: 1024) {
+        AttemptText.write(attempt, epoch: epoch, into: &$0)
+      }
+    }
+  }
+
+  private static func fail(_ confined: Confined<Request>, _ problem: Problem) {
+    confined.executor.run { confined.value.fail(problem) }
+  }
+
+  private static let noStore = [(name: "cache-control", value: "no-store")]
+
+  private static func streamDeleted(_ subscription: Subscription) -> Problem {
+    Problem(
+      .streamReplaced,
+      "The subscription's stream, \"\(subscription.spec.stream)\", was deleted.")
+  }
+
+  private static func webhook(_ request: Request) throws(Problem) -> Subscription {
+    let subscription = try request.subscription()
+    guard subscription.spec.webhook != nil else {
+      throw Problem(
+        .wrongDelivery, "The subscription \"\(subscription.name)\" is not a webhook.",
+        facts: [("subscription", .text(subscription.name))])
+    }
+    return subscription
+  }
+}
+
+/// Reads the records of an attempt again. On the executor that it was made for.
+private final class AttemptRecordLoader {
+  private let engine: Engine
+  private let stream: Stream
+  private let executor: any Executor
+  private let reply: (Result<[Delivery.Piece], Problem>) -> Void
+  /// What is still to be read.
+  private var remaining: [AttemptRecords]
+  private var pieces: [Delivery.Piece] = []
+
+  init(
+    _ records: [AttemptRecords], _ engine: Engine, _ stream: Stream,
+    on executor: any Executor, reply: @escaping (Result<[Delivery.Piece], Problem>) -> Void
+  ) {
+    remaining = records
+    self.engine = engine
+    self.stream = stream
+    self.executor = executor
+    self.reply = reply
+  }
+
+  func next() {
+    guard let run = remaining.first else { return reply(.success(pieces)) }
+    let confined = Confined(self, to: executor)
+    engine.read(
+      stream.shards[run.shard], from: run.offsets[0], bytesMax: Self.bytesMax, on: executor
+    ) { confined.value.receive($0, run) }
+  }
+
+  private func receive(_ outcome: ReadOutcome, _ run: AttemptRecords) {
+    switch outcome {
+    case .frames(let chunk):
+      let found = run.offsets.prefix { $0 < chunk.end }
+      pieces.append(
+        Delivery.Piece(
+          track: UInt32(run.shard), shardIndex: run.shard, chunk: chunk,
+          picks: found.map { Delivery.Pick(offset: $0, delivery: 1) }))
+      let left = Array(run.offsets[found.count...])
+      remaining[0].offsets = left
+      if left.isEmpty { remaining.removeFirst() }
+      next()
+    case .trimmed(let earliest):
+      reply(
+        .failure(
+          Problem(
+            .trimmed, "The records of this attempt have been trimmed.",
+            facts: [("earliest", .text(earliest.description))])))
+    case .failed(let error): reply(.failure(Problem(error)))
+    case .atTail, .beyondTail:
+      preconditionFailure("a delivered record must be before the tail of its shard")
+    }
+  }
+
+  private static let bytesMax = 1 << 20
+}

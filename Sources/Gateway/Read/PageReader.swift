@@ -1,0 +1,420 @@
+// A read of a bounded size: one JSON document, or as many lines or raw values. Waits for the first record if asked to.
+import Engine
+import NIOCore
+import Wire
+
+/// Takes the shards in turns of an equal part of the page each, so that a page below the tail depends only on where it
+/// begins: then it never changes and has an ETag.
+final class PageReader: HistoryResponse, HistoryConsumer {
+  /// Frames looked at for one page: a key that is rare gives short pages, not long waits.
+  private static let scanBytesMax = 32 << 20
+  /// Milliseconds. Records with many headers take long to write.
+  private static let yieldAfter: Int64 = 5
+
+  private let deadline: Duration
+  private var page: PageBody
+  private var scannedBytes = 0
+  private var quantumRecords = 0
+  private var quantumBytes = 0
+  /// What this page was let in for; nil while it waits.
+  private var reservedBytes: Int?
+  private var waiting: (tail: StreamTail, poller: TailPoller, timer: ScheduledJob)?
+
+  init(
+    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
+  ) {
+    page = PageBody(query, shardCount: target.shards.count)
+    let end = request.arrivalTime + (query.wait ?? .zero)
+    deadline = min(end, request.deadline ?? end)
+    // Whoever reads up to a time has to see the first record behind it.
+    var sought = query.key
+    if case .time = query.until { sought = nil }
+    super.init(request, query, target, range, key: sought)
+  }
+
+  func start() {
+    history.consumer = self
+    exchange.onClose = { [self] in close() }
+    finishReached()
+    readWhenAdmitted()
+  }
+
+  /// Goes on when it is this page's turn.
+  private func readWhenAdmitted() {
+    let bytes = page.bytesLeft
+    tails.pages.acquire(bytes: bytes) { [self] in
+      reservedBytes = bytes
+      if isFinished {
+        releaseReservation()
+      } else if let problem = exchange.refusal {
+        fail(Problem(problem))
+      } else {
+        history.pump()
+      }
+    }
+  }
+
+  private func releaseReservation() {
+    guard let bytes = reservedBytes else { return }
+    reservedBytes = nil
+    tails.pages.release(bytes: bytes)
+  }
+
+  var isReady: Bool { !isFinished }
+
+  /// A page of few records does not need the whole of a read's size.
+  var readBytesMax: Int {
+    let estimate = min(page.bytesLeft, page.recordsLeft.multipliedReportingOverflow(by: 2048).0)
+    return min(tails.historyBytesMax, max(16 << 10, estimate))
+  }
+
+  func skipped(scannedBytes: Int, hasMoved: Bool) {
+    self.scannedBytes += scannedBytes
+    finishReached()
+    answerIfFull()
+  }
+
+  func reachedStops() -> Bool {
+    if page.records == 0, mayWait {
+      if wait() { return false }
+      // Something has come meanwhile.
+      history.scan.setStops(stopsNow)
+      if !history.scan.isAtStops { return true }
+    }
+    complete()
+    return false
+  }
+
+  private func answerIfFull() {
+    if !isFinished, page.isFull || scannedBytes > Self.scanBytesMax { complete() }
+  }
+
+  func handle(_ outcome: ReadOutcome, _ slot: Int) {
+    switch outcome {
+    case .frames(let chunk): add(chunk, slot)
+    case .atTail: history.scan.stop(slot, at: history.scan.offsets[slot])
+    case .trimmed(let earliest): trimmed(slot, earliest)
+    case .beyondTail(let tail):
+      fail(
+        ReadProblem.beyondTail(history.scan.offsets[slot], tail: tail, shard: shards[slot].index))
+    // What is here is given; the next page meets the fault.
+    case .failed(let error): if page.records > 0 { complete() } else { fail(Problem(error)) }
+    }
+  }
+
+  private func add(_ chunk: FrameChunk, _ slot: Int) {
+    let isForLines = query.format == .raw(.newline)
+    var isOpaque = false
+    let start = LoopWatch.now
+    var mustYield = false
+    var offset = history.scan.offsets[slot]
+    let first = offset
+    let stop = history.scan.stops[slot]
+    var encoder = RecordEncoder(shard: shards[slot].index)
+    var isQuantumUsed = false
+    chunk.forEachRecord(from: offset) { record in
+      if record.offset >= stop || isQuantumUsed || mustYield || page.isFull { return false }
+      if page.filter.isPast(record) {
+        page.finishedSlots |= 1 << UInt64(slot)
+        return false
+      }
+      if page.filter.matches(record) {
+        if isForLines, record.contentType != nil {
+          isOpaque = true
+          return false
+        }
+        guard page.append(record, &encoder) else { return false }
+        quantumRecords += 1
+      }
+      offset = record.offset + 1
+      quantumBytes += record.value.count + 64
+      isQuantumUsed =
+        quantumRecords >= page.quantumRecordsMax || quantumBytes >= page.quantumBytesMax
+      // Others on the loop have their turn; the rest is read again, from memory.
+      mustYield = offset.rawValue & 31 == 0 && LoopWatch.now - start > Self.yieldAfter
+      return true
+    }
+    scannedBytes +=
+      mustYield
+      ? chunk.byteCount * offset.distance(from: first) / chunk.end.distance(from: chunk.start)
+      : chunk.byteCount
+    history.scan.move(slot, to: offset)
+    // What is before it is given; the next page meets it.
+    if isOpaque { return page.records > 0 ? complete() : fail(RawEncoder.opaque) }
+    finishReached()
+    if isQuantumUsed || offset >= history.scan.stops[slot] {
+      quantumRecords = 0
+      quantumBytes = 0
+      history.scan.advanceShard(of: slot)
+    }
+    answerIfFull()
+  }
+
+  /// Shards that hold nothing more before `until` are not read on.
+  private func finishReached() {
+    for slot in shards.indices {
+      if case .offset(let until) = query.until, history.scan.offsets[slot] >= until {
+        page.finishedSlots |= 1 << UInt64(slot)
+      }
+      if page.isFinished(slot) { history.scan.stop(slot, at: history.scan.offsets[slot]) }
+    }
+  }
+
+  private func trimmed(_ slot: Int, _ earliest: Offset) {
+    if page.records > 0 {
+      // What is here is given; the next page meets the gap.
+      complete()
+    } else if range.isFixed || history.scan.offsets[slot] > range.start[slot] {
+      fail(
+        ReadProblem.trimmed(target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
+    } else {
+      history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
+    }
+  }
+
+  // MARK: Waiting
+
+  private var mayWait: Bool {
+    deadline > tails.clock.monotonic && !request.isHead && !tails.isDraining
+      && !shards.indices.allSatisfy(page.isFinished)
+  }
+
+  /// Waits for a record; false if there is one already.
+  private func wait() -> Bool {
+    do throws(Problem) {
+      try request.countLive()
+    } catch {
+      fail(error)
+      return true
+    }
+    let tail = tails.tail(of: target.stream, shardIndex: target.shardIndex)
+    let poller = TailPoller(offsets: history.scan.offsets) { [self] in woken() }
+    guard tail.add(poller) else { return false }
+    let reader = Confined(self, to: tails.executor)
+    let timer = tails.executor.schedule(after: deadline - tails.clock.monotonic) {
+      reader.value.timedOut()
+    }
+    waiting = (tail, poller, timer)
+    request.staysOpen()
+    // Whoever says no more is nearly always gone, and would keep one of its token's places for the whole wait.
+    if request.metered != nil { exchange.onInputEnd = { [self] in timedOut() } }
+    tails.metrics.countLive(.poll, 1)
+    releaseReservation()
+    return true
+  }
+
+  private var stopsNow: [Offset] {
+    shards.indices.map { page.isFinished($0) ? history.scan.offsets[$0] : shards[$0].tail }
+  }
+
+  private func woken() {
+    stopWaiting()
+    guard !isFinished else { return }
+    if shards.contains(where: \.isRemoved) { return fail(Problem(LogError.gone)) }
+    history.scan.setStops(stopsNow)
+    scannedBytes = 0
+    readWhenAdmitted()
+  }
+
+  private func timedOut() {
+    guard waiting != nil, !isFinished else { return }
+    complete()
+  }
+
+  private func stopWaiting() {
+    guard let (tail, poller, timer) = waiting else { return }
+    waiting = nil
+    tails.metrics.countLive(.poll, -1)
+    timer.cancel()
+    tail.remove(poller)
+  }
+
+  // MARK: Answering
+
+  /// Nothing that may still come could change this page: its own limits ended it before the tail of every shard.
+  private var isBelowTail: Bool {
+    (page.isFull || shards.indices.allSatisfy(page.isFinished))
+      && shards.indices.allSatisfy {
+        page.isFinished($0) || history.scan.offsets[$0] < history.scan.stops[$0]
+      }
+  }
+
+  private func complete() {
+    close()
+    let cursor = target.scope.cursor(at: history.scan.offsets)
+    let isUpToDate = history.scan.isAtStops
+    var headers: [(name: String, value: String)] = [
+      ("content-type", query.format.contentType), ("vary", "Accept"),
+    ]
+    if isBelowTail {
+      let tag = entityTag
+      headers.append(("etag", tag))
+      headers.append(("cache-control", cacheControl))
+      let known = request.head.headers.all("if-none-match").joined(separator: ",")
+      if !known.isEmpty, EntityTags(known).matchesWeakly(tag) {
+        return request.respond(304, Headers(headers), nil)
+      }
+    } else {
+      headers.append(("cache-control", "no-cache"))
+    }
+    if query.format != .page {
+      headers.append((ReadHeader.cursor, cursor.encoded()))
+      headers.append((ReadHeader.upToDate, isUpToDate ? "true" : "false"))
+    }
+    request.loop.metrics.countRead(records: page.records)
+    request.respond(200, Headers(headers), page.finish(cursor, isUpToDate: isUpToDate))
+  }
+
+  /// Records never change, so where the page begins and ends, and its form, say what is in it.
+  private var entityTag: String {
+    var seed = ByteBuffer()
+    target.scope.cursor(at: range.start).write(into: &seed)
+    seed.writeStaticString(" ")
+    target.scope.cursor(at: history.scan.offsets).write(into: &seed)
+    seed.writeString(" \(query.format.contentType) ")
+    if let key = query.key { seed.writeBytes(key) }
+    let tag = seed.withUnsafeReadableBytes { bytes in
+      [KeyHash.xxh64(bytes), KeyHash.xxh64(bytes, seed: 1)]
+    }
+    return tag.withUnsafeBytes { "\"\(Base64.encode($0, .url))\"" }
+  }
+
+  private var cacheControl: String {
+    guard query.incarnation != nil, range.isFixed else { return "no-cache" }
+    // Whoever asks next may not be allowed it.
+    let isPrivate =
+      request.access.holder != nil || request.head.headers["authorization"] != nil
+    return "\(isPrivate ? "private" : "public"), max-age=31536000, immutable"
+  }
+
+  private func fail(_ problem: Problem) {
+    close()
+    request.fail(problem)
+  }
+
+  private func close() {
+    guard !isFinished else { return }
+    isFinished = true
+    history.end()
+    releaseReservation()
+    stopWaiting()
+    exchange.onClose = nil
+  }
+}
+
+// MARK: - Its text
+//
+// The body of a page while it grows, within its limits of records and bytes.
+
+struct PageBody {
+  private let format: ReadFormat
+  private let recordsMax: Int
+  private let bytesMax: Int
+  let filter: RecordFilter
+  private var buffer: ByteBuffer
+  private(set) var records = 0
+  private(set) var isFull = false
+  /// A bit for each shard that holds nothing more before `until`.
+  var finishedSlots: UInt64 = 0
+  /// One shard's part of a turn.
+  let quantumRecordsMax: Int
+  let quantumBytesMax: Int
+
+  init(_ query: ReadQuery, shardCount: Int) {
+    format = query.format
+    recordsMax = query.limit ?? ReadQuery.limitDefault
+    bytesMax = query.bytesMax ?? ReadQuery.bytesMaxDefault
+    filter = RecordFilter(key: query.key, remaining: nil, until: query.until, clock: query.clock)
+    quantumRecordsMax = max(1, recordsMax / shardCount)
+    quantumBytesMax = max(4096, bytesMax / shardCount)
+    buffer = ByteBufferAllocator().buffer(capacity: 4096)
+    if format == .page { buffer.writeStaticString("{\"records\":[") }
+  }
+
+  var recordsLeft: Int { recordsMax - records }
+  var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
+  func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
+
+  /// Adds `record`; false, and the page is full, if it has no room for it. The first one always has.
+  mutating func append(_ record: RecordView, _ encoder: inout RecordEncoder) -> Bool {
+    let start = buffer.writerIndex
+    switch format {
+    case .raw(let framing): RawEncoder.write(record.value, framing, into: &buffer)
+    case .lines, .events:
+      encoder.write(record, into: &buffer)
+      buffer.writeInteger(UInt8(ascii: "\n"))
+    case .page:
+      if records > 0 { buffer.writeInteger(UInt8(ascii: ",")) }
+      encoder.write(record, into: &buffer)
+    }
+    if buffer.writerIndex > bytesMax, records > 0 {
+      buffer.moveWriterIndex(to: start)
+      isFull = true
+      return false
+    }
+    records += 1
+    if records == recordsMax || buffer.writerIndex >= bytesMax { isFull = true }
+    return true
+  }
+
+  mutating func finish(_ cursor: Cursor, isUpToDate: Bool) -> ByteBuffer {
+    if format == .page {
+      buffer.writeStaticString("],\"cursor\":\"")
+      cursor.write(into: &buffer)
+      buffer.writeStaticString(
+        isUpToDate ? "\",\"up_to_date\":true}\n" : "\",\"up_to_date\":false}\n")
+    }
+    return buffer
+  }
+}
+
+// MARK: - Raw values
+//
+// Values alone, as they lie in frames: the fastest way out.
+
+enum RawEncoder {
+  /// Room for what `write` writes of `chunk`.
+  static func bytesHint(_ chunk: FrameChunk, _ framing: RawFraming) -> Int {
+    framing == .newline ? chunk.byteCount : chunk.byteCount + chunk.byteCount / 8
+  }
+
+  /// Writes the values of the records from `start` up to `end`. With newline framing a whole frame is one copy: its
+  /// values lie there as they are wanted. `chunk` must then hold no opaque values.
+  static func write(
+    _ chunk: FrameChunk, from start: Offset, to end: Offset, _ framing: RawFraming,
+    into buffer: inout ByteBuffer
+  ) {
+    chunk.forEachFrame { header, frame in
+      guard header.endOffset > start, header.baseOffset < end else { return }
+      if framing == .newline, header.baseOffset >= start, header.endOffset <= end {
+        buffer.writeBytes(
+          UnsafeRawBufferPointer(rebasing: frame[header.valuesStart..<header.metaStart]))
+        return
+      }
+      _ = header.forEachRecord(in: frame, from: start) { record in
+        guard record.offset < end else { return false }
+        write(record.value, framing, into: &buffer)
+        return true
+      }
+    }
+  }
+
+  @inline(__always)
+  static func write(
+    _ value: UnsafeRawBufferPointer, _ framing: RawFraming, into buffer: inout ByteBuffer
+  ) {
+    switch framing {
+    case .newline:
+      buffer.writeBytes(value)
+      buffer.writeInteger(UInt8(ascii: "\n"))
+    case .length:
+      buffer.writeInteger(UInt32(value.count))
+      buffer.writeBytes(value)
+    }
+  }
+
+  static let opaque = Problem(
+    .opaqueValues,
+    "Newline framing supports only JSON values, and this range contains a non-JSON value. Request "
+      + "\(ReadFormat.octets);framing=length instead.")
+}

@@ -1,0 +1,172 @@
+// What a read asks for, checked: its query, `Accept` and `Last-Event-ID` as one value.
+import Engine
+import Wire
+
+struct ReadQuery {
+  enum Start: Equatable {
+    case earliest
+    case tail
+    case offset(Offset)
+    /// So many before the tail.
+    case last(UInt64)
+    case time(Timestamp)
+    case cursor(Cursor)
+  }
+
+  var format = ReadFormat.page
+  /// Never ends by itself.
+  var isLive = false
+  var start = Start.earliest
+  var limit: Int?
+  var bytesMax: Int?
+  var wait: Duration?
+  var key: [UInt8]?
+  var until: RecordFilter.Until?
+  /// See `RecordFilter.clock`.
+  var clock: (any TimeSource)?
+  var incarnation: UInt64?
+  var events = EventFormat()
+
+  static let limitDefault = 1000
+  static let limitMax = 10_000
+  static let bytesMaxDefault = 1 << 20
+  static let bytesMaxMax = 16 << 20
+
+  static let parameters = [
+    "from", "cursor", "limit", "max_bytes", "wait", "key", "until", "live", "event", "batch",
+    "incarnation", "lastEventId", "ticket",
+  ]
+
+  init(_ request: Request) throws(Problem) {
+    let query = try request.query(Self.parameters)
+    try self.init(query, request.head.headers, waitMax: request.loop.configuration.waitMax)
+    if until != nil { clock = request.loop.gateway.clock }
+  }
+
+  init(_ query: Query, _ headers: Headers, waitMax: Duration) throws(Problem) {
+    format = try ReadFormat(accept: headers.all("accept"), live: query["live"])
+    isLive = format == .events || query["live"] != nil
+    try readStart(query, headers)
+    limit = try query.integer("limit", in: 1...Self.limitMax)
+    bytesMax = try query.integer("max_bytes", in: 1...Self.bytesMaxMax)
+    wait = try query.duration("wait", max: waitMax)
+    key = query["key"].map { Array($0.utf8) }
+    if let text = query["until"] { until = try Self.until(text) }
+    if let text = query["incarnation"] {
+      guard let number = UInt64(decimal: text) else {
+        throw Query.invalid(
+          "incarnation",
+          "The value must be the incarnation number returned by GET /v1/streams/NAME.")
+      }
+      incarnation = number
+    }
+    try readEventFormat(query)
+    // `wait=0s` says what holds anyway.
+    for (name, isSet) in [("max_bytes", bytesMax != nil), ("wait", wait ?? .zero != .zero)]
+    where isLive && isSet {
+      throw Query.invalid(name, "This parameter does not apply to a live read.")
+    }
+  }
+
+  /// `Last-Event-ID` (a browser that comes back to the same URL), then `cursor`, then `from`.
+  private mutating func readStart(_ query: Query, _ headers: Headers) throws(Problem) {
+    if let text = query["from"] { start = try Self.start(text) }
+    if let text = query["cursor"] { start = .cursor(try Self.cursor(text, "cursor")) }
+    // A browser without an EventSource of its own cannot set the header: its replacement says it in the query.
+    let last = headers["last-event-id"] ?? query["lastEventId"]
+    if format == .events, let last, !last.isEmpty {
+      // Behind a dot stands what ties it to a ticket.
+      start = .cursor(try Self.cursor(String(last.prefix { $0 != "." }), "Last-Event-ID"))
+    }
+  }
+
+  private static func cursor(_ text: String, _ name: String) throws(Problem) -> Cursor {
+    do {
+      return try Cursor(decoding: text)
+    } catch {
+      throw Problem(
+        .badCursor,
+        error == .damaged
+          ? "The value of `\(name)` is not valid. Send a cursor exactly as the server returned it."
+          : "The value of `\(name)` is a cursor in a format that this server does not support.",
+        facts: [("parameter", .text(name))])
+    }
+  }
+
+  private static func start(_ text: String) throws(Problem) -> Start {
+    switch text {
+    case "earliest": return .earliest
+    case "tail": return .tail
+    default: break
+    }
+    if let time = Self.time(text) { return .time(time) }
+    if text.hasPrefix("-"), let count = UInt64(decimal: text.dropFirst()), count > 0 {
+      return .last(count)
+    }
+    if let offset = UInt64(decimal: text) { return .offset(Offset(offset)) }
+    throw Query.invalid(
+      "from",
+      "The value must be earliest, tail, a time such as @2026-01-01T00:00:00Z, an offset, or a "
+        + "negative count from the tail such as -100."
+        + TimeZoneHint.text(text))
+  }
+
+  /// `@TIME`. The plus before its zone is a space once a query is decoded, unless it was escaped.
+  private static func time(_ text: String) -> Timestamp? {
+    guard text.hasPrefix("@") else { return nil }
+    let zone = text.utf8.lastIndex(of: UInt8(ascii: " "))
+    let time = zone.map { "\(text[..<$0])+\(text[text.utf8.index(after: $0)...])" } ?? text
+    return RFC3339.parse(String(time.dropFirst()))
+  }
+
+  private static func until(_ text: String) throws(Problem) -> RecordFilter.Until {
+    if let time = time(text) { return .time(time) }
+    if let offset = UInt64(decimal: text) { return .offset(Offset(offset)) }
+    throw Query.invalid(
+      "until",
+      "The value must be an offset or a time such as @2026-01-01T00:00:00Z."
+        + TimeZoneHint.text(text))
+  }
+
+  private mutating func readEventFormat(_ query: Query) throws(Problem) {
+    // What holds anyway may be said.
+    for (name, defaultValue) in [("event", "record"), ("batch", "false")]
+    where format != .events && query[name] != nil && query[name] != defaultValue {
+      throw Query.invalid(name, "This parameter applies only to server-sent events (live=sse).")
+    }
+    if let text = query["event"] {
+      guard let name = EventFormat.Name(rawValue: text) else {
+        throw Query.invalid("event", "The value must be record or message.")
+      }
+      events.name = name
+    }
+    events.isBatched = try query.flag("batch") ?? false
+  }
+
+  /// One answer of a bounded size: JSON always; NDJSON and raw ones when they are asked for a part, or to wait.
+  var isPage: Bool {
+    !isLive && (format == .page || limit != nil || bytesMax != nil || wait != nil)
+  }
+
+  /// nil if it wants everything.
+  var filter: RecordFilter? {
+    if key == nil, limit == nil, until == nil { return nil }
+    return RecordFilter(key: key, remaining: limit, until: until, clock: clock)
+  }
+
+  var liveFormat: LiveFormat { format == .events ? .events(events) : .lines }
+
+  /// True if its cursor says that its reader was told to stay away.
+  var hasEnded: Bool {
+    if format == .events, case .cursor(let cursor) = start { cursor.isEnded } else { false }
+  }
+}
+
+/// What may be wrong with an `@TIME` that is none.
+enum TimeZoneHint {
+  /// A sentence with a space before it, or nothing.
+  static func text(_ text: String) -> String {
+    guard text.hasPrefix("@"), RFC3339.parse(text.dropFirst() + "Z") != nil else { return "" }
+    return " The time zone is missing: add Z or an offset such as +02:00."
+  }
+}
