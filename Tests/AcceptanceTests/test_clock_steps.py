@@ -140,3 +140,13 @@ def test_retention_neither_counts_a_step_nor_stops_at_a_future_record(stepped):
     server.start()
     wait_until_empty(server, "short")
     assert values(server, "kept") == ["before"]
+
+
+def test_a_long_stop_is_not_reported_as_a_certain_clock_error(stepped):
+    server, set_offset = stepped
+    for _ in range(2):
+        server.stop()
+        set_offset(3 * 86400)
+        assert ["stopped for 3 days" in warning for warning in warnings(server.start())] == [True]
+    set_offset(6 * 86400)
+    assert ["clock is 6 days ahead" in warning for warning in warnings(server)] == [True]

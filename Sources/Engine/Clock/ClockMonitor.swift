@@ -87,6 +87,15 @@ final class ClockMonitor: Sendable {
   var warnings: [String] {
     let offset = offset
     guard offset != .zero else { return [] }
+    if state.withLock({ $0.lead == .zero && $0.steps.mayBeDowntime }) {
+      return [
+        """
+        The server was stopped for \(Self.text(offset)), or the system clock is that far ahead. If \
+        the clock is correct, no action is needed, and this warning ends a day after the start. \
+        Age-based retention does not count the skipped time.
+        """
+      ]
+    }
     return [
       "The system clock is \(Self.text(offset, "ahead of", "behind")) the expected time. "
         + Self.advice
@@ -159,9 +168,13 @@ final class ClockMonitor: Sendable {
 
   /// For example "365 days forward".
   private static func text(_ step: Duration, _ positive: String, _ negative: String) -> String {
+    "\(text(step)) \(step > .zero ? positive : negative)"
+  }
+
+  private static func text(_ step: Duration) -> String {
     let seconds = abs(step.milliseconds) / 1000
     let (unit, name): (Int64, String) =
       seconds >= 172_800 ? (86_400, "days") : seconds >= 7200 ? (3600, "hours") : (1, "seconds")
-    return "\((seconds + unit / 2) / unit) \(name) \(step > .zero ? positive : negative)"
+    return "\((seconds + unit / 2) / unit) \(name)"
   }
 }

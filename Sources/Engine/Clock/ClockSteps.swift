@@ -10,6 +10,8 @@ struct ClockSteps {
     var size: Duration
     /// The monotonic time at which the step was detected.
     var detectedAt: Duration
+    /// Whether the step is a forward gap across a restart, which may have been downtime.
+    var mayBeDowntime = false
   }
 
   /// Downtime is indistinguishable from a forward step. A longer gap since the stored time is treated as a step.
@@ -33,8 +35,8 @@ struct ClockSteps {
     return size
   }
 
-  private mutating func add(_ size: Duration) {
-    steps.append(Step(size: size, detectedAt: last.monotonic))
+  private mutating func add(_ size: Duration, mayBeDowntime: Bool = false) {
+    steps.append(Step(size: size, detectedAt: last.monotonic, mayBeDowntime: mayBeDowntime))
     guard steps.count > Self.stepsMax else { return }
     // Merging never shortens or reduces a holdback.
     steps[1].size += max(steps[0].size, .zero)
@@ -54,12 +56,18 @@ struct ClockSteps {
 
   /// The sum of the steps of the last day, or zero if they cancel out.
   var uncorrected: Duration {
-    let sizes = steps.filter { last.monotonic - $0.detectedAt < Self.reportedFor }
-      .map(\.size.milliseconds)
+    let sizes = recentSteps.map(\.size.milliseconds)
     let sum = sizes.reduce(0, +)
     // A step that was measured across a restart includes the downtime, so its correction is not exactly as large.
     let error = max(Timestamp.skewMax.milliseconds, (sizes.map { abs($0) }.max() ?? 0) / 100)
     return abs(sum) > error ? .milliseconds(sum) : .zero
+  }
+
+  /// Whether downtime could explain all of `uncorrected`.
+  var mayBeDowntime: Bool { recentSteps.allSatisfy(\.mayBeDowntime) }
+
+  private var recentSteps: [Step] {
+    steps.filter { last.monotonic - $0.detectedAt < Self.reportedFor }
   }
 
   // MARK: Storage
@@ -72,6 +80,7 @@ struct ClockSteps {
           [
             "size_ms": .integer(step.size.milliseconds),
             "age_ms": .integer((last.monotonic - step.detectedAt).milliseconds),
+            "may_be_downtime": .bool(step.mayBeDowntime),
           ]
         }),
     ]
@@ -94,10 +103,12 @@ struct ClockSteps {
       guard let size = step["size_ms"]?.asInteger, let age = step["age_ms"]?.asInteger else {
         return nil
       }
-      return Step(size: .milliseconds(size), detectedAt: storedAt - .milliseconds(age))
+      return Step(
+        size: .milliseconds(size), detectedAt: storedAt - .milliseconds(age),
+        mayBeDowntime: step["may_be_downtime"] == true)
     }
     guard isStep else { return nil }
-    add(gap)
+    add(gap, mayBeDowntime: gap > .zero)
     return gap
   }
 }
