@@ -51,3 +51,11 @@ def test_separate_counters_do_not_fill_each_others_gaps(server, name):
         time.sleep(0.005)  # Timestamps have a resolution of one millisecond.
     assert send("a", 2).json["code"] == "sequence_gap"
     assert [send("a", 1).status, send("a", 2).status] == [200, 200]
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_one_counter_continues_after_one_of_its_streams_is_deleted(server, name, shards):
+    send = sender(server, name, shards)
+    assert [send("a", 10).status, send("b", 11).status] == [200, 200]
+    assert server.request("DELETE", f"/v1/streams/{name}-b").status == 204
+    assert [send("a", 12).status, send("c", 13).status, send("a", 14).status] == [200] * 3

@@ -129,6 +129,10 @@ struct ProducerTable {
       })
   }
 
+  var traces: [(producer: String, trace: ProducerTrace)] {
+    producers.keys.compactMap { id in trace(of: id).map { (id, $0) } }
+  }
+
   /// Refuses batches of epochs below `epoch` from now on. There must be room for `id`.
   /// - Throws: `.staleProducer` if its epoch is higher already.
   /// - Returns: where its last batch lies, if one is remembered; it may not be durable yet.

@@ -116,6 +116,9 @@ final class ShardCore {
 
   func trace(of producer: String) -> ProducerTrace? { producers?.trace(of: producer) }
 
+  /// The latest batches of every producer, by producer ID.
+  var producerTraces: [(producer: String, trace: ProducerTrace)] { producers?.traces ?? [] }
+
   /// Batches of `producer` below `epoch` are refused from now on. Returns where its last one lies, durable or not.
   func claim(
     _ producer: String, epoch: UInt64, now: Timestamp

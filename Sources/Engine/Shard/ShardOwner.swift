@@ -318,7 +318,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     term?.lost()
     let failed = waiters
     waiters = []
-    if error == .full, services.cluster != nil, !failed.isEmpty {
+    if error == .full, !failed.isEmpty {
       // A trim that was dropped together with rejected records is sent again, because it is what frees space.
       (trimmers, nextTrimmers) = ([], trimmers + nextTrimmers)
       sendNextTrim()
@@ -468,6 +468,9 @@ final class ShardOwner: LogClient, StoppableOwner {
   func end(_ error: AppendError) {
     let opening: [(Result<Void, AppendError>) -> Void]
     if case .opening(let queue) = state { opening = queue } else { opening = [] }
+    if error == .gone, case .open(let core) = state, let stream = shard.streamName {
+      services.sharedSequences.streamDeleted(stream, traces: core.producerTraces)
+    }
     state = .ended(error)
     for then in opening { then(.failure(error)) }
     let failed = waiters

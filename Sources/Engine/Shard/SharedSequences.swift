@@ -27,13 +27,16 @@ struct WaitingRequest: Sendable {
 final class SharedSequences: Sendable {
   private struct Use: Sendable {
     var stream: String
-    var shard: Shard
+    /// Nil if the stream was deleted.
+    var shard: Shard?
     var batch: ProducerTrace.Batch
   }
   private struct State {
     weak var engine: Engine?
     /// The streams that each producer is known to share its counter between, most recently found last.
     var streams: [String: [String]] = [:]
+    /// Each producer's latest batches in streams that were deleted while this node owned them.
+    var deleted: [String: [(epoch: UInt64, use: Use)]] = [:]
     var searchCount = 0
   }
 
@@ -45,10 +48,25 @@ final class SharedSequences: Sendable {
   private static let streamsPerRound = 16
   private static let producersMax = 10_000
   private static let streamsPerProducerMax = 16
+  private static let deletedBatchesPerProducerMax = 32
 
   private let state = Mutex(State())
 
   func attach(_ engine: Engine) { state.withLock { $0.engine = engine } }
+
+  /// Keeps the evidence that one shard of a deleted stream held, because its producers may continue in other streams.
+  func streamDeleted(_ stream: String, traces: [(producer: String, trace: ProducerTrace)]) {
+    guard traces.count <= Self.producersMax else { return }
+    state.withLock { state in
+      if state.deleted.count + traces.count > Self.producersMax { state.deleted = [:] }
+      for (producer, trace) in traces {
+        let uses = trace.batches.map { (epoch: trace.epoch, use: Use(stream: stream, batch: $0)) }
+        state.deleted[producer] = (state.deleted[producer, default: []] + uses)
+          .sorted { ($0.epoch, $0.use.batch.sequence) < ($1.epoch, $1.use.batch.sequence) }
+          .suffix(Self.deletedBatchesPerProducerMax)
+      }
+    }
+  }
 
   /// Checks the producer's known streams until the request stops waiting, and searches the others once.
   func watch(_ request: WaitingRequest) {
@@ -65,16 +83,25 @@ final class SharedSequences: Sendable {
     guard status != .finished, let engine = state.withLock({ $0.engine }) else { return }
     var searchIn = searchIn
     var known: [Stream] = []
+    var deleted: [[Use]] = []
     if status == .waitingForMissing {
+      if searchIn ?? .zero <= .zero { deleted = deletedUses(for: request.stamp) }
       if let left = searchIn, left <= .zero, startSearch(for: request, engine) { searchIn = nil }
       known = state.withLock { $0.streams[request.stamp.id] ?? [] }
         .filter { $0 != request.stream }.compactMap(engine.stream(named:))
     }
     let next = searchIn.map { $0 - Self.pollInterval }
-    check(known, for: request, engine) { [self] _ in
+    check(known, deleted: deleted, for: request, engine) { [self] _ in
       request.executor.schedule(after: Self.pollInterval) { [self] in poll(request, searchIn: next)
       }
     }
+  }
+
+  /// Returns the producer's batches in each deleted stream, in order of sequence number.
+  private func deletedUses(for stamp: ProducerStamp) -> [[Use]] {
+    let uses = state.withLock { $0.deleted[stamp.id] ?? [] }.filter { $0.epoch == stamp.epoch }
+    return Dictionary(grouping: uses.map(\.use), by: \.stream).sorted { $0.key < $1.key }.map(
+      \.value)
   }
 
   /// - Returns: false if too many searches are running.
@@ -121,16 +148,17 @@ final class SharedSequences: Sendable {
     }
   }
 
-  /// Skips the numbers that `streams` stored from the same counter, and replies whether there were any.
+  /// Skips the numbers that `streams` and `deleted` stored from the same counter, and replies whether there were any.
   private func check(
-    _ streams: [Stream], for request: WaitingRequest, _ engine: Engine,
+    _ streams: [Stream], deleted: [[Use]] = [], for request: WaitingRequest, _ engine: Engine,
     reply: @escaping @Sendable (Bool) -> Void
   ) {
-    guard !streams.isEmpty, let stream = engine.stream(named: request.stream) else {
+    guard !streams.isEmpty || !deleted.isEmpty, let stream = engine.stream(named: request.stream)
+    else {
       return reply(false)
     }
     let all = JoinAll<[Use]>(streams.count + 1) { [self] uses in
-      let others = uses.dropFirst().filter { !$0.isEmpty }
+      let others = uses.dropFirst().filter { !$0.isEmpty } + deleted
       guard !others.isEmpty else { return reply(false) }
       let verdicts = JoinAll<Bool>(others.count) { reply($0.contains(true)) }
       for (index, other) in others.enumerated() {
@@ -169,10 +197,11 @@ final class SharedSequences: Sendable {
       newest.batch.sequence > oldest.batch.sequence,
       ownNumbers.isDisjoint(with: other.map(\.batch.sequence))
     else { return reply(false) }
-    engine.origin(of: oldest.batch.start, in: oldest.shard, on: request.executor) { began in
-      // A record that was trimmed has no time left to compare.
+    // A record that was deleted or trimmed has no time left to compare.
+    guard let ownShard = oldest.shard, let otherShard = newest.shard else { return reply(true) }
+    engine.origin(of: oldest.batch.start, in: ownShard, on: request.executor) { began in
       guard let began else { return reply(true) }
-      engine.origin(of: newest.batch.start, in: newest.shard, on: request.executor) { used in
+      engine.origin(of: newest.batch.start, in: otherShard, on: request.executor) { used in
         reply(used.map { $0.time >= began.time } ?? true)
       }
     }
