@@ -211,6 +211,9 @@ struct SignedTokenOptions: ParsableArguments {
   @Option(help: .setting("jwt-scope-claims")) var jwtScopeClaims: String?
   @Option(help: .setting("jwt-scope-map")) var jwtScopeMap: String?
   @Option(help: .setting("jwt-leeway")) var jwtLeeway: String?
+  @Flag(
+    name: .customLong("jwt-accept-id-tokens"), inversion: .prefixedNo,
+    help: .setting("jwt-accept-id-tokens")) var jwtAcceptIDTokens: Bool?
   @Option(help: .setting("jwt-issuers")) var jwtIssuers: String?
 
   fileprivate var all: [(String, String?)] {
@@ -219,6 +222,7 @@ struct SignedTokenOptions: ParsableArguments {
       ("jwt-issuer", jwtIssuer), ("jwt-audience", jwtAudience),
       ("jwt-scope-claims", jwtScopeClaims), ("jwt-scope-map", jwtScopeMap),
       ("jwt-leeway", jwtLeeway), ("jwt-issuers", jwtIssuers),
+      ("jwt-accept-id-tokens", jwtAcceptIDTokens.map { String($0) }),
     ]
   }
 }

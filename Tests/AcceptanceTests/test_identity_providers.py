@@ -147,6 +147,19 @@ def test_only_access_tokens_are_accepted(provider, signers, kind):
     assert admin_status(server, signers["ES256"].sign(**{"scope": None, **fields}, iss=iss, groups=["ops"])) == status
 
 
+def test_id_tokens_are_accepted_only_from_the_issuers_that_allow_them(fresh, signers, tmp_path):
+    signer, keys = signers["ES256"], tmp_path / "keys.pem"
+    keys.write_text(pem(signer.key))
+    entry = {"audience": AUDIENCE, "keys": str(keys)}
+    entries = [{**entry, "issuer": "lenient", "accept_id_tokens": True}, {**entry, "issuer": "strict"}]
+    server = fresh(
+        "--jwt-issuer", "main", "--jwt-keys", str(keys), "--jwt-audience", AUDIENCE, "--jwt-accept-id-tokens",
+        "--jwt-issuers", json.dumps(entries)).start()
+    for iss, status in ("main", 200), ("lenient", 200), ("strict", 401):
+        assert admin_status(server, signer.sign("admin", iss=iss, at_hash="aGFzaA", nonce="n")) == status
+        assert admin_status(server, signer.sign("admin", iss=iss, typ="Refresh")) == 401
+
+
 def test_each_issuer_has_its_own_keys_audience_and_scope_map(fresh, signers, tmp_path):
     staff, partner, backend = Signer("ES256", kid="1"), Signer("ES256", kid="1"), signers["PS256"]
     (tmp_path / "backend.pem").write_text(pem(backend.key))

@@ -18,6 +18,8 @@ public struct SignedTokenRules: Sendable, Equatable {
   public var leeway = Duration.seconds(60)
   /// Whether a token's name in the audit log includes `issuer`, because a subject is unique only within its issuer.
   public var qualifiesSubjects = false
+  /// Whether ID tokens are accepted. Some issuers, such as Dex, give their access tokens the same claims.
+  public var acceptsIDTokens = false
 
   public init(for audiences: [String]) { self.audiences = audiences }
 }
@@ -124,8 +126,17 @@ extension SignedTokenRules {
     guard isForUs(claims) else {
       throw .refused("The token's audience (aud) does not match the configured audience.")
     }
-    if let reason = TokenKind.rejection(of: claims, hasAccessTokenType: hasAccessTokenType) {
+    if let reason = TokenKind.unusableKind(of: claims) {
       throw .refused("A bearer access token is required, but this is \(reason).")
+    }
+    if !acceptsIDTokens,
+      let evidence = TokenKind.idTokenEvidence(in: claims, hasAccessTokenType: hasAccessTokenType)
+    {
+      throw .refused(
+        """
+        A bearer access token is required, but this is an ID token (\(evidence)). Send the access \
+        token. If the issuer's access tokens have this form, set jwt-accept-id-tokens on the server.
+        """)
     }
     return SignedClaims(
       holder: holder(claims), scopes: try scopes(claims), expiresAt: expiresAt)

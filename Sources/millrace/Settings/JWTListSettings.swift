@@ -18,7 +18,7 @@ extension Setting {
     name: "jwt-issuers", placeholder: "JSON",
     help: """
       More JWT issuers, as an array of objects with the fields issuer, audience, keys, keys_url, \
-      secret, scope_claims, scope_map and leeway.
+      secret, scope_claims, scope_map, leeway and accept_id_tokens.
       """,
     read: { text, configuration throws(Refusal) in
       configuration.signed.additionalIssuers = try issuers(in: text)

@@ -18,6 +18,7 @@ struct SignedTokenSettings: Sendable, Equatable {
   /// VALUE=SCOPE each.
   var scopeMap: [String] = []
   var leeway = SignedTokenRules(for: []).leeway
+  var acceptsIDTokens = false
   /// The entries of `jwt-issuers`. Their own `additionalIssuers` are empty.
   var additionalIssuers: [SignedTokenSettings] = []
 }
@@ -80,6 +81,10 @@ extension Setting {
     .duration(
       "jwt-leeway", "Allowed clock skew between this server and the JWT issuer.", \.signed.leeway,
       in: .zero ... .seconds(600)),
+    .toggle(
+      "jwt-accept-id-tokens",
+      "Accept ID tokens. Use this for an issuer whose access tokens look like ID tokens.",
+      \.signed.acceptsIDTokens),
   ]
 }
 
@@ -113,6 +118,7 @@ extension SignedTokenSettings {
     rules.issuer = issuer
     rules.scopeClaims = scopeClaims
     rules.leeway = leeway
+    rules.acceptsIDTokens = acceptsIDTokens
     for (value, scope) in scopeMap.compactMap(Self.meaning) {
       rules.meanings[value, default: []] += scope.map { [$0] } ?? []
     }
@@ -158,12 +164,12 @@ extension SignedTokenSettings {
     let defaults = SignedTokenSettings()
     if !hasMainIssuer, !additionalIssuers.isEmpty,
       scopeMap != defaults.scopeMap || scopeClaims != defaults.scopeClaims
-        || leeway != defaults.leeway
+        || leeway != defaults.leeway || acceptsIDTokens
     {
       refuse(
         "jwt-issuers",
-        "its entries do not inherit --jwt-scope-claims, --jwt-scope-map or --jwt-leeway",
-        "Set scope_claims, scope_map and leeway in each entry instead.")
+        "its entries do not inherit the other --jwt-* settings",
+        "Set scope_claims, scope_map, leeway and accept_id_tokens in each entry instead.")
     }
     var seen = Set([issuer])
     for (index, entry) in additionalIssuers.enumerated() {
