@@ -57,9 +57,10 @@ UNCHECKED_SENDABLE = {
     "Sources/Storage/JetStream/NatsConnection.swift": "owns a natsConnection, locked by libnats",
     "Sources/Storage/Interfaces/Executor.swift": "Confined checks at run time",
     "Sources/Gateway/Webhooks/OutboundTransfer.swift": "two C strings, immutable, never freed",
-    "Sources/Wire/Cryptography.swift": "owns OpenSSL contexts, immutable once made; a Mutex guards those in use",
+    "Sources/Wire/Crypto/AES256GCM.swift": "owns an OpenSSL context, which a Mutex guards",
+    "Sources/Wire/Crypto/HMACKey.swift": "owns an immutable OpenSSL context",
     "Sources/Wire/Gzip.swift": "owns a z_stream; the one job that reads an upload calls it",
-    "Sources/Wire/Signatures.swift": "owns an EVP_PKEY, immutable once made",
+    "Sources/Wire/Crypto/Signatures.swift": "owns an EVP_PKEY, immutable once made",
     "Sources/Gateway/Transport/TLS.swift": "owns an SSL_CTX, an X509_STORE and a BIO_METHOD, immutable once made",
 }
 

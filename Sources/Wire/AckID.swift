@@ -1,22 +1,22 @@
-// One delivery of one record, as the opaque text that consumers send back to settle it.
+// The opaque ID that a consumer sends back to acknowledge one delivery of a record.
 import NIOCore
 
-/// Names one delivery of one record of a subscription.
+/// Identifies one delivery of one record of a subscription.
 ///
-/// As text: `a`, then base64url without padding of
+/// The text form is `a`, followed by the unpadded base64url encoding of:
 ///
 ///     varints   track, offset, lease, epoch
-///     2 bytes   the lower half of the CRC32C of the salt (8 bytes, little-endian) and all before, little-endian
+///     2 bytes   the lower half of the CRC32C of the 8-byte salt and the varints; little-endian
 ///
-/// The salt is the subscription's incarnation and not part of the text: an id of another subscription is damaged, never
-/// a right to settle somebody else's record. A delivery has exactly one text.
+/// The salt is the subscription's incarnation, which the text does not contain. An ID from another subscription
+/// therefore fails the checksum. Each delivery has exactly one text form.
 public struct AckID: Hashable, Sendable {
-  /// Which of the subscription's tracks: a shard's own, or a replay's.
+  /// The index of the subscription's delivery cursor, which belongs to a shard or to a replay.
   public var track: UInt32
   public var offset: Offset
-  /// The serial of the lease that it was delivered under; grows as long as its owner lives.
+  /// The serial number of the delivery's lease. It increases for as long as the subscription has the same owner.
   public var lease: UInt64
-  /// The low bits of the owner's epoch: after a restart the ids of before mean nothing.
+  /// The low bits of the owner's epoch, which invalidate earlier IDs after a restart.
   public var epoch: UInt32
 
   public init(track: UInt32, offset: Offset, lease: UInt64, epoch: UInt32) {
@@ -26,19 +26,19 @@ public struct AckID: Hashable, Sendable {
     self.epoch = epoch
   }
 
-  /// `a` and what two varints of 32 bits, two of 64 and the checksum take at most.
+  /// The maximum length of the text: the prefix, two 32-bit varints, two 64-bit varints and the checksum.
   public static let textBytesMax = 1 + (bytesMax * 4 + 2) / 3
   private static let bytesMax = 5 + 10 + 10 + 5 + 2
-  private static let mark = UInt8(ascii: "a")
+  private static let prefix = UInt8(ascii: "a")
 }
 
-/// The text is not one that `AckID.write` wrote for this subscription: cut off, changed, or another one's.
+/// The text is not an ack ID of this subscription. It is truncated, modified or from another subscription.
 public struct AckIDDamaged: Error, Equatable, Sendable {
   public init() {}
 }
 
 extension AckID {
-  /// Appends the text.
+  /// Appends the text form to `buffer`.
   public func write(into buffer: inout ByteBuffer, salt: UInt64) {
     withUnsafeTemporaryAllocation(byteCount: Self.bytesMax, alignment: 8) { body in
       var count = 0
@@ -49,7 +49,7 @@ extension AckID {
       let checksum = Self.checksum(UnsafeRawBufferPointer(rebasing: body[..<count]), salt: salt)
       body[count] = UInt8(truncatingIfNeeded: checksum)
       body[count + 1] = UInt8(truncatingIfNeeded: checksum >> 8)
-      buffer.writeInteger(Self.mark)
+      buffer.writeInteger(Self.prefix)
       Base64.encode(UnsafeRawBufferPointer(rebasing: body[..<(count + 2)]), .url, into: &buffer)
     }
   }
@@ -60,16 +60,16 @@ extension AckID {
     return String(buffer: buffer)
   }
 
-  /// Reads what `write` wrote under the same salt; nothing else is taken.
+  /// Parses text that `write` produced with the same salt, and rejects all other text.
   public init(text: UnsafeRawBufferPointer, salt: UInt64) throws(AckIDDamaged) {
-    guard text.count > 1, text.count <= Self.textBytesMax, text[0] == Self.mark else {
+    guard text.count > 1, text.count <= Self.textBytesMax, text[0] == Self.prefix else {
       throw AckIDDamaged()
     }
-    let letters = UnsafeRawBufferPointer(rebasing: text.dropFirst())
+    let encoded = UnsafeRawBufferPointer(rebasing: text.dropFirst())
     let read: AckID? = withUnsafeTemporaryAllocation(
       byteCount: Self.bytesMax + 3, alignment: 8
     ) { body in
-      guard let count = Base64.decode(letters, .url, into: body) else { return nil }
+      guard let count = Base64.decode(encoded, .url, into: body) else { return nil }
       return AckID(bytes: UnsafeRawBufferPointer(rebasing: body[..<count]), salt: salt)
     }
     guard let read else { throw AckIDDamaged() }
@@ -78,8 +78,8 @@ extension AckID {
 
   public init(decoding text: String, salt: UInt64) throws(AckIDDamaged) {
     var text = text
-    let read: AckID? = text.withUTF8 { letters in
-      try? AckID(text: UnsafeRawBufferPointer(letters), salt: salt)
+    let read: AckID? = text.withUTF8 { encoded in
+      try? AckID(text: UnsafeRawBufferPointer(encoded), salt: salt)
     }
     guard let read else { throw AckIDDamaged() }
     self = read

@@ -1,9 +1,9 @@
-// What may block (a name that is looked up, a file that is synced) on a thread that is gone afterwards.
+// Runs blocking work, such as a DNS lookup or a file sync, on a temporary thread.
 import Glibc
 
-/// A thread for each piece of work: they are rare, and an idle member keeps no second stack.
+/// Each job gets its own thread. Jobs are rare, so a pool would only keep idle stacks in memory.
 public enum BackgroundThread {
-  /// getaddrinfo's needs (NSS modules have buffers of several KiB on the stack), with room to spare.
+  /// Enough for `getaddrinfo`, whose NSS modules keep buffers of several KiB on the stack.
   private static let stackBytes = 512 << 10
 
   private final class Work: Sendable {
@@ -11,7 +11,7 @@ public enum BackgroundThread {
     init(_ body: @escaping @Sendable () -> Void) { self.body = body }
   }
 
-  /// Runs `body` elsewhere, or at once when there can be no thread.
+  /// Runs `body` on a new thread, or on the current thread if none can be created.
   public static func run(_ body: @escaping @Sendable () -> Void) {
     var attributes = pthread_attr_t()
     pthread_attr_init(&attributes)

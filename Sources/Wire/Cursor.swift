@@ -1,31 +1,31 @@
-// A reader's place, as the opaque text that clients keep and send back.
+// The opaque read position that clients store and send back.
 import NIOCore
 
-/// Where a reader of one shard, or of all shards of a stream, goes on.
+/// The position at which a reader of one shard, or of all shards of a stream, continues.
 ///
-/// As text: base64url without padding of
+/// The text form is the unpadded base64url encoding of:
 ///
-///     2 bytes   0x73, 0x5F: the text starts with "c1", "c" for cursor, 1 for the version; F, 4 bits, are flags
+///     2 bytes   0x73, 0x5F, where F is four bits of flags; the text thus starts with "c1" (cursor, version 1)
 ///     varint    incarnation
-///     varint    one shard: its index; all shards: how many there are
-///     varints   the positions: each its zigzag difference to the one before, the first to 0
-///     4 bytes   CRC32C of all before, little-endian
+///     varint    the shard index, or the shard count for a cursor of all shards
+///     varints   the offsets, each as its zigzag-encoded difference from the previous one (the first from 0)
+///     4 bytes   CRC32C of the preceding bytes, little-endian
 ///
-/// Differences keep it short when shards fill evenly: 64 shards stay below 512 characters while neighbours are less
-/// than 2^34 records apart. A place has exactly one text. docs/formats.md describes every byte.
+/// Differences keep the text short when shards fill evenly: 64 shards need fewer than 512 characters while adjacent
+/// offsets differ by less than 2^34. Each position has exactly one text form. See docs/formats.md.
 public struct Cursor: Hashable, Sendable {
   public enum Place: Hashable, Sendable {
     case shard(Int, Offset)
-    /// The next offset in each shard, by index; at least one.
+    /// The next offset of each shard, in order of shard index. Never empty.
     case allShards([Offset])
   }
 
-  /// Of the stream: a cursor says nothing about another one of the same name.
+  /// The stream's incarnation. A cursor is not valid for a later stream with the same name.
   public var incarnation: UInt64
   public var place: Place
-  /// The reader was told that there is no more for it.
+  /// Whether the reader has been notified that its read is complete.
   public var isEnded: Bool
-  /// What stands behind the text and a dot, for whoever gave it out; nothing that `init(decoding:)` takes.
+  /// An optional suffix, which is written after a dot. The caller must remove it before `init(decoding:)`.
   public var mark: String?
 
   public init(incarnation: UInt64, place: Place, isEnded: Bool = false) {
@@ -34,10 +34,10 @@ public struct Cursor: Hashable, Sendable {
     self.isEnded = isEnded
   }
 
-  /// The index of the one shard it reads; nil for all shards.
+  /// The index of the cursor's shard, or nil for a cursor of all shards.
   public var shardIndex: Int? { if case .shard(let index, _) = place { index } else { nil } }
 
-  /// The next offset of its one shard, or of each shard by index.
+  /// The next offset of each shard that the cursor covers.
   public var positions: [Offset] {
     switch place {
     case .shard(_, let offset): [offset]
@@ -45,24 +45,24 @@ public struct Cursor: Hashable, Sendable {
     }
   }
 
-  private static let mark: UInt8 = 0x73
+  private static let magic: UInt8 = 0x73
   private static let version: UInt8 = 0x50
   private static let endedFlag: UInt8 = 1
   private static let allShardsFlag: UInt8 = 2
-  /// Longer texts are not cursors of ours; 64 shards at the far ends of 64 bits take 900.
+  /// Longer text cannot be a cursor: 64 shards with the largest possible differences need 900 bytes.
   static let textBytesMax = 1024
 }
 
-/// Why a text is no cursor.
+/// The reason that a text is not a valid cursor.
 public enum CursorFault: Error, Equatable, Sendable {
-  /// Not base64url, cut off, changed, or with something after its end.
+  /// The text is not base64url, or is truncated, modified or followed by other data.
   case damaged
-  /// Whole, but of a version or with flags that this program does not know.
+  /// The checksum is valid, but the version or a flag is unknown.
   case unknownVersion
 }
 
 extension Cursor {
-  /// Reads what `encoded` wrote.
+  /// Parses text that `encoded` produced.
   public init(decoding text: String) throws(CursorFault) {
     guard text.utf8.count <= Self.textBytesMax, let bytes = Base64.decode(text, .url) else {
       throw .damaged
@@ -81,7 +81,7 @@ extension Cursor {
     guard CRC32C.checksum(body) == bytes.little(UInt32.self, at: body.count) else {
       throw .damaged
     }
-    guard body[0] == Self.mark else { throw .damaged }
+    guard body[0] == Self.magic else { throw .damaged }
     let flags = body[1] & 0x0f
     guard body[1] & 0xf0 == Self.version, flags <= Self.endedFlag | Self.allShardsFlag else {
       throw .unknownVersion
@@ -91,7 +91,7 @@ extension Cursor {
       let number = Varint.read(body, at: &position), number <= UInt64(UInt32.max)
     else { throw .damaged }
     let isAll = flags & Self.allShardsFlag != 0
-    // A position takes a byte at least, so a claim of more is refused before room is made for it.
+    // Each offset needs at least one byte. Checking this first prevents a huge allocation.
     let count = isAll ? Int(number) : 1
     guard count > 0, count <= body.count - position else { throw .damaged }
     var offsets: [Offset] = []
@@ -109,7 +109,7 @@ extension Cursor {
       isEnded: flags & Self.endedFlag != 0)
   }
 
-  /// Appends the text.
+  /// Appends the text form to `buffer`.
   public func write(into buffer: inout ByteBuffer) {
     var body = ByteBuffer()
     body.reserveCapacity(64)
@@ -121,7 +121,7 @@ extension Cursor {
     }
   }
 
-  /// The text, as `cursor` fields and `id:` lines carry it.
+  /// Returns the text that appears in `cursor` fields and in the `id:` lines of server-sent events.
   public func encoded() -> String {
     var buffer = ByteBuffer()
     write(into: &buffer)
@@ -131,7 +131,7 @@ extension Cursor {
   private func writeBytes(into body: inout ByteBuffer) {
     var flags = isEnded ? Self.endedFlag : 0
     if case .allShards = place { flags |= Self.allShardsFlag }
-    body.writeInteger(Self.mark)
+    body.writeInteger(Self.magic)
     body.writeInteger(Self.version | flags)
     Varint.write(incarnation, into: &body)
     var previous: UInt64 = 0

@@ -1,20 +1,20 @@
-// Opens compressed request bodies with zlib, and never makes more of them than a limit allows.
+// Decompresses gzip data with zlib.
 import CZlib
 import NIOCore
 
 public enum GzipFault: Error, Equatable, Sendable {
-  /// The inflated bytes would be more than the limit.
+  /// The decompressed data would exceed the limit.
   case tooLarge(bytesMax: Int)
-  /// Not gzip, cut off, a wrong checksum, or something after the last member.
+  /// The data is not gzip, is truncated, has an incorrect checksum, or continues after the last member.
   case malformed
 }
 
-/// Inflates a gzip stream of one member or several while it arrives. Used by one place at a time, wherever that runs.
+/// Decompresses a request body of one or more gzip members as it arrives. Use it from one thread at a time.
 public final class GzipReader: @unchecked Sendable {
   private let stream: UnsafeMutablePointer<z_stream>
   private var input: [ByteBuffer] = []
-  /// Between members: the stream may end here.
-  private var isBetween = true
+  /// Whether the input ends between two members, where the stream may end.
+  private var isBetweenMembers = true
 
   public init() {
     stream = .allocate(capacity: 1)
@@ -28,53 +28,53 @@ public final class GzipReader: @unchecked Sendable {
     stream.deallocate()
   }
 
-  public func add(_ pieces: [ByteBuffer]) { input += pieces.filter { $0.readableBytes > 0 } }
+  public func add(_ chunks: [ByteBuffer]) { input += chunks.filter { $0.readableBytes > 0 } }
 
-  /// All that was added has been read, as far as it goes without more.
+  /// Whether all added input has been consumed.
   public var isEmpty: Bool { input.isEmpty }
-  /// Bytes that were added and not read.
+  /// The number of added bytes that have not been consumed.
   public var count: Int { input.reduce(0) { $0 + $1.readableBytes } }
-  /// Whether what was read so far is a whole stream.
-  public var isWhole: Bool { isBetween && input.isEmpty }
+  /// Whether the input so far is a complete stream.
+  public var isWhole: Bool { isBetweenMembers && input.isEmpty }
 
-  /// Writes about `bytes` to `output`, or what there is.
+  /// Writes about `bytes` decompressed bytes to `output`, or fewer if the input runs out.
   public func read(_ bytes: Int, into output: inout ByteBuffer) throws(GzipFault) {
     let end = output.readableBytes + bytes
     while !input.isEmpty, output.readableBytes < end {
       var state = Z_OK
-      var taken = 0
-      var isFull = false
+      var consumed = 0
+      var isOutputFull = false
       input[0].withUnsafeReadableBytes { bytes in
         stream.pointee.next_in = UnsafeMutablePointer(
           mutating: bytes.baseAddress!.assumingMemoryBound(to: UInt8.self))
         stream.pointee.avail_in = UInt32(bytes.count)
         output.writeWithUnsafeMutableBytes(minimumWritableBytes: 32 << 10) { target in
-          let room = min(target.count, 1 << 20)
+          let capacity = min(target.count, 1 << 20)
           stream.pointee.next_out = target.baseAddress!.assumingMemoryBound(to: UInt8.self)
-          stream.pointee.avail_out = UInt32(room)
+          stream.pointee.avail_out = UInt32(capacity)
           state = CZlib.inflate(stream, Z_NO_FLUSH)
-          isFull = stream.pointee.avail_out == 0
-          return room - Int(stream.pointee.avail_out)
+          isOutputFull = stream.pointee.avail_out == 0
+          return capacity - Int(stream.pointee.avail_out)
         }
-        taken = bytes.count - Int(stream.pointee.avail_in)
+        consumed = bytes.count - Int(stream.pointee.avail_in)
       }
-      isBetween = false
+      isBetweenMembers = false
       switch state {
       case Z_STREAM_END:
         guard inflateReset(stream) == Z_OK else { throw .malformed }
-        isBetween = true
+        isBetweenMembers = true
       case Z_OK, Z_BUF_ERROR: break
       default: throw .malformed
       }
-      input[0].moveReaderIndex(forwardBy: taken)
-      // Where the output was full zlib may still hold some of it.
-      if input[0].readableBytes == 0, !isFull || isBetween { input.removeFirst() }
+      input[0].moveReaderIndex(forwardBy: consumed)
+      // If the output buffer was full, zlib may still hold pending output.
+      if input[0].readableBytes == 0, !isOutputFull || isBetweenMembers { input.removeFirst() }
     }
   }
 }
 
 public enum Gzip {
-  /// Inflates a gzip stream (RFC 1952) of one member or several, one after another.
+  /// Decompresses a complete gzip stream (RFC 1952) of one or more members, up to `limit` bytes.
   public static func inflate(_ compressed: ByteBuffer, limit: Int) throws(GzipFault) -> ByteBuffer {
     try compressed.withUnsafeReadableBytes { bytes throws(GzipFault) in
       try inflate(bytes, limit: limit)
@@ -87,24 +87,24 @@ public enum Gzip {
     guard !bytes.isEmpty else { throw .malformed }
     precondition(bytes.count <= UInt32.max && limit < UInt32.max, "bodies are below 4 GiB")
     var stream = z_stream()
-    // 16 more than the window's 15 bits: a gzip header, and nothing else, is expected.
+    // Adding 16 to the window size of 15 bits makes zlib accept only the gzip format.
     let size = CInt(MemoryLayout<z_stream>.size)
     precondition(inflateInit2_(&stream, 15 + 16, ZLIB_VERSION, size) == Z_OK, "out of memory")
     defer { inflateEnd(&stream) }
     stream.next_in = UnsafeMutablePointer(
       mutating: bytes.baseAddress!.assumingMemoryBound(to: UInt8.self))
     stream.avail_in = UInt32(bytes.count)
-    // JSON shrinks to about a quarter; one byte more than the limit shows that it is passed.
+    // JSON compresses to about a quarter. One byte beyond the limit is enough to detect an excess.
     var output = ByteBuffer()
     output.reserveCapacity(min(limit + 1, max(bytes.count * 4, 1024)))
     while true {
-      let room = min(max(output.writableBytes, 16 << 10), limit + 1 - output.readableBytes)
+      let capacity = min(max(output.writableBytes, 16 << 10), limit + 1 - output.readableBytes)
       var state = Z_OK
-      output.writeWithUnsafeMutableBytes(minimumWritableBytes: room) { target in
+      output.writeWithUnsafeMutableBytes(minimumWritableBytes: capacity) { target in
         stream.next_out = target.baseAddress!.assumingMemoryBound(to: UInt8.self)
-        stream.avail_out = UInt32(room)
+        stream.avail_out = UInt32(capacity)
         state = CZlib.inflate(&stream, Z_NO_FLUSH)
-        return room - Int(stream.avail_out)
+        return capacity - Int(stream.avail_out)
       }
       guard output.readableBytes <= limit else { throw .tooLarge(bytesMax: limit) }
       switch state {
@@ -118,18 +118,16 @@ public enum Gzip {
 }
 
 // MARK: - Gunzip
-//
-// Opens a gzip stream of any length piece by piece.
 
-/// Belongs to whoever made it; not to be shared between threads.
+/// Decompresses a gzip stream of any length into the caller's buffers. It is not thread-safe.
 public final class Gunzip {
   private var stream = z_stream()
-  /// Between members, of which there may be several; at the start it is not.
-  private var isBetween = false
+  /// Whether the input ends after a complete member. False at the start.
+  private var isBetweenMembers = false
   private var next: [UInt8] = []
   private var used = 0
-  /// zlib may hold more than there was room for.
-  private var isFull = false
+  /// Whether the last output buffer was full, so that zlib may hold pending output.
+  private var isOutputFull = false
 
   public init() {
     let size = CInt(MemoryLayout<z_stream>.size)
@@ -138,35 +136,35 @@ public final class Gunzip {
 
   deinit { inflateEnd(&stream) }
 
-  /// Whether all that was given has been opened, so that more is wanted.
-  public var isHungry: Bool { used == next.count && !isFull }
-  /// Whether a stream may end here.
-  public var isWhole: Bool { isBetween && isHungry }
+  /// Whether all input has been decompressed and more is needed.
+  public var isHungry: Bool { used == next.count && !isOutputFull }
+  /// Whether the stream may end here.
+  public var isWhole: Bool { isBetweenMembers && isHungry }
 
-  /// Takes the next piece; only when it is hungry.
-  public func give(_ piece: UnsafeRawBufferPointer) {
+  /// Supplies more input. Call it only if `isHungry` is true.
+  public func give(_ chunk: UnsafeRawBufferPointer) {
     precondition(isHungry, "what was given before is opened first")
-    next = Array(piece)
+    next = Array(chunk)
     used = 0
   }
 
-  /// Fills the start of `target`, and returns how much of it; 0 when it is hungry.
+  /// Decompresses into `target` and returns the number of bytes written, which is 0 if more input is needed.
   public func open(into target: UnsafeMutableRawBufferPointer) throws(GzipFault) -> Int {
     guard let start = target.baseAddress, !target.isEmpty else { return 0 }
     var filled = 0
     while filled < target.count, !isHungry {
-      let room = min(target.count - filled, Int(UInt32.max))
-      let (state, taken, made) = step(start + filled, room)
-      used += taken
-      filled += made
-      isFull = made == room
+      let capacity = min(target.count - filled, Int(UInt32.max))
+      let (state, consumed, produced) = step(start + filled, capacity)
+      used += consumed
+      filled += produced
+      isOutputFull = produced == capacity
       switch state {
       case Z_STREAM_END:
-        isBetween = true
-        isFull = false
+        isBetweenMembers = true
+        isOutputFull = false
         guard inflateReset(&stream) == Z_OK else { throw .malformed }
-      case Z_OK: isBetween = false
-      // Only that there was nothing to do.
+      case Z_OK: isBetweenMembers = false
+      // This status only means that no progress was possible.
       case Z_BUF_ERROR where used == next.count: break
       default: throw .malformed
       }
@@ -174,14 +172,14 @@ public final class Gunzip {
     return filled
   }
 
-  private func step(_ target: UnsafeMutableRawPointer, _ room: Int) -> (CInt, Int, Int) {
+  private func step(_ target: UnsafeMutableRawPointer, _ capacity: Int) -> (CInt, Int, Int) {
     next.withUnsafeMutableBufferPointer { next in
       stream.next_in = next.baseAddress! + used
       stream.avail_in = UInt32(next.count - used)
       stream.next_out = target.assumingMemoryBound(to: UInt8.self)
-      stream.avail_out = UInt32(room)
+      stream.avail_out = UInt32(capacity)
       let state = inflate(&stream, Z_NO_FLUSH)
-      return (state, next.count - used - Int(stream.avail_in), room - Int(stream.avail_out))
+      return (state, next.count - used - Int(stream.avail_in), capacity - Int(stream.avail_out))
     }
   }
 }

@@ -1,6 +1,6 @@
-// The small words that every room shares: places, terms and times that must never be mixed up.
+// Distinct types for shard IDs, offsets, epochs and timestamps, so that they cannot be confused.
 
-/// A shard for ever: given once by the catalog and never used again, even after its stream is deleted.
+/// The permanent ID of a shard. The catalog never reuses one, even after its stream is deleted.
 public struct ShardID: Hashable, Comparable, Sendable, CustomStringConvertible {
   public let rawValue: UInt64
   public init(_ rawValue: UInt64) { self.rawValue = rawValue }
@@ -8,7 +8,7 @@ public struct ShardID: Hashable, Comparable, Sendable, CustomStringConvertible {
   public var description: String { String(rawValue) }
 }
 
-/// A record's place in its shard: 0, 1, 2, … without holes.
+/// The position of a record in its shard. Offsets start at 0 and have no gaps.
 public struct Offset: Hashable, Comparable, Sendable, CustomStringConvertible {
   public var rawValue: UInt64
   public init(_ rawValue: UInt64) { self.rawValue = rawValue }
@@ -16,12 +16,12 @@ public struct Offset: Hashable, Comparable, Sendable, CustomStringConvertible {
   public static func < (left: Self, right: Self) -> Bool { left.rawValue < right.rawValue }
   public static func + (left: Self, count: Int) -> Self { Offset(left.rawValue + UInt64(count)) }
   public static func += (left: inout Self, count: Int) { left.rawValue += UInt64(count) }
-  /// The number of records from `earlier` up to this one; traps if `earlier` is later.
+  /// Returns the number of records from `earlier` to this offset. Traps if `earlier` is greater.
   public func distance(from earlier: Offset) -> Int { Int(rawValue - earlier.rawValue) }
   public var description: String { String(rawValue) }
 }
 
-/// An owner's term over a shard. Of two owners the one with the higher epoch may write.
+/// The fencing token of a shard's owner. Only the owner with the highest epoch may write.
 public struct Epoch: Hashable, Comparable, Sendable, CustomStringConvertible {
   public let rawValue: UInt64
   public init(_ rawValue: UInt64) { self.rawValue = rawValue }

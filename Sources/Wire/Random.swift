@@ -1,6 +1,6 @@
-// The one source of chance: seeded, so that a simulation can be played again.
+// The seeded random number generator that all code uses, so that a simulation can be reproduced.
 
-/// SplitMix64 (Steele, Lea, Flood, OOPSLA 2014). Not for secrets: those come from OpenSSL.
+/// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). Use `SecretBytes` for secrets.
 public struct Random: RandomNumberGenerator, Sendable {
   private var state: UInt64
   public init(seed: UInt64) { state = seed }
@@ -10,7 +10,7 @@ public struct Random: RandomNumberGenerator, Sendable {
     return Self.mixed(state)
   }
 
-  /// SplitMix64's finish, for hashes of numbers: a bit changed in `value` changes half of all.
+  /// The SplitMix64 finalizer, for hashing integers. Each input bit affects about half of the output bits.
   public static func mixed(_ value: UInt64) -> UInt64 {
     var mixed = value
     mixed = (mixed ^ (mixed >> 30)) &* 0xbf58_476d_1ce4_e5b9
@@ -18,8 +18,8 @@ public struct Random: RandomNumberGenerator, Sendable {
     return mixed ^ (mixed >> 31)
   }
 
-  /// A number in 0..<bound.
+  /// Returns a number in `0..<bound`.
   public mutating func below(_ bound: Int) -> Int { Int(next(upperBound: UInt64(bound))) }
-  /// True once in `n` on average.
+  /// Returns true with probability 1/`n`.
   public mutating func oneIn(_ n: Int) -> Bool { below(n) == 0 }
 }

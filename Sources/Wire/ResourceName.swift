@@ -1,18 +1,19 @@
-// The names that clients give to streams, subscriptions and connectors, and operators to connector types.
+// The rules for the names of streams, subscriptions, connectors and connector types.
 
 public enum ResourceName {
-  /// What a name is, for people.
+  /// The naming rule, for error messages.
   public static let rule =
     "A name must start with a letter or digit and have at most 255 characters. It can contain "
     + "ASCII letters, digits, \".\", \"_\", \"~\" and \"-\"."
 
-  /// The stream that the server writes itself: administrative calls. No name that a client gives begins so.
+  /// The stream in which the server records administrative requests. A client cannot create a name that starts with
+  /// `_`.
   public static let auditStream = "_audit"
 
-  /// Whether a stream may be called so, be it the server's own.
+  /// Whether `name` is a valid name or the name of the audit stream.
   public static func isStream(_ name: String) -> Bool { isValid(name) || name == auditStream }
 
-  /// Whether it is `[A-Za-z0-9][A-Za-z0-9._~-]{0,254}`.
+  /// Whether `name` matches `[A-Za-z0-9][A-Za-z0-9._~-]{0,254}`.
   public static func isValid(_ name: String) -> Bool {
     var name = name
     return name.withUTF8 { isValid($0) }

@@ -1,4 +1,4 @@
-// Small files, read whole and replaced whole, by POSIX calls.
+// Reads small files and replaces them atomically.
 import Glibc
 
 public enum FileFault: Error, Equatable {
@@ -8,7 +8,7 @@ public enum FileFault: Error, Equatable {
 
 public enum PrivateFileFault: Error, Equatable {
   case file(FileFault)
-  /// Others than the owner may read or write it.
+  /// Users other than the owner have access to the file.
   case exposed(mode: UInt32)
 }
 
@@ -20,7 +20,7 @@ public enum SmallFile {
     return try read(descriptor, bytesMax: bytesMax)
   }
 
-  /// Of a file that nobody but its owner can get at: one that holds secrets.
+  /// Reads a file that contains secrets. Throws if users other than its owner have access to it.
   public static func readPrivate(
     _ path: String, bytesMax: Int
   ) throws(PrivateFileFault) -> [UInt8] {
@@ -43,18 +43,19 @@ public enum SmallFile {
 
   private static func read(_ descriptor: CInt, bytesMax: Int) throws(FileFault) -> [UInt8] {
     var bytes: [UInt8] = []
-    var piece = [UInt8](repeating: 0, count: 16 << 10)
+    var chunk = [UInt8](repeating: 0, count: 16 << 10)
     while true {
-      let count = Glibc.read(descriptor, &piece, piece.count)
+      let count = Glibc.read(descriptor, &chunk, chunk.count)
       if count < 0, errno == EINTR { continue }
       guard count >= 0 else { throw .system(operation: "read", code: errno) }
       if count == 0 { return bytes }
-      bytes += piece[..<count]
+      bytes += chunk[..<count]
       guard bytes.count <= bytesMax else { throw .tooLarge }
     }
   }
 
-  /// The lines that say something, without white space, counted from 1; those that begin with # are comments.
+  /// Returns the lines without their whitespace, numbered from 1. Blank lines and lines that start with `#` are
+  /// omitted.
   public static func lines(of bytes: [UInt8]) -> [(number: Int, text: String)] {
     bytes.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false).enumerated()
       .compactMap { index, line in
@@ -64,24 +65,25 @@ public enum SmallFile {
       }
   }
 
-  /// Writes `bytes` to `path` with `suffix`, syncs, and renames: a crash leaves the old file or the new one.
+  /// Writes and syncs a temporary file named with `suffix`, and renames it to `path`. A crash leaves either the old
+  /// file or the new one.
   public static func replace(
     _ path: String, with bytes: some Sequence<UInt8>, mode: mode_t, suffix: String = ".new"
   ) throws(FileFault) {
-    let beside = path + suffix
-    // One that a crash left, or that somebody put there to get at what is written, is not written to.
-    unlink(beside)
-    try write(beside, bytes, mode: mode)
+    let temporary = path + suffix
+    // Never write to an existing file: a crash may have left it, or an attacker may have created it to read the data.
+    unlink(temporary)
+    try write(temporary, bytes, mode: mode)
     do throws(FileFault) {
-      try check("rename", rename(beside, path))
+      try check("rename", rename(temporary, path))
     } catch {
-      unlink(beside)
+      unlink(temporary)
       throw error
     }
     try syncDirectory(of: path)
   }
 
-  /// As a new file; fails if there is one.
+  /// Creates a new file. Fails if `path` exists.
   public static func create(_ path: String, with bytes: some Sequence<UInt8>, mode: mode_t)
     throws(FileFault)
   {
@@ -89,7 +91,7 @@ public enum SmallFile {
     try syncDirectory(of: path)
   }
 
-  /// A new file, whole or not at all.
+  /// Creates and syncs a new file, and removes it if that fails.
   private static func write(
     _ path: String, _ bytes: some Sequence<UInt8>, mode: mode_t
   ) throws(FileFault) {
@@ -108,24 +110,24 @@ public enum SmallFile {
   private static func write(
     _ descriptor: CInt, _ bytes: some Sequence<UInt8>
   ) throws(FileFault) {
-    var rest = Array(bytes)[...]
-    while !rest.isEmpty {
-      let count = rest.withUnsafeBytes { Glibc.write(descriptor, $0.baseAddress, $0.count) }
+    var remaining = Array(bytes)[...]
+    while !remaining.isEmpty {
+      let count = remaining.withUnsafeBytes { Glibc.write(descriptor, $0.baseAddress, $0.count) }
       if count < 0, errno == EINTR { continue }
-      // Nothing written and nothing said: not to be tried for ever.
+      // A write that makes no progress and reports no error must not be retried forever.
       guard count > 0 else { throw .system(operation: "write", code: count == 0 ? EIO : errno) }
-      rest = rest.dropFirst(count)
+      remaining = remaining.dropFirst(count)
     }
   }
 
-  /// Keeps out others who would change the file in this way at the same time, and lose what one of them wrote. Its
-  /// directory is locked, since the file itself is replaced.
+  /// Runs `body` under an exclusive lock, so that concurrent updates of the file are not lost. The lock is on the
+  /// directory, because the file itself is replaced.
   public static func whileLocked<Failure: Error>(
     _ path: String, _ body: () throws(Failure) -> Void
   ) throws(Failure) {
     let directory = openDirectory(of: path)
     defer { close(directory) }
-    // A file system without locks, or a directory that cannot be read: then `body` says what is wrong, if anything.
+    // Locking fails on some file systems and in an unreadable directory. `body` then reports any real problem.
     flock(directory, LOCK_EX)
     try body()
   }
@@ -139,8 +141,8 @@ public enum SmallFile {
 
   private static func openDirectory(of path: String) -> CInt {
     let slash = path.lastIndex(of: "/")
-    let above = slash.map { $0 == path.startIndex ? "/" : String(path[..<$0]) } ?? "."
-    return open(above, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
+    let parent = slash.map { $0 == path.startIndex ? "/" : String(path[..<$0]) } ?? "."
+    return open(parent, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
   }
 
   private static func check(_ operation: String, _ result: CInt) throws(FileFault) {

@@ -1,7 +1,6 @@
-// xxHash, 64 bits: which shard a key belongs to. The same key goes to the same shard for ever, so this never changes.
-import CPlatform
+// The hash that assigns record keys to shards. It must never change, because a key must stay in its shard.
 
-/// XXH64 as its specification has it (github.com/Cyan4973/xxHash, doc/xxhash_spec.md, version 0.2.0).
+/// XXH64, as specified in version 0.2.0 of doc/xxhash_spec.md at github.com/Cyan4973/xxHash.
 public enum KeyHash {
   private static let prime1: UInt64 = 0x9e37_79b1_85eb_ca87
   private static let prime2: UInt64 = 0xc2b2_ae3d_27d4_eb4f
@@ -67,17 +66,5 @@ public enum KeyHash {
     var mixed = (hash ^ hash >> 33) &* prime2
     mixed = (mixed ^ mixed >> 29) &* prime3
     return mixed ^ mixed >> 32
-  }
-}
-
-// MARK: - CRC32C
-//
-// CRC32C (Castagnoli, RFC 3720 appendix B.4): the checksum of every frame.
-
-public enum CRC32C {
-  /// The checksum of `bytes`, or, given an earlier result as `continuing`, of everything so far and then `bytes`.
-  @inlinable
-  public static func checksum(_ bytes: UnsafeRawBufferPointer, continuing: UInt32 = 0) -> UInt32 {
-    ~millrace_crc32c(~continuing, bytes.baseAddress, bytes.count)
   }
 }

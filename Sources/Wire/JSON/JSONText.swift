@@ -1,10 +1,9 @@
-// Writes JSON on hot paths, straight into buffers: strings with their escapes and numbers.
+// Writes JSON strings and numbers directly into buffers, for hot paths.
 import CPlatform
 import NIOCore
 
 public enum JSONText {
-  /// Writes `bytes` as a JSON string, quotes included. What is not UTF-8 becomes U+FFFD, so that the result is
-  /// always JSON.
+  /// Writes `bytes` as a quoted JSON string. Invalid UTF-8 becomes U+FFFD, so the result is always valid JSON.
   public static func writeEscapedString(
     _ bytes: UnsafeRawBufferPointer, into buffer: inout ByteBuffer
   ) {
@@ -51,7 +50,7 @@ public enum JSONText {
     buffer.writeInteger(UInt8(ascii: "\""))
   }
 
-  /// The common case in one step: short enough to be looked at while it is copied, and nothing to escape.
+  /// A fast path for short strings that need no escaping. Returns false, and writes nothing, for other strings.
   @inline(always)
   private static func writePlainString(
     _ bytes: UnsafeRawBufferPointer, into buffer: inout ByteBuffer
@@ -103,7 +102,7 @@ public enum JSONText {
     nibble < 10 ? nibble + UInt8(ascii: "0") : nibble - 10 + UInt8(ascii: "a")
   }
 
-  /// Writes `number` in decimal: 1044.
+  /// Writes `number` as a JSON number, such as 1044.
   public static func writeDecimal(_ number: UInt64, into buffer: inout ByteBuffer) {
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: 20) { target in
       write(number, to: target)
@@ -120,7 +119,7 @@ public enum JSONText {
     }
   }
 
-  /// Writes decimal digits to the start of `target`, which has room for 20; returns how many.
+  /// Writes decimal digits to `target`, which must have space for 20, and returns their count.
   @inline(always)
   private static func write(_ number: UInt64, to target: UnsafeMutableRawBufferPointer) -> Int {
     var count = 1
@@ -129,28 +128,26 @@ public enum JSONText {
       count += 1
       bound = count < 20 ? bound &* 10 : bound
     }
-    var rest = number
-    for place in stride(from: count - 1, through: 0, by: -1) {
-      let (quotient, digit) = rest.quotientAndRemainder(dividingBy: 10)
-      target[place] = UInt8(truncatingIfNeeded: digit) + UInt8(ascii: "0")
-      rest = quotient
+    var remaining = number
+    for index in stride(from: count - 1, through: 0, by: -1) {
+      let (quotient, digit) = remaining.quotientAndRemainder(dividingBy: 10)
+      target[index] = UInt8(truncatingIfNeeded: digit) + UInt8(ascii: "0")
+      remaining = quotient
     }
     return count
   }
 }
 
 // MARK: - Escapes
-//
-// What JSON strings mean: escapes turned back into the bytes they stand for.
 
 enum JSONEscape {
-  /// The UTF-16 unit that `\uXXXX` at `place` names; nil if that is not there.
-  static func unit(_ base: UnsafePointer<UInt8>, at place: Int, end: Int) -> UInt32? {
-    guard place + 6 <= end, base[place] == UInt8(ascii: "\\"), base[place + 1] == UInt8(ascii: "u")
+  /// Returns the UTF-16 code unit of the `\uXXXX` escape at `index`, or nil if there is no such escape.
+  static func unit(_ base: UnsafePointer<UInt8>, at index: Int, end: Int) -> UInt32? {
+    guard index + 6 <= end, base[index] == UInt8(ascii: "\\"), base[index + 1] == UInt8(ascii: "u")
     else { return nil }
     var unit: UInt32 = 0
     for index in 2..<6 {
-      guard let digit = hexDigit(base[place + index]) else { return nil }
+      guard let digit = hexDigit(base[index + index]) else { return nil }
       unit = unit << 4 | digit
     }
     return unit
@@ -167,15 +164,15 @@ enum JSONEscape {
 }
 
 extension JSONScanner {
-  /// What stands between the quotes of a checked JSON string, if nothing in it is escaped: the string's own UTF-8
-  /// bytes without a copy. nil if an escape must be undone first, or if `string` is not a string.
+  /// Returns the bytes between the quotes of a validated JSON string without copying them. Returns nil if the string
+  /// contains an escape, or if `string` is not a string.
   public static func plainContent(of string: UnsafeRawBufferPointer) -> UnsafeRawBufferPointer? {
     guard string.count >= 2, string[0] == UInt8(ascii: "\"") else { return nil }
     let content = UnsafeRawBufferPointer(rebasing: string[1..<(string.count - 1)])
     return content.contains(UInt8(ascii: "\\")) ? nil : content
   }
 
-  /// The UTF-8 bytes that a checked JSON string (quotes included) stands for: `"a\u00e9"` gives 61 C3 A9.
+  /// Decodes a validated, quoted JSON string to UTF-8. For example, `"a\u00e9"` becomes 61 C3 A9.
   public static func unescaped(_ string: UnsafeRawBufferPointer) -> [UInt8] {
     precondition(string.first == UInt8(ascii: "\""), "only strings can be unescaped")
     guard string.count >= 2 else { return [] }
@@ -212,7 +209,7 @@ extension JSONScanner {
     }
   }
 
-  /// As `unescaped`, as text.
+  /// Decodes a validated, quoted JSON string.
   public static func text(of string: UnsafeRawBufferPointer) -> String {
     if let plain = plainContent(of: string) { return String(decoding: plain, as: UTF8.self) }
     return String(decoding: unescaped(string), as: UTF8.self)

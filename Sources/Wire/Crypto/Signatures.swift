@@ -1,7 +1,7 @@
 // Verifies JWS signatures (RFC 7515) with OpenSSL. The key, not the token, determines which algorithms are allowed.
 import COpenSSL
 
-/// What tokens are signed with here (RFC 7518, RFC 8037).
+/// The supported JWS algorithms (RFC 7518 and RFC 8037).
 public enum SignatureAlgorithm: String, Sendable, CaseIterable {
   case ed25519 = "EdDSA"
   case es256 = "ES256"
@@ -15,7 +15,7 @@ public enum SignatureAlgorithm: String, Sendable, CaseIterable {
   case ps384 = "PS384"
   case ps512 = "PS512"
 
-  /// - Parameter name: as a token's `alg`; RFC 9864 has a name of its own for Ed25519.
+  /// - Parameter name: A token's `alg` header. The name `Ed25519` from RFC 9864 is also accepted.
   public init?(name: String) {
     if name == "Ed25519" { self = .ed25519 } else { self.init(rawValue: name) }
   }
@@ -49,26 +49,26 @@ private struct Curve {
   ]
 }
 
-/// Why something cannot be a key: a sentence's worth that repeats nothing of it.
+/// The reason that a key is invalid. The text never contains key material.
 public struct SignatureKeyFault: Error, Equatable, CustomStringConvertible {
   public var reason: String
   public init(reason: String) { self.reason = reason }
   public var description: String { reason }
 }
 
-/// Checks signatures that one key has made.
+/// A key that verifies signatures.
 public final class SignatureKey: Sendable {
   /// The algorithms that this key verifies; never empty. Only an RSA key without an `alg` has more than one.
   public let algorithms: [SignatureAlgorithm]
   /// The key's default algorithm.
   public var algorithm: SignatureAlgorithm { algorithms[0] }
-  /// What the signer calls it; nil if it has no name.
+  /// The key's `kid`, if it has one.
   public let id: String?
-  /// Tells keys apart, and nothing of a secret.
+  /// Identifies the key without revealing a secret.
   public let fingerprint: [UInt8]
-  private let check: Check
+  private let verifier: Verifier
 
-  private enum Check: Sendable {
+  private enum Verifier: Sendable {
     case publicKey(PublicKey)
     case secret(HMACKey)
   }
@@ -76,9 +76,9 @@ public final class SignatureKey: Sendable {
   public static let secretBytesMin = 32
   private static let modulusBits = 2048...8192
 
-  /// A secret for HS256, which whoever checks tokens could sign them with, too.
+  /// Creates an HS256 key. Every holder of the secret can also sign tokens.
   public init(secret: [UInt8]) throws(SignatureKeyFault) {
-    // Everybody may know that one, and could sign with it.
+    // If a public key were used as the secret, anyone could sign tokens.
     guard !Self.isPublicKey(secret) else {
       throw SignatureKeyFault(reason: "is a public key, not a secret")
     }
@@ -91,7 +91,7 @@ public final class SignatureKey: Sendable {
     fingerprint = Array("millrace signer".utf8).withUnsafeBytes {
       key.code($0, UnsafeRawBufferPointer(start: nil, count: 0))
     }
-    check = .secret(key)
+    verifier = .secret(key)
   }
 
   private init(_ pointer: OpaquePointer, id: String?) throws(SignatureKeyFault) {
@@ -116,9 +116,9 @@ public final class SignatureKey: Sendable {
       }
     default: throw Self.unsupportedType
     }
-    guard key.isSound else { throw SignatureKeyFault(reason: "has invalid parameters") }
+    guard key.hasValidParameters else { throw SignatureKeyFault(reason: "has invalid parameters") }
     fingerprint = key.fingerprint
-    check = .publicKey(key)
+    verifier = .publicKey(key)
   }
 
   private static let unsupportedType = SignatureKeyFault(
@@ -128,7 +128,7 @@ public final class SignatureKey: Sendable {
     algorithms = [algorithm]
     id = key.id
     fingerprint = key.fingerprint
-    check = key.check
+    verifier = key.verifier
   }
 
   /// Whether `signature` is this key's signature of `text` with its default algorithm.
@@ -141,7 +141,7 @@ public final class SignatureKey: Sendable {
     _ text: UnsafeRawBufferPointer, _ signature: [UInt8], using algorithm: SignatureAlgorithm
   ) -> Bool {
     guard algorithms.contains(algorithm) else { return false }
-    switch check {
+    switch verifier {
     case .secret(let key):
       return HMACKey.areEqual(
         key.code(text, UnsafeRawBufferPointer(start: nil, count: 0)), signature)
@@ -154,7 +154,7 @@ public final class SignatureKey: Sendable {
     }
   }
 
-  /// OpenSSL takes the two numbers of ECDSA as ASN.1; in a token they stand one behind the other.
+  /// Converts an ECDSA signature from the concatenated form of JWS to the ASN.1 form that OpenSSL requires.
   private static func sequence(of signature: [UInt8], on curve: Curve) -> [UInt8]? {
     let size = curve.numberBytes
     guard signature.count == 2 * size, let numbers = ECDSA_SIG_new() else { return nil }
@@ -168,14 +168,14 @@ public final class SignatureKey: Sendable {
     guard ECDSA_SIG_set0(numbers, halves.0, halves.1) == 1 else { return nil }
     var bytes = [UInt8](repeating: 0, count: 2 * size + 16)
     let count = bytes.withUnsafeMutableBufferPointer { buffer in
-      var place = buffer.baseAddress
-      return i2d_ECDSA_SIG(numbers, &place)
+      var cursor = buffer.baseAddress
+      return i2d_ECDSA_SIG(numbers, &cursor)
     }
     return count > 0 ? Array(bytes[..<Int(count)]) : nil
   }
 }
 
-/// Owns an `EVP_PKEY`, which is not changed once it is made.
+/// Owns an immutable `EVP_PKEY`.
 private final class PublicKey: @unchecked Sendable {
   private let pointer: OpaquePointer
   init(_ pointer: OpaquePointer) { self.pointer = pointer }
@@ -185,7 +185,7 @@ private final class PublicKey: @unchecked Sendable {
     _ text: UnsafeRawBufferPointer, _ signature: [UInt8], using algorithm: SignatureAlgorithm
   ) -> Bool {
     guard let context = EVP_MD_CTX_new() else { preconditionFailure("no memory for a signature") }
-    // What is left in this thread's list of errors would be taken for one of TLS.
+    // An error that stays in this thread's OpenSSL error queue would be mistaken for a TLS error.
     defer {
       EVP_MD_CTX_free(context)
       ERR_clear_error()
@@ -211,7 +211,7 @@ private final class PublicKey: @unchecked Sendable {
     return String(decoding: name.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
   }
 
-  var isSound: Bool {
+  var hasValidParameters: Bool {
     guard let context = EVP_PKEY_CTX_new(pointer, nil) else { return false }
     defer {
       EVP_PKEY_CTX_free(context)
@@ -231,7 +231,7 @@ private final class PublicKey: @unchecked Sendable {
 // MARK: - PEM
 
 extension SignatureKey {
-  /// Whether it is a line of a PEM file, or all of one without its first and last line.
+  /// Whether `text` is a PEM header line or the base64 body of a public key.
   private static func isPublicKey(_ text: [UInt8]) -> Bool {
     if text.starts(with: "-----BEGIN".utf8) { return true }
     let bytes = text.withUnsafeBytes { Base64.decode($0) }
@@ -243,7 +243,7 @@ extension SignatureKey {
     return true
   }
 
-  /// The public keys of a file in PEM: each by itself or in a certificate.
+  /// Parses the public keys in a PEM file, including those in certificates.
   public static func keys(pem: [UInt8]) throws(SignatureKeyFault) -> [SignatureKey] {
     guard let source = BIO_new_mem_buf(pem, CInt(pem.count)) else {
       preconditionFailure("no memory for keys")
@@ -292,12 +292,12 @@ extension SignatureKey {
 
   private static func publicKey(_ kind: String, _ bytes: [UInt8]) -> OpaquePointer? {
     bytes.withUnsafeBufferPointer { bytes in
-      var place = bytes.baseAddress
+      var cursor = bytes.baseAddress
       switch kind {
-      case "PUBLIC KEY": return d2i_PUBKEY(nil, &place, bytes.count)
-      case "RSA PUBLIC KEY": return d2i_PublicKey(EVP_PKEY_RSA, nil, &place, bytes.count)
+      case "PUBLIC KEY": return d2i_PUBKEY(nil, &cursor, bytes.count)
+      case "RSA PUBLIC KEY": return d2i_PublicKey(EVP_PKEY_RSA, nil, &cursor, bytes.count)
       case "CERTIFICATE":
-        guard let certificate = d2i_X509(nil, &place, bytes.count) else { return nil }
+        guard let certificate = d2i_X509(nil, &cursor, bytes.count) else { return nil }
         defer { X509_free(certificate) }
         return X509_get_pubkey(certificate)
       default: return nil
@@ -307,14 +307,12 @@ extension SignatureKey {
 }
 
 // MARK: - JSON Web Keys
-//
-// RFC 7517: `{"keys":[{"kty":"RSA","kid":"2026-1","n":"…","e":"AQAB"}]}`.
 
 extension SignatureKey {
   public static let setKeysMax = 64
 
-  /// The keys of a set, or a key by itself; those for other purposes and of other kinds are left out.
-  /// - Parameter skipsWeak: one that is too weak takes nothing from the others.
+  /// Parses a JWK set or a single JWK (RFC 7517). Keys of unsupported types or for other uses are skipped.
+  /// - Parameter skipsWeak: Whether a weak key is skipped instead of causing an error.
   public static func keys(
     set: JSONValue, skipsWeak: Bool
   ) throws(SignatureKeyFault) -> [SignatureKey] {
@@ -326,21 +324,21 @@ extension SignatureKey {
     var keys: [SignatureKey] = []
     for key in all {
       guard let pointer = publicKey(key) else { continue }
-      let made: SignatureKey
+      let parsed: SignatureKey
       do throws(SignatureKeyFault) {
-        made = try SignatureKey(pointer, id: key["kid"]?.asString)
+        parsed = try SignatureKey(pointer, id: key["kid"]?.asString)
       } catch {
         if skipsWeak { continue }
         throw SignatureKeyFault(reason: "contains a key that \(error)")
       }
       guard let name = key["alg"] else {
-        keys.append(made)
+        keys.append(parsed)
         continue
       }
       if let algorithm = name.asString.flatMap(SignatureAlgorithm.init(name:)),
-        made.algorithms.contains(algorithm)
+        parsed.algorithms.contains(algorithm)
       {
-        keys.append(SignatureKey(made, restrictedTo: algorithm))
+        keys.append(SignatureKey(parsed, restrictedTo: algorithm))
       }
     }
     return keys
@@ -362,7 +360,7 @@ extension SignatureKey {
       return millrace_rsa_key(n, CInt(n.count), e, CInt(e.count))
     case ("EC", let name):
       guard let curve = Curve.all.first(where: { $0.jwkName == name }) else { return nil }
-      var point: [UInt8] = [4]  // not compressed (SEC 1, 2.3.3)
+      var point: [UInt8] = [4]  // Uncompressed point (SEC 1, §2.3.3)
       for coordinate in [number("x"), number("y")] {
         guard let coordinate, coordinate.count <= curve.numberBytes else { return nil }
         point += [UInt8](repeating: 0, count: curve.numberBytes - coordinate.count) + coordinate

@@ -1,15 +1,15 @@
-// A run of frames on its way to readers, and the walk over its records.
+// A sequence of frames that is passed to readers, and iteration over its records.
 import NIOCore
 
-/// One record, lent for the length of a call. Nothing in it may be kept.
+/// A record whose pointers are valid only during the call that receives it.
 public struct RecordView {
   public let offset: Offset
   public let timestamp: Timestamp
-  /// JSON text in one line, or opaque bytes when `contentType` is set.
+  /// A single line of JSON, or binary data if `contentType` is set.
   public let value: UnsafeRawBufferPointer
   public let key: UnsafeRawBufferPointer?
   public let contentType: UnsafeRawBufferPointer?
-  /// Encoded name and value pairs; walk them with `forEachHeader`.
+  /// The encoded names and values. Use `forEachHeader` to decode them.
   @usableFromInline let headers: UnsafeRawBufferPointer?
   public let headerCount: Int
 
@@ -42,16 +42,16 @@ public struct RecordView {
   }
 }
 
-/// Checked frames of one shard, in order and without holes, in as few buffers as they came in.
+/// Consecutive validated frames of one shard.
 public struct FrameChunk: Sendable {
-  /// Each holds one or more whole frames.
+  /// Each buffer contains one or more complete frames.
   public private(set) var buffers: [ByteBuffer] = []
-  /// The first record's offset: at or before the one that was asked for.
+  /// The offset of the first record, which may precede the requested offset.
   public private(set) var start: Offset
-  /// One past the last record.
+  /// The offset after the last record.
   public private(set) var end: Offset
   public private(set) var byteCount = 0
-  /// True if at least one value is opaque bytes.
+  /// Whether at least one value is binary.
   public private(set) var hasOpaque = false
 
   public init(emptyAt offset: Offset) {
@@ -77,7 +77,7 @@ public struct FrameChunk: Sendable {
     hasOpaque = hasOpaque || frame.flags.contains(.opaque)
   }
 
-  /// Takes records frames that were checked before: all of `buffer`, which holds whole frames from `start` to `end`.
+  /// Adds already validated record frames. `buffer` must contain exactly the offsets from `start` to `end`.
   public mutating func append(
     trusted buffer: ByteBuffer, start: Offset, end: Offset, hasOpaque: Bool
   ) {
@@ -89,14 +89,12 @@ public struct FrameChunk: Sendable {
     self.hasOpaque = self.hasOpaque || hasOpaque
   }
 
-  /// Checks header, payload and order of every frame in `buffer` and takes the whole frames; control frames are
-  /// passed over. It ends before a frame that is cut off or damaged, which must not be the first: all before that is
-  /// whole.
-  /// - Returns: the bytes taken, so that the caller knows where the next read starts.
-  /// - Throws: what is wrong with the first frame, or that one does not go on where the last one ends; nothing is taken
-  ///   then.
+  /// Validates the frames in `buffer` and adds them, skipping control frames. It stops before a truncated or corrupt
+  /// frame.
+  /// - Returns: The number of bytes consumed, which is where the next read must start.
+  /// - Throws: If the first frame is invalid or the offsets are not consecutive. The chunk is then unchanged.
   public mutating func append(checking buffer: ByteBuffer) throws(FrameDamage) -> Int {
-    // Runs of records between control frames, as distances from the reader index.
+    // The byte ranges of record frames between control frames, relative to the reader index.
     var runs: [Range<Int>] = []
     var next = FrameChunk(emptyAt: end)
     var position = 0
@@ -140,7 +138,7 @@ public struct FrameChunk: Sendable {
 
   public var isEmpty: Bool { start == end }
 
-  /// Takes all of `next`, which goes on where this chunk ends.
+  /// Adds the frames of `next`, which must start where this chunk ends.
   public mutating func append(_ next: FrameChunk) {
     precondition(isEmpty || next.start == end, "frames at \(next.start), chunk ends at \(end)")
     if isEmpty { start = next.start }
@@ -150,14 +148,14 @@ public struct FrameChunk: Sendable {
     hasOpaque = hasOpaque || next.hasOpaque
   }
 
-  /// The frames from the one that holds `offset` on: one at least, about `bytesMax` bytes at most.
+  /// Returns the frames from the one that contains `offset`, up to `bytesMax` bytes. Returns at least one frame.
   public func part(from offset: Offset, bytesMax: Int) -> FrameChunk {
     precondition(start <= offset && offset < end, "\(offset) is not in \(start)..<\(end)")
     if offset == start, byteCount <= bytesMax { return self }
     var part = FrameChunk(emptyAt: offset)
     for buffer in buffers {
-      let isWhole = buffer.withUnsafeReadableBytes { raw -> Bool in
-        var taken = 0..<0
+      let isBufferExhausted = buffer.withUnsafeReadableBytes { raw -> Bool in
+        var selected = 0..<0
         var (first, last) = (offset, offset)
         var hasOpaque = false
         var isFull = false
@@ -167,31 +165,30 @@ public struct FrameChunk: Sendable {
           let frame = position..<(position + header.frameBytes)
           position = frame.upperBound
           if header.endOffset <= offset { continue }
-          let bytes = part.byteCount + taken.count
+          let bytes = part.byteCount + selected.count
           if bytes > 0, bytes + frame.count > bytesMax {
             isFull = true
             break
           }
-          if taken.isEmpty { (taken, first) = (frame, header.baseOffset) }
-          taken = taken.lowerBound..<frame.upperBound
+          if selected.isEmpty { (selected, first) = (frame, header.baseOffset) }
+          selected = selected.lowerBound..<frame.upperBound
           last = header.endOffset
           hasOpaque = hasOpaque || header.flags.contains(.opaque)
         }
-        if !taken.isEmpty {
-          let start = buffer.readerIndex + taken.lowerBound
+        if !selected.isEmpty {
+          let start = buffer.readerIndex + selected.lowerBound
           part.append(
-            trusted: buffer.getSlice(at: start, length: taken.count)!, start: first, end: last,
+            trusted: buffer.getSlice(at: start, length: selected.count)!, start: first, end: last,
             hasOpaque: hasOpaque)
         }
         return !isFull
       }
-      if !isWhole || part.byteCount >= bytesMax { break }
+      if !isBufferExhausted || part.byteCount >= bytesMax { break }
     }
     return part
   }
 
-  /// Calls `body` for each record from `first` on (earlier ones in the first frame are passed over) until it
-  /// returns false.
+  /// Calls `body` for each record from the offset `first`, until `body` returns false.
   @inlinable
   public func forEachRecord(from first: Offset, _ body: (RecordView) -> Bool) {
     for buffer in buffers {
@@ -210,8 +207,7 @@ public struct FrameChunk: Sendable {
     }
   }
 
-  /// Calls `body` with each frame's header and its whole run of values (each followed by LF), for readers that
-  /// want values alone. `first` must be at a frame's start, or the first frame is handed over whole.
+  /// Calls `body` with each frame's header and a buffer that starts with that frame.
   @inlinable
   public func forEachFrame(_ body: (FrameHeader, UnsafeRawBufferPointer) -> Void) {
     for buffer in buffers {
@@ -229,9 +225,9 @@ public struct FrameChunk: Sendable {
 }
 
 extension FrameHeader {
-  /// Walks the records of one checked frame. Returns false if `body` did.
+  /// Calls `body` for each record of a validated frame from the offset `first`. Returns false if `body` did.
   ///
-  /// Only checked frames get here. Should one not be, the walk ends with the record that reaches out of its values.
+  /// As a safeguard, the iteration ends at a record that extends beyond the frame's values.
   @inlinable
   public func forEachRecord(
     in frame: UnsafeRawBufferPointer, from first: Offset, _ body: (RecordView) -> Bool
@@ -254,10 +250,10 @@ extension FrameHeader {
       var contentType: UnsafeRawBufferPointer?
       if !plain {
         guard position < metaEnd else { return true }
-        let has = meta[position]
+        let entryFlags = meta[position]
         position += 1
-        if has & MetaEntry.key != 0 { key = meta.slice(at: &position) }
-        if has & MetaEntry.headers != 0 {
+        if entryFlags & MetaEntry.key != 0 { key = meta.slice(at: &position) }
+        if entryFlags & MetaEntry.headers != 0 {
           guard let count = Varint.read(meta, at: &position), count <= UInt64(meta.count) else {
             return true
           }
@@ -266,7 +262,7 @@ extension FrameHeader {
           for _ in 0..<(2 * headerCount) where meta.slice(at: &position) == nil { return true }
           headers = UnsafeRawBufferPointer(rebasing: meta[start..<position])
         }
-        if has & MetaEntry.contentType != 0 { contentType = meta.slice(at: &position) }
+        if entryFlags & MetaEntry.contentType != 0 { contentType = meta.slice(at: &position) }
       }
       if offset >= first {
         let record = RecordView(
@@ -281,7 +277,7 @@ extension FrameHeader {
 }
 
 extension UnsafeRawBufferPointer {
-  /// A varint length and that many bytes; nil if they are not there.
+  /// Reads a varint length followed by that many bytes. Returns nil if the data is truncated.
   @inlinable
   func slice(at position: inout Int) -> UnsafeRawBufferPointer? {
     guard let count = Varint.read(self, at: &position), count <= UInt64(self.count - position)

@@ -1,20 +1,19 @@
-// Signs deliveries by Standard Webhooks 1.0: HMAC-SHA256 over id, time and body.
+// Signs webhook requests according to Standard Webhooks 1.0, with HMAC-SHA256 over the ID, timestamp and body.
 import NIOCore
 
-/// Keeps its keys ready; one a subscription.
+/// Holds the prepared keys of one subscription.
 public struct WebhookSigner: Sendable {
   private let keys: [HMACKey]
 
-  /// While a secret is being replaced there are two, and receivers may know either.
+  /// During a secret rotation there are two secrets, and a receiver may know either one.
   public init(secrets: [SigningSecret]) {
     precondition(!secrets.isEmpty, "a delivery is always signed")
     keys = secrets.map { HMACKey($0.bytes) }
   }
 
-  /// What `webhook-signature` says: "v1,…" for each secret, a space between.
-  /// - Parameters:
-  ///   - id: what `webhook-id` says.
-  ///   - seconds: what `webhook-timestamp` says, since 1970.
+  /// Returns the `webhook-signature` header: one "v1,…" entry per secret, separated by spaces.
+  /// - Parameter id: The `webhook-id` header.
+  /// - Parameter seconds: The `webhook-timestamp` header, in Unix time.
   public func signature(id: String, seconds: Int64, body: ByteBuffer) -> String {
     var signed = "\(id).\(seconds)."
     return signed.withUTF8 { head in

@@ -1,25 +1,24 @@
-// Times as RFC 3339 text, UTC with milliseconds: 2026-01-01T00:00:00.000Z.
+// Parses and formats RFC 3339 timestamps, such as 2026-01-01T00:00:00.000Z.
 import NIOCore
 
 public enum RFC3339 {
-  /// The bytes that `write` writes.
+  /// The length of the text that `write` produces.
   public static let byteCount = 24
-  /// The years 0000 to 9999: what four digits can say.
+  /// The timestamps of the years 0000 to 9999.
   static let range: ClosedRange<Int64> = -62_167_219_200_000...253_402_300_799_999
 
-  /// Writes exactly `byteCount` bytes. A time that four digits of year cannot say is moved to the nearest that they
-  /// can.
+  /// Writes exactly `byteCount` bytes, in UTC. A time outside the years 0000 to 9999 is clamped to that range.
   public static func write(_ timestamp: Timestamp, into buffer: inout ByteBuffer) {
     let milliseconds = min(max(timestamp.milliseconds, range.lowerBound), range.upperBound)
     let days = milliseconds.flooredQuotient(86_400_000)
-    var rest = milliseconds - days * 86_400_000
+    var remaining = milliseconds - days * 86_400_000
     let date = CivilDate(days: days)
     buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: byteCount) { target in
-      func put(_ number: Int64, _ place: Int, _ digits: Int) {
-        var rest = number
-        for digit in stride(from: place + digits - 1, through: place, by: -1) {
-          target[digit] = UInt8(truncatingIfNeeded: rest % 10) + UInt8(ascii: "0")
-          rest /= 10
+      func put(_ number: Int64, _ position: Int, _ digits: Int) {
+        var remaining = number
+        for digit in stride(from: position + digits - 1, through: position, by: -1) {
+          target[digit] = UInt8(truncatingIfNeeded: remaining % 10) + UInt8(ascii: "0")
+          remaining /= 10
         }
       }
       put(date.year, 0, 4)
@@ -28,15 +27,15 @@ public enum RFC3339 {
       target[7] = UInt8(ascii: "-")
       put(date.day, 8, 2)
       target[10] = UInt8(ascii: "T")
-      put(rest / 3_600_000, 11, 2)
-      rest %= 3_600_000
+      put(remaining / 3_600_000, 11, 2)
+      remaining %= 3_600_000
       target[13] = UInt8(ascii: ":")
-      put(rest / 60_000, 14, 2)
-      rest %= 60_000
+      put(remaining / 60_000, 14, 2)
+      remaining %= 60_000
       target[16] = UInt8(ascii: ":")
-      put(rest / 1000, 17, 2)
+      put(remaining / 1000, 17, 2)
       target[19] = UInt8(ascii: ".")
-      put(rest % 1000, 20, 3)
+      put(remaining % 1000, 20, 3)
       target[23] = UInt8(ascii: "Z")
       return byteCount
     }
@@ -48,9 +47,8 @@ public enum RFC3339 {
     return String(buffer: buffer)
   }
 
-  /// Reads any RFC 3339 time: with an offset instead of Z, in lower case, with a fraction of any length (what is below
-  /// a millisecond is left out) or none. A leap second counts as the second after it. An offset may lack its colon, as
-  /// `date +%z` writes it. nil for anything else.
+  /// Parses any RFC 3339 timestamp, or returns nil. Fractions of a millisecond are dropped, and a leap second counts as
+  /// the following second. The UTC offset may omit its colon, as in the output of `date +%z`.
   public static func parse(_ text: String) -> Timestamp? {
     var text = text
     return text.withUTF8 { bytes in
@@ -102,7 +100,7 @@ public enum RFC3339 {
       return number
     }
 
-    /// One digit or more after the point.
+    /// Parses one or more digits after the decimal point.
     mutating func milliseconds() -> Int64? {
       var milliseconds: Int64 = 0
       var scale: Int64 = 100
@@ -114,7 +112,7 @@ public enum RFC3339 {
       return milliseconds
     }
 
-    /// Minutes east of Greenwich.
+    /// Parses the UTC offset, in minutes east of Greenwich.
     mutating func offset() -> Int64? {
       if skip("Z") || skip("z") { return 0 }
       let isWest = skip("-")
@@ -127,16 +125,15 @@ public enum RFC3339 {
 }
 
 // MARK: - Dates
-//
-// Dates of the Gregorian calendar and days since 1970-01-01, one from the other.
 
-// Howard Hinnant, "chrono-compatible low-level date algorithms": years start in March, so that the leap day is last.
+// The conversions follow Howard Hinnant's "chrono-compatible low-level date algorithms". Internally a year starts in
+// March, so that the leap day is its last day.
 
 public struct CivilDate: Hashable, Sendable {
   public var year: Int64
-  /// From 1.
+  /// January is 1.
   public var month: Int64
-  /// From 1.
+  /// The first day of the month is 1.
   public var day: Int64
 
   public init(year: Int64, month: Int64, day: Int64) {
@@ -145,7 +142,7 @@ public struct CivilDate: Hashable, Sendable {
     self.day = day
   }
 
-  /// - Parameter days: since 1970-01-01; negative before.
+  /// - Parameter days: Days since 1970-01-01, negative for earlier dates.
   public init(days: Int64) {
     let shifted = days + 719_468
     let era = shifted.flooredQuotient(146_097)
@@ -159,7 +156,7 @@ public struct CivilDate: Hashable, Sendable {
     day = dayOfYear - (153 * shiftedMonth + 2) / 5 + 1
   }
 
-  /// Since 1970-01-01.
+  /// Days since 1970-01-01.
   public var days: Int64 {
     let year = month <= 2 ? year - 1 : year
     let era = year.flooredQuotient(400)

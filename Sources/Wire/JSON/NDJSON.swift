@@ -1,10 +1,10 @@
-// Newline-delimited JSON: checks every line and says where the values lie, in one pass.
+// Validates newline-delimited JSON and locates its values in one pass.
 import NIOCore
 
-/// How much a body of lines may hold.
+/// The limits for a newline-delimited body.
 public struct NDJSONLimits: Sendable {
   public var recordsMax: Int
-  /// Of one value, without the whitespace around it.
+  /// The maximum size of one value, without surrounding whitespace.
   public var recordBytesMax: Int
   public init(recordsMax: Int, recordBytesMax: Int) {
     self.recordsMax = recordsMax
@@ -12,27 +12,27 @@ public struct NDJSONLimits: Sendable {
   }
 }
 
-/// Which line is wrong, counted from 1, blank lines too.
+/// An error in a newline-delimited body. Line numbers start at 1 and include blank lines.
 public enum NDJSONFault: Error, Equatable, Sendable {
-  /// The fault's position is counted from the start of the line.
+  /// The error's position is relative to the start of the line.
   case line(Int, JSONFault)
   case recordTooLarge(line: Int, bytes: Int, bytesMax: Int)
   case tooManyRecords(recordsMax: Int)
 }
 
-/// The values of a checked body.
+/// The locations of the values in a validated body.
 public struct NDJSONLines: Sendable {
   public fileprivate(set) var lengths: [UInt32] = []
-  /// The body is the values, each followed by one LF (the last one's may be missing): it may be copied whole.
+  /// Whether each value is followed by exactly one LF (optional after the last), so that the body can be copied as is.
   public fileprivate(set) var isVerbatim = true
-  /// At least one value has CR between its tokens and must be flattened.
+  /// Whether a value contains CR between its tokens and must be flattened.
   public fileprivate(set) var hasCarriageReturns = false
-  /// Where each value starts; empty while `isVerbatim`.
+  /// The start of each value. Empty while `isVerbatim` is true.
   fileprivate var starts: [UInt32] = []
 
   public var count: Int { lengths.count }
 
-  /// Each value's place in the body, in order.
+  /// Calls `body` with the byte range of each value, in order.
   @inline(__always)
   public func forEachRange<E>(_ body: (Range<Int>) throws(E) -> Void) throws(E) {
     var next = 0
@@ -44,7 +44,7 @@ public struct NDJSONLines: Sendable {
     }
   }
 
-  fileprivate mutating func spellOutStarts() {
+  fileprivate mutating func computeStarts() {
     guard isVerbatim else { return }
     starts.reserveCapacity(lengths.capacity)
     forEachRange { starts.append(UInt32($0.lowerBound)) }
@@ -53,14 +53,14 @@ public struct NDJSONLines: Sendable {
 }
 
 extension JSONScanner {
-  /// Checks each line of `bytes`, a JSON value with optional whitespace around. Blank lines are passed over. Lines
-  /// end with LF or CRLF; the last one may end with the text.
+  /// Checks that each line is one JSON value with optional surrounding whitespace, and skips blank lines. A line ends
+  /// with LF, CRLF or the end of the input.
   public static func lines(
     _ bytes: UnsafeRawBufferPointer, limits: NDJSONLimits
   ) throws(NDJSONFault) -> NDJSONLines {
     precondition(bytes.count <= UInt32.max, "bodies are below 4 GiB")
     var result = NDJSONLines()
-    // A guess, so that the array seldom grows: 128 bytes a record.
+    // Assume 128 bytes per record, so that the array rarely grows.
     result.lengths.reserveCapacity(min(limits.recordsMax, bytes.count / 128 + 4))
     let scan = JSONScan(bytes)
     var hasReturns = false
@@ -70,7 +70,7 @@ extension JSONScanner {
       var ignored = false
       let start = scan.skipSpace(lineStart, breakable: false, &ignored)
       if start == scan.end || scan.isLineFeed(start) {
-        result.spellOutStarts()
+        result.computeStarts()
         lineStart = start + 1
         line += 1
         continue
@@ -87,14 +87,14 @@ extension JSONScanner {
       guard result.lengths.count < limits.recordsMax else {
         throw .tooManyRecords(recordsMax: limits.recordsMax)
       }
-      if start != lineStart || end != lineEnd { result.spellOutStarts() }
+      if start != lineStart || end != lineEnd { result.computeStarts() }
       if !result.isVerbatim { result.starts.append(UInt32(start)) }
       result.lengths.append(UInt32(end - start))
       lineStart = lineEnd + 1
       line += 1
     }
     if hasReturns {
-      result.spellOutStarts()
+      result.computeStarts()
       result.hasCarriageReturns = true
     }
     return result

@@ -1,46 +1,46 @@
-// The secret that a client sends as its bearer token: only its hash is ever kept.
+// The secret of a bearer token. The server stores only its hash.
 import COpenSSL
 
-/// `mr_`, 40 characters that hold 200 bits of chance, and 7 that check them: whoever finds one in a file or a log can
-/// tell that it is one of ours, and a mistyped one is never looked for.
+/// A secret consists of `mr_`, 40 characters that encode 200 random bits, and a checksum of 7 characters. The prefix
+/// and checksum let a scanner recognize a leaked secret, and let the server reject a mistyped one without a lookup.
 public struct TokenSecret: Sendable {
   public static let prefix = "mr_"
   public static let characterCount = 50
-  /// Of one that somebody else has drawn.
+  /// The minimum length of a secret that was generated elsewhere.
   public static let foreignBytesMin = 32
   private static let checkedCount = 43
   private static let alphabet: StaticString = "0123456789abcdefghjkmnpqrstvwxyz"
 
-  /// For the one who asked for it; not for logs.
+  /// The secret in plain text. Never log it.
   public let text: String
 
-  /// A new one, from OpenSSL's generator for secrets.
+  /// Generates a random secret.
   public static func generate() -> TokenSecret {
     var text = Array(prefix.utf8)
     for byte in SecretBytes.generate(count: checkedCount - prefix.utf8.count) {
       text.append(alphabet.utf8Start[Int(byte & 31)])
     }
-    text += check(of: text)
+    text += checksum(of: text)
     return TokenSecret(text: String(decoding: text, as: UTF8.self))
   }
 
-  /// Whether `text` is written as one, whoever made it.
+  /// Whether `text` has the format and checksum of a secret.
   public static func isWellFormed(_ text: String) -> Bool {
     let text = Array(text.utf8)
     return text.count == characterCount && text.starts(with: prefix.utf8)
-      && text[checkedCount...].elementsEqual(check(of: Array(text[..<checkedCount])))
+      && text[checkedCount...].elementsEqual(checksum(of: Array(text[..<checkedCount])))
   }
 
-  /// The CRC32C, five bits a character.
-  private static func check(of text: [UInt8]) -> [UInt8] {
-    var rest = text.withUnsafeBytes { CRC32C.checksum($0) }
+  /// Encodes the CRC32C of `text` with five bits per character.
+  private static func checksum(of text: [UInt8]) -> [UInt8] {
+    var remaining = text.withUnsafeBytes { CRC32C.checksum($0) }
     return (checkedCount..<characterCount).map { _ in
-      defer { rest >>= 5 }
-      return alphabet.utf8Start[Int(rest & 31)]
+      defer { remaining >>= 5 }
+      return alphabet.utf8Start[Int(remaining & 31)]
     }
   }
 
-  /// What is kept of it. As many bits of chance need no salt, and no slow hash.
+  /// The stored form. A secret with 200 random bits needs neither a salt nor a slow hash.
   public var hash: [UInt8] { Self.hash(of: text) }
 
   public static func hash(of text: String) -> [UInt8] {
@@ -49,14 +49,14 @@ public struct TokenSecret: Sendable {
   }
 }
 
-/// Never shown by chance.
+/// Hides the secret from string interpolation and reflection.
 extension TokenSecret: CustomStringConvertible, CustomReflectable {
   public var description: String { "mr_…" }
   public var customMirror: Mirror { Mirror(self, children: []) }
 }
 
 extension TokenSecret {
-  /// Whether two texts are equal; how long that takes tells nothing of where they differ.
+  /// Compares two secrets in constant time.
   public static func areEqual(_ left: String, _ right: String) -> Bool {
     var (left, right) = (left, right)
     return left.withUTF8 { left in

@@ -1,12 +1,12 @@
-// Checks that bytes are JSON (RFC 8259, strict) and says where the values lie; builds no tree.
+// Validates strict JSON (RFC 8259) and locates its values without building a tree.
 import CPlatform
 import NIOCore
 
-/// Why bytes are not JSON.
+/// A JSON syntax error.
 public struct JSONFault: Error, Equatable, Sendable, CustomStringConvertible {
-  /// Bytes from the start of the text that was checked.
+  /// The byte offset from the start of the text.
   public let position: Int
-  /// A clause for people: "a string is not closed".
+  /// A description for users, such as "invalid number".
   public let reason: String
 
   public init(position: Int, reason: String) {
@@ -17,34 +17,34 @@ public struct JSONFault: Error, Equatable, Sendable, CustomStringConvertible {
   public var description: String { "\(reason) at byte \(position)" }
 
   static let endsEarly = "unexpected end of input"
-  /// The value is cut short.
+  /// Whether the text ended before the value was complete.
   public var isCutShort: Bool { reason == Self.endsEarly }
-  static let somethingFollows = "unexpected data after the value"
-  /// The value is whole, and there is more behind it.
-  public var follows: Bool { reason == Self.somethingFollows }
+  static let trailingData = "unexpected data after the value"
+  /// Whether a complete value was followed by more data.
+  public var follows: Bool { reason == Self.trailingData }
 }
 
-/// Where a value lies in a text.
+/// The location of a value in a text.
 public struct JSONExtent: Equatable, Sendable {
-  /// The value without the whitespace around it.
+  /// The byte range of the value without surrounding whitespace.
   public let range: Range<Int>
-  /// True if CR or LF stand between its tokens; it is then no single line until flattened.
+  /// Whether the value contains CR or LF between its tokens, and must be flattened to become one line.
   public let hasLineBreaks: Bool
 }
 
-/// Strict JSON: RFC 8259 grammar, UTF-8 without surrogates or overlong forms, escapes that name Unicode characters
-/// (a lone surrogate is refused), containers at most `depthMax` deep. Any number is taken, whatever its size, and
-/// so are duplicate names and NUL (`\u0000`): a record is kept as it is, not understood.
+/// Accepts the grammar of RFC 8259 in strict UTF-8, nested at most `depthMax` levels deep. An unpaired surrogate escape
+/// is rejected. Numbers of any size, duplicate names and `\u0000` are accepted, because records are stored without
+/// being interpreted.
 public enum JSONScanner {
   public static let depthMax = 512
 
-  /// Checks that `bytes` is exactly one JSON value with optional whitespace around; returns its range without
-  /// the whitespace. ` {"a":1}` gives 1..<8.
+  /// Checks that `bytes` is exactly one JSON value with optional surrounding whitespace, and returns the value's range.
+  /// For example, the range in ` {"a":1}` is 1..<8.
   public static func value(_ bytes: UnsafeRawBufferPointer) throws(JSONFault) -> Range<Int> {
     try extent(bytes).range
   }
 
-  /// As `value`, and says whether the value is one line.
+  /// Like `value`, but also reports whether the value contains line breaks.
   public static func extent(_ bytes: UnsafeRawBufferPointer) throws(JSONFault) -> JSONExtent {
     let scan = JSONScan(bytes)
     var breaks = false
@@ -58,8 +58,8 @@ public enum JSONScanner {
     return JSONExtent(range: start..<end, hasLineBreaks: hasLineBreaks)
   }
 
-  /// Checks the value that starts at the first byte of `bytes`, whatever follows it; returns where it ends and whether
-  /// it is one line. `{"a":1},"b"` gives 0..<7.
+  /// Validates the value at the first byte of `bytes`, and ignores what follows it. For example, the range in
+  /// `{"a":1},"b"` is 0..<7.
   public static func leadingValue(
     _ bytes: UnsafeRawBufferPointer
   ) throws(JSONFault) -> JSONExtent {
@@ -69,7 +69,7 @@ public enum JSONScanner {
     return JSONExtent(range: 0..<end, hasLineBreaks: breaks)
   }
 
-  /// A copy of a checked value in one line: CR and LF, which can only stand between tokens, become spaces.
+  /// Returns a copy of a validated value with each CR and LF replaced by a space. Both can occur only between tokens.
   public static func flattened(
     _ value: UnsafeRawBufferPointer, allocator: ByteBufferAllocator = .init()
   ) -> ByteBuffer {
@@ -78,7 +78,7 @@ public enum JSONScanner {
     return buffer
   }
 
-  /// Appends a checked value in one line to `buffer`.
+  /// Appends a validated value to `buffer` with each CR and LF replaced by a space.
   public static func writeFlattened(
     _ value: UnsafeRawBufferPointer, into buffer: inout ByteBuffer
   ) {
@@ -93,19 +93,18 @@ public enum JSONScanner {
 }
 
 // MARK: - JSONScan
-//
-// The JSON scanner's one pass: a position that moves forward, a bit for each open container, and nothing else.
 
-/// Functions take a position and return the one behind what they passed over. A negative number is a failure, `fault`
-/// makes an error of it: so the fast path carries one integer in a register, and writes memory only for line breaks.
+/// The single pass behind `JSONScanner`. Each function takes a position and returns the position after the text that it
+/// consumed. A negative result is a failure, which `fault` converts to an error. The fast path thus keeps its state in
+/// one register, and writes memory only for line breaks.
 struct JSONScan {
-  /// At `base + end` or behind it nothing is read.
+  /// Only the bytes before `base + end` are read.
   private let base: UnsafePointer<UInt8>
   let end: Int
 
   @inline(always)
   init(_ bytes: UnsafeRawBufferPointer) {
-    // An empty buffer may have no address; nothing is read through this one.
+    // An empty buffer may have no address. The placeholder is never dereferenced.
     base =
       bytes.baseAddress?.assumingMemoryBound(to: UInt8.self)
       ?? UnsafePointer(bitPattern: 1).unsafelyUnwrapped
@@ -118,7 +117,7 @@ struct JSONScan {
   // MARK: Failures
 
   private enum Reason: Int {
-    case ended, unexpected, word, number, control, utf8, escape, surrogate, name, colon, comma
+    case ended, unexpected, literal, number, control, utf8, escape, surrogate, name, colon, comma
     case depth, lineBreak
   }
 
@@ -127,13 +126,13 @@ struct JSONScan {
     ~(at << 4 | (at >= end ? Reason.ended : reason).rawValue)
   }
 
-  /// What `failure` says, its position counted from `start`.
+  /// Converts a negative result to an error whose position is relative to `start`.
   static func fault(_ failure: Int, from start: Int) -> JSONFault {
     let reason =
       switch Reason(rawValue: ~failure & 15)! {
       case .ended: JSONFault.endsEarly
       case .unexpected: "expected a value"
-      case .word: "invalid literal; expected true, false or null"
+      case .literal: "invalid literal; expected true, false or null"
       case .number: "invalid number"
       case .control: "unescaped control character in a string"
       case .utf8: "invalid UTF-8"
@@ -149,12 +148,12 @@ struct JSONScan {
   }
 
   static func trailing(_ at: Int, from start: Int) -> JSONFault {
-    JSONFault(position: at - start, reason: JSONFault.somethingFollows)
+    JSONFault(position: at - start, reason: JSONFault.trailingData)
   }
 
   // MARK: Structure
 
-  /// Passes over whitespace. Unless the text is `breakable`, LF is none: the text is a line of many.
+  /// Skips whitespace. If `breakable` is false, the text is one of several lines, and LF is not whitespace.
   @inline(always)
   func skipSpace(_ start: Int, breakable: Bool, _ hasBreaks: inout Bool) -> Int {
     var at = start
@@ -171,13 +170,13 @@ struct JSONScan {
     return at
   }
 
-  /// Passes over one value that starts at `start`.
+  /// Consumes the value at `start`.
   @inline(always)
   func value(_ start: Int, breakable: Bool, _ hasBreaks: inout Bool) -> Int {
     var at = start
     var depth = 0
-    // The innermost 64 containers, a bit each, the innermost lowest: 1 for an object. Those further out lie in
-    // `outerKinds`, 64 at a time.
+    // One bit for each of the innermost 64 containers, which is 1 for an object. The lowest bit is the innermost
+    // container. `outerKinds` holds the enclosing containers in groups of 64.
     var kinds: UInt64 = 0
     var outerKinds: [UInt64] = []
     while true {
@@ -197,7 +196,7 @@ struct JSONScan {
         kinds = kinds << 1 | (isObject ? 1 : 0)
         depth &+= 1
         at = skipSpace(at &+ 1, breakable: breakable, &hasBreaks)
-        if at < end, base[at] == first &+ 2 { break }  // "{" and "}", "[" and "]" are two apart
+        if at < end, base[at] == first &+ 2 { break }  // In ASCII, a closing bracket is the opening one plus 2.
         if isObject {
           at = name(at, breakable: breakable, &hasBreaks)
           if at < 0 { return at }
@@ -207,18 +206,18 @@ struct JSONScan {
         at = number(at)
         if at < 0 { return at }
       case UInt8(ascii: "t"):
-        guard isWord(0x6575_7274, at) else { return fail(.word, at) }
+        guard isLiteral(0x6575_7274, at) else { return fail(.literal, at) }
         at &+= 4
       case UInt8(ascii: "n"):
-        guard isWord(0x6c6c_756e, at) else { return fail(.word, at) }
+        guard isLiteral(0x6c6c_756e, at) else { return fail(.literal, at) }
         at &+= 4
       case UInt8(ascii: "f"):
-        guard isWord(0x6573_6c61, at &+ 1) else { return fail(.word, at) }
+        guard isLiteral(0x6573_6c61, at &+ 1) else { return fail(.literal, at) }
         at &+= 5
       default:
         return fail(first == 0x0a ? .lineBreak : .unexpected, at)
       }
-      // A value ended here, or an empty container is about to; close what ends with it.
+      // A value has ended, or a container is empty. Close every container that ends here.
       while true {
         if depth == 0 { return at }
         at = skipSpace(at, breakable: breakable, &hasBreaks)
@@ -243,7 +242,7 @@ struct JSONScan {
     }
   }
 
-  /// A member's name, its colon and the whitespace after it.
+  /// Consumes a member's name, its colon and the following whitespace.
   @inline(always)
   private func name(_ start: Int, breakable: Bool, _ hasBreaks: inout Bool) -> Int {
     guard start < end, base[start] == UInt8(ascii: "\"") else {
@@ -260,7 +259,7 @@ struct JSONScan {
 
   // MARK: Strings
 
-  /// A string, `start` being its opening quote.
+  /// Consumes the string whose opening quote is at `start`.
   @inline(always)
   private func string(_ start: Int) -> Int {
     var at = start &+ 1
@@ -278,7 +277,7 @@ struct JSONScan {
       let byte = base[at]
       if byte == UInt8(ascii: "\"") { return at &+ 1 }
       if byte >= 0x20, byte < 0x80, byte != UInt8(ascii: "\\") {
-        // Too near the end for a block.
+        // Less than one SIMD block remains, so the scan continues byte by byte.
         at &+= 1
         continue
       }
@@ -287,7 +286,7 @@ struct JSONScan {
     }
   }
 
-  /// What a string does not hold as it is: an escape, a run of characters beyond ASCII, or a failure.
+  /// Consumes an escape sequence or a run of non-ASCII characters, and rejects control characters.
   private func special(_ start: Int) -> Int {
     let byte = base[start]
     if byte >= 0x80 {
@@ -329,17 +328,17 @@ struct JSONScan {
     }
   }
 
-  // MARK: Numbers and words
+  // MARK: Numbers and literals
 
   /// -?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?
   @inline(always)
   private func number(_ start: Int) -> Int {
-    let whole = base[start] == UInt8(ascii: "-") ? start &+ 1 : start
-    var at = skipDigits(whole)
-    // One digit at least, and no zero before others.
-    guard at > whole else { return fail(.number, at) }
-    guard base[whole] != UInt8(ascii: "0") || at == whole &+ 1 else {
-      return fail(.number, whole &+ 1)
+    let integerStart = base[start] == UInt8(ascii: "-") ? start &+ 1 : start
+    var at = skipDigits(integerStart)
+    // A number needs at least one digit, and must not have a leading zero.
+    guard at > integerStart else { return fail(.number, at) }
+    guard base[integerStart] != UInt8(ascii: "0") || at == integerStart &+ 1 else {
+      return fail(.number, integerStart &+ 1)
     }
     guard at < end else { return at }
     if base[at] == UInt8(ascii: ".") {
@@ -357,14 +356,15 @@ struct JSONScan {
     return at > exponent ? at : fail(.number, at)
   }
 
-  /// Passes over digits, eight bytes at a time: how many there are is then no branch to mispredict.
+  /// Skips digits eight bytes at a time, so that the length of a number causes no branch misprediction.
   @inline(always)
   private func skipDigits(_ start: Int) -> Int {
     var at = start
     while at &+ 8 <= end {
       let word = UInt64(
         littleEndian: UnsafeRawPointer(base).loadUnaligned(fromByteOffset: at, as: UInt64.self))
-      // A digit is 3x, and still is with 6 added. A carry runs upwards only, so the lowest other byte is right.
+      // A digit has the high nibble 3, both before and after adding 6. Carries only affect higher bytes, so the lowest
+      // non-digit is found correctly.
       let high: UInt64 = 0xf0f0_f0f0_f0f0_f0f0
       let threes: UInt64 = 0x3030_3030_3030_3030
       let others =
@@ -376,45 +376,11 @@ struct JSONScan {
     return at
   }
 
-  /// Whether the four bytes at `at` are these, little-endian.
+  /// Whether the four bytes at `at` equal the little-endian `expected`.
   @inline(always)
-  private func isWord(_ letters: UInt32, _ at: Int) -> Bool {
+  private func isLiteral(_ expected: UInt32, _ at: Int) -> Bool {
     guard at &+ 4 <= end else { return false }
     let word = UnsafeRawPointer(base).loadUnaligned(fromByteOffset: at, as: UInt32.self)
-    return UInt32(littleEndian: word) == letters
-  }
-}
-
-// MARK: - UTF8Check
-//
-// Strict UTF-8: no overlong forms, no surrogates, nothing beyond U+10FFFF (Unicode 15, table 3-7).
-
-public enum UTF8Check {
-  /// The length of the byte order mark that Windows puts before text, and no editor shows.
-  public static func markLength(_ text: some Sequence<UInt8>) -> Int {
-    text.starts(with: mark) ? mark.count : 0
-  }
-
-  private static let mark: [UInt8] = [0xEF, 0xBB, 0xBF]
-
-  /// The bytes of the well-formed sequence beyond ASCII at the start of `bytes`, of which there are `count` (at
-  /// least one); 0 if there is none.
-  @inline(always)
-  public static func sequence(_ bytes: UnsafePointer<UInt8>, _ count: Int) -> Int {
-    func continues(_ place: Int) -> Bool { bytes[place] & 0xc0 == 0x80 }
-    let lead = bytes[0]
-    if lead < 0xe0 { return lead >= 0xc2 && count >= 2 && continues(1) ? 2 : 0 }
-    if lead < 0xf0 {
-      guard count >= 3, continues(1), continues(2) else { return 0 }
-      // E0 80…9F would be overlong, ED A0…BF are surrogates.
-      if lead == 0xe0, bytes[1] < 0xa0 { return 0 }
-      if lead == 0xed, bytes[1] >= 0xa0 { return 0 }
-      return 3
-    }
-    guard lead < 0xf5, count >= 4, continues(1), continues(2), continues(3) else { return 0 }
-    // F0 80…8F would be overlong, F4 90… is beyond U+10FFFF.
-    if lead == 0xf0, bytes[1] < 0x90 { return 0 }
-    if lead == 0xf4, bytes[1] >= 0x90 { return 0 }
-    return 4
+    return UInt32(littleEndian: word) == expected
   }
 }

@@ -1,7 +1,7 @@
-// Server-sent events as text (WHATWG HTML, section 9.2): the fields that every event has, each a line; LF only.
+// Encodes the fields of server-sent events (WHATWG HTML, section 9.2), with LF line endings.
 import NIOCore
 
-/// Writers of single fields. An event is its fields and then `endEvent`.
+/// To write an event, write its fields and then call `endEvent`.
 public enum SSEText {
   public static func writeID(_ cursor: Cursor, into buffer: inout ByteBuffer) {
     buffer.writeStaticString("id: ")
@@ -9,7 +9,7 @@ public enum SSEText {
     buffer.writeInteger(lineFeed)
   }
 
-  /// How long a client waits before it connects again.
+  /// Sets how long the client waits before it reconnects.
   public static func writeRetry(after delay: Duration, into buffer: inout ByteBuffer) {
     precondition(delay >= .zero)
     buffer.writeStaticString("retry: ")
@@ -17,14 +17,14 @@ public enum SSEText {
     buffer.writeInteger(lineFeed)
   }
 
-  /// A line that clients pass over: `: hb`.
+  /// Writes a comment line such as `: hb`, which clients ignore.
   public static func writeComment(_ text: StaticString, into buffer: inout ByteBuffer) {
     buffer.writeStaticString(": ")
     buffer.writeStaticString(text)
     buffer.writeInteger(lineFeed)
   }
 
-  /// The blank line that hands the event to the client.
+  /// Writes the blank line that makes the client dispatch the event.
   @inline(__always)
   public static func endEvent(into buffer: inout ByteBuffer) { buffer.writeInteger(lineFeed) }
 

@@ -10,12 +10,12 @@ extension Frame {
   package func split(bytesMax: Int) -> [Frame]? {
     guard byteCount > bytesMax else { return [self] }
     let (extras, annex) = (extras, annex)
-    var pieces: [Frame] = []
+    var frames: [Frame] = []
     bytes.withUnsafeReadableBytes { raw in
       let header = FrameHeader(validated: raw)
       let fixedBytes =
         header.valuesStart + (annex.map { $0.readableBytes + FrameLayout.annexSizeBytes } ?? 0)
-      var ends = pieceEnds(header, raw, recordBytesMax: bytesMax - fixedBytes)[...]
+      var ends = frameEnds(header, raw, recordBytesMax: bytesMax - fixedBytes)[...]
       var builder: FrameBuilder?
       _ = header.forEachRecord(in: raw, from: baseOffset) { record in
         let isLast = ends.count == 1
@@ -28,34 +28,34 @@ extension Frame {
         record.forEachHeader { attributes.headers.append(($0, $1)) }
         builder!.append(record.value, attributes)
         guard record.offset + 1 == ends.first else { return true }
-        pieces.append(
+        frames.append(
           builder!.finish(annex: isLast ? annex : nil).seal(
-            shard: shard, baseOffset: pieces.last?.endOffset ?? baseOffset, epoch: epoch,
+            shard: shard, baseOffset: frames.last?.endOffset ?? baseOffset, epoch: epoch,
             timestamp: timestamp))
         builder = nil
         ends.removeFirst()
         return true
       }
     }
-    return pieces.allSatisfy { $0.byteCount <= bytesMax } ? pieces : nil
+    return frames.allSatisfy { $0.byteCount <= bytesMax } ? frames : nil
   }
 
-  /// Returns the offset after each piece. A piece has at least one record.
-  private func pieceEnds(
+  /// Returns the offset after each new frame. A frame has at least one record.
+  private func frameEnds(
     _ header: FrameHeader, _ raw: UnsafeRawBufferPointer, recordBytesMax: Int
   ) -> [Offset] {
     var ends: [Offset] = []
-    var pieceBytes = 0
+    var frameBytes = 0
     _ = header.forEachRecord(in: raw, from: baseOffset) { record in
       // An upper bound: each length takes at most five bytes.
       let bytes =
         record.value.count + (record.key?.count ?? 0) + (record.contentType?.count ?? 0)
         + (record.headers?.count ?? 0) + 22
-      if pieceBytes > 0, pieceBytes + bytes > recordBytesMax {
+      if frameBytes > 0, frameBytes + bytes > recordBytesMax {
         ends.append(record.offset)
-        pieceBytes = 0
+        frameBytes = 0
       }
-      pieceBytes += bytes
+      frameBytes += bytes
       return true
     }
     return ends + [endOffset]

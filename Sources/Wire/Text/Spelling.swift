@@ -1,7 +1,7 @@
-// What somebody may have meant by a name that there is not.
+// Suggests the intended name for a misspelled one.
 
 public enum Spelling {
-  /// The known name that is nearest to `name`, if it is near enough for a slip of the fingers.
+  /// Returns the known name closest to `name`, if the difference could be a typo.
   public static func nearest(to name: String, among known: some Sequence<String>) -> String? {
     guard name.utf8.count <= nameBytesMax else { return nil }
     let ranked = known.map { (distance(name, $0), $0) }.min { $0.0 < $1.0 }
@@ -11,10 +11,10 @@ public enum Spelling {
     return nearest
   }
 
-  /// Nobody mistypes more, and the work grows with the square.
+  /// Longer names get no suggestion, because the comparison takes quadratic time.
   public static let nameBytesMax = 150
 
-  /// How many bytes have to be put in, taken out, replaced, or swapped with their neighbour.
+  /// Returns the edit distance in bytes, counting insertions, deletions, substitutions and adjacent transpositions.
   public static func distance(_ one: String, _ other: String) -> Int {
     let (one, other) = (Array(one.utf8), Array(other.utf8))
     var beforeLast: [Int] = []
