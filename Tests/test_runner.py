@@ -158,7 +158,7 @@ def test_a_name_finds_its_tests():
     assert selection.named("an unknown room is caught").python == [
         "Tests/test_tidy.py::TidyTests::test_an_unknown_room_is_caught"]
     assert selection.named("Base64Tests").swift == ["Base64Tests"]
-    assert selection.named("any bytes come back").swift and not selection.named("no test has this name").swift
+    assert selection.named("arbitrary bytes round-trip").swift and not selection.named("no test has this name").swift
 
 
 def test_a_change_finds_the_tests_that_lean_on_it():

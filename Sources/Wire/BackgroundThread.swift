@@ -23,7 +23,7 @@ public enum BackgroundThread {
     let failure = pthread_create(
       &thread, &attributes,
       { argument in
-        guard let argument else { preconditionFailure("the thread got its argument") }
+        guard let argument else { preconditionFailure("the thread has no argument") }
         Unmanaged<Work>.fromOpaque(argument).takeRetainedValue().body()
         return nil
       }, argument.toOpaque())

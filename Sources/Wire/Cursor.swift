@@ -145,7 +145,7 @@ extension Cursor {
       Varint.write(UInt64(index), into: &body)
       write(offset)
     case .allShards(let offsets):
-      precondition(!offsets.isEmpty, "a stream has a shard at least")
+      precondition(!offsets.isEmpty, "a cursor needs at least one shard")
       Varint.write(UInt64(offsets.count), into: &body)
       for offset in offsets { write(offset) }
     }

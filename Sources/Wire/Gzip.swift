@@ -143,7 +143,7 @@ public final class Gunzip {
 
   /// Supplies more input. Call it only if `isHungry` is true.
   public func give(_ chunk: UnsafeRawBufferPointer) {
-    precondition(isHungry, "what was given before is opened first")
+    precondition(isHungry, "the previous input is not consumed yet")
     next = Array(chunk)
     used = 0
   }

@@ -1,4 +1,4 @@
-// Bytes, numbers and JSON texts from a seed, with what is rare in them made frequent.
+// Generates bytes, numbers and JSON from a seed, with a bias towards edge cases.
 import Wire
 
 extension Random {
@@ -10,10 +10,10 @@ extension Random {
     choices[below(choices.count)]
   }
 
-  /// A number of any size: as often of one byte as of eight.
+  /// Returns a number whose size in bytes is uniformly distributed.
   public mutating func anySize() -> UInt64 { next() >> UInt64(below(64)) }
 
-  /// JSON text: any grammar, whitespace without line breaks, escapes, characters of all lengths.
+  /// Returns one line of JSON with arbitrary structure, whitespace, escapes and multibyte characters.
   public mutating func json(depth: Int = 0) -> String {
     switch below(depth > 4 ? 5 : 7) {
     case 0: return element(of: ["true", "false", "null"])
@@ -41,7 +41,7 @@ extension Random {
     return "\"" + (0..<below(12)).map { _ in element(of: pieces) }.joined() + "\""
   }
 
-  /// A record's value of at most 500 bytes: any JSON, or a length where lengths take a byte more.
+  /// Returns a record value of at most 500 bytes: random JSON, or a value at the boundary between varint sizes.
   public mutating func value() -> String {
     guard oneIn(3) else {
       let json = json()

@@ -1,8 +1,8 @@
-// Ports of loopback for servers that have to know them before they start, or that start again.
+// Reserves loopback ports for servers that need a fixed port before they start or across restarts.
 import Glibc
 
-/// A port that nobody listens on, and that nobody else who looks for one finds free as long as this process lives.
-/// It is below those that the system gives to connections that go out: one of those could take it meanwhile.
+/// Returns an unused port that stays reserved while this process runs. It is below the ephemeral range, so that no
+/// outgoing connection can get it.
 public func heldPort() -> UInt16 {
   while true {
     let port = UInt16.random(in: 10_000..<32_000)
@@ -21,7 +21,7 @@ public func heldPort() -> UInt16 {
       close(holder)
       continue
     }
-    // From now on a server may listen there, if it says that it shares the port, as ours and NATS do.
+    // A server can now listen on the port if it sets the socket option for reuse, as Millrace and NATS do.
     var isShared: CInt = 1
     setsockopt(holder, SOL_SOCKET, SO_REUSEADDR, &isShared, socklen_t(MemoryLayout<CInt>.size))
     return port

@@ -1,12 +1,12 @@
-// Records of every kind from a seed, and frames of them.
+// Generates records and frames of every kind from a seed.
 import NIOCore
 import Wire
 
-/// A record with everything it may have.
+/// A record with all optional attributes.
 public struct Sample: Equatable, Sendable {
   public var value: [UInt8]
   public var key: [UInt8]?
-  /// Names and values in turns.
+  /// Alternating names and values.
   public var headers: [[UInt8]] = []
   public var contentType: [UInt8]?
 
@@ -26,11 +26,11 @@ public struct Sample: Equatable, Sendable {
     record.forEachHeader { headers += [Array($0), Array($1)] }
   }
 
-  /// JSON and nothing beside it.
+  /// Whether the record is JSON without other attributes.
   public var isPlain: Bool { key == nil && headers.isEmpty && contentType == nil }
 
   public func add(to builder: inout FrameBuilder) {
-    // One run of bytes that the slices below point into.
+    // The slices below point into this one buffer.
     let store = value + (key ?? []) + (contentType ?? []) + headers.joined()
     store.withUnsafeBytes { bytes in
       var position = 0
@@ -51,11 +51,11 @@ public struct Sample: Equatable, Sendable {
   }
 }
 
-/// A frame, its records, and what made it.
+/// A frame together with the records and options that it was built from.
 public struct SampleFrame: Sendable {
   public let frame: Frame
   public let samples: [Sample]
-  /// Not sealed.
+  /// The frame before sealing.
   public let draft: FrameDraft
 }
 
@@ -72,7 +72,7 @@ extension Random {
     return sample
   }
 
-  /// One record to a few, all plain as often as not.
+  /// Generates a frame with a few records. In half of the frames, all records are plain.
   public mutating func samples() -> [Sample] {
     let isPlain = oneIn(2)
     return (0...below(5)).map { _ in isPlain ? Sample(value()) : sample() }
@@ -107,7 +107,7 @@ extension Random {
       timestamp: Timestamp(milliseconds: Int64(truncatingIfNeeded: next())))
   }
 
-  /// Frames of one shard, each where the one before it ends, some within the same millisecond.
+  /// Generates consecutive frames of one shard. Some have the same timestamp.
   public mutating func frames(_ count: Int, from start: Offset = .zero) -> [SampleFrame] {
     var frames: [SampleFrame] = []
     var time: Int64 = 1_767_225_600_000

@@ -1,17 +1,17 @@
-// How much is played: the short form for every change, the long one (`make test-long`) for all that can be found.
+// Chooses how many seeds the short suite and the long suite (`make test-long`) run.
 import Glibc
 import Testing
 
-/// `MILLRACE_LONG=1 swift test`.
+/// Whether this is the long suite, which `MILLRACE_LONG=1 swift test` selects.
 public let isLong = getenv("MILLRACE_LONG").map { String(cString: $0) } == "1"
 
 extension Trait where Self == ConditionTrait {
-  /// Of the long form only.
+  /// Runs a test only in the long suite.
   public static var long: Self { .enabled(if: isLong, "runs only in `make test-long`") }
 }
 
-/// `many` in the long form, a quarter of them in the short one; with SEEDS in the environment as many as it says:
-/// `SEEDS=2000 swift test --skip-build --filter TwinTests`.
+/// Returns `many` seeds in the long suite, and a quarter as many in the short one. The environment variable SEEDS
+/// overrides the count, as in `SEEDS=2000 swift test --skip-build --filter TwinTests`.
 public func seeds(_ many: UInt64 = 20, from first: UInt64 = 0) -> Range<UInt64> {
   guard let text = getenv("SEEDS") else {
     return first..<(first + (isLong ? many : max(1, many / 4)))

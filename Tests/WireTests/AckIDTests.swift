@@ -1,4 +1,4 @@
-// Ack ids: one text a delivery, small, and nobody's when damaged or another subscription's.
+// Tests that ack IDs are short, and are rejected when corrupt or from another subscription.
 import NIOCore
 import Samples
 import Testing
@@ -12,7 +12,7 @@ struct AckIDTests {
       lease: random.anySize(), epoch: UInt32(truncatingIfNeeded: random.anySize()))
   }
 
-  @Test func `what is written is read back`() throws {
+  @Test func `an ack ID round-trips`() throws {
     var random = Random(seed: 1)
     for _ in 0..<2000 {
       let id = self.random(&random)
@@ -26,12 +26,12 @@ struct AckIDTests {
     #expect(try AckID(decoding: longest.encoded(salt: 7), salt: 7) == longest)
   }
 
-  @Test func `an everyday one is short, and its bytes are those of the golden text`() {
+  @Test func `a typical ID is short and matches the golden text`() {
     let id = AckID(track: 3, offset: Offset(1_000_000), lease: 70_000, epoch: 257)
     #expect(id.encoded(salt: 42) == golden)
   }
 
-  @Test func `damaged ones are nobody's`() {
+  @Test func `corrupt IDs are rejected`() {
     let text = AckID(track: 1, offset: Offset(500), lease: 9, epoch: 2).encoded(salt: 5)
     let letters = Array(text.utf8)
     var undetected = 0
@@ -53,7 +53,7 @@ struct AckIDTests {
     }
   }
 
-  @Test func `one of another subscription is nobody's`() {
+  @Test func `an ID from another subscription is rejected`() {
     var taken = 0
     let id = AckID(track: 0, offset: Offset(17), lease: 4, epoch: 1)
     let text = id.encoded(salt: 100)
@@ -64,5 +64,5 @@ struct AckIDTests {
   }
 }
 
-/// By an independent program, from the words of `AckID`.
+/// An independent program produced this text from the documentation of `AckID`.
 private let golden = "aA8CEPfCiBIECjmg"

@@ -1,4 +1,4 @@
-// What a writer puts beside its records, and records that move to another stamp.
+// Tests frame annexes, and copying records to another producer.
 import NIOCore
 import Samples
 import Testing
@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 @Suite struct AnnexTests {
-  @Test func `an annex that does not fit is refused`() {
+  @Test func `an annex that does not fit is rejected`() {
     func damage(_ size: UInt32, _ change: (inout [UInt8]) -> Void = { _ in }) -> FrameDamage? {
       var builder = FrameBuilder(valuesBytesHint: 0)
       Sample("1").add(to: &builder)
@@ -26,7 +26,7 @@ import Testing
     #expect(damage(5) == .field("annex"))
     #expect(damage(.max) == .field("annex"))
     #expect(damage(3) { $0[FrameLayout.atFlags] = 1 } == .field("meta"))
-    // No room for its size.
+    // The frame is too short for the annex's size field.
     #expect(
       damage(3) {
         $0.removeLast(5)
@@ -34,7 +34,7 @@ import Testing
       } == .field("count"))
   }
 
-  @Test func `a sequence that is learned last replaces the first`() throws {
+  @Test func `a sequence number given to finish replaces the first`() throws {
     let digest = BodyDigest(high: 1, low: 2)
     var stamp = ProducerStamp(id: "p", epoch: 7, sequence: 0)
     var builder = FrameBuilder(
@@ -55,7 +55,7 @@ import Testing
     }
   }
 
-  @Test(arguments: 0..<20 as Range<UInt64>) func `records are copied under another stamp`(
+  @Test(arguments: 0..<20 as Range<UInt64>) func `records are copied with another producer`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)

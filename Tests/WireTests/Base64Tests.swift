@@ -1,4 +1,4 @@
-// Base64 both ways, against RFC 4648 and against damage.
+// Tests base64 with the vectors of RFC 4648 and with invalid input.
 import Samples
 import Testing
 
@@ -27,7 +27,7 @@ import Testing
   @Test(arguments: ["Z", "Zh", "Zm9", "Zg==", "Zm+v", "Zm/v", "Zm9vZ"])
   func `and so in URLs`(text: String) { #expect(Base64.decode(text, .url) == nil) }
 
-  @Test func `any bytes come back`() {
+  @Test func `arbitrary bytes round-trip`() {
     var random = Random(seed: 3)
     for length in 0..<200 {
       let bytes = random.bytes(length)

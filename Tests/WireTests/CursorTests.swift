@@ -1,4 +1,4 @@
-// Cursors: one text a place, small, and never another place when damaged.
+// Tests that cursors are short, have one encoding, and are rejected when corrupt.
 import NIOCore
 import Samples
 import Testing
@@ -16,7 +16,7 @@ extension Random {
 }
 
 @Suite struct CursorTests {
-  @Test(arguments: 0..<20 as Range<UInt64>) func `a cursor comes back`(seed: UInt64) throws {
+  @Test(arguments: 0..<20 as Range<UInt64>) func `a cursor round-trips`(seed: UInt64) throws {
     var random = Random(seed: seed)
     for _ in 0..<100 {
       let cursor = random.cursor()
@@ -27,7 +27,7 @@ extension Random {
     }
   }
 
-  @Test func `the ends of 64 bits come back`() throws {
+  @Test func `extreme 64-bit offsets round-trip`() throws {
     for offsets: [UInt64] in [[.max, 0, .max], [0, 1 << 63, .max - 1, 1]] {
       let cursor = Cursor(incarnation: .max, place: .allShards(offsets.map { Offset($0) }))
       #expect(try Cursor(decoding: cursor.encoded()) == cursor)
@@ -37,7 +37,7 @@ extension Random {
     #expect(try Cursor(decoding: ends.encoded()) == ends)
   }
 
-  @Test func `any changed, lost or added letter is noticed`() throws {
+  @Test func `a changed, removed or added character is detected`() throws {
     var random = Random(seed: 11)
     let letters = Array("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_".utf8)
     for _ in 0..<30 {
@@ -69,7 +69,7 @@ extension Random {
     #expect(throws: CursorFault.damaged) { try Cursor(decoding: text) }
   }
 
-  /// The bytes before the checksum, and what comes of them.
+  /// Each case gives the bytes before the checksum and the expected error.
   @Test(
     arguments: [
       ([0x73, 0x60, 1, 0, 0], .unknownVersion), ([0x73, 0x54, 1, 0, 0], .unknownVersion),
@@ -79,7 +79,7 @@ extension Random {
       ([0x73, 0x52, 1, 2, 0], .damaged), ([0x73, 0x52, 1, 1, 0, 0], .damaged),
       ([0x73, 0x52, 1, 0xff, 0xff, 0xff, 0xff, 0x0f, 0], .damaged),
       ([0x73, 0x50, 1, 0xff, 0xff, 0xff, 0xff, 0x7f, 0], .damaged),
-      // Numbers longer than need be: another text of the same place.
+      // An overlong varint would be a second encoding of the same position.
       ([0x73, 0x50, 0x81, 0, 0, 0], .damaged), ([0x73, 0x50, 1, 0, 0x80, 0], .damaged),
     ] as [([UInt8], CursorFault)])
   func `bytes that nobody wrote are refused under a good checksum too`(
@@ -98,7 +98,7 @@ extension Random {
     var random = Random(seed: 2)
     #expect(length(.shard(1023, Offset(.max)), incarnation: .max) <= 38)
     #expect(length(.shard(0, Offset(1_000_000_000))) <= 28)
-    // 32 shards within 2^13 records of each other, anywhere: no preflight (128 bytes).
+    // 32 shards within 2^13 records of each other fit in 128 bytes, which avoids a CORS preflight.
     let near = (0..<32).map { _ in Offset(1 << 40 + UInt64(random.below(1 << 13))) }
     #expect(length(.allShards(near)) < 128)
     // 64 shards anywhere below 2^34.
@@ -106,7 +106,7 @@ extension Random {
     #expect(length(.allShards(far), incarnation: .max) <= 512)
   }
 
-  @Test func `the golden cursors still mean what they meant`() throws {
+  @Test func `golden cursors keep their meaning`() throws {
     let expected: [Cursor] = [
       Cursor(incarnation: 1, place: .shard(0, .zero)),
       Cursor(incarnation: 300, place: .shard(3, Offset(1044)), isEnded: true),

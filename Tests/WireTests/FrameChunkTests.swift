@@ -1,4 +1,4 @@
-// Chunks: whole frames out of a file's bytes, in order, the cut-off end left for the next read.
+// Tests building chunks from file bytes that may end with a truncated frame.
 import NIOCore
 import Samples
 import Testing
@@ -35,7 +35,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     frame(at: 10, ["1", "2"]), frame(at: 12, ["3"]), frame(at: 13, ["4", "5"]),
   ]
 
-  @Test func `frames are taken from bytes in order, control frames are passed over`() throws {
+  @Test func `frames are added in order, and control frames are skipped`() throws {
     var chunk = FrameChunk(emptyAt: Offset(10))
     let trim = frame(at: 5, [], kind: .trim)
     let bytes = joined([trim, three[0], three[1], trim, trim, three[2], trim])
@@ -48,7 +48,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     #expect(values(chunk, from: 15) == [])
   }
 
-  @Test func `a frame cut off by the end is left, unless it is the first`() throws {
+  @Test func `a truncated frame is left unread, and is an error if it is first`() throws {
     let bytes = joined(three)
     let whole = three[0].byteCount + three[1].byteCount
     for end in 0..<bytes.readableBytes {
@@ -64,7 +64,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     }
   }
 
-  @Test func `a hole or a step back is damage`() {
+  @Test func `a gap or an overlap in offsets is corruption`() {
     for frames in [[three[0], three[2]], [three[1], three[0]], [three[0], three[0]]] {
       var chunk = FrameChunk(emptyAt: Offset(0))
       #expect(throws: FrameDamage.field("base offset")) {
@@ -74,7 +74,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     }
   }
 
-  @Test func `frames add up, and tell of opaque values`() {
+  @Test func `a chunk sums its frames and reports binary values`() {
     var chunk = FrameChunk([three[0]])
     chunk.append(three[1])
     #expect(!chunk.hasOpaque && chunk.end == Offset(13) && !chunk.isEmpty)
@@ -88,7 +88,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     #expect(FrameChunk(emptyAt: .zero).isEmpty)
   }
 
-  /// Found by the simulated cluster: the third frame was taken behind the first when the second was too long.
+  /// A frame that fits must not be added after an earlier frame that did not.
   @Test func `a part ends before the first frame that does not fit`() {
     let long = frame(at: 12, [String(repeating: "3", count: 500)])
     let chunk = FrameChunk([three[0], long, three[2]])
@@ -98,7 +98,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     #expect(chunk.part(from: Offset(13), bytesMax: 1).end == Offset(15))
   }
 
-  @Test func `whole runs of values are lent for raw readers`() {
+  @Test func `each frame is passed to raw readers`() {
     let chunk = FrameChunk(three)
     var text = ""
     chunk.forEachFrame { header, frame in
@@ -108,7 +108,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     #expect(text == "1\n2\n3\n4\n5\n")
   }
 
-  @Test func `a walk stops when told`() {
+  @Test func `iteration stops on request`() {
     var seen = 0
     FrameChunk(three).forEachRecord(from: .zero) { _ in
       seen += 1
@@ -117,7 +117,7 @@ private func joined(_ frames: [Frame]) -> ByteBuffer {
     #expect(seen == 3)
   }
 
-  @Test func `frames under another epoch are the same in all else`() throws {
+  @Test func `changing the epoch changes nothing else`() throws {
     let stamped = FrameDraft(
       copying: three[0].bytes, producer: ProducerStamp(id: "p", epoch: 3, sequence: 7),
       annex: ByteBuffer(string: "annex")

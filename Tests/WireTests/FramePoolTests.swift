@@ -1,4 +1,4 @@
-// Buffers that serve one frame after the other, and none that somebody still holds.
+// Tests that the pool reuses buffers, but never one that is still referenced.
 import NIOCore
 import Samples
 import Testing
@@ -11,7 +11,7 @@ import Testing
       shard: ShardID(1), baseOffset: .zero, epoch: Epoch(1), timestamp: Timestamp(milliseconds: 1))
   }
 
-  @Test(arguments: seeds()) func `a frame stays as it was while it is held`(seed: UInt64) {
+  @Test(arguments: seeds()) func `a referenced frame is never overwritten`(seed: UInt64) {
     var random = Random(seed: seed)
     let pool = FramePool()
     var held: [(bytes: ByteBuffer, value: String)] = []
@@ -24,7 +24,7 @@ import Testing
       let bytes = frame(value, pool).bytes
       #expect(bytes.storageCapacity < 2 * bytes.readableBytes)
       held.append((bytes.slice(), value))
-      // For a while nothing is let go of: more than the pool remembers.
+      // For a while, hold more frames than the pool can track.
       while !held.isEmpty, !(100..<1200).contains(number), !random.oneIn(3) {
         letGo(held.remove(at: random.oneIn(4) ? random.below(held.count) : 0))
       }
@@ -32,13 +32,13 @@ import Testing
     held.forEach(letGo)
   }
 
-  @Test func `a buffer that nobody holds is used again`() {
+  @Test func `an unreferenced buffer is reused`() {
     let pool = FramePool()
     func address(_ frame: Frame) -> Int {
       frame.bytes.withUnsafeReadableBytes { Int(bitPattern: $0.baseAddress) }
     }
     let first = address(frame("1", pool))
-    // It would get that memory, had the pool let go of it.
+    // This allocation would get the same memory if the pool had freed it.
     let other = frame("2", nil)
     let second = frame("3", pool)
     #expect(address(second) == first && address(other) != first)

@@ -1,4 +1,4 @@
-// Frames: what goes in comes out, damage is noticed, and no bytes whatever lead the walk astray.
+// Tests that frames round-trip, that corruption is detected, and that no input causes an out-of-bounds read.
 import NIOCore
 import Samples
 import Testing
@@ -16,7 +16,8 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
 }
 
 @Suite struct FrameTests {
-  @Test(arguments: 0..<30 as Range<UInt64>) func `records come back in order`(seed: UInt64) throws {
+  @Test(arguments: 0..<30 as Range<UInt64>) func `records round-trip in order`(seed: UInt64) throws
+  {
     var random = Random(seed: seed)
     for _ in 0..<30 {
       let isPlain = random.oneIn(3)
@@ -40,7 +41,7 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     }
   }
 
-  @Test func `a region of lines is as records one by one`() throws {
+  @Test func `adding a region equals adding its records singly`() throws {
     let values = ["1", "{\"a\":2}", "\"\(String(repeating: "x", count: 200))\"", "[]"]
     for before in 0...2 {
       for tail in ["\n", ""] {
@@ -92,7 +93,7 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     }
   }
 
-  @Test func `sealing copies nothing, however many hold the draft`() throws {
+  @Test func `sealing a shared draft does not copy it`() throws {
     var builder = FrameBuilder(valuesBytesHint: 10_000)
     withBytes(of: [UInt8](repeating: 0x31, count: 9000)) { builder.appendPlain($0) }
     let draft = builder.finish()
@@ -111,7 +112,7 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     }
   }
 
-  @Test(arguments: [FrameKind.trim, .epoch]) func `a control frame says its kind`(kind: FrameKind)
+  @Test(arguments: [FrameKind.trim, .epoch]) func `a control frame keeps its kind`(kind: FrameKind)
     throws
   {
     let frame = FrameDraft.control(kind).seal(
@@ -122,7 +123,7 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     #expect(checked.byteCount == FrameLayout.headerBytes)
   }
 
-  @Test func `a changed, lost or added byte is noticed`() throws {
+  @Test func `a changed, removed or added byte is detected`() throws {
     var random = Random(seed: 4)
     for _ in 0..<20 {
       let extras = random.extras()
@@ -148,9 +149,9 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     }
   }
 
-  /// The checksums of a forger are good: only what this version could have written is taken, and walking that never
-  /// reads outside, which a build with the address sanitizer proves.
-  @Test(arguments: 0..<40 as Range<UInt64>) func `a forged frame is refused or walks safely`(
+  /// A forged frame has valid checksums. Validation must accept only what this version could have written, and reading
+  /// such a frame must stay in bounds. A build with the address sanitizer verifies the latter.
+  @Test(arguments: 0..<40 as Range<UInt64>) func `a forged frame is rejected or safe to read`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -185,8 +186,8 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     #expect(taken > 0)
   }
 
-  /// Frames are checked before they are walked; should one slip through, its readers still stay within it.
-  @Test(arguments: 0..<20 as Range<UInt64>) func `a walk stays within a frame that nobody checked`(
+  /// Frames are normally validated first. The bounds checks here are a second safeguard.
+  @Test(arguments: 0..<20 as Range<UInt64>) func `reading an unvalidated frame stays in bounds`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -213,7 +214,7 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
     }
   }
 
-  @Test func `fields that no writer writes are named`() throws {
+  @Test func `an invalid field is named in the error`() throws {
     func damage(_ change: (inout [UInt8]) -> Void) -> FrameDamage? {
       var builder = FrameBuilder(valuesBytesHint: 0)
       Sample("1").add(to: &builder)
@@ -255,7 +256,7 @@ func records(_ frame: Frame, from first: Offset = .zero) -> [(Offset, Sample)] {
   }
 }
 
-/// Puts good checksums on a frame's bytes, as far as its header says where they lie.
+/// Recomputes a frame's checksums, using the lengths in its header.
 func forge(_ bytes: inout [UInt8]) {
   func put(_ value: UInt32, at place: Int) {
     for index in 0..<4 { bytes[place + index] = UInt8(truncatingIfNeeded: value >> (8 * index)) }

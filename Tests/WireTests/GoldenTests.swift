@@ -1,7 +1,7 @@
-// Golden frames: what version 1 wrote stays readable for ever, and is still what is written.
+// Tests that frames of format version 1 stay readable and are still written identically.
 //
-// The files were made by an encoder in another language from docs/formats.md alone. Never change one: a new version
-// of the format gets new files beside them.
+// An independent encoder produced the files from docs/formats.md. Never change them; a new format version gets new
+// files.
 import NIOCore
 import Samples
 import Testing
@@ -71,7 +71,7 @@ private let goldens = [
     if frame.kind == .records { #expect(records(frame).map(\.1) == expected.samples()) }
   }
 
-  @Test func `two lines of version 0.1.0 with a length too many read as they were sent`() throws {
+  @Test func `a frame of version 0.1.0 with a repeated length is read correctly`() throws {
     let file = "frame-v1-repeated-length.hex"
     let frame = try Frame(checking: ByteBuffer(bytes: try golden(file)))
     #expect(frame.repeatsLength && frame.count == 2)
@@ -79,7 +79,9 @@ private let goldens = [
     #expect(throws: FrameDamage.self) { try FrameDraft(reopening: frame).check() }
   }
 
-  @Test(arguments: goldens.indices) func `a golden frame is still written so`(index: Int) throws {
+  @Test(arguments: goldens.indices) func `a golden frame is still encoded identically`(index: Int)
+    throws
+  {
     let expected = goldens[index]
     let draft: FrameDraft
     if expected.kind == .records {

@@ -1,10 +1,10 @@
-// Compressed bodies: good ones, broken ones, bombs.
+// Tests valid gzip data, corrupt data and decompression bombs.
 import NIOCore
 import Testing
 
 @testable import Wire
 
-/// "hello, hello, hello" by Python's gzip module.
+/// "hello, hello, hello", compressed with Python's gzip module.
 private let hello = "1f8b08000000000002ffcb48cdc9c9d751c840a2009fa1ca0913000000"
 private let json = "1f8b08000000000002ffab564a54b232ac0500afac1b5607000000"
 
@@ -28,7 +28,7 @@ private func buffer(_ hexadecimal: String) -> ByteBuffer {
     #expect(try inflate(json, hello, json) == "{\"a\":1}hello, hello, hello{\"a\":1}")
   }
 
-  @Test func `the limit holds for what comes out`() throws {
+  @Test func `the limit applies to the decompressed size`() throws {
     #expect(try inflate(hello, limit: 19).utf8.count == 19)
     #expect(throws: GzipFault.tooLarge(bytesMax: 18)) { try inflate(hello, limit: 18) }
     #expect(throws: GzipFault.tooLarge(bytesMax: 20)) { try inflate(hello, json, limit: 20) }
@@ -46,14 +46,14 @@ private func buffer(_ hexadecimal: String) -> ByteBuffer {
     }
   }
 
-  @Test func `what is broken is refused wherever it breaks`() throws {
+  @Test func `corruption at any position is rejected`() throws {
     let bytes = buffer(hello).array
     for end in 0..<bytes.count {
       #expect(throws: GzipFault.malformed) {
         try Gzip.inflate(ByteBuffer(bytes: bytes[..<end]), limit: 1000)
       }
     }
-    // Header (but for time, flags of speed and system, which say nothing), data, checksum, length.
+    // Corrupt the header, data, checksum and length. The time, speed and system fields are not validated.
     for place in [0, 1, 2] + (12..<bytes.count) {
       var broken = bytes
       broken[place] ^= 0x10

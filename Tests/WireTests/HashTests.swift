@@ -44,7 +44,7 @@ private func hex(_ bytes: some Sequence<UInt8>) -> String {
     #expect(withBytes(of: bytes) { CRC32C.checksum($0) } == checksum)
   }
 
-  @Test func `checksums of any length agree with one bit at a time, whole and in parts`() {
+  @Test func `checksums match a bitwise implementation, at once and incrementally`() {
     var random = Random(seed: 7)
     for length in Array(0..<600) + [1023, 3072, 3073, 4000, 10_000] {
       let bytes = random.bytes(length)

@@ -1,10 +1,10 @@
-// The scanner against RFC 8259: what it takes, what it refuses and where.
+// Tests what the scanner accepts and rejects under RFC 8259, and the positions of its errors.
 import Samples
 import Testing
 
 @testable import Wire
 
-/// Accepted, each a whole text.
+/// Valid documents.
 private let good = [
   "0", "-0", "1", "-1", "10", "123456789012345678901234567890", "0.0", "-0.5", "1e1", "1E+1",
   "1e-1", "0e0", "1.5e300", "1e400", "true", "false", "null", "\"\"", "\"a\"", "[]", "{}",
@@ -15,7 +15,7 @@ private let good = [
   "[\"012345678901234567890123456789\",1234567890123,12345678]", "\"\\\\\"", "\"[{\"",
 ]
 
-/// Refused, with the place of the fault.
+/// Invalid documents, each with the position of its error.
 private let bad: [(text: String, position: Int)] = [
   ("", 0), (" ", 1), ("\n", 1), ("nul", 0), ("tru", 0), ("truE", 0), ("True", 0), ("fals", 0),
   ("nulll", 4), ("undefined", 0), ("NaN", 0), ("Infinity", 0), ("-Infinity", 1), ("-", 1),
@@ -35,7 +35,7 @@ private let bad: [(text: String, position: Int)] = [
 ]
 
 @Suite struct JSONScannerTests {
-  @Test(arguments: good) func `JSON is taken`(text: String) throws {
+  @Test(arguments: good) func `valid JSON is accepted`(text: String) throws {
     let extent = try withBytes(of: text) { try JSONScanner.extent($0) }
     let spaces: Set<Character> = [" ", "\t", "\r", "\n", "\r\n"]
     let trimmed = text.drop { spaces.contains($0) }
@@ -45,7 +45,7 @@ private let bad: [(text: String, position: Int)] = [
       !spaces.contains(Character(Unicode.Scalar(Array(text.utf8)[extent.range.upperBound - 1]))))
   }
 
-  @Test(arguments: bad) func `anything else is refused, with its place`(text: String, position: Int)
+  @Test(arguments: bad) func `invalid JSON is rejected with a position`(text: String, position: Int)
   {
     let fault = #expect(throws: JSONFault.self) {
       try withBytes(of: text) { try JSONScanner.value($0) }
@@ -53,8 +53,8 @@ private let bad: [(text: String, position: Int)] = [
     #expect(fault?.position == position, "\(text): \(fault?.description ?? "")")
   }
 
-  @Test(arguments: good) func `a text cut off anywhere is refused`(text: String) {
-    // A shorter number is a number, and an empty rest of whitespace says nothing.
+  @Test(arguments: good) func `truncated JSON is rejected`(text: String) {
+    // A prefix of a number is still a number, and trailing whitespace is optional.
     let bytes = Array(text.utf8)
     guard let last = bytes.last, "]}\"e".utf8.contains(last) || text == "null" else { return }
     for end in 0..<bytes.count {
@@ -64,7 +64,7 @@ private let bad: [(text: String, position: Int)] = [
     }
   }
 
-  /// Not UTF-8: where the fault is, within a string after its quote.
+  /// Each case is invalid UTF-8 inside a string, with the error's position after the opening quote.
   @Test(
     arguments: [
       [0x80], [0xbf], [0xc0, 0x80], [0xc1, 0xbf], [0xc2], [0xc2, 0x41], [0xe0, 0x80, 0x80],
@@ -87,7 +87,7 @@ private let bad: [(text: String, position: Int)] = [
     }
   }
 
-  @Test func `every scalar is taken in a string, as itself and escaped`() throws {
+  @Test func `every Unicode scalar is accepted, both raw and escaped`() throws {
     for value in stride(from: UInt32(0x20), through: 0x10ffff, by: 37) {
       guard let scalar = Unicode.Scalar(value), scalar != "\"", scalar != "\\" else { continue }
       let escaped = Character(scalar).utf16.map { unit in
@@ -103,7 +103,7 @@ private let bad: [(text: String, position: Int)] = [
     }
   }
 
-  @Test func `a special byte is found at every place of a block`() throws {
+  @Test func `a special byte is found at every position of a block`() throws {
     for length in 0..<70 {
       let text = "\"" + String(repeating: "x", count: length) + "\""
       #expect(try withBytes(of: text) { try JSONScanner.value($0) } == 0..<(length + 2))
@@ -114,7 +114,7 @@ private let bad: [(text: String, position: Int)] = [
           let fault = #expect(throws: JSONFault.self) {
             try withBytes(of: bytes) { try JSONScanner.value($0) }
           }
-          // A quote ends the string, and what follows is the fault.
+          // A quote ends the string, so the error is at the following byte.
           #expect(fault?.position == 1 + place + (byte == 0x22 ? 1 : 0))
         }
       }
@@ -135,7 +135,7 @@ private let bad: [(text: String, position: Int)] = [
       }
       #expect(fault?.position == open.utf8.count * (512 / each))
     }
-    // Kinds of containers are remembered beyond 64.
+    // The scanner must remember container kinds beyond a depth of 64.
     let mixed = nested(60, "[", "]")
     for wrong in ["}", "\"", "1"] {
       let broken = String(mixed.dropLast(10)) + wrong + "]]]]]]]]]"
@@ -150,8 +150,7 @@ private let bad: [(text: String, position: Int)] = [
     }
   }
 
-  @Test func `line breaks between tokens are reported and flattened, those around are not`() throws
-  {
+  @Test func `only line breaks between tokens are reported and flattened`() throws {
     let text = "\r\n{\"a\" :\n[1,\r\n2 ]}\n"
     try withBytes(of: text) { bytes in
       let extent = try JSONScanner.extent(bytes)
@@ -163,7 +162,7 @@ private let bad: [(text: String, position: Int)] = [
     #expect(single == JSONExtent(range: 2..<8, hasLineBreaks: false))
   }
 
-  @Test(arguments: 0..<20 as Range<UInt64>) func `random JSON is taken, and is one text only`(
+  @Test(arguments: 0..<20 as Range<UInt64>) func `random JSON is accepted as exactly one value`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)

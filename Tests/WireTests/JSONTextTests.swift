@@ -1,4 +1,4 @@
-// Strings and numbers as hot paths write them.
+// Tests the JSON string and number writers of the hot paths.
 import Samples
 import Testing
 
@@ -14,7 +14,7 @@ import Testing
     #expect(written { JSONText.writeEscapedString(text, into: &$0) } == json)
   }
 
-  @Test func `what is not UTF-8 becomes replacement characters`() throws {
+  @Test func `invalid UTF-8 becomes replacement characters`() throws {
     for (bytes, meant) in [
       ([0xff], "\u{fffd}"), ([0x61, 0xc3], "a\u{fffd}"),
       ([0xed, 0xa0, 0x80], "\u{fffd}\u{fffd}\u{fffd}"),
@@ -27,12 +27,12 @@ import Testing
     }
   }
 
-  @Test(arguments: 0..<10 as Range<UInt64>) func `any bytes become JSON that means them`(
+  @Test(arguments: 0..<10 as Range<UInt64>) func `arbitrary bytes become an equivalent JSON string`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
     for _ in 0..<300 {
-      // Short and long ones: each takes another way through the writer.
+      // Short and long strings use different code paths.
       let bytes =
         random.oneIn(2) ? Array(random.jsonString().utf8) : random.bytes(random.below(400))
       let json = withBytes(of: bytes) { bytes in
@@ -47,7 +47,7 @@ import Testing
     }
   }
 
-  @Test func `numbers are decimal, all of them`() {
+  @Test func `numbers of every size are written in decimal`() {
     var numbers: [UInt64] = [0, .max, .max - 1]
     var power: UInt64 = 1
     for _ in 0..<20 {

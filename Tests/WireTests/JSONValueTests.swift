@@ -1,4 +1,4 @@
-// The control plane's trees: reading by jansson, comparing, changing, writing.
+// Tests parsing, comparing, modifying and serializing JSON trees.
 import NIOCore
 import Samples
 import Testing
@@ -27,7 +27,7 @@ import Testing
     #expect(throws: JSONFault.self) { try JSONValue.parse(text) }
   }
 
-  @Test func `faults say where`() {
+  @Test func `errors include their position`() {
     #expect(throws: JSONFault(position: 7, reason: "expected a field name in double quotes")) {
       try JSONValue.parse("{\"a\":1,}")
     }
@@ -47,13 +47,13 @@ import Testing
     #expect(try JSONValue.parse(text).text() == text)
   }
 
-  @Test func `a document is appended to what is there`() {
+  @Test func `writing appends to the buffer`() {
     var buffer = ByteBuffer(string: "x")
     JSONValue.object(["a": 0.1, "b": "c"]).write(into: &buffer)
     #expect(String(buffer: buffer) == "x{\"a\":0.1,\"b\":\"c\"}")
   }
 
-  @Test func `values are asked for what they are`() throws {
+  @Test func `accessors return only the matching type`() throws {
     let value: JSONValue = ["a": [1, "x", nil], "b": 2.5, "c": true]
     #expect(value["a"]?[0]?.asInteger == 1)
     #expect(value["a"]?[1]?.asString == "x")
@@ -65,7 +65,7 @@ import Testing
     #expect(value.kind == "object" && value["b"]?.kind == "number" && JSONValue.null.kind == "null")
   }
 
-  @Test func `objects keep their order, and do not compare it`() {
+  @Test func `objects keep their order, which equality ignores`() {
     var object: JSONObject = ["a": 1, "b": 2, "c": 3]
     object["b"] = nil
     object["d"] = 4
@@ -78,7 +78,7 @@ import Testing
     #expect(JSONValue.object(object) != ["d": 4, "c": 3, "a": "one"])
   }
 
-  @Test(arguments: 0..<20 as Range<UInt64>) func `what is written reads back equal`(seed: UInt64)
+  @Test(arguments: 0..<20 as Range<UInt64>) func `random values round-trip`(seed: UInt64)
     throws
   {
     var random = Random(seed: seed)

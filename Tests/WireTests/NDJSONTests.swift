@@ -1,4 +1,4 @@
-// Lines of JSON: which are values, which are blank, which are wrong.
+// Tests valid, blank and invalid lines of newline-delimited JSON.
 import NIOCore
 import Samples
 import Testing
@@ -18,7 +18,7 @@ private func check(
 }
 
 @Suite struct NDJSONTests {
-  @Test func `values each followed by LF lie as a frame wants them`() throws {
+  @Test func `values that are each followed by LF can be copied verbatim`() throws {
     let (values, lines) = try check("1\n{\"a\":[2]}\n\"three\"\n")
     #expect(values == ["1", "{\"a\":[2]}", "\"three\""])
     #expect(lines.isVerbatim && lines.lengths == [1, 9, 7])
@@ -39,13 +39,13 @@ private func check(
     #expect(!lines.isVerbatim && !lines.hasCarriageReturns)
   }
 
-  @Test func `CR between tokens is told, for it must be flattened`() throws {
+  @Test func `CR between tokens is reported`() throws {
     let (values, lines) = try check("[1,\r2]\n3\n")
     #expect(values == ["[1,\r2]", "3"])
     #expect(lines.hasCarriageReturns && !lines.isVerbatim)
   }
 
-  @Test func `a body without values has none`() throws {
+  @Test func `a blank body has no values`() throws {
     for body in ["", "\n", " \r\n\t\n"] { #expect(try check(body).lines.count == 0) }
   }
 
@@ -68,7 +68,7 @@ private func check(
     }
   }
 
-  @Test func `limits are named with the line that breaks them`() throws {
+  @Test func `a limit error names the line`() throws {
     #expect(try check("\"aaaaaaaa\"\n", recordBytesMax: 10).lines.count == 1)
     #expect(throws: NDJSONFault.recordTooLarge(line: 3, bytes: 10, bytesMax: 9)) {
       try check("1\n\n \"aaaaaaaa\" \n", recordBytesMax: 9)
@@ -79,7 +79,7 @@ private func check(
     }
   }
 
-  @Test(arguments: 0..<20 as Range<UInt64>) func `random lines come back`(seed: UInt64) throws {
+  @Test(arguments: 0..<20 as Range<UInt64>) func `random lines round-trip`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let values = (0..<random.below(60)).map { _ in random.json() }
     var body = ""

@@ -1,4 +1,4 @@
-// Fields of server-sent events, byte for byte.
+// Tests the exact bytes of server-sent event fields.
 import Testing
 
 @testable import Wire

@@ -1,10 +1,10 @@
-// Helpers of Wire's tests: texts lent as bytes, golden files.
+// Helpers that pass text as bytes and read golden files.
 import Glibc
 import NIOCore
 
 @testable import Wire
 
-/// Lends the UTF-8 bytes of `text` at a place where reading past them would meet other memory.
+/// Passes the UTF-8 bytes of `text` in a separate allocation.
 @discardableResult
 func withBytes<Result>(
   of text: String, _ body: (UnsafeRawBufferPointer) throws -> Result
@@ -16,7 +16,7 @@ func withBytes<Result>(
 func withBytes<Result>(
   of bytes: [UInt8], _ body: (UnsafeRawBufferPointer) throws -> Result
 ) rethrows -> Result {
-  // Exactly as many bytes as the text has, so that a sanitizer sees every read beyond it.
+  // The allocation has exactly the text's size, so that a sanitizer detects every read beyond it.
   let copy = UnsafeMutableRawBufferPointer.allocate(byteCount: bytes.count, alignment: 1)
   defer { copy.deallocate() }
   copy.copyBytes(from: bytes)
@@ -25,7 +25,7 @@ func withBytes<Result>(
 
 func string(_ bytes: UnsafeRawBufferPointer) -> String { String(decoding: bytes, as: UTF8.self) }
 
-/// What `write` writes, as text.
+/// Returns the output of `write` as text.
 func written(_ write: (inout ByteBuffer) -> Void) -> String {
   var buffer = ByteBuffer()
   write(&buffer)
@@ -36,7 +36,7 @@ extension ByteBuffer {
   var array: [UInt8] { Array(readableBytesView) }
 }
 
-/// A golden file: bytes as hexadecimal numbers, `#` and what follows on its line being a comment.
+/// Reads a golden file, which contains hexadecimal bytes. `#` starts a comment.
 func golden(_ name: String, folder: StaticString = #filePath) throws -> [UInt8] {
   var bytes: [UInt8] = []
   for line in try goldenLines(name, folder: folder) {

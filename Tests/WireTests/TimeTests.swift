@@ -20,7 +20,7 @@ import Testing
     #expect(RFC3339.parse(text) == Timestamp(milliseconds: milliseconds))
   }
 
-  @Test func `times beyond four digits of year are moved to the nearest`() {
+  @Test func `times beyond four-digit years are clamped`() {
     #expect(RFC3339.text(Timestamp(milliseconds: .max)) == "9999-12-31T23:59:59.999Z")
     #expect(RFC3339.text(Timestamp(milliseconds: .min)) == "0000-01-01T00:00:00.000Z")
   }
@@ -50,7 +50,7 @@ import Testing
   ])
   func `anything else is refused`(text: String) { #expect(RFC3339.parse(text) == nil) }
 
-  @Test func `any time comes back`() {
+  @Test func `random times round-trip`() {
     var random = Random(seed: 5)
     let width = UInt64(RFC3339.range.upperBound - RFC3339.range.lowerBound)
     for _ in 0..<20_000 {
@@ -83,7 +83,7 @@ import Testing
   ])
   func `anything else is no duration`(text: String) { #expect(DurationText.parse(text) == nil) }
 
-  @Test func `parts of a millisecond are left out, negative durations are none`() {
+  @Test func `fractions of a millisecond are dropped, and negative durations are zero`() {
     #expect(DurationText.format(.microseconds(1999)) == "1ms")
     #expect(DurationText.format(.microseconds(999)) == "0s")
     #expect(DurationText.format(.seconds(-1)) == "0s")

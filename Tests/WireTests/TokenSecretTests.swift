@@ -1,15 +1,15 @@
-// Secrets of tokens: what tells one from a mistyped one.
+// Tests the generation and checksum of token secrets.
 import Testing
 import Wire
 
-@Suite struct `Secrets of tokens` {
-  @Test func `each is another, and well formed`() {
+@Suite struct `Token secrets` {
+  @Test func `generated secrets are unique and well formed`() {
     let secrets = (0..<100).map { _ in TokenSecret.generate().text }
     #expect(Set(secrets).count == 100)
     #expect(secrets.allSatisfy { $0.hasPrefix("mr_") && TokenSecret.isWellFormed($0) })
   }
 
-  @Test func `one wrong character is seen`() {
+  @Test func `a single wrong character is detected`() {
     let secret = Array(TokenSecret.generate().text.utf8)
     for index in secret.indices {
       var wrong = secret
@@ -20,7 +20,7 @@ import Wire
     }
   }
 
-  @Test func `it shows itself to nobody by chance`() {
+  @Test func `printing a secret does not reveal it`() {
     let secret = TokenSecret.generate()
     #expect(!"\(secret) \(String(reflecting: secret))".contains(secret.text.dropFirst(3)))
   }

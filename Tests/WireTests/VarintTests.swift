@@ -1,4 +1,4 @@
-// Varints: every number has one form, and only that one is read.
+// Tests that each number has exactly one accepted varint encoding.
 import NIOCore
 import Samples
 import Testing
@@ -6,7 +6,7 @@ import Testing
 @testable import Wire
 
 @Suite struct VarintTests {
-  @Test func `numbers come back in as many bytes as foretold`() {
+  @Test func `numbers round-trip with the predicted size`() {
     var random = Random(seed: 6)
     var numbers: [UInt64] = [0, 127, 128, 16_383, 16_384, .max, 1 << 63, (1 << 63) - 1]
     for _ in 0..<2000 { numbers.append(random.anySize()) }

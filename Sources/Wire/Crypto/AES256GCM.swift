@@ -36,7 +36,7 @@ public enum AES256GCM {
       context.withLock {
         $0.begin(nonce)
         $0.update(head: head, rest: rest, text: text)
-        precondition($0.finish(), "sealing cannot fail")
+        precondition($0.finish(), "encryption failed")
         $0.copyTag(into: tag)
       }
     }
@@ -71,12 +71,12 @@ public enum AES256GCM {
     private let isSealing: CInt
 
     init(key: [UInt8], isSealing: Bool) {
-      precondition(key.count == keyBytes, "a key of \(key.count) bytes; AES-256 takes \(keyBytes)")
+      precondition(key.count == keyBytes, "a key of \(key.count) bytes; AES-256 needs \(keyBytes)")
       guard let pointer = EVP_CIPHER_CTX_new() else { preconditionFailure("no memory for AES") }
       self.pointer = pointer
       self.isSealing = isSealing ? 1 : 0
       let result = EVP_CipherInit_ex2(pointer, algorithm, key, nil, self.isSealing, nil)
-      precondition(result == 1, "AES-256 takes any key")
+      precondition(result == 1, "AES-256 rejected the key")
     }
 
     deinit { EVP_CIPHER_CTX_free(pointer) }
@@ -87,7 +87,7 @@ public enum AES256GCM {
         EVP_CipherInit_ex2(
           pointer, nil, nil, $0.baseAddress?.assumingMemoryBound(to: UInt8.self), isSealing, nil)
       }
-      precondition(result == 1, "AES-GCM takes any nonce")
+      precondition(result == 1, "AES-GCM rejected the nonce")
     }
 
     func update(
@@ -118,14 +118,14 @@ public enum AES256GCM {
     func copyTag(into target: UnsafeMutableRawBufferPointer) {
       let result = EVP_CIPHER_CTX_ctrl(
         pointer, EVP_CTRL_AEAD_GET_TAG, CInt(target.count), target.baseAddress)
-      precondition(result == 1, "AES-GCM has a tag after its end")
+      precondition(result == 1, "AES-GCM produced no tag")
     }
 
     func expectTag(_ tag: UnsafeRawBufferPointer) {
       let result = EVP_CIPHER_CTX_ctrl(
         pointer, EVP_CTRL_AEAD_SET_TAG, CInt(tag.count),
         UnsafeMutableRawPointer(mutating: tag.baseAddress))  // OpenSSL copies the tag.
-      precondition(result == 1, "AES-GCM takes any tag of 16 bytes")
+      precondition(result == 1, "AES-GCM rejected the tag")
     }
   }
 

@@ -13,7 +13,7 @@ public final class HMACKey: @unchecked Sendable {
     EVP_MAC_free(algorithm)  // The context holds its own reference.
     self.keyed = keyed
     let result = millrace_hmac_sha256_init(keyed, key, key.count)
-    precondition(result == 1, "HMAC-SHA256 takes any key")
+    precondition(result == 1, "HMAC-SHA256 rejected the key")
   }
 
   deinit { EVP_MAC_CTX_free(keyed) }

@@ -9,7 +9,7 @@ public enum KeyDerivation {
   public static func hkdfSHA256(
     secret: [UInt8], salt: [UInt8], info: [UInt8], count: Int
   ) -> [UInt8] {
-    precondition(1...bytesMax ~= count, "\(count) bytes; HKDF-SHA256 gives 1 to \(bytesMax)")
+    precondition(1...bytesMax ~= count, "\(count) bytes; HKDF-SHA256 allows 1 to \(bytesMax)")
     guard let context = EVP_KDF_CTX_new(algorithm) else {
       preconditionFailure("no memory for HKDF")
     }
@@ -18,7 +18,7 @@ public enum KeyDerivation {
       let result = millrace_hkdf_sha256(
         context, secret, secret.count, salt, salt.count, info, info.count, target.baseAddress, count
       )
-      precondition(result == 1, "HKDF-SHA256 takes any secret, salt and info")
+      precondition(result == 1, "HKDF-SHA256 failed")
       initialized = count
     }
   }

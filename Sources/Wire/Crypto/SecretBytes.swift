@@ -7,7 +7,7 @@ public enum SecretBytes {
   public static func generate(count: Int) -> [UInt8] {
     [UInt8](unsafeUninitializedCapacity: count) { target, initialized in
       let result = RAND_bytes(target.baseAddress, CInt(count))
-      precondition(result == 1, "the system gives no random bytes")
+      precondition(result == 1, "the random number generator failed")
       initialized = count
     }
   }

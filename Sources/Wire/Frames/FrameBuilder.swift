@@ -111,9 +111,9 @@ public struct FrameBuilder {
   /// - Parameter sequence: Replaces the producer's sequence number. Traps if the frame has no producer.
   /// - Parameter annex: Data to commit atomically with the records.
   public mutating func finish(sequence: UInt64? = nil, annex: ByteBuffer? = nil) -> FrameDraft {
-    precondition(count > 0, "handlers refuse empty batches")
+    precondition(count > 0, "a frame needs at least one record")
     if let sequence {
-      precondition(flags.contains(.producer), "a sequence is a producer's")
+      precondition(flags.contains(.producer), "a sequence number requires a producer")
       buffer.setInteger(sequence, at: FrameExtras.atSequence, endianness: .little)
     }
     let valuesBytes = valuesBytes
@@ -178,7 +178,7 @@ extension FrameExtras {
 
 extension ByteBuffer {
   fileprivate mutating func writeShortText(_ text: String) {
-    precondition(text.utf8.count <= 255, "handlers refuse longer ids")
+    precondition(text.utf8.count <= 255, "an ID exceeds 255 bytes")
     writeInteger(UInt8(text.utf8.count))
     writeString(text)
   }

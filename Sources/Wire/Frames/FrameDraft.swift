@@ -63,7 +63,7 @@ public struct FrameDraft: Sendable {
     self = frame.withUnsafeReadableBytes { raw in
       let header = FrameHeader(validated: raw)
       precondition(header.kind == .records, "only records are copied")
-      precondition(!header.flags.contains(.idempotency), "a key's answer has one place")
+      precondition(!header.flags.contains(.idempotency), "cannot copy an idempotency key")
       let metaEnd = header.annexRange(in: raw)?.lowerBound ?? header.frameBytes
       let records = UnsafeRawBufferPointer(rebasing: raw[header.valuesStart..<metaEnd])
       let digest = header.extras(in: raw).digest ?? BodyDigest(high: 0, low: 0)

@@ -94,7 +94,7 @@ public struct JSONObject: Sendable, Sequence, ExpressibleByDictionaryLiteral {
   init(unique members: [(name: String, value: JSONValue)]) { self.members = members }
 
   private mutating func append(_ name: String, _ value: JSONValue) {
-    precondition(self[name] == nil, "the name \(name) comes twice")
+    precondition(self[name] == nil, "duplicate member \(name)")
     members.append((name, value))
   }
 }

@@ -71,7 +71,7 @@ extension JSONValue {
           return 0
         }, target, flags)
     }
-    precondition(result == 0, "jansson cannot write a tree that it was given")
+    precondition(result == 0, "jansson failed to serialize a value")
   }
 
   private var containsReal: Bool {
@@ -126,7 +126,7 @@ extension JSONValue {
     case .bool(let value): node = value ? json_true() : json_false()
     case .integer(let value): node = json_integer(value)
     case .real(let value):
-      precondition(value.isFinite, "JSON has no word for \(value)")
+      precondition(value.isFinite, "JSON cannot represent \(value)")
       node = json_real(value)
     case .string(let value):
       node = Self.withBytes(of: value) { json_stringn_nocheck($0, $1) }

@@ -1,10 +1,10 @@
-// Authenticated encryption and key derivation against published values, and against every change.
+// Tests authenticated encryption and key derivation with published vectors and modified messages.
 import Testing
 
 @testable import Wire
 
-/// A case of the specification of GCM (McGrew, Viega, 2004, appendix B, test cases 13 to 16): those of AES-256 with
-/// nonces of 96 bits, which NIST SP 800-38D took over.
+/// An AES-256 test case with a 96-bit nonce from the GCM specification (McGrew and Viega, 2004, appendix B, cases 13 to
+/// 16).
 private struct Sealing: Sendable {
   let key: String
   let nonce: AES256GCM.Nonce
@@ -40,7 +40,7 @@ private let sealings = [
     tag: "76fc6ece0f4e1768cddf8853bb2d551b"),
 ]
 
-@Suite struct SealingTests {
+@Suite struct EncryptionTests {
   @Test(arguments: sealings.indices)
   func `what is sealed is what the standard says, however often and however divided`(
     index: Int
@@ -55,7 +55,7 @@ private let sealings = [
     }
   }
 
-  @Test(arguments: sealings.indices) func `what was sealed is opened`(index: Int) {
+  @Test(arguments: sealings.indices) func `an encrypted message is decrypted`(index: Int) {
     let sealing = sealings[index]
     let opener = AES256GCM.Opener(key: bytes(sealing.key))
     for _ in 0..<2 {
@@ -65,7 +65,7 @@ private let sealings = [
     }
   }
 
-  @Test func `nothing else is opened, and nothing of it is left`() {
+  @Test func `a modified message is rejected and erased`() {
     let sealing = sealings[3]
     let opener = AES256GCM.Opener(key: bytes(sealing.key))
     let (body, tag) = (bytes(sealing.sealed), bytes(sealing.tag))
@@ -88,7 +88,7 @@ private let sealings = [
     #expect(open(opener, AES256GCM.Nonce(high: 0, counter: 1), associated, body, tag) == nil)
     #expect(open(opener, sealing.nonce, associated, body, Array(tag.dropLast())) == nil)
     #expect(open(opener, sealing.nonce, associated, body, []) == nil)
-    // After all these failures the key still opens what is right.
+    // The key must still decrypt a valid message after these failures.
     #expect(open(opener, sealing.nonce, associated, body, tag).map(hex) == sealing.text)
   }
 
@@ -118,7 +118,7 @@ private let sealings = [
     }
   }
 
-  @Test func `bytes of chance differ`() {
+  @Test func `random bytes differ`() {
     let drawn = (0..<100).map { _ in SecretBytes.generate(count: 8) }
     #expect(Set(drawn).count == 100 && drawn.allSatisfy { $0.count == 8 })
     #expect(SecretBytes.generate(count: 0).isEmpty)

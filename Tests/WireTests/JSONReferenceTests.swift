@@ -1,14 +1,14 @@
-// JSON scanned, written and taken apart in words and blocks, held against readers and writers of single bytes.
+// Compares the word-based and SIMD JSON code with simple bytewise implementations.
 import NIOCore
 import Samples
 import Testing
 
 @testable import Wire
 
-@Suite struct JSONTwinTests {
+@Suite struct JSONReferenceTests {
   // MARK: Scanning
 
-  /// Valid as a rule: longer than a block, with line breaks where blanks are, and at times a byte or two changed.
+  /// Returns JSON that is longer than a block and has line breaks. Sometimes one or two bytes are changed.
   private func text(_ random: inout Random) -> [UInt8] {
     var text = Array(random.json().utf8)
     let spice = Array("\"\\{}[],:0123456789.eE+-tfn \r\n\t\u{0}\u{1f}\u{7f}é🌊".utf8)
@@ -31,7 +31,7 @@ import Testing
     return text
   }
 
-  @Test(arguments: seeds()) func `a value ends where single bytes say, or is none`(seed: UInt64) {
+  @Test(arguments: seeds()) func `the scanner agrees with a bytewise parser`(seed: UInt64) {
     var random = Random(seed: seed)
     var taken = 0
     for _ in 0..<150 {
@@ -51,14 +51,14 @@ import Testing
     #expect(taken > 0)
   }
 
-  @Test(arguments: seeds()) func `characters are those that the standard library takes`(
+  @Test(arguments: seeds()) func `UTF-8 validation matches the standard library`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
     for _ in 0..<300 {
       var bytes = random.bytes(1 + random.below(5))
       bytes[0] |= 0x80
-      // Most random bytes go on with nothing.
+      // Most random bytes are not valid continuation bytes.
       for place in bytes.indices.dropFirst() where !random.oneIn(4) {
         bytes[place] = bytes[place] & 0x3f | 0x80
       }
@@ -71,10 +71,10 @@ import Testing
 
   // MARK: Strings
 
-  @Test(arguments: seeds()) func `strings are escaped as byte by byte`(seed: UInt64) {
+  @Test(arguments: seeds()) func `escaping matches a bytewise writer`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<60 {
-      // Up to 256 bytes without anything to escape go in one step.
+      // Strings of up to 256 bytes that need no escaping use the fast path.
       var bytes = [UInt8](repeating: 0x61, count: random.element(of: [0, 1, 15, 16, 17, 255, 256]))
       bytes += Array(repeating: 0x62, count: random.below(4))
       for _ in 0..<random.below(4) {
@@ -112,7 +112,7 @@ import Testing
     return text + "\""
   }
 
-  @Test(arguments: seeds()) func `a string is lent as it would be copied, and found by either`(
+  @Test(arguments: seeds()) func `plain and escaped strings decode and match alike`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -126,7 +126,7 @@ import Testing
         #expect(JSONScanner.text(of: string) == String(decoding: copied, as: UTF8.self))
         return String(decoding: copied, as: UTF8.self)
       }
-      // The same string with nothing in it that could be lent.
+      // The same string with escapes, so that it must be copied.
       let escaped =
         "\""
         + meant.utf16.map {
@@ -145,7 +145,7 @@ import Testing
   }
 }
 
-/// RFC 8259 as it is written, a byte at a time.
+/// A direct, bytewise implementation of RFC 8259.
 private struct SlowScan {
   private let text: [UInt8]
   private(set) var position = 0
@@ -164,7 +164,7 @@ private struct SlowScan {
     while let byte, bytes.utf8.contains(byte) { position += 1 }
   }
 
-  /// Moves past the value that begins here; false if there is none.
+  /// Consumes the value at the current position, or returns false if there is none.
   mutating func value() -> Bool {
     switch byte {
     case UInt8(ascii: "{"): return list("{", "}", isObject: true)
@@ -258,7 +258,7 @@ private struct SlowScan {
     return UInt32(String(decoding: digits, as: UTF8.self), radix: 16)
   }
 
-  /// The bytes of the character beyond ASCII that `text` begins with; 0: it is none.
+  /// Returns the length of the non-ASCII character at the start of `text`, or 0 if it is invalid.
   static func character(_ text: ArraySlice<UInt8>) -> Int {
     (2...4).first {
       $0 <= text.count && String(validating: text.prefix($0), as: UTF8.self) != nil

@@ -1,18 +1,18 @@
-// Frames by the fast ways, held against a writer and a reader that know no fast way.
+// Compares the optimized frame code with a simple reference writer and reader.
 import NIOCore
 import Samples
 import Testing
 
 @testable import Wire
 
-@Suite struct FrameTwinTests {
+@Suite struct FrameReferenceTests {
   // MARK: Building
 
-  /// Adds records as an append does: one by one, or many that lie as the frame wants them.
+  /// Adds records as an append does, either singly or as a region of lines.
   private struct Steps {
     var builder: FrameBuilder
     var samples: [Sample] = []
-    /// For people: what was called, in order.
+    /// The calls in order, for failure messages.
     var names: [String] = []
 
     mutating func add(_ random: inout Random) {
@@ -47,7 +47,7 @@ import Testing
     }
   }
 
-  @Test(arguments: seeds()) func `a frame is the same in whatever steps its records came`(
+  @Test(arguments: seeds()) func `a frame does not depend on how its records were added`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -65,7 +65,7 @@ import Testing
     }
   }
 
-  @Test(arguments: seeds()) func `records copied, or told late who sent them, are as if written so`(
+  @Test(arguments: seeds()) func `copying or restamping records equals building them again`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -90,7 +90,7 @@ import Testing
     }
   }
 
-  @Test(arguments: seeds()) func `a frame sealed again, or moved, is as if sealed there first`(
+  @Test(arguments: seeds()) func `resealing or moving a frame equals sealing it there first`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -114,7 +114,7 @@ import Testing
 
   // MARK: Chunks
 
-  /// The same frames as a chunk, by every way that there is to one.
+  /// Builds a chunk from the same frames with each available method.
   private func chunks(_ frames: [Frame], _ random: inout Random) throws -> [FrameChunk] {
     let start = frames[0].baseOffset
     var checked = FrameChunk(emptyAt: start)
@@ -129,7 +129,7 @@ import Testing
         trusted: bytes, start: run.first!.baseOffset, end: run.last!.endOffset,
         hasOpaque: run.contains { $0.flags.contains(.opaque) })
       joined.append(FrameChunk(Array(run)))
-      // What is cut off at the end is left for the next read.
+      // A truncated frame at the end is left for the next read.
       if next < frames.count { bytes.writeBytes(frames[next].bytes.array.dropLast()) }
       let control = FrameDraft.control(random.element(of: [.trim, .epoch])).sealedAtZero.bytes
       let isBehindControl = random.oneIn(3)
@@ -141,7 +141,7 @@ import Testing
     return [FrameChunk(frames), checked, trusted, joined]
   }
 
-  @Test(arguments: seeds()) func `a chunk is the same whichever way its frames came`(
+  @Test(arguments: seeds()) func `a chunk does not depend on how its frames were added`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -177,9 +177,9 @@ import Testing
   }
 }
 
-/// What docs/formats.md says, a byte after another.
+/// A bytewise implementation of docs/formats.md.
 private enum Truth {
-  /// Without extras and annex, at offset 0 of shard 1 under epoch 1, at time 0.
+  /// Encodes a frame without extras or an annex, with offset 0, shard 1, epoch 1 and timestamp 0.
   static func frame(_ samples: [Sample]) -> [UInt8] {
     let isPlain = samples.allSatisfy(\.isPlain)
     var values: [UInt8] = []
@@ -223,12 +223,12 @@ private enum Truth {
     (0..<bytes).map { UInt8(truncatingIfNeeded: value >> (8 * $0)) }
   }
 
-  /// Seven bits a byte, lowest first.
+  /// Encodes seven bits per byte, least significant first.
   private static func number(_ value: Int) -> [UInt8] {
     value < 128 ? [UInt8(value)] : [UInt8(value % 128) + 128] + number(value / 128)
   }
 
-  /// The frame with `offset`, and those behind it as long as all are no more than `bytesMax`.
+  /// Returns the frame that contains `offset` and the following frames, up to a total of `bytesMax`.
   static func part(of frames: [Frame], from offset: Offset, bytesMax: Int) -> [Frame] {
     var part: [Frame] = []
     var bytes = 0

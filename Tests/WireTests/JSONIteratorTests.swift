@@ -1,4 +1,4 @@
-// Pointers, members, elements and strings inside checked JSON.
+// Tests pointers, members, elements and strings in validated JSON.
 import Samples
 import Testing
 
@@ -19,7 +19,7 @@ private func located(_ pointer: String, in text: String) throws -> String? {
   }
 }
 
-@Suite struct JSONWalkTests {
+@Suite struct JSONIteratorTests {
   @Test(arguments: [
     ("", document), ("/foo", "[\"bar\", \"baz\"]"), ("/foo/0", "\"bar\""), ("/foo/1", "\"baz\""),
     ("/", "0"), ("/a~1b", "1"), ("/c%d", "2"), ("/e^f", "3"), ("/g|h", "4"), ("/i\\j", "5"),
@@ -45,11 +45,11 @@ private func located(_ pointer: String, in text: String) throws -> String? {
     #expect(try #require(JSONPointer(text)).description == text)
   }
 
-  @Test func `pointers grow by names and indices`() {
+  @Test func `names and indices can be appended to a pointer`() {
     #expect(JSONPointer().appending("a/b").appending(3).appending("~").description == "/a~1b/3/~0")
   }
 
-  @Test func `escaped names match, brackets in strings do not count, the last of a name does`()
+  @Test func `escaped names match, brackets in strings are ignored, the last duplicate wins`()
     throws
   {
     let text = #" {"x":"]}\"{[","a":{"\u0062":[{"c":"}"},2]},"a\/b":9,"d":1,"d":[2]} "#
@@ -60,7 +60,7 @@ private func located(_ pointer: String, in text: String) throws -> String? {
     #expect(try located("/x", in: text) == #""]}\"{[""#)
   }
 
-  @Test func `members and elements come in order, duplicates too`() {
+  @Test func `members and elements are visited in order, including duplicates`() {
     var members: [(String, String)] = []
     let object = #" { "a" : 1 , "\u00e9\n":[ ] ,"a":{"b":2},"":"x,y" } "#
     withBytes(of: object) { bytes in
@@ -85,7 +85,7 @@ private func located(_ pointer: String, in text: String) throws -> String? {
     #expect(elements == ["1", "\"]\"", "[2,3]", "{}"])
   }
 
-  @Test func `a walk stops when told and passes errors on`() {
+  @Test func `iteration stops on request and propagates errors`() {
     struct Stop: Error {}
     var seen = 0
     withBytes(of: "[1,2,3]") { bytes in
@@ -105,7 +105,7 @@ private func located(_ pointer: String, in text: String) throws -> String? {
     }
   }
 
-  @Test func `a string without escapes is lent, one with escapes is undone`() {
+  @Test func `a plain string is not copied, and an escaped string is decoded`() {
     withBytes(of: "\"plain é\"") { bytes in
       #expect(JSONScanner.plainContent(of: bytes).map(string) == "plain é")
     }
