@@ -58,6 +58,8 @@ UNCHECKED_SENDABLE = {
     "Sources/Storage/Interfaces/Executor.swift": "Confined checks at run time",
     "Sources/Gateway/Webhooks/OutboundTransfer.swift": "two C strings, immutable, never freed",
     "Sources/Wire/Crypto/AES256GCM.swift": "owns an OpenSSL context, which a Mutex guards",
+    "Sources/Wire/Crypto/Digest.swift": "caches an immutable OpenSSL algorithm",
+    "Sources/Wire/Crypto/KeyDerivation.swift": "caches an immutable OpenSSL algorithm",
     "Sources/Wire/Crypto/HMACKey.swift": "owns an immutable OpenSSL context",
     "Sources/Wire/Gzip.swift": "owns a z_stream; the one job that reads an upload calls it",
     "Sources/Wire/Crypto/Signatures.swift": "owns an EVP_PKEY, immutable once made",

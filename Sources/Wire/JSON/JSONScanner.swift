@@ -196,7 +196,8 @@ struct JSONScan {
         kinds = kinds << 1 | (isObject ? 1 : 0)
         depth &+= 1
         at = skipSpace(at &+ 1, breakable: breakable, &hasBreaks)
-        if at < end, base[at] == first &+ 2 { break }  // In ASCII, a closing bracket is the opening one plus 2.
+        // In ASCII, a closing bracket is the opening one plus 2.
+        if at < end, base[at] == first &+ 2 { break }
         if isObject {
           at = name(at, breakable: breakable, &hasBreaks)
           if at < 0 { return at }
