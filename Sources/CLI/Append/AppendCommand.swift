@@ -110,7 +110,7 @@ struct AppendCommand: ClientCommand {
         "--key cannot be used with \(binary ? "binary records" : "plain text lines"), because "
           + "they have no fields. To give all records the same key, use --record-key.")
     }
-    if DurationText.parse(retryFor) == nil {
+    if DurationArgument.parse(retryFor) == nil {
       throw ValidationError("--retry-for must be a duration such as 30s or 10m.")
     }
     if let encoding, TextEncoding(name: encoding) == nil {
@@ -156,7 +156,7 @@ struct AppendCommand: ClientCommand {
     let hasTables = inputs.contains { options.tableFormat(of: $0) != nil }
     warnAboutUnusedFlags(hasTables: hasTables, isResumable: isResumable, warnings)
     if paths == ["-"], isatty(STDIN_FILENO) == 1 {
-      Terminal.error.write("millrace: reading records from the terminal; press Ctrl-D to finish\n")
+      Messages.notice("reading records from the terminal; press Ctrl-D to finish")
     }
     let source = RecordSource(inputs, options, encoder, warnings)
     if dryRun { return try DryRun(source: source).run() }
@@ -175,7 +175,7 @@ struct AppendCommand: ClientCommand {
     let settings = AppendJob.Settings(
       path: shard.map { Request.path("streams", stream, "shards", String($0), "records") }
         ?? Request.path("streams", stream, "records"),
-      incarnation: incarnation, retryFor: DurationText.parse(retryFor) ?? .zero,
+      incarnation: incarnation, retryFor: DurationArgument.parse(retryFor) ?? .zero,
       fingerprint: fingerprint, totalBytes: sizes.contains(nil) ? nil : knownSizes.reduce(0, +))
     let job = AppendJob(
       client, source, encoder, settings, resumeFile: resumeFile, resumed: resumed, warnings)
@@ -282,8 +282,7 @@ struct AppendCommand: ClientCommand {
         to: start, bytesBefore: sizes.prefix(start.input).reduce(0, +),
         typingPerCellThrough: state.isVersion1 ? (state.batchEnds.last ?? start).input : nil)
     else { throw ResumeCheck.changed(source.inputs[min(start.input, sizes.count - 1)].name) }
-    Terminal.error.write(
-      "millrace: resuming an interrupted run after record \(Words.number(start.records))\n")
+    Messages.notice("resuming an interrupted run after record \(Words.number(start.records))")
     // The server remembers a producer for one day.
     if time(nil) - check.file.savedAt > 86_000, !state.batchEnds.isEmpty {
       warnings.report(

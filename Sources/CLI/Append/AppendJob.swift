@@ -168,9 +168,9 @@ final class AppendJob {
     }
     progress.clear()
     if uploader.isIdle, uploader.failure == nil { saveProgress(batch.start, ends: endsToResend) }
-    Terminal.error.write(
-      "millrace: interrupted: \(Words.count(appended, "record")) appended"
-        + (resumeFile == nil ? "\n" : "; run the same command again to resume\n"))
+    Messages.notice(
+      "interrupted: \(Words.count(appended, "record")) appended"
+        + (resumeFile == nil ? "" : "; run the same command again to resume"))
   }
 
   /// Removes the batches that are certainly not appended from the saved state, so that their records may be edited.

@@ -1,4 +1,4 @@
-// Prints the `warning:` lines of an append to standard error.
+// Limits the number of warnings that an append prints.
 
 final class Warnings {
   private static let countMax = 200
@@ -13,9 +13,6 @@ final class Warnings {
     guard remaining > 0 else { return }
     remaining -= 1
     willPrint?()
-    let text = remaining > 0 ? message : "only the first \(Self.countMax) warnings are shown"
-    // A message can quote the input, and must stay on one line.
-    let line = text.unicodeScalars.map { $0 == "\n" ? "\\n" : String($0) }.joined()
-    Terminal.error.write("warning: \(Terminal.error.harmless(line))\n")
+    Messages.warning(remaining > 0 ? message : "only the first \(Self.countMax) warnings are shown")
   }
 }
