@@ -31,7 +31,7 @@ extension Engine {
       }
       let firstNew = zip(results, tails).map { min((try? $0.get()) ?? $1, $1) }
       settings.background { [self] in
-        let isAhead = firstNew != tails && state.cut(to: firstNew) != nil
+        let isAhead = firstNew != tails && state.truncated(to: firstNew) != nil
         executor.run { [self] in
           guard isAhead else { return reply(.success(tails)) }
           let all = JoinAll<Offset>(tails.count) { reply(.success($0)) }

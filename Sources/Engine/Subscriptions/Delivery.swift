@@ -182,24 +182,24 @@ public enum ConsumerEnd: Sendable, Equatable {
 
 /// A consumer's hold on its subscription. From any thread.
 public struct Attachment: Sendable {
-  enum Word: Sendable {
+  enum Command: Sendable {
     case credit(Int, newFirst: Bool)
     case more(Int)
     case settle(
       LeaseID, UnitVerdict, reply: @Sendable (Result<SettleStatus, SubscriptionError>) -> Void)
     case close
   }
-  let say: @Sendable (Word) -> Void
+  let send: @Sendable (Command) -> Void
 
   /// From now on it is given up to `deliveries`, and then nothing until told again.
   /// - Parameter newFirst: those of records that were never given out go before those that are due again.
   public func credit(_ deliveries: Int, newFirst: Bool = false) {
-    say(.credit(deliveries, newFirst: newFirst))
+    send(.credit(deliveries, newFirst: newFirst))
   }
 
   /// It may be given so many more than it was allowed so far. Who says this of each delivery that it is done with never
   /// has more of them waiting than it began with.
-  public func more(_ deliveries: Int) { say(.more(deliveries)) }
+  public func more(_ deliveries: Int) { send(.more(deliveries)) }
 
   /// Settles everything of one delivery. Replies on the executor that it was attached with, after the commit;
   /// `.stale` if the delivery was no longer its own.
@@ -207,11 +207,11 @@ public struct Attachment: Sendable {
     _ lease: LeaseID, _ verdict: UnitVerdict,
     reply: @escaping @Sendable (Result<SettleStatus, SubscriptionError>) -> Void = { _ in }
   ) {
-    say(.settle(lease, verdict, reply: reply))
+    send(.settle(lease, verdict, reply: reply))
   }
 
   /// Leaves; what it has in flight goes to others at once. A delivery on its way may still come.
-  public func close() { say(.close) }
+  public func close() { send(.close) }
 }
 
 /// A pull that may still be waiting. From any thread.

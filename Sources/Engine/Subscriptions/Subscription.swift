@@ -188,7 +188,7 @@ public struct WebhookSpec: Sendable, Equatable {
   /// The keys to sign with at this time, newest first; never none.
   public func keys(at now: Timestamp) -> [SigningSecret] {
     secrets.enumerated()
-      .filter { place, secret in place == 0 || secret.expiresAt.map { now < $0 } ?? true }
+      .filter { index, secret in index == 0 || secret.expiresAt.map { now < $0 } ?? true }
       .map(\.element.key)
   }
 }
@@ -233,7 +233,7 @@ final class SubscriptionLocalState: Sendable {
   }
   private let holder: Confined<Holder>
   /// What its owner last said of its numbers; from any thread.
-  let figures = SubscriptionFigures()
+  let stats = SubscriptionStats()
 
   init(on executor: any Executor) { holder = Confined(Holder(), to: executor) }
 
@@ -276,7 +276,9 @@ public struct SubscriptionTuning: Sendable {
   public init() {}
 
   /// The rest after so many failures in a row.
-  func rest(failures: Int) -> Duration { min(restMin * (1 << min(failures - 1, 20)), restMax) }
+  func retryDelay(afterFailures failures: Int) -> Duration {
+    min(restMin * (1 << min(failures - 1, 20)), restMax)
+  }
 }
 
 // MARK: - Subscription fields
@@ -348,11 +350,11 @@ extension SubscriptionFields {
     if case .set(let wanted) = delivery {
       try wanted.patch(&spec.delivery, freshSecret: freshSecret, now: now)
     }
-    try patchPatience(&spec)
+    try patchRedelivery(&spec)
   }
 
   /// What a webhook says with words of its own.
-  private func patchPatience(_ spec: inout SubscriptionSpec) throws(CatalogError) {
+  private func patchRedelivery(_ spec: inout SubscriptionSpec) throws(CatalogError) {
     func check(_ field: String) throws(CatalogError) {
       guard spec.webhook == nil else {
         throw .invalid(

@@ -41,7 +41,7 @@ extension Engine {
     catalog.ensureSubscription(
       name, fields, createOnly: createOnly, freshSecret: freshSecret,
       findPlaces: { [self] stream, start, reply in
-        findPlaces(of: start, in: stream, on: executor, reply: reply)
+        findOffsets(of: start, in: stream, on: executor, reply: reply)
       }, on: executor
     ) { [self] result in
       let outcome: Result<SubscriptionOutcome, CatalogError> = result.map {
@@ -114,7 +114,7 @@ extension Engine {
     }
   }
 
-  private func findPlaces(
+  private func findOffsets(
     of start: SubscriptionStart, in stream: Stream, on executor: any Executor,
     reply: @escaping @Sendable (Result<[Offset], CatalogError>) -> Void
   ) {
@@ -127,7 +127,7 @@ extension Engine {
         find(time, in: stream.shards, on: executor) { found in
           reply(
             Result { () throws(LogError) in
-              try found.map { place throws(LogError) in try place.get() }
+              try found.map { offset throws(LogError) in try offset.get() }
             }
             .mapError { error in
               error == .gone

@@ -137,8 +137,8 @@ public struct ReplayRequest: Sendable, Equatable {
 //
 // A subscription's numbers, kept up to date by its owner and read from anywhere.
 
-final class SubscriptionFigures: Sendable {
-  struct Numbers: Sendable {
+final class SubscriptionStats: Sendable {
+  struct Snapshot: Sendable {
     /// By shard: everything below is settled.
     var floors: [Offset]
     /// Settled records above the floors.
@@ -152,40 +152,40 @@ final class SubscriptionFigures: Sendable {
     var timestamp: Timestamp
   }
   private struct State: Sendable {
-    var numbers: Numbers?
+    var snapshot: Snapshot?
     var oldest: [Oldest?] = []
     /// Shards whose oldest record's time is being looked up.
-    var asked: Set<Int> = []
+    var lookupsInFlight: Set<Int> = []
   }
   private let state = Mutex(State())
 
   /// nil until somebody has read the journal.
-  var numbers: Numbers? { state.withLock { $0.numbers } }
+  var snapshot: Snapshot? { state.withLock { $0.snapshot } }
 
   /// What a subscription is whose journal is empty; nothing if more is known.
-  func begin(_ places: [Offset]) {
-    if numbers == nil { publish(Numbers(floors: places)) }
+  func begin(_ startOffsets: [Offset]) {
+    if snapshot == nil { publish(Snapshot(floors: startOffsets)) }
   }
 
-  func publish(_ numbers: Numbers) {
+  func publish(_ snapshot: Snapshot) {
     state.withLock { state in
-      state.numbers = numbers
-      if state.oldest.count != numbers.floors.count {
-        state.oldest = Array(repeating: nil, count: numbers.floors.count)
+      state.snapshot = snapshot
+      if state.oldest.count != snapshot.floors.count {
+        state.oldest = Array(repeating: nil, count: snapshot.floors.count)
       }
     }
   }
 
   /// The record at `offset` of a shard was appended then.
-  func learn(_ shard: Int, _ offset: Offset, _ timestamp: Timestamp) {
+  func setOldest(_ shard: Int, _ offset: Offset, _ timestamp: Timestamp) {
     state.withLock { state in
-      state.asked.remove(shard)
+      state.lookupsInFlight.remove(shard)
       guard state.oldest.indices.contains(shard) else { return }
       state.oldest[shard] = Oldest(offset: offset, timestamp: timestamp)
     }
   }
 
-  func failedToLearn(_ shard: Int) { state.withLock { _ = $0.asked.remove(shard) } }
+  func lookupFailed(_ shard: Int) { state.withLock { _ = $0.lookupsInFlight.remove(shard) } }
 
   /// Records not settled, and the age of the oldest of those whose time is known. Nil if nothing is known yet.
   /// - Parameters:
@@ -194,17 +194,17 @@ final class SubscriptionFigures: Sendable {
   ///   - ask: called for such a shard; `learn` is its answer.
   ///   - overrun: called if retention has passed a floor: the owner does not know yet, and the number may be too small.
   func backlog(
-    _ view: [ShardView], now: Timestamp, asksLeft: inout Int, ask: (Int, Offset) -> Void,
+    _ view: [ShardView], now: Timestamp, lookupsLeft: inout Int, lookUp: (Int, Offset) -> Void,
     overrun: () -> Void
   ) -> Backlog? {
-    var questions: [(shard: Int, offset: Offset)] = []
+    var lookups: [(shard: Int, offset: Offset)] = []
     var isOverrun = false
     let backlog: Backlog? = state.withLock { state in
-      guard let numbers = state.numbers, numbers.floors.count == view.count else { return nil }
-      var records = -numbers.settledAbove
+      guard let snapshot = state.snapshot, snapshot.floors.count == view.count else { return nil }
+      var records = -snapshot.settledAbove
       var oldest: Timestamp?
       for index in view.indices {
-        let (floor, tail) = (numbers.floors[index], view[index].tail)
+        let (floor, tail) = (snapshot.floors[index], view[index].tail)
         let first = max(floor, view[index].earliest)
         isOverrun = isOverrun || first > floor
         guard first < tail else { continue }
@@ -214,15 +214,15 @@ final class SubscriptionFigures: Sendable {
         } else if let known = view[index].knownTime, known.offset == first {
           state.oldest[index] = Oldest(offset: first, timestamp: known.time)
           oldest = min(oldest ?? known.time, known.time)
-        } else if asksLeft > 0, state.asked.insert(index).inserted {
-          asksLeft -= 1
-          questions.append((index, first))
+        } else if lookupsLeft > 0, state.lookupsInFlight.insert(index).inserted {
+          lookupsLeft -= 1
+          lookups.append((index, first))
         }
       }
       let age = oldest.map { Duration.milliseconds(max(0, now.milliseconds - $0.milliseconds)) }
       return Backlog(records: max(0, records), oldestAge: age)
     }
-    for question in questions { ask(question.shard, question.offset) }
+    for lookup in lookups { lookUp(lookup.shard, lookup.offset) }
     if isOverrun { overrun() }
     return backlog
   }
@@ -230,7 +230,7 @@ final class SubscriptionFigures: Sendable {
 
 extension Engine {
   /// Reads for one look at figures, of however many subscriptions and shards.
-  static let figureReadsMax = 256
+  static let statsReadsMax = 256
 
   /// The subscription's backlog as it is known; what is missing is looked up for the next time. From any thread.
   /// - Parameter view: of the stream, for whoever looks at many of its subscriptions.
@@ -238,16 +238,16 @@ extension Engine {
     of subscription: Subscription, in stream: Stream, _ view: [ShardView]? = nil,
     readsLeft: inout Int
   ) -> Backlog? {
-    let figures = subscription.local.figures
-    return figures.backlog(
-      view ?? stream.shards.map(\.view), now: services.time.now, asksLeft: &readsLeft,
-      ask: { index, offset in
+    let stats = subscription.local.stats
+    return stats.backlog(
+      view ?? stream.shards.map(\.view), now: services.time.now, lookupsLeft: &readsLeft,
+      lookUp: { index, offset in
         let shard = stream.shards[index]
         read(shard, from: offset, bytesMax: 1, on: shard.executor) { outcome in
-          guard case .frames(let chunk) = outcome else { return figures.failedToLearn(shard.index) }
+          guard case .frames(let chunk) = outcome else { return stats.lookupFailed(shard.index) }
           chunk.forEachRecord(from: offset) { record in
             shard.keep(time: record.timestamp, of: offset)
-            figures.learn(shard.index, offset, record.timestamp)
+            stats.setOldest(shard.index, offset, record.timestamp)
             return false
           }
         }
@@ -268,20 +268,20 @@ extension Engine {
     var inFlight = 0
     var counts = SubscriptionCounts()
 
-    mutating func add(_ backlog: Backlog?, _ numbers: SubscriptionFigures.Numbers?) {
+    mutating func add(_ backlog: Backlog?, _ snapshot: SubscriptionStats.Snapshot?) {
       if let backlog {
         let before = self.backlog ?? Backlog(records: 0, oldestAge: nil)
         self.backlog = Backlog(
           records: before.records + backlog.records,
           oldestAge: [before.oldestAge, backlog.oldestAge].compactMap { $0 }.max())
       }
-      guard let numbers else { return }
-      inFlight += numbers.inFlight
-      counts.acked += numbers.counts.acked
-      counts.redeliveries += numbers.counts.redeliveries
-      counts.deadLetters += numbers.counts.deadLetters
-      counts.dropped += numbers.counts.dropped
-      counts.missed += numbers.counts.missed
+      guard let snapshot else { return }
+      inFlight += snapshot.inFlight
+      counts.acked += snapshot.counts.acked
+      counts.redeliveries += snapshot.counts.redeliveries
+      counts.deadLetters += snapshot.counts.deadLetters
+      counts.dropped += snapshot.counts.dropped
+      counts.missed += snapshot.counts.missed
     }
   }
 
@@ -291,7 +291,7 @@ extension Engine {
     var samples: [MetricSample] = []
     var others = Sums()
     var wakes = 0
-    var readsLeft = Self.figureReadsMax
+    var readsLeft = Self.statsReadsMax
     var count = 0
     // By stream: thousands may read one that has a thousand shards.
     var views: [UInt64: [ShardView]] = [:]
@@ -304,11 +304,11 @@ extension Engine {
     forEachSubscription { subscription in
       guard home(of: subscription.journal) == .here else { return }
       count += 1
-      let figures = subscription.local.figures
+      let stats = subscription.local.stats
       let source = source(of: subscription)
-      if figures.numbers == nil, source != nil {
+      if stats.snapshot == nil, source != nil {
         if subscription.journal.tail == .zero {
-          figures.begin(subscription.spec.startPlaces)
+          stats.begin(subscription.spec.startPlaces)
         } else if wakes < Self.wakesMax {
           wakes += 1
           wake(subscription)
@@ -319,10 +319,10 @@ extension Engine {
       }
       if count <= SubscriptionSeries.namedMax {
         var sums = Sums()
-        sums.add(backlog, figures.numbers)
+        sums.add(backlog, stats.snapshot)
         samples += Self.samples(subscription.name, sums)
       } else {
-        others.add(backlog, figures.numbers)
+        others.add(backlog, stats.snapshot)
       }
     }
     // No subscription has a name that begins so.

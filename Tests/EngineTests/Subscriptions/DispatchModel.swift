@@ -7,7 +7,7 @@ struct ModelRecord {
   enum State: Equatable {
     case waiting
     case inFlight(lease: Int)
-    case parked(unit: UInt64)
+    case parked(batch: UInt64)
     case settling
     case undeliverable(isDurable: Bool)
     case deadLettered
@@ -21,9 +21,9 @@ struct ModelRecord {
   var failures = 0
   /// Milliseconds; 0: at once.
   var due: Int64 = 0
-  var isAlone = false
+  var isIsolated = false
   /// Delivered since the last restart.
-  var wasOut = false
+  var wasDelivered = false
 
   /// Nobody after it in its line may go.
   var isHeld: Bool {
@@ -33,12 +33,12 @@ struct ModelRecord {
     }
   }
   /// Without a key, and nothing ever happened to it.
-  var isNew: Bool { key == 0 && !wasOut && deliveries == 0 && due == 0 }
-  var isOut: Bool { if case .inFlight = state { true } else { false } }
+  var isNew: Bool { key == 0 && !wasDelivered && deliveries == 0 && due == 0 }
+  var isInFlight: Bool { if case .inFlight = state { true } else { false } }
 }
 
-struct ModelTrack {
-  let id: TrackID
+struct ModelCursor {
+  let id: CursorID
   let shard: Int
   let end: UInt64?
   let only: OffsetRanges?
@@ -46,21 +46,21 @@ struct ModelTrack {
   /// Above the floor.
   var records: [ModelRecord] = []
 
-  func isFor(_ offset: UInt64) -> Bool {
+  func includes(_ offset: UInt64) -> Bool {
     (end.map { offset < $0 } ?? true) && (only?.contains(Offset(offset)) ?? true)
   }
 
   /// The first offset that it is for and that is not settled.
   var floor: UInt64 { unsettled { $0.state != .settled } }
   /// The same of those that are not fetched.
-  var place: UInt64 { unsettled { $0.state != .settled && !$0.isFetched } }
+  var nextFetch: UInt64 { unsettled { $0.state != .settled && !$0.isFetched } }
 
-  private func unsettled(_ isMeant: (ModelRecord) -> Bool) -> UInt64 {
+  private func unsettled(_ matches: (ModelRecord) -> Bool) -> UInt64 {
     var offset = start
     while end.map({ offset < $0 }) ?? true {
       if let record = records.first(where: { $0.offset == offset }) {
-        if isMeant(record) { return offset }
-      } else if isFor(offset) {
+        if matches(record) { return offset }
+      } else if includes(offset) {
         return offset
       }
       offset += 1
@@ -68,7 +68,7 @@ struct ModelTrack {
     return end ?? offset
   }
 
-  mutating func forgetSettled() {
+  mutating func removeSettled() {
     let floor = floor
     start = max(start, floor)
     records.removeAll { $0.offset < floor }
@@ -80,10 +80,10 @@ struct ModelLease {
   let consumer: Int
   var deadline: Int64?
   var order: Int
-  var unit: UInt64?
+  var batch: UInt64?
 }
 
-struct ModelUnit {
+struct ModelBatch {
   var deliveries: Int
   var failures: Int
   var due: Int64 = 0
@@ -94,25 +94,25 @@ struct ModelConsumer {
   var id: ConsumerID
   var share: Int?
   var isWaiting = false
-  var isHere = true
+  var isPresent = true
   var isConnection = false
 }
 
 struct DispatchModel {
   var policy: DispatchPolicy
-  var tracks: [ModelTrack]
+  var cursors: [ModelCursor]
   var leases: [ModelLease] = []
   var consumers: [ModelConsumer] = []
-  var units: [UInt64: ModelUnit] = [:]
-  var letters: [Undeliverable] = []
+  var batches: [UInt64: ModelBatch] = [:]
+  var deadLetters: [Undeliverable] = []
   /// Serials below these were handed out, and are durable.
-  var handed: UInt64 = 0
-  var durableLetters: UInt64 = 0
+  var takenSerialEnd: UInt64 = 0
+  var durableSerialEnd: UInt64 = 0
   /// Where records were that are dead letters.
-  var deadLetterPlaces: [UInt64: Place] = [:]
-  var nextLetter: UInt64 = 0
-  var nextUnit: UInt64 = 0
-  var nextTrack: UInt32
+  var deadLetterPositions: [UInt64: Position] = [:]
+  var nextDeadLetter: UInt64 = 0
+  var nextBatch: UInt64 = 0
+  var nextCursor: UInt32
   var nextOrder = 0
   var gapRecords = 0
   var dropped = 0
@@ -120,42 +120,42 @@ struct DispatchModel {
   var failed: [Set<UInt64>]
   var now: Int64 = 0
 
-  init(_ policy: DispatchPolicy, places: [UInt64]) {
+  init(_ policy: DispatchPolicy, startOffsets: [UInt64]) {
     self.policy = policy
-    tracks = places.enumerated().map {
-      ModelTrack(id: TrackID(UInt32($0)), shard: $0, end: nil, only: nil, start: $1)
+    cursors = startOffsets.enumerated().map {
+      ModelCursor(id: CursorID(UInt32($0)), shard: $0, end: nil, only: nil, start: $1)
     }
-    nextTrack = UInt32(places.count)
-    failed = places.map { _ in [] }
+    nextCursor = UInt32(startOffsets.count)
+    failed = startOffsets.map { _ in [] }
   }
 
   // MARK: Places
 
-  struct Place: Hashable {
-    var track: TrackID
+  struct Position: Hashable {
+    var cursor: CursorID
     var offset: UInt64
   }
 
-  func index(of track: TrackID) -> Int? { tracks.firstIndex { $0.id == track } }
+  func index(of cursor: CursorID) -> Int? { cursors.firstIndex { $0.id == cursor } }
 
-  subscript(place: Place) -> ModelRecord? {
+  subscript(position: Position) -> ModelRecord? {
     get {
-      index(of: place.track).flatMap { track in
-        tracks[track].records.first { $0.offset == place.offset }
+      index(of: position.cursor).flatMap { cursor in
+        cursors[cursor].records.first { $0.offset == position.offset }
       }
     }
     set {
-      guard let track = index(of: place.track), let newValue,
-        let record = tracks[track].records.firstIndex(where: { $0.offset == place.offset })
+      guard let cursor = index(of: position.cursor), let newValue,
+        let record = cursors[cursor].records.firstIndex(where: { $0.offset == position.offset })
       else { return }
-      tracks[track].records[record] = newValue
+      cursors[cursor].records[record] = newValue
     }
   }
 
   /// All records in a state, by track and offset.
-  func places(_ isMeant: (ModelRecord) -> Bool) -> [Place] {
-    tracks.flatMap { track in
-      track.records.filter(isMeant).map { Place(track: track.id, offset: $0.offset) }
+  func positions(_ matches: (ModelRecord) -> Bool) -> [Position] {
+    cursors.flatMap { cursor in
+      cursor.records.filter(matches).map { Position(cursor: cursor.id, offset: $0.offset) }
     }
   }
 
@@ -163,19 +163,19 @@ struct DispatchModel {
     record.state == .inFlight(lease: lease)
   }
 
-  var inFlight: Int { places(\.isOut).count }
+  var inFlight: Int { positions(\.isInFlight).count }
 
   func inFlight(of consumer: Int) -> Int {
-    places {
+    positions {
       if case .inFlight(let lease) = $0.state { leases[lease].consumer == consumer } else { false }
     }
     .count
   }
 
   func credit(of consumer: Int) -> Int {
-    if consumers[consumer].isConnection, hasOneAlone(consumer) { return 0 }
+    if consumers[consumer].isConnection, hasIsolatedRecord(consumer) { return 0 }
     let active = consumers.indices.filter {
-      $0 == consumer || consumers[$0].isHere && (consumers[$0].isWaiting || inFlight(of: $0) > 0)
+      $0 == consumer || consumers[$0].isPresent && (consumers[$0].isWaiting || inFlight(of: $0) > 0)
     }.count
     let fair = (policy.maxInFlight + active - 1) / active
     return max(
@@ -186,10 +186,10 @@ struct DispatchModel {
   }
 
   /// What is tried alone has no company on its connection.
-  private func hasOneAlone(_ consumer: Int) -> Bool {
-    !places {
+  private func hasIsolatedRecord(_ consumer: Int) -> Bool {
+    !positions {
       if case .inFlight(let lease) = $0.state {
-        $0.isAlone && leases[lease].consumer == consumer
+        $0.isIsolated && leases[lease].consumer == consumer
       } else {
         false
       }
@@ -198,12 +198,12 @@ struct DispatchModel {
   }
 
   /// A connection that has others gets nothing that is tried alone.
-  func isBesideOthers(_ consumer: Int) -> Bool {
+  func hasOtherLeases(_ consumer: Int) -> Bool {
     consumers[consumer].isConnection && inFlight(of: consumer) > 0
   }
 
   /// Whether `other` is in the same line, of the same track or another one of the same shard.
-  private func line(_ record: ModelRecord) -> UInt64? {
+  private func orderingKey(_ record: ModelRecord) -> UInt64? {
     switch policy.ordering {
     case .none: nil
     case .shard: 1
@@ -212,16 +212,16 @@ struct DispatchModel {
   }
 
   /// Whether a lease may have the record now, beside what it has already.
-  func isEligible(_ place: Place, for lease: Int) -> Bool {
-    guard let record = self[place], record.isFetched, record.state == .waiting, record.due <= now
+  func isEligible(_ position: Position, for lease: Int) -> Bool {
+    guard let record = self[position], record.isFetched, record.state == .waiting, record.due <= now
     else { return false }
-    guard let line = line(record) else { return true }
-    let shard = tracks[index(of: place.track)!].shard
-    for track in tracks where track.shard == shard {
-      for other in track.records where self.line(other) == line && other.isFetched {
-        let isOurs = track.id == place.track && isOfLease(other, lease)
+    guard let orderingKey = orderingKey(record) else { return true }
+    let shard = cursors[index(of: position.cursor)!].shard
+    for cursor in cursors where cursor.shard == shard {
+      for other in cursor.records where self.orderingKey(other) == orderingKey && other.isFetched {
+        let isOurs = cursor.id == position.cursor && isOfLease(other, lease)
         if other.isHeld, !isOurs { return false }
-        if track.id == place.track, other.offset < record.offset, other.state == .waiting {
+        if cursor.id == position.cursor, other.offset < record.offset, other.state == .waiting {
           return false
         }
       }
@@ -232,18 +232,18 @@ struct DispatchModel {
   // MARK: Losing
 
   /// - Parameter isTogether: with others, any of which may have been the cause.
-  mutating func lose(_ place: Place, counted: Bool, delay: Int64?, isTogether: Bool = false) {
-    guard var record = self[place], case .inFlight(let lease) = record.state else { return }
-    let unit = leases[lease].unit
-    if let unit { leaveUnit(unit) }
+  mutating func lose(_ position: Position, counted: Bool, delay: Int64?, isTogether: Bool = false) {
+    guard var record = self[position], case .inFlight(let lease) = record.state else { return }
+    let batch = leases[lease].batch
+    if let batch { leaveBatch(batch) }
     if isTogether {
-      record.isAlone = record.isAlone || record.deliveries > 1 || policy.maxDeliveries == 1
+      record.isIsolated = record.isIsolated || record.deliveries > 1 || policy.maxDeliveries == 1
     } else if counted {
       record.failures += 1
       if let max = policy.maxDeliveries, record.failures >= max {
-        self[place] = record
-        markUndeliverable(place, reason: "max_deliveries")
-        takeBack(after: place, counted: true)
+        self[position] = record
+        markUndeliverable(position, reason: "max_deliveries")
+        revoke(after: position, counted: true)
         return
       }
     } else {
@@ -252,8 +252,8 @@ struct DispatchModel {
     let wait = delay ?? backoff(record.failures)
     record.due = wait > 0 ? now + wait : 0
     record.state = .waiting
-    self[place] = record
-    takeBack(after: place, counted: counted)
+    self[position] = record
+    revoke(after: position, counted: counted)
   }
 
   func backoff(_ failures: Int) -> Int64 {
@@ -261,107 +261,109 @@ struct DispatchModel {
       ? 0 : policy.backoff[min(max(failures, 1), policy.backoff.count) - 1].milliseconds
   }
 
-  private mutating func takeBack(after place: Place, counted: Bool) {
-    guard let line = line(self[place]!) else { return }
-    for var later in tracks[index(of: place.track)!].records
-    where later.offset > place.offset && self.line(later) == line {
+  private mutating func revoke(after position: Position, counted: Bool) {
+    guard let orderingKey = orderingKey(self[position]!) else { return }
+    for var later in cursors[index(of: position.cursor)!].records
+    where later.offset > position.offset && self.orderingKey(later) == orderingKey {
       if case .inFlight(let lease) = later.state {
-        if let unit = leases[lease].unit { leaveUnit(unit) }
+        if let batch = leases[lease].batch { leaveBatch(batch) }
         if !counted { later.deliveries -= 1 }
       } else {
         guard case .parked = later.state else { continue }
       }
       later.state = .waiting
       later.due = 0
-      self[Place(track: place.track, offset: later.offset)] = later
+      self[Position(cursor: position.cursor, offset: later.offset)] = later
     }
   }
 
-  mutating func markUndeliverable(_ place: Place, reason: String) {
-    let record = self[place]!
-    let shard = tracks[index(of: place.track)!].shard
+  mutating func markUndeliverable(_ position: Position, reason: String) {
+    let record = self[position]!
+    let shard = cursors[index(of: position.cursor)!].shard
     if policy.hasDeadLetterStream {
-      self[place]!.state = .undeliverable(isDurable: false)
-      letters.append(
+      self[position]!.state = .undeliverable(isDurable: false)
+      deadLetters.append(
         Undeliverable(
-          serial: nextLetter, track: place.track, shardIndex: shard, offset: Offset(place.offset),
+          serial: nextDeadLetter, cursor: position.cursor, shardIndex: shard,
+          offset: Offset(position.offset),
           deliveries: record.deliveries, reason: reason, at: moment(now).wall))
-      nextLetter += 1
+      nextDeadLetter += 1
     } else {
-      self[place]!.state = .settling
+      self[position]!.state = .settling
       dropped += 1
-      failed[shard].insert(place.offset)
+      failed[shard].insert(position.offset)
     }
   }
 
-  mutating func leaveUnit(_ unit: UInt64) {
-    units[unit]!.members -= 1
-    if units[unit]!.members == 0 { units[unit] = nil }
+  mutating func leaveBatch(_ batch: UInt64) {
+    batches[batch]!.members -= 1
+    if batches[batch]!.members == 0 { batches[batch] = nil }
   }
 
   /// Whether records of several keys, or without one, are left of a lease.
   func isShared(_ lease: Int) -> Bool {
-    let members = places { isOfLease($0, lease) }
-    let lines = Set(members.map { Line(track: $0.track, line: line(self[$0]!)) })
-    return leases[lease].unit == nil && members.count > 1
-      && (lines.count > 1 || lines.contains { $0.line == nil })
+    let members = positions { isOfLease($0, lease) }
+    let orderingKeys = Set(
+      members.map { OrderingKey(cursor: $0.cursor, orderingKey: orderingKey(self[$0]!)) })
+    return leases[lease].batch == nil && members.count > 1
+      && (orderingKeys.count > 1 || orderingKeys.contains { $0.orderingKey == nil })
   }
 
-  private struct Line: Hashable {
-    var track: TrackID
-    var line: UInt64?
+  private struct OrderingKey: Hashable {
+    var cursor: CursorID
+    var orderingKey: UInt64?
   }
 
   mutating func lose(lease: Int, counted: Bool, delay: Int64?, isTogether: Bool = false) {
-    let members = places { isOfLease($0, lease) }
-    guard let unit = leases[lease].unit else {
-      for place in members {
-        lose(place, counted: counted, delay: delay, isTogether: isTogether)
+    let members = positions { isOfLease($0, lease) }
+    guard let batch = leases[lease].batch else {
+      for position in members {
+        lose(position, counted: counted, delay: delay, isTogether: isTogether)
       }
       return
     }
     if counted {
-      units[unit]!.deliveries += 1
-      units[unit]!.failures += 1
-      if let max = policy.maxDeliveries, units[unit]!.failures >= max {
+      batches[batch]!.deliveries += 1
+      batches[batch]!.failures += 1
+      if let max = policy.maxDeliveries, batches[batch]!.failures >= max {
         exhaust(lease, reason: "max_deliveries")
         return
       }
     }
-    let wait = delay ?? backoff(units[unit]!.failures)
-    units[unit]!.due = wait > 0 ? now + wait : 0
-    for place in members { self[place]!.state = .parked(unit: unit) }
+    let wait = delay ?? backoff(batches[batch]!.failures)
+    batches[batch]!.due = wait > 0 ? now + wait : 0
+    for position in members { self[position]!.state = .parked(batch: batch) }
   }
 
   mutating func exhaust(_ lease: Int, reason: String) {
-    let unit = leases[lease].unit!
-    let members = places { isOfLease($0, lease) }
+    let batch = leases[lease].batch!
+    let members = positions { isOfLease($0, lease) }
     guard members.count == 1 else {
-      for place in members { self[place]!.state = .parked(unit: unit) }
-      dissolve(unit)
+      for position in members { self[position]!.state = .parked(batch: batch) }
+      dissolve(batch)
       return
     }
-    self[members[0]]!.deliveries = units[unit]!.deliveries
-    units[unit] = nil
+    self[members[0]]!.deliveries = batches[batch]!.deliveries
+    batches[batch] = nil
     markUndeliverable(members[0], reason: reason)
   }
 
-  mutating func dissolve(_ unit: UInt64) {
-    let known = units.removeValue(forKey: unit)!
-    for place in places({ $0.state == .parked(unit: unit) }) {
-      self[place]!.state = .waiting
-      self[place]!.due = 0
-      self[place]!.deliveries = known.deliveries
-      self[place]!.failures = known.failures
-      self[place]!.isAlone = true
+  mutating func dissolve(_ batch: UInt64) {
+    let known = batches.removeValue(forKey: batch)!
+    for position in positions({ $0.state == .parked(batch: batch) }) {
+      self[position]!.state = .waiting
+      self[position]!.due = 0
+      self[position]!.deliveries = known.deliveries
+      self[position]!.failures = known.failures
+      self[position]!.isIsolated = true
     }
   }
 
   /// Units that could be taken now.
-  var readyUnits: [UInt64] {
-    units.keys.sorted().filter { unit in
-      let members = places { $0.state == .parked(unit: unit) }
-      return members.count == units[unit]!.members && units[unit]!.due <= now
+  var readyBatches: [UInt64] {
+    batches.keys.sorted().filter { batch in
+      let members = positions { $0.state == .parked(batch: batch) }
+      return members.count == batches[batch]!.members && batches[batch]!.due <= now
         && members.allSatisfy { self[$0]!.isFetched }
     }
   }
@@ -373,7 +375,7 @@ struct DispatchModel {
     while true {
       let over = leases.indices.filter { lease in
         leases[lease].deadline.map { $0 <= now } ?? false
-          && !places { isOfLease($0, lease) }.isEmpty
+          && !positions { isOfLease($0, lease) }.isEmpty
       }
       guard
         let lease = over.min(by: {
@@ -394,15 +396,15 @@ struct DispatchModel {
   /// What a restart makes of it: nobody has anything, nothing is fetched.
   func restarted() -> DispatchModel {
     var next = self
-    for track in next.tracks.indices {
-      for index in next.tracks[track].records.indices {
-        var record = next.tracks[track].records[index]
+    for cursor in next.cursors.indices {
+      for index in next.cursors[cursor].records.indices {
+        var record = next.cursors[cursor].records[index]
         record.isFetched = false
-        record.wasOut = false
+        record.wasDelivered = false
         switch record.state {
         case .inFlight(let lease):
-          if let unit = leases[lease].unit {
-            record.state = .parked(unit: unit)
+          if let batch = leases[lease].batch {
+            record.state = .parked(batch: batch)
           } else {
             record.state = .waiting
             record.deliveries -= 1
@@ -411,16 +413,16 @@ struct DispatchModel {
         case .undeliverable: record.state = .undeliverable(isDurable: true)
         case .waiting, .parked, .settled: break
         }
-        next.tracks[track].records[index] = record
+        next.cursors[cursor].records[index] = record
       }
-      next.tracks[track].forgetSettled()
+      next.cursors[cursor].removeSettled()
     }
-    next.tracks.removeAll { track in track.end.map { track.floor >= $0 } ?? false }
+    next.cursors.removeAll { cursor in cursor.end.map { cursor.floor >= $0 } ?? false }
     next.leases = []
     next.consumers = []
-    next.handed = 0
-    next.durableLetters = nextLetter
-    next.deadLetterPlaces = [:]
+    next.takenSerialEnd = 0
+    next.durableSerialEnd = nextDeadLetter
+    next.deadLetterPositions = [:]
     return next
   }
 }

@@ -5,7 +5,7 @@ import Wire
 @testable import Engine
 
 struct DispatchSchedule {
-  struct Wrong: Error, CustomStringConvertible {
+  struct Mismatch: Error, CustomStringConvertible {
     var description: String
   }
 
@@ -14,7 +14,7 @@ struct DispatchSchedule {
   var core: Dispatcher
   var model: DispatchModel
   var now: Int64 = 0
-  let hasUnits: Bool
+  let hasBatches: Bool
   let keyCount: Int
   /// Of each shard: what its log holds, and where it begins.
   var logs: [[UInt64]]
@@ -48,13 +48,13 @@ struct DispatchSchedule {
     policy.backoff = (0..<random.below(4)).map { _ in .milliseconds(random.below(30)) }
     policy.hasDeadLetterStream = !random.oneIn(3)
     policy.windowMax = 4 + random.below(20)
-    hasUnits = random.oneIn(3)
+    hasBatches = random.oneIn(3)
     keyCount = 1 + random.below(6)
     let shards = 1 + random.below(3)
     logs = (0..<shards).map { _ in [] }
     earliest = logs.map { _ in 0 }
-    base = DispatchState(places: logs.map { _ in .zero })
-    model = DispatchModel(policy, places: earliest)
+    base = DispatchState(startOffsets: logs.map { _ in .zero })
+    model = DispatchModel(policy, startOffsets: earliest)
     durable = model
     core = Dispatcher(policy, epoch: 1, state: base, firstLease: 1, now: moment(0))
     self.random = random
@@ -62,9 +62,9 @@ struct DispatchSchedule {
 
   var instants: Instants { moment(now) }
 
-  func check(_ isTrue: Bool, _ what: @autoclosure () -> String) throws(Wrong) {
+  func check(_ isTrue: Bool, _ what: @autoclosure () -> String) throws(Mismatch) {
     guard !isTrue else { return }
-    throw Wrong(
+    throw Mismatch(
       description: "seed \(seed), step \(step): \(what())\n"
         + trace.suffix(40).joined(separator: "\n"))
   }
@@ -88,10 +88,10 @@ struct DispatchSchedule {
     case 67..<76: advance(by: Int64(random.below(12)))
     case 76..<84: take(changes: true)
     case 84..<91: commit()
-    case 91..<94: comeAndGo()
+    case 91..<94: joinOrLeave()
     case 94..<96: try writeDeadLetters()
     case 96: random.oneIn(3) ? trim() : giveBack()
-    case 97: random.oneIn(3) ? replay() : giveBackRest()
+    case 97: random.oneIn(3) ? replay() : giveBackExcess()
     case 98: if random.oneIn(4) { try crash() }
     default: if random.oneIn(8) { seek() } else { snapshot() }
     }
@@ -107,31 +107,33 @@ struct DispatchSchedule {
   }
 
   mutating func fetch(all: Bool = false) throws {
-    for track in core.trackIDs where all || random.oneIn(2) {
-      guard let index = model.index(of: track) else { continue }
-      let shard = model.tracks[index].shard
-      let mine = model.tracks[index]
-      let (place, floor) = (mine.place, mine.floor)
+    for cursor in core.cursorIDs where all || random.oneIn(2) {
+      guard let index = model.index(of: cursor) else { continue }
+      let shard = model.cursors[index].shard
+      let expected = model.cursors[index]
+      let (nextFetch, floor) = (expected.nextFetch, expected.floor)
       // What stands before the place and is not there any more counts in the window all the same.
-      let hasRecords = mine.records.contains { $0.isFetched && $0.offset >= floor }
-      let used = hasRecords ? place - floor : 0
-      let isOpen = (mine.end.map { place < $0 } ?? true) && used < UInt64(model.policy.windowMax)
-      let found = core.fetchPlace(track)
+      let hasRecords = expected.records.contains { $0.isFetched && $0.offset >= floor }
+      let used = hasRecords ? nextFetch - floor : 0
+      let isOpen =
+        (expected.end.map { nextFetch < $0 } ?? true) && used < UInt64(model.policy.windowMax)
+      let found = core.fetchWindow(cursor)
       try check(
-        found.map(\.place.rawValue) == (isOpen ? place : nil),
-        "fetchPlace \(String(describing: found)), not \(place)")
-      guard let found, place < logs[shard].count else { continue }
-      if place < earliest[shard] {
-        missing(track, below: earliest[shard])
+        found.map(\.offset.rawValue) == (isOpen ? nextFetch : nil),
+        "fetchPlace \(String(describing: found)), not \(nextFetch)")
+      guard let found, nextFetch < logs[shard].count else { continue }
+      if nextFetch < earliest[shard] {
+        missing(cursor, below: earliest[shard])
         continue
       }
-      let end = min(UInt64(logs[shard].count), place + UInt64(1 + random.below(found.room + 2)))
-      let keys = Array(logs[shard][Int(place)..<Int(end)])
-      trace.append("arrived \(track) \(place)..<\(end) \(keys)")
+      let end = min(
+        UInt64(logs[shard].count), nextFetch + UInt64(1 + random.below(found.capacity + 2)))
+      let keys = Array(logs[shard][Int(nextFetch)..<Int(end)])
+      trace.append("arrived \(cursor) \(nextFetch)..<\(end) \(keys)")
       core.arrived(
-        track, Offset(place)..<Offset(end), keys: model.policy.ordering == .key ? keys : [],
+        cursor, Offset(nextFetch)..<Offset(end), keys: model.policy.ordering == .key ? keys : [],
         now: instants)
-      model.arrived(index, place..<end, keys: keys)
+      model.arrived(index, nextFetch..<end, keys: keys)
     }
   }
 
@@ -139,20 +141,22 @@ struct DispatchSchedule {
     let shard = random.below(logs.count)
     guard earliest[shard] < logs[shard].count else { return }
     earliest[shard] += UInt64(1 + random.below(min(12, logs[shard].count - Int(earliest[shard]))))
-    for track in core.trackIDs {
-      guard let index = model.index(of: track), model.tracks[index].shard == shard else { continue }
-      missing(track, below: earliest[shard])
+    for cursor in core.cursorIDs {
+      guard let index = model.index(of: cursor), model.cursors[index].shard == shard else {
+        continue
+      }
+      missing(cursor, below: earliest[shard])
     }
   }
 
-  mutating func missing(_ track: TrackID, below: UInt64) {
-    trace.append("missing \(track) below \(below)")
-    core.missing(track, below: Offset(below), now: instants)
-    model.missing(track, below: below)
+  mutating func missing(_ cursor: CursorID, below: UInt64) {
+    trace.append("missing \(cursor) below \(below)")
+    core.missing(cursor, below: Offset(below), now: instants)
+    model.missing(cursor, below: below)
   }
 
   mutating func replay() {
-    guard model.tracks.count < logs.count + 3 else { return }
+    guard model.cursors.count < logs.count + 3 else { return }
     let shard = random.below(logs.count)
     guard logs[shard].count > earliest[shard] else { return }
     let from = earliest[shard] + UInt64(random.below(logs[shard].count - Int(earliest[shard])))
@@ -160,24 +164,24 @@ struct DispatchSchedule {
     let range = Offset(from)..<Offset(to)
     let onlyFailed = random.oneIn(2)
     let only = onlyFailed ? core.history.failed(inShard: shard, within: range) : nil
-    let track = core.addReplay(shardIndex: shard, offsets: range, only: only)
-    trace.append("replay \(track) of \(shard) \(range) \(String(describing: only?.ranges))")
+    let cursor = core.addReplay(shardIndex: shard, offsets: range, only: only)
+    trace.append("replay \(cursor) of \(shard) \(range) \(String(describing: only?.ranges))")
     model.add(
-      ModelTrack(id: track, shard: shard, end: to, only: only, start: from), from..<to)
+      ModelCursor(id: cursor, shard: shard, end: to, only: only, start: from), from..<to)
   }
 
   // MARK: Consumers
 
-  mutating func comeAndGo() {
-    let here = model.consumers.indices.filter { model.consumers[$0].isHere }
-    if here.isEmpty || here.count < 4 && random.oneIn(2) {
+  mutating func joinOrLeave() {
+    let present = model.consumers.indices.filter { model.consumers[$0].isPresent }
+    if present.isEmpty || present.count < 4 && random.oneIn(2) {
       let share = random.oneIn(3) ? 1 + random.below(6) : nil
-      let isConnection = !hasUnits && random.oneIn(3)
+      let isConnection = !hasBatches && random.oneIn(3)
       let id = core.join(share: share, isConnection: isConnection)
       model.consumers.append(ModelConsumer(id: id, share: share, isConnection: isConnection))
       return
     }
-    let consumer = here[random.below(here.count)]
+    let consumer = present[random.below(present.count)]
     if random.oneIn(2) {
       let isWaiting = random.oneIn(2)
       core.setWaiting(isWaiting, model.consumers[consumer].id)
@@ -193,25 +197,25 @@ struct DispatchSchedule {
   /// True: somebody got something.
   @discardableResult
   mutating func take(max: Int? = nil) throws -> Bool {
-    let here = model.consumers.indices.filter { model.consumers[$0].isHere }
-    guard !here.isEmpty else {
-      comeAndGo()
+    let present = model.consumers.indices.filter { model.consumers[$0].isPresent }
+    guard !present.isEmpty else {
+      joinOrLeave()
       return false
     }
-    let consumer = here[random.below(here.count)]
+    let consumer = present[random.below(present.count)]
     let asked = max ?? 1 + random.below(8)
-    let asUnit = hasUnits && !random.oneIn(10)
+    let asBatch = hasBatches && !random.oneIn(10)
     let credit = model.credit(of: consumer)
-    let isBesideOthers = model.isBesideOthers(consumer)
+    let hasOtherLeases = model.hasOtherLeases(consumer)
     let lease = core.lease(
-      model.consumers[consumer].id, max: asked, asUnit: asUnit, now: instants)
-    trace.append("take \(consumer) \(asked) \(asUnit) \(String(describing: lease))")
-    if let wrong = model.take(
-      lease, consumer: consumer, max: asked, credit: credit, asUnit: asUnit)
+      model.consumers[consumer].id, max: asked, asBatch: asBatch, now: instants)
+    trace.append("take \(consumer) \(asked) \(asBatch) \(String(describing: lease))")
+    if let mismatch = model.take(
+      lease, consumer: consumer, max: asked, credit: credit, asBatch: asBatch)
     {
-      try check(false, wrong)
+      try check(false, mismatch)
     }
-    if lease == nil, credit > 0, model.readyUnits.isEmpty, !isBesideOthers {
+    if lease == nil, credit > 0, model.readyBatches.isEmpty, !hasOtherLeases {
       try check(
         core.ready == 0 && core.demand == Swift.max(0, model.policy.maxInFlight - model.inFlight),
         "ready \(core.ready), demand \(core.demand)")
@@ -220,7 +224,7 @@ struct DispatchSchedule {
     for piece in lease.pieces {
       for pick in piece.picks {
         let id = AckID(
-          track: piece.track.rawValue, offset: pick.offset, lease: lease.serial, epoch: epoch)
+          track: piece.cursor.rawValue, offset: pick.offset, lease: lease.serial, epoch: epoch)
         try check(everIssued.insert(id).inserted, "\(id) twice")
         held.append(id)
       }
@@ -265,10 +269,10 @@ struct DispatchSchedule {
   }
 
   mutating func settle(_ request: Settlement) throws {
-    let answers = core.settle(request, now: instants)
-    trace.append("settle \(request) \(answers)")
+    let statuses = core.settle(request, now: instants)
+    trace.append("settle \(request) \(statuses)")
     let expected = model.settle(request, epoch: epoch)
-    try check(answers == expected, "answers \(answers), not \(expected)")
+    try check(statuses == expected, "answers \(statuses), not \(expected)")
   }
 
   mutating func settleLease() throws {
@@ -282,10 +286,10 @@ struct DispatchSchedule {
       case 4: .exhausted(reason: "500")
       default: .split
       }
-    let isThere = core.settleUnit(lease, verdict, now: instants)
-    trace.append("settle lease \(lease) \(verdict) \(isThere)")
+    let isKnown = core.settleBatch(lease, verdict, now: instants)
+    trace.append("settle lease \(lease) \(verdict) \(isKnown)")
     let expected = model.settle(lease: lease, verdict)
-    try check(isThere == expected, "lease \(lease): \(isThere)")
+    try check(isKnown == expected, "lease \(lease): \(isKnown)")
   }
 
   mutating func giveBack() {
@@ -297,37 +301,38 @@ struct DispatchSchedule {
   }
 
   /// Of a lease just taken: what is too much.
-  mutating func giveBackRest() {
-    let here = model.consumers.indices.filter { model.consumers[$0].isHere }
-    guard let consumer = here.first else { return }
+  mutating func giveBackExcess() {
+    let present = model.consumers.indices.filter { model.consumers[$0].isPresent }
+    guard let consumer = present.first else { return }
     let credit = model.credit(of: consumer)
     guard
       let lease = core.lease(
-        model.consumers[consumer].id, max: 5, asUnit: hasUnits, now: instants)
+        model.consumers[consumer].id, max: 5, asBatch: hasBatches, now: instants)
     else { return }
     trace.append("take, and give back most: \(lease)")
-    let wrong = model.take(lease, consumer: consumer, max: 5, credit: credit, asUnit: hasUnits)
-    precondition(wrong == nil, wrong ?? "")
+    let mismatch = model.take(
+      lease, consumer: consumer, max: 5, credit: credit, asBatch: hasBatches)
+    precondition(mismatch == nil, mismatch ?? "")
     leases.append(lease.serial)
     // A unit of before may not change any more.
     guard
-      lease.unit == nil
-        || lease.isNewUnit && lease.pieces.flatMap(\.picks).allSatisfy({ $0.delivery == 1 })
+      lease.batch == nil
+        || lease.isNewBatch && lease.pieces.flatMap(\.picks).allSatisfy({ $0.delivery == 1 })
           && isFormedNow(lease)
     else { return }
     let keep = random.below(lease.count + 1)
     let ids = lease.pieces.flatMap { piece in
       piece.picks.map {
-        AckID(track: piece.track.rawValue, offset: $0.offset, lease: lease.serial, epoch: epoch)
+        AckID(track: piece.cursor.rawValue, offset: $0.offset, lease: lease.serial, epoch: epoch)
       }
     }
     core.giveBack(Array(ids.dropFirst(keep)), now: instants)
-    model.giveBackRest(lease, keep: keep)
+    model.giveBackExcess(lease, keep: keep)
   }
 
   private func isFormedNow(_ lease: DispatchLease) -> Bool {
     core.changes.events.contains {
-      if case .unitFormed(let unit) = $0 { unit.id == lease.unit } else { false }
+      if case .batchFormed(let batch) = $0 { batch.id == lease.batch } else { false }
     }
   }
 
@@ -364,26 +369,26 @@ struct DispatchSchedule {
   }
 
   mutating func writeDeadLetters() throws {
-    let letters = core.nextUndeliverable(max: 4)
+    let deadLetters = core.nextUndeliverable(max: 4)
     let expected = model.nextUndeliverable(max: 4)
-    try check(letters == expected, "dead letters \(letters), not \(expected)")
-    for (place, letter) in letters.enumerated() {
-      if let there = dead[letter.serial] {
+    try check(deadLetters == expected, "dead letters \(deadLetters), not \(expected)")
+    for (index, entry) in deadLetters.enumerated() {
+      if let there = dead[entry.serial] {
         try check(
-          there.offset == letter.offset && there.shardIndex == letter.shardIndex,
-          "serial \(letter.serial) is \(there) and \(letter)")
+          there.offset == entry.offset && there.shardIndex == entry.shardIndex,
+          "serial \(entry.serial) is \(there) and \(entry)")
       }
-      dead[letter.serial] = letter
+      dead[entry.serial] = entry
       if random.oneIn(5) {
         // That its append was durable never came to be known; those after it did not happen.
         core.deadLettersFailed()
-        model.handed = 0
+        model.takenSerialEnd = 0
         return
       }
-      trace.append("dead letter \(letter.serial)")
-      let there = DeadLetterPlace(shard: 0, offset: Offset(letter.serial))
-      core.deadLettered(letter.serial, at: place % 2 == 0 ? there : nil)
-      model.deadLettered(letter.serial)
+      trace.append("dead letter \(entry.serial)")
+      let there = DeadLetterLocation(shard: 0, offset: Offset(entry.serial))
+      core.deadLettered(entry.serial, at: index % 2 == 0 ? there : nil)
+      model.deadLettered(entry.serial)
     }
   }
 
@@ -395,7 +400,7 @@ struct DispatchSchedule {
       durable = then
     }
     trace.append("crash, \(survivors.count) of \(open.count) survive")
-    var replay = DispatchReplay(base)
+    var replay = DispatchStateBuilder(base)
     for changes in journal { replay.apply(changes) }
     epoch += 1
     rebuild(replay.state, firstLease: 1, model: durable.restarted())
@@ -405,13 +410,13 @@ struct DispatchSchedule {
   mutating func seek() {
     take(changes: true)
     while !open.isEmpty { commit() }
-    let places = logs.indices.map { shard in
+    let offsets = logs.indices.map { shard in
       earliest[shard] + UInt64(random.below(logs[shard].count - Int(earliest[shard]) + 1))
     }
-    trace.append("seek \(places)")
-    base = core.state(now: instants).sought(to: places.map { Offset($0) })
+    trace.append("seek \(offsets)")
+    base = core.state(now: instants).afterSeek(to: offsets.map { Offset($0) })
     journal = []
-    rebuild(base, firstLease: core.nextLease, model: model.sought(to: places))
+    rebuild(base, firstLease: core.nextLease, model: model.afterSeek(to: offsets))
     durable = model
   }
 
@@ -435,38 +440,40 @@ struct DispatchSchedule {
 
   func compare() throws {
     try check(core.inFlight == model.inFlight, "in flight \(core.inFlight), not \(model.inFlight)")
-    for consumer in model.consumers.indices where model.consumers[consumer].isHere {
-      let (mine, its) = (model.credit(of: consumer), core.credit(of: model.consumers[consumer].id))
-      try check(mine == its, "credit \(its), not \(mine)")
+    for consumer in model.consumers.indices where model.consumers[consumer].isPresent {
+      let (expected, actual) = (
+        model.credit(of: consumer), core.credit(of: model.consumers[consumer].id)
+      )
+      try check(expected == actual, "credit \(actual), not \(expected)")
     }
     let summary = core.summary
     try check(
-      summary.tracks.map(\.track) == model.tracks.map(\.id),
-      "tracks \(summary.tracks), not \(model.tracks.map(\.id))")
-    for (its, mine) in zip(summary.tracks, model.tracks) {
+      summary.cursors.map(\.cursor) == model.cursors.map(\.id),
+      "tracks \(summary.cursors), not \(model.cursors.map(\.id))")
+    for (actual, expected) in zip(summary.cursors, model.cursors) {
       try check(
-        its.floor.rawValue == mine.floor && its.place.rawValue == mine.place,
-        "track \(mine.id): \(its), not \(mine.floor) and \(mine.place)")
-      let tail = UInt64(logs[mine.shard].count)
-      let count = model.unsettled(mine, tail: tail)
-      let told = core.unsettled(mine.id, tail: Offset(tail))
-      try check(count == told, "unsettled of \(mine.id): \(told), not \(count)")
-      if its.end == nil {
-        let shown = Int(tail - mine.floor) - its.settled
-        try check(count == shown, "unsettled of \(mine.id) as shown: \(shown), not \(count)")
+        actual.floor.rawValue == expected.floor && actual.nextFetch.rawValue == expected.nextFetch,
+        "track \(expected.id): \(actual), not \(expected.floor) and \(expected.nextFetch)")
+      let tail = UInt64(logs[expected.shard].count)
+      let count = model.unsettled(expected, tail: tail)
+      let reported = core.unsettled(expected.id, tail: Offset(tail))
+      try check(count == reported, "unsettled of \(expected.id): \(reported), not \(count)")
+      if actual.end == nil {
+        let shown = Int(tail - expected.floor) - actual.settled
+        try check(count == shown, "unsettled of \(expected.id) as shown: \(shown), not \(count)")
       }
     }
     let listed = core.inFlight(after: nil, limit: .max)
     try check(
-      listed.map { DispatchModel.Place(track: $0.track, offset: $0.offset.rawValue) }
-        == model.places(\.isOut), "in flight \(listed)")
+      listed.map { DispatchModel.Position(cursor: $0.cursor, offset: $0.offset.rawValue) }
+        == model.positions(\.isInFlight), "in flight \(listed)")
     try check(
       core.history.gapRecords == model.gapRecords && core.history.droppedCount == model.dropped
         && core.history.deadLetterCount == model.deadLettered,
       "history \(core.history), not \(model.gapRecords), \(model.dropped), \(model.deadLettered)")
     if let due = core.nextDue { try check(due.milliseconds >= now, "due \(due) at \(now)") }
-    if step % 16 == 0, core.changes.isEmpty, core.tracks.allSatisfy({ $0.acked.isEmpty }) {
-      var replay = DispatchReplay(base)
+    if step % 16 == 0, core.changes.isEmpty, core.cursors.allSatisfy({ $0.acked.isEmpty }) {
+      var replay = DispatchStateBuilder(base)
       for changes in journal { replay.apply(changes) }
       for (changes, _) in open { replay.apply(changes) }
       try compareStates(replay.state)
@@ -475,23 +482,23 @@ struct DispatchSchedule {
 
   /// What the journal rebuilds is what a snapshot would hold.
   func compareStates(_ replayed: DispatchState) throws {
-    let mine = plain(core.state(now: instants))
-    let its = plain(replayed)
-    try check(mine == its, "snapshot\n\(mine)\nis not the journal's\n\(its)")
+    let expected = plain(core.state(now: instants))
+    let actual = plain(replayed)
+    try check(expected == actual, "snapshot\n\(expected)\nis not the journal's\n\(actual)")
   }
 
   /// Without back-offs that are over.
   private func plain(_ state: DispatchState) -> DispatchState {
     var state = state
-    for track in state.tracks.indices {
-      for attempt in state.tracks[track].attempts.indices
-      where state.tracks[track].attempts[attempt].notBefore <= instants.wall {
-        state.tracks[track].attempts[attempt].notBefore = Timestamp(milliseconds: 0)
+    for cursor in state.cursors.indices {
+      for attempt in state.cursors[cursor].attempts.indices
+      where state.cursors[cursor].attempts[attempt].notBefore <= instants.wall {
+        state.cursors[cursor].attempts[attempt].notBefore = Timestamp(milliseconds: 0)
       }
-      state.tracks[track].attempts.removeAll { !$0.says }
+      state.cursors[cursor].attempts.removeAll { !$0.isSignificant }
     }
-    for unit in state.units.indices where state.units[unit].notBefore <= instants.wall {
-      state.units[unit].notBefore = Timestamp(milliseconds: 0)
+    for batch in state.batches.indices where state.batches[batch].notBefore <= instants.wall {
+      state.batches[batch].notBefore = Timestamp(milliseconds: 0)
     }
     return state
   }
@@ -503,7 +510,7 @@ struct DispatchSchedule {
     core.policy = policy
     model.policy = policy
     // Whoever may have little at a time would take too long.
-    for consumer in model.consumers.indices where model.consumers[consumer].isHere {
+    for consumer in model.consumers.indices where model.consumers[consumer].isPresent {
       core.leave(model.consumers[consumer].id, countsAsFailure: false, now: instants)
       model.leave(consumer, counted: false)
     }
@@ -519,18 +526,18 @@ struct DispatchSchedule {
         try settle(Settlement(ack: held))
         held = []
         for lease in leases {
-          let isThere = core.settleUnit(lease, .delivered, now: instants)
-          try check(isThere == model.settle(lease: lease, .delivered), "lease \(lease)")
+          let isKnown = core.settleBatch(lease, .delivered, now: instants)
+          try check(isKnown == model.settle(lease: lease, .delivered), "lease \(lease)")
         }
         leases = []
         try writeDeadLetters()
         take(changes: true)
         while !open.isEmpty { commit() }
       }
-      let isDone = zip(core.summary.tracks, logs.indices).allSatisfy {
+      let isDone = zip(core.summary.cursors, logs.indices).allSatisfy {
         $0.floor.rawValue == logs[$1].count
       }
-      if isDone, core.summary.deadLettersWaiting == 0, core.trackIDs.count == logs.count {
+      if isDone, core.summary.deadLettersWaiting == 0, core.cursorIDs.count == logs.count {
         try compare()
         try check(
           dead.keys.sorted() == Array(0..<UInt64(dead.count)), "dead letters \(dead.keys.sorted())")
@@ -543,8 +550,8 @@ struct DispatchSchedule {
 
 extension Array {
   fileprivate func shuffled(with random: inout Random) -> [Element] {
-    var rest = self
-    for place in rest.indices.reversed() { rest.swapAt(place, random.below(place + 1)) }
-    return rest
+    var remaining = self
+    for index in remaining.indices.reversed() { remaining.swapAt(index, random.below(index + 1)) }
+    return remaining
   }
 }

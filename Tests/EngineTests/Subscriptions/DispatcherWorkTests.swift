@@ -12,28 +12,29 @@ struct DispatcherWorkTests {
     policy.ordering = ordering
     policy.maxInFlight = inFlight + 2000
     var core = Dispatcher(
-      policy, epoch: 1, state: DispatchState(places: [.zero]), firstLease: 1, now: moment(0))
+      policy, epoch: 1, state: DispatchState(startOffsets: [.zero]), firstLease: 1, now: moment(0))
     let worker = core.join(share: nil)
     var random = Random(seed: 1)
     func feed(_ count: Int) {
-      guard let place = core.fetchPlace(TrackID(0))?.place else { return }
+      guard let offset = core.fetchWindow(CursorID(0))?.offset else { return }
       let hashes = (0..<count).map { _ in UInt64(1 + random.below(keys)) }
       core.arrived(
-        TrackID(0), place..<(place + count), keys: ordering == .key ? hashes : [], now: moment(0))
+        CursorID(0), offset..<(offset + count), keys: ordering == .key ? hashes : [], now: moment(0)
+      )
     }
     // So many that stay out; of another key each, so that they hold nobody up.
     feed(inFlight)
     while core.inFlight < inFlight,
-      core.lease(worker, max: inFlight - core.inFlight, asUnit: false, now: moment(0)) != nil
+      core.lease(worker, max: inFlight - core.inFlight, asBatch: false, now: moment(0)) != nil
     {}
     let before = core.steps
     for _ in 0..<200 {
       feed(10)
-      let lease = core.lease(worker, max: 10, asUnit: false, now: moment(0))
+      let lease = core.lease(worker, max: 10, asBatch: false, now: moment(0))
       let ids = (lease?.pieces ?? []).flatMap { piece in
         piece.picks.map {
           AckID(
-            track: piece.track.rawValue, offset: $0.offset, lease: lease!.serial, epoch: 1)
+            track: piece.cursor.rawValue, offset: $0.offset, lease: lease!.serial, epoch: 1)
         }
       }
       _ = core.settle(Settlement(ack: ids), now: moment(0))

@@ -16,34 +16,34 @@ struct JournalTests {
     return ranges
   }
 
-  private static func letter(_ random: inout Random) -> Undeliverable {
+  private static func undeliverable(_ random: inout Random) -> Undeliverable {
     Undeliverable(
-      serial: random.next() >> 3, track: random.oneIn(3) ? nil : TrackID(UInt32(random.below(9))),
+      serial: random.next() >> 3, cursor: random.oneIn(3) ? nil : CursorID(UInt32(random.below(9))),
       shardIndex: random.below(9), offset: Offset(UInt64(random.below(1 << 40))),
       deliveries: random.below(20), reason: random.oneIn(2) ? "deadline" : "schlecht ✗",
       at: Timestamp(milliseconds: Int64(random.below(1 << 50)) - 7))
   }
 
-  private static func unit(_ random: inout Random) -> UnitState {
-    UnitState(
+  private static func batch(_ random: inout Random) -> BatchState {
+    BatchState(
       id: random.next() >> 5,
-      members: [UnitState.Members(track: TrackID(1), offsets: ranges(&random))],
+      members: [BatchState.Members(cursor: CursorID(1), offsets: ranges(&random))],
       deliveries: random.below(9), failures: random.below(9),
       notBefore: Timestamp(milliseconds: Int64(random.below(1 << 44))))
   }
 
-  private static func attempts(_ random: inout Random) -> [TrackState.Attempt] {
+  private static func attempts(_ random: inout Random) -> [CursorState.Attempt] {
     (0..<random.below(5)).map { index in
-      TrackState.Attempt(
+      CursorState.Attempt(
         offset: Offset(UInt64(index * 7 + random.below(7))), deliveries: random.below(300),
         failures: random.below(300), notBefore: Timestamp(milliseconds: Int64(random.below(9))),
-        isAlone: random.oneIn(2))
+        isIsolated: random.oneIn(2))
     }
   }
 
-  private static func track(_ id: Int, _ random: inout Random) -> TrackState {
-    var state = TrackState(
-      track: TrackID(UInt32(id)), shardIndex: random.below(4),
+  private static func cursor(_ id: Int, _ random: inout Random) -> CursorState {
+    var state = CursorState(
+      cursor: CursorID(UInt32(id)), shardIndex: random.below(4),
       end: random.oneIn(2) ? Offset(UInt64(random.below(1 << 30))) : nil,
       only: random.oneIn(2) ? ranges(&random) : nil, floor: Offset(UInt64(random.below(1 << 30))))
     state.settled = ranges(&random)
@@ -54,57 +54,57 @@ struct JournalTests {
   private static func changes(_ random: inout Random) -> DispatchChanges {
     var changes = DispatchChanges()
     for _ in 0..<random.below(12) {
-      let track = TrackID(UInt32(random.below(5)))
+      let cursor = CursorID(UInt32(random.below(5)))
       let event: DispatchEvent
       switch random.below(10) {
       case 0:
         event = .attempted(
-          track,
+          cursor,
           attempts(&random).first
             ?? .init(
               offset: .zero, deliveries: 1, failures: 0, notBefore: Timestamp(milliseconds: 0),
-              isAlone: false))
-      case 1: event = .undeliverable(letter(&random))
+              isIsolated: false))
+      case 1: event = .undeliverable(undeliverable(&random))
       case 2:
         event = .deadLettered(
           serial: random.next() >> 9,
-          at: random.oneIn(2) ? nil : DeadLetterPlace(shard: 3, offset: Offset(12)))
+          at: random.oneIn(2) ? nil : DeadLetterLocation(shard: 3, offset: Offset(12)))
       case 3:
         event = .dropped(
-          track, shardIndex: 2, offset: Offset(9), deliveries: 4, reason: "no",
+          cursor, shardIndex: 2, offset: Offset(9), deliveries: 4, reason: "no",
           at: Timestamp(milliseconds: -1))
-      case 4: event = .missing(track, ranges(&random), below: Offset(5))
-      case 5: event = .unitFormed(unit(&random))
+      case 4: event = .missing(cursor, ranges(&random), below: Offset(5))
+      case 5: event = .batchFormed(batch(&random))
       case 6:
-        event = .unitTried(
+        event = .batchTried(
           7, deliveries: 3, failures: 2, notBefore: Timestamp(milliseconds: 1_700_000_000_000))
-      case 7: event = .unitEnded(random.next() >> 1)
-      case 8: event = .trackAdded(Self.track(7, &random))
-      default: event = .trackRemoved(track)
+      case 7: event = .batchEnded(random.next() >> 1)
+      case 8: event = .cursorAdded(Self.cursor(7, &random))
+      default: event = .cursorRemoved(cursor)
       }
       changes.events.append(event)
     }
     for id in 0..<random.below(4) {
       changes.settled.append(
-        DispatchChanges.Settled(track: TrackID(UInt32(id)), offsets: ranges(&random)))
+        DispatchChanges.Settled(cursor: CursorID(UInt32(id)), offsets: ranges(&random)))
     }
     return changes
   }
 
   private static func state(_ random: inout Random) -> DispatchState {
-    var state = DispatchState(places: [])
-    state.tracks = (0..<random.below(5)).map { track($0, &random) }
-    state.undeliverable = (0..<random.below(4)).map { _ in letter(&random) }
-    state.units = (0..<random.below(4)).map { _ in unit(&random) }
+    var state = DispatchState(startOffsets: [])
+    state.cursors = (0..<random.below(5)).map { cursor($0, &random) }
+    state.undeliverable = (0..<random.below(4)).map { _ in undeliverable(&random) }
+    state.batches = (0..<random.below(4)).map { _ in batch(&random) }
     state.nextDeadLetter = random.next() >> 1
-    state.nextUnit = random.next() >> 1
-    state.nextTrack = UInt32(random.below(1 << 31))
+    state.nextBatch = random.next() >> 1
+    state.nextCursor = UInt32(random.below(1 << 31))
     for _ in 0..<random.below(4) {
       state.history.deadLetters.append(
         DispatchHistory.DeadLetter(
           serial: random.oneIn(2) ? nil : 4, shardIndex: 1, offset: Offset(8), deliveries: 2,
           reason: "x", at: Timestamp(milliseconds: 5),
-          place: random.oneIn(2) ? nil : DeadLetterPlace(shard: 0, offset: Offset(3))))
+          location: random.oneIn(2) ? nil : DeadLetterLocation(shard: 0, offset: Offset(3))))
       state.history.gaps.append(
         DispatchHistory.Gap(shardIndex: 1, offsets: Offset(3)..<Offset(9)))
       state.history.failed.append(ranges(&random))
@@ -142,7 +142,7 @@ struct JournalTests {
       }
       joined.events += part.events
       for settled in part.settled {
-        if joined.settled.last?.track == settled.track {
+        if joined.settled.last?.cursor == settled.cursor {
           joined.settled[joined.settled.count - 1].offsets.formUnion(settled.offsets.ranges)
         } else {
           joined.settled.append(settled)
@@ -171,12 +171,12 @@ struct JournalTests {
   func `bytes cut off or changed never trap, and never read as what they were`(seed: UInt64) {
     var random = Random(seed: seed)
     let record = JournalFormat.records(of: Self.changes(&random), bytesMax: 1 << 20)[0]
-    let whole = Array(record.readableBytesView)
+    let original = Array(record.readableBytesView)
     var state = ByteBuffer()
     JournalFormat.write(Self.state(&random), into: &state)
     let stateBytes = Array(state.readableBytesView)
     for _ in 0..<300 {
-      var bytes = whole
+      var bytes = original
       bytes[random.below(bytes.count)] ^= UInt8(1 << random.below(8))
       _ = try? read(ByteBuffer(bytes: bytes))
       _ = try? read(ByteBuffer(bytes: bytes.prefix(random.below(bytes.count))))
@@ -197,49 +197,49 @@ struct JournalTests {
     var changes = DispatchChanges()
     changes.settled = [
       DispatchChanges.Settled(
-        track: TrackID(0),
+        cursor: CursorID(0),
         offsets: OffsetRanges(merging: [Offset(4)..<Offset(7), Offset(10)..<Offset(300)]))
     ]
     changes.events = [
       .attempted(
-        TrackID(0),
-        TrackState.Attempt(
-          offset: Offset(7), deliveries: 2, failures: 1, notBefore: time, isAlone: false)),
+        CursorID(0),
+        CursorState.Attempt(
+          offset: Offset(7), deliveries: 2, failures: 1, notBefore: time, isIsolated: false)),
       .undeliverable(
         Undeliverable(
-          serial: 3, track: TrackID(0), shardIndex: 0, offset: Offset(9), deliveries: 16,
+          serial: 3, cursor: CursorID(0), shardIndex: 0, offset: Offset(9), deliveries: 16,
           reason: "deadline", at: time)),
-      .deadLettered(serial: 2, at: DeadLetterPlace(shard: 1, offset: Offset(5))),
+      .deadLettered(serial: 2, at: DeadLetterLocation(shard: 1, offset: Offset(5))),
     ]
     #expect(
       hex(JournalFormat.records(of: changes, bytesMax: 1 << 20)[0]) == """
         0101010002040303a202010007020180a0d5edee66000203010000091008646561646c\
         696e6580a0d5edee660302010105
         """)
-    var state = DispatchState(places: [Offset(100)])
-    state.tracks[0].settled = OffsetRanges(Offset(102)..<Offset(104))
-    state.tracks[0].attempts = [
-      TrackState.Attempt(
+    var state = DispatchState(startOffsets: [Offset(100)])
+    state.cursors[0].settled = OffsetRanges(Offset(102)..<Offset(104))
+    state.cursors[0].attempts = [
+      CursorState.Attempt(
         offset: Offset(101), deliveries: 1, failures: 1, notBefore: Timestamp(milliseconds: 0),
-        isAlone: true)
+        isIsolated: true)
     ]
-    state.tracks.append(
-      TrackState(
-        track: TrackID(1), shardIndex: 0, end: Offset(50),
+    state.cursors.append(
+      CursorState(
+        cursor: CursorID(1), shardIndex: 0, end: Offset(50),
         only: OffsetRanges(Offset(8)..<Offset(9)), floor: Offset(8)))
-    state.units = [
-      UnitState(
+    state.batches = [
+      BatchState(
         id: 6,
         members: [
-          UnitState.Members(
-            track: TrackID(0), offsets: OffsetRanges(Offset(105)..<Offset(107)))
+          BatchState.Members(
+            cursor: CursorID(0), offsets: OffsetRanges(Offset(105)..<Offset(107)))
         ], deliveries: 1, failures: 1, notBefore: time)
     ]
-    (state.nextDeadLetter, state.nextUnit, state.nextTrack) = (3, 7, 2)
+    (state.nextDeadLetter, state.nextBatch, state.nextCursor) = (3, 7, 2)
     state.history.deadLetters = [
       DispatchHistory.DeadLetter(
         serial: 2, shardIndex: 0, offset: Offset(8), deliveries: 16, reason: "term", at: time,
-        place: DeadLetterPlace(shard: 0, offset: Offset(1)))
+        location: DeadLetterLocation(shard: 0, offset: Offset(1)))
     ]
     (state.history.deadLetterCount, state.history.droppedCount) = (3, 1)
     state.history.gaps = [DispatchHistory.Gap(shardIndex: 0, offsets: Offset(2)..<Offset(5))]

@@ -7,7 +7,7 @@ import Wire
 struct LongSettlementTests {
   private let bench: EngineBench
   private let subscription: Subscription
-  private let got: [EngineBench.Message]
+  private let messages: [EngineBench.Message]
 
   init() throws {
     bench = try EngineBench()
@@ -16,9 +16,9 @@ struct LongSettlementTests {
     for start in stride(from: 0, to: 3500, by: 500) {
       try bench.append((start..<(start + 500)).map(String.init), to: "s")
     }
-    var got: [EngineBench.Message] = []
-    while got.count < 3500 { got += try bench.pull("sub", max: 3500) }
-    self.got = got
+    var messages: [EngineBench.Message] = []
+    while messages.count < 3500 { messages += try bench.pull("sub", max: 3500) }
+    self.messages = messages
   }
 
   private var executor: TurnExecutor? { subscription.journal.executor as? TurnExecutor }
@@ -32,18 +32,18 @@ struct LongSettlementTests {
   private func begin(
     _ settlement: Settlement
   ) -> Box<Result<[SettleStatus], SubscriptionError>> {
-    let answer = Box<Result<[SettleStatus], SubscriptionError>>()
+    let response = Box<Result<[SettleStatus], SubscriptionError>>()
     bench.turns.asCurrent(bench.client) {
-      bench.engine.settle(subscription, settlement, on: bench.client) { answer.set($0) }
+      bench.engine.settle(subscription, settlement, on: bench.client) { response.set($0) }
     }
-    return answer
+    return response
   }
 
   @Test func `no turn settles more than its part, and the journal has it as one`() throws {
-    let ids = got.map(\.ackID)
+    let ids = messages.map(\.ackID)
     let tail = subscription.journal.tail
     // One is there twice: the second time it is stale, whatever part that is in.
-    let answer = begin(
+    let response = begin(
       Settlement(
         ack: Array(ids[..<1500]), nak: ids[2500...].map { .init($0) } + [.init(ids[0])],
         extend: ids[1500..<2000].map { .init($0, by: .seconds(60)) },
@@ -55,7 +55,7 @@ struct LongSettlementTests {
     }
     #expect(most == SubscriptionOwner.settledAtOnce)
     #expect(inFlight == 500)
-    let statuses = try #require(answer.value).get()
+    let statuses = try #require(response.value).get()
     #expect(statuses.count == 3501)
     #expect(statuses.indices.filter { statuses[$0] == .stale } == [2500])
     #expect(subscription.journal.tail == tail + 1)
@@ -63,28 +63,28 @@ struct LongSettlementTests {
   }
 
   @Test func `a seek in the middle makes the rest stale`() throws {
-    let answer = begin(Settlement(ack: got.map(\.ackID)))
+    let response = begin(Settlement(ack: messages.map(\.ackID)))
     bench.turns.run(jobsMax: 1)
-    let sought = Box<Result<[Offset], SubscriptionError>>()
+    let seekResult = Box<Result<[Offset], SubscriptionError>>()
     bench.turns.on(bench.client) {
-      bench.engine.seek(subscription, to: .earliest, on: bench.client) { sought.set($0) }
+      bench.engine.seek(subscription, to: .earliest, on: bench.client) { seekResult.set($0) }
     }
-    #expect(try sought.value?.get() == [.zero])
-    let statuses = try #require(answer.value).get()
+    #expect(try seekResult.value?.get() == [.zero])
+    let statuses = try #require(response.value).get()
     #expect(statuses.count == 3500 && statuses.contains(.stale) && statuses.contains(.ok))
     #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
   }
 
   @Test func `a journal that fails in the middle fails all of it`() throws {
-    let early = begin(Settlement(ack: [got[0].ackID]))
+    let early = begin(Settlement(ack: [messages[0].ackID]))
     bench.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
     bench.turns.run(jobsMax: 1)
-    let answer = begin(Settlement(ack: got[1...].map(\.ackID)))
+    let response = begin(Settlement(ack: messages[1...].map(\.ackID)))
     bench.turns.run()
     #expect(throws: SubscriptionError.self) { try early.value?.get() }
-    #expect(throws: SubscriptionError.self) { try answer.value?.get() }
+    #expect(throws: SubscriptionError.self) { try response.value?.get() }
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(60))
     #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])

@@ -11,20 +11,20 @@ struct OwnerHazardTests {
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
     try bench.append(["1", "2"], to: "s")
-    let got = try bench.pull("sub")
-    try bench.settle("sub", Settlement(nak: [.init(got[0].ackID)]))
+    let messages = try bench.pull("sub")
+    try bench.settle("sub", Settlement(nak: [.init(messages[0].ackID)]))
     let numbers = ["\(Int.max)", "\(Int.min)", "-1", "0", "\(UInt64.max)", "x"]
     for after in numbers + numbers.map({ "0:" + $0 }) {
-      let letters: Result<ListPage<DeadLetter, String>, SubscriptionError> = try bench.call {
+      let deadLetters: Result<ListPage<DeadLetter, String>, SubscriptionError> = try bench.call {
         bench.engine.deadLetters(
           of: subscription, after: after, limit: 10, on: bench.client, reply: $0)
       }
-      #expect(try letters.get().items.count <= 1)
-      let flying: Result<ListPage<MessageInFlight, String>, SubscriptionError> = try bench.call {
+      #expect(try deadLetters.get().items.count <= 1)
+      let inFlight: Result<ListPage<MessageInFlight, String>, SubscriptionError> = try bench.call {
         bench.engine.inFlight(
           of: subscription, after: after, limit: 10, on: bench.client, reply: $0)
       }
-      #expect(try flying.get().items.count <= 1)
+      #expect(try inFlight.get().items.count <= 1)
       let consumers: Result<ListPage<ConsumerInfo, String>, SubscriptionError> = try bench.call {
         bench.engine.consumers(
           of: subscription, after: after, limit: 10, on: bench.client, reply: $0)
@@ -52,9 +52,9 @@ struct OwnerHazardTests {
     #expect(consumer.deliveries().isEmpty)
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(60))
-    let unit = try #require(consumer.deliveries().first, "its credit is lost")
-    #expect(unit.messages.map(\.value) == ["1", "2"])
-    bench.turns.on(bench.client) { hold.settle(unit.lease, .delivered) }
+    let batch = try #require(consumer.deliveries().first, "its credit is lost")
+    #expect(batch.messages.map(\.value) == ["1", "2"])
+    bench.turns.on(bench.client) { hold.settle(batch.lease, .delivered) }
     #expect(try bench.status("hook").counts.acked == 2)
   }
 
@@ -68,24 +68,24 @@ struct OwnerHazardTests {
   }
 
   @Test func `an ack is what it was said to be, whenever the subscription moves away`() throws {
-    var said: Set<Bool> = []
+    var outcomes: Set<Bool> = []
     for jobs in 0... {
       let bench = try EngineBench()
       try bench.stream("s")
       let subscription = try bench.subscription("sub", "s")
       try bench.append(["1"], to: "s")
       let id = try #require(bench.pull("sub").first).ackID
-      let answer = Box<Result<[SettleStatus], SubscriptionError>>()
+      let response = Box<Result<[SettleStatus], SubscriptionError>>()
       bench.turns.asCurrent(bench.client) {
         bench.engine.settle(subscription, Settlement(ack: [id]), on: bench.client) {
-          answer.set($0)
+          response.set($0)
         }
       }
       bench.turns.run(jobsMax: jobs)
-      if answer.value != nil { break }
+      if response.value != nil { break }
       bench.turns.on(subscription.journal.executor) { subscription.local.owner?.moveAway() }
       let isSettled: Bool
-      switch try #require(answer.value, "it was not answered") {
+      switch try #require(response.value, "it was not answered") {
       case .success(let statuses): isSettled = statuses == [.ok]
       case .failure(let error):
         #expect(error == .fenced)
@@ -93,9 +93,9 @@ struct OwnerHazardTests {
       }
       // Whoever has it next reads the journal.
       #expect(try bench.pull("sub").isEmpty == isSettled, "moved after \(jobs) jobs")
-      said.insert(isSettled)
+      outcomes.insert(isSettled)
     }
-    #expect(said == [true, false])
+    #expect(outcomes == [true, false])
   }
 
   @Test func `credit counts a batch that is just being stored`() throws {
@@ -148,19 +148,19 @@ struct OwnerHazardTests {
     try bench.append(["1"], to: "s")
     #expect(try bench.pull("sub").count == 1)
     bench.turns.advance(by: .seconds(1))
-    bench.forgetShelf(subscription)
-    let answer = Box<Result<Pulled, SubscriptionError>>()
+    bench.clearChunkCache(subscription)
+    let response = Box<Result<Pulled, SubscriptionError>>()
     bench.turns.asCurrent(bench.client) {
       _ = bench.engine.pull(
         subscription, consumer: "c", max: 1, bytesMax: 1, wait: .seconds(20), on: bench.client
-      ) { answer.set($0) }
+      ) { response.set($0) }
     }
     try run(bench, untilInFlight: 1)
-    #expect(answer.value == nil)
+    #expect(response.value == nil)
     bench.turns.advance(by: .milliseconds(101))
-    let got = try #require(answer.value).get().messages
-    #expect(got.map(\.delivery) == [3])
-    #expect(try bench.ack("sub", got) == [.ok])
+    let messages = try #require(response.value).get().messages
+    #expect(messages.map(\.delivery) == [3])
+    #expect(try bench.ack("sub", messages) == [.ok])
   }
 
   @Test func `a stream that lost its end is read from where it ends`() throws {
@@ -188,9 +188,9 @@ struct OwnerHazardTests {
     try bench.stream("s")
     try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
     try bench.append((0..<10).map(String.init), to: "s")
-    let got = try bench.pull("sub")
-    try bench.ack("sub", Array(got[1..<9]))
-    try bench.settle("sub", Settlement(nak: [.init(got[9].ackID)]))
+    let messages = try bench.pull("sub")
+    try bench.ack("sub", Array(messages[1..<9]))
+    try bench.settle("sub", Settlement(nak: [.init(messages[9].ackID)]))
     for only in [ReplayRequest.Only.all, .failed] {
       let again = try bench.crashed()
       let subscription = try again.subscription("sub")
@@ -214,10 +214,10 @@ struct OwnerHazardTests {
       fields.maxDeliveries = .set(1)
     }
     for _ in 0..<80 { try bench.append((0..<100).map(String.init), to: "s") }
-    var got: [EngineBench.Message] = []
-    while case let some = try bench.pull("sub", max: 1000), !some.isEmpty { got += some }
+    var messages: [EngineBench.Message] = []
+    while case let some = try bench.pull("sub", max: 1000), !some.isEmpty { messages += some }
     try bench.settle(
-      "sub", Settlement(nak: got.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
+      "sub", Settlement(nak: messages.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
     let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try bench.call {
       bench.engine.replay(
         subscription, ReplayRequest(from: .earliest, to: .tail, only: .failed), on: bench.client,
@@ -229,66 +229,67 @@ struct OwnerHazardTests {
   }
 
   @Test func `a state that no journal of this stream leads to is a fault, not a trap`() {
-    let good = DispatchState(places: [Offset(3), Offset(4)])
-    #expect(good.fault(shardCount: 2) == nil)
-    func letter(_ shard: Int, _ serial: UInt64) -> Undeliverable {
+    let good = DispatchState(startOffsets: [Offset(3), Offset(4)])
+    #expect(good.validationError(shardCount: 2) == nil)
+    func undeliverable(_ shard: Int, _ serial: UInt64) -> Undeliverable {
       Undeliverable(
-        serial: serial, track: nil, shardIndex: shard, offset: .zero, deliveries: 1, reason: "",
+        serial: serial, cursor: nil, shardIndex: shard, offset: .zero, deliveries: 1, reason: "",
         at: Timestamp(milliseconds: 0))
     }
     let changes: [(inout DispatchState) -> Void] = [
-      { $0.tracks.removeLast() }, { $0.tracks[0].end = Offset(9) }, { $0.tracks[1].shardIndex = 0 },
-      { $0.nextTrack = .max }, { $0.undeliverable = [letter(2, 0)] },
-      { $0.undeliverable = [letter(0, 0)] },
+      { $0.cursors.removeLast() }, { $0.cursors[0].end = Offset(9) },
+      { $0.cursors[1].shardIndex = 0 },
+      { $0.nextCursor = .max }, { $0.undeliverable = [undeliverable(2, 0)] },
+      { $0.undeliverable = [undeliverable(0, 0)] },
       { $0.history.failed = [OffsetRanges(), OffsetRanges(), OffsetRanges()] },
       {
-        $0.tracks.append(
-          TrackState(track: TrackID(2), shardIndex: 7, end: Offset(9), only: nil, floor: .zero))
-        $0.nextTrack = 3
+        $0.cursors.append(
+          CursorState(cursor: CursorID(2), shardIndex: 7, end: Offset(9), only: nil, floor: .zero))
+        $0.nextCursor = 3
       },
     ]
     for change in changes {
       var state = good
       change(&state)
-      #expect(state.fault(shardCount: 2) != nil)
+      #expect(state.validationError(shardCount: 2) != nil)
     }
   }
 
   @Test func `a state is cut to logs that end before it`() throws {
-    var state = DispatchState(places: [Offset(10), Offset(4)])
-    state.tracks[1].settled = OffsetRanges(merging: [Offset(5)..<Offset(7), Offset(8)..<Offset(9)])
-    state.tracks.append(
-      TrackState(track: TrackID(2), shardIndex: 0, end: Offset(8), only: nil, floor: Offset(6)))
-    state.units = [
-      UnitState(
+    var state = DispatchState(startOffsets: [Offset(10), Offset(4)])
+    state.cursors[1].settled = OffsetRanges(merging: [Offset(5)..<Offset(7), Offset(8)..<Offset(9)])
+    state.cursors.append(
+      CursorState(cursor: CursorID(2), shardIndex: 0, end: Offset(8), only: nil, floor: Offset(6)))
+    state.batches = [
+      BatchState(
         id: 0,
-        members: [.init(track: TrackID(1), offsets: OffsetRanges(Offset(4)..<Offset(8)))],
+        members: [.init(cursor: CursorID(1), offsets: OffsetRanges(Offset(4)..<Offset(8)))],
         deliveries: 0, failures: 0, notBefore: Timestamp(milliseconds: 0))
     ]
-    (state.nextTrack, state.nextUnit) = (3, 1)
+    (state.nextCursor, state.nextBatch) = (3, 1)
     state.history.failed = [OffsetRanges(Offset(2)..<Offset(9))]
-    #expect(state.cut(to: [Offset(10), Offset(9)]) == nil)
-    let cut = try #require(state.cut(to: [Offset(5), Offset(6)]))
-    #expect(cut.tracks.map(\.floor) == [Offset(5), Offset(4)])
-    #expect(cut.tracks[1].settled == OffsetRanges(Offset(5)..<Offset(6)))
-    #expect(cut.units[0].members[0].offsets == OffsetRanges(Offset(4)..<Offset(6)))
+    #expect(state.truncated(to: [Offset(10), Offset(9)]) == nil)
+    let cut = try #require(state.truncated(to: [Offset(5), Offset(6)]))
+    #expect(cut.cursors.map(\.floor) == [Offset(5), Offset(4)])
+    #expect(cut.cursors[1].settled == OffsetRanges(Offset(5)..<Offset(6)))
+    #expect(cut.batches[0].members[0].offsets == OffsetRanges(Offset(4)..<Offset(6)))
     #expect(cut.history.failed == [OffsetRanges(Offset(2)..<Offset(5))])
   }
 
   @Test func `a wait that was reckoned by a wrong clock ends all the same`() throws {
     let day = Int64(86_400_000)
     for (years, isReady) in [(Int64(3), false), (-3, true)] {
-      var state = DispatchState(places: [.zero])
-      state.tracks[0].attempts = [
-        TrackState.Attempt(
+      var state = DispatchState(startOffsets: [.zero])
+      state.cursors[0].attempts = [
+        CursorState.Attempt(
           offset: .zero, deliveries: 1, failures: 1,
-          notBefore: Timestamp(milliseconds: years * 365 * day), isAlone: false)
+          notBefore: Timestamp(milliseconds: years * 365 * day), isIsolated: false)
       ]
       let now = Instants(monotonic: .zero, wall: Timestamp(milliseconds: 0))
       var core = Dispatcher(DispatchPolicy(), epoch: 1, state: state, firstLease: 1, now: now)
-      core.arrived(TrackID(0), .zero..<Offset(1), keys: [0], now: now)
+      core.arrived(CursorID(0), .zero..<Offset(1), keys: [0], now: now)
       let consumer = core.join(share: nil)
-      #expect((core.lease(consumer, max: 1, asUnit: false, now: now) != nil) == isReady)
+      #expect((core.lease(consumer, max: 1, asBatch: false, now: now) != nil) == isReady)
       if !isReady { #expect(try #require(core.nextDue) <= .milliseconds(9 * day)) }
     }
   }

@@ -13,23 +13,23 @@ struct OwnerTests {
     for start in stride(from: 0, to: 1000, by: 100) {
       try bench.append((start..<(start + 100)).map(String.init), to: "s")
     }
-    var got: [EngineBench.Message] = []
-    while got.count < 1000 { got += try bench.pull("sub", max: 1000) }
+    var messages: [EngineBench.Message] = []
+    while messages.count < 1000 { messages += try bench.pull("sub", max: 1000) }
     try bench.ack("sub", [])
     bench.disk.forgetOperations()
     let tail = subscription.journal.tail
-    let answers = Countdown(100)
+    let responses = Countdown(100)
     bench.turns.on(bench.client) {
       for start in stride(from: 0, to: 1000, by: 10) {
-        let ids = got[start..<(start + 10)].map(\.ackID)
+        let ids = messages[start..<(start + 10)].map(\.ackID)
         bench.engine.settle(subscription, Settlement(ack: ids), on: bench.client) { result in
           if case .success(let statuses) = result, statuses.allSatisfy({ $0 == .ok }) {
-            _ = answers.isOver()
+            _ = responses.isOver()
           }
         }
       }
     }
-    #expect(answers.left == 0)
+    #expect(responses.left == 0)
     #expect(subscription.journal.tail == tail + 1)
     #expect(bench.disk.operations.count { $0.hasPrefix("sync ") } == 1)
   }
@@ -64,10 +64,10 @@ struct OwnerTests {
     #expect(try again.status("sub").shards[0].settledAbove == settled.count - 1)
     #expect(try again.pull("sub", max: 1).isEmpty)
     again.turns.advance(by: .seconds(4000))
-    var rest: [EngineBench.Message] = []
-    while case let some = try again.pull("sub", max: 10_000), !some.isEmpty { rest += some }
-    #expect(rest.map(\.offset).sorted() == lasting)
-    #expect(rest.allSatisfy { $0.delivery == 2 })
+    var remaining: [EngineBench.Message] = []
+    while case let some = try again.pull("sub", max: 10_000), !some.isEmpty { remaining += some }
+    #expect(remaining.map(\.offset).sorted() == lasting)
+    #expect(remaining.allSatisfy { $0.delivery == 2 })
   }
 
   @Test func `a dead letter is appended once, whatever crashes on the way`() throws {
@@ -109,8 +109,8 @@ struct OwnerTests {
     bench = try bench.crashed()
     #expect(try bench.pull("sub") == [])
     bench.turns.advance(by: .seconds(60))
-    let letters = try bench.values("dead", shard: 0) + bench.values("dead", shard: 1)
-    #expect(letters.sorted() == (0..<9).map(String.init))
+    let deadLetters = try bench.values("dead", shard: 0) + bench.values("dead", shard: 1)
+    #expect(deadLetters.sorted() == (0..<9).map(String.init))
     let status = try bench.status("sub")
     #expect(status.counts.deadLetters == 9)
     #expect(status.shards[0].floor == Offset(9))
@@ -161,9 +161,9 @@ struct OwnerTests {
         "dead", ifRevision: nil, force: true, on: bench.client, reply: $0)
     }
     try deleted.get()
-    let got = try bench.pull("sub")
-    try bench.settle("sub", Settlement(term: [.init(got[0].ackID, reason: "bad")]))
-    try bench.ack("sub", [got[1]])
+    let messages = try bench.pull("sub")
+    try bench.settle("sub", Settlement(term: [.init(messages[0].ackID, reason: "bad")]))
+    try bench.ack("sub", [messages[1]])
     bench.turns.advance(by: .seconds(10))
     let status = try bench.status("sub")
     #expect(status.blockedBy == .deadLetter("the dead-letter stream dead does not exist"))
@@ -180,13 +180,13 @@ struct OwnerTests {
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
     try bench.append(["1", "2"], to: "s")
-    let got = try bench.pull("sub", max: 1)
+    let messages = try bench.pull("sub", max: 1)
     bench.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
     let failed: Result<[SettleStatus], SubscriptionError> = try bench.call {
       bench.engine.settle(
-        subscription, Settlement(ack: [got[0].ackID]), on: bench.client, reply: $0)
+        subscription, Settlement(ack: [messages[0].ackID]), on: bench.client, reply: $0)
     }
     #expect(throws: SubscriptionError.diskFull) { try failed.get() }
     let waiting = try bench.beginPull("sub", max: 1)
@@ -294,9 +294,9 @@ struct OwnerTests {
       }
       #expect(try changed.get().spec.maxInFlight == number)
     }
-    let heard = try #require(depths.value)
-    #expect(heard.count == 200)
-    #expect(heard[0] - heard[199] < 1024, "the stack grows downwards")
+    let addresses = try #require(depths.value)
+    #expect(addresses.count == 200)
+    #expect(addresses[0] - addresses[199] < 1024, "the stack grows downwards")
   }
 
   @Test func `a seek makes old deliveries stale, and outlives a crash`() throws {
@@ -304,25 +304,25 @@ struct OwnerTests {
     try bench.stream("s", shards: 2)
     let subscription = try bench.subscription("sub", "s")
     for shard in 0..<2 { try bench.append(["1", "2", "3"], to: "s", shard: shard) }
-    var got: [EngineBench.Message] = []
-    while got.count < 6 { got += try bench.pull("sub") }
-    try bench.ack("sub", Array(got[..<4]))
-    let places: Result<[Offset], SubscriptionError> = try bench.call {
+    var messages: [EngineBench.Message] = []
+    while messages.count < 6 { messages += try bench.pull("sub") }
+    try bench.ack("sub", Array(messages[..<4]))
+    let offsets: Result<[Offset], SubscriptionError> = try bench.call {
       bench.engine.seek(
         subscription, to: .offsets([0: Offset(1)]), on: bench.client, reply: $0)
     }
-    let floors = try places.get()
+    let floors = try offsets.get()
     #expect(floors[0] == Offset(1))
-    #expect(try bench.ack("sub", Array(got[4...])) == [.stale, .stale])
+    #expect(try bench.ack("sub", Array(messages[4...])) == [.stale, .stale])
     func all(_ bench: EngineBench) throws -> [EngineBench.Message] {
       var all: [EngineBench.Message] = []
       while case let some = try bench.pull("sub"), !some.isEmpty { all += some }
       return all
     }
     for bench in [try bench.crashed(), bench] {
-      let rest = try all(bench)
-      #expect(rest.filter { $0.shard == 0 }.map(\.offset) == [1, 2])
-      #expect(rest.filter { $0.shard == 1 }.map(\.offset) == Array(floors[1].rawValue..<3))
+      let remaining = try all(bench)
+      #expect(remaining.filter { $0.shard == 0 }.map(\.offset) == [1, 2])
+      #expect(remaining.filter { $0.shard == 1 }.map(\.offset) == Array(floors[1].rawValue..<3))
     }
     let wrong: Result<[Offset], SubscriptionError> = try bench.call {
       bench.engine.seek(
@@ -341,12 +341,12 @@ struct OwnerTests {
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
     try bench.append((0..<6).map(String.init), to: "s")
-    let got = try bench.pull("sub")
+    let messages = try bench.pull("sub")
     try bench.settle(
       "sub",
       Settlement(
-        ack: got.filter { $0.offset % 2 == 0 }.map(\.ackID),
-        nak: got.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
+        ack: messages.filter { $0.offset % 2 == 0 }.map(\.ackID),
+        nak: messages.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
     #expect(try bench.status("sub").counts.dropped == 3)
     func replay(_ only: ReplayRequest.Only) throws -> [SubscriptionStatus.Replay] {
       let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try bench.call {
@@ -362,10 +362,10 @@ struct OwnerTests {
     try bench.append(["6"], to: "s")
     let again = try bench.crashed()
     #expect(try again.status("sub").replays.map(\.left) == [3])
-    var rest: [EngineBench.Message] = []
-    while case let some = try again.pull("sub"), !some.isEmpty { rest += some }
-    #expect(rest.map(\.offset).sorted() == [1, 3, 5, 6])
-    try again.ack("sub", rest)
+    var remaining: [EngineBench.Message] = []
+    while case let some = try again.pull("sub"), !some.isEmpty { remaining += some }
+    #expect(remaining.map(\.offset).sorted() == [1, 3, 5, 6])
+    try again.ack("sub", remaining)
     #expect(try again.status("sub").replays == [])
     #expect(try again.pull("sub") == [])
   }

@@ -4,7 +4,7 @@ import Testing
 @testable import Engine
 
 struct PrefetchGateTests {
-  private func asked(_ prefetch: inout PrefetchGate, at time: Duration) -> Bool {
+  private func allowsFetch(_ prefetch: inout PrefetchGate, at time: Duration) -> Bool {
     prefetch.allows(time)
   }
 
@@ -12,7 +12,7 @@ struct PrefetchGateTests {
     var prefetch = PrefetchGate()
     for _ in 0..<100 {
       prefetch.learn(offered: 256, taken: 32)
-      #expect(asked(&prefetch, at: .zero))
+      #expect(allowsFetch(&prefetch, at: .zero))
     }
     #expect(prefetch.resumesAt == nil)
   }
@@ -20,23 +20,23 @@ struct PrefetchGateTests {
   @Test func `when nearly all waits it pauses, goes on for once, and pauses again`() {
     var prefetch = PrefetchGate()
     prefetch.learn(offered: 256, taken: 31)
-    #expect(!asked(&prefetch, at: .seconds(1)))
-    #expect(!asked(&prefetch, at: .seconds(1) + .milliseconds(49)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(49)))
     #expect(prefetch.resumesAt == .seconds(1) + .milliseconds(50))
     prefetch.tick(.seconds(1) + .milliseconds(49))
-    #expect(!asked(&prefetch, at: .seconds(1) + .milliseconds(49)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(49)))
     prefetch.tick(.seconds(1) + .milliseconds(50))
     #expect(prefetch.resumesAt == nil)
-    #expect(asked(&prefetch, at: .seconds(1) + .milliseconds(50)))
-    #expect(!asked(&prefetch, at: .seconds(1) + .milliseconds(51)))
+    #expect(allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(50)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(51)))
   }
 
   @Test func `what is taken again counts again`() {
     var prefetch = PrefetchGate()
     prefetch.learn(offered: 256, taken: 0)
-    #expect(!asked(&prefetch, at: .zero))
+    #expect(!allowsFetch(&prefetch, at: .zero))
     prefetch.learn(offered: 256, taken: 200)
-    #expect(asked(&prefetch, at: .zero))
+    #expect(allowsFetch(&prefetch, at: .zero))
   }
 
   @Test func `of many small records it keeps about what was asked for, for a while`() throws {
@@ -48,7 +48,7 @@ struct PrefetchGateTests {
       let owner = Box<(slots: Int, bytes: Int)>()
       bench.turns.on(subscription.journal.executor) {
         guard let found = subscription.local.owner as? SubscriptionOwner else { return }
-        owner.set((found.core!.tracks[0].slots.count, found.cachedChunks!.byteCount))
+        owner.set((found.core!.cursors[0].slots.count, found.cachedChunks!.byteCount))
       }
       return try #require(owner.value)
     }
@@ -60,10 +60,10 @@ struct PrefetchGateTests {
     #expect(try bench.pull("sub", max: 900).map(\.value) == (1..<901).map(String.init))
     var next = 901
     while next < 20_000 {
-      let got = try bench.pull("sub", max: 1000)
-      #expect(got.first?.value == String(next % 1000))
-      try bench.ack("sub", got)
-      next += got.count
+      let messages = try bench.pull("sub", max: 1000)
+      #expect(messages.first?.value == String(next % 1000))
+      try bench.ack("sub", messages)
+      next += messages.count
     }
   }
 

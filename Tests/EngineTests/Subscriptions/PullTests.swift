@@ -29,15 +29,15 @@ struct PullTests {
     try bench.stream("s")
     try bench.subscription("sub", "s")
     try bench.append((0..<10).map(String.init), to: "s")
-    let got = try bench.pull("sub")
-    let settled = got.filter { $0.offset % 3 == 0 }
+    let messages = try bench.pull("sub")
+    let settled = messages.filter { $0.offset % 3 == 0 }
     try bench.ack("sub", settled)
     let again = try bench.crashed()
-    let rest = try again.pull("sub")
-    #expect(rest.map(\.offset) == [1, 2, 4, 5, 7, 8])
+    let remaining = try again.pull("sub")
+    #expect(remaining.map(\.offset) == [1, 2, 4, 5, 7, 8])
     // Ids of before the crash are another owner's.
-    #expect(try again.ack("sub", [got[1]]) == [.stale])
-    try again.ack("sub", rest)
+    #expect(try again.ack("sub", [messages[1]]) == [.stale])
+    try again.ack("sub", remaining)
     #expect(try again.crashed().pull("sub") == [])
   }
 
@@ -73,14 +73,14 @@ struct PullTests {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
-    let answer = Box<Result<Pulled, SubscriptionError>>()
+    let response = Box<Result<Pulled, SubscriptionError>>()
     let ticket = Box<PullTicket>()
     bench.turns.on(bench.client) {
       ticket.set(
         bench.engine.pull(
           subscription, consumer: "a", max: 10, bytesMax: 1 << 20, wait: .seconds(20),
           on: bench.client
-        ) { answer.set($0) })
+        ) { response.set($0) })
     }
     // The records are leased, and the client is gone before it hears of them.
     let stream = try #require(bench.engine.stream(named: "s"))
@@ -94,7 +94,7 @@ struct PullTests {
       try #require(bench.turns.run(jobsMax: 1) == 1)
     }
     bench.turns.on(bench.client) { ticket.value?.cancel() }
-    #expect(answer.value == nil)
+    #expect(response.value == nil)
     let next = try bench.pull("sub")
     #expect(next.map(\.value) == ["1"])
     #expect(next.map(\.delivery) == [1])
@@ -146,7 +146,7 @@ struct PullTests {
       try #require(!some.isEmpty)
       all += some
     }
-    bench.forgetShelf(try bench.subscription("sub"))
+    bench.clearChunkCache(try bench.subscription("sub"))
     try bench.settle("sub", Settlement(nak: [Settlement.Nak(all[3].ackID), .init(all[50].ackID)]))
     let again = try bench.pull("sub")
     #expect(again.map(\.offset) == [3, 50])
@@ -226,7 +226,7 @@ func filler(_ count: Int) -> String { String(repeating: "x", count: count) }
 
 extension EngineBench {
   /// Lets go of all chunks, as an owner does when there is no room for them.
-  func forgetShelf(_ subscription: Subscription) {
+  func clearChunkCache(_ subscription: Subscription) {
     turns.asCurrent(subscription.journal.executor as? TurnExecutor) {
       (subscription.local.owner as? SubscriptionOwner)?.cachedChunks?.clear()
     }

@@ -61,14 +61,14 @@ struct PushTests {
     let slow = try bench.attach("sub")
     let quick = try bench.attach("sub")
     try bench.append((0..<12).map(String.init), to: "s")
-    var got: [EngineBench.Message] = []
+    var messages: [EngineBench.Message] = []
     while case let some = quick.messages(), !some.isEmpty {
-      got += some
+      messages += some
       try bench.ack("sub", some)
     }
     let kept = slow.messages()
     #expect(kept.count <= 2)
-    #expect(got.count + kept.count == 12)
+    #expect(messages.count + kept.count == 12)
   }
 
   @Test func `a webhook's batch is stored before it is given, and comes again as it was`() throws {
@@ -119,8 +119,8 @@ struct PushTests {
     try bench.stream("s")
     try bench.subscription("sub", "s")
     try bench.webhook("hook", "s")
-    let refused = try bench.beginPull("hook")
-    #expect(throws: SubscriptionError.wrongDelivery) { try refused.value?.get() }
+    let rejected = try bench.beginPull("hook")
+    #expect(throws: SubscriptionError.wrongDelivery) { try rejected.value?.get() }
     let wrong = try bench.attach("sub", .webhook)
     #expect(throws: SubscriptionError.wrongDelivery) { try wrong.hold() }
     let consumer = try bench.attach("sub")

@@ -1,9 +1,9 @@
 // Who takes records, how many each may have, and which leases are whose.
 import Storage
 
-struct Consumer {
+struct ConsumerLeases {
   var generation: UInt32
-  var isHere = false
+  var isPresent = false
   /// All that it has is lost at once when it breaks.
   var isConnection = false
   var share: Int?
@@ -14,11 +14,11 @@ struct Consumer {
   var lastLease: UInt32 = 0
 
   /// Counts in the fair share.
-  var isActive: Bool { isHere && (isWaiting || inFlight > 0) }
+  var isActive: Bool { isPresent && (isWaiting || inFlight > 0) }
 }
 
 struct Consumers {
-  private var consumers: [Consumer] = []
+  private var consumers: [ConsumerLeases] = []
   private var free: [UInt32] = []
   private(set) var activeCount = 0
 
@@ -28,34 +28,34 @@ struct Consumers {
       index = reused
     } else {
       index = UInt32(consumers.count)
-      consumers.append(Consumer(generation: 0))
+      consumers.append(ConsumerLeases(generation: 0))
     }
     let generation = consumers[Int(index)].generation + 1
-    consumers[Int(index)] = Consumer(
-      generation: generation, isHere: true, isConnection: isConnection, share: share)
+    consumers[Int(index)] = ConsumerLeases(
+      generation: generation, isPresent: true, isConnection: isConnection, share: share)
     return ConsumerID(index: index, generation: generation)
   }
 
   mutating func leave(_ id: ConsumerID) {
     change(id.index) {
       precondition($0.inFlight == 0, "in flight \($0.inFlight)")
-      $0.isHere = false
+      $0.isPresent = false
     }
     free.append(id.index)
   }
 
-  func isHere(_ id: ConsumerID) -> Bool {
-    consumers.indices.contains(Int(id.index)) && consumers[Int(id.index)].isHere
+  func isPresent(_ id: ConsumerID) -> Bool {
+    consumers.indices.contains(Int(id.index)) && consumers[Int(id.index)].isPresent
       && consumers[Int(id.index)].generation == id.generation
   }
 
-  subscript(index: UInt32) -> Consumer { consumers[Int(index)] }
+  subscript(index: UInt32) -> ConsumerLeases { consumers[Int(index)] }
 
   func id(_ index: UInt32) -> ConsumerID {
     ConsumerID(index: index, generation: consumers[Int(index)].generation)
   }
 
-  mutating func change(_ index: UInt32, _ body: (inout Consumer) -> Void) {
+  mutating func change(_ index: UInt32, _ body: (inout ConsumerLeases) -> Void) {
     let wasActive = consumers[Int(index)].isActive
     body(&consumers[Int(index)])
     activeCount += (consumers[Int(index)].isActive ? 1 : 0) - (wasActive ? 1 : 0)

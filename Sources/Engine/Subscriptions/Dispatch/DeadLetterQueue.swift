@@ -4,81 +4,81 @@ import Wire
 
 struct DeadLetterQueue {
   /// In the order of serials; those before `head` are appended.
-  private var letters: [Undeliverable]
+  private var entries: [Undeliverable]
   private var head = 0
   private(set) var next: UInt64
   /// What is below was journaled.
   private var durableEnd: UInt64
   /// What is below was handed out.
-  private var handedEnd: UInt64 = 0
+  private var takenEnd: UInt64 = 0
 
-  init(_ letters: [Undeliverable] = [], next: UInt64 = 0) {
-    self.letters = letters
+  init(_ entries: [Undeliverable] = [], next: UInt64 = 0) {
+    self.entries = entries
     self.next = next
     durableEnd = next
   }
 
-  var count: Int { letters.count - head }
-  var waiting: ArraySlice<Undeliverable> { letters[head...] }
+  var count: Int { entries.count - head }
+  var waiting: ArraySlice<Undeliverable> { entries[head...] }
 
   mutating func markUndeliverable(
-    _ track: TrackID, shardIndex: Int, offset: Offset, deliveries: Int, reason: String,
+    _ cursor: CursorID, shardIndex: Int, offset: Offset, deliveries: Int, reason: String,
     at: Timestamp
   ) -> Undeliverable {
-    let letter = Undeliverable(
-      serial: next, track: track, shardIndex: shardIndex, offset: offset, deliveries: deliveries,
+    let entry = Undeliverable(
+      serial: next, cursor: cursor, shardIndex: shardIndex, offset: offset, deliveries: deliveries,
       reason: reason, at: at)
-    letters.append(letter)
+    entries.append(entry)
     next += 1
-    return letter
+    return entry
   }
 
   mutating func durable(_ serial: UInt64) { durableEnd = max(durableEnd, serial + 1) }
 
   mutating func handOut(max countMax: Int) -> [Undeliverable] {
-    let start = index(of: handedEnd)
+    let start = index(of: takenEnd)
     let end = min(index(of: durableEnd), start + countMax)
     guard start < end else { return [] }
-    handedEnd = letters[end - 1].serial + 1
-    return Array(letters[start..<end])
+    takenEnd = entries[end - 1].serial + 1
+    return Array(entries[start..<end])
   }
 
-  mutating func failed() { handedEnd = 0 }
+  mutating func failed() { takenEnd = 0 }
 
   /// The letter, which stands in its stream.
   mutating func appended(_ serial: UInt64) -> Undeliverable {
     let index = index(of: serial)
     precondition(
-      index < letters.count && letters[index].serial == serial && serial < durableEnd,
+      index < entries.count && entries[index].serial == serial && serial < durableEnd,
       "\(serial) is not to be appended")
-    let letter = letters[index]
+    let entry = entries[index]
     if index == head {
       head += 1
-      if head > 64, head * 2 > letters.count {
-        letters.removeFirst(head)
+      if head > 64, head * 2 > entries.count {
+        entries.removeFirst(head)
         head = 0
       }
     } else {
-      letters.remove(at: index)
+      entries.remove(at: index)
     }
-    return letter
+    return entry
   }
 
   /// The track is no longer concerned about them.
-  mutating func detach(_ track: TrackID, below offset: Offset) {
-    for index in letters.indices[head...]
-    where letters[index].track == track && letters[index].offset < offset {
-      letters[index].track = nil
+  mutating func detach(_ cursor: CursorID, below offset: Offset) {
+    for index in entries.indices[head...]
+    where entries[index].cursor == cursor && entries[index].offset < offset {
+      entries[index].cursor = nil
     }
   }
 
   /// Of the first letter with this serial or a higher one.
   private func index(of serial: UInt64) -> Int {
     var low = head
-    var high = letters.count
+    var high = entries.count
     while low < high {
       let middle = (low + high) / 2
-      if letters[middle].serial >= serial { high = middle } else { low = middle + 1 }
+      if entries[middle].serial >= serial { high = middle } else { low = middle + 1 }
     }
     return low
   }
@@ -141,12 +141,12 @@ public struct Settlement: Sendable, Equatable {
 extension Settlement {
   /// The same in parts of up to `countMax` words, in the order in which they take effect; and where each one's answers
   /// have their place.
-  func parts(of countMax: Int) -> [(settlement: Settlement, place: Int)] {
-    func split<Word>(
-      _ words: [Word], at place: Int, _ settlement: ([Word]) -> Settlement
-    ) -> [(settlement: Settlement, place: Int)] {
-      stride(from: 0, to: words.count, by: countMax).map { start in
-        (settlement(Array(words[start...].prefix(countMax))), place + start)
+  func parts(of countMax: Int) -> [(settlement: Settlement, statusIndex: Int)] {
+    func split<Item>(
+      _ items: [Item], at statusIndex: Int, _ settlement: ([Item]) -> Settlement
+    ) -> [(settlement: Settlement, statusIndex: Int)] {
+      stride(from: 0, to: items.count, by: countMax).map { start in
+        (settlement(Array(items[start...].prefix(countMax))), statusIndex + start)
       }
     }
     let (naks, extensions) = (ack.count, ack.count + nak.count)

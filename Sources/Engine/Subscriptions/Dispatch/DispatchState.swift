@@ -4,7 +4,7 @@ import Storage
 import Wire
 
 /// What is durable of a track.
-struct TrackState: Sendable, Equatable {
+struct CursorState: Sendable, Equatable {
   /// A record that was delivered in vain.
   struct Attempt: Sendable, Equatable {
     var offset: Offset
@@ -14,10 +14,10 @@ struct TrackState: Sendable, Equatable {
     /// Not to be delivered again before this; milliseconds 0: at once.
     var notBefore: Timestamp
     /// It failed together with others: to be tried by itself.
-    var isAlone: Bool
+    var isIsolated: Bool
   }
 
-  var track: TrackID
+  var cursor: CursorID
   var shardIndex: Int
   /// A replay's end, exclusive; nil: endless.
   var end: Offset?
@@ -32,11 +32,11 @@ struct TrackState: Sendable, Equatable {
 
   /// A shard's own, from `floor` on.
   init(shard: Int, floor: Offset) {
-    self.init(track: TrackID(UInt32(shard)), shardIndex: shard, end: nil, only: nil, floor: floor)
+    self.init(cursor: CursorID(UInt32(shard)), shardIndex: shard, end: nil, only: nil, floor: floor)
   }
 
-  init(track: TrackID, shardIndex: Int, end: Offset?, only: OffsetRanges?, floor: Offset) {
-    self.track = track
+  init(cursor: CursorID, shardIndex: Int, end: Offset?, only: OffsetRanges?, floor: Offset) {
+    self.cursor = cursor
     self.shardIndex = shardIndex
     self.end = end
     self.only = only
@@ -51,13 +51,13 @@ struct TrackState: Sendable, Equatable {
 /// waits, before there is a dispatcher.
 struct UndeliverableOffsets: Sendable {
   /// By track, sorted.
-  private(set) var tracks: [TrackID: [UInt64]] = [:]
+  private(set) var cursors: [CursorID: [UInt64]] = [:]
 
   init(_ state: DispatchState) {
-    for letter in state.undeliverable {
-      if let track = letter.track { tracks[track, default: []].append(letter.offset.rawValue) }
+    for entry in state.undeliverable {
+      if let cursor = entry.cursor { cursors[cursor, default: []].append(entry.offset.rawValue) }
     }
-    for track in tracks.keys { tracks[track]!.sort() }
+    for cursor in cursors.keys { cursors[cursor]!.sort() }
   }
 }
 
@@ -66,7 +66,7 @@ struct Undeliverable: Sendable, Equatable {
   /// Its number among the subscription's dead letters: 0, 1, 2, … for ever.
   var serial: UInt64
   /// nil: its track is no more (a seek, a trim), but a dead letter it is all the same.
-  var track: TrackID?
+  var cursor: CursorID?
   var shardIndex: Int
   var offset: Offset
   var deliveries: Int
@@ -75,15 +75,15 @@ struct Undeliverable: Sendable, Equatable {
 }
 
 /// Where a dead letter stands.
-struct DeadLetterPlace: Sendable, Equatable {
+struct DeadLetterLocation: Sendable, Equatable {
   var shard: Int
   var offset: Offset
 }
 
 /// A batch whose members stay together.
-struct UnitState: Sendable, Equatable {
+struct BatchState: Sendable, Equatable {
   struct Members: Sendable, Equatable {
-    var track: TrackID
+    var cursor: CursorID
     var offsets: OffsetRanges
   }
   var id: UInt64
@@ -98,30 +98,30 @@ struct UnitState: Sendable, Equatable {
 /// Everything durable of a subscription's dispatcher.
 struct DispatchState: Sendable, Equatable {
   /// In the order of ids: first one for each shard of the stream.
-  var tracks: [TrackState]
+  var cursors: [CursorState]
   /// In the order of serials.
   var undeliverable: [Undeliverable] = []
   /// In the order of ids.
-  var units: [UnitState] = []
+  var batches: [BatchState] = []
   var nextDeadLetter: UInt64 = 0
-  var nextUnit: UInt64 = 0
-  var nextTrack: UInt32
+  var nextBatch: UInt64 = 0
+  var nextCursor: UInt32
   var history = DispatchHistory()
 
   /// A new subscription's: shard i from `places[i]` on.
-  init(places: [Offset]) {
-    tracks = places.enumerated().map { TrackState(shard: $0.offset, floor: $0.element) }
-    nextTrack = UInt32(places.count)
+  init(startOffsets offsets: [Offset]) {
+    cursors = offsets.enumerated().map { CursorState(shard: $0.offset, floor: $0.element) }
+    nextCursor = UInt32(offsets.count)
   }
 
   /// What a seek makes of it: each shard from its place on, nothing settled above, no replays and no units. What was
   /// undeliverable still goes to the dead letters, and numbers go on.
-  func sought(to places: [Offset]) -> DispatchState {
-    precondition(tracks.count >= places.count, "a place for each shard")
+  func afterSeek(to offsets: [Offset]) -> DispatchState {
+    precondition(cursors.count >= offsets.count, "an offset is required for each shard")
     var state = self
-    state.tracks = places.enumerated().map { TrackState(shard: $0.offset, floor: $0.element) }
-    state.units = []
-    for index in state.undeliverable.indices { state.undeliverable[index].track = nil }
+    state.cursors = offsets.enumerated().map { CursorState(shard: $0.offset, floor: $0.element) }
+    state.batches = []
+    for index in state.undeliverable.indices { state.undeliverable[index].cursor = nil }
     return state
   }
 }
@@ -132,24 +132,25 @@ struct DispatchState: Sendable, Equatable {
 
 extension DispatchState {
   /// Why nothing of a stream with so many shards can have led to it; nil: something can.
-  func fault(shardCount: Int) -> String? {
-    let own = tracks.prefix { $0.end == nil }
-    guard own.count == shardCount,
-      own.enumerated().allSatisfy({ index, track in
-        track.track.rawValue == UInt32(index) && track.shardIndex == index && track.only == nil
+  func validationError(shardCount: Int) -> String? {
+    let shardCursors = cursors.prefix { $0.end == nil }
+    guard shardCursors.count == shardCount,
+      shardCursors.enumerated().allSatisfy({ index, cursor in
+        cursor.cursor.rawValue == UInt32(index) && cursor.shardIndex == index && cursor.only == nil
       })
     else { return "the saved state does not match the shards of the stream" }
     let shards = 0..<shardCount
     guard
-      tracks.dropFirst(shardCount).allSatisfy({ track in
-        track.end != nil && track.track.rawValue < nextTrack && shards.contains(track.shardIndex)
-      }), nextTrack >= UInt32(shardCount), nextTrack < .max >> 1
+      cursors.dropFirst(shardCount).allSatisfy({ cursor in
+        cursor.end != nil && cursor.cursor.rawValue < nextCursor
+          && shards.contains(cursor.shardIndex)
+      }), nextCursor >= UInt32(shardCount), nextCursor < .max >> 1
     else { return "the saved replays do not match the stream" }
     guard
       undeliverable.allSatisfy({ shards.contains($0.shardIndex) && $0.serial < nextDeadLetter }),
       history.failed.count <= shardCount
     else { return "the saved dead letters do not match the stream" }
-    guard units.allSatisfy({ $0.id < nextUnit }) else {
+    guard batches.allSatisfy({ $0.id < nextBatch }) else {
       return "a saved delivery batch has an invalid ID"
     }
     return nil
@@ -157,23 +158,23 @@ extension DispatchState {
 
   /// What is left of it when the shards' logs end at `tails`; nil: everything. A log that was cut by hand gives its
   /// places to other records, and nothing that was said of the ones before holds for them.
-  func cut(to tails: [Offset]) -> DispatchState? {
+  func truncated(to tails: [Offset]) -> DispatchState? {
     var state = self
-    for index in state.tracks.indices {
-      state.tracks[index].cut(to: tails[state.tracks[index].shardIndex])
+    for index in state.cursors.indices {
+      state.cursors[index].truncate(to: tails[state.cursors[index].shardIndex])
     }
-    state.tracks.removeAll(where: \.isFinished)
+    state.cursors.removeAll(where: \.isFinished)
     state.undeliverable.removeAll { $0.offset >= tails[$0.shardIndex] }
-    let shards = Dictionary(tracks.map { ($0.track, $0.shardIndex) }) { $1 }
-    for index in state.units.indices {
-      state.units[index].members = state.units[index].members.compactMap { members in
-        guard let shard = shards[members.track] else { return nil }
-        var left = members
-        left.offsets = left.offsets.clamped(to: .zero..<tails[shard])
-        return left.offsets.isEmpty ? nil : left
+    let shards = Dictionary(cursors.map { ($0.cursor, $0.shardIndex) }) { $1 }
+    for index in state.batches.indices {
+      state.batches[index].members = state.batches[index].members.compactMap { members in
+        guard let shard = shards[members.cursor] else { return nil }
+        var kept = members
+        kept.offsets = kept.offsets.clamped(to: .zero..<tails[shard])
+        return kept.offsets.isEmpty ? nil : kept
       }
     }
-    state.units.removeAll { $0.members.isEmpty }
+    state.batches.removeAll { $0.members.isEmpty }
     for (shard, tail) in zip(state.history.failed.indices, tails) {
       state.history.failed[shard] = state.history.failed[shard].clamped(to: .zero..<tail)
     }
@@ -181,8 +182,8 @@ extension DispatchState {
   }
 }
 
-extension TrackState {
-  fileprivate mutating func cut(to tail: Offset) {
+extension CursorState {
+  fileprivate mutating func truncate(to tail: Offset) {
     floor = min(floor, tail)
     settled = settled.clamped(to: .zero..<tail)
     attempts.removeAll { $0.offset >= tail }
@@ -206,11 +207,11 @@ struct DispatchHistory: Sendable, Equatable {
     var reason: String
     var at: Timestamp
     /// nil: dropped, or its record was trimmed before it could be appended.
-    var place: DeadLetterPlace?
+    var location: DeadLetterLocation?
 
     init(
       serial: UInt64?, shardIndex: Int, offset: Offset, deliveries: Int, reason: String,
-      at: Timestamp, place: DeadLetterPlace?
+      at: Timestamp, location: DeadLetterLocation?
     ) {
       self.serial = serial
       self.shardIndex = shardIndex
@@ -218,13 +219,13 @@ struct DispatchHistory: Sendable, Equatable {
       self.deliveries = deliveries
       self.reason = reason
       self.at = at
-      self.place = place
+      self.location = location
     }
 
-    init(_ letter: Undeliverable, at place: DeadLetterPlace?) {
+    init(_ entry: Undeliverable, at location: DeadLetterLocation?) {
       self.init(
-        serial: letter.serial, shardIndex: letter.shardIndex, offset: letter.offset,
-        deliveries: letter.deliveries, reason: letter.reason, at: letter.at, place: place)
+        serial: entry.serial, shardIndex: entry.shardIndex, offset: entry.offset,
+        deliveries: entry.deliveries, reason: entry.reason, at: entry.at, location: location)
     }
   }
   struct Gap: Sendable, Equatable {
@@ -249,13 +250,13 @@ struct DispatchHistory: Sendable, Equatable {
   /// By shard: what was given up and not replayed since.
   var failed: [OffsetRanges] = []
 
-  mutating func gaveUp(_ letter: DeadLetter) {
-    if letter.serial == nil { droppedCount += 1 } else { deadLetterCount += 1 }
-    deadLetters.append(letter)
+  mutating func addDeadLetter(_ entry: DeadLetter) {
+    if entry.serial == nil { droppedCount += 1 } else { deadLetterCount += 1 }
+    deadLetters.append(entry)
     if deadLetters.count > Self.deadLettersMax { deadLetters.removeFirst() }
-    while failed.count <= letter.shardIndex { failed.append(OffsetRanges()) }
-    failed[letter.shardIndex].insert(letter.offset)
-    failed[letter.shardIndex].dropLowest(keeping: Self.failedRangesMax)
+    while failed.count <= entry.shardIndex { failed.append(OffsetRanges()) }
+    failed[entry.shardIndex].insert(entry.offset)
+    failed[entry.shardIndex].dropLowest(keeping: Self.failedRangesMax)
   }
 
   mutating func missed(_ offsets: OffsetRanges, inShard shardIndex: Int) {
@@ -267,7 +268,7 @@ struct DispatchHistory: Sendable, Equatable {
   }
 
   /// What a replay takes up again is no longer failed.
-  mutating func replaying(_ replay: TrackState) {
+  mutating func replayStarted(_ replay: CursorState) {
     guard failed.indices.contains(replay.shardIndex), let end = replay.end else { return }
     failed[replay.shardIndex].subtract(replay.only ?? OffsetRanges(replay.floor..<end))
   }
@@ -285,21 +286,21 @@ struct DispatchHistory: Sendable, Equatable {
 
 struct RestoredRecords {
   private(set) var settled: OffsetRanges
-  private(set) var attempts: [TrackState.Attempt]
+  private(set) var attempts: [CursorState.Attempt]
   private(set) var undeliverable: [UInt64] = []
   /// Members of units, in the order of offsets.
-  private(set) var members: [(offsets: Range<Offset>, unit: UInt32)] = []
+  private(set) var members: [(offsets: Range<Offset>, batch: UInt32)] = []
   /// Undeliverable ones that were appended to their stream meanwhile, and not passed yet; true: durably.
   private var deadLettered: [UInt64: Bool] = [:]
   private var settledIndex = 0
   /// Of the settled ones, those that were not passed.
   private var settledAhead: Int
-  private var passedTo: UInt64 = 0
+  private var advancedTo: UInt64 = 0
   private var attemptIndex = 0
   private var undeliverableIndex = 0
   private var memberIndex = 0
 
-  init(_ state: TrackState) {
+  init(_ state: CursorState) {
     settled = state.settled
     settledAhead = state.settled.count
     attempts = state.attempts
@@ -314,8 +315,8 @@ struct RestoredRecords {
   /// nil: it does not stand in its stream.
   func deadLetterIsDurable(_ offset: UInt64) -> Bool? { deadLettered[offset] }
 
-  mutating func add(_ offsets: OffsetRanges, of unit: UInt32) {
-    members += offsets.ranges.map { ($0, unit) }
+  mutating func add(_ offsets: OffsetRanges, of batch: UInt32) {
+    members += offsets.ranges.map { ($0, batch) }
     members.sort { $0.offsets.lowerBound < $1.offsets.lowerBound }
   }
 
@@ -333,15 +334,15 @@ struct RestoredRecords {
   }
 
   /// Lets go of what is below `offset`.
-  mutating func pass(_ offset: UInt64) {
+  mutating func advance(to offset: UInt64) {
     while settledIndex < settled.ranges.count,
       settled.ranges[settledIndex].upperBound.rawValue <= offset
     {
-      countPassed(upTo: offset)
+      countSkipped(upTo: offset)
       settledIndex += 1
     }
-    countPassed(upTo: offset)
-    passedTo = max(passedTo, offset)
+    countSkipped(upTo: offset)
+    advancedTo = max(advancedTo, offset)
     while attemptIndex < attempts.count, attempts[attemptIndex].offset.rawValue < offset {
       attemptIndex += 1
     }
@@ -352,7 +353,7 @@ struct RestoredRecords {
     while memberIndex < members.count, members[memberIndex].offsets.upperBound.rawValue <= offset {
       memberIndex += 1
     }
-    if isOver {
+    if isExhausted {
       settled = OffsetRanges()
       attempts = []
       undeliverable = []
@@ -366,10 +367,10 @@ struct RestoredRecords {
   }
 
   /// Takes those of the next settled range below `offset` out of what is ahead.
-  private mutating func countPassed(upTo offset: UInt64) {
+  private mutating func countSkipped(upTo offset: UInt64) {
     guard settledIndex < settled.ranges.count else { return }
     let range = settled.ranges[settledIndex]
-    let start = max(range.lowerBound.rawValue, passedTo)
+    let start = max(range.lowerBound.rawValue, advancedTo)
     let end = min(range.upperBound.rawValue, offset)
     if start < end { settledAhead -= Int(end - start) }
   }
@@ -383,7 +384,7 @@ struct RestoredRecords {
     settled.isEmpty && attempts.isEmpty && undeliverable.isEmpty && members.isEmpty
   }
 
-  private var isOver: Bool {
+  private var isExhausted: Bool {
     settledIndex == settled.ranges.count && attemptIndex == attempts.count
       && undeliverableIndex == undeliverable.count && memberIndex == members.count
   }
@@ -398,44 +399,44 @@ struct RestoredRecords {
     undeliverableIndex < undeliverable.count && undeliverable[undeliverableIndex] == offset
   }
 
-  func attempt(_ offset: UInt64) -> TrackState.Attempt? {
+  func attempt(_ offset: UInt64) -> CursorState.Attempt? {
     guard attemptIndex < attempts.count, attempts[attemptIndex].offset.rawValue == offset else {
       return nil
     }
     return attempts[attemptIndex]
   }
 
-  func unit(_ offset: UInt64) -> UInt32? {
+  func batch(_ offset: UInt64) -> UInt32? {
     guard memberIndex < members.count,
       members[memberIndex].offsets.lowerBound.rawValue <= offset
     else { return nil }
-    return members[memberIndex].unit
+    return members[memberIndex].batch
   }
 
   /// What is settled from `offset` on.
   func settled(from offset: UInt64) -> OffsetRanges {
-    var rest = OffsetRanges()
+    var result = OffsetRanges()
     for range in settled.ranges[settledIndex...] {
-      rest.insert(range.clamped(to: Offset(offset)..<Offset(.max)))
+      result.insert(range.clamped(to: Offset(offset)..<Offset(.max)))
     }
     for offset in undeliverable(from: offset) where deadLettered[offset] != nil {
-      rest.insert(Offset(offset))
+      result.insert(Offset(offset))
     }
-    return rest
+    return result
   }
 
   /// How many are settled for good from `offset` on; nothing above it was passed.
   func settledCount(from offset: UInt64) -> Int {
     var count = settledAhead
     for range in settled.ranges[settledIndex...] {
-      let start = max(range.lowerBound.rawValue, passedTo)
+      let start = max(range.lowerBound.rawValue, advancedTo)
       guard start < offset else { break }
       count -= Int(min(range.upperBound.rawValue, offset) - start)
     }
     return count + deadLettered.count { $0.value && $0.key >= offset }
   }
 
-  func attempts(from offset: UInt64) -> ArraySlice<TrackState.Attempt> {
+  func attempts(from offset: UInt64) -> ArraySlice<CursorState.Attempt> {
     attempts[attemptIndex...].drop { $0.offset.rawValue < offset }
   }
 
@@ -444,10 +445,10 @@ struct RestoredRecords {
   }
 
   /// Members of units from `offset` up to `end`.
-  func members(from offset: UInt64, to end: UInt64) -> [(offsets: Range<Offset>, unit: UInt32)] {
+  func members(from offset: UInt64, to end: UInt64) -> [(offsets: Range<Offset>, batch: UInt32)] {
     members[memberIndex...].compactMap { member in
       let part = member.offsets.clamped(to: Offset(offset)..<Offset(max(offset, end)))
-      return part.isEmpty ? nil : (part, member.unit)
+      return part.isEmpty ? nil : (part, member.batch)
     }
   }
 

@@ -4,7 +4,7 @@ import Wire
 
 /// A way through a shard: track i below the number of shards is shard i, without end; higher ones are replays. Never
 /// used again within a subscription.
-struct TrackID: Hashable, Comparable, Sendable, CustomStringConvertible {
+struct CursorID: Hashable, Comparable, Sendable, CustomStringConvertible {
   let rawValue: UInt32
   init(_ rawValue: UInt32) { self.rawValue = rawValue }
   static func < (left: Self, right: Self) -> Bool { left.rawValue < right.rawValue }
@@ -51,7 +51,7 @@ struct DispatchLease: Sendable, Equatable {
     var failures: Int
   }
   struct Piece: Sendable, Equatable {
-    var track: TrackID
+    var cursor: CursorID
     var shardIndex: Int
     /// In the order of offsets.
     var picks: [Pick]
@@ -64,16 +64,16 @@ struct DispatchLease: Sendable, Equatable {
   var pieces: [Piece]
   var count: Int
   /// A batch that stays together from one attempt to the next; nil: each record for itself.
-  var unit: UInt64?
+  var batch: UInt64?
   /// The unit's membership is not durable before the next change set is: it may not be shown to anybody before.
-  var isNewUnit = false
+  var isNewBatch = false
   /// The unit was formed just now: until changes are taken it may still lose members that are too much.
   var mayShrink = false
 }
 
 /// A record that somebody has, for showing.
 struct InFlightRecord: Sendable, Equatable {
-  var track: TrackID
+  var cursor: CursorID
   var shardIndex: Int
   var offset: Offset
   var delivery: Int
@@ -85,7 +85,7 @@ struct InFlightRecord: Sendable, Equatable {
 
 struct DispatchSummary: Sendable, Equatable {
   /// The floors of the tracks, those of the shards first.
-  var tracks: [TrackSummary]
+  var cursors: [CursorSummary]
   var inFlight: Int
   /// Deliveries that were not a record's first, since this dispatcher was made.
   var redeliveries: Int
@@ -95,8 +95,8 @@ struct DispatchSummary: Sendable, Equatable {
   var isWindowFull: Bool
 }
 
-struct TrackSummary: Sendable, Equatable {
-  var track: TrackID
+struct CursorSummary: Sendable, Equatable {
+  var cursor: CursorID
   var shardIndex: Int
   var end: Offset?
   /// A replay of only some of its records.
@@ -106,7 +106,7 @@ struct TrackSummary: Sendable, Equatable {
   var settled: Int
   var inFlight: Int
   /// The next to be fetched.
-  var place: Offset
+  var nextFetch: Offset
   /// From here on nothing was fetched, settled or given up.
-  var unknown: Offset
+  var untouchedFrom: Offset
 }

@@ -20,28 +20,28 @@ struct Dispatcher {
   let shardCount: Int
 
   // Shared by this folder's extensions, nobody else's.
-  var tracks: [Track] = []
-  var freeTracks: [Int] = []
+  var cursors: [DeliveryCursor] = []
+  var freeCursors: [Int] = []
   var replayIndices: [UInt32: Int] = [:]
   /// By shard: the tracks that go through it.
-  var tracksOfShard: [[Int]]
-  var nextTrack: UInt32
+  var cursorsOfShard: [[Int]]
+  var nextCursor: UInt32
   var leases = Leases()
   var consumers = Consumers()
   var dueTimes = DueTimes()
-  var units = Units()
+  var batches = BatchTable()
   var deadLetters = DeadLetterQueue()
   private(set) var history: DispatchHistory
   /// What was decided since `drainChanges`, but for what `ackedTracks`' tracks hold.
   var changes = DispatchChanges()
-  var ackedTracks: [Int] = []
+  var ackedCursors: [Int] = []
   var deadLetteredSince: [OpenChanges.DeadLetter] = []
   var open = Fifo<OpenChanges>()
   /// Tracks with something in their queue, and with records that nobody was asked for, in turn.
   var queueTurn = Fifo<Int>()
   var freshTurn = Fifo<Int>()
   /// Of the take that goes on: a track's piece, -1 none.
-  var pieceOfTrack: [Int] = []
+  var pieceOfCursor: [Int] = []
   var freshTotal = 0
   var queuedTotal = 0
   var inFlightTotal = 0
@@ -67,55 +67,58 @@ struct Dispatcher {
     self.policy = policy
     self.epoch = epoch
     nextLease = firstLease
-    nextTrack = state.nextTrack
+    nextCursor = state.nextCursor
     history = state.history
-    let shards = state.tracks.prefix { $0.end == nil }
+    let shards = state.cursors.prefix { $0.end == nil }
     shardCount = shards.count
-    tracksOfShard = Array(repeating: [], count: shardCount)
-    for track in state.tracks {
-      precondition(track.end != nil || Int(track.track.rawValue) == tracks.count, "shards first")
-      insert(Track(track))
+    cursorsOfShard = Array(repeating: [], count: shardCount)
+    for cursor in state.cursors {
+      precondition(
+        cursor.end != nil || Int(cursor.cursor.rawValue) == cursors.count, "shards first")
+      insert(DeliveryCursor(cursor))
     }
     deadLetters = DeadLetterQueue(state.undeliverable, next: state.nextDeadLetter)
     let undeliverable = undeliverable ?? UndeliverableOffsets(state)
-    for index in tracks.indices {
-      if let offsets = undeliverable.tracks[tracks[index].id] {
-        tracks[index].restored.add(undeliverable: offsets)
+    for index in cursors.indices {
+      if let offsets = undeliverable.cursors[cursors[index].id] {
+        cursors[index].restored.add(undeliverable: offsets)
       }
     }
-    restore(state.units, next: state.nextUnit, now: now)
+    restore(state.batches, next: state.nextBatch, now: now)
   }
 
   /// Returns its index, which stays the same.
   @discardableResult
-  mutating func insert(_ track: Track) -> Int {
-    let trackIndex: Int
-    if let reused = freeTracks.popLast() {
-      trackIndex = reused
+  mutating func insert(_ cursor: DeliveryCursor) -> Int {
+    let cursorIndex: Int
+    if let reused = freeCursors.popLast() {
+      cursorIndex = reused
       // Entries of the one before may still stand in the turns.
       let (wasQueued, wasFresh) = (
-        tracks[trackIndex].isQueueListed, tracks[trackIndex].isFreshListed
+        cursors[cursorIndex].isInReadyRotation, cursors[cursorIndex].isInScanRotation
       )
-      tracks[trackIndex] = track
-      tracks[trackIndex].isQueueListed = wasQueued
-      tracks[trackIndex].isFreshListed = wasFresh
+      cursors[cursorIndex] = cursor
+      cursors[cursorIndex].isInReadyRotation = wasQueued
+      cursors[cursorIndex].isInScanRotation = wasFresh
     } else {
-      trackIndex = tracks.count
-      tracks.append(track)
-      pieceOfTrack.append(-1)
+      cursorIndex = cursors.count
+      cursors.append(cursor)
+      pieceOfCursor.append(-1)
     }
-    if track.end != .max { replayIndices[track.id.rawValue] = trackIndex }
-    tracksOfShard[track.shardIndex].append(trackIndex)
-    return trackIndex
+    if cursor.end != .max { replayIndices[cursor.id.rawValue] = cursorIndex }
+    cursorsOfShard[cursor.shardIndex].append(cursorIndex)
+    return cursorIndex
   }
 
-  func trackIndex(of track: TrackID) -> Int? {
-    track.rawValue < UInt32(shardCount) ? Int(track.rawValue) : replayIndices[track.rawValue]
+  func cursorIndex(of cursor: CursorID) -> Int? {
+    cursor.rawValue < UInt32(shardCount) ? Int(cursor.rawValue) : replayIndices[cursor.rawValue]
   }
 
-  func existingIndex(of track: TrackID) -> Int {
-    guard let trackIndex = trackIndex(of: track) else { preconditionFailure("no track \(track)") }
-    return trackIndex
+  func existingIndex(of cursor: CursorID) -> Int {
+    guard let cursorIndex = cursorIndex(of: cursor) else {
+      preconditionFailure("no track \(cursor)")
+    }
+    return cursorIndex
   }
 
   mutating func nextSerial() -> UInt64 {
@@ -142,13 +145,13 @@ struct Dispatcher {
 
   /// Whether it would take more if there were more: it counts in the fair share, then.
   mutating func setWaiting(_ isWaiting: Bool, _ consumer: ConsumerID) {
-    precondition(consumers.isHere(consumer), "it left")
+    precondition(consumers.isPresent(consumer), "it left")
     consumers.change(consumer.index) { $0.isWaiting = isWaiting }
   }
 
   /// What it has is for others at once: after the back-off as failures, or as if it had never been delivered.
   mutating func leave(_ consumer: ConsumerID, countsAsFailure: Bool, now: Instants) {
-    precondition(consumers.isHere(consumer), "it left")
+    precondition(consumers.isPresent(consumer), "it left")
     let state = consumers[consumer.index]
     let isTogether = state.isConnection && state.firstLease != state.lastLease
     while case let first = consumers[consumer.index].firstLease, first != 0 {
@@ -160,10 +163,12 @@ struct Dispatcher {
 
   /// How many more it may take now.
   func credit(of consumer: ConsumerID) -> Int {
-    precondition(consumers.isHere(consumer), "it left")
+    precondition(consumers.isPresent(consumer), "it left")
     let state = consumers[consumer.index]
     // What is tried alone has no company on its connection, either.
-    if state.isConnection, state.firstLease != 0, leases[state.firstLease - 1].isAlone { return 0 }
+    if state.isConnection, state.firstLease != 0, leases[state.firstLease - 1].isIsolated {
+      return 0
+    }
     let fair = consumers.fairShare(of: consumer.index, total: policy.maxInFlight)
     let own = min(state.share ?? .max, fair) - state.inFlight
     return max(0, min(own, policy.maxInFlight - inFlightTotal))
@@ -175,7 +180,7 @@ struct Dispatcher {
   }
 
   func inFlight(of consumer: ConsumerID) -> Int {
-    precondition(consumers.isHere(consumer), "it left")
+    precondition(consumers.isPresent(consumer), "it left")
     return consumers[consumer.index].inFlight
   }
 
@@ -213,7 +218,7 @@ struct Dispatcher {
 
   private mutating func come(_ entry: DueTimes.Entry, _ now: Instants) {
     slotSteps &+= 1
-    let trackIndex = Int(entry.trackIndex)
+    let cursorIndex = Int(entry.cursorIndex)
     switch entry.what {
     case .lease:
       if leases.isStale(entry.index, sequence: entry.sequence) {
@@ -223,9 +228,9 @@ struct Dispatcher {
         leases[entry.index].deadline = .max
         lose(lease: entry.index, silence(of: entry.index), now)
       }
-    case .record: wake(record: entry.index, in: trackIndex, now)
-    case .line: wakeTimed(line: entry.index, in: trackIndex, due: entry.due, now)
-    case .unit: wake(unit: entry.index, now)
+    case .record: wake(record: entry.index, in: cursorIndex, now)
+    case .keyQueue: wakeTimed(keyQueue: entry.index, in: cursorIndex, due: entry.due, now)
+    case .batch: wake(batch: entry.index, now)
     }
   }
 }
@@ -243,88 +248,89 @@ extension Dispatcher {
   /// take that comes to nothing for want of records brings it to 0.
   var ready: Int { max(0, min(policy.maxInFlight - inFlightTotal, atHand)) }
 
-  private var atHand: Int { freshTotal + queuedTotal + units.readyRecords }
+  private var atHand: Int { freshTotal + queuedTotal + batches.readyRecords }
 
   /// Where to fetch next and how many there is room for; nil: nothing, for it is a replay that has all, or its window
   /// is full.
-  func fetchPlace(_ track: TrackID) -> (place: Offset, room: Int)? {
-    tracks[existingIndex(of: track)].fetchPlace(windowMax: UInt64(policy.windowMax))
+  func fetchWindow(_ cursor: CursorID) -> (offset: Offset, capacity: Int)? {
+    cursors[existingIndex(of: cursor)].fetchWindow(windowMax: UInt64(policy.windowMax))
   }
 
   /// All before is settled; nil: there is no such track.
-  func floor(of track: TrackID) -> Offset? {
-    trackIndex(of: track).map { Offset(tracks[$0].floor) }
+  func floor(of cursor: CursorID) -> Offset? {
+    cursorIndex(of: cursor).map { Offset(cursors[$0].floor) }
   }
 
   /// These records are in the log; the first is the one at `fetchPlace`.
   /// - Parameter keys: of each its key's hash, 0 for none; only looked at if the order is by key.
   mutating func arrived(
-    _ track: TrackID, _ offsets: Range<Offset>, keys: [UInt64], now: Instants
+    _ cursor: CursorID, _ offsets: Range<Offset>, keys: [UInt64], now: Instants
   ) {
-    let trackIndex = existingIndex(of: track)
+    let cursorIndex = existingIndex(of: cursor)
     let start = offsets.lowerBound.rawValue
-    let end = min(offsets.upperBound.rawValue, tracks[trackIndex].end)
-    precondition(start == tracks[trackIndex].place, "\(start) is not \(tracks[trackIndex].place)")
+    let end = min(offsets.upperBound.rawValue, cursors[cursorIndex].end)
+    precondition(
+      start == cursors[cursorIndex].nextFetch, "\(start) is not \(cursors[cursorIndex].nextFetch)")
     guard start < end else { return }
     let isByKey = policy.ordering == .key
     precondition(
       !isByKey || keys.count == offsets.upperBound.distance(from: offsets.lowerBound),
       "a key for each record")
-    let before = tracks[trackIndex].freshCount
-    tracks[trackIndex].extend(from: start, to: end)
+    let before = cursors[cursorIndex].unscannedCount
+    cursors[cursorIndex].extend(from: start, to: end)
     var offset = start
     while offset < end {
       let key = isByKey ? keys[Int(offset - start)] : policy.ordering == .shard ? 1 : 0
-      admit(offset, key: key, to: trackIndex, now)
+      admit(offset, key: key, to: cursorIndex, now)
       offset += 1
     }
     slotSteps &+= Int(end - start)
-    tracks[trackIndex].restored.pass(end)
-    tracks[trackIndex].liftFloor()
-    freshTotal += tracks[trackIndex].freshCount - before
-    list(fresh: trackIndex)
-    endIfFinished(trackIndex)
+    cursors[cursorIndex].restored.advance(to: end)
+    cursors[cursorIndex].advanceFloor()
+    freshTotal += cursors[cursorIndex].unscannedCount - before
+    list(fresh: cursorIndex)
+    endIfFinished(cursorIndex)
   }
 
-  private mutating func admit(_ offset: UInt64, key: UInt64, to trackIndex: Int, _ now: Instants) {
+  private mutating func admit(_ offset: UInt64, key: UInt64, to cursorIndex: Int, _ now: Instants) {
     var slot = Slot()
-    if tracks[trackIndex].only != nil, !tracks[trackIndex].isFor(offset) {
+    if cursors[cursorIndex].only != nil, !cursors[cursorIndex].includes(offset) {
       slot.state = .done
-      tracks[trackIndex].append(slot)
+      cursors[cursorIndex].append(slot)
       return
     }
-    var unit: UInt32?
-    if !tracks[trackIndex].restored.isEmpty {
-      tracks[trackIndex].restored.pass(offset)
-      unit = recall(offset, in: trackIndex, &slot, now)
+    var batch: UInt32?
+    if !cursors[cursorIndex].restored.isEmpty {
+      cursors[cursorIndex].restored.advance(to: offset)
+      batch = recall(offset, in: cursorIndex, &slot, now)
     }
     if key != 0, slot.state == .waiting || slot.state == .parked {
-      slot.line = tracks[trackIndex].lines.line(for: key)
-      tracks[trackIndex].queue(offset, in: slot.line, holds: slot.state == .parked)
+      slot.keyQueue = cursors[cursorIndex].keyQueues.keyQueue(for: key)
+      cursors[cursorIndex].queue(offset, in: slot.keyQueue, holds: slot.state == .parked)
     }
-    tracks[trackIndex].append(slot)
-    if let unit { memberCame(to: unit, trackIndex: trackIndex, offset: offset, now) }
+    cursors[cursorIndex].append(slot)
+    if let batch { memberCame(to: batch, cursorIndex: cursorIndex, offset: offset, now) }
   }
 
   /// What the journal said of the record; the unit that it is in.
   private func recall(
-    _ offset: UInt64, in trackIndex: Int, _ slot: inout Slot, _ now: Instants
+    _ offset: UInt64, in cursorIndex: Int, _ slot: inout Slot, _ now: Instants
   ) -> UInt32? {
-    let restored = tracks[trackIndex].restored
+    let restored = cursors[cursorIndex].restored
     if restored.isSettled(offset) {
       slot.state = .done
     } else if let isDurable = restored.deadLetterIsDurable(offset) {
       slot.state = isDurable ? .done : .deadLettered
     } else if restored.isUndeliverable(offset) {
       slot.state = .undeliverable
-    } else if let unit = restored.unit(offset) {
+    } else if let batch = restored.batch(offset) {
       slot.state = .parked
-      slot.holder = unit
-      return unit
+      slot.holder = batch
+      return batch
     } else if let attempt = restored.attempt(offset) {
       slot.deliveries = UInt16(clamping: attempt.deliveries)
       slot.failures = UInt16(clamping: attempt.failures)
-      slot.isAlone = attempt.isAlone
+      slot.isIsolated = attempt.isIsolated
       slot.due = monotonic(attempt.notBefore, now)
     }
     return nil
@@ -350,103 +356,104 @@ extension Dispatcher {
   }
 
   /// The log begins at `below` now: what was not settled before is a gap, and who has it cannot settle it any more.
-  mutating func missing(_ track: TrackID, below: Offset, now: Instants) {
-    let trackIndex = existingIndex(of: track)
-    let end = min(below.rawValue, tracks[trackIndex].end)
-    guard end > tracks[trackIndex].floor else { return }
-    let gap = forget(trackIndex, below: end, now)
-    deadLetters.detach(tracks[trackIndex].id, below: Offset(end))
-    let shardIndex = tracks[trackIndex].shardIndex
-    changes.events.append(.missing(tracks[trackIndex].id, gap, below: Offset(end)))
+  mutating func missing(_ cursor: CursorID, below: Offset, now: Instants) {
+    let cursorIndex = existingIndex(of: cursor)
+    let end = min(below.rawValue, cursors[cursorIndex].end)
+    guard end > cursors[cursorIndex].floor else { return }
+    let gap = forget(cursorIndex, below: end, now)
+    deadLetters.detach(cursors[cursorIndex].id, below: Offset(end))
+    let shardIndex = cursors[cursorIndex].shardIndex
+    changes.events.append(.missing(cursors[cursorIndex].id, gap, below: Offset(end)))
     remember { $0.missed(gap, inShard: shardIndex) }
-    endIfFinished(trackIndex)
+    endIfFinished(cursorIndex)
   }
 
   /// A track through a part of a shard: all of `offsets`, or only some.
   mutating func addReplay(
     shardIndex: Int, offsets: Range<Offset>, only: OffsetRanges?
-  ) -> TrackID {
+  ) -> CursorID {
     precondition(!offsets.isEmpty, "a replay of nothing")
-    let state = TrackState(
-      track: TrackID(nextTrack), shardIndex: shardIndex, end: offsets.upperBound,
+    let state = CursorState(
+      cursor: CursorID(nextCursor), shardIndex: shardIndex, end: offsets.upperBound,
       only: only?.clamped(to: offsets), floor: offsets.lowerBound)
-    nextTrack += 1
-    changes.events.append(.trackAdded(state))
-    remember { $0.replaying(state) }
-    let trackIndex = insert(Track(state))
-    endIfFinished(trackIndex)
-    return state.track
+    nextCursor += 1
+    changes.events.append(.cursorAdded(state))
+    remember { $0.replayStarted(state) }
+    let cursorIndex = insert(DeliveryCursor(state))
+    endIfFinished(cursorIndex)
+    return state.cursor
   }
 
   /// A replay that has nothing left goes away.
-  mutating func endIfFinished(_ trackIndex: Int) {
-    if tracks[trackIndex].isHere, tracks[trackIndex].isFinished { removeTrack(trackIndex) }
+  mutating func endIfFinished(_ cursorIndex: Int) {
+    if cursors[cursorIndex].isPresent, cursors[cursorIndex].isFinished { removeCursor(cursorIndex) }
   }
 
-  private mutating func removeTrack(_ trackIndex: Int) {
-    let track = tracks[trackIndex]
-    precondition(track.inFlight == 0, "in flight \(track.inFlight)")
-    replayIndices[track.id.rawValue] = nil
-    tracks[trackIndex].isHere = false
-    tracksOfShard[track.shardIndex].removeAll { $0 == trackIndex }
-    freeTracks.append(trackIndex)
-    queuedTotal -= track.queuedCount
-    var bare = Track(TrackState(shard: track.shardIndex, floor: .zero))
-    bare.isHere = false
-    bare.isQueueListed = track.isQueueListed
-    bare.isFreshListed = track.isFreshListed
-    tracks[trackIndex] = bare
+  private mutating func removeCursor(_ cursorIndex: Int) {
+    let cursor = cursors[cursorIndex]
+    precondition(cursor.inFlight == 0, "in flight \(cursor.inFlight)")
+    replayIndices[cursor.id.rawValue] = nil
+    cursors[cursorIndex].isPresent = false
+    cursorsOfShard[cursor.shardIndex].removeAll { $0 == cursorIndex }
+    freeCursors.append(cursorIndex)
+    queuedTotal -= cursor.queuedCount
+    var bare = DeliveryCursor(CursorState(shard: cursor.shardIndex, floor: .zero))
+    bare.isPresent = false
+    bare.isInReadyRotation = cursor.isInReadyRotation
+    bare.isInScanRotation = cursor.isInScanRotation
+    cursors[cursorIndex] = bare
   }
 
   /// Everything of a track below `end` is over, whoever has it; what was not settled.
-  private mutating func forget(_ trackIndex: Int, below end: UInt64, _ now: Instants)
+  private mutating func forget(_ cursorIndex: Int, below end: UInt64, _ now: Instants)
     -> OffsetRanges
   {
     var gone: [UInt64] = []
-    let before = tracks[trackIndex].freshCount
-    var offset = tracks[trackIndex].floor
-    while offset < min(end, tracks[trackIndex].fetched) {
-      if forget(record: offset, in: trackIndex, now) { gone.append(offset) }
+    let before = cursors[cursorIndex].unscannedCount
+    var offset = cursors[cursorIndex].floor
+    while offset < min(end, cursors[cursorIndex].fetched) {
+      if forget(record: offset, in: cursorIndex, now) { gone.append(offset) }
       offset += 1
     }
     var gap = OffsetRanges(offsets: gone)
-    let place = tracks[trackIndex].fetched
+    let place = cursors[cursorIndex].fetched
     if end > place {
-      forgetMembers(trackIndex, from: place, to: end, now)
-      gap.formUnion(tracks[trackIndex].unsettled(from: place, to: end).ranges)
+      forgetMembers(cursorIndex, from: place, to: end, now)
+      gap.formUnion(cursors[cursorIndex].unsettled(from: place, to: end).ranges)
     }
-    tracks[trackIndex].drop(below: end)
-    freshTotal += tracks[trackIndex].freshCount - before
+    cursors[cursorIndex].drop(below: end)
+    freshTotal += cursors[cursorIndex].unscannedCount - before
     return gap
   }
 
   /// True: it was not settled.
-  private mutating func forget(record offset: UInt64, in trackIndex: Int, _ now: Instants) -> Bool {
+  private mutating func forget(record offset: UInt64, in cursorIndex: Int, _ now: Instants) -> Bool
+  {
     slotSteps &+= 1
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
-    if slot.isQueued { queuedTotal -= tracks[trackIndex].unqueue(offset) }
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
+    if slot.isQueued { queuedTotal -= cursors[cursorIndex].unqueue(offset) }
     switch slot.state {
     case .done, .deadLettered: return false
     case .settling: break
     case .undeliverable:
       // Held until that is durable; a line that it does not hold has another state by now, or is gone.
-      if slot.holder == Slot.undeliverableHolds { release(slot.line, in: trackIndex, now) }
+      if slot.holder == Slot.undeliverableHolds { release(slot.keyQueue, in: cursorIndex, now) }
       return false
     case .waiting:
-      if slot.line != 0 {
-        tracks[trackIndex].leaveLine(offset, slot)
-        wake(line: slot.line, in: trackIndex, now)
+      if slot.keyQueue != 0 {
+        cursors[cursorIndex].leaveKeyQueue(offset, slot)
+        wake(keyQueue: slot.keyQueue, in: cursorIndex, now)
       }
       return true
     case .inFlight:
-      let unit = leases[slot.holder].unit
-      leaveLease(offset, in: trackIndex)
-      if unit != 0 { memberLeft(unit - 1) }
+      let batch = leases[slot.holder].batch
+      leaveLease(offset, in: cursorIndex)
+      if batch != 0 { memberLeft(batch - 1) }
     case .parked: memberLeft(slot.holder)
     }
     // Not to be seen by others of its line when they are woken.
-    tracks[trackIndex].slots[tracks[trackIndex].index(offset)].state = .deadLettered
-    release(slot.line, in: trackIndex, now)
+    cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].state = .deadLettered
+    release(slot.keyQueue, in: cursorIndex, now)
     return slot.state != .settling
   }
 }
@@ -459,15 +466,15 @@ extension Dispatcher {
 struct LeaseDraft {
   let index: UInt32
   let serial: UInt64
-  let isUnit: Bool
+  let isBatch: Bool
   /// Its consumer is a connection that has others still.
   var isBesideOthers = false
   var count = 0
   var pieces: [DispatchLease.Piece] = []
-  var trackIndices: [Int] = []
+  var cursorIndices: [Int] = []
   /// One that must be alone is in it, or would be next.
   var isClosed = false
-  var isAlone = false
+  var isIsolated = false
 }
 
 extension Dispatcher {
@@ -478,218 +485,226 @@ extension Dispatcher {
   ///   - asUnit: as a batch that stays together; one that is due again goes first, whole.
   ///   - newFirst: what was never given out goes before what is due again.
   mutating func lease(
-    _ consumer: ConsumerID, max countMax: Int, asUnit: Bool, newFirst: Bool = false, now: Instants
+    _ consumer: ConsumerID, max countMax: Int, asBatch: Bool, newFirst: Bool = false, now: Instants
   ) -> DispatchLease? {
     let credit = credit(of: consumer)
     let room = min(countMax, credit)
     guard room > 0, deadLetters.count < policy.undeliverableMax else { return nil }
     if newFirst, freshTotal > 0 {
-      let lease = fill(for: consumer, asUnit: asUnit, now) { $0.pickFresh(&$1, room, now) }
+      let lease = fill(for: consumer, asBatch: asBatch, now) { $0.pickFresh(&$1, room, now) }
       if let lease { return lease }
     }
-    if asUnit {
-      switch leaseUnit(consumer, credit: credit, now) {
+    if asBatch {
+      switch leaseBatch(consumer, credit: credit, now) {
       case .lease(let lease): return lease
       case .wait: return nil
       case .none: break
       }
     } else {
       // Made for somebody who took batches.
-      while let index = units.firstReady() {
-        units.removeFirstReady()
+      while let index = batches.firstReady() {
+        batches.removeFirstReady()
         dissolve(index, now)
       }
     }
-    return fill(for: consumer, asUnit: asUnit, now) { core, draft in
+    return fill(for: consumer, asBatch: asBatch, now) { core, draft in
       core.pickQueued(&draft, room, now)
       core.pickFresh(&draft, room, now)
     }
   }
 
   private mutating func fill(
-    for consumer: ConsumerID, asUnit: Bool, _ now: Instants,
+    for consumer: ConsumerID, asBatch: Bool, _ now: Instants,
     _ pick: (inout Dispatcher, inout LeaseDraft) -> Void
   ) -> DispatchLease? {
     var draft = LeaseDraft(
       index: leases.make(serial: nextLease, consumer: consumer.index), serial: nextLease,
-      isUnit: asUnit)
+      isBatch: asBatch)
     let state = consumers[consumer.index]
     draft.isBesideOthers = state.isConnection && state.inFlight > 0
     pick(&self, &draft)
     let index = draft.index
     guard var lease = close(&draft, now) else { return nil }
-    leases[index].isAlone = draft.isAlone
-    if asUnit, !draft.isAlone { form(&lease, of: index) }
+    leases[index].isIsolated = draft.isIsolated
+    if asBatch, !draft.isIsolated { form(&lease, of: index) }
     return lease
   }
 
   private mutating func pickQueued(_ draft: inout LeaseDraft, _ room: Int, _ now: Instants) {
-    while draft.count < room, !draft.isClosed, let trackIndex = queueTurn.first {
-      while draft.count < room, !draft.isClosed, let entry = tracks[trackIndex].queue.first {
+    while draft.count < room, !draft.isClosed, let cursorIndex = queueTurn.first {
+      while draft.count < room, !draft.isClosed, let entry = cursors[cursorIndex].queue.first {
         slotSteps &+= 1
-        if entry & Track.lineTag != 0 {
-          pickLine(UInt32(truncatingIfNeeded: entry), in: trackIndex, &draft, room, now)
+        if entry & DeliveryCursor.keyQueueTag != 0 {
+          pickLine(UInt32(truncatingIfNeeded: entry), in: cursorIndex, &draft, room, now)
         } else {
-          pickRecord(UInt32(truncatingIfNeeded: entry), in: trackIndex, &draft, now)
+          pickRecord(UInt32(truncatingIfNeeded: entry), in: cursorIndex, &draft, now)
         }
       }
       _ = queueTurn.removeFirst()
-      if tracks[trackIndex].queue.isEmpty {
-        tracks[trackIndex].isQueueListed = false
+      if cursors[cursorIndex].queue.isEmpty {
+        cursors[cursorIndex].isInReadyRotation = false
       } else {
-        queueTurn.append(trackIndex)
+        queueTurn.append(cursorIndex)
       }
     }
   }
 
   private mutating func pickRecord(
-    _ low: UInt32, in trackIndex: Int, _ draft: inout LeaseDraft, _ now: Instants
+    _ low: UInt32, in cursorIndex: Int, _ draft: inout LeaseDraft, _ now: Instants
   ) {
-    let offset = tracks[trackIndex].floor.offset(low: low)
+    let offset = cursors[cursorIndex].floor.offset(low: low)
     let isThere =
-      offset < tracks[trackIndex].fetched
-      && tracks[trackIndex].slots[tracks[trackIndex].index(offset)].isQueued
-    if isThere, !mayJoin(offset, in: trackIndex, &draft) { return }
-    _ = tracks[trackIndex].queue.removeFirst()
+      offset < cursors[cursorIndex].fetched
+      && cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].isQueued
+    if isThere, !mayJoin(offset, in: cursorIndex, &draft) { return }
+    _ = cursors[cursorIndex].queue.removeFirst()
     guard isThere else { return }
-    queuedTotal -= tracks[trackIndex].unqueue(offset)
-    pick(offset, in: trackIndex, &draft)
+    queuedTotal -= cursors[cursorIndex].unqueue(offset)
+    pick(offset, in: cursorIndex, &draft)
   }
 
   private mutating func pickLine(
-    _ number: UInt32, in trackIndex: Int, _ draft: inout LeaseDraft, _ room: Int, _ now: Instants
+    _ number: UInt32, in cursorIndex: Int, _ draft: inout LeaseDraft, _ room: Int, _ now: Instants
   ) {
     let present = now.monotonic.nanoseconds
-    let line = tracks[trackIndex].lines[number]
-    let isOpen = line.held == 0 && line.waiting > 0 && !isHeldElsewhere(line.key, trackIndex)
-    if isOpen, !mayJoin(tracks[trackIndex].floor.offset(low: line.next), in: trackIndex, &draft) {
+    let keyQueue = cursors[cursorIndex].keyQueues[number]
+    let isOpen =
+      keyQueue.held == 0 && keyQueue.waiting > 0 && !isHeldElsewhere(keyQueue.key, cursorIndex)
+    if isOpen,
+      !mayJoin(cursors[cursorIndex].floor.offset(low: keyQueue.next), in: cursorIndex, &draft)
+    {
       return
     }
-    _ = tracks[trackIndex].queue.removeFirst()
-    queuedTotal -= tracks[trackIndex].unqueue(line: number)
-    while isOpen, draft.count < room, tracks[trackIndex].lines[number].waiting > 0 {
-      let offset = tracks[trackIndex].floor.offset(low: tracks[trackIndex].lines[number].next)
+    _ = cursors[cursorIndex].queue.removeFirst()
+    queuedTotal -= cursors[cursorIndex].unqueue(keyQueue: number)
+    while isOpen, draft.count < room, cursors[cursorIndex].keyQueues[number].waiting > 0 {
+      let offset = cursors[cursorIndex].floor.offset(
+        low: cursors[cursorIndex].keyQueues[number].next)
       // The cursor comes to the others in this same take.
-      guard offset < tracks[trackIndex].cursor,
-        tracks[trackIndex].slots[tracks[trackIndex].index(offset)].due <= present,
-        mayJoin(offset, in: trackIndex, &draft)
+      guard offset < cursors[cursorIndex].scanOffset,
+        cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].due <= present,
+        mayJoin(offset, in: cursorIndex, &draft)
       else { break }
-      pick(offset, in: trackIndex, &draft)
+      pick(offset, in: cursorIndex, &draft)
     }
-    if tracks[trackIndex].lines[number].held == 0 { wake(line: number, in: trackIndex, now) }
+    if cursors[cursorIndex].keyQueues[number].held == 0 {
+      wake(keyQueue: number, in: cursorIndex, now)
+    }
   }
 
   private mutating func pickFresh(_ draft: inout LeaseDraft, _ room: Int, _ now: Instants) {
-    while draft.count < room, !draft.isClosed, let trackIndex = freshTurn.first {
-      let start = tracks[trackIndex].cursor
+    while draft.count < room, !draft.isClosed, let cursorIndex = freshTurn.first {
+      let start = cursors[cursorIndex].scanOffset
       let count = draft.count
       while draft.count < room, !draft.isClosed,
-        tracks[trackIndex].cursor < tracks[trackIndex].fetched
+        cursors[cursorIndex].scanOffset < cursors[cursorIndex].fetched
       {
         slotSteps &+= 1
-        passCursor(in: trackIndex, &draft, now)
+        passCursor(in: cursorIndex, &draft, now)
       }
-      freshTotal -= Int(tracks[trackIndex].cursor - start)
-      yield.offered += Int(tracks[trackIndex].cursor - start)
+      freshTotal -= Int(cursors[cursorIndex].scanOffset - start)
+      yield.offered += Int(cursors[cursorIndex].scanOffset - start)
       yield.taken += draft.count - count
       _ = freshTurn.removeFirst()
-      if tracks[trackIndex].freshCount == 0 {
-        tracks[trackIndex].isFreshListed = false
+      if cursors[cursorIndex].unscannedCount == 0 {
+        cursors[cursorIndex].isInScanRotation = false
       } else {
-        freshTurn.append(trackIndex)
+        freshTurn.append(cursorIndex)
       }
     }
   }
 
   /// Gives the record at the cursor, if it may go, and moves on; whoever may not is found through its line or its
   /// back-off later.
-  private mutating func passCursor(in trackIndex: Int, _ draft: inout LeaseDraft, _ now: Instants) {
-    let offset = tracks[trackIndex].cursor
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
+  private mutating func passCursor(in cursorIndex: Int, _ draft: inout LeaseDraft, _ now: Instants)
+  {
+    let offset = cursors[cursorIndex].scanOffset
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
     guard slot.state == .waiting else {
-      tracks[trackIndex].cursor += 1
+      cursors[cursorIndex].scanOffset += 1
       return
     }
     let isDue = slot.due <= now.monotonic.nanoseconds
-    if slot.line != 0 {
-      let line = tracks[trackIndex].lines[slot.line]
-      let isOurs = line.held > 0 && line.holder == draft.serial
-      guard line.next == offset.low, isOurs || line.held == 0,
-        isOurs || !isHeldElsewhere(line.key, trackIndex)
+    if slot.keyQueue != 0 {
+      let keyQueue = cursors[cursorIndex].keyQueues[slot.keyQueue]
+      let isOurs = keyQueue.held > 0 && keyQueue.holder == draft.serial
+      guard keyQueue.next == offset.low, isOurs || keyQueue.held == 0,
+        isOurs || !isHeldElsewhere(keyQueue.key, cursorIndex)
       else {
-        tracks[trackIndex].cursor += 1
+        cursors[cursorIndex].scanOffset += 1
         return
       }
-      if isDue, !mayJoin(offset, in: trackIndex, &draft) { return }
-      tracks[trackIndex].cursor += 1
+      if isDue, !mayJoin(offset, in: cursorIndex, &draft) { return }
+      cursors[cursorIndex].scanOffset += 1
       if isDue {
-        pick(offset, in: trackIndex, &draft)
-      } else if line.held == 0 {
-        wake(line: slot.line, in: trackIndex, now)
+        pick(offset, in: cursorIndex, &draft)
+      } else if keyQueue.held == 0 {
+        wake(keyQueue: slot.keyQueue, in: cursorIndex, now)
       }
     } else {
-      if isDue, !mayJoin(offset, in: trackIndex, &draft) { return }
-      tracks[trackIndex].cursor += 1
+      if isDue, !mayJoin(offset, in: cursorIndex, &draft) { return }
+      cursors[cursorIndex].scanOffset += 1
       if isDue {
-        pick(offset, in: trackIndex, &draft)
+        pick(offset, in: cursorIndex, &draft)
       } else {
-        time(record: offset, in: trackIndex, slot.due)
+        time(record: offset, in: cursorIndex, slot.due)
       }
     }
   }
 
   /// False: it must be alone, and somebody is there already; the draft is full then.
-  private func mayJoin(_ offset: UInt64, in trackIndex: Int, _ draft: inout LeaseDraft) -> Bool {
-    guard tracks[trackIndex].slots[tracks[trackIndex].index(offset)].isAlone else {
+  private func mayJoin(_ offset: UInt64, in cursorIndex: Int, _ draft: inout LeaseDraft) -> Bool {
+    guard cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].isIsolated else {
       return !draft.isClosed
     }
     let isFirst = draft.count == 0 && !draft.isBesideOthers
     draft.isClosed = true
-    draft.isAlone = draft.isAlone || isFirst
+    draft.isIsolated = draft.isIsolated || isFirst
     return isFirst
   }
 
   /// Another track of the same shard has records of this key out.
-  func isHeldElsewhere(_ key: UInt64, _ trackIndex: Int) -> Bool {
-    let trackIndices = tracksOfShard[tracks[trackIndex].shardIndex]
-    guard trackIndices.count > 1 else { return false }
-    return trackIndices.contains { other in
-      guard other != trackIndex, let number = tracks[other].lines.number(of: key) else {
+  func isHeldElsewhere(_ key: UInt64, _ cursorIndex: Int) -> Bool {
+    let cursorIndices = cursorsOfShard[cursors[cursorIndex].shardIndex]
+    guard cursorIndices.count > 1 else { return false }
+    return cursorIndices.contains { other in
+      guard other != cursorIndex, let number = cursors[other].keyQueues.number(of: key) else {
         return false
       }
-      return tracks[other].lines[number].held > 0
+      return cursors[other].keyQueues[number].held > 0
     }
   }
 
-  mutating func pick(_ offset: UInt64, in trackIndex: Int, _ draft: inout LeaseDraft) {
-    let index = tracks[trackIndex].index(offset)
-    var slot = tracks[trackIndex].slots[index]
-    if slot.line != 0, slot.state == .waiting {
-      tracks[trackIndex].leaveLine(offset, slot)
-      tracks[trackIndex].lines[slot.line].held += 1
-      tracks[trackIndex].lines[slot.line].holder = draft.serial
+  mutating func pick(_ offset: UInt64, in cursorIndex: Int, _ draft: inout LeaseDraft) {
+    let index = cursors[cursorIndex].index(offset)
+    var slot = cursors[cursorIndex].slots[index]
+    if slot.keyQueue != 0, slot.state == .waiting {
+      cursors[cursorIndex].leaveKeyQueue(offset, slot)
+      cursors[cursorIndex].keyQueues[slot.keyQueue].held += 1
+      cursors[cursorIndex].keyQueues[slot.keyQueue].holder = draft.serial
     }
     slot.state = .inFlight
     slot.holder = draft.index
     slot.due = 0
     if slot.deliveries < .max { slot.deliveries += 1 }
-    tracks[trackIndex].slots[index] = slot
-    tracks[trackIndex].inFlight += 1
+    cursors[cursorIndex].slots[index] = slot
+    cursors[cursorIndex].inFlight += 1
     leases[draft.index].live += 1
-    leases[draft.index].runs.add(trackIndex: UInt32(trackIndex), offset: offset)
+    leases[draft.index].runs.add(cursorIndex: UInt32(cursorIndex), offset: offset)
     if slot.deliveries > 1 { countRedelivery() }
     let pick = DispatchLease.Pick(
       offset: Offset(offset), delivery: Int(slot.deliveries), failures: Int(slot.failures))
     draft.count += 1
-    let piece = pieceOfTrack[trackIndex]
+    let piece = pieceOfCursor[cursorIndex]
     if piece >= 0 {
       draft.pieces[piece].picks.append(pick)
     } else {
-      pieceOfTrack[trackIndex] = draft.pieces.count
-      draft.trackIndices.append(trackIndex)
+      pieceOfCursor[cursorIndex] = draft.pieces.count
+      draft.cursorIndices.append(cursorIndex)
       draft.pieces.append(
         DispatchLease.Piece(
-          track: tracks[trackIndex].id, shardIndex: tracks[trackIndex].shardIndex, picks: [pick]))
+          cursor: cursors[cursorIndex].id, shardIndex: cursors[cursorIndex].shardIndex,
+          picks: [pick]))
     }
   }
 
@@ -700,15 +715,15 @@ extension Dispatcher {
       return nil
     }
     _ = nextSerial()
-    for (piece, trackIndex) in draft.trackIndices.enumerated() {
-      pieceOfTrack[trackIndex] = -1
+    for (piece, cursorIndex) in draft.cursorIndices.enumerated() {
+      pieceOfCursor[cursorIndex] = -1
       let picks = draft.pieces[piece].picks
       if !zip(picks, picks.dropFirst()).allSatisfy({ $0.offset < $1.offset }) {
         draft.pieces[piece].picks.sort { $0.offset < $1.offset }
       }
     }
     // Whatever order a unit was picked in, its members are shown in one order at every attempt: they make its name.
-    if draft.isUnit { draft.pieces.sort { $0.track < $1.track } }
+    if draft.isBatch { draft.pieces.sort { $0.cursor < $1.cursor } }
     inFlightTotal += draft.count
     let consumer = leases[draft.index].consumer
     consumers.change(consumer) { $0.inFlight += draft.count }
@@ -733,7 +748,7 @@ extension Dispatcher {
     leases[lease].deadline = due
     leases[lease].sequence = sequence
     dueTimes.add(
-      DueTimes.Entry(due: due, sequence: sequence, what: .lease, trackIndex: 0, index: lease))
+      DueTimes.Entry(due: due, sequence: sequence, what: .lease, cursorIndex: 0, index: lease))
     if leases.staleInHeap > 64, leases.staleInHeap > dueTimes.count / 2 {
       leases.purged(leases.staleInHeap)
       dueTimes.purge { [leases] in leases.isStale($0.index, sequence: $0.sequence) }
@@ -741,10 +756,12 @@ extension Dispatcher {
   }
 
   /// The track has records that nobody was asked for.
-  mutating func list(fresh trackIndex: Int) {
-    guard !tracks[trackIndex].isFreshListed, tracks[trackIndex].freshCount > 0 else { return }
-    tracks[trackIndex].isFreshListed = true
-    freshTurn.append(trackIndex)
+  mutating func list(fresh cursorIndex: Int) {
+    guard !cursors[cursorIndex].isInScanRotation, cursors[cursorIndex].unscannedCount > 0 else {
+      return
+    }
+    cursors[cursorIndex].isInScanRotation = true
+    freshTurn.append(cursorIndex)
   }
 }
 
@@ -763,64 +780,64 @@ extension Dispatcher {
   mutating func settle(_ request: Settlement, now: Instants) -> [SettleStatus] {
     var answers = [SettleStatus](repeating: .stale, count: request.count)
     for (place, id) in request.ack.enumerated() {
-      guard let (trackIndex, offset) = find(id) else { continue }
-      acknowledge(offset, in: trackIndex)
+      guard let (cursorIndex, offset) = find(id) else { continue }
+      acknowledge(offset, in: cursorIndex)
       answers[place] = .ok
     }
     let terms = request.ack.count + request.nak.count + request.extend.count
     for (place, term) in request.term.enumerated() {
-      guard let (trackIndex, offset) = find(term.id) else { continue }
-      leaveLease(offset, in: trackIndex)
-      markUndeliverable(offset, in: trackIndex, reason: term.reason, isLost: false, now)
+      guard let (cursorIndex, offset) = find(term.id) else { continue }
+      leaveLease(offset, in: cursorIndex)
+      markUndeliverable(offset, in: cursorIndex, reason: term.reason, isLost: false, now)
       answers[terms + place] = .ok
     }
     let extensions = request.ack.count + request.nak.count
     var apart: Apart?
     for (place, more) in request.extend.enumerated() {
-      guard let (trackIndex, offset) = find(more.id) else { continue }
-      extend(offset, in: trackIndex, by: more.by, &apart, now)
+      guard let (cursorIndex, offset) = find(more.id) else { continue }
+      extend(offset, in: cursorIndex, by: more.by, &apart, now)
       answers[extensions + place] = .ok
     }
     for (place, nak) in request.nak.enumerated() {
-      guard let (trackIndex, offset) = find(nak.id) else { continue }
-      lose(record: offset, in: trackIndex, .failed(delay: nak.delay?.nanoseconds), now)
+      guard let (cursorIndex, offset) = find(nak.id) else { continue }
+      lose(record: offset, in: cursorIndex, .failed(delay: nak.delay?.nanoseconds), now)
       answers[request.ack.count + place] = .ok
     }
     return answers
   }
 
   /// A word on all that a lease holds still; false: there is no such lease any more.
-  mutating func settleUnit(_ lease: UInt64, _ verdict: UnitVerdict, now: Instants) -> Bool {
+  mutating func settleBatch(_ lease: UInt64, _ verdict: UnitVerdict, now: Instants) -> Bool {
     guard let index = leases.index(of: lease) else { return false }
-    let unit = leases[index].unit
+    let batch = leases[index].batch
     let runs = leases[index].runs
     switch verdict {
     case .delivered:
-      if unit != 0 { end(unit: unit - 1) }
-      eachMember(of: runs, in: .inFlight, holder: index) { core, trackIndex, offset in
-        core.acknowledge(offset, in: trackIndex)
+      if batch != 0 { end(batch: batch - 1) }
+      eachMember(of: runs, in: .inFlight, holder: index) { core, cursorIndex, offset in
+        core.acknowledge(offset, in: cursorIndex)
       }
     case .retry(let after, let countsAsFailure):
       let delay = max(0, after.nanoseconds)
       lose(lease: index, countsAsFailure ? .failed(delay: delay) : .back(delay: delay), now)
     case .exhausted(let reason):
-      if unit != 0 {
-        units[unit - 1].deliveries += 1
-        units[unit - 1].failures += 1
-        exhaust(unit: index, reason: reason, now)
+      if batch != 0 {
+        batches[batch - 1].deliveries += 1
+        batches[batch - 1].failures += 1
+        exhaust(batch: index, reason: reason, now)
         return true
       }
-      eachMember(of: runs, in: .inFlight, holder: index) { core, trackIndex, offset in
-        core.leaveLease(offset, in: trackIndex)
-        core.markUndeliverable(offset, in: trackIndex, reason: reason, isLost: false, now)
+      eachMember(of: runs, in: .inFlight, holder: index) { core, cursorIndex, offset in
+        core.leaveLease(offset, in: cursorIndex)
+        core.markUndeliverable(offset, in: cursorIndex, reason: reason, isLost: false, now)
       }
     case .split:
-      guard unit != 0 else {
+      guard batch != 0 else {
         lose(lease: index, .failed(delay: 0), now)
         return true
       }
-      units[unit - 1].deliveries += 1
-      units[unit - 1].failures += 1
+      batches[batch - 1].deliveries += 1
+      batches[batch - 1].failures += 1
       split(index, now)
     }
     return true
@@ -836,30 +853,32 @@ extension Dispatcher {
   /// that formed it only.
   mutating func giveBack(_ ids: [AckID], now: Instants) {
     for id in ids {
-      guard let (trackIndex, offset) = find(id, inUnits: true) else { continue }
-      leaveUnit(offset, in: trackIndex)
-      lose(record: offset, in: trackIndex, .back(delay: 0), now)
+      guard let (cursorIndex, offset) = find(id, inBatches: true) else { continue }
+      leaveBatch(offset, in: cursorIndex)
+      lose(record: offset, in: cursorIndex, .back(delay: 0), now)
     }
   }
 
-  private func find(_ id: AckID, inUnits: Bool = false) -> (trackIndex: Int, offset: UInt64)? {
-    guard id.epoch == epoch, let trackIndex = trackIndex(of: TrackID(id.track)) else { return nil }
-    let offset = id.offset.rawValue
-    guard tracks[trackIndex].holds(offset) else { return nil }
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
-    guard slot.state == .inFlight else { return nil }
-    guard leases[slot.holder].serial == id.lease, inUnits || leases[slot.holder].unit == 0 else {
+  private func find(_ id: AckID, inBatches: Bool = false) -> (cursorIndex: Int, offset: UInt64)? {
+    guard id.epoch == epoch, let cursorIndex = cursorIndex(of: CursorID(id.track)) else {
       return nil
     }
-    return (trackIndex, offset)
+    let offset = id.offset.rawValue
+    guard cursors[cursorIndex].holds(offset) else { return nil }
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
+    guard slot.state == .inFlight else { return nil }
+    guard leases[slot.holder].serial == id.lease, inBatches || leases[slot.holder].batch == 0 else {
+      return nil
+    }
+    return (cursorIndex, offset)
   }
 
-  private mutating func acknowledge(_ offset: UInt64, in trackIndex: Int) {
+  private mutating func acknowledge(_ offset: UInt64, in cursorIndex: Int) {
     slotSteps &+= 1
-    leaveLease(offset, in: trackIndex)
-    tracks[trackIndex].slots[tracks[trackIndex].index(offset)].state = .settling
-    if tracks[trackIndex].acked.isEmpty { ackedTracks.append(trackIndex) }
-    tracks[trackIndex].acked.append(offset)
+    leaveLease(offset, in: cursorIndex)
+    cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].state = .settling
+    if cursors[cursorIndex].acked.isEmpty { ackedCursors.append(cursorIndex) }
+    cursors[cursorIndex].acked.append(offset)
   }
 
   /// A lease made of those of another one that have the same new deadline.
@@ -870,10 +889,10 @@ extension Dispatcher {
   }
 
   private mutating func extend(
-    _ offset: UInt64, in trackIndex: Int, by: Duration, _ apart: inout Apart?, _ now: Instants
+    _ offset: UInt64, in cursorIndex: Int, by: Duration, _ apart: inout Apart?, _ now: Instants
   ) {
     guard policy.ackDeadline != nil else { return }
-    let old = tracks[trackIndex].slots[tracks[trackIndex].index(offset)].holder
+    let old = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].holder
     let due = now.monotonic.nanoseconds.later(by: max(0, by.nanoseconds))
     if let apart, apart.index == old, apart.by == by { return }
     if leases[old].live == 1 {
@@ -894,14 +913,14 @@ extension Dispatcher {
     }
     leases[old].live -= 1
     leases[index].live += 1
-    leases[index].runs.add(trackIndex: UInt32(trackIndex), offset: offset)
-    tracks[trackIndex].slots[tracks[trackIndex].index(offset)].holder = index
+    leases[index].runs.add(cursorIndex: UInt32(cursorIndex), offset: offset)
+    cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].holder = index
   }
 
   /// The record is in no lease any more; the last one that leaves ends it.
-  mutating func leaveLease(_ offset: UInt64, in trackIndex: Int) {
-    let index = tracks[trackIndex].slots[tracks[trackIndex].index(offset)].holder
-    tracks[trackIndex].inFlight -= 1
+  mutating func leaveLease(_ offset: UInt64, in cursorIndex: Int) {
+    let index = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].holder
+    cursors[cursorIndex].inFlight -= 1
     inFlightTotal -= 1
     consumers.change(leases[index].consumer) { $0.inFlight -= 1 }
     leases[index].live -= 1
@@ -913,18 +932,18 @@ extension Dispatcher {
   }
 
   /// The record is in no unit any more, if it was, but still in the lease.
-  func unit(of offset: UInt64, in trackIndex: Int) -> UInt32? {
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
-    guard slot.state == .inFlight, case let unit = leases[slot.holder].unit, unit != 0 else {
+  func batch(of offset: UInt64, in cursorIndex: Int) -> UInt32? {
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
+    guard slot.state == .inFlight, case let batch = leases[slot.holder].batch, batch != 0 else {
       return nil
     }
-    return unit - 1
+    return batch - 1
   }
 
-  mutating func leaveUnit(_ offset: UInt64, in trackIndex: Int) {
-    guard let unit = unit(of: offset, in: trackIndex) else { return }
-    shrink(unit: unit, by: tracks[trackIndex].id, offset)
-    memberLeft(unit)
+  mutating func leaveBatch(_ offset: UInt64, in cursorIndex: Int) {
+    guard let batch = batch(of: offset, in: cursorIndex) else { return }
+    shrink(batch: batch, by: cursors[cursorIndex].id, offset)
+    memberLeft(batch)
   }
 }
 
@@ -960,138 +979,140 @@ extension Dispatcher {
   /// Of a key they are done in order, so the first that is left is the one that failed. With several keys it may have
   /// been any.
   private mutating func silence(of index: UInt32) -> Loss {
-    guard leases[index].unit == 0, leases[index].live > 1 else { return .failed(delay: nil) }
-    var first: (trackIndex: Int, line: UInt32)?
+    guard leases[index].batch == 0, leases[index].live > 1 else { return .failed(delay: nil) }
+    var first: (cursorIndex: Int, keyQueue: UInt32)?
     var isShared = false
-    eachMember(of: leases[index].runs, in: .inFlight, holder: index) { core, trackIndex, offset in
-      let line = core.tracks[trackIndex].slots[core.tracks[trackIndex].index(offset)].line
-      if let first { isShared = isShared || line == 0 || first != (trackIndex, line) }
-      first = first ?? (trackIndex, line)
+    eachMember(of: leases[index].runs, in: .inFlight, holder: index) { core, cursorIndex, offset in
+      let keyQueue = core.cursors[cursorIndex].slots[core.cursors[cursorIndex].index(offset)]
+        .keyQueue
+      if let first { isShared = isShared || keyQueue == 0 || first != (cursorIndex, keyQueue) }
+      first = first ?? (cursorIndex, keyQueue)
     }
     return isShared ? .together : .failed(delay: nil)
   }
 
   /// All that a lease holds still, in the order of delivery.
   mutating func lose(lease index: UInt32, _ loss: Loss, _ now: Instants) {
-    if leases[index].unit != 0 {
-      lose(unit: index, loss, now)
+    if leases[index].batch != 0 {
+      lose(batch: index, loss, now)
       return
     }
     let runs = leases[index].runs
-    eachMember(of: runs, in: .inFlight, holder: index) { core, trackIndex, offset in
-      core.lose(record: offset, in: trackIndex, loss, now)
+    eachMember(of: runs, in: .inFlight, holder: index) { core, cursorIndex, offset in
+      core.lose(record: offset, in: cursorIndex, loss, now)
     }
   }
 
   /// One record, and with it those of its line after it: they are taken back, which is no failure of theirs.
-  mutating func lose(record offset: UInt64, in trackIndex: Int, _ loss: Loss, _ now: Instants) {
+  mutating func lose(record offset: UInt64, in cursorIndex: Int, _ loss: Loss, _ now: Instants) {
     slotSteps &+= 1
-    leaveLease(offset, in: trackIndex)
-    let place = tracks[trackIndex].index(offset)
-    var slot = tracks[trackIndex].slots[place]
+    leaveLease(offset, in: cursorIndex)
+    let place = cursors[cursorIndex].index(offset)
+    var slot = cursors[cursorIndex].slots[place]
     let wait: Int64
     switch loss {
     case .failed(let delay):
       if slot.failures < .max { slot.failures += 1 }
-      tracks[trackIndex].slots[place].failures = slot.failures
+      cursors[cursorIndex].slots[place].failures = slot.failures
       if let max = policy.maxDeliveries, Int(slot.failures) >= max {
-        markUndeliverable(offset, in: trackIndex, reason: Self.tooManyDeliveries, isLost: true, now)
+        markUndeliverable(
+          offset, in: cursorIndex, reason: Self.tooManyDeliveries, isLost: true, now)
         return
       }
       wait = delay ?? backoff(Int(slot.failures))
     case .together:
       // Who allows one delivery gets no more than it takes to know.
-      slot.isAlone = slot.isAlone || slot.deliveries > 1 || policy.maxDeliveries == 1
+      slot.isIsolated = slot.isIsolated || slot.deliveries > 1 || policy.maxDeliveries == 1
       wait = backoff(Int(slot.failures))
     case .back(let delay):
       slot.deliveries -= 1
       wait = delay
     }
     slot.due = wait > 0 ? now.monotonic.nanoseconds.later(by: wait) : 0
-    tracks[trackIndex].slots[place] = slot
-    if loss.isCounted || wait > 0 { note(attemptAt: offset, in: trackIndex, now) }
-    putBack(offset, in: trackIndex, loss, now)
+    cursors[cursorIndex].slots[place] = slot
+    if loss.isCounted || wait > 0 { note(attemptAt: offset, in: cursorIndex, now) }
+    putBack(offset, in: cursorIndex, loss, now)
   }
 
   /// A record that nobody has waits again, before those of its line that were held after it.
-  mutating func putBack(_ offset: UInt64, in trackIndex: Int, _ loss: Loss, _ now: Instants) {
-    let place = tracks[trackIndex].index(offset)
-    tracks[trackIndex].slots[place].state = .waiting
-    let slot = tracks[trackIndex].slots[place]
-    guard slot.line != 0 else {
+  mutating func putBack(_ offset: UInt64, in cursorIndex: Int, _ loss: Loss, _ now: Instants) {
+    let place = cursors[cursorIndex].index(offset)
+    cursors[cursorIndex].slots[place].state = .waiting
+    let slot = cursors[cursorIndex].slots[place]
+    guard slot.keyQueue != 0 else {
       if slot.due > now.monotonic.nanoseconds {
-        time(record: offset, in: trackIndex, slot.due)
+        time(record: offset, in: cursorIndex, slot.due)
       } else {
-        enqueue(offset, in: trackIndex)
+        enqueue(offset, in: cursorIndex)
       }
       return
     }
-    tracks[trackIndex].lines[slot.line].held -= 1
-    revoke(after: offset, isFirst: true, in: trackIndex, loss, now)
-    wakeEverywhere(line: slot.line, in: trackIndex, now)
+    cursors[cursorIndex].keyQueues[slot.keyQueue].held -= 1
+    revoke(after: offset, isFirst: true, in: cursorIndex, loss, now)
+    wakeEverywhere(keyQueue: slot.keyQueue, in: cursorIndex, now)
   }
 
   private mutating func revoke(
-    after offset: UInt64, isFirst: Bool, in trackIndex: Int, _ loss: Loss, _ now: Instants
+    after offset: UInt64, isFirst: Bool, in cursorIndex: Int, _ loss: Loss, _ now: Instants
   ) {
-    let line = tracks[trackIndex].slots[tracks[trackIndex].index(offset)].line
-    for later in tracks[trackIndex].rewind(line, to: offset, isFirst: isFirst) {
+    let keyQueue = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].keyQueue
+    for later in cursors[cursorIndex].rewind(keyQueue, to: offset, isFirst: isFirst) {
       slotSteps &+= 1
-      let place = tracks[trackIndex].index(later)
-      let isOut = tracks[trackIndex].slots[place].state == .inFlight
+      let place = cursors[cursorIndex].index(later)
+      let isOut = cursors[cursorIndex].slots[place].state == .inFlight
       if isOut {
-        leaveUnit(later, in: trackIndex)
-        leaveLease(later, in: trackIndex)
-        if !loss.isCounted { tracks[trackIndex].slots[place].deliveries -= 1 }
+        leaveBatch(later, in: cursorIndex)
+        leaveLease(later, in: cursorIndex)
+        if !loss.isCounted { cursors[cursorIndex].slots[place].deliveries -= 1 }
       }
-      tracks[trackIndex].slots[place].state = .waiting
-      tracks[trackIndex].slots[place].due = 0
-      if isOut, loss.isCounted { note(attemptAt: later, in: trackIndex, now) }
+      cursors[cursorIndex].slots[place].state = .waiting
+      cursors[cursorIndex].slots[place].due = 0
+      if isOut, loss.isCounted { note(attemptAt: later, in: cursorIndex, now) }
     }
   }
 
   /// Never again: to the dead letters, or dropped. Its key goes on when that is durable. A consumer that gives one up
   /// has those behind it still; one that lost it lost them, too.
   mutating func markUndeliverable(
-    _ offset: UInt64, in trackIndex: Int, reason: String, isLost: Bool, _ now: Instants
+    _ offset: UInt64, in cursorIndex: Int, reason: String, isLost: Bool, _ now: Instants
   ) {
-    let place = tracks[trackIndex].index(offset)
-    let slot = tracks[trackIndex].slots[place]
-    let (track, shardIndex) = (tracks[trackIndex].id, tracks[trackIndex].shardIndex)
+    let place = cursors[cursorIndex].index(offset)
+    let slot = cursors[cursorIndex].slots[place]
+    let (cursor, shardIndex) = (cursors[cursorIndex].id, cursors[cursorIndex].shardIndex)
     if policy.hasDeadLetterStream {
-      tracks[trackIndex].slots[place].state = .undeliverable
-      tracks[trackIndex].slots[place].holder = Slot.undeliverableHolds
+      cursors[cursorIndex].slots[place].state = .undeliverable
+      cursors[cursorIndex].slots[place].holder = Slot.undeliverableHolds
       let letter = deadLetters.markUndeliverable(
-        track, shardIndex: shardIndex, offset: Offset(offset), deliveries: Int(slot.deliveries),
+        cursor, shardIndex: shardIndex, offset: Offset(offset), deliveries: Int(slot.deliveries),
         reason: reason, at: now.wall)
       changes.events.append(.undeliverable(letter))
     } else {
-      tracks[trackIndex].slots[place].state = .settling
+      cursors[cursorIndex].slots[place].state = .settling
       changes.events.append(
         .dropped(
-          track, shardIndex: shardIndex, offset: Offset(offset), deliveries: Int(slot.deliveries),
+          cursor, shardIndex: shardIndex, offset: Offset(offset), deliveries: Int(slot.deliveries),
           reason: reason, at: now.wall))
       remember {
-        $0.gaveUp(
+        $0.addDeadLetter(
           DispatchHistory.DeadLetter(
             serial: nil, shardIndex: shardIndex, offset: Offset(offset),
-            deliveries: Int(slot.deliveries), reason: reason, at: now.wall, place: nil))
+            deliveries: Int(slot.deliveries), reason: reason, at: now.wall, location: nil))
       }
     }
-    if isLost, slot.line != 0 {
-      revoke(after: offset, isFirst: false, in: trackIndex, .failed(delay: nil), now)
+    if isLost, slot.keyQueue != 0 {
+      revoke(after: offset, isFirst: false, in: cursorIndex, .failed(delay: nil), now)
     }
   }
 
   /// A record's counts are to outlive a restart.
-  mutating func note(attemptAt offset: UInt64, in trackIndex: Int, _ now: Instants) {
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
+  mutating func note(attemptAt offset: UInt64, in cursorIndex: Int, _ now: Instants) {
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
     changes.events.append(
       .attempted(
-        tracks[trackIndex].id,
-        TrackState.Attempt(
+        cursors[cursorIndex].id,
+        CursorState.Attempt(
           offset: Offset(offset), deliveries: Int(slot.deliveries), failures: Int(slot.failures),
-          notBefore: wall(slot.due, now), isAlone: slot.isAlone)))
+          notBefore: wall(slot.due, now), isIsolated: slot.isIsolated)))
   }
 
   func backoff(_ failures: Int) -> Int64 {
@@ -1102,88 +1123,91 @@ extension Dispatcher {
   // MARK: Waking
 
   /// One of the line's held records is settled for good or gone.
-  mutating func release(_ line: UInt32, in trackIndex: Int, _ now: Instants) {
-    guard line != 0 else { return }
-    tracks[trackIndex].lines[line].held -= 1
-    wakeEverywhere(line: line, in: trackIndex, now)
+  mutating func release(_ keyQueue: UInt32, in cursorIndex: Int, _ now: Instants) {
+    guard keyQueue != 0 else { return }
+    cursors[cursorIndex].keyQueues[keyQueue].held -= 1
+    wakeEverywhere(keyQueue: keyQueue, in: cursorIndex, now)
   }
 
   /// A line may be free now; for others of its key in the same shard, too.
-  private mutating func wakeEverywhere(line: UInt32, in trackIndex: Int, _ now: Instants) {
-    guard tracks[trackIndex].lines[line].held == 0 else { return }
-    let key = tracks[trackIndex].lines[line].key
-    wake(line: line, in: trackIndex, now)
-    let shard = tracks[trackIndex].shardIndex
-    guard tracksOfShard[shard].count > 1 else { return }
-    for other in tracksOfShard[shard] where other != trackIndex {
-      if let number = tracks[other].lines.number(of: key) {
-        wake(line: number, in: other, now)
+  private mutating func wakeEverywhere(keyQueue: UInt32, in cursorIndex: Int, _ now: Instants) {
+    guard cursors[cursorIndex].keyQueues[keyQueue].held == 0 else { return }
+    let key = cursors[cursorIndex].keyQueues[keyQueue].key
+    wake(keyQueue: keyQueue, in: cursorIndex, now)
+    let shard = cursors[cursorIndex].shardIndex
+    guard cursorsOfShard[shard].count > 1 else { return }
+    for other in cursorsOfShard[shard] where other != cursorIndex {
+      if let number = cursors[other].keyQueues.number(of: key) {
+        wake(keyQueue: number, in: other, now)
       }
     }
   }
 
   /// Queues a line if nobody has of it and its first is due and passed by the cursor; ends one that is empty.
-  mutating func wake(line number: UInt32, in trackIndex: Int, _ now: Instants) {
-    let line = tracks[trackIndex].lines[number]
-    guard line.held == 0, !line.isQueued else { return }
-    guard line.waiting > 0 else {
-      tracks[trackIndex].lines.end(number)
+  mutating func wake(keyQueue number: UInt32, in cursorIndex: Int, _ now: Instants) {
+    let keyQueue = cursors[cursorIndex].keyQueues[number]
+    guard keyQueue.held == 0, !keyQueue.isQueued else { return }
+    guard keyQueue.waiting > 0 else {
+      cursors[cursorIndex].keyQueues.end(number)
       return
     }
-    guard !isHeldElsewhere(line.key, trackIndex) else { return }
-    let offset = tracks[trackIndex].floor.offset(low: line.next)
-    let due = tracks[trackIndex].slots[tracks[trackIndex].index(offset)].due
+    guard !isHeldElsewhere(keyQueue.key, cursorIndex) else { return }
+    let offset = cursors[cursorIndex].floor.offset(low: keyQueue.next)
+    let due = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].due
     if due > now.monotonic.nanoseconds {
-      guard line.timer != due else { return }
-      tracks[trackIndex].lines[number].timer = due
+      guard keyQueue.timer != due else { return }
+      cursors[cursorIndex].keyQueues[number].timer = due
       dueTimes.add(
         DueTimes.Entry(
-          due: due, sequence: nextInSequence(), what: .line, trackIndex: UInt32(trackIndex),
+          due: due, sequence: nextInSequence(), what: .keyQueue, cursorIndex: UInt32(cursorIndex),
           index: number))
-    } else if offset < tracks[trackIndex].cursor {
-      queuedTotal += tracks[trackIndex].enqueue(line: number)
-      list(queue: trackIndex)
+    } else if offset < cursors[cursorIndex].scanOffset {
+      queuedTotal += cursors[cursorIndex].enqueue(keyQueue: number)
+      list(queue: cursorIndex)
     }
   }
 
   /// A back-off that the line had may be over.
-  mutating func wakeTimed(line number: UInt32, in trackIndex: Int, due: Int64, _ now: Instants) {
-    guard tracks[trackIndex].isHere, tracks[trackIndex].lines.has(number),
-      tracks[trackIndex].lines[number].waiting > 0
+  mutating func wakeTimed(keyQueue number: UInt32, in cursorIndex: Int, due: Int64, _ now: Instants)
+  {
+    guard cursors[cursorIndex].isPresent, cursors[cursorIndex].keyQueues.has(number),
+      cursors[cursorIndex].keyQueues[number].waiting > 0
     else { return }
-    if tracks[trackIndex].lines[number].timer == due { tracks[trackIndex].lines[number].timer = 0 }
-    wake(line: number, in: trackIndex, now)
+    if cursors[cursorIndex].keyQueues[number].timer == due {
+      cursors[cursorIndex].keyQueues[number].timer = 0
+    }
+    wake(keyQueue: number, in: cursorIndex, now)
   }
 
-  mutating func time(record offset: UInt64, in trackIndex: Int, _ due: Int64) {
+  mutating func time(record offset: UInt64, in cursorIndex: Int, _ due: Int64) {
     dueTimes.add(
       DueTimes.Entry(
-        due: due, sequence: nextInSequence(), what: .record, trackIndex: UInt32(trackIndex),
+        due: due, sequence: nextInSequence(), what: .record, cursorIndex: UInt32(cursorIndex),
         index: offset.low))
   }
 
   /// A back-off that the record had may be over.
-  mutating func wake(record low: UInt32, in trackIndex: Int, _ now: Instants) {
-    guard tracks[trackIndex].isHere else { return }
-    let offset = tracks[trackIndex].floor.offset(low: low)
-    guard offset < tracks[trackIndex].cursor else { return }
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
-    guard slot.state == .waiting, slot.line == 0, !slot.isQueued,
+  mutating func wake(record low: UInt32, in cursorIndex: Int, _ now: Instants) {
+    guard cursors[cursorIndex].isPresent else { return }
+    let offset = cursors[cursorIndex].floor.offset(low: low)
+    guard offset < cursors[cursorIndex].scanOffset else { return }
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
+    guard slot.state == .waiting, slot.keyQueue == 0, !slot.isQueued,
       slot.due <= now.monotonic.nanoseconds
     else { return }
-    enqueue(offset, in: trackIndex)
+    enqueue(offset, in: cursorIndex)
   }
 
-  private mutating func enqueue(_ offset: UInt64, in trackIndex: Int) {
-    tracks[trackIndex].enqueue(offset)
+  private mutating func enqueue(_ offset: UInt64, in cursorIndex: Int) {
+    cursors[cursorIndex].enqueue(offset)
     queuedTotal += 1
-    list(queue: trackIndex)
+    list(queue: cursorIndex)
   }
 
-  private mutating func list(queue trackIndex: Int) {
-    guard !tracks[trackIndex].isQueueListed else { return }
-    tracks[trackIndex].isQueueListed = true
-    queueTurn.append(trackIndex)
+  private mutating func list(queue cursorIndex: Int) {
+    guard !cursors[cursorIndex].isInReadyRotation else { return }
+    cursors[cursorIndex].isInReadyRotation = true
+    queueTurn.append(cursorIndex)
   }
 }
 
@@ -1192,72 +1216,72 @@ extension Dispatcher {
 // Batches: formed, tried again whole, split into single records.
 
 extension Dispatcher {
-  mutating func restore(_ states: [UnitState], next: UInt64, now: Instants) {
-    units.nextID = next
+  mutating func restore(_ states: [BatchState], next: UInt64, now: Instants) {
+    batches.nextID = next
     for state in states {
-      let index = units.make(
-        Unit(
+      let index = batches.make(
+        DeliveryBatch(
           id: state.id, live: state.count, awaited: state.count, deliveries: state.deliveries,
           failures: state.failures, due: monotonic(state.notBefore, now), isDurable: true))
       for members in state.members {
-        tracks[existingIndex(of: members.track)].restored.add(members.offsets, of: index)
+        cursors[existingIndex(of: members.cursor)].restored.add(members.offsets, of: index)
       }
     }
   }
 
   /// A member was fetched.
-  mutating func memberCame(to index: UInt32, trackIndex: Int, offset: UInt64, _ now: Instants) {
-    units[index].runs.add(trackIndex: UInt32(trackIndex), offset: offset)
-    units[index].awaited -= 1
-    schedule(unit: index, now)
+  mutating func memberCame(to index: UInt32, cursorIndex: Int, offset: UInt64, _ now: Instants) {
+    batches[index].runs.add(cursorIndex: UInt32(cursorIndex), offset: offset)
+    batches[index].awaited -= 1
+    schedule(batch: index, now)
   }
 
   /// A member is settled or gone.
   mutating func memberLeft(_ index: UInt32) {
-    if units.lose(index) { end(unit: index) }
+    if batches.lose(index) { end(batch: index) }
   }
 
   /// Members that were not fetched yet are gone.
   mutating func forgetMembers(
-    _ trackIndex: Int, from start: UInt64, to end: UInt64, _ now: Instants
+    _ cursorIndex: Int, from start: UInt64, to end: UInt64, _ now: Instants
   ) {
-    for (offsets, unit) in tracks[trackIndex].restored.members(from: start, to: end) {
+    for (offsets, batch) in cursors[cursorIndex].restored.members(from: start, to: end) {
       for _ in 0..<offsets.upperBound.distance(from: offsets.lowerBound) {
-        units[unit].awaited -= 1
-        memberLeft(unit)
+        batches[batch].awaited -= 1
+        memberLeft(batch)
       }
-      if !units[unit].isOver { schedule(unit: unit, now) }
+      if !batches[batch].isOver { schedule(batch: batch, now) }
     }
   }
 
-  mutating func end(unit index: UInt32) {
-    changes.events.append(.unitEnded(units[index].id))
-    units.end(index)
+  mutating func end(batch index: UInt32) {
+    changes.events.append(.batchEnded(batches[index].id))
+    batches.end(index)
   }
 
   /// Lets a unit be taken, now or when it is due; unless somebody has it, or members are still to come.
-  private mutating func schedule(unit index: UInt32, _ now: Instants) {
-    let unit = units[index]
-    guard !unit.isOut, unit.awaited == 0, !unit.isQueued else { return }
-    if unit.due > now.monotonic.nanoseconds {
+  private mutating func schedule(batch index: UInt32, _ now: Instants) {
+    let batch = batches[index]
+    guard !batch.isOut, batch.awaited == 0, !batch.isQueued else { return }
+    if batch.due > now.monotonic.nanoseconds {
       dueTimes.add(
         DueTimes.Entry(
-          due: unit.due, sequence: nextInSequence(), what: .unit, trackIndex: 0, index: index))
+          due: batch.due, sequence: nextInSequence(), what: .batch, cursorIndex: 0, index: index))
     } else {
-      units.enqueue(index)
+      batches.enqueue(index)
     }
   }
 
   /// Its back-off may be over.
-  mutating func wake(unit index: UInt32, _ now: Instants) {
-    let unit = units[index]
-    guard !unit.isOver, !unit.isOut, unit.awaited == 0, !unit.isQueued,
-      unit.due <= now.monotonic.nanoseconds
+  mutating func wake(batch index: UInt32, _ now: Instants) {
+    let batch = batches[index]
+    guard !batch.isOver, !batch.isOut, batch.awaited == 0, !batch.isQueued,
+      batch.due <= now.monotonic.nanoseconds
     else { return }
-    units.enqueue(index)
+    batches.enqueue(index)
   }
 
-  enum UnitTurn {
+  enum BatchTurn {
     case none
     /// One is due, but there is no room for it.
     case wait
@@ -1265,65 +1289,65 @@ extension Dispatcher {
   }
 
   /// The first unit that is due, whole.
-  mutating func leaseUnit(_ consumer: ConsumerID, credit: Int, _ now: Instants) -> UnitTurn {
-    guard let index = units.firstReady() else { return .none }
+  mutating func leaseBatch(_ consumer: ConsumerID, credit: Int, _ now: Instants) -> BatchTurn {
+    guard let index = batches.firstReady() else { return .none }
     // One that is larger than what is allowed at all goes when nothing else is out.
-    guard units[index].live <= credit || inFlightTotal == 0 else { return .wait }
-    units.removeFirstReady()
-    let unit = units[index]
+    guard batches[index].live <= credit || inFlightTotal == 0 else { return .wait }
+    batches.removeFirstReady()
+    let batch = batches[index]
     var draft = LeaseDraft(
       index: leases.make(serial: nextLease, consumer: consumer.index), serial: nextLease,
-      isUnit: true)
-    units[index].isOut = true
-    units[index].lease = draft.index
-    leases[draft.index].unit = index + 1
-    eachMember(of: unit.runs, in: .parked, holder: index) { core, trackIndex, offset in
-      core.pick(offset, in: trackIndex, &draft)
-      core.tracks[trackIndex].slots[core.tracks[trackIndex].index(offset)].deliveries -= 1
+      isBatch: true)
+    batches[index].isOut = true
+    batches[index].lease = draft.index
+    leases[draft.index].batch = index + 1
+    eachMember(of: batch.runs, in: .parked, holder: index) { core, cursorIndex, offset in
+      core.pick(offset, in: cursorIndex, &draft)
+      core.cursors[cursorIndex].slots[core.cursors[cursorIndex].index(offset)].deliveries -= 1
     }
     guard var lease = close(&draft, now) else { preconditionFailure("an empty unit is due") }
-    lease.unit = unit.id
-    lease.isNewUnit = !unit.isDurable
-    number(&lease, unit)
+    lease.batch = batch.id
+    lease.isNewBatch = !batch.isDurable
+    number(&lease, batch)
     return .lease(lease)
   }
 
   /// Makes a unit of what a lease was drafted of.
   mutating func form(_ lease: inout DispatchLease, of index: UInt32) {
-    var unit = Unit(id: units.nextID, live: lease.count)
-    units.nextID += 1
-    unit.isOut = true
-    unit.lease = index
-    unit.runs = leases[index].runs
+    var batch = DeliveryBatch(id: batches.nextID, live: lease.count)
+    batches.nextID += 1
+    batch.isOut = true
+    batch.lease = index
+    batch.runs = leases[index].runs
     for piece in lease.pieces {
       for pick in piece.picks {
-        unit.deliveries = max(unit.deliveries, pick.delivery - 1)
-        unit.failures = max(unit.failures, pick.failures)
+        batch.deliveries = max(batch.deliveries, pick.delivery - 1)
+        batch.failures = max(batch.failures, pick.failures)
       }
     }
     let members = lease.pieces.map {
-      UnitState.Members(
-        track: $0.track, offsets: OffsetRanges(offsets: $0.picks.map(\.offset.rawValue)))
+      BatchState.Members(
+        cursor: $0.cursor, offsets: OffsetRanges(offsets: $0.picks.map(\.offset.rawValue)))
     }
     changes.events.append(
-      .unitFormed(
-        UnitState(
-          id: unit.id, members: members.sorted { $0.track < $1.track },
-          deliveries: unit.deliveries, failures: unit.failures,
+      .batchFormed(
+        BatchState(
+          id: batch.id, members: members.sorted { $0.cursor < $1.cursor },
+          deliveries: batch.deliveries, failures: batch.failures,
           notBefore: Timestamp(milliseconds: 0))))
-    lease.unit = unit.id
-    lease.isNewUnit = true
+    lease.batch = batch.id
+    lease.isNewBatch = true
     lease.mayShrink = true
-    number(&lease, unit)
-    leases[index].unit = units.make(unit) + 1
+    number(&lease, batch)
+    leases[index].batch = batches.make(batch) + 1
   }
 
   /// A unit's records count as it does.
-  private func number(_ lease: inout DispatchLease, _ unit: Unit) {
+  private func number(_ lease: inout DispatchLease, _ batch: DeliveryBatch) {
     for piece in lease.pieces.indices {
       for pick in lease.pieces[piece].picks.indices {
-        lease.pieces[piece].picks[pick].delivery = unit.deliveries + 1
-        lease.pieces[piece].picks[pick].failures = unit.failures
+        lease.pieces[piece].picks[pick].delivery = batch.deliveries + 1
+        lease.pieces[piece].picks[pick].failures = batch.failures
       }
     }
   }
@@ -1331,95 +1355,96 @@ extension Dispatcher {
   /// Nobody has the unit any more, but together it stays.
   private mutating func park(_ lease: UInt32, _ index: UInt32) {
     let runs = leases[lease].runs
-    eachMember(of: runs, in: .inFlight, holder: lease) { core, trackIndex, offset in
-      core.leaveLease(offset, in: trackIndex)
-      let slot = core.tracks[trackIndex].index(offset)
-      core.tracks[trackIndex].slots[slot].state = .parked
-      core.tracks[trackIndex].slots[slot].holder = index
+    eachMember(of: runs, in: .inFlight, holder: lease) { core, cursorIndex, offset in
+      core.leaveLease(offset, in: cursorIndex)
+      let slot = core.cursors[cursorIndex].index(offset)
+      core.cursors[cursorIndex].slots[slot].state = .parked
+      core.cursors[cursorIndex].slots[slot].holder = index
     }
-    units[index].isOut = false
+    batches[index].isOut = false
   }
 
   /// A lease of a unit was lost.
-  mutating func lose(unit lease: UInt32, _ loss: Loss, _ now: Instants) {
-    let index = leases[lease].unit - 1
+  mutating func lose(batch lease: UInt32, _ loss: Loss, _ now: Instants) {
+    let index = leases[lease].batch - 1
     if loss.isCounted {
-      units[index].deliveries += 1
-      units[index].failures += 1
-      if let max = policy.maxDeliveries, units[index].failures >= max {
-        exhaust(unit: lease, reason: Self.tooManyDeliveries, now)
+      batches[index].deliveries += 1
+      batches[index].failures += 1
+      if let max = policy.maxDeliveries, batches[index].failures >= max {
+        exhaust(batch: lease, reason: Self.tooManyDeliveries, now)
         return
       }
     }
-    let wait = loss.delay ?? backoff(units[index].failures)
+    let wait = loss.delay ?? backoff(batches[index].failures)
     park(lease, index)
     let due = now.monotonic.nanoseconds.later(by: max(0, wait))
-    units[index].due = wait > 0 ? due : 0
-    let unit = units[index]
+    batches[index].due = wait > 0 ? due : 0
+    let batch = batches[index]
     if case .back(0) = loss {
     } else {
       changes.events.append(
-        .unitTried(
-          unit.id, deliveries: unit.deliveries, failures: unit.failures,
-          notBefore: wall(unit.due, now)))
+        .batchTried(
+          batch.id, deliveries: batch.deliveries, failures: batch.failures,
+          notBefore: wall(batch.due, now)))
     }
-    schedule(unit: index, now)
+    schedule(batch: index, now)
   }
 
   /// No more tries: one record is given up; several are tried one by one first.
-  mutating func exhaust(unit lease: UInt32, reason: String, _ now: Instants) {
-    let index = leases[lease].unit - 1
-    guard units[index].live == 1 else {
+  mutating func exhaust(batch lease: UInt32, reason: String, _ now: Instants) {
+    let index = leases[lease].batch - 1
+    guard batches[index].live == 1 else {
       split(lease, now)
       return
     }
-    let deliveries = units[index].deliveries
+    let deliveries = batches[index].deliveries
     let runs = leases[lease].runs
-    end(unit: index)
-    eachMember(of: runs, in: .inFlight, holder: lease) { core, trackIndex, offset in
-      core.leaveLease(offset, in: trackIndex)
-      core.tracks[trackIndex].slots[core.tracks[trackIndex].index(offset)].deliveries =
+    end(batch: index)
+    eachMember(of: runs, in: .inFlight, holder: lease) { core, cursorIndex, offset in
+      core.leaveLease(offset, in: cursorIndex)
+      core.cursors[cursorIndex].slots[core.cursors[cursorIndex].index(offset)].deliveries =
         UInt16(clamping: deliveries)
-      core.markUndeliverable(offset, in: trackIndex, reason: reason, isLost: false, now)
+      core.markUndeliverable(offset, in: cursorIndex, reason: reason, isLost: false, now)
     }
   }
 
   /// Each record by itself from now on.
   mutating func split(_ lease: UInt32, _ now: Instants) {
-    let index = leases[lease].unit - 1
+    let index = leases[lease].batch - 1
     park(lease, index)
     dissolve(index, now)
   }
 
   /// Each record of a unit that nobody has by itself from now on, at once.
   mutating func dissolve(_ index: UInt32, _ now: Instants) {
-    let unit = units[index]
-    end(unit: index)
-    eachMember(of: unit.runs, in: .parked, holder: index) { core, trackIndex, offset in
-      let slot = core.tracks[trackIndex].index(offset)
-      core.tracks[trackIndex].slots[slot].deliveries = UInt16(clamping: unit.deliveries)
-      core.tracks[trackIndex].slots[slot].failures = UInt16(clamping: unit.failures)
-      core.tracks[trackIndex].slots[slot].isAlone = true
-      core.tracks[trackIndex].slots[slot].due = 0
-      core.note(attemptAt: offset, in: trackIndex, now)
+    let batch = batches[index]
+    end(batch: index)
+    eachMember(of: batch.runs, in: .parked, holder: index) { core, cursorIndex, offset in
+      let slot = core.cursors[cursorIndex].index(offset)
+      core.cursors[cursorIndex].slots[slot].deliveries = UInt16(clamping: batch.deliveries)
+      core.cursors[cursorIndex].slots[slot].failures = UInt16(clamping: batch.failures)
+      core.cursors[cursorIndex].slots[slot].isIsolated = true
+      core.cursors[cursorIndex].slots[slot].due = 0
+      core.note(attemptAt: offset, in: cursorIndex, now)
     }
-    eachMember(of: unit.runs, in: .parked, holder: index) { core, trackIndex, offset in
-      core.putBack(offset, in: trackIndex, .back(delay: 0), now)
+    eachMember(of: batch.runs, in: .parked, holder: index) { core, cursorIndex, offset in
+      core.putBack(offset, in: cursorIndex, .back(delay: 0), now)
     }
   }
 
   /// The unit that the request's change set is to hold loses a member that was too much.
-  mutating func shrink(unit index: UInt32, by track: TrackID, _ offset: UInt64) {
+  mutating func shrink(batch index: UInt32, by cursor: CursorID, _ offset: UInt64) {
     for place in changes.events.indices.reversed() {
-      guard case .unitFormed(var state) = changes.events[place], state.id == units[index].id else {
+      guard case .batchFormed(var state) = changes.events[place], state.id == batches[index].id
+      else {
         continue
       }
-      for members in state.members.indices where state.members[members].track == track {
+      for members in state.members.indices where state.members[members].cursor == cursor {
         state.members[members].offsets.subtract(
           OffsetRanges(Offset(offset)..<Offset(offset + 1)))
       }
       state.members.removeAll { $0.offsets.isEmpty }
-      changes.events[place] = .unitFormed(state)
+      changes.events[place] = .batchFormed(state)
       return
     }
     preconditionFailure("a unit loses members only in the turn that formed it")
@@ -1429,47 +1454,48 @@ extension Dispatcher {
   /// turn comes is passed over.
   mutating func eachMember(
     of runs: Runs, in state: Slot.State, holder: UInt32,
-    _ body: (inout Dispatcher, _ trackIndex: Int, _ offset: UInt64) -> Void
+    _ body: (inout Dispatcher, _ cursorIndex: Int, _ offset: UInt64) -> Void
   ) {
     if runs.count == 1 {
-      let (trackIndex, offsets) = stretch(runs[0])
-      for offset in offsets where isMember(offset, in: trackIndex, state, holder) {
-        body(&self, trackIndex, offset)
+      let (cursorIndex, offsets) = stretch(runs[0])
+      for offset in offsets where isMember(offset, in: cursorIndex, state, holder) {
+        body(&self, cursorIndex, offset)
       }
       return
     }
-    var members: [(track: TrackID, trackIndex: Int, offset: UInt64)] = []
+    var members: [(cursor: CursorID, cursorIndex: Int, offset: UInt64)] = []
     for run in 0..<runs.count {
-      let (trackIndex, offsets) = stretch(runs[run])
-      for offset in offsets where isMember(offset, in: trackIndex, state, holder) {
-        members.append((tracks[trackIndex].id, trackIndex, offset))
+      let (cursorIndex, offsets) = stretch(runs[run])
+      for offset in offsets where isMember(offset, in: cursorIndex, state, holder) {
+        members.append((cursors[cursorIndex].id, cursorIndex, offset))
       }
     }
-    members.sort { ($0.track, $0.offset) < ($1.track, $1.offset) }
-    var last: (trackIndex: Int, offset: UInt64)?
-    for member in members where isMember(member.offset, in: member.trackIndex, state, holder) {
+    members.sort { ($0.cursor, $0.offset) < ($1.cursor, $1.offset) }
+    var last: (cursorIndex: Int, offset: UInt64)?
+    for member in members where isMember(member.offset, in: member.cursorIndex, state, holder) {
       // Stretches may overlap.
-      if let last, last == (member.trackIndex, member.offset) { continue }
-      last = (member.trackIndex, member.offset)
-      body(&self, member.trackIndex, member.offset)
+      if let last, last == (member.cursorIndex, member.offset) { continue }
+      last = (member.cursorIndex, member.offset)
+      body(&self, member.cursorIndex, member.offset)
     }
   }
 
-  private func stretch(_ run: Run) -> (trackIndex: Int, offsets: Range<UInt64>) {
-    let trackIndex = Int(run.trackIndex)
-    let start = max(run.first, tracks[trackIndex].floor)
+  private func stretch(_ run: Run) -> (cursorIndex: Int, offsets: Range<UInt64>) {
+    let cursorIndex = Int(run.cursorIndex)
+    let start = max(run.first, cursors[cursorIndex].floor)
     return (
-      trackIndex, start..<max(start, min(run.first + UInt64(run.count), tracks[trackIndex].fetched))
+      cursorIndex,
+      start..<max(start, min(run.first + UInt64(run.count), cursors[cursorIndex].fetched))
     )
   }
 
   private mutating func isMember(
-    _ offset: UInt64, in trackIndex: Int, _ state: Slot.State, _ holder: UInt32
+    _ offset: UInt64, in cursorIndex: Int, _ state: Slot.State, _ holder: UInt32
   ) -> Bool {
     slotSteps &+= 1
     // What was done with others may have moved the floor.
-    guard tracks[trackIndex].holds(offset) else { return false }
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
+    guard cursors[cursorIndex].holds(offset) else { return false }
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
     return slot.state == state && slot.holder == holder
   }
 }
@@ -1481,7 +1507,7 @@ extension Dispatcher {
 /// A change set that was handed out and is not durable yet.
 struct OpenChanges {
   struct DeadLetter {
-    var track: TrackID
+    var cursor: CursorID
     var offset: UInt64
   }
   var changes: DispatchChanges
@@ -1492,14 +1518,15 @@ extension Dispatcher {
   /// What was decided since the last call; nil: nothing that must be kept. Every set must be made durable, in order,
   /// and reported to `committed`; if one is not, this dispatcher is of no more use: make a new one of what is durable.
   mutating func drainChanges() -> DispatchChanges? {
-    ackedTracks.sort { tracks[$0].id < tracks[$1].id }
-    for trackIndex in ackedTracks where !tracks[trackIndex].acked.isEmpty {
+    ackedCursors.sort { cursors[$0].id < cursors[$1].id }
+    for cursorIndex in ackedCursors where !cursors[cursorIndex].acked.isEmpty {
       changes.settled.append(
         DispatchChanges.Settled(
-          track: tracks[trackIndex].id, offsets: OffsetRanges(offsets: tracks[trackIndex].acked)))
-      tracks[trackIndex].acked.removeAll(keepingCapacity: tracks[trackIndex].acked.count <= 128)
+          cursor: cursors[cursorIndex].id,
+          offsets: OffsetRanges(offsets: cursors[cursorIndex].acked)))
+      cursors[cursorIndex].acked.removeAll(keepingCapacity: cursors[cursorIndex].acked.count <= 128)
     }
-    ackedTracks.removeAll(keepingCapacity: ackedTracks.count <= 64)
+    ackedCursors.removeAll(keepingCapacity: ackedCursors.count <= 64)
     guard !changes.isEmpty else { return nil }
     let taken = changes
     open.append(OpenChanges(changes: taken, deadLettered: deadLetteredSince))
@@ -1514,26 +1541,26 @@ extension Dispatcher {
     let set = open.removeFirst()
     for event in set.changes.events { committed(event, now) }
     for letter in set.deadLettered {
-      guard let trackIndex = trackIndex(of: letter.track) else { continue }
-      if letter.offset >= tracks[trackIndex].fetched {
-        tracks[trackIndex].restored.deadLettered(letter.offset, isDurable: true)
-      } else if tracks[trackIndex].holds(letter.offset),
-        tracks[trackIndex].slots[tracks[trackIndex].index(letter.offset)].state == .deadLettered
+      guard let cursorIndex = cursorIndex(of: letter.cursor) else { continue }
+      if letter.offset >= cursors[cursorIndex].fetched {
+        cursors[cursorIndex].restored.deadLettered(letter.offset, isDurable: true)
+      } else if cursors[cursorIndex].holds(letter.offset),
+        cursors[cursorIndex].slots[cursors[cursorIndex].index(letter.offset)].state == .deadLettered
       {
-        tracks[trackIndex].finish(letter.offset)
+        cursors[cursorIndex].finish(letter.offset)
       }
-      lift(trackIndex)
+      lift(cursorIndex)
     }
     for settled in set.changes.settled {
-      guard let trackIndex = trackIndex(of: settled.track) else { continue }
+      guard let cursorIndex = cursorIndex(of: settled.cursor) else { continue }
       for range in settled.offsets.ranges {
-        var offset = max(range.lowerBound.rawValue, tracks[trackIndex].floor)
+        var offset = max(range.lowerBound.rawValue, cursors[cursorIndex].floor)
         while offset < range.upperBound.rawValue {
-          finish(offset, in: trackIndex, now)
+          finish(offset, in: cursorIndex, now)
           offset += 1
         }
       }
-      lift(trackIndex)
+      lift(cursorIndex)
     }
   }
 
@@ -1541,44 +1568,46 @@ extension Dispatcher {
     switch event {
     case .undeliverable(let letter):
       deadLetters.durable(letter.serial)
-      guard let track = letter.track, let trackIndex = trackIndex(of: track),
-        tracks[trackIndex].holds(letter.offset.rawValue)
+      guard let cursor = letter.cursor, let cursorIndex = cursorIndex(of: cursor),
+        cursors[cursorIndex].holds(letter.offset.rawValue)
       else { return }
-      let place = tracks[trackIndex].index(letter.offset.rawValue)
-      let slot = tracks[trackIndex].slots[place]
+      let place = cursors[cursorIndex].index(letter.offset.rawValue)
+      let slot = cursors[cursorIndex].slots[place]
       guard slot.state == .undeliverable, slot.holder == Slot.undeliverableHolds else { return }
-      tracks[trackIndex].slots[place].holder = 0
-      release(slot.line, in: trackIndex, now)
-    case .dropped(let track, _, let offset, _, _, _):
-      guard let trackIndex = trackIndex(of: track), tracks[trackIndex].holds(offset.rawValue) else {
+      cursors[cursorIndex].slots[place].holder = 0
+      release(slot.keyQueue, in: cursorIndex, now)
+    case .dropped(let cursor, _, let offset, _, _, _):
+      guard let cursorIndex = cursorIndex(of: cursor), cursors[cursorIndex].holds(offset.rawValue)
+      else {
         return
       }
-      finish(offset.rawValue, in: trackIndex, now)
-      lift(trackIndex)
-    case .unitFormed(let unit):
-      if let index = units.index(of: unit.id) { units[index].isDurable = true }
-    case .attempted, .deadLettered, .missing, .unitTried, .unitEnded, .trackAdded, .trackRemoved:
+      finish(offset.rawValue, in: cursorIndex, now)
+      lift(cursorIndex)
+    case .batchFormed(let batch):
+      if let index = batches.index(of: batch.id) { batches[index].isDurable = true }
+    case .attempted, .deadLettered, .missing, .batchTried, .batchEnded, .cursorAdded,
+      .cursorRemoved:
       return
     }
   }
 
   /// Settled for good: its key goes on.
-  private mutating func finish(_ offset: UInt64, in trackIndex: Int, _ now: Instants) {
+  private mutating func finish(_ offset: UInt64, in cursorIndex: Int, _ now: Instants) {
     slotSteps &+= 1
-    guard tracks[trackIndex].holds(offset) else { return }
-    let slot = tracks[trackIndex].slots[tracks[trackIndex].index(offset)]
+    guard cursors[cursorIndex].holds(offset) else { return }
+    let slot = cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)]
     guard slot.state == .settling else { return }
-    tracks[trackIndex].finish(offset)
-    release(slot.line, in: trackIndex, now)
+    cursors[cursorIndex].finish(offset)
+    release(slot.keyQueue, in: cursorIndex, now)
   }
 
-  private mutating func lift(_ trackIndex: Int) {
-    let before = tracks[trackIndex].freshCount
-    let floor = tracks[trackIndex].floor
-    tracks[trackIndex].liftFloor()
-    slotSteps &+= Int(clamping: tracks[trackIndex].floor - floor)
-    freshTotal += tracks[trackIndex].freshCount - before
-    endIfFinished(trackIndex)
+  private mutating func lift(_ cursorIndex: Int) {
+    let before = cursors[cursorIndex].unscannedCount
+    let floor = cursors[cursorIndex].floor
+    cursors[cursorIndex].advanceFloor()
+    slotSteps &+= Int(clamping: cursors[cursorIndex].floor - floor)
+    freshTotal += cursors[cursorIndex].unscannedCount - before
+    endIfFinished(cursorIndex)
   }
 
   // MARK: Dead letters
@@ -1592,18 +1621,18 @@ extension Dispatcher {
   mutating func deadLettersFailed() { deadLetters.failed() }
 
   /// The dead letter stands in its stream; nil: its record is no more, and nowhere.
-  mutating func deadLettered(_ serial: UInt64, at place: DeadLetterPlace?) {
+  mutating func deadLettered(_ serial: UInt64, at place: DeadLetterLocation?) {
     let letter = deadLetters.appended(serial)
     changes.events.append(.deadLettered(serial: serial, at: place))
-    remember { $0.gaveUp(DispatchHistory.DeadLetter(letter, at: place)) }
-    guard let track = letter.track, let trackIndex = trackIndex(of: track) else { return }
+    remember { $0.addDeadLetter(DispatchHistory.DeadLetter(letter, at: place)) }
+    guard let cursor = letter.cursor, let cursorIndex = cursorIndex(of: cursor) else { return }
     let offset = letter.offset.rawValue
-    if tracks[trackIndex].holds(offset) {
-      tracks[trackIndex].slots[tracks[trackIndex].index(offset)].state = .deadLettered
-    } else if offset >= tracks[trackIndex].fetched {
-      tracks[trackIndex].restored.deadLettered(offset, isDurable: false)
+    if cursors[cursorIndex].holds(offset) {
+      cursors[cursorIndex].slots[cursors[cursorIndex].index(offset)].state = .deadLettered
+    } else if offset >= cursors[cursorIndex].fetched {
+      cursors[cursorIndex].restored.deadLettered(offset, isDurable: false)
     }
-    deadLetteredSince.append(OpenChanges.DeadLetter(track: track, offset: offset))
+    deadLetteredSince.append(OpenChanges.DeadLetter(cursor: cursor, offset: offset))
   }
 }
 
@@ -1613,67 +1642,68 @@ extension Dispatcher {
 
 extension Dispatcher {
   /// The indices of the tracks that are here, in the order of ids.
-  private var tracksInOrder: [Int] {
+  private var cursorsInOrder: [Int] {
     Array(0..<shardCount)
-      + replayIndices.values.sorted { tracks[$0].id < tracks[$1].id }
+      + replayIndices.values.sorted { cursors[$0].id < cursors[$1].id }
   }
 
   /// The ids of the tracks that are here: those of the shards, then the replays'.
-  var trackIDs: [TrackID] { tracksInOrder.map { tracks[$0].id } }
+  var cursorIDs: [CursorID] { cursorsInOrder.map { cursors[$0].id } }
 
   var inFlight: Int { inFlightTotal }
 
   var summary: DispatchSummary {
-    let trackIndices = tracksInOrder
+    let cursorIndices = cursorsInOrder
     let windowMax = UInt64(policy.windowMax)
     return DispatchSummary(
-      tracks: trackIndices.map { tracks[$0].summary }, inFlight: inFlightTotal,
+      cursors: cursorIndices.map { cursors[$0].summary }, inFlight: inFlightTotal,
       redeliveries: redeliveries, deadLettersWaiting: deadLetters.count,
-      isWindowFull: trackIndices.contains {
-        tracks[$0].place < tracks[$0].end && tracks[$0].fetchPlace(windowMax: windowMax) == nil
+      isWindowFull: cursorIndices.contains {
+        cursors[$0].nextFetch < cursors[$0].end
+          && cursors[$0].fetchWindow(windowMax: windowMax) == nil
       })
   }
 
   /// How many records of the track below `tail` are not settled for good.
-  func unsettled(_ track: TrackID, tail: Offset) -> Int {
-    guard let trackIndex = trackIndex(of: track) else { return 0 }
-    let track = tracks[trackIndex]
-    let end = min(tail.rawValue, track.end)
-    let known = Int(track.fetched - track.floor) - track.doneCount
-    guard end > track.fetched else { return known }
-    if track.only == nil, track.restored.isEmpty { return known + Int(end - track.fetched) }
-    return known + track.unsettled(from: track.fetched, to: end).count
-      + track.restored.waitingUndeliverable(from: track.fetched, to: end)
+  func unsettled(_ cursor: CursorID, tail: Offset) -> Int {
+    guard let cursorIndex = cursorIndex(of: cursor) else { return 0 }
+    let cursor = cursors[cursorIndex]
+    let end = min(tail.rawValue, cursor.end)
+    let known = Int(cursor.fetched - cursor.floor) - cursor.doneCount
+    guard end > cursor.fetched else { return known }
+    if cursor.only == nil, cursor.restored.isEmpty { return known + Int(end - cursor.fetched) }
+    return known + cursor.unsettled(from: cursor.fetched, to: end).count
+      + cursor.restored.waitingUndeliverable(from: cursor.fetched, to: end)
   }
 
   /// Records that somebody has, by track and offset, from the first after `place` on.
-  func inFlight(after place: (track: TrackID, offset: Offset)?, limit: Int) -> [InFlightRecord] {
+  func inFlight(after place: (cursor: CursorID, offset: Offset)?, limit: Int) -> [InFlightRecord] {
     var found: [InFlightRecord] = []
-    for trackIndex in tracksInOrder where tracks[trackIndex].inFlight > 0 {
-      let track = tracks[trackIndex]
-      var offset = track.floor
+    for cursorIndex in cursorsInOrder where cursors[cursorIndex].inFlight > 0 {
+      let cursor = cursors[cursorIndex]
+      var offset = cursor.floor
       if let place {
-        if track.id < place.track { continue }
-        if track.id == place.track { offset = max(offset, place.offset.rawValue + 1) }
+        if cursor.id < place.cursor { continue }
+        if cursor.id == place.cursor { offset = max(offset, place.offset.rawValue + 1) }
       }
-      while offset < track.fetched {
+      while offset < cursor.fetched {
         guard found.count < limit else { return found }
-        let slot = track.slots[track.index(offset)]
-        if slot.state == .inFlight { found.append(show(slot, offset, of: track)) }
+        let slot = cursor.slots[cursor.index(offset)]
+        if slot.state == .inFlight { found.append(show(slot, offset, of: cursor)) }
         offset += 1
       }
     }
     return found
   }
 
-  private func show(_ slot: Slot, _ offset: UInt64, of track: Track) -> InFlightRecord {
+  private func show(_ slot: Slot, _ offset: UInt64, of cursor: DeliveryCursor) -> InFlightRecord {
     let lease = leases[slot.holder]
     let delivery =
-      lease.unit == 0 ? Int(slot.deliveries) : units[lease.unit - 1].deliveries + 1
+      lease.batch == 0 ? Int(slot.deliveries) : batches[lease.batch - 1].deliveries + 1
     return InFlightRecord(
-      track: track.id, shardIndex: track.shardIndex, offset: Offset(offset), delivery: delivery,
+      cursor: cursor.id, shardIndex: cursor.shardIndex, offset: Offset(offset), delivery: delivery,
       ackID: AckID(
-        track: track.id.rawValue, offset: Offset(offset), lease: lease.serial, epoch: epoch),
+        track: cursor.id.rawValue, offset: Offset(offset), lease: lease.serial, epoch: epoch),
       consumer: consumers.id(lease.consumer),
       deadline: lease.deadline == .max ? nil : .nanoseconds(lease.deadline))
   }
@@ -1682,73 +1712,73 @@ extension Dispatcher {
   /// decided since.
   func state(now: Instants) -> DispatchState {
     precondition(
-      changes.isEmpty && tracks.allSatisfy { $0.acked.isEmpty }, "changes are to be taken first")
-    var state = DispatchState(places: [])
-    state.tracks = tracksInOrder.compactMap { trackIndex in
-      let track = trackState(tracks[trackIndex], now)
-      return track.isFinished ? nil : track
+      changes.isEmpty && cursors.allSatisfy { $0.acked.isEmpty }, "changes are to be taken first")
+    var state = DispatchState(startOffsets: [])
+    state.cursors = cursorsInOrder.compactMap { cursorIndex in
+      let cursor = cursorState(cursors[cursorIndex], now)
+      return cursor.isFinished ? nil : cursor
     }
     state.undeliverable = Array(deadLetters.waiting)
     state.nextDeadLetter = deadLetters.next
-    state.units = units.indices.compactMap { unitState($0, now) }.sorted { $0.id < $1.id }
-    state.nextUnit = units.nextID
-    state.nextTrack = nextTrack
+    state.batches = batches.indices.compactMap { batchState($0, now) }.sorted { $0.id < $1.id }
+    state.nextBatch = batches.nextID
+    state.nextCursor = nextCursor
     state.history = history
     return state
   }
 
-  private func trackState(_ track: Track, _ now: Instants) -> TrackState {
-    var state = TrackState(
-      track: track.id, shardIndex: track.shardIndex,
-      end: track.end == .max ? nil : Offset(track.end),
-      only: track.only, floor: Offset(track.floor))
+  private func cursorState(_ cursor: DeliveryCursor, _ now: Instants) -> CursorState {
+    var state = CursorState(
+      cursor: cursor.id, shardIndex: cursor.shardIndex,
+      end: cursor.end == .max ? nil : Offset(cursor.end),
+      only: cursor.only, floor: Offset(cursor.floor))
     var settled: [UInt64] = []
-    for offset in track.floor..<track.fetched {
-      let slot = track.slots[track.index(offset)]
+    for offset in cursor.floor..<cursor.fetched {
+      let slot = cursor.slots[cursor.index(offset)]
       switch slot.state {
       case .done, .settling, .deadLettered: settled.append(offset)
       case .waiting, .inFlight:
         let isOut = slot.state == .inFlight
-        if isOut, leases[slot.holder].unit != 0 { continue }
-        let attempt = TrackState.Attempt(
+        if isOut, leases[slot.holder].batch != 0 { continue }
+        let attempt = CursorState.Attempt(
           offset: Offset(offset), deliveries: Int(slot.deliveries) - (isOut ? 1 : 0),
-          failures: Int(slot.failures), notBefore: wall(slot.due, now), isAlone: slot.isAlone)
-        if attempt.says { state.attempts.append(attempt) }
+          failures: Int(slot.failures), notBefore: wall(slot.due, now), isIsolated: slot.isIsolated)
+        if attempt.isSignificant { state.attempts.append(attempt) }
       case .parked, .undeliverable: continue
       }
     }
     state.settled = OffsetRanges(offsets: settled)
-    state.settled.formUnion(track.restored.settled(from: track.fetched).ranges)
-    state.attempts += track.restored.attempts(from: track.fetched)
-    state.normalise()
+    state.settled.formUnion(cursor.restored.settled(from: cursor.fetched).ranges)
+    state.attempts += cursor.restored.attempts(from: cursor.fetched)
+    state.normalize()
     return state
   }
 
-  private func unitState(_ index: UInt32, _ now: Instants) -> UnitState? {
-    let unit = units[index]
-    guard !unit.isOver else { return nil }
-    var members: [(TrackID, [Range<Offset>])] = []
-    for trackIndex in tracksInOrder {
-      let track = tracks[trackIndex]
-      var ranges: [Range<Offset>] = track.restored.members(from: track.fetched, to: .max)
-        .compactMap { $0.unit == index ? $0.offsets : nil }
-      for run in 0..<unit.runs.count where Int(unit.runs[run].trackIndex) == trackIndex {
-        let run = unit.runs[run]
-        let end = min(run.first + UInt64(run.count), track.fetched)
-        for offset in stride(from: max(run.first, track.floor), to: end, by: 1) {
-          let slot = track.slots[track.index(offset)]
+  private func batchState(_ index: UInt32, _ now: Instants) -> BatchState? {
+    let batch = batches[index]
+    guard !batch.isOver else { return nil }
+    var members: [(CursorID, [Range<Offset>])] = []
+    for cursorIndex in cursorsInOrder {
+      let cursor = cursors[cursorIndex]
+      var ranges: [Range<Offset>] = cursor.restored.members(from: cursor.fetched, to: .max)
+        .compactMap { $0.batch == index ? $0.offsets : nil }
+      for run in 0..<batch.runs.count where Int(batch.runs[run].cursorIndex) == cursorIndex {
+        let run = batch.runs[run]
+        let end = min(run.first + UInt64(run.count), cursor.fetched)
+        for offset in stride(from: max(run.first, cursor.floor), to: end, by: 1) {
+          let slot = cursor.slots[cursor.index(offset)]
           let isMember =
-            unit.isOut
-            ? slot.state == .inFlight && slot.holder == unit.lease
+            batch.isOut
+            ? slot.state == .inFlight && slot.holder == batch.lease
             : slot.state == .parked && slot.holder == index
           if isMember { ranges.append(Offset(offset)..<Offset(offset + 1)) }
         }
       }
-      if !ranges.isEmpty { members.append((track.id, ranges)) }
+      if !ranges.isEmpty { members.append((cursor.id, ranges)) }
     }
-    return UnitState(
-      id: unit.id,
-      members: members.map { UnitState.Members(track: $0, offsets: OffsetRanges(merging: $1)) },
-      deliveries: unit.deliveries, failures: unit.failures, notBefore: wall(unit.due, now))
+    return BatchState(
+      id: batch.id,
+      members: members.map { BatchState.Members(cursor: $0, offsets: OffsetRanges(merging: $1)) },
+      deliveries: batch.deliveries, failures: batch.failures, notBefore: wall(batch.due, now))
   }
 }

@@ -4,14 +4,14 @@ import Wire
 
 /// A stretch of a track's offsets; who of them is meant, the slots say.
 struct Run {
-  var trackIndex: UInt32
+  var cursorIndex: UInt32
   var count: UInt32
   var first: UInt64
 }
 
 /// Some records, as stretches in the order they were added.
 struct Runs {
-  private var first = Run(trackIndex: 0, count: 0, first: 0)
+  private var first = Run(cursorIndex: 0, count: 0, first: 0)
   private var more: [Run] = []
 
   /// Others may lie between; so far apart at most, a stretch goes on.
@@ -20,22 +20,22 @@ struct Runs {
   var count: Int { first.count == 0 ? 0 : 1 + more.count }
   subscript(index: Int) -> Run { index == 0 ? first : more[index - 1] }
 
-  mutating func add(trackIndex: UInt32, offset: UInt64) {
+  mutating func add(cursorIndex: UInt32, offset: UInt64) {
     let last = count - 1
     if last < 0 {
-      first = Run(trackIndex: trackIndex, count: 1, first: offset)
+      first = Run(cursorIndex: cursorIndex, count: 1, first: offset)
     } else if last == 0 {
-      if !Self.extend(&first, trackIndex, offset) {
-        more.append(Run(trackIndex: trackIndex, count: 1, first: offset))
+      if !Self.extend(&first, cursorIndex, offset) {
+        more.append(Run(cursorIndex: cursorIndex, count: 1, first: offset))
       }
-    } else if !Self.extend(&more[last - 1], trackIndex, offset) {
-      more.append(Run(trackIndex: trackIndex, count: 1, first: offset))
+    } else if !Self.extend(&more[last - 1], cursorIndex, offset) {
+      more.append(Run(cursorIndex: cursorIndex, count: 1, first: offset))
     }
   }
 
-  private static func extend(_ run: inout Run, _ trackIndex: UInt32, _ offset: UInt64) -> Bool {
+  private static func extend(_ run: inout Run, _ cursorIndex: UInt32, _ offset: UInt64) -> Bool {
     let end = run.first + UInt64(run.count)
-    guard run.trackIndex == trackIndex, offset >= end, offset - end < strideMax,
+    guard run.cursorIndex == cursorIndex, offset >= end, offset - end < strideMax,
       offset - run.first < UInt64(UInt32.max)
     else { return false }
     run.count = UInt32(offset - run.first + 1)
@@ -50,9 +50,9 @@ struct Lease {
   /// How many records it holds still.
   var live: UInt32 = 0
   /// Its unit's index and one; 0: none.
-  var unit: UInt32 = 0
+  var batch: UInt32 = 0
   /// Of one record that is tried alone.
-  var isAlone = false
+  var isIsolated = false
   /// On the monotonic clock, in nanoseconds; `.max`: none.
   var deadline: Int64 = .max
   /// Among all that is due; tells its entry from one of a lease that had this place before.
@@ -164,7 +164,7 @@ struct Leases {
 //
 // Batches that stay together from one attempt to the next.
 
-struct Unit {
+struct DeliveryBatch {
   var id: UInt64
   var runs = Runs()
   /// Members that are not settled or trimmed.
@@ -186,8 +186,8 @@ struct Unit {
   var isOver = false
 }
 
-struct Units {
-  private var slab: [Unit] = []
+struct BatchTable {
+  private var slab: [DeliveryBatch] = []
   private var free: [UInt32] = []
   private var ready = Fifo<UInt32>()
   /// In units that are due.
@@ -195,17 +195,17 @@ struct Units {
   var nextID: UInt64 = 0
   private var byID: [UInt64: UInt32] = [:]
 
-  subscript(index: UInt32) -> Unit {
+  subscript(index: UInt32) -> DeliveryBatch {
     get { slab[Int(index)] }
     _modify { yield &slab[Int(index)] }
   }
 
   var indices: Range<UInt32> { 0..<UInt32(slab.count) }
 
-  mutating func make(_ unit: Unit) -> UInt32 {
+  mutating func make(_ batch: DeliveryBatch) -> UInt32 {
     let index = free.popLast() ?? UInt32(slab.count)
-    if index < slab.count { slab[Int(index)] = unit } else { slab.append(unit) }
-    byID[unit.id] = index
+    if index < slab.count { slab[Int(index)] = batch } else { slab.append(batch) }
+    byID[batch.id] = index
     return index
   }
 
@@ -254,7 +254,7 @@ struct Units {
 // What is due when: a heap of back-offs and of deadlines out of the ordinary.
 
 struct DueTimes {
-  enum What: UInt8 { case lease, record, line, unit }
+  enum What: UInt8 { case lease, record, keyQueue, batch }
 
   struct Entry {
     /// On the monotonic clock, in nanoseconds.
@@ -263,7 +263,7 @@ struct DueTimes {
     var sequence: UInt64
     var what: What
     /// A record's or a line's track.
-    var trackIndex: UInt32
+    var cursorIndex: UInt32
     /// A lease's or a unit's index, a line's number, or the low bits of a record's offset.
     var index: UInt32
 

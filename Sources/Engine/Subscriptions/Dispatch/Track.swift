@@ -2,11 +2,11 @@
 import Storage
 import Wire
 
-struct Track {
+struct DeliveryCursor {
   /// A queue's entry that is a line, not a record.
-  static let lineTag: UInt64 = 1 << 32
+  static let keyQueueTag: UInt64 = 1 << 32
 
-  let id: TrackID
+  let id: CursorID
   let shardIndex: Int
   /// Exclusive; `UInt64.max`: none.
   let end: UInt64
@@ -15,13 +15,13 @@ struct Track {
   private(set) var floor: UInt64
   private(set) var fetched: UInt64
   /// From here on nobody was asked whether they want the record.
-  var cursor: UInt64
+  var scanOffset: UInt64
   /// The slot of offset n is at n & mask.
   var slots: [Slot] = []
   private var mask: UInt64 = 0
   /// Those in the ring.
   private(set) var doneCount = 0
-  var lines = KeyLines()
+  var keyQueues = KeyQueues()
   /// Records and lines that are due and were passed by the cursor.
   var queue = Fifo<UInt64>()
   /// The records that stand in it, by themselves or in lines.
@@ -31,24 +31,24 @@ struct Track {
   var inFlight = 0
   /// What a journal said of records not fetched yet.
   var restored: RestoredRecords
-  var isQueueListed = false
-  var isFreshListed = false
-  var isHere = true
+  var isInReadyRotation = false
+  var isInScanRotation = false
+  var isPresent = true
 
-  init(_ state: TrackState) {
-    id = state.track
+  init(_ state: CursorState) {
+    id = state.cursor
     shardIndex = state.shardIndex
     end = state.end?.rawValue ?? .max
     only = state.only
     floor = state.floor.rawValue
     fetched = floor
-    cursor = floor
+    scanOffset = floor
     restored = RestoredRecords(state)
-    liftFloor()
+    advanceFloor()
   }
 
   var isFinished: Bool { floor >= end }
-  var freshCount: Int { Int(fetched - cursor) }
+  var unscannedCount: Int { Int(fetched - scanOffset) }
 
   @inline(__always)
   func index(_ offset: UInt64) -> Int { Int(offset & mask) }
@@ -56,16 +56,16 @@ struct Track {
   func holds(_ offset: UInt64) -> Bool { offset >= floor && offset < fetched }
 
   /// The next offset at or after `fetched` that is not settled and that this track is for.
-  var place: UInt64 {
-    var place = fetched
-    while place < end {
-      var next = restored.skippingSettled(place)
+  var nextFetch: UInt64 {
+    var nextFetch = fetched
+    while nextFetch < end {
+      var next = restored.skippingSettled(nextFetch)
       if let only {
         let index = only.firstIndex(endingAbove: Offset(next))
         next = index == only.ranges.count ? end : max(next, only.ranges[index].lowerBound.rawValue)
       }
-      if next == place { return place }
-      place = next
+      if next == nextFetch { return nextFetch }
+      nextFetch = next
     }
     return end
   }
@@ -74,30 +74,30 @@ struct Track {
   ///
   /// This and `summary` stand here, not with whoever has the tracks: to copy a track takes longer than to look at it,
   /// and there may be thousands.
-  func fetchPlace(windowMax: UInt64) -> (place: Offset, room: Int)? {
-    let place = place
-    let used = floor == fetched ? 0 : place - floor
-    guard place < end, used < windowMax else { return nil }
-    return (Offset(place), Int(min(windowMax - used, end - place)))
+  func fetchWindow(windowMax: UInt64) -> (offset: Offset, capacity: Int)? {
+    let nextFetch = nextFetch
+    let used = floor == fetched ? 0 : nextFetch - floor
+    guard nextFetch < end, used < windowMax else { return nil }
+    return (Offset(nextFetch), Int(min(windowMax - used, end - nextFetch)))
   }
 
-  var summary: TrackSummary {
-    let place = place
-    return TrackSummary(
-      track: id, shardIndex: shardIndex, end: end == .max ? nil : Offset(end),
+  var summary: CursorSummary {
+    let nextFetch = nextFetch
+    return CursorSummary(
+      cursor: id, shardIndex: shardIndex, end: end == .max ? nil : Offset(end),
       isPartial: only != nil, floor: Offset(floor),
       settled: doneCount + restored.settledCount(from: fetched), inFlight: inFlight,
-      place: Offset(place), unknown: Offset(max(place, restored.end)))
+      nextFetch: Offset(nextFetch), untouchedFrom: Offset(max(nextFetch, restored.end)))
   }
 
-  func isFor(_ offset: UInt64) -> Bool { only?.contains(Offset(offset)) ?? true }
+  func includes(_ offset: UInt64) -> Bool { only?.contains(Offset(offset)) ?? true }
 
   /// Makes room up to `end` and fills what lies before `start` with what is settled.
   mutating func extend(from start: UInt64, to end: UInt64) {
     if floor == fetched {
       floor = start
       fetched = start
-      cursor = start
+      scanOffset = start
     }
     reserve(Int(end - floor))
     while fetched < start { append(Slot(state: .done)) }
@@ -115,17 +115,17 @@ struct Track {
   }
 
   /// Moves the floor to the first record that is not settled; what is below it has no slot any more.
-  mutating func liftFloor() {
+  mutating func advanceFloor() {
     while floor < fetched, slots[index(floor)].state == .done {
       floor += 1
       doneCount -= 1
     }
     if floor == fetched {
-      floor = place
+      floor = nextFetch
       fetched = floor
-      restored.pass(floor)
+      restored.advance(to: floor)
     }
-    if cursor < floor { cursor = floor }
+    if scanOffset < floor { scanOffset = floor }
     if slots.count > 64, (fetched - floor) * 8 < UInt64(slots.count) { resize(slots.count / 4) }
   }
 
@@ -138,9 +138,9 @@ struct Track {
     if fetched < offset {
       floor = offset
       fetched = offset
-      restored.pass(offset)
+      restored.advance(to: offset)
     }
-    liftFloor()
+    advanceFloor()
   }
 
   private mutating func reserve(_ count: Int) {
@@ -186,7 +186,7 @@ struct Slot {
   /// In flight: its lease's index. Parked: its unit's.
   var holder: UInt32 = 0
   /// Its line's number; 0: it has no order.
-  var line: UInt32 = 0
+  var keyQueue: UInt32 = 0
   /// The low bits of the next offset in its line, if it is not the line's last.
   var next: UInt32 = 0
   /// With the one that is going on.
@@ -196,7 +196,7 @@ struct Slot {
   /// In its track's queue.
   var isQueued = false
   /// Others that it was given with may have failed for it, or it for them: never with others again.
-  var isAlone = false
+  var isIsolated = false
 }
 
 extension Slot {
@@ -223,66 +223,67 @@ extension Int64 {
 //
 // A track's records in their lines and in its queue.
 
-extension Track {
+extension DeliveryCursor {
   /// Puts a record, about to be appended, at the end of its line; `holds`: it is in a unit, so nobody after it may go.
   mutating func queue(_ offset: UInt64, in number: UInt32, holds: Bool) {
-    var line = lines[number]
-    if line.held > 0 || line.waiting > 0 {
-      let tail = floor.offset(low: line.tail)
+    var keyQueue = keyQueues[number]
+    if keyQueue.held > 0 || keyQueue.waiting > 0 {
+      let tail = floor.offset(low: keyQueue.tail)
       if tail < fetched { slots[index(tail)].next = offset.low }
     }
-    line.tail = offset.low
+    keyQueue.tail = offset.low
     if holds {
-      precondition(line.waiting == 0, "a unit's record behind one that waits")
-      line.held += 1
-      line.holder = 0
+      precondition(keyQueue.waiting == 0, "a unit's record behind one that waits")
+      keyQueue.held += 1
+      keyQueue.holder = 0
     } else {
-      if line.waiting == 0 { line.next = offset.low }
-      line.waiting += 1
+      if keyQueue.waiting == 0 { keyQueue.next = offset.low }
+      keyQueue.waiting += 1
     }
-    lines[number] = line
+    keyQueues[number] = keyQueue
   }
 
   /// Takes the first that waits out of its line.
-  mutating func leaveLine(_ offset: UInt64, _ slot: Slot) {
-    precondition(lines[slot.line].next == offset.low, "\(offset) is not the first that waits")
-    lines[slot.line].waiting -= 1
-    lines[slot.line].next = slot.next
+  mutating func leaveKeyQueue(_ offset: UInt64, _ slot: Slot) {
+    precondition(
+      keyQueues[slot.keyQueue].next == offset.low, "\(offset) is not the first that waits")
+    keyQueues[slot.keyQueue].waiting -= 1
+    keyQueues[slot.keyQueue].next = slot.next
   }
 
   /// Makes whoever is held after `offset` in its line wait again, and `offset` before them if it `isFirst`; those after
   /// it, in order, whose slots say still that they are held.
   mutating func rewind(_ number: UInt32, to offset: UInt64, isFirst: Bool) -> [UInt64] {
-    var line = lines[number]
-    var taken: [UInt64] = []
+    var keyQueue = keyQueues[number]
+    var revoked: [UInt64] = []
     var last = offset
-    var place = offset
+    var current = offset
     var isJoined = false
-    while place.low != line.tail {
-      let following = place.offset(low: slots[index(place)].next)
-      if line.waiting > 0, following.low == line.next {
+    while current.low != keyQueue.tail {
+      let following = current.offset(low: slots[index(current)].next)
+      if keyQueue.waiting > 0, following.low == keyQueue.next {
         slots[index(last)].next = following.low
         isJoined = true
         break
       }
-      place = following
-      let state = slots[index(place)].state
+      current = following
+      let state = slots[index(current)].state
       // Whoever is settled or given up leaves the line; that it holds it is counted all the same.
       guard state == .inFlight || state == .parked else { continue }
-      taken.append(place)
-      slots[index(last)].next = place.low
-      last = place
+      revoked.append(current)
+      slots[index(last)].next = current.low
+      last = current
     }
-    if !isJoined { line.tail = last.low }
+    if !isJoined { keyQueue.tail = last.low }
     if isFirst {
-      line.next = offset.low
-    } else if let first = taken.first {
-      line.next = first.low
+      keyQueue.next = offset.low
+    } else if let first = revoked.first {
+      keyQueue.next = first.low
     }
-    line.waiting += UInt32(taken.count) + (isFirst ? 1 : 0)
-    line.held -= UInt32(taken.count)
-    lines[number] = line
-    return taken
+    keyQueue.waiting += UInt32(revoked.count) + (isFirst ? 1 : 0)
+    keyQueue.held -= UInt32(revoked.count)
+    keyQueues[number] = keyQueue
+    return revoked
   }
 
   /// Puts a record that is due into the queue.
@@ -293,12 +294,12 @@ extension Track {
   }
 
   /// Puts a line into the queue whose first is due; how many wait in it.
-  mutating func enqueue(line number: UInt32) -> Int {
-    lines[number].isQueued = true
-    lines[number].queued = lines[number].waiting
-    queue.append(Self.lineTag | UInt64(number))
-    queuedCount += Int(lines[number].waiting)
-    return Int(lines[number].waiting)
+  mutating func enqueue(keyQueue number: UInt32) -> Int {
+    keyQueues[number].isQueued = true
+    keyQueues[number].queued = keyQueues[number].waiting
+    queue.append(Self.keyQueueTag | UInt64(number))
+    queuedCount += Int(keyQueues[number].waiting)
+    return Int(keyQueues[number].waiting)
   }
 
   mutating func unqueue(_ offset: UInt64) -> Int {
@@ -307,10 +308,10 @@ extension Track {
     return 1
   }
 
-  mutating func unqueue(line number: UInt32) -> Int {
-    let count = Int(lines[number].queued)
-    lines[number].isQueued = false
-    lines[number].queued = 0
+  mutating func unqueue(keyQueue number: UInt32) -> Int {
+    let count = Int(keyQueues[number].queued)
+    keyQueues[number].isQueued = false
+    keyQueues[number].queued = 0
     queuedCount -= count
     return count
   }
@@ -318,11 +319,11 @@ extension Track {
   /// Of offsets not fetched yet: those that this track is for and that are neither settled nor undeliverable.
   func unsettled(from start: UInt64, to end: UInt64) -> OffsetRanges {
     let bounds = Offset(start)..<Offset(end)
-    var rest = only?.clamped(to: bounds) ?? OffsetRanges(bounds)
-    rest.subtract(restored.settled(from: start))
-    rest.subtract(
+    var remaining = only?.clamped(to: bounds) ?? OffsetRanges(bounds)
+    remaining.subtract(restored.settled(from: start))
+    remaining.subtract(
       OffsetRanges(offsets: restored.undeliverable(from: start).prefix { $0 < end }))
-    return rest
+    return remaining
   }
 }
 
@@ -332,7 +333,7 @@ extension Track {
 
 /// The records of one key: those held (in flight, parked, or settled but not durably) before those that wait. The
 /// links between them run through the slots.
-struct Line {
+struct KeyQueue {
   var key: UInt64
   /// Of the lease that holds it, while it is held.
   var holder: UInt64 = 0
@@ -349,26 +350,26 @@ struct Line {
   var isQueued = false
 }
 
-struct KeyLines {
+struct KeyQueues {
   /// Line n is at n - 1; 0 is no line.
-  private(set) var lines: [Line] = []
+  private(set) var keyQueues: [KeyQueue] = []
   private var free: [UInt32] = []
   private var numbers: [UInt64: UInt32] = [:]
   private var lastKey: UInt64 = 0
   private var lastNumber: UInt32 = 0
 
-  subscript(number: UInt32) -> Line {
-    get { lines[Int(number) - 1] }
-    _modify { yield &lines[Int(number) - 1] }
+  subscript(number: UInt32) -> KeyQueue {
+    get { keyQueues[Int(number) - 1] }
+    _modify { yield &keyQueues[Int(number) - 1] }
   }
 
   /// False for numbers of before everything was let go of.
-  func has(_ number: UInt32) -> Bool { Int(number) <= lines.count }
+  func has(_ number: UInt32) -> Bool { Int(number) <= keyQueues.count }
 
   func number(of key: UInt64) -> UInt32? { numbers[key] }
 
   /// The key's line, made if there is none.
-  mutating func line(for key: UInt64) -> UInt32 {
+  mutating func keyQueue(for key: UInt64) -> UInt32 {
     if lastNumber != 0, lastKey == key { return lastNumber }
     let number = numbers[key] ?? make(key)
     lastKey = key
@@ -380,10 +381,10 @@ struct KeyLines {
     let number: UInt32
     if let reused = free.popLast() {
       number = reused
-      lines[Int(number) - 1] = Line(key: key)
+      keyQueues[Int(number) - 1] = KeyQueue(key: key)
     } else {
-      lines.append(Line(key: key))
-      number = UInt32(lines.count)
+      keyQueues.append(KeyQueue(key: key))
+      number = UInt32(keyQueues.count)
     }
     numbers[key] = number
     return number
@@ -391,14 +392,14 @@ struct KeyLines {
 
   /// Lets a line go that holds nobody and that nobody waits in.
   mutating func end(_ number: UInt32) {
-    let line = self[number]
+    let keyQueue = self[number]
     precondition(
-      line.held == 0 && line.waiting == 0 && !line.isQueued,
-      "held \(line.held), waiting \(line.waiting)")
-    numbers[line.key] = nil
+      keyQueue.held == 0 && keyQueue.waiting == 0 && !keyQueue.isQueued,
+      "held \(keyQueue.held), waiting \(keyQueue.waiting)")
+    numbers[keyQueue.key] = nil
     if lastNumber == number { lastNumber = 0 }
     free.append(number)
-    if free.count == lines.count, lines.count > 16 { self = KeyLines() }
+    if free.count == keyQueues.count, keyQueues.count > 16 { self = KeyQueues() }
   }
 
   var count: Int { numbers.count }
@@ -537,21 +538,21 @@ struct OffsetRanges: Sendable, Equatable {
 
   mutating func subtract(_ other: OffsetRanges) {
     guard !isEmpty, !other.isEmpty else { return }
-    var left: [Range<Offset>] = []
+    var kept: [Range<Offset>] = []
     var index = 0
     for range in ranges {
       var start = range.lowerBound
       while index < other.ranges.count, other.ranges[index].upperBound <= start { index += 1 }
-      var cutting = index
-      while cutting < other.ranges.count, other.ranges[cutting].lowerBound < range.upperBound {
-        let cut = other.ranges[cutting]
-        if start < cut.lowerBound { left.append(start..<cut.lowerBound) }
+      var candidate = index
+      while candidate < other.ranges.count, other.ranges[candidate].lowerBound < range.upperBound {
+        let cut = other.ranges[candidate]
+        if start < cut.lowerBound { kept.append(start..<cut.lowerBound) }
         start = max(start, cut.upperBound)
-        cutting += 1
+        candidate += 1
       }
-      if start < range.upperBound { left.append(start..<range.upperBound) }
+      if start < range.upperBound { kept.append(start..<range.upperBound) }
     }
-    ranges = left
+    ranges = kept
   }
 
   func intersection(_ other: OffsetRanges) -> OffsetRanges {

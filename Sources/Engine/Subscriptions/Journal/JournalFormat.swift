@@ -21,8 +21,9 @@ enum JournalFormat {
 
   enum EventTag: UInt8 {
     case attempted = 1
-    case undeliverable, deadLettered, dropped, missing, unitFormed, unitTried, unitEnded, trackAdded
-    case trackRemoved
+    case undeliverable, deadLettered, dropped, missing, batchFormed, batchTried, batchEnded,
+      cursorAdded
+    case cursorRemoved
   }
 
   // MARK: Records
@@ -43,7 +44,7 @@ enum JournalFormat {
     buffer.writeInteger(changesKind)
     write(changes.settled.count, into: &buffer)
     for settled in changes.settled {
-      write(settled.track, into: &buffer)
+      write(settled.cursor, into: &buffer)
       write(settled.offsets, into: &buffer)
     }
     for event in changes.events { write(event, into: &buffer) }
@@ -51,16 +52,17 @@ enum JournalFormat {
 
   /// The records of a snapshot of `state`, in order.
   static func snapshot(of state: DispatchState, partBytesMax: Int) -> [ByteBuffer] {
-    var whole = ByteBuffer()
-    write(state, into: &whole)
-    let count = max(1, (whole.readableBytes + partBytesMax - 1) / partBytesMax)
+    var encoded = ByteBuffer()
+    write(state, into: &encoded)
+    let count = max(1, (encoded.readableBytes + partBytesMax - 1) / partBytesMax)
     return (0..<count).map { index in
       var part = ByteBuffer()
       part.writeInteger(version)
       part.writeInteger(snapshotKind)
       write(index, into: &part)
       write(count, into: &part)
-      part.writeImmutableBuffer(whole.readSlice(length: min(partBytesMax, whole.readableBytes))!)
+      part.writeImmutableBuffer(
+        encoded.readSlice(length: min(partBytesMax, encoded.readableBytes))!)
       return part
     }
   }
@@ -70,90 +72,90 @@ enum JournalFormat {
   private static func write(_ event: DispatchEvent, into buffer: inout ByteBuffer) {
     func tag(_ tag: EventTag) { buffer.writeInteger(tag.rawValue) }
     switch event {
-    case .attempted(let track, let attempt):
+    case .attempted(let cursor, let attempt):
       tag(.attempted)
-      write(track, into: &buffer)
+      write(cursor, into: &buffer)
       write(attempt, into: &buffer)
     case .undeliverable(let undeliverable):
       tag(.undeliverable)
       write(undeliverable, into: &buffer)
-    case .deadLettered(let serial, let place):
+    case .deadLettered(let serial, let location):
       tag(.deadLettered)
       Varint.write(serial, into: &buffer)
-      write(place, into: &buffer)
-    case .dropped(let track, let shardIndex, let offset, let deliveries, let reason, let at):
+      write(location, into: &buffer)
+    case .dropped(let cursor, let shardIndex, let offset, let deliveries, let reason, let at):
       tag(.dropped)
-      write(track, into: &buffer)
+      write(cursor, into: &buffer)
       write(shardIndex, into: &buffer)
       write(offset, into: &buffer)
       write(deliveries, into: &buffer)
       write(reason, into: &buffer)
       write(at, into: &buffer)
-    case .missing(let track, let offsets, let below):
+    case .missing(let cursor, let offsets, let below):
       tag(.missing)
-      write(track, into: &buffer)
+      write(cursor, into: &buffer)
       write(offsets, into: &buffer)
       write(below, into: &buffer)
-    case .unitFormed(let unit):
-      tag(.unitFormed)
-      write(unit, into: &buffer)
-    case .unitTried(let unit, let deliveries, let failures, let notBefore):
-      tag(.unitTried)
-      Varint.write(unit, into: &buffer)
+    case .batchFormed(let batch):
+      tag(.batchFormed)
+      write(batch, into: &buffer)
+    case .batchTried(let batch, let deliveries, let failures, let notBefore):
+      tag(.batchTried)
+      Varint.write(batch, into: &buffer)
       write(deliveries, into: &buffer)
       write(failures, into: &buffer)
       write(notBefore, into: &buffer)
-    case .unitEnded(let unit):
-      tag(.unitEnded)
-      Varint.write(unit, into: &buffer)
-    case .trackAdded(let state):
-      tag(.trackAdded)
+    case .batchEnded(let batch):
+      tag(.batchEnded)
+      Varint.write(batch, into: &buffer)
+    case .cursorAdded(let state):
+      tag(.cursorAdded)
       write(state, into: &buffer)
-    case .trackRemoved(let track):
-      tag(.trackRemoved)
-      write(track, into: &buffer)
+    case .cursorRemoved(let cursor):
+      tag(.cursorRemoved)
+      write(cursor, into: &buffer)
     }
   }
 
   // MARK: State
 
   static func write(_ state: DispatchState, into buffer: inout ByteBuffer) {
-    write(state.tracks.count, into: &buffer)
-    for track in state.tracks { write(track, into: &buffer) }
+    write(state.cursors.count, into: &buffer)
+    for cursor in state.cursors { write(cursor, into: &buffer) }
     write(state.undeliverable.count, into: &buffer)
     for undeliverable in state.undeliverable { write(undeliverable, into: &buffer) }
-    write(state.units.count, into: &buffer)
-    for unit in state.units { write(unit, into: &buffer) }
+    write(state.batches.count, into: &buffer)
+    for batch in state.batches { write(batch, into: &buffer) }
     Varint.write(state.nextDeadLetter, into: &buffer)
-    Varint.write(state.nextUnit, into: &buffer)
-    Varint.write(UInt64(state.nextTrack), into: &buffer)
+    Varint.write(state.nextBatch, into: &buffer)
+    Varint.write(UInt64(state.nextCursor), into: &buffer)
     write(state.history, into: &buffer)
   }
 
-  private static func write(_ track: TrackState, into buffer: inout ByteBuffer) {
-    write(track.track, into: &buffer)
-    write(track.shardIndex, into: &buffer)
-    buffer.writeInteger(UInt8((track.end == nil ? 0 : 1) | (track.only == nil ? 0 : 2)))
-    if let end = track.end { write(end, into: &buffer) }
-    if let only = track.only { write(only, into: &buffer) }
-    write(track.floor, into: &buffer)
-    write(track.settled, into: &buffer)
-    write(track.attempts.count, into: &buffer)
-    for attempt in track.attempts { write(attempt, into: &buffer) }
+  private static func write(_ cursor: CursorState, into buffer: inout ByteBuffer) {
+    write(cursor.cursor, into: &buffer)
+    write(cursor.shardIndex, into: &buffer)
+    buffer.writeInteger(UInt8((cursor.end == nil ? 0 : 1) | (cursor.only == nil ? 0 : 2)))
+    if let end = cursor.end { write(end, into: &buffer) }
+    if let only = cursor.only { write(only, into: &buffer) }
+    write(cursor.floor, into: &buffer)
+    write(cursor.settled, into: &buffer)
+    write(cursor.attempts.count, into: &buffer)
+    for attempt in cursor.attempts { write(attempt, into: &buffer) }
   }
 
-  private static func write(_ attempt: TrackState.Attempt, into buffer: inout ByteBuffer) {
+  private static func write(_ attempt: CursorState.Attempt, into buffer: inout ByteBuffer) {
     write(attempt.offset, into: &buffer)
     write(attempt.deliveries, into: &buffer)
     write(attempt.failures, into: &buffer)
     write(attempt.notBefore, into: &buffer)
-    buffer.writeInteger(UInt8(attempt.isAlone ? 1 : 0))
+    buffer.writeInteger(UInt8(attempt.isIsolated ? 1 : 0))
   }
 
   private static func write(_ undeliverable: Undeliverable, into buffer: inout ByteBuffer) {
     Varint.write(undeliverable.serial, into: &buffer)
-    buffer.writeInteger(UInt8(undeliverable.track == nil ? 0 : 1))
-    if let track = undeliverable.track { write(track, into: &buffer) }
+    buffer.writeInteger(UInt8(undeliverable.cursor == nil ? 0 : 1))
+    if let cursor = undeliverable.cursor { write(cursor, into: &buffer) }
     write(undeliverable.shardIndex, into: &buffer)
     write(undeliverable.offset, into: &buffer)
     write(undeliverable.deliveries, into: &buffer)
@@ -161,36 +163,36 @@ enum JournalFormat {
     write(undeliverable.at, into: &buffer)
   }
 
-  private static func write(_ place: DeadLetterPlace?, into buffer: inout ByteBuffer) {
-    buffer.writeInteger(UInt8(place == nil ? 0 : 1))
-    guard let place else { return }
-    write(place.shard, into: &buffer)
-    write(place.offset, into: &buffer)
+  private static func write(_ location: DeadLetterLocation?, into buffer: inout ByteBuffer) {
+    buffer.writeInteger(UInt8(location == nil ? 0 : 1))
+    guard let location else { return }
+    write(location.shard, into: &buffer)
+    write(location.offset, into: &buffer)
   }
 
-  private static func write(_ unit: UnitState, into buffer: inout ByteBuffer) {
-    Varint.write(unit.id, into: &buffer)
-    write(unit.members.count, into: &buffer)
-    for members in unit.members {
-      write(members.track, into: &buffer)
+  private static func write(_ batch: BatchState, into buffer: inout ByteBuffer) {
+    Varint.write(batch.id, into: &buffer)
+    write(batch.members.count, into: &buffer)
+    for members in batch.members {
+      write(members.cursor, into: &buffer)
       write(members.offsets, into: &buffer)
     }
-    write(unit.deliveries, into: &buffer)
-    write(unit.failures, into: &buffer)
-    write(unit.notBefore, into: &buffer)
+    write(batch.deliveries, into: &buffer)
+    write(batch.failures, into: &buffer)
+    write(batch.notBefore, into: &buffer)
   }
 
   private static func write(_ history: DispatchHistory, into buffer: inout ByteBuffer) {
     write(history.deadLetters.count, into: &buffer)
-    for letter in history.deadLetters {
-      buffer.writeInteger(UInt8(letter.serial == nil ? 0 : 1))
-      if let serial = letter.serial { Varint.write(serial, into: &buffer) }
-      write(letter.shardIndex, into: &buffer)
-      write(letter.offset, into: &buffer)
-      write(letter.deliveries, into: &buffer)
-      write(letter.reason, into: &buffer)
-      write(letter.at, into: &buffer)
-      write(letter.place, into: &buffer)
+    for entry in history.deadLetters {
+      buffer.writeInteger(UInt8(entry.serial == nil ? 0 : 1))
+      if let serial = entry.serial { Varint.write(serial, into: &buffer) }
+      write(entry.shardIndex, into: &buffer)
+      write(entry.offset, into: &buffer)
+      write(entry.deliveries, into: &buffer)
+      write(entry.reason, into: &buffer)
+      write(entry.at, into: &buffer)
+      write(entry.location, into: &buffer)
     }
     write(history.deadLetterCount, into: &buffer)
     write(history.droppedCount, into: &buffer)
@@ -211,8 +213,8 @@ enum JournalFormat {
     Varint.write(UInt64(count), into: &buffer)
   }
 
-  private static func write(_ track: TrackID, into buffer: inout ByteBuffer) {
-    Varint.write(UInt64(track.rawValue), into: &buffer)
+  private static func write(_ cursor: CursorID, into buffer: inout ByteBuffer) {
+    Varint.write(UInt64(cursor.rawValue), into: &buffer)
   }
 
   private static func write(_ offset: Offset, into buffer: inout ByteBuffer) {
@@ -260,7 +262,7 @@ extension DispatchChanges {
     guard let only = settled.first, only.offsets.ranges.count > 1 else { return nil }
     let middle = only.offsets.ranges.count / 2
     func part(_ ranges: ArraySlice<Range<Offset>>) -> [Settled] {
-      [Settled(track: only.track, offsets: OffsetRanges(merging: Array(ranges)))]
+      [Settled(cursor: only.cursor, offsets: OffsetRanges(merging: Array(ranges)))]
     }
     first.settled = part(only.offsets.ranges[..<middle])
     second.settled = part(only.offsets.ranges[middle...])
@@ -285,7 +287,7 @@ final class JournalWriter {
     var isFirst: Bool
     var isLast: Bool
     var committed: ((Offset) -> Void)?
-    var place: Offset
+    var offset: Offset
   }
 
   /// While these are on their way, sets are better made larger than sent.
@@ -303,8 +305,8 @@ final class JournalWriter {
   /// Where the next record belongs.
   private var end: Offset
   private var isSubmitting = false
-  private var isRefused = false
-  private var isOver = false
+  private var wasRejected = false
+  private var isClosed = false
   /// Bytes that a reader has to go through beside the last snapshot.
   private(set) var bytesSinceSnapshot: Int
   private(set) var snapshotBytes: Int
@@ -339,7 +341,7 @@ final class JournalWriter {
     _ records: [ByteBuffer], isSnapshot: Bool = false, committed: @escaping (Offset) -> Void
   ) {
     precondition(!records.isEmpty, "a set has a record")
-    guard !isOver else { return }
+    guard !isClosed else { return }
     var bytes = 0
     for (index, record) in records.enumerated() {
       let draft = Self.draft(of: record)
@@ -348,7 +350,7 @@ final class JournalWriter {
       unsent.append(
         Frame(
           draft: draft, isFirst: index == 0, isLast: isLast, committed: isLast ? committed : nil,
-          place: end))
+          offset: end))
       end = end + 1
     }
     if isSnapshot {
@@ -360,14 +362,14 @@ final class JournalWriter {
   }
 
   /// Sends nothing more, and says how many sets are on their way whole: those still get their answers.
-  func sendNoMore() -> Int {
+  func stopSending() -> Int {
     unsent = []
     return sent.count { $0.isLast }
   }
 
   /// Nothing more comes of what is on its way.
   func abandon() {
-    isOver = true
+    isClosed = true
     unsent = []
     sent = []
   }
@@ -384,19 +386,19 @@ final class JournalWriter {
   }
 
   private func submit() {
-    while let frame = unsent.first, sent.count < Self.framesMax, !isOver {
+    while let frame = unsent.first, sent.count < Self.framesMax, !isClosed {
       unsent.removeFirst()
       sent.append(frame)
       isSubmitting = true
-      isRefused = false
+      wasRejected = false
       let writer = Confined(self, to: shard.executor)
       engine.appendHere(
-        frame.draft, to: shard, if: AppendCondition(expectedTail: frame.place), on: shard.executor
+        frame.draft, to: shard, if: AppendCondition(expectedTail: frame.offset), on: shard.executor
       ) { result in
-        writer.value.answered(result)
+        writer.value.appendCompleted(result)
       }
       isSubmitting = false
-      guard isRefused, !isOver else { continue }
+      guard wasRejected, !isClosed else { continue }
       // Nothing was appended after it, so that the order holds.
       unsent.insert(sent.removeLast(), at: 0)
       shard.executor.schedule(after: Self.retryDelay) { writer.value.submit() }
@@ -404,8 +406,8 @@ final class JournalWriter {
     }
   }
 
-  private func answered(_ result: Result<Appended, AppendError>) {
-    guard !isOver else { return }
+  private func appendCompleted(_ result: Result<Appended, AppendError>) {
+    guard !isClosed else { return }
     switch result {
     case .success(let appended):
       let frame = sent.removeFirst()
@@ -413,7 +415,7 @@ final class JournalWriter {
       frame.committed?(setStart)
       submit()
     case .failure(.busy) where isSubmitting:
-      isRefused = true
+      wasRejected = true
     case .failure(let error):
       abandon()
       failed(error)

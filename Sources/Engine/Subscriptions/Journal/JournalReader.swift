@@ -53,11 +53,11 @@ struct JournalReader: FormatReader {
     var changes = DispatchChanges()
     let settled = try count()
     for _ in 0..<settled {
-      let track = try track()
-      if let last = changes.settled.last, last.track >= track {
+      let cursor = try cursor()
+      if let last = changes.settled.last, last.cursor >= cursor {
         throw fault("settled delivery cursors out of order")
       }
-      changes.settled.append(DispatchChanges.Settled(track: track, offsets: try ranges()))
+      changes.settled.append(DispatchChanges.Settled(cursor: cursor, offsets: try ranges()))
     }
     while position < bytes.count { changes.events.append(try event()) }
     return changes
@@ -69,56 +69,56 @@ struct JournalReader: FormatReader {
       throw fault("unknown change type")
     }
     switch tag {
-    case .attempted: return .attempted(try track(), try attempt())
+    case .attempted: return .attempted(try cursor(), try attempt())
     case .undeliverable: return .undeliverable(try undeliverable())
-    case .deadLettered: return .deadLettered(serial: try varint(), at: try place())
+    case .deadLettered: return .deadLettered(serial: try varint(), at: try location())
     case .dropped:
       return .dropped(
-        try track(), shardIndex: try shardIndex(), offset: try offset(), deliveries: try number(),
+        try cursor(), shardIndex: try shardIndex(), offset: try offset(), deliveries: try number(),
         reason: try text(), at: try time())
-    case .missing: return .missing(try track(), try ranges(), below: try offset())
-    case .unitFormed: return .unitFormed(try unit())
-    case .unitTried:
-      return .unitTried(
+    case .missing: return .missing(try cursor(), try ranges(), below: try offset())
+    case .batchFormed: return .batchFormed(try batch())
+    case .batchTried:
+      return .batchTried(
         try varint(), deliveries: try number(), failures: try number(), notBefore: try time())
-    case .unitEnded: return .unitEnded(try varint())
-    case .trackAdded: return .trackAdded(try trackState())
-    case .trackRemoved: return .trackRemoved(try track())
+    case .batchEnded: return .batchEnded(try varint())
+    case .cursorAdded: return .cursorAdded(try cursorState())
+    case .cursorRemoved: return .cursorRemoved(try cursor())
     }
   }
 
   // MARK: State
 
   private mutating func state() throws(FormatFault) -> DispatchState {
-    var state = DispatchState(places: [])
-    let tracks = try count()
-    for _ in 0..<tracks {
-      let track = try trackState()
-      if let last = state.tracks.last, last.track >= track.track {
+    var state = DispatchState(startOffsets: [])
+    let cursors = try count()
+    for _ in 0..<cursors {
+      let cursor = try cursorState()
+      if let last = state.cursors.last, last.cursor >= cursor.cursor {
         throw fault("delivery cursors out of order")
       }
-      state.tracks.append(track)
+      state.cursors.append(cursor)
     }
     let undeliverableCount = try count()
     for _ in 0..<undeliverableCount { state.undeliverable.append(try undeliverable()) }
-    let units = try count()
-    for _ in 0..<units { state.units.append(try unit()) }
+    let batches = try count()
+    for _ in 0..<batches { state.batches.append(try batch()) }
     state.nextDeadLetter = try varint()
-    state.nextUnit = try varint()
-    state.nextTrack = try track().rawValue
+    state.nextBatch = try varint()
+    state.nextCursor = try cursor().rawValue
     state.history = try history()
     return state
   }
 
-  private mutating func trackState() throws(FormatFault) -> TrackState {
-    let id = try track()
+  private mutating func cursorState() throws(FormatFault) -> CursorState {
+    let id = try cursor()
     let shardIndex = try shardIndex()
     let parts = try byte()
     guard parts <= 3 else { throw fault("unknown delivery cursor flags") }
     let end = parts & 1 == 0 ? nil : try offset()
     let only = parts & 2 == 0 ? nil : try ranges()
-    var state = TrackState(
-      track: id, shardIndex: shardIndex, end: end, only: only, floor: try offset())
+    var state = CursorState(
+      cursor: id, shardIndex: shardIndex, end: end, only: only, floor: try offset())
     state.settled = try ranges()
     let attempts = try count()
     for _ in 0..<attempts {
@@ -131,43 +131,43 @@ struct JournalReader: FormatReader {
     return state
   }
 
-  private mutating func attempt() throws(FormatFault) -> TrackState.Attempt {
-    TrackState.Attempt(
+  private mutating func attempt() throws(FormatFault) -> CursorState.Attempt {
+    CursorState.Attempt(
       offset: try offset(), deliveries: try number(), failures: try number(),
-      notBefore: try time(), isAlone: try flag())
+      notBefore: try time(), isIsolated: try flag())
   }
 
   private mutating func undeliverable() throws(FormatFault) -> Undeliverable {
     Undeliverable(
-      serial: try varint(), track: try flag() ? try track() : nil, shardIndex: try shardIndex(),
+      serial: try varint(), cursor: try flag() ? try cursor() : nil, shardIndex: try shardIndex(),
       offset: try offset(), deliveries: try number(), reason: try text(), at: try time())
   }
 
-  private mutating func place() throws(FormatFault) -> DeadLetterPlace? {
-    try flag() ? DeadLetterPlace(shard: try number(), offset: try offset()) : nil
+  private mutating func location() throws(FormatFault) -> DeadLetterLocation? {
+    try flag() ? DeadLetterLocation(shard: try number(), offset: try offset()) : nil
   }
 
-  private mutating func unit() throws(FormatFault) -> UnitState {
+  private mutating func batch() throws(FormatFault) -> BatchState {
     let id = try varint()
-    var members: [UnitState.Members] = []
-    let tracks = try count()
-    for _ in 0..<tracks {
-      members.append(UnitState.Members(track: try track(), offsets: try ranges()))
+    var members: [BatchState.Members] = []
+    let cursors = try count()
+    for _ in 0..<cursors {
+      members.append(BatchState.Members(cursor: try cursor(), offsets: try ranges()))
     }
-    return UnitState(
+    return BatchState(
       id: id, members: members, deliveries: try number(), failures: try number(),
       notBefore: try time())
   }
 
   private mutating func history() throws(FormatFault) -> DispatchHistory {
     var history = DispatchHistory()
-    let letters = try count()
-    for _ in 0..<letters {
+    let deadLetterCount = try count()
+    for _ in 0..<deadLetterCount {
       history.deadLetters.append(
         DispatchHistory.DeadLetter(
           serial: try flag() ? try varint() : nil, shardIndex: try shardIndex(),
           offset: try offset(),
-          deliveries: try number(), reason: try text(), at: try time(), place: try place()))
+          deliveries: try number(), reason: try text(), at: try time(), location: try location()))
     }
     history.deadLetterCount = try number()
     history.droppedCount = try number()
@@ -196,11 +196,11 @@ struct JournalReader: FormatReader {
     return value == 1
   }
 
-  private mutating func track() throws(FormatFault) -> TrackID {
+  private mutating func cursor() throws(FormatFault) -> CursorID {
     guard let value = UInt32(exactly: try varint()) else {
       throw fault("invalid delivery cursor ID")
     }
-    return TrackID(value)
+    return CursorID(value)
   }
 
   private mutating func shardIndex() throws(FormatFault) -> Int {
@@ -241,8 +241,8 @@ struct JournalReader: FormatReader {
 // Rebuilds a subscription's state from its journal, page by page.
 
 /// What a journal says, as far as it was read. A value: pages in, a state out.
-struct JournalReplay {
-  private var replay: DispatchReplay?
+struct JournalRecovery {
+  private var builder: DispatchStateBuilder?
   /// A snapshot whose last part is still missing.
   private var parts: [UInt8] = []
   private var nextPart = 0
@@ -251,38 +251,39 @@ struct JournalReplay {
   private(set) var snapshotBytes = 0
   private(set) var bytesSinceSnapshot = 0
   /// Where the next page has to begin.
-  private(set) var place: Offset
+  private(set) var offset: Offset
 
   /// - Parameter first: the state of a subscription whose journal was never cut; nil if it was: then it has to begin
   ///   with a snapshot.
-  init(from place: Offset, first: DispatchState?) {
-    self.place = place
-    replay = first.map { DispatchReplay($0) }
+  init(from offset: Offset, first: DispatchState?) {
+    self.offset = offset
+    builder = first.map { DispatchStateBuilder($0) }
   }
 
   /// - Throws: where and why the journal cannot be what was written.
-  mutating func read(_ chunk: FrameChunk) throws(JournalDamage) {
-    var damage: JournalDamage?
+  mutating func read(_ chunk: FrameChunk) throws(JournalCorruption) {
+    var corruption: JournalCorruption?
     let frameBytes = chunk.byteCount / max(1, chunk.end.distance(from: chunk.start))
-    chunk.forEachRecord(from: place) { record in
+    chunk.forEachRecord(from: offset) { record in
       do throws(FormatFault) {
         try apply(record.value, frameBytes: frameBytes)
-        place = record.offset + 1
+        offset = record.offset + 1
         return true
       } catch {
-        damage = JournalDamage(offset: record.offset, reason: error.description)
+        corruption = JournalCorruption(offset: record.offset, reason: error.description)
         return false
       }
     }
-    if let damage { throw damage }
+    if let corruption { throw corruption }
   }
 
   /// What the whole of it says.
-  func state() throws(JournalDamage) -> DispatchState {
-    guard let replay else {
-      throw JournalDamage(offset: place, reason: "the journal was trimmed and contains no snapshot")
+  func state() throws(JournalCorruption) -> DispatchState {
+    guard let builder else {
+      throw JournalCorruption(
+        offset: offset, reason: "the journal was trimmed and contains no snapshot")
     }
-    return replay.state
+    return builder.state
   }
 
   private mutating func apply(
@@ -292,10 +293,10 @@ struct JournalReplay {
     case .changes(let changes):
       // A snapshot that was not finished is none; what it would have held is known from before.
       nextPart = 0
-      guard replay != nil else {
+      guard builder != nil else {
         throw FormatFault(position: 0, what: "state changes without a preceding snapshot")
       }
-      replay!.apply(changes)
+      builder!.apply(changes)
       bytesSinceSnapshot += frameBytes
     case .snapshotPart(let index, let count, let bytes):
       if index == 0 { (parts, nextPart, partsBytes) = ([], 0, 0) }
@@ -306,7 +307,7 @@ struct JournalReplay {
       nextPart += 1
       partsBytes += frameBytes
       guard nextPart == count else { return }
-      replay = DispatchReplay(try JournalReader.state(parts))
+      builder = DispatchStateBuilder(try JournalReader.state(parts))
       (snapshotBytes, bytesSinceSnapshot) = (partsBytes, 0)
       (parts, nextPart, partsBytes) = ([], 0, 0)
     }
@@ -314,7 +315,7 @@ struct JournalReplay {
 }
 
 /// A journal that cannot be what was written to it.
-struct JournalDamage: Error, Equatable {
+struct JournalCorruption: Error, Equatable {
   /// The record.
   var offset: Offset
   var reason: String

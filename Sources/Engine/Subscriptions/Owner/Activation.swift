@@ -4,12 +4,12 @@ import Synchronization
 import Wire
 
 /// One attempt, on the journal's executor.
-final class Activation {
+final class JournalLoader {
   struct Outcome {
     var state: DispatchState
     var undeliverable: UndeliverableOffsets
     /// The journal says otherwise: it knows of records that the stream has lost.
-    var isCut: Bool
+    var isTruncated: Bool
     /// Where the journal ends.
     var end: Offset
     var snapshotBytes: Int
@@ -19,13 +19,13 @@ final class Activation {
 
   private static let pageBytes = 128 << 10
   /// Others on the journal's executor wait while so much is read; what is longer is read elsewhere.
-  private static let shortBytes = 64 << 10
+  private static let inlineBytesMax = 64 << 10
 
   private let engine: Engine
   private let subscription: Subscription
   private let source: Stream
   private let reply: Reply
-  private var replay: JournalReplay
+  private var recovery: JournalRecovery
   private var bytesRead = 0
   private var lastWrite: JournalWrite?
 
@@ -36,89 +36,93 @@ final class Activation {
     self.subscription = subscription
     self.source = source
     self.reply = reply
-    replay = Self.beginning(subscription, source)
+    recovery = Self.emptyRecovery(subscription, source)
   }
 
-  private static func beginning(_ subscription: Subscription, _ source: Stream) -> JournalReplay {
+  private static func emptyRecovery(_ subscription: Subscription, _ source: Stream)
+    -> JournalRecovery
+  {
     let start = subscription.journal.earliest
     // A journal that was never trimmed says everything that ever happened.
-    let first = start == .zero ? DispatchState(places: subscription.spec.startPlaces) : nil
-    return JournalReplay(from: start, first: first)
+    let first = start == .zero ? DispatchState(startOffsets: subscription.spec.startPlaces) : nil
+    return JournalRecovery(from: start, first: first)
   }
 
-  private var confined: Confined<Activation> {
+  private var confined: Confined<JournalLoader> {
     Confined(self, to: subscription.journal.executor)
   }
 
   func start() {
     guard engine.isOneOfSeveral else { return open() }
     // A node that stood still may know a subscription that others have deleted, and would begin its journal anew.
-    let activation = confined
-    engine.learn(.subscription, named: subscription.name, on: activation.executor) { _ in
-      let activation = activation.value
-      let known = activation.engine.subscription(named: activation.subscription.name)
-      guard known?.incarnation == activation.subscription.incarnation else {
-        return activation.reply(.failure(.notFound))
+    let loader = confined
+    engine.learn(.subscription, named: subscription.name, on: loader.executor) { _ in
+      let loader = loader.value
+      let known = loader.engine.subscription(named: loader.subscription.name)
+      guard known?.incarnation == loader.subscription.incarnation else {
+        return loader.reply(.failure(.notFound))
       }
-      activation.open()
+      loader.open()
     }
   }
 
   private func open() {
-    let (activation, journal) = (confined, subscription.journal)
+    let (loader, journal) = (confined, subscription.journal)
     // Trims nothing, but opens the log for this epoch: from here on nobody else writes what is about to be read.
     engine.trim(journal, before: .zero, on: journal.executor) { result in
-      let activation = activation.value
+      let loader = loader.value
       switch result {
-      case .success: activation.learnTails()
+      case .success: loader.refreshTails()
       case .failure(let error):
-        activation.reply(.failure(SubscriptionError(error, of: activation.subscription)))
+        loader.reply(.failure(SubscriptionError(error, of: loader.subscription)))
       }
     }
   }
 
   /// The journal may know of records that this node has not heard of.
-  private func learnTails() {
-    let activation = confined
+  private func refreshTails() {
+    let loader = confined
     let shards = source.shards + [subscription.journal]
     engine.refresh(shards, on: subscription.journal.executor) { error in
-      let activation = activation.value
-      guard let error else { return activation.readOn() }
-      activation.reply(.failure(SubscriptionError(error, of: activation.subscription)))
+      let loader = loader.value
+      guard let error else { return loader.readNextPage() }
+      loader.reply(.failure(SubscriptionError(error, of: loader.subscription)))
     }
   }
 
-  private func readOn() {
-    let (activation, journal) = (confined, subscription.journal)
-    guard replay.place < journal.tail else { return finish() }
+  private func readNextPage() {
+    let (loader, journal) = (confined, subscription.journal)
+    guard recovery.offset < journal.tail else { return finish() }
     engine.read(
-      journal, from: replay.place, bytesMax: Self.pageBytes, on: journal.executor
+      journal, from: recovery.offset, bytesMax: Self.pageBytes, on: journal.executor
     ) { outcome in
-      activation.value.took(outcome)
+      loader.value.pageRead(outcome)
     }
   }
 
-  private func took(_ outcome: ReadOutcome) {
+  private func pageRead(_ outcome: ReadOutcome) {
     switch outcome {
     case .frames(let chunk):
       bytesRead += chunk.byteCount
       chunk.forEachFrame { header, _ in
         lastWrite = JournalWrite(time: header.timestamp, epoch: header.epoch)
       }
-      guard bytesRead <= Self.shortBytes else { return readElsewhere(chunk) }
-      do throws(JournalDamage) {
-        try replay.read(chunk)
+      guard bytesRead <= Self.inlineBytesMax else { return decodeInBackground(chunk) }
+      do throws(JournalCorruption) {
+        try recovery.read(chunk)
       } catch {
         return fail(error)
       }
-      readOn()
+      readNextPage()
     case .atTail: finish()
     case .trimmed:
       // A snapshot of before was finished meanwhile: what comes now begins with it.
-      replay = Self.beginning(subscription, source)
-      readOn()
+      recovery = Self.emptyRecovery(subscription, source)
+      readNextPage()
     case .beyondTail(let tail):
-      fail(JournalDamage(offset: replay.place, reason: "the journal ends early, at offset \(tail)"))
+      fail(
+        JournalCorruption(
+          offset: recovery.offset, reason: "the journal ends early, at offset \(tail)"))
     case .failed(.gone): reply(.failure(.notFound))
     case .failed(let error):
       let applied = Applied.no
@@ -126,100 +130,101 @@ final class Activation {
     }
   }
 
-  private func readElsewhere(_ chunk: FrameChunk) {
-    let activation = confined
+  private func decodeInBackground(_ chunk: FrameChunk) {
+    let loader = confined
     // Handed over and back: two who hold it would each copy what they change.
-    let held = HeldReplay(replay)
-    replay = Self.beginning(subscription, source)
+    let shared = SharedRecovery(recovery)
+    recovery = Self.emptyRecovery(subscription, source)
     engine.settings.background {
-      let damage = held.read(chunk)
-      activation.executor.run {
-        let activation = activation.value
-        held.give(to: &activation.replay)
-        if let damage { activation.fail(damage) } else { activation.readOn() }
+      let corruption = shared.read(chunk)
+      loader.executor.run {
+        let loader = loader.value
+        shared.move(to: &loader.recovery)
+        if let corruption { loader.fail(corruption) } else { loader.readNextPage() }
       }
     }
   }
 
   /// Puts a state together elsewhere: a million records that were settled or given up take seconds.
   private func finish() {
-    let (activation, replay, tails) = (confined, replay, source.shards.map(\.tail))
-    self.replay = Self.beginning(subscription, source)
+    let (loader, recovery, tails) = (confined, recovery, source.shards.map(\.tail))
+    self.recovery = Self.emptyRecovery(subscription, source)
     engine.settings.background {
-      let outcome = Self.outcome(of: replay, tails)
-      activation.executor.run {
+      let outcome = Self.outcome(of: recovery, tails)
+      loader.executor.run {
         switch outcome {
-        case .success(let outcome): activation.value.forgetReplacedRecords(in: outcome)
-        case .failure(let damage): activation.value.fail(damage)
+        case .success(let outcome): loader.value.discardReplacedRecords(in: outcome)
+        case .failure(let corruption): loader.value.fail(corruption)
         }
       }
     }
   }
 
   /// Replies with `outcome`, without what it says about offsets that a restored stream has given to new records.
-  private func forgetReplacedRecords(in outcome: Outcome) {
+  private func discardReplacedRecords(in outcome: Outcome) {
     // An empty journal stands for the start positions, which the catalog stored when the subscription was created.
     let write = lastWrite ?? JournalWrite(time: subscription.createdAt, epoch: Epoch(0))
     guard engine.isOneOfSeveral || (lastWrite != nil && write.epoch < engine.epoch) else {
       return reply(.success(outcome))
     }
-    let (activation, engine, tails) = (confined, engine, source.shards.map(\.tail))
+    let (loader, engine, tails) = (confined, engine, source.shards.map(\.tail))
     engine.survivingTails(
-      of: source, for: outcome.state, writtenAt: write, on: activation.executor
+      of: source, for: outcome.state, writtenAt: write, on: loader.executor
     ) { result in
       switch result {
       case .failure(let error):
         let failure = AppendError(error, applied: .no)
-        activation.value.reply(
-          .failure(SubscriptionError(failure, of: activation.value.subscription)))
+        loader.value.reply(
+          .failure(SubscriptionError(failure, of: loader.value.subscription)))
       case .success(let surviving):
         var outcome = outcome
-        if surviving != tails, let cut = outcome.state.cut(to: surviving) {
-          (outcome.state, outcome.undeliverable, outcome.isCut) = (
-            cut, UndeliverableOffsets(cut), true
+        if surviving != tails, let truncated = outcome.state.truncated(to: surviving) {
+          (outcome.state, outcome.undeliverable, outcome.isTruncated) = (
+            truncated, UndeliverableOffsets(truncated), true
           )
         }
-        activation.value.reply(.success(outcome))
+        loader.value.reply(.success(outcome))
       }
     }
   }
 
   private static func outcome(
-    of replay: JournalReplay, _ tails: [Offset]
-  ) -> Result<Outcome, JournalDamage> {
-    Result { () throws(JournalDamage) in
-      let state = try replay.state()
-      if let fault = state.fault(shardCount: tails.count) {
-        throw JournalDamage(offset: replay.place, reason: fault)
+    of recovery: JournalRecovery, _ tails: [Offset]
+  ) -> Result<Outcome, JournalCorruption> {
+    Result { () throws(JournalCorruption) in
+      let state = try recovery.state()
+      if let reason = state.validationError(shardCount: tails.count) {
+        throw JournalCorruption(offset: recovery.offset, reason: reason)
       }
-      let cut = state.cut(to: tails)
+      let truncated = state.truncated(to: tails)
       return Outcome(
-        state: cut ?? state, undeliverable: UndeliverableOffsets(cut ?? state), isCut: cut != nil,
-        end: replay.place,
-        snapshotBytes: replay.snapshotBytes, bytesSinceSnapshot: replay.bytesSinceSnapshot)
+        state: truncated ?? state, undeliverable: UndeliverableOffsets(truncated ?? state),
+        isTruncated: truncated != nil,
+        end: recovery.offset,
+        snapshotBytes: recovery.snapshotBytes, bytesSinceSnapshot: recovery.bytesSinceSnapshot)
     }
   }
 
-  private func fail(_ damage: JournalDamage) {
+  private func fail(_ corruption: JournalCorruption) {
     reply(
       .failure(
         .storage(
           "the journal of subscription \(subscription.name) (shard \(subscription.journal.id)) is "
-            + "corrupt at offset \(damage.offset): \(damage.reason)", applied: .no)))
+            + "corrupt at offset \(corruption.offset): \(corruption.reason)", applied: .no)))
   }
 }
 
 /// A replay on its way between executors.
-private final class HeldReplay: Sendable {
-  private let replay: Mutex<JournalReplay>
-  init(_ replay: JournalReplay) { self.replay = Mutex(replay) }
+private final class SharedRecovery: Sendable {
+  private let recovery: Mutex<JournalRecovery>
+  init(_ recovery: JournalRecovery) { self.recovery = Mutex(recovery) }
 
-  func read(_ chunk: FrameChunk) -> JournalDamage? {
-    replay.withLock { replay in
-      do throws(JournalDamage) { try replay.read(chunk) } catch { return error }
+  func read(_ chunk: FrameChunk) -> JournalCorruption? {
+    recovery.withLock { recovery in
+      do throws(JournalCorruption) { try recovery.read(chunk) } catch { return error }
       return nil
     }
   }
 
-  func give(to other: inout JournalReplay) { replay.withLock { swap(&$0, &other) } }
+  func move(to other: inout JournalRecovery) { recovery.withLock { swap(&$0, &other) } }
 }

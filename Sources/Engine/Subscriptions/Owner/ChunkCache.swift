@@ -17,7 +17,7 @@ struct ChunkCache {
   private struct Entry {
     var chunk: FrameChunk
     /// When it came, in puts.
-    var age: UInt64
+    var serial: UInt64
   }
   private struct Row {
     /// By start; they do not overlap.
@@ -28,9 +28,9 @@ struct ChunkCache {
   private let bytesMax: Int
   private var rows: [Row]
   /// The order in which chunks came; those that are gone are passed over.
-  private var arrivals: [(shard: Int, start: Offset, age: UInt64)] = []
+  private var insertions: [(shard: Int, start: Offset, serial: UInt64)] = []
   private var arrivalsDone = 0
-  private var puts: UInt64 = 0
+  private var lastSerial: UInt64 = 0
   private var entryCount = 0
   private(set) var byteCount = 0
 
@@ -57,15 +57,15 @@ struct ChunkCache {
     while last < entries.count, entries[last].chunk.start < chunk.end { last += 1 }
     for entry in entries[first..<last] { count(-entry.chunk.byteCount) }
     entryCount += 1 - (last - first)
-    puts += 1
+    lastSerial += 1
     rows[shard].entries.replaceSubrange(
-      first..<last, with: CollectionOfOne(Entry(chunk: chunk, age: puts)))
-    arrivals.append((shard, chunk.start, puts))
+      first..<last, with: CollectionOfOne(Entry(chunk: chunk, serial: lastSerial)))
+    insertions.append((shard, chunk.start, lastSerial))
     count(chunk.byteCount)
     while byteCount > bytesMax || budget.isExceeded && byteCount > chunk.byteCount {
-      guard dropOldest(but: puts) else { break }
+      guard dropOldest(but: lastSerial) else { break }
     }
-    if arrivals.count > 2 * entryCount + 64 { forgetGone() }
+    if insertions.count > 2 * entryCount + 64 { compactInsertions() }
   }
 
   /// Gives everything back if all shelves together hold too much: what is needed is read again.
@@ -78,33 +78,33 @@ struct ChunkCache {
 
   /// Lets everything below `offset` go.
   mutating func drop(_ shard: Int, below offset: Offset) {
-    let gone = rows[shard].entries.partitionPoint { $0.chunk.end <= offset }
-    guard gone > 0 else { return }
-    for entry in rows[shard].entries[..<gone] { count(-entry.chunk.byteCount) }
-    rows[shard].entries.removeFirst(gone)
-    entryCount -= gone
+    let expired = rows[shard].entries.partitionPoint { $0.chunk.end <= offset }
+    guard expired > 0 else { return }
+    for entry in rows[shard].entries[..<expired] { count(-entry.chunk.byteCount) }
+    rows[shard].entries.removeFirst(expired)
+    entryCount -= expired
   }
 
   mutating func clear() {
     for index in rows.indices { rows[index].entries = [] }
-    arrivals = []
+    insertions = []
     arrivalsDone = 0
     entryCount = 0
     count(-byteCount)
   }
 
   private mutating func dropOldest(but newest: UInt64) -> Bool {
-    while arrivalsDone < arrivals.count {
-      let (shard, start, age) = arrivals[arrivalsDone]
-      guard age != newest else { return false }
+    while arrivalsDone < insertions.count {
+      let (shard, start, serial) = insertions[arrivalsDone]
+      guard serial != newest else { return false }
       arrivalsDone += 1
-      if arrivalsDone > 64, arrivalsDone * 2 > arrivals.count {
-        arrivals.removeFirst(arrivalsDone)
+      if arrivalsDone > 64, arrivalsDone * 2 > insertions.count {
+        insertions.removeFirst(arrivalsDone)
         arrivalsDone = 0
       }
       let entries = rows[shard].entries
       let index = entries.partitionPoint { $0.chunk.start < start }
-      guard index < entries.count, entries[index].age == age else { continue }
+      guard index < entries.count, entries[index].serial == serial else { continue }
       count(-entries[index].chunk.byteCount)
       rows[shard].entries.remove(at: index)
       entryCount -= 1
@@ -114,13 +114,13 @@ struct ChunkCache {
   }
 
   /// Arrivals of what is there no more, once they are the most.
-  private mutating func forgetGone() {
-    arrivals.removeFirst(arrivalsDone)
+  private mutating func compactInsertions() {
+    insertions.removeFirst(arrivalsDone)
     arrivalsDone = 0
-    arrivals.removeAll { [rows] arrival in
-      let entries = rows[arrival.shard].entries
-      let index = entries.partitionPoint { $0.chunk.start < arrival.start }
-      return index == entries.count || entries[index].age != arrival.age
+    insertions.removeAll { [rows] insertion in
+      let entries = rows[insertion.shard].entries
+      let index = entries.partitionPoint { $0.chunk.start < insertion.start }
+      return index == entries.count || entries[index].serial != insertion.serial
     }
   }
 

@@ -5,7 +5,7 @@ import Wire
 
 /// A consumer as its owner knows it: everybody who pulls under one name, or one that is attached. On the journal's
 /// executor.
-final class OwnerConsumer {
+final class RegisteredConsumer {
   /// In the order of coming.
   let number: UInt64
   let name: String
@@ -19,10 +19,10 @@ final class OwnerConsumer {
   /// nil: it pulls.
   let push: Push?
   /// Deliveries leased for it that did not reach it yet: they are being read, or stored.
-  var underWay = 0
+  var pendingDeliveries = 0
   /// Until when a batch that is not full waits for more.
   var lingersUntil: Duration?
-  var isGone = false
+  var isRemoved = false
 
   struct Push {
     var options: ConsumerOptions
@@ -35,7 +35,7 @@ final class OwnerConsumer {
   /// What was never given out goes to it before what is due again.
   var wantsNewFirst = false
   /// Since it was last given credit.
-  var hasSoughtNew = false
+  var hasWaitedForNew = false
 
   init(number: UInt64, name: String, push: Push?, now: Instants) {
     self.number = number
@@ -55,7 +55,7 @@ final class OwnerConsumer {
 
 /// A pull on its way. On the journal's executor, but for its ticket.
 final class WaitingPull {
-  let consumer: OwnerConsumer
+  let consumer: RegisteredConsumer
   let countMax: Int
   let bytesMax: Int
   let expiry: Duration
@@ -66,7 +66,7 @@ final class WaitingPull {
   var hasWaited = false
 
   init(
-    _ consumer: OwnerConsumer, countMax: Int, bytesMax: Int, expiry: Duration,
+    _ consumer: RegisteredConsumer, countMax: Int, bytesMax: Int, expiry: Duration,
     executor: any Executor, ticket: PullState,
     reply: @escaping @Sendable (Result<Pulled, SubscriptionError>) -> Void
   ) {
@@ -94,11 +94,11 @@ final class PullState: Sendable {
 /// Pulls, each until it is answered, and attached consumers, each as long as it would take something: in one line,
 /// where whoever was served goes to the end.
 struct ConsumerQueue {
-  enum Place {
+  enum Entry {
     case pull(WaitingPull)
-    case push(OwnerConsumer)
+    case push(RegisteredConsumer)
   }
-  private var places: [Place?] = []
+  private var entries: [Entry?] = []
   private var first = 0
   private(set) var count = 0
   private(set) var pullCount = 0
@@ -110,10 +110,10 @@ struct ConsumerQueue {
   var isEmpty: Bool { count == 0 }
 
   /// How many records they would take now; of a long line the first ones speak for all.
-  var recordsAsked: Int {
+  var requestedRecords: Int {
     var sum = 0
-    for case let place? in places[first...].prefix(100) {
-      switch place {
+    for case let entry? in entries[first...].prefix(100) {
+      switch entry {
       case .pull(let pull): sum += pull.countMax
       case .push(let consumer):
         let options = consumer.push!.options
@@ -123,43 +123,43 @@ struct ConsumerQueue {
     return sum
   }
 
-  mutating func append(_ place: Place) {
-    if case .pull(let pull) = place {
+  mutating func append(_ entry: Entry) {
+    if case .pull(let pull) = entry {
       pullCount += 1
       nextExpiry = min(nextExpiry ?? pull.expiry, pull.expiry)
     }
-    places.append(place)
+    entries.append(entry)
     count += 1
   }
 
   /// Whoever lost what he was about to be given is the next again.
   mutating func prepend(_ pull: WaitingPull) {
-    if first == 0 { places.insert(nil, at: 0) } else { first -= 1 }
-    places[first] = .pull(pull)
+    if first == 0 { entries.insert(nil, at: 0) } else { first -= 1 }
+    entries[first] = .pull(pull)
     count += 1
     pullCount += 1
     nextExpiry = min(nextExpiry ?? pull.expiry, pull.expiry)
   }
 
-  mutating func next() -> Place? {
-    guard first < places.count, let place = places[first] else { return nil }
-    places[first] = nil
+  mutating func next() -> Entry? {
+    guard first < entries.count, let entry = entries[first] else { return nil }
+    entries[first] = nil
     first += 1
     count -= 1
-    if case .pull = place { pullCount -= 1 }
-    if first > 64, first * 2 > places.count {
-      places.removeFirst(first)
+    if case .pull = entry { pullCount -= 1 }
+    if first > 64, first * 2 > entries.count {
+      entries.removeFirst(first)
       first = 0
     }
-    return place
+    return entry
   }
 
   /// Takes out the pulls for which `isOver` holds.
   mutating func remove(where isOver: (WaitingPull) -> Bool) -> [WaitingPull] {
     var removed: [WaitingPull] = []
     var earliest: Duration?
-    filter { place in
-      guard case .pull(let pull) = place else { return true }
+    filter { entry in
+      guard case .pull(let pull) = entry else { return true }
       if isOver(pull) {
         removed.append(pull)
         return false
@@ -172,20 +172,20 @@ struct ConsumerQueue {
     return removed
   }
 
-  mutating func remove(_ consumer: OwnerConsumer) {
-    filter { place in
-      if case .push(let other) = place { return other !== consumer }
+  mutating func remove(_ consumer: RegisteredConsumer) {
+    filter { entry in
+      if case .push(let other) = entry { return other !== consumer }
       return true
     }
   }
 
-  private mutating func filter(_ keeps: (Place) -> Bool) {
-    var kept: [Place?] = []
+  private mutating func filter(_ keeps: (Entry) -> Bool) {
+    var kept: [Entry?] = []
     kept.reserveCapacity(count)
-    for index in first..<places.count {
-      if let place = places[index], keeps(place) { kept.append(place) }
+    for index in first..<entries.count {
+      if let entry = entries[index], keeps(entry) { kept.append(entry) }
     }
-    places = kept
+    entries = kept
     first = 0
     count = kept.count
   }
@@ -196,11 +196,11 @@ struct ConsumerQueue {
 // Everybody who consumes from a subscription, or did so a moment ago.
 
 /// On the journal's executor.
-struct ConsumerRoster {
+struct ConsumerRegistry {
   /// In the order of coming.
-  private(set) var all: [OwnerConsumer] = []
-  private var byName: [String: OwnerConsumer] = [:]
-  private var byID: [ConsumerID: OwnerConsumer] = [:]
+  private(set) var all: [RegisteredConsumer] = []
+  private var byName: [String: RegisteredConsumer] = [:]
+  private var byID: [ConsumerID: RegisteredConsumer] = [:]
   private var lastNumber: UInt64 = 0
 
   var isEmpty: Bool { all.isEmpty }
@@ -208,26 +208,28 @@ struct ConsumerRoster {
   var hasPullers: Bool { !byName.isEmpty }
 
   /// The one that pulls under this name.
-  func puller(named name: String) -> OwnerConsumer? { byName[name] }
+  func puller(named name: String) -> RegisteredConsumer? { byName[name] }
 
   /// Whom the dispatcher calls so.
-  func consumer(_ id: ConsumerID) -> OwnerConsumer? { byID[id] }
+  func consumer(_ id: ConsumerID) -> RegisteredConsumer? { byID[id] }
 
-  mutating func add(_ name: String, push: OwnerConsumer.Push?, now: Instants) -> OwnerConsumer {
+  mutating func add(_ name: String, push: RegisteredConsumer.Push?, now: Instants)
+    -> RegisteredConsumer
+  {
     lastNumber += 1
-    let consumer = OwnerConsumer(number: lastNumber, name: name, push: push, now: now)
+    let consumer = RegisteredConsumer(number: lastNumber, name: name, push: push, now: now)
     all.append(consumer)
     if push == nil { byName[name] = consumer }
     return consumer
   }
 
   /// It has its `id` now.
-  mutating func joined(_ consumer: OwnerConsumer) { byID[consumer.id!] = consumer }
+  mutating func joined(_ consumer: RegisteredConsumer) { byID[consumer.id!] = consumer }
 
-  mutating func remove(_ consumer: OwnerConsumer) {
-    let place = all.partitionPoint { $0.number < consumer.number }
-    guard place < all.count, all[place] === consumer else { return }
-    all.remove(at: place)
+  mutating func remove(_ consumer: RegisteredConsumer) {
+    let index = all.partitionPoint { $0.number < consumer.number }
+    guard index < all.count, all[index] === consumer else { return }
+    all.remove(at: index)
     if consumer.push == nil { byName[consumer.name] = nil }
     if let id = consumer.id { byID[id] = nil }
   }

@@ -10,7 +10,7 @@ import Wire
 struct DeadLetterWriter {
   fileprivate(set) var batch: DeadLetterBatch?
   /// Not all could be appended: the next batch begins with those.
-  var setback = Setback()
+  var retry = RetryState()
   /// The last frame in each shard that was asked for it in this life; nil: it has none.
   fileprivate var last: [ShardID: ProducerPlace?] = [:]
   /// Frames on their way, those of earlier lives included: a shard is asked what it has only once it has answered all.
@@ -23,7 +23,7 @@ struct DeadLetterWriter {
   }
 
   var isUnderWay: Bool { batch != nil }
-  var isIdle: Bool { !isUnderWay && setback.reason == nil }
+  var isIdle: Bool { !isUnderWay && retry.reason == nil }
 }
 
 /// Letters that are appended together. On the journal's executor.
@@ -47,7 +47,7 @@ final class DeadLetterBatch {
   fileprivate var parts: [Part] = []
   /// Parts that are still on their way.
   fileprivate var pending = 0
-  fileprivate var appended: [(serial: UInt64, place: DeadLetterPlace?)] = []
+  fileprivate var appended: [(serial: UInt64, place: DeadLetterLocation?)] = []
   /// Why a part was not appended.
   fileprivate var failure: String?
 
@@ -74,8 +74,8 @@ extension SubscriptionOwner {
   func writeDeadLetters() {
     guard !deadLetterWriter.isUnderWay, deadLetterWriter.unanswered == 0, !isRefusing, !isSeeking
     else { return }
-    deadLetterWriter.setback.tick(services.time.monotonic)
-    guard !deadLetterWriter.setback.isResting else { return }
+    deadLetterWriter.retry.tick(services.time.monotonic)
+    guard !deadLetterWriter.retry.isBackingOff else { return }
     let undeliverable = core!.nextUndeliverable(max: Self.batchMax)
     guard !undeliverable.isEmpty else { return }
     let batch = DeadLetterBatch(undeliverable)
@@ -218,7 +218,7 @@ extension SubscriptionOwner {
       switch result {
       case .success(let appended):
         for (offset, serial) in zip(appended.offsets.lowerBound.rawValue..., serials) {
-          batch.appended.append((serial, DeadLetterPlace(shard: index, offset: Offset(offset))))
+          batch.appended.append((serial, DeadLetterLocation(shard: index, offset: Offset(offset))))
         }
         owner.partIsOver(batch)
       case .failure(let error): owner.partIsOver(batch, "\(error)")
@@ -235,10 +235,10 @@ extension SubscriptionOwner {
     let isWhole = there.last?.undeliverable.serial == last.sequence
     var offset = last.offsets.upperBound
     for letter in there.reversed() {
-      var place: DeadLetterPlace?
+      var place: DeadLetterLocation?
       if isWhole, offset > last.offsets.lowerBound {
         offset = Offset(offset.rawValue - 1)
-        place = DeadLetterPlace(shard: part.shard.index, offset: offset)
+        place = DeadLetterLocation(shard: part.shard.index, offset: offset)
       }
       batch.appended.append((letter.undeliverable.serial, place))
     }
@@ -314,7 +314,7 @@ extension SubscriptionOwner {
     }
     if let failure = batch.failure { return deadLettersFailed(failure) }
     deadLetterWriter.batch = nil
-    deadLetterWriter.setback.succeed()
+    deadLetterWriter.retry.succeed()
     // Those that the batch had no room for.
     if batch.done < batch.undeliverable.count { core!.deadLettersFailed() }
     scheduleTurn()
@@ -324,7 +324,7 @@ extension SubscriptionOwner {
     deadLetterWriter.batch = nil
     // A frame that was not answered may be there.
     deadLetterWriter.last = [:]
-    deadLetterWriter.setback.fail(what, now: services.time.monotonic, tuning)
+    deadLetterWriter.retry.fail(what, now: services.time.monotonic, tuning)
     core!.deadLettersFailed()
     scheduleTurn()
   }

@@ -23,7 +23,7 @@ final class SubscriptionOwner: SubscriptionService {
   struct OpenSet {
     var replies: [SettleReply] = []
     /// Batches that nobody may see before they are durable.
-    var units: [Handover] = []
+    var batches: [Handover] = []
     var then: ((Result<Offset, SubscriptionError>) -> Void)?
     /// Only `then` is to be called: the dispatcher knows nothing of it.
     var isSnapshot = false
@@ -76,14 +76,14 @@ final class SubscriptionOwner: SubscriptionService {
   private var timer: (due: Duration, job: ScheduledJob)?
 
   var line = ConsumerQueue()
-  var roster = ConsumerRoster()
+  var roster = ConsumerRegistry()
   var fetching = Fetching()
   var cachedChunks: ChunkCache?
   var deadLetterWriter = DeadLetterWriter()
   var upkeep = Upkeep()
-  var replayTracks: [ReplayTrack] = []
+  var replayCursors: [ReplayCursor] = []
   /// Those that the journal does not have yet. Nothing is read for them: after a crash their numbers are others'.
-  private var unwrittenReplays: Set<TrackID> = []
+  private var unwrittenReplays: Set<CursorID> = []
 
   init(_ subscription: Subscription, _ engine: Engine) {
     self.subscription = subscription
@@ -94,7 +94,7 @@ final class SubscriptionOwner: SubscriptionService {
   }
 
   var confined: Confined<SubscriptionOwner> { Confined(self, to: executor) }
-  var figures: SubscriptionFigures { subscription.local.figures }
+  var stats: SubscriptionStats { subscription.local.stats }
   var now: Instants { Instants(monotonic: services.time.monotonic, wall: services.time.now) }
   var isPaused: Bool { subscription.spec.state != .active }
   private var policy: DispatchPolicy {
@@ -147,17 +147,17 @@ final class SubscriptionOwner: SubscriptionService {
     stream = source
     phase = .activating
     let (owner, life) = (confined, life)
-    let activation = Activation(engine, subscription, source) { result in
+    let activation = JournalLoader(engine, subscription, source) { result in
       owner.value.activated(result, life)
     }
     activation.start()
   }
 
   private func activated(
-    _ result: Result<Activation.Outcome, SubscriptionError>, _ life: UInt32
+    _ result: Result<JournalLoader.Outcome, SubscriptionError>, _ life: UInt32
   ) {
     guard case .activating = phase, life == self.life, let engine, let stream else { return }
-    let outcome: Activation.Outcome
+    let outcome: JournalLoader.Outcome
     switch result {
     case .failure(let error): return takeRest(error)
     case .success(let found): outcome = found
@@ -181,7 +181,7 @@ final class SubscriptionOwner: SubscriptionService {
       shard.watchTrims { mailboxes.queue(to: owner.executor) { owner.value.scheduleTurn() } }
     }
     // Before anything that goes on from there.
-    if outcome.isCut {
+    if outcome.isTruncated {
       services.notice(
         "subscription \(subscription.name) was ahead of its stream \(stream.name), which lost "
           + "records in a restore or a repair. It continues with the first record appended since")
@@ -233,7 +233,7 @@ final class SubscriptionOwner: SubscriptionService {
   /// Forgets everything but who waits; begins anew after a while.
   func takeRest(_ error: SubscriptionError) {
     journalFailures += 1
-    let until = services.time.monotonic + tuning.rest(failures: journalFailures)
+    let until = services.time.monotonic + tuning.retryDelay(afterFailures: journalFailures)
     forget(error)
     phase = .resting(until: until, error)
     let waiting = waiters
@@ -266,7 +266,7 @@ final class SubscriptionOwner: SubscriptionService {
       for reply in set.replies { post(reply.executor) { reply.reply(.failure(error)) } }
       set.then?(.failure(error))
       // One that is not whole is being read still, and dropped when that is over.
-      for unit in set.units where unit.isWhole { drop(unit) }
+      for batch in set.batches where batch.isWhole { drop(batch) }
     }
     let doubtful = doubtful
     self.doubtful = []
@@ -310,8 +310,8 @@ final class SubscriptionOwner: SubscriptionService {
         core!.tick(now: now)
         upkeep.isDirty = true
       }
-      fetching.setback.tick(now.monotonic)
-      for track in fetching.failures.keys { fetching.failures[track]!.tick(now.monotonic) }
+      fetching.retry.tick(now.monotonic)
+      for cursor in fetching.failures.keys { fetching.failures[cursor]!.tick(now.monotonic) }
       fetching.prefetch.tick(now.monotonic)
       let wasShort = isShort
       if wasShort { fetch(now) }
@@ -346,8 +346,8 @@ final class SubscriptionOwner: SubscriptionService {
   private func answerUnchanged() {
     // Batches that were formed before, given to others now: what says so is on its way.
     if let last = open.indices.last {
-      open[last].units += next.units
-      next.units = []
+      open[last].batches += next.batches
+      next.batches = []
     }
     answer(next.replies)
     next.replies = []
@@ -396,12 +396,12 @@ final class SubscriptionOwner: SubscriptionService {
     upkeep.isDirty = true
     upkeep.hasMoved = true
     answer(set.replies)
-    for unit in set.units {
-      unit.isDurable = true
-      hand(over: unit)
+    for batch in set.batches {
+      batch.isDurable = true
+      hand(over: batch)
     }
     set.then?(.success(place))
-    if !replayTracks.isEmpty { learnReplays() }
+    if !replayCursors.isEmpty { learnReplays() }
     scheduleTurn()
   }
 
@@ -417,10 +417,10 @@ final class SubscriptionOwner: SubscriptionService {
     switch phase {
     case .active where !isSeeking:
       consider(core!.nextDue)
-      consider(fetching.setback.retryAt)
+      consider(fetching.retry.retryAt)
       for failure in fetching.failures.values { consider(failure.retryAt) }
       consider(fetching.prefetch.resumesAt)
-      if !isRefusing { consider(deadLetterWriter.setback.retryAt) }
+      if !isRefusing { consider(deadLetterWriter.retry.retryAt) }
       consider(lingerDue)
       if !line.isEmpty { consider(gatheringEnd) }
       consider(upkeep.due)
@@ -510,7 +510,7 @@ final class SubscriptionOwner: SubscriptionService {
   /// have it made again at the next owner, for whom it is stale.
   private func finishJournal() {
     guard let writer else { return }
-    let count = writer.sendNoMore()
+    let count = writer.stopSending()
     self.writer = nil
     guard count > 0 else { return }
     parting[journalLife] = open.prefix(count).map(\.replies)
@@ -651,23 +651,23 @@ struct FetchPace {
 
 /// What is being fetched.
 struct Fetching {
-  struct Track {
+  struct DeliveryCursor {
     var isReading = false
     var isJoining = false
     var following: Following?
   }
   /// By track: the shards' own, then replays.
-  var shards: [Track] = []
-  var replays: [TrackID: Track] = [:]
+  var shards: [DeliveryCursor] = []
+  var replays: [CursorID: DeliveryCursor] = [:]
   /// The track that is looked at first the next time, so that all have their turn.
   var turn = 0
   var reads = 0
   /// Bytes that came since somebody last asked for more.
   var bytesAhead = 0
   /// Records that were already leased could not be read again. Nothing is fetched or delivered until the retry.
-  var setback = Setback()
+  var retry = RetryState()
   /// Tracks whose next records could not be read. Their earlier records, and other tracks, are still delivered.
-  var failures: [TrackID: Setback] = [:]
+  var failures: [CursorID: RetryState] = [:]
   /// When followings are given up, unless somebody asks for more before.
   var idleSince: Duration?
   var prefetch = PrefetchGate()
@@ -679,17 +679,17 @@ struct Fetching {
     let round = round + 1
     self = Fetching()
     self.round = round
-    shards = Array(repeating: Track(), count: shardCount)
+    shards = Array(repeating: DeliveryCursor(), count: shardCount)
   }
 
-  subscript(_ track: TrackID) -> Track {
+  subscript(_ cursor: CursorID) -> DeliveryCursor {
     get {
-      let index = Int(track.rawValue)
-      return index < shards.count ? shards[index] : replays[track] ?? Track()
+      let index = Int(cursor.rawValue)
+      return index < shards.count ? shards[index] : replays[cursor] ?? DeliveryCursor()
     }
     set {
-      let index = Int(track.rawValue)
-      if index < shards.count { shards[index] = newValue } else { replays[track] = newValue }
+      let index = Int(cursor.rawValue)
+      if index < shards.count { shards[index] = newValue } else { replays[cursor] = newValue }
     }
   }
 
@@ -714,18 +714,18 @@ extension SubscriptionOwner {
     let ready = core!.ready
     if ready == 0 { fetching.bytesAhead = 0 }
     guard ready < Self.recordsAheadMax, fetching.bytesAhead < Self.bytesAheadMax else { return }
-    guard !fetching.setback.isResting, isWorthwhile(now) else { return }
-    let count = stream.shards.count + replayTracks.count
+    guard !fetching.retry.isBackingOff, isWorthwhile(now) else { return }
+    let count = stream.shards.count + replayCursors.count
     var looked = 0
     while looked < count, fetching.reads < Self.readsMax {
       let index = (fetching.turn + looked) % count
       looked += 1
       if index < stream.shards.count {
-        fetch(TrackID(UInt32(index)), stream.shards[index], end: nil, now)
+        fetch(CursorID(UInt32(index)), stream.shards[index], end: nil, now)
       } else {
-        let replay = replayTracks[index - stream.shards.count]
-        if unwrittenReplays.contains(replay.track) { continue }
-        fetch(replay.track, stream.shards[replay.shardIndex], end: replay.end, now)
+        let replay = replayCursors[index - stream.shards.count]
+        if unwrittenReplays.contains(replay.cursor) { continue }
+        fetch(replay.cursor, stream.shards[replay.shardIndex], end: replay.end, now)
       }
     }
     fetching.turn = (fetching.turn + looked) % count
@@ -734,7 +734,7 @@ extension SubscriptionOwner {
   /// Less is at hand than consumers would take, and they may take more.
   var isShort: Bool {
     let ready = core!.ready
-    return !line.isEmpty && ready < min(line.recordsAsked, ready + core!.demand)
+    return !line.isEmpty && ready < min(line.requestedRecords, ready + core!.demand)
   }
 
   private func isWorthwhile(_ now: Instants) -> Bool {
@@ -750,70 +750,71 @@ extension SubscriptionOwner {
 
   /// What lies below a shard's floor comes to nobody any more, unless a replay passes there.
   private func clearShelf(_ shard: Int) {
-    guard !replayTracks.contains(where: { $0.shardIndex == shard }) else { return }
-    cachedChunks!.drop(shard, below: core!.floor(of: TrackID(UInt32(shard)))!)
+    guard !replayCursors.contains(where: { $0.shardIndex == shard }) else { return }
+    cachedChunks!.drop(shard, below: core!.floor(of: CursorID(UInt32(shard)))!)
   }
 
-  private func fetch(_ track: TrackID, _ shard: Shard, end: Offset?, _ now: Instants) {
-    let state = fetching[track]
+  private func fetch(_ cursor: CursorID, _ shard: Shard, end: Offset?, _ now: Instants) {
+    let state = fetching[cursor]
     guard !state.isReading, !state.isJoining, let engine,
-      core!.trackIndex(of: track) != nil, let place = core!.fetchPlace(track)?.place,
+      core!.cursorIndex(of: cursor) != nil, let place = core!.fetchWindow(cursor)?.offset,
       end.map({ place < $0 }) ?? true
     else { return }
     if let chunk = cachedChunks!.chunk(shard.index, at: place) {
       setPace(now)
-      arrived(chunk, track, shard, end: end)
+      arrived(chunk, cursor, shard, end: end)
       return scheduleTurn()
     }
-    guard state.following == nil, fetching.failures[track]?.isResting != true else { return }
+    guard state.following == nil, fetching.failures[cursor]?.isBackingOff != true else { return }
     let (owner, life, round) = (confined, life, fetching.round)
     if place < shard.tail {
       setPace(now)
-      fetching[track].isReading = true
+      fetching[cursor].isReading = true
       fetching.reads += 1
       engine.read(shard, from: place, bytesMax: fetching.pace.bytes, on: executor) { outcome in
-        owner.value.fetched(outcome, track, shard, end: end, life, round)
+        owner.value.fetched(outcome, cursor, shard, end: end, life, round)
       }
     } else if end == nil {
-      fetching[track].isJoining = true
+      fetching[cursor].isJoining = true
       engine.follow(
         shard, from: place, on: executor,
-        deliver: { owner.value.followed($0, track, shard, life, round) },
-        reply: { owner.value.joined($0, track, shard, life, round) })
+        deliver: { owner.value.followed($0, cursor, shard, life, round) },
+        reply: { owner.value.joined($0, cursor, shard, life, round) })
     }
   }
 
   /// Once for all that is asked for in a turn, not again for its next shard, nor when it comes: that would look like
   /// going on.
   private func setPace(_ now: Instants) {
-    fetching.pace.next(asked: min(line.recordsAsked, core!.demand), now.monotonic)
+    fetching.pace.next(asked: min(line.requestedRecords, core!.demand), now.monotonic)
   }
 
   private func fetched(
-    _ outcome: ReadOutcome, _ track: TrackID, _ shard: Shard, end: Offset?, _ life: UInt32,
+    _ outcome: ReadOutcome, _ cursor: CursorID, _ shard: Shard, end: Offset?, _ life: UInt32,
     _ round: UInt64
   ) {
     guard life == self.life, round == fetching.round, core != nil else { return }
-    fetching[track].isReading = false
+    fetching[cursor].isReading = false
     fetching.reads -= 1
     switch outcome {
     case .frames(let chunk):
-      fetching.setback.succeed()
-      arrived(chunk, track, shard, end: end)
+      fetching.retry.succeed()
+      arrived(chunk, cursor, shard, end: end)
     case .atTail: break
-    case .trimmed(let earliest): missing(track, below: earliest)
+    case .trimmed(let earliest): missing(cursor, below: earliest)
     case .beyondTail(let tail):
       fetchFailed(
-        track,
+        cursor,
         "shard \(shard.index) ends at offset \(tail), before records that were already delivered")
     case .failed where shard.isRemoved: streamRemoved()
-    case .failed(let error): fetchFailed(track, "shard \(shard.index) cannot be read: \(error)")
+    case .failed(let error): fetchFailed(cursor, "shard \(shard.index) cannot be read: \(error)")
     }
     scheduleTurn()
   }
 
-  private func fetchFailed(_ track: TrackID, _ reason: String) {
-    fetching.failures[track, default: Setback()].fail(reason, now: services.time.monotonic, tuning)
+  private func fetchFailed(_ cursor: CursorID, _ reason: String) {
+    fetching.failures[cursor, default: RetryState()].fail(
+      reason, now: services.time.monotonic, tuning)
   }
 
   func readFailed(_ error: LogError, _ shard: Shard) {
@@ -823,7 +824,7 @@ extension SubscriptionOwner {
 
   /// Tries again after a while; meanwhile nothing is fetched.
   func readFailed(_ what: String) {
-    fetching.setback.fail(what, now: services.time.monotonic, tuning)
+    fetching.retry.fail(what, now: services.time.monotonic, tuning)
   }
 
   /// What was trimmed is delivered no more, though it may be in the cache still, and holds nobody up. What nobody asked
@@ -831,100 +832,100 @@ extension SubscriptionOwner {
   func noticeTrims() {
     guard core != nil, !isSeeking, let stream else { return }
     for shard in stream.shards {
-      notice(trimOf: shard, TrackID(UInt32(shard.index)))
+      notice(trimOf: shard, CursorID(UInt32(shard.index)))
     }
-    for replay in replayTracks { notice(trimOf: stream.shards[replay.shardIndex], replay.track) }
+    for replay in replayCursors { notice(trimOf: stream.shards[replay.shardIndex], replay.cursor) }
   }
 
-  private func notice(trimOf shard: Shard, _ track: TrackID) {
+  private func notice(trimOf shard: Shard, _ cursor: CursorID) {
     let earliest = shard.earliest
-    guard let floor = core!.floor(of: track), floor < earliest else { return }
-    missing(track, below: earliest)
+    guard let floor = core!.floor(of: cursor), floor < earliest else { return }
+    missing(cursor, below: earliest)
     scheduleTurn()
   }
 
   /// Records were trimmed before they were settled.
-  func missing(_ track: TrackID, below earliest: Offset) {
-    guard core!.trackIndex(of: track) != nil else { return }
-    fetching.failures[track] = nil
-    core!.missing(track, below: earliest, now: now)
+  func missing(_ cursor: CursorID, below earliest: Offset) {
+    guard core!.cursorIndex(of: cursor) != nil else { return }
+    fetching.failures[cursor] = nil
+    core!.missing(cursor, below: earliest, now: now)
     upkeep.isDirty = true
     upkeep.hasMoved = true
   }
 
   /// Hands the dispatcher as many of the chunk's records as are worth their slots now. The others are in the cache when
   /// `fetch` comes to them.
-  private func arrived(_ chunk: FrameChunk, _ track: TrackID, _ shard: Shard, end: Offset?) {
-    guard core!.trackIndex(of: track) != nil, let place = core!.fetchPlace(track)?.place,
+  private func arrived(_ chunk: FrameChunk, _ cursor: CursorID, _ shard: Shard, end: Offset?) {
+    guard core!.cursorIndex(of: cursor) != nil, let place = core!.fetchWindow(cursor)?.offset,
       chunk.start <= place, place < chunk.end
     else { return }
     let most = Offset(place.rawValue + UInt64(fetching.pace.records))
     let offsets = place..<min(chunk.end, end ?? chunk.end, most)
     guard !offsets.isEmpty else { return }
-    fetching.failures[track] = nil
+    fetching.failures[cursor] = nil
     let count = offsets.upperBound.distance(from: place)
     fetching.pace.recordsSince += count
     let keys = core!.policy.ordering == .key ? chunk.keyHashes(of: offsets) : []
     fetching.bytesAhead += chunk.byteCount * count / chunk.end.distance(from: chunk.start)
     clearShelf(shard.index)
     cachedChunks!.put(chunk, shard.index)
-    if place == core!.floor(of: TrackID(UInt32(shard.index))) {
+    if place == core!.floor(of: CursorID(UInt32(shard.index))) {
       learnOldest(place, inShard: shard.index, chunk)
     }
-    core!.arrived(track, offsets, keys: keys, now: now)
+    core!.arrived(cursor, offsets, keys: keys, now: now)
   }
 
   // MARK: Live
 
   private func joined(
-    _ outcome: Engine.FollowOutcome, _ track: TrackID, _ shard: Shard, _ life: UInt32,
+    _ outcome: Engine.FollowOutcome, _ cursor: CursorID, _ shard: Shard, _ life: UInt32,
     _ round: UInt64
   ) {
     guard life == self.life, round == fetching.round, core != nil else {
       if case .following(let following) = outcome { following.cancel() }
       return
     }
-    fetching[track].isJoining = false
+    fetching[cursor].isJoining = false
     switch outcome {
-    case .following(let following): fetching[track].following = following
+    case .following(let following): fetching[cursor].following = following
     case .behind: scheduleTurn()
     case .gone: if shard.isRemoved { streamRemoved() }
     }
   }
 
   private func followed(
-    _ event: Engine.FollowEvent, _ track: TrackID, _ shard: Shard, _ life: UInt32,
+    _ event: Engine.FollowEvent, _ cursor: CursorID, _ shard: Shard, _ life: UInt32,
     _ round: UInt64
   ) {
     // Whatever still comes after a following was given up is read from the log when its time comes.
     guard life == self.life, round == fetching.round, core != nil,
-      fetching[track].following != nil
+      fetching[cursor].following != nil
     else { return }
     switch event {
     case .records(let chunk):
       guard fetching.bytesAhead <= Self.bytesAheadMax, isWorthwhile(now),
-        core!.fetchPlace(track)?.place == chunk.start
+        core!.fetchWindow(cursor)?.offset == chunk.start
       else {
-        cancelFollowing(track)
+        cancelFollowing(cursor)
         // Somebody may wait for it, and nothing else may be due.
         return scheduleTurn()
       }
       setPace(now)
-      arrived(chunk, track, shard, end: nil)
+      arrived(chunk, cursor, shard, end: nil)
       scheduleTurn()
     case .ended(let gone):
-      fetching[track].following = nil
+      fetching[cursor].following = nil
       if gone { streamRemoved() }
     }
   }
 
-  private func cancelFollowing(_ track: TrackID) {
-    fetching[track].following?.cancel()
-    fetching[track].following = nil
+  private func cancelFollowing(_ cursor: CursorID) {
+    fetching[cursor].following?.cancel()
+    fetching[cursor].following = nil
   }
 
   func cancelFollowings() {
-    for index in fetching.shards.indices { cancelFollowing(TrackID(UInt32(index))) }
+    for index in fetching.shards.indices { cancelFollowing(CursorID(UInt32(index))) }
     fetching.idleSince = nil
   }
 }
@@ -937,7 +938,7 @@ extension SubscriptionOwner {
 final class Handover {
   enum Recipient {
     case pull(WaitingPull)
-    case push(OwnerConsumer)
+    case push(RegisteredConsumer)
   }
   let lease: DispatchLease
   let recipient: Recipient
@@ -954,7 +955,7 @@ final class Handover {
   /// May be shown: a new batch only once its membership is durable.
   var isDurable: Bool
 
-  var consumer: OwnerConsumer {
+  var consumer: RegisteredConsumer {
     switch recipient {
     case .pull(let pull): pull.consumer
     case .push(let consumer): consumer
@@ -966,7 +967,7 @@ final class Handover {
     self.recipient = recipient
     self.life = life
     self.bytesMax = bytesMax
-    isDurable = !lease.isNewUnit
+    isDurable = !lease.isNewBatch
   }
 }
 
@@ -979,7 +980,7 @@ extension SubscriptionOwner {
 
   /// Gives everybody in the line something, one after the other, until there is nothing to give.
   func serve(_ now: Instants) {
-    guard !isPaused, !isRefusing, !fetching.setback.isResting else { return }
+    guard !isPaused, !isRefusing, !fetching.retry.isBackingOff else { return }
     var budget = Self.turnRecordsMax
     // Those in a row for whom there was nothing.
     var misses = 0
@@ -999,7 +1000,7 @@ extension SubscriptionOwner {
         }
         guard
           let lease = core!.lease(
-            pull.consumer.id!, max: pull.countMax, asUnit: false, now: now)
+            pull.consumer.id!, max: pull.countMax, asBatch: false, now: now)
         else {
           line.append(place)
           misses += 1
@@ -1049,35 +1050,36 @@ extension SubscriptionOwner {
   /// A read takes milliseconds, but for a machine that is very busy.
   private static let readPatience = Duration.seconds(2)
 
-  private func lease(for consumer: OwnerConsumer, _ now: Instants) -> DispatchLease? {
-    if consumer.wantsNewFirst, !consumer.hasSoughtNew, core!.freshTotal == 0, isBehind {
+  private func lease(for consumer: RegisteredConsumer, _ now: Instants) -> DispatchLease? {
+    if consumer.wantsNewFirst, !consumer.hasWaitedForNew, core!.freshTotal == 0, isBehind {
       // It is read in this turn. If that takes too long, what is due again will do.
-      consumer.hasSoughtNew = true
+      consumer.hasWaitedForNew = true
       let owner = confined
       executor.schedule(after: .milliseconds(200)) { owner.value.scheduleTurn() }
       return nil
     }
     let options = consumer.push!.options
-    guard let units = options.units else {
+    guard let batches = options.units else {
       return core!.lease(
-        consumer.id!, max: options.recordsMax, asUnit: false, newFirst: consumer.wantsNewFirst,
+        consumer.id!, max: options.recordsMax, asBatch: false, newFirst: consumer.wantsNewFirst,
         now: now)
     }
     // A batch that is not full waits for more, but not for long.
-    if units.recordsMax > core!.ready, units.linger > .zero {
-      let until = consumer.lingersUntil ?? now.monotonic + units.linger
+    if batches.recordsMax > core!.ready, batches.linger > .zero {
+      let until = consumer.lingersUntil ?? now.monotonic + batches.linger
       consumer.lingersUntil = until
       guard until <= now.monotonic else { return nil }
     }
     consumer.lingersUntil = nil
     return core!.lease(
-      consumer.id!, max: units.recordsMax, asUnit: true, newFirst: consumer.wantsNewFirst, now: now)
+      consumer.id!, max: batches.recordsMax, asBatch: true, newFirst: consumer.wantsNewFirst,
+      now: now)
   }
 
   /// The stream has records that were not looked at yet.
   private var isBehind: Bool {
     stream!.shards.contains { shard in
-      core!.fetchPlace(TrackID(UInt32(shard.index))).map { $0.place < shard.tail } ?? false
+      core!.fetchWindow(CursorID(UInt32(shard.index))).map { $0.offset < shard.tail } ?? false
     }
   }
 
@@ -1094,9 +1096,9 @@ extension SubscriptionOwner {
     _ lease: DispatchLease, to recipient: Handover.Recipient, bytesMax: Int
   ) {
     let handover = Handover(lease, to: recipient, life: life, bytesMax: bytesMax)
-    handover.consumer.underWay += 1
+    handover.consumer.pendingDeliveries += 1
     upkeep.isDirty = true
-    if lease.isNewUnit { next.units.append(handover) }
+    if lease.isNewBatch { next.batches.append(handover) }
     findChunks(handover)
     handover.isFresh = false
   }
@@ -1133,7 +1135,7 @@ extension SubscriptionOwner {
     }
     handover.pieces.append(
       Delivery.Piece(
-        track: piece.track.rawValue, shardIndex: piece.shardIndex, chunk: chunk, picks: picks))
+        track: piece.cursor.rawValue, shardIndex: piece.shardIndex, chunk: chunk, picks: picks))
     handover.pick = end
   }
 
@@ -1156,7 +1158,7 @@ extension SubscriptionOwner {
       findChunks(handover)
     case .trimmed(let earliest):
       // They are no longer anybody's.
-      missing(piece.track, below: earliest)
+      missing(piece.cursor, below: earliest)
       while handover.pick < piece.picks.count, piece.picks[handover.pick].offset < earliest {
         handover.pick += 1
       }
@@ -1175,10 +1177,10 @@ extension SubscriptionOwner {
 
   /// It comes to nothing: a pull goes back to where it was in the line, others have their credit back.
   func drop(_ handover: Handover) {
-    handover.consumer.underWay -= 1
+    handover.consumer.pendingDeliveries -= 1
     switch handover.recipient {
     case .push(let consumer):
-      guard !consumer.isGone else { return }
+      guard !consumer.isRemoved else { return }
       setCredit(consumer.credit + 1, of: consumer)
     case .pull(let pull):
       guard !pull.ticket.isDecided else { return }
@@ -1193,7 +1195,7 @@ extension SubscriptionOwner {
 
   private func finish(_ handover: Handover) {
     let lease = handover.lease
-    if lease.unit == nil || lease.mayShrink && handover.isFresh { cut(handover) }
+    if lease.batch == nil || lease.mayShrink && handover.isFresh { cut(handover) }
     guard !handover.pieces.isEmpty else { return drop(handover) }
     handover.isWhole = true
     hand(over: handover)
@@ -1283,11 +1285,11 @@ extension SubscriptionOwner {
     }
     handover.pieces.removeAll { $0.picks.isEmpty }
     guard !handover.pieces.isEmpty else { return drop(handover) }
-    handover.consumer.underWay -= 1
+    handover.consumer.pendingDeliveries -= 1
     let delivery = Delivery(
       lease: LeaseID(serial: handover.lease.serial, epoch: epoch), pieces: handover.pieces,
       recordCount: handover.pieces.reduce(0) { $0 + $1.picks.count },
-      deadline: handover.lease.deadline.map { wall($0) }, isUnit: handover.lease.unit != nil)
+      deadline: handover.lease.deadline.map { wall($0) }, isUnit: handover.lease.batch != nil)
     switch handover.recipient {
     case .pull(let pull):
       answer(
@@ -1295,7 +1297,7 @@ extension SubscriptionOwner {
         .success(
           Pulled(delivery: delivery, backlog: backlog, state: subscription.spec.state)))
     case .push(let consumer):
-      guard !consumer.isGone, let push = consumer.push else { return }
+      guard !consumer.isRemoved, let push = consumer.push else { return }
       let deliver = push.deliver
       post(push.executor) { deliver(.delivery(delivery)) }
     }
@@ -1324,7 +1326,7 @@ extension SubscriptionOwner {
       return refuse(.busy("too many pull requests are waiting on this subscription"))
     }
     let now = now
-    let consumer: OwnerConsumer
+    let consumer: RegisteredConsumer
     if let known = roster.puller(named: name) {
       consumer = known
     } else {
@@ -1344,7 +1346,7 @@ extension SubscriptionOwner {
     scheduleTurn()
   }
 
-  func add(_ name: String, push: OwnerConsumer.Push?, _ now: Instants) -> OwnerConsumer {
+  func add(_ name: String, push: RegisteredConsumer.Push?, _ now: Instants) -> RegisteredConsumer {
     let consumer = roster.add(name, push: push, now: now)
     if core != nil {
       consumer.id = core!.join(share: consumer.share, isConnection: consumer.kind == .sse)
@@ -1396,8 +1398,8 @@ extension SubscriptionOwner {
   private var isAwaitingTail: Bool {
     guard services.cluster != nil, let core, let stream else { return false }
     return stream.shards.contains { shard in
-      let track = TrackID(UInt32(shard.index))
-      guard fetching[track].following != nil, let place = core.fetchPlace(track)?.place else {
+      let cursor = CursorID(UInt32(shard.index))
+      guard fetching[cursor].following != nil, let place = core.fetchWindow(cursor)?.offset else {
         return false
       }
       return place < shard.tail
@@ -1448,7 +1450,7 @@ private final class LongSettlement {
   let executor: any Executor
   let reply: @Sendable (Result<[SettleStatus], SubscriptionError>) -> Void
   /// Not settled yet.
-  var parts: ArraySlice<(settlement: Settlement, place: Int)>
+  var parts: ArraySlice<(settlement: Settlement, statusIndex: Int)>
   var statuses: [SettleStatus]
 
   init(
@@ -1490,7 +1492,8 @@ extension SubscriptionOwner {
     // Behind a seek the rest is stale.
     if !isSeeking, let part = long.parts.popFirst() {
       let statuses = core!.settle(part.settlement, now: now)
-      long.statuses.replaceSubrange(part.place..<(part.place + statuses.count), with: statuses)
+      long.statuses.replaceSubrange(
+        part.statusIndex..<(part.statusIndex + statuses.count), with: statuses)
       guard long.parts.isEmpty else {
         let (owner, long) = (confined, Confined(long, to: executor))
         return executor.execute { owner.value.settleNextPart(of: long.value) }
@@ -1516,14 +1519,14 @@ extension SubscriptionOwner {
 
   /// Settles a whole delivery of an attached consumer.
   private func settle(
-    _ lease: LeaseID, _ verdict: UnitVerdict, of consumer: OwnerConsumer,
+    _ lease: LeaseID, _ verdict: UnitVerdict, of consumer: RegisteredConsumer,
     reply: @escaping @Sendable (Result<SettleStatus, SubscriptionError>) -> Void
   ) {
     let target = consumer.push!.executor
     whenActive { [self] error in
       if let error { return post(target) { reply(.failure(error)) } }
       let count = core!.left(of: lease.serial)
-      let isKnown = lease.epoch == epoch && core!.settleUnit(lease.serial, verdict, now: now)
+      let isKnown = lease.epoch == epoch && core!.settleBatch(lease.serial, verdict, now: now)
       scheduleTurn()
       guard isKnown else { return post(target) { reply(.success(.stale)) } }
       if verdict == .delivered { upkeep.acked += count }
@@ -1548,7 +1551,7 @@ extension SubscriptionOwner {
       guard roster.count < Self.consumersMax else {
         return refuse(.tooManyConsumers(max: Self.consumersMax))
       }
-      let push = OwnerConsumer.Push(options: options, executor: target, deliver: deliver)
+      let push = RegisteredConsumer.Push(options: options, executor: target, deliver: deliver)
       let consumer = add(options.name, push: push, now)
       if consumer.isWaiting { line.append(.push(consumer)) }
       let attachment = attachment(of: consumer)
@@ -1557,7 +1560,7 @@ extension SubscriptionOwner {
     }
   }
 
-  private func attachment(of consumer: OwnerConsumer) -> Attachment {
+  private func attachment(of consumer: RegisteredConsumer) -> Attachment {
     let (owner, held) = (confined, Confined(consumer, to: executor))
     let mailboxes = services.mailboxes
     return Attachment { word in
@@ -1565,13 +1568,13 @@ extension SubscriptionOwner {
     }
   }
 
-  private func hear(_ word: Attachment.Word, from consumer: OwnerConsumer) {
+  private func hear(_ word: Attachment.Command, from consumer: RegisteredConsumer) {
     switch word {
     case .credit(let deliveries, let newFirst):
       consumer.wantsNewFirst = newFirst
-      consumer.hasSoughtNew = false
+      consumer.hasWaitedForNew = false
       // What is on its way comes out of that.
-      setCredit(max(0, deliveries) - consumer.underWay, of: consumer)
+      setCredit(max(0, deliveries) - consumer.pendingDeliveries, of: consumer)
     case .more(let deliveries):
       setCredit(consumer.credit + deliveries, of: consumer)
     case .close: remove(consumer)
@@ -1580,8 +1583,8 @@ extension SubscriptionOwner {
     }
   }
 
-  func setCredit(_ deliveries: Int, of consumer: OwnerConsumer) {
-    guard !consumer.isGone else { return }
+  func setCredit(_ deliveries: Int, of consumer: RegisteredConsumer) {
+    guard !consumer.isRemoved else { return }
     let wasWaiting = consumer.isWaiting
     consumer.credit = deliveries
     consumer.lastSeen = services.time.now
@@ -1596,9 +1599,9 @@ extension SubscriptionOwner {
   }
 
   /// It leaves; what it has goes to others.
-  func remove(_ consumer: OwnerConsumer) {
-    guard !consumer.isGone else { return }
-    consumer.isGone = true
+  func remove(_ consumer: RegisteredConsumer) {
+    guard !consumer.isRemoved else { return }
+    consumer.isRemoved = true
     if consumer.push != nil { line.remove(consumer) }
     if let id = consumer.id, core != nil {
       // A connection that broke may have been a delivery too many; a webhook's runner says itself what failed.
@@ -1609,8 +1612,8 @@ extension SubscriptionOwner {
   }
 
   /// An attached consumer has to go, and is told why.
-  func dismiss(_ consumer: OwnerConsumer, _ end: ConsumerEnd) {
-    guard !consumer.isGone, let push = consumer.push else { return }
+  func dismiss(_ consumer: RegisteredConsumer, _ end: ConsumerEnd) {
+    guard !consumer.isRemoved, let push = consumer.push else { return }
     remove(consumer)
     let deliver = push.deliver
     post(push.executor) { deliver(.ended(end)) }
@@ -1622,8 +1625,8 @@ extension SubscriptionOwner {
 // Sending a subscription elsewhere, and delivering records again.
 
 /// A track beside the shards' own.
-struct ReplayTrack: Sendable {
-  var track: TrackID
+struct ReplayCursor: Sendable {
+  var cursor: CursorID
   var shardIndex: Int
   var end: Offset
   var isFailedOnly: Bool
@@ -1644,7 +1647,7 @@ extension SubscriptionOwner {
     }
     whenLevel { [self] error in
       if let error { return answer(.failure(error)) }
-      let floors = core!.summary.tracks.prefix(stream!.shards.count).map(\.floor)
+      let floors = core!.summary.cursors.prefix(stream!.shards.count).map(\.floor)
       find(target, otherwise: floors) { [self] found in
         whenActive { [self] error in
           if let error { return answer(.failure(error)) }
@@ -1665,7 +1668,7 @@ extension SubscriptionOwner {
     // It may have failed at once.
     if case .resting(_, let error) = phase { return answer(.failure(error)) }
     isSeeking = true
-    let state = core!.state(now: now).sought(to: places)
+    let state = core!.state(now: now).afterSeek(to: places)
     appendSnapshot(of: state) { [self] result in
       switch result {
       case .failure(let error): answer(.failure(error))
@@ -1709,14 +1712,14 @@ extension SubscriptionOwner {
     _ answer: @escaping (Result<[SubscriptionStatus.Replay], SubscriptionError>) -> Void
   ) throws(SubscriptionError) {
     let shards = stream!.shards
-    guard replayTracks.count + shards.count <= (Self.replaysMax + 1) * shards.count else {
+    guard replayCursors.count + shards.count <= (Self.replaysMax + 1) * shards.count else {
       throw .busy("the limit of \(Self.replaysMax) concurrent replays has been reached")
     }
-    let own = core!.summary.tracks
-    var begun: [TrackID] = []
+    let own = core!.summary.cursors
+    var begun: [CursorID] = []
     for index in shards.indices {
       // What nobody has come to yet comes anyway.
-      let end = min(to[index], own[index].unknown)
+      let end = min(to[index], own[index].untouchedFrom)
       let start = max(from[index], shards[index].earliest)
       guard start < end else { continue }
       var failed: OffsetRanges?
@@ -1728,7 +1731,7 @@ extension SubscriptionOwner {
       begun.append(core!.addReplay(shardIndex: index, offsets: start..<end, only: failed))
     }
     learnReplays()
-    let replays = replayStatus.filter { begun.contains(TrackID($0.id)) }
+    let replays = replayStatus.filter { begun.contains(CursorID($0.id)) }
     guard !begun.isEmpty else { return answer(.success([])) }
     let before = next.then
     unwrittenReplays.formUnion(begun)
@@ -1742,23 +1745,23 @@ extension SubscriptionOwner {
 
   /// Takes over which replays there are.
   func learnReplays() {
-    replayTracks = core!.summary.tracks.dropFirst(stream!.shards.count).compactMap { track in
-      track.end.map {
-        ReplayTrack(
-          track: track.track, shardIndex: track.shardIndex, end: $0,
-          isFailedOnly: track.isPartial)
+    replayCursors = core!.summary.cursors.dropFirst(stream!.shards.count).compactMap { cursor in
+      cursor.end.map {
+        ReplayCursor(
+          cursor: cursor.cursor, shardIndex: cursor.shardIndex, end: $0,
+          isFailedOnly: cursor.isPartial)
       }
     }
   }
 
   var replayStatus: [SubscriptionStatus.Replay] {
-    guard let core, !replayTracks.isEmpty, let stream else { return [] }
-    return core.summary.tracks.dropFirst(stream.shards.count).compactMap { track in
-      track.end.map { end in
+    guard let core, !replayCursors.isEmpty, let stream else { return [] }
+    return core.summary.cursors.dropFirst(stream.shards.count).compactMap { cursor in
+      cursor.end.map { end in
         SubscriptionStatus.Replay(
-          id: track.track.rawValue, shard: track.shardIndex,
-          only: track.isPartial ? .failed : .all, place: track.floor, end: end,
-          left: core.unsettled(track.track, tail: end))
+          id: cursor.cursor.rawValue, shard: cursor.shardIndex,
+          only: cursor.isPartial ? .failed : .all, place: cursor.floor, end: end,
+          left: core.unsettled(cursor.cursor, tail: end))
       }
     }
   }
@@ -1847,9 +1850,9 @@ extension SubscriptionOwner {
     let shards = stream!.shards
     return SubscriptionStatus(
       backlog: backlog,
-      shards: zip(shards, summary.tracks).map { shard, track in
+      shards: zip(shards, summary.cursors).map { shard, cursor in
         SubscriptionStatus.ShardPlace(
-          shard: shard.index, floor: track.floor, tail: shard.tail, settledAbove: track.settled)
+          shard: shard.index, floor: cursor.floor, tail: shard.tail, settledAbove: cursor.settled)
       },
       inFlight: summary.inFlight, consumers: roster.count, counts: counts(summary, history),
       gaps: history.gaps.map {
@@ -1859,10 +1862,10 @@ extension SubscriptionOwner {
   }
 
   private func block(_ summary: DispatchSummary) -> SubscriptionStatus.Block? {
-    if let failure = fetching.setback.reason { return .log(failure) }
-    let failures = fetching.failures.filter { core!.trackIndex(of: $0.key) != nil }
+    if let failure = fetching.retry.reason { return .log(failure) }
+    let failures = fetching.failures.filter { core!.cursorIndex(of: $0.key) != nil }
     if let failure = failures.values.compactMap(\.reason).min() { return .log(failure) }
-    if summary.deadLettersWaiting > 0, let failure = deadLetterWriter.setback.reason {
+    if summary.deadLettersWaiting > 0, let failure = deadLetterWriter.retry.reason {
       return .deadLetter(failure)
     }
     if summary.deadLettersWaiting >= core!.policy.undeliverableMax {
@@ -1875,7 +1878,7 @@ extension SubscriptionOwner {
   }
 
   private func restingStatus(_ error: SubscriptionError) -> SubscriptionStatus? {
-    guard let numbers = figures.numbers, let stream else { return nil }
+    guard let numbers = stats.snapshot, let stream else { return nil }
     return SubscriptionStatus(
       backlog: backlog,
       shards: zip(stream.shards, numbers.floors).map { shard, floor in
@@ -1902,7 +1905,7 @@ extension SubscriptionOwner {
     }
   }
 
-  private func info(_ consumer: OwnerConsumer) -> ConsumerInfo {
+  private func info(_ consumer: RegisteredConsumer) -> ConsumerInfo {
     ConsumerInfo(
       name: consumer.name, kind: consumer.kind,
       inFlight: consumer.id.map { core!.inFlight(of: $0) } ?? 0, isWaiting: consumer.isWaiting,
@@ -1928,18 +1931,18 @@ extension SubscriptionOwner {
       let last = found.prefix(limit).last
       let page = ListPage(
         items: items,
-        next: found.count > limit ? last.map { "\($0.track):\($0.offset)" } : nil)
+        next: found.count > limit ? last.map { "\($0.cursor):\($0.offset)" } : nil)
       post(target) { reply(.success(page)) }
     }
   }
 
   /// Reads what `inFlight` wrote: a track and an offset.
-  private static func place(_ text: String) -> (TrackID, Offset)? {
+  private static func place(_ text: String) -> (CursorID, Offset)? {
     let parts = text.split(separator: ":", omittingEmptySubsequences: false)
-    guard parts.count == 2, let track = UInt32(parts[0]), let offset = UInt64(parts[1]),
+    guard parts.count == 2, let cursor = UInt32(parts[0]), let offset = UInt64(parts[1]),
       offset < .max
     else { return nil }
-    return (TrackID(track), Offset(offset))
+    return (CursorID(cursor), Offset(offset))
   }
 
   func deadLetters(
@@ -1961,7 +1964,7 @@ extension SubscriptionOwner {
           number: first + index, shard: letter.shardIndex, offset: letter.offset,
           deliveries: letter.deliveries, reason: letter.reason, at: letter.at,
           isDropped: letter.serial == nil,
-          place: letter.place.map { DeadLetter.Place(shard: $0.shard, offset: $0.offset) })
+          place: letter.location.map { DeadLetter.Place(shard: $0.shard, offset: $0.offset) })
       }
       let page = ListPage(
         items: items,
@@ -2044,7 +2047,7 @@ extension SubscriptionOwner {
 
   private func forgetIdleConsumers(_ time: Duration) {
     let idle = roster.all.filter { consumer in
-      consumer.push == nil && consumer.pullsWaiting == 0 && consumer.underWay == 0
+      consumer.push == nil && consumer.pullsWaiting == 0 && consumer.pendingDeliveries == 0
         && consumer.lastSeenMonotonic + tuning.idleMax <= time
         && consumer.id.map { core!.inFlight(of: $0) == 0 } ?? true
     }
@@ -2057,22 +2060,22 @@ extension SubscriptionOwner {
     upkeep.hasMoved = false
     guard let core, let stream else { return }
     let summary = core.summary
-    let own = summary.tracks.prefix(stream.shards.count)
-    var numbers = SubscriptionFigures.Numbers(floors: own.map(\.floor))
+    let own = summary.cursors.prefix(stream.shards.count)
+    var numbers = SubscriptionStats.Snapshot(floors: own.map(\.floor))
     numbers.settledAbove = own.reduce(0) { $0 + $1.settled }
     numbers.inFlight = summary.inFlight
     numbers.counts = counts(summary, core.history)
-    figures.publish(numbers)
-    for (track, shard) in zip(own, stream.shards) where track.floor < shard.tail {
-      guard let chunk = cachedChunks?.chunk(shard.index, at: track.floor) else { continue }
-      learnOldest(track.floor, inShard: shard.index, chunk)
+    stats.publish(numbers)
+    for (cursor, shard) in zip(own, stream.shards) where cursor.floor < shard.tail {
+      guard let chunk = cachedChunks?.chunk(shard.index, at: cursor.floor) else { continue }
+      learnOldest(cursor.floor, inShard: shard.index, chunk)
     }
   }
 
   /// `chunk` holds the first record of a shard that is not settled: its time is what a backlog's age is reckoned from.
   func learnOldest(_ floor: Offset, inShard shard: Int, _ chunk: FrameChunk) {
     chunk.forEachRecord(from: floor) { record in
-      figures.learn(shard, floor, record.timestamp)
+      stats.setOldest(shard, floor, record.timestamp)
       return false
     }
   }
@@ -2091,7 +2094,7 @@ extension SubscriptionOwner {
   var backlog: Backlog {
     guard let engine, let stream else { return Backlog(records: 0, oldestAge: nil) }
     if upkeep.hasMoved { publishFigures() }
-    var readsLeft = Engine.figureReadsMax
+    var readsLeft = Engine.statsReadsMax
     return engine.backlog(of: subscription, in: stream, readsLeft: &readsLeft)
       ?? Backlog(records: 0, oldestAge: nil)
   }
@@ -2101,7 +2104,7 @@ extension SubscriptionOwner {
 //
 // Tries of one thing that fail in a row: why the last one did, and when the next is due.
 
-struct Setback {
+struct RetryState {
   private(set) var reason: String?
   private(set) var retryAt: Duration?
   private var failures = 0
@@ -2109,7 +2112,7 @@ struct Setback {
   mutating func fail(_ reason: String, now: Duration, _ tuning: SubscriptionTuning) {
     self.reason = reason
     failures += 1
-    retryAt = now + tuning.rest(failures: failures)
+    retryAt = now + tuning.retryDelay(afterFailures: failures)
   }
 
   mutating func succeed() {
@@ -2123,5 +2126,5 @@ struct Setback {
   }
 
   /// No try is due yet.
-  var isResting: Bool { retryAt != nil }
+  var isBackingOff: Bool { retryAt != nil }
 }
