@@ -1,24 +1,25 @@
-// What a subscription hands to a consumer, and why a call about one can fail.
+// The deliveries that consumers receive, and the errors of subscription requests.
 import Storage
 import Wire
 
-/// Records for one consumer, in order, still in the frames they were stored in; encode them on your own executor.
+/// Records for one consumer, in order and still in their stored frames. Encode them on the consumer's executor.
 public struct Delivery: Sendable {
   public struct Pick: Sendable {
     public var offset: Offset
-    /// 1 for the first time.
+    /// The delivery count, starting at 1.
     public var delivery: UInt32
     public init(offset: Offset, delivery: UInt32) {
       self.offset = offset
       self.delivery = delivery
     }
   }
-  /// Some of one chunk's records.
+  /// The delivered records of one chunk.
   public struct Piece: Sendable {
+    /// The ID of the delivery cursor: the shard index, or a higher number for a replay.
     public var track: UInt32
     public var shardIndex: Int
     public var chunk: FrameChunk
-    /// Ascending, never empty, all inside `chunk`.
+    /// The records, sorted by offset. The array is never empty, and `chunk` contains all of them.
     public var picks: [Pick]
     public init(track: UInt32, shardIndex: Int, chunk: FrameChunk, picks: [Pick]) {
       self.track = track
@@ -40,14 +41,14 @@ public struct Delivery: Sendable {
     }
   }
 
-  /// Names the whole of it: for `giveBack` and `Attachment.settle`.
+  /// Identifies the whole delivery in `Engine.giveBack` and `Attachment.settle`.
   public var lease: LeaseID
-  /// In order of delivery.
+  /// The records, in delivery order.
   public var pieces: [Piece]
   public var recordCount: Int
-  /// When it is taken back unless settled; of all its records. nil: never (webhooks settle by their own clock).
+  /// The time at which the lease on all unsettled records expires. Webhooks have none, because they use a timeout.
   public var deadline: Timestamp?
-  /// A webhook's batch, to be settled as a whole.
+  /// Whether this is a webhook batch, which must be settled as a whole.
   public var isUnit: Bool
   public init(
     lease: LeaseID, pieces: [Piece], recordCount: Int, deadline: Timestamp?, isUnit: Bool
@@ -59,17 +60,17 @@ public struct Delivery: Sendable {
     self.isUnit = isUnit
   }
 
-  /// What acknowledges one of its records.
+  /// Returns the ID that acknowledges one record of this delivery.
   @inlinable
   public func ackID(_ pick: Pick, in piece: Piece) -> AckID {
     AckID(track: piece.track, offset: pick.offset, lease: lease.serial, epoch: lease.epoch)
   }
 }
 
-/// One handing over of records to one consumer; never used again, not after a restart either.
+/// Identifies one delivery to one consumer. IDs are not reused, even after a restart.
 public struct LeaseID: Hashable, Sendable {
   public var serial: UInt64
-  /// Of the owner that gave it: after a restart it is another.
+  /// Identifies the dispatcher that granted the lease. The value changes with every restart.
   public var epoch: UInt32
   public init(serial: UInt64, epoch: UInt32) {
     self.serial = serial
@@ -77,10 +78,10 @@ public struct LeaseID: Hashable, Sendable {
   }
 }
 
-/// Records that are not settled, up to the tail as it is known.
+/// The unsettled records up to the last known tail.
 public struct Backlog: Sendable, Equatable {
   public var records: Int
-  /// How long ago the oldest of them was appended; nil if there is none, or as long as nobody knows.
+  /// The age of the oldest unsettled record, or nil if there is none or its timestamp is not known yet.
   public var oldestAge: Duration?
   public init(records: Int, oldestAge: Duration?) {
     self.records = records
@@ -88,9 +89,9 @@ public struct Backlog: Sendable, Equatable {
   }
 }
 
-/// What a pull brought.
+/// The response to a pull request.
 public struct Pulled: Sendable {
-  /// nil: nothing came within the wait.
+  /// The records, or nil if none became available within the wait time.
   public var delivery: Delivery?
   public var backlog: Backlog
   public var state: SubscriptionSpec.State
@@ -102,56 +103,56 @@ public struct Pulled: Sendable {
 }
 
 public enum SubscriptionError: Error, Sendable, Equatable {
-  /// It was deleted.
+  /// The subscription was deleted.
   case notFound
-  /// Its stream was deleted, perhaps made again since.
+  /// The subscription's stream was deleted. A new stream with the same name may exist.
   case streamReplaced
-  /// The engine is stopping; nothing was done.
+  /// The Engine is stopping. The request had no effect.
   case stopping
-  /// Too much waits already; try again after a moment.
+  /// Too many requests are waiting. Retry after a short delay.
   case busy(String)
-  /// More consumers than a subscription may have.
+  /// The subscription has reached its limit of consumers.
   case tooManyConsumers(max: Int)
-  /// A webhook subscription was asked for messages, or the other way round.
+  /// The consumer's kind does not match the delivery type, for example a pull request on a webhook subscription.
   case wrongDelivery
-  /// Another owner has it; nothing was done.
+  /// Another node owns the subscription. The request had no effect.
   case fenced
-  /// The disk is full; nothing was done.
+  /// The disk is full. The request had no effect.
   case diskFull
   /// The journal or the stream's log cannot be read or written.
   case storage(String, applied: Applied)
-  /// A place that is beyond a shard's tail, or of a shard that the stream does not have.
+  /// The offset is beyond the shard's tail. If `tail` is nil, the stream has no such shard.
   case badPlace(shard: Int, tail: Offset?)
 }
 
-// MARK: - Requests and answers
+// MARK: - Push consumers
 //
-// The words between a subscription and those who consume from it.
+// The interface between a subscription and the consumers that it pushes records to.
 
-/// A consumer that is pushed to.
+/// The settings of a push consumer.
 public struct ConsumerOptions: Sendable {
   public enum Kind: String, Sendable { case pull, sse, webhook }
-  /// A webhook's batches: each is settled as a whole, and its membership is stored before it is delivered.
+  /// Webhook batching. A batch (unit) is settled as a whole, and its membership is journaled before it is delivered.
   public struct Units: Sendable, Equatable {
     public var recordsMax: Int
-    /// How long fewer records than that wait for more.
+    /// How long an incomplete batch waits for more records.
     public var linger: Duration
     public init(recordsMax: Int, linger: Duration) {
       self.recordsMax = recordsMax
       self.linger = linger
     }
   }
-  /// Shown in `consumers`; several may share it.
+  /// The name in the list of consumers. It does not need to be unique.
   public var name: String
   public var kind: Kind
-  /// Records it may have in flight; nil: a fair share of the subscription's.
+  /// The maximum number of records in flight. If it is nil, only the consumer's fair share applies.
   public var share: Int?
-  /// Records of one delivery.
+  /// The maximum number of records in one delivery.
   public var recordsMax = 100
-  /// Bytes of one delivery, about; one record at least.
+  /// The approximate maximum size of one delivery. A delivery always contains at least one record.
   public var bytesMax = 1 << 20
   public var units: Units?
-  /// Deliveries it may be given before it asks for more.
+  /// The number of deliveries that the consumer accepts before it grants more credit.
   public var credit: Int
   public init(name: String, kind: Kind, share: Int? = nil, credit: Int) {
     self.credit = credit
@@ -163,24 +164,24 @@ public struct ConsumerOptions: Sendable {
 
 public enum ConsumerEvent: Sendable {
   case delivery(Delivery)
-  /// Nothing follows; what it had in flight is not its own any more.
+  /// The last event. The consumer's unsettled records are redelivered to other consumers.
   case ended(ConsumerEnd)
 }
 
 public enum ConsumerEnd: Sendable, Equatable {
   /// The subscription was deleted.
   case deleted
-  /// Its stream was deleted.
+  /// The subscription's stream was deleted.
   case streamReplaced
-  /// The engine is stopping.
+  /// The Engine is stopping.
   case stopping
-  /// Its delivery is of another kind by now.
+  /// The subscription's delivery type changed and no longer matches the consumer.
   case wrongDelivery
-  /// The subscription cannot go on: its journal is damaged.
+  /// The subscription cannot continue on this node, for the given reason.
   case failed(String)
 }
 
-/// A consumer's hold on its subscription. From any thread.
+/// A push consumer's handle to its subscription. The methods can be called from any thread.
 public struct Attachment: Sendable {
   enum Command: Sendable {
     case credit(Int, newFirst: Bool)
@@ -191,18 +192,18 @@ public struct Attachment: Sendable {
   }
   let send: @Sendable (Command) -> Void
 
-  /// From now on it is given up to `deliveries`, and then nothing until told again.
-  /// - Parameter newFirst: those of records that were never given out go before those that are due again.
+  /// Sets the number of deliveries that the consumer accepts from now on.
+  /// - Parameter newFirst: Whether records that were never delivered take priority over redeliveries.
   public func credit(_ deliveries: Int, newFirst: Bool = false) {
     send(.credit(deliveries, newFirst: newFirst))
   }
 
-  /// It may be given so many more than it was allowed so far. Who says this of each delivery that it is done with never
-  /// has more of them waiting than it began with.
+  /// Increases the credit. A consumer that calls this once for each finished delivery never has more outstanding
+  /// deliveries than its initial credit.
   public func more(_ deliveries: Int) { send(.more(deliveries)) }
 
-  /// Settles everything of one delivery. Replies on the executor that it was attached with, after the commit;
-  /// `.stale` if the delivery was no longer its own.
+  /// Settles a whole delivery. Replies on the consumer's executor after the commit, or with `.stale` if the consumer no
+  /// longer holds the lease.
   public func settle(
     _ lease: LeaseID, _ verdict: UnitVerdict,
     reply: @escaping @Sendable (Result<SettleStatus, SubscriptionError>) -> Void = { _ in }
@@ -210,15 +211,15 @@ public struct Attachment: Sendable {
     send(.settle(lease, verdict, reply: reply))
   }
 
-  /// Leaves; what it has in flight goes to others at once. A delivery on its way may still come.
+  /// Detaches the consumer and releases its unsettled records. A delivery that was already sent may still arrive.
   public func close() { send(.close) }
 }
 
-/// A pull that may still be waiting. From any thread.
+/// A handle to cancel a pull request from any thread.
 public struct PullTicket: Sendable {
   let abandon: @Sendable () -> Void
-  /// The client went away: there is no reply any more, and what was leased for it is given back. Nothing after the
-  /// reply: then `Engine.giveBack` is what gives back.
+  /// Suppresses the reply and releases any records that were leased for the request. After the reply this has no
+  /// effect, so use `Engine.giveBack` instead.
   public func cancel() { abandon() }
 }
 

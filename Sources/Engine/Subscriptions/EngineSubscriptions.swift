@@ -1,12 +1,12 @@
-// The Engine's use of subscriptions: pull, settle, attach, look, seek and replay.
+// The Engine's API for consuming from subscriptions: pull, settle, attach, status, seek and replay.
 import Storage
 import Wire
 
 extension Engine {
   // MARK: Consuming
 
-  /// Asks for up to `max` records, about `bytesMax` bytes but one record at least, for the consumer called `consumer`,
-  /// waiting up to `wait` for the first. Replies on `executor`, once, unless the ticket is cancelled before.
+  /// Requests up to `max` records and about `bytesMax` bytes, and waits up to `wait` for the first record. One record
+  /// is returned even if it is larger. Replies once on `executor`, unless the ticket is cancelled first.
   @discardableResult
   public func pull(
     _ subscription: Subscription, consumer: String, max countMax: Int, bytesMax: Int,
@@ -22,7 +22,7 @@ extension Engine {
       }
     }
     if services.cluster != nil, wait < .seconds(1), let stream = source(of: subscription) {
-      // Who does not wait wants what was acknowledged before, by whichever node.
+      // A request with a short wait must see all records that any node acknowledged before it.
       refresh(stream.shards, within: .seconds(1), on: subscription.journal.executor) { _ in pull() }
     } else {
       pull()
@@ -33,7 +33,7 @@ extension Engine {
     }
   }
 
-  /// Settles deliveries; replies on `executor`, in the order ack, nak, extend, term, once what it says is durable.
+  /// Settles deliveries. Replies on `executor` when the result is durable, in the order ack, nak, extend, term.
   public func settle(
     _ subscription: Subscription, _ settlement: Settlement, on executor: any Executor,
     reply: @escaping @Sendable (Result<[SettleStatus], SubscriptionError>) -> Void
@@ -41,12 +41,12 @@ extension Engine {
     use(subscription) { $0.settle(settlement, on: executor, reply: reply) }
   }
 
-  /// Takes back a delivery that never reached its consumer: its records are ready at once, as if not delivered.
+  /// Releases a delivery that never reached its consumer. Its records are available at once, and it is not counted.
   public func giveBack(_ subscription: Subscription, _ lease: LeaseID) {
     use(subscription) { $0.giveBack(lease) }
   }
 
-  /// Adds a consumer that is pushed to. `deliver` runs on `executor`, in order, and never before `reply`.
+  /// Adds a push consumer. `deliver` runs on `executor`, in order, and never before `reply`.
   public func attach(
     _ subscription: Subscription, _ options: ConsumerOptions, on executor: any Executor,
     deliver: @escaping @Sendable (ConsumerEvent) -> Void,
@@ -55,7 +55,7 @@ extension Engine {
     use(subscription) { $0.attach(options, on: executor, deliver: deliver, reply: reply) }
   }
 
-  // MARK: Looking
+  // MARK: Status
 
   public func status(
     of subscription: Subscription, on executor: any Executor,
@@ -64,7 +64,7 @@ extension Engine {
     use(subscription) { $0.status(on: executor, reply: reply) }
   }
 
-  /// In the order in which they came; `after` is what the page before said.
+  /// Lists the consumers in the order of registration. `after` is the `next` value of the previous page.
   public func consumers(
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply: @escaping @Sendable (Result<ListPage<ConsumerInfo, String>, SubscriptionError>) -> Void
@@ -72,7 +72,7 @@ extension Engine {
     use(subscription) { $0.consumers(after: after, limit: limit, on: executor, reply: reply) }
   }
 
-  /// By track and offset: the shards' own first, then what is delivered again.
+  /// Lists the leased records by shard and offset, followed by those of replays.
   public func inFlight(
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply:
@@ -82,7 +82,7 @@ extension Engine {
     use(subscription) { $0.inFlight(after: after, limit: limit, on: executor, reply: reply) }
   }
 
-  /// The last ones that are remembered, in the order in which they were given up.
+  /// Lists the most recent dead letters and dropped records, oldest first.
   public func deadLetters(
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply: @escaping @Sendable (Result<ListPage<DeadLetter, String>, SubscriptionError>) -> Void
@@ -90,10 +90,10 @@ extension Engine {
     use(subscription) { $0.deadLetters(after: after, limit: limit, on: executor, reply: reply) }
   }
 
-  // MARK: Going elsewhere
+  // MARK: Seeking and replaying
 
-  /// Sends the subscription elsewhere; every delivery from before is stale from then on. Replies with each shard's
-  /// place once that is durable.
+  /// Moves the subscription to `target`, which makes all earlier deliveries stale. Replies with the new offset of each
+  /// shard when the change is durable.
   public func seek(
     _ subscription: Subscription, to target: SeekTarget, on executor: any Executor,
     reply: @escaping @Sendable (Result<[Offset], SubscriptionError>) -> Void
@@ -101,8 +101,8 @@ extension Engine {
     use(subscription) { $0.seek(to: target, on: executor, reply: reply) }
   }
 
-  /// Begins to deliver records again, beside what goes on; replies once that is durable with what it began, one for
-  /// each shard that has something to be delivered again. `status` shows how far they are.
+  /// Starts to redeliver records in addition to normal delivery. Replies when that is durable, with one replay for each
+  /// shard that has matching records. `status` reports their progress.
   public func replay(
     _ subscription: Subscription, _ request: ReplayRequest, on executor: any Executor,
     reply: @escaping @Sendable (Result<[SubscriptionStatus.Replay], SubscriptionError>) -> Void
@@ -121,7 +121,7 @@ extension Engine {
     }
   }
 
-  /// Has the subscription's journal read, if it was not, so that its figures are known and hold.
+  /// Loads the subscription if it is idle, so that its statistics become available and reflect recent trims.
   func wake(_ subscription: Subscription) {
     services.mailboxes.queue(to: subscription.journal.executor) { [self] in
       let owner = owner(of: subscription)
@@ -129,7 +129,7 @@ extension Engine {
     }
   }
 
-  /// The stream of this name was deleted: subscriptions that read from it end, whether they look at it now or not.
+  /// Ends all subscriptions of a deleted stream, including idle ones.
   func tellReaders(of name: String) {
     for subscription in subscriptions(using: name, prefix: "", after: nil, limit: .max)
     where source(of: subscription) == nil {
@@ -139,20 +139,20 @@ extension Engine {
     }
   }
 
-  /// The subscription's owner, made now if there is none. On its executor.
+  /// Returns the subscription's owner, and creates it if necessary. Must be called on the journal's executor.
   private func owner(of subscription: Subscription) -> SubscriptionOwner {
     if let owner = subscription.local.owner as? SubscriptionOwner {
-      // Who was told of a change may be quicker here than the word of it.
+      // A request with the new revision may arrive before the notification of the change.
       owner.changed(to: subscription)
       return owner
     }
-    // The caller may have looked it up before a change that nobody was told of.
+    // The caller's value may predate a change that happened while there was no owner to notify.
     let latest = self.subscription(named: subscription.name)
     let owner = SubscriptionOwner(
       latest.flatMap { $0.incarnation == subscription.incarnation ? $0 : nil } ?? subscription,
       self)
     if subscription.journal.isRemoved {
-      // Not kept: the two would hold one another for good.
+      // The owner is not stored, because nothing would break the reference cycle afterwards.
       owner.delete()
       return owner
     }

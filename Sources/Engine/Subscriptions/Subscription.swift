@@ -1,19 +1,19 @@
-// A subscription as it stands in the catalog: what it is meant to be, its journal, and where its owner sits.
+// A subscription's catalog entry and settings.
 import Storage
 import Wire
 
-/// Immutable; a change makes a new one that shares the journal and the local state.
+/// An immutable catalog entry. A change creates a new instance that shares the journal and the local state.
 public final class Subscription: Sendable {
   public let name: String
   public let spec: SubscriptionSpec
   public let createdAt: Timestamp
-  /// Of its catalog entry: the ETag.
+  /// The revision of the catalog entry, which is used as the ETag.
   public let revision: Revision
-  /// A shard of its own, of no stream: what was acknowledged. It goes with the subscription.
+  /// The shard that stores the delivery state. It belongs to no stream and is deleted with the subscription.
   public let journal: Shard
   let local: SubscriptionLocalState
 
-  /// - Parameter local: of the same subscription before a change; nil for one that is new here.
+  /// - Parameter local: The state of the previous revision, or nil if the subscription is new on this node.
   init(
     name: String, spec: SubscriptionSpec, createdAt: Timestamp, revision: Revision, journal: Shard,
     local: SubscriptionLocalState?
@@ -26,30 +26,27 @@ public final class Subscription: Sendable {
     self.local = local ?? SubscriptionLocalState(on: journal.executor)
   }
 
-  /// Differs from every other subscription that had or will have this name.
+  /// Distinguishes this subscription from all earlier and later ones with the same name.
   public var incarnation: UInt64 { journal.id.rawValue }
   public var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)
   }
 }
 
-// MARK: - What it is meant to be
-//
-// What a subscription is meant to be: its stream, where it began, how it delivers, and whether it does now.
+// MARK: - Settings
 
 public struct SubscriptionSpec: Sendable, Equatable {
-  /// Which records wait for one another.
+  /// Determines which records are delivered in order.
   public enum Ordering: String, Sendable, CaseIterable {
-    /// Those of one key; records without a key wait for nobody.
+    /// Records with the same key are ordered. Records without a key are unordered.
     case key
-    /// All of one shard.
+    /// All records of a shard are ordered.
     case shard
     case none
   }
 
-  /// How records leave.
   public enum Delivery: Sendable, Equatable {
-    /// Consumers ask for them, or listen to events.
+    /// Consumers pull records or receive them as server-sent events.
     case pull
     case webhook(WebhookSpec)
   }
@@ -57,27 +54,27 @@ public struct SubscriptionSpec: Sendable, Equatable {
   public enum State: Sendable, Equatable {
     case active
     case paused
-    /// Stopped by the server; `reason` is for people.
+    /// The server stopped delivery. `reason` is a human-readable message.
     case disabled(reason: String, at: Timestamp)
   }
 
-  /// The stream that it reads, and which of those that ever had the name.
+  /// The name of the source stream. `streamIncarnation` distinguishes it from other streams that had this name.
   public var stream: String
   public var streamIncarnation: UInt64
-  /// As it was asked for.
+  /// The start position as requested.
   public var start: SubscriptionStart
-  /// What `start` meant when the subscription was made: the first record of each shard.
+  /// The start offset of each shard, resolved from `start` when the subscription was created.
   public var startPlaces: [Offset]
   public var ordering = Ordering.key
-  /// Webhooks have none: their own `timeout` and `retry` take the place of this, `maxDeliveries` and `backoff`.
+  /// Webhooks ignore this setting, `maxDeliveries` and `backoff`, and use their own `timeout` and `retry`.
   public var ackDeadline = Duration.seconds(30)
-  /// Records delivered and not settled, of all consumers together.
+  /// The maximum number of delivered but unsettled records, across all consumers.
   public var maxInFlight = 1000
-  /// Failed deliveries after which a record is a dead letter.
+  /// The number of failed deliveries after which a record is dead-lettered.
   public var maxDeliveries = 16
-  /// The n-th failure waits for the n-th of these, later ones for the last; empty: no wait.
+  /// The delay after the first, second and later failures. The last value repeats, and an empty list means no delay.
   public var backoff: [Duration] = [.seconds(1), .seconds(5), .seconds(30)]
-  /// The stream that takes what could not be delivered; nil: it is dropped and counted.
+  /// The dead-letter stream. If it is nil, undeliverable records are dropped and counted.
   public var deadLetter: String?
   public var delivery = Delivery.pull
   public var state = State.active
@@ -96,13 +93,13 @@ public struct SubscriptionSpec: Sendable, Equatable {
   }
 }
 
-/// Where in its stream a subscription begins.
+/// The position in the stream at which a subscription starts.
 public enum SubscriptionStart: Sendable, Equatable, CustomStringConvertible {
   case earliest
   case tail
   case time(Timestamp)
 
-  /// `earliest`, `tail`, or `@` and a time; nil for anything else.
+  /// Parses `earliest`, `tail`, or `@` followed by an RFC 3339 time. Returns nil for any other text.
   public init?(_ text: String) {
     switch text {
     case "earliest": self = .earliest
@@ -124,7 +121,7 @@ public enum SubscriptionStart: Sendable, Equatable, CustomStringConvertible {
   }
 }
 
-/// What a subscription may ask for.
+/// The valid ranges of subscription settings.
 public enum SubscriptionLimits {
   public static let ackDeadline = Duration.milliseconds(100)...Duration.seconds(12 * 3600)
   public static let maxInFlight = 1...1_000_000
@@ -133,20 +130,20 @@ public enum SubscriptionLimits {
   public static let backoffCountMax = 32
 }
 
-/// What `/metrics` says of subscriptions.
+/// The limits of the subscription series in `/metrics`.
 public enum SubscriptionSeries {
-  /// The first by name have series of their own, the others one together, `_other`: ten thousand subscriptions do not
-  /// make a page of ten thousand lines.
+  /// This many subscriptions, in name order, have their own series. The others are summed under `_other`, which bounds
+  /// the size of the response.
   public static let namedMax = 200
 }
 
 // MARK: - Webhooks
 //
-// What a webhook is meant to be: where it goes, in which form, signed by whom, and how often it is tried.
+// The settings of a webhook: endpoint, format, signing keys and retry schedule.
 
 public struct WebhookSpec: Sendable, Equatable {
   public enum Format: String, Sendable, CaseIterable {
-    /// The value's bytes with their own type.
+    /// The record's value, sent with its own content type.
     case record
     /// A structured CloudEvent.
     case cloudevents
@@ -154,25 +151,25 @@ public struct WebhookSpec: Sendable, Equatable {
     case batch
   }
 
-  /// http or https, checked by whoever takes it from a client.
+  /// The HTTP or HTTPS endpoint. The code that accepts it from a client must validate it.
   public var url: String
   public var format = Format.record
-  /// Newest first: one, or two while they are being rotated. Needed in clear to sign, and never shown again.
+  /// One key, or two during a rotation, newest first. They are stored in plain text for signing, and never shown again.
   public var secrets: [WebhookSecret]
-  /// Of one attempt.
+  /// The timeout of one attempt.
   public var timeout = Duration.seconds(15)
-  /// Attempts at once, at most.
+  /// The maximum number of concurrent attempts.
   public var concurrency = 8
-  /// Attempts a second, at most; nil: no limit.
+  /// The maximum number of attempts per second, or nil for no limit.
   public var rateLimit: Int?
   public var batchRecordsMax = 100
-  /// How long a batch that is not full waits for more.
+  /// How long an incomplete batch waits for more records.
   public var batchLinger = Duration.milliseconds(100)
-  /// The n-th failure waits for the n-th of these, give or take a fifth; after the last the record is a dead letter.
+  /// The delay after each failure, with 20% jitter. When the list is exhausted, the record is dead-lettered.
   public var retry = Self.retryDefault
-  /// Failing for so long without one success disables the subscription; nil: never.
+  /// The subscription is disabled after failing continuously for this long. If it is nil, it is never disabled.
   public var disableAfter: Duration? = .seconds(120 * 3600)
-  /// Sent along, by name in lower case.
+  /// Additional request headers, keyed by lowercase name.
   public var headers: [String: String] = [:]
 
   public init(url: String, secrets: [WebhookSecret]) {
@@ -180,12 +177,12 @@ public struct WebhookSpec: Sendable, Equatable {
     self.secrets = secrets
   }
 
-  /// Svix's schedule, which receivers of Standard Webhooks are used to, and three days more.
+  /// Svix's schedule, which receivers of Standard Webhooks expect, extended to about three days.
   public static let retryDefault: [Duration] =
     [.seconds(5), .seconds(300), .seconds(1800)]
     + [2, 5, 10, 14, 20, 24].map { .seconds($0 * 3600) }
 
-  /// The keys to sign with at this time, newest first; never none.
+  /// Returns the keys to sign with at the given time, newest first. The result is never empty.
   public func keys(at now: Timestamp) -> [SigningSecret] {
     secrets.enumerated()
       .filter { index, secret in index == 0 || secret.expiresAt.map { now < $0 } ?? true }
@@ -193,11 +190,11 @@ public struct WebhookSpec: Sendable, Equatable {
   }
 }
 
-/// A key that webhooks are signed with.
+/// A webhook signing key.
 public struct WebhookSecret: Sendable, Equatable {
   public var key: SigningSecret
   public var createdAt: Timestamp
-  /// Of one that was replaced; nil: until the next one comes.
+  /// The expiry of a replaced key. If it is nil, the key is used until the next rotation.
   public var expiresAt: Timestamp?
 
   public init(key: SigningSecret, createdAt: Timestamp, expiresAt: Timestamp? = nil) {
@@ -221,61 +218,58 @@ extension SubscriptionLimits {
   public static let headerValueBytesMax = 4096
 }
 
-// MARK: - Where its owner sits
+// MARK: - Local state
 //
-// A subscription's owner, once somebody uses it here, and what the catalog and a stopping Engine ask of it.
+// The state that a node keeps for a subscription outside the catalog.
 
-/// Shared by a subscription and what it is after each change.
+/// Shared by all revisions of a subscription.
 final class SubscriptionLocalState: Sendable {
-  /// On the journal's executor.
   private final class Holder {
     var owner: (any SubscriptionService)?
   }
   private let holder: Confined<Holder>
-  /// What its owner last said of its numbers; from any thread.
+  /// The statistics that the owner last published. They can be read from any thread.
   let stats = SubscriptionStats()
 
   init(on executor: any Executor) { holder = Confined(Holder(), to: executor) }
 
-  /// On the journal's executor.
+  /// The owner, which is created on first use. Must be accessed on the journal's executor.
   var owner: (any SubscriptionService)? {
     get { holder.value.owner }
     set { holder.value.owner = newValue }
   }
 }
 
-/// The one that serves a subscription, as the catalog sees it. On the journal's executor.
+/// The notifications that the catalog and the cluster send to a subscription's owner, on the journal's executor.
 protocol SubscriptionService: StoppableOwner {
-  /// It has other settings now; `subscription` is the same one as before. One of a lower revision than the last comes
-  /// too late and means nothing.
+  /// Applies new settings of the same subscription. A revision that is not newer than the current one is ignored.
   func changed(to subscription: Subscription)
-  /// It was deleted: whoever waits is told so, and nothing is taken from now on. The journal goes right after.
+  /// Fails all waiting and future requests, because the subscription was deleted. The journal is deleted next.
   func delete()
-  /// It is served by another node from now on: whoever consumes here is sent away, and nothing is kept.
+  /// Disconnects all consumers and discards the state in memory, because another node now owns the subscription.
   func moveAway()
 }
 
 // MARK: - Tuning
-//
-// The times and sizes that owners of subscriptions go by, which nobody outside needs to know but a simulator.
 
+/// Internal timeouts and sizes of subscription owners. Only tests and the simulator change them.
 public struct SubscriptionTuning: Sendable {
-  /// After a failure of the journal, the log or the dead-letter stream: how long the first rest is, and the longest.
+  /// The initial and the maximum retry delay after a failure of the journal, the log or the dead-letter stream.
   public var restMin = Duration.seconds(1)
   public var restMax = Duration.seconds(30)
-  /// A journal is snapshotted once it is longer than this, and than twice the last snapshot.
+  /// A snapshot is written when the changes since the last one exceed both this size and twice that snapshot's size.
   public var snapshotAfterBytes = 256 << 10
-  /// The most records of a shard between the floor and the newest fetched.
+  /// The maximum number of records between a shard's floor and its newest fetched record.
   public var windowMax = 1_000_000
-  /// An owner that nobody used for so long gives its memory back; one who did not pull for so long is forgotten.
+  /// An owner that is unused for this long releases its memory, and an idle pull consumer is removed.
   public var idleMax = Duration.seconds(60)
-  /// Live tails that nobody asks for are let go after this.
+  /// The owner stops following the live tails when no consumer has requested records for this long.
   public var followingIdleMax = Duration.seconds(5)
-  /// What a subscription keeps at hand of what was fetched; all of a node share a budget beside.
+  /// The size of one subscription's chunk cache. The caches of a node also share a total budget.
   public var shelfBytes = 32 << 20
   public init() {}
 
-  /// The rest after so many failures in a row.
+  /// Returns the delay after the given number of consecutive failures.
   func retryDelay(afterFailures failures: Int) -> Duration {
     min(restMin * (1 << min(failures - 1, 20)), restMax)
   }
@@ -283,7 +277,7 @@ public struct SubscriptionTuning: Sendable {
 
 // MARK: - Subscription fields
 //
-// The fields of a subscription that a request names. PUT compares or creates with them, PATCH changes by them.
+// The subscription fields of a request. PUT creates or compares with them, and PATCH applies them.
 
 public struct SubscriptionFields: Sendable, Equatable {
   public var stream: Field<String> = .absent
@@ -298,7 +292,7 @@ public struct SubscriptionFields: Sendable, Equatable {
   public init() {}
 }
 
-/// How records are to leave. Without a type it is as it was; a new subscription is pulled from.
+/// The `delivery` object of a request. If `kind` is absent, the type is unchanged, or is `pull` for a new subscription.
 public struct DeliveryFields: Sendable, Equatable {
   public enum Kind: String, Sendable, CaseIterable { case pull, webhook }
   public var kind: Field<Kind> = .absent
@@ -309,7 +303,7 @@ public struct DeliveryFields: Sendable, Equatable {
 public struct WebhookFields: Sendable, Equatable {
   public var url: Field<String> = .absent
   public var format: Field<WebhookSpec.Format> = .absent
-  /// A key; nil for the one there is (`"****"`).
+  /// A new key, or nil to keep the existing one (`"****"` in the request).
   public var secret: Field<SigningSecret?> = .absent
   public var timeout: Field<Duration> = .absent
   public var concurrency: Field<Int> = .absent
@@ -318,16 +312,16 @@ public struct WebhookFields: Sendable, Equatable {
   public var batchLinger: Field<Duration> = .absent
   public var retry: Field<[Duration]> = .absent
   public var disableAfter: Field<Duration?> = .absent
-  /// PUT: the headers. PATCH: only those to change.
+  /// All headers for PUT, and only the headers to change for PATCH.
   public var headers: Field<[String: HeaderChange]> = .absent
   public init() {}
 }
 
-// MARK: Against what there is
+// MARK: Patching and comparing
 
 extension SubscriptionFields {
-  /// Changes `spec` as a merge patch does.
-  /// - Parameter freshSecret: for a webhook that had none and is given none.
+  /// Applies the fields to `spec` as a merge patch.
+  /// - Parameter freshSecret: The key for a new webhook if the request contains none.
   func patch(
     _ spec: inout SubscriptionSpec, freshSecret: SigningSecret, now: Timestamp
   ) throws(CatalogError) {
@@ -353,7 +347,7 @@ extension SubscriptionFields {
     try patchRedelivery(&spec)
   }
 
-  /// What a webhook says with words of its own.
+  /// Applies the redelivery settings. They are rejected for webhooks, which have their own.
   private func patchRedelivery(_ spec: inout SubscriptionSpec) throws(CatalogError) {
     func check(_ field: String) throws(CatalogError) {
       guard spec.webhook == nil else {
@@ -377,7 +371,7 @@ extension SubscriptionFields {
     }
   }
 
-  /// The fields present here that `spec` has otherwise, by their names in requests.
+  /// Returns the JSON names of the fields that are present and differ from `spec`.
   func differences(from spec: SubscriptionSpec) -> [String] {
     var different = FieldDifferences()
     different.compare(stream, with: spec.stream, "stream")
@@ -505,7 +499,7 @@ extension WebhookFields {
       }
   }
 
-  /// The name of a field that is set here, if any is.
+  /// The JSON name of the first field that is present.
   var firstPresent: String? {
     func name<Value>(_ field: Field<Value>, _ name: String) -> String? {
       field == .absent ? nil : name
@@ -520,11 +514,11 @@ extension WebhookFields {
   }
 }
 
-/// What becomes of one header.
+/// The change to one webhook header.
 public enum HeaderChange: Sendable, Equatable {
   case value(String)
-  /// PATCH only.
+  /// Removes the header. Only PATCH allows this.
   case removed
-  /// The value that there is stays: it is one that is not shown (`"****"`).
+  /// Keeps the existing value, which responses redact as `"****"`.
   case kept
 }

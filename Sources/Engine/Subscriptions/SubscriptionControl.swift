@@ -1,19 +1,19 @@
-// The Engine's control of subscriptions: looked up, made, changed, paused, deleted.
+// The Engine's API for managing subscriptions: look up, create, change, pause and delete.
 import Storage
 import Wire
 
 extension Engine {
-  /// The subscription of this name, as of now. Cheap; from any thread.
+  /// Returns the current subscription with this name. The call is cheap and can be made from any thread.
   public func subscription(named name: String) -> Subscription? {
     catalog.subscriptions.entry(named: name)
   }
 
-  /// Up to `limit` subscriptions in name order that start with `prefix` and come after the name `after`.
+  /// Returns up to `limit` subscriptions, in name order, whose names start with `prefix` and sort after `after`.
   public func subscriptions(prefix: String, after: String?, limit: Int) -> [Subscription] {
     catalog.subscriptions.entries(prefix: prefix, after: after, limit: limit)
   }
 
-  /// Of those only such as read from the stream of this name, or have it for dead letters.
+  /// Lists only the subscriptions that use `stream` as their source or dead-letter stream.
   public func subscriptions(
     using stream: String, prefix: String, after: String?, limit: Int
   ) -> [Subscription] {
@@ -21,7 +21,7 @@ extension Engine {
       .compactMap { catalog.subscriptions.entry(named: $0) }
   }
 
-  /// The stream that the subscription reads; nil once it is gone, whatever has its name since.
+  /// Returns the subscription's source stream, or nil if it was deleted, even if a new stream has the same name.
   public func source(of subscription: Subscription) -> Stream? { catalog.source(of: subscription) }
 
   public enum SubscriptionOutcome: Sendable {
@@ -29,10 +29,10 @@ extension Engine {
     case exists(Subscription)
   }
 
-  /// Creates the subscription, or finds that it is as `fields` say (only those present are compared).
+  /// Creates the subscription, or verifies that the existing one matches the fields that are present.
   /// - Parameters:
-  ///   - createOnly: refuse with `.alreadyExists` instead of comparing.
-  ///   - freshSecret: what a webhook is signed with that was given no secret.
+  ///   - createOnly: Whether an existing subscription causes `.alreadyExists` instead of being compared.
+  ///   - freshSecret: The signing key for a webhook if `fields` contains none.
   public func ensureSubscription(
     _ name: String, _ fields: SubscriptionFields, createOnly: Bool, freshSecret: SigningSecret,
     on executor: any Executor,
@@ -57,7 +57,7 @@ extension Engine {
     }
   }
 
-  /// Changes the subscription as a merge patch would; `ifRevision` refuses a lost race.
+  /// Applies `fields` as a merge patch. The call fails if `ifRevision` is not the current revision.
   public func changeSubscription(
     _ name: String, _ fields: SubscriptionFields, ifRevision: Revision?, freshSecret: SigningSecret,
     on executor: any Executor,
@@ -70,8 +70,8 @@ extension Engine {
     }
   }
 
-  /// Pauses, resumes or disables this very subscription: `.notFound` if another has its name since. Setting the state
-  /// that it has changes nothing.
+  /// Pauses, resumes or disables the subscription. Fails with `.notFound` if another subscription has replaced it.
+  /// Setting the current state again has no effect.
   public func setState(
     of subscription: Subscription, to state: SubscriptionSpec.State, on executor: any Executor,
     reply: @escaping @Sendable (Result<Subscription, CatalogError>) -> Void
@@ -83,8 +83,8 @@ extension Engine {
     }
   }
 
-  /// Signs with `key` from now on, and with the newest key before it as well, until it is rotated again or
-  /// `expireAfter` is over. The key that is the newest already changes nothing.
+  /// Makes `key` the newest signing key. The previous key also stays in use until the next rotation or until
+  /// `expireAfter` has passed. Rotating to the newest key again has no effect.
   public func rotateSecret(
     of subscription: Subscription, to key: SigningSecret, expireAfter: Duration?,
     ifRevision: Revision?, on executor: any Executor,
@@ -104,7 +104,7 @@ extension Engine {
     }
   }
 
-  /// Deletes the subscription and what it knows of its place; the records stay.
+  /// Deletes the subscription and its journal. The stream's records are not affected.
   public func deleteSubscription(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
@@ -139,9 +139,9 @@ extension Engine {
   }
 }
 
-// MARK: - Who hears of changes
+// MARK: - Change notifications
 //
-// Who hears that a subscription was made, changed or deleted: its owner, its journal, and one who watches them all.
+// Notifies a subscription's owner, its journal and one watcher when the subscription is created, changed or deleted.
 
 public enum SubscriptionChange: Sendable {
   case created(Subscription)
@@ -167,12 +167,12 @@ final class SubscriptionChanges: Sendable {
 
   func watch(_ watcher: @escaping Watcher) { box.watcher = watcher }
 
-  /// To be called once the change is durable; those of one subscription in order. From any thread.
+  /// Call this from any thread after the change is durable, and in order for each subscription.
   func announce(_ change: SubscriptionChange) {
     switch change {
     case .created: break
     case .changed(let subscription):
-      // The owner minds the revision: two changes from different threads may come the other way round.
+      // Changes from different threads may arrive out of order, so the owner compares their revisions.
       services.mailboxes.queue(to: subscription.journal.executor) {
         subscription.local.owner?.changed(to: subscription)
       }
@@ -190,8 +190,8 @@ final class SubscriptionChanges: Sendable {
 }
 
 extension Engine {
-  /// Calls `watcher`, from any thread, with every subscription that is created, changed or deleted from now on, after
-  /// it is; those of one name in order. One watcher: a later one takes the place of the earlier.
+  /// Calls `watcher`, from any thread, after each subscription is created, changed or deleted. Changes to one name
+  /// arrive in order. A later call replaces the watcher.
   public func watchSubscriptions(_ watcher: @escaping @Sendable (SubscriptionChange) -> Void) {
     subscriptionChanges.watch(watcher)
   }

@@ -1,40 +1,42 @@
-// What can be seen of a subscription beside its settings, and where it can be sent.
+// The types of the status, listing, seek and replay APIs of a subscription.
 import Storage
 import Synchronization
 import Wire
 
 public struct SubscriptionStatus: Sendable {
+  /// The subscription's progress in one shard.
   public struct ShardPlace: Sendable, Equatable {
     public var shard: Int
-    /// Everything below it is settled.
+    /// All records below this offset are settled.
     public var floor: Offset
     public var tail: Offset
-    /// Settled records above the floor.
+    /// The number of settled records above the floor.
     public var settledAbove: Int
   }
   public struct Gap: Sendable, Equatable {
     public var shard: Int
     public var offsets: Range<Offset>
-    /// Why they are not delivered: retention took them.
+    /// The reason why the records were not delivered.
     public var reason: String { "trimmed" }
   }
-  /// Of one shard: a request to replay begins one for each that has something to be delivered again.
+  /// The progress of a replay in one shard. A replay request starts one for each shard that has matching records.
   public struct Replay: Sendable, Equatable {
     public var id: UInt32
     public var shard: Int
     public var only: ReplayRequest.Only
-    /// Everything below it is settled again.
+    /// All replayed records below this offset are settled.
     public var place: Offset
     public var end: Offset
-    /// Records not settled yet.
+    /// The number of records that are not settled yet.
     public var left: Int
   }
+  /// The reason why delivery is not making progress.
   public enum Block: Sendable, Equatable {
-    /// So many records lie between the floor and the newest delivered one.
+    /// The number of records between the floor and the newest fetched record has reached this limit.
     case window(Int)
     /// A dead letter cannot be appended.
     case deadLetter(String)
-    /// Nothing can be journaled.
+    /// The journal cannot be read or written.
     case journal(String)
     /// The stream's log cannot be read.
     case log(String)
@@ -42,24 +44,24 @@ public struct SubscriptionStatus: Sendable {
   public var backlog: Backlog
   public var shards: [ShardPlace]
   public var inFlight: Int
-  /// Consumers that are attached, wait, or pulled within the last minute.
+  /// The number of consumers that are attached, are waiting, or have pulled within the last minute.
   public var consumers: Int
   public var counts: SubscriptionCounts
-  /// The last ones.
+  /// The most recent ranges that were trimmed before they were settled.
   public var gaps: [Gap]
   public var blockedBy: Block?
   public var replays: [Replay]
 }
 
-/// Sums: `acked` and `redeliveries` since the server started, the others since the subscription was made.
+/// `acked` and `redeliveries` count since the server started, and the others since the subscription was created.
 public struct SubscriptionCounts: Sendable, Equatable {
   public var acked = 0
   public var redeliveries = 0
-  /// Appended to the dead-letter stream.
+  /// Records that were appended to the dead-letter stream.
   public var deadLetters = 0
-  /// Given up without a dead-letter stream.
+  /// Undeliverable records that were dropped because there is no dead-letter stream.
   public var dropped = 0
-  /// Trimmed before they were delivered.
+  /// Records that were trimmed before they were settled.
   public var missed = 0
   public init() {}
 }
@@ -68,7 +70,7 @@ public struct ConsumerInfo: Sendable, Equatable {
   public var name: String
   public var kind: ConsumerOptions.Kind
   public var inFlight: Int
-  /// Waits for records now.
+  /// Whether the consumer is currently waiting for records.
   public var isWaiting: Bool
   public var share: Int?
   public var since: Timestamp
@@ -85,18 +87,18 @@ public struct MessageInFlight: Sendable {
 }
 
 public struct DeadLetter: Sendable, Equatable {
-  /// Its place in the list: 0 is the first that was ever given up.
+  /// The position among all dead letters and dropped records of the subscription, starting at 0.
   public var number: Int
   public var shard: Int
   public var offset: Offset
   public var deliveries: Int
   public var reason: String
   public var at: Timestamp
-  /// For want of a dead-letter stream.
+  /// Whether the record was dropped because there is no dead-letter stream.
   public var isDropped: Bool
   @available(*, deprecated, message: "use isDropped")
   public var isBuried: Bool { !isDropped }
-  /// Where it stands in the dead-letter stream, if that is known.
+  /// The location in the dead-letter stream, if it is known.
   public var place: Place?
   public struct Place: Sendable, Equatable {
     public var shard: Int
@@ -104,26 +106,26 @@ public struct DeadLetter: Sendable, Equatable {
   }
 }
 
-/// A page of a list, and what to ask the next one with; nil at the end.
+/// One page of a list. `next` is the token for the next page, or nil on the last page.
 public struct ListPage<Item: Sendable, Place: Sendable>: Sendable {
   public var items: [Item]
   public var next: Place?
 }
 
-/// Where a subscription goes on from.
+/// A position in a stream, used by seeks and replays.
 public enum SeekTarget: Sendable, Equatable {
   case earliest
   case tail
   case time(Timestamp)
-  /// Of the shards named; the others stay where they are.
+  /// Offsets by shard index. A seek leaves the other shards unchanged.
   case offsets([Int: Offset])
 }
 
-/// Records to be delivered again beside whatever goes on.
+/// A range of records to redeliver in addition to normal delivery.
 public struct ReplayRequest: Sendable, Equatable {
   public enum Only: String, Sendable { case all, failed }
   public var from: SeekTarget
-  /// Exclusive.
+  /// The exclusive end of the range.
   public var to: SeekTarget
   public var only: Only
   public init(from: SeekTarget, to: SeekTarget, only: Only) {
@@ -133,20 +135,20 @@ public struct ReplayRequest: Sendable, Equatable {
   }
 }
 
-// MARK: - Subscription figures
+// MARK: - Statistics
 //
-// A subscription's numbers, kept up to date by its owner and read from anywhere.
+// A subscription's statistics, which its owner publishes and any thread can read.
 
 final class SubscriptionStats: Sendable {
   struct Snapshot: Sendable {
-    /// By shard: everything below is settled.
+    /// For each shard, the offset below which all records are settled.
     var floors: [Offset]
-    /// Settled records above the floors.
+    /// The number of settled records above the floors.
     var settledAbove = 0
     var inFlight = 0
     var counts = SubscriptionCounts()
   }
-  /// When the first unsettled record of a shard was appended.
+  /// The timestamp of a shard's first unsettled record.
   private struct Oldest: Sendable {
     var offset: Offset
     var timestamp: Timestamp
@@ -154,15 +156,15 @@ final class SubscriptionStats: Sendable {
   private struct State: Sendable {
     var snapshot: Snapshot?
     var oldest: [Oldest?] = []
-    /// Shards whose oldest record's time is being looked up.
+    /// The shards whose oldest unsettled record is being read for its timestamp.
     var lookupsInFlight: Set<Int> = []
   }
   private let state = Mutex(State())
 
-  /// nil until somebody has read the journal.
+  /// The last published values, or nil if the journal has not been loaded yet.
   var snapshot: Snapshot? { state.withLock { $0.snapshot } }
 
-  /// What a subscription is whose journal is empty; nothing if more is known.
+  /// Publishes the values for an empty journal, unless values were already published.
   func begin(_ startOffsets: [Offset]) {
     if snapshot == nil { publish(Snapshot(floors: startOffsets)) }
   }
@@ -176,7 +178,7 @@ final class SubscriptionStats: Sendable {
     }
   }
 
-  /// The record at `offset` of a shard was appended then.
+  /// Stores the timestamp of a shard's first unsettled record.
   func setOldest(_ shard: Int, _ offset: Offset, _ timestamp: Timestamp) {
     state.withLock { state in
       state.lookupsInFlight.remove(shard)
@@ -187,12 +189,12 @@ final class SubscriptionStats: Sendable {
 
   func lookupFailed(_ shard: Int) { state.withLock { _ = $0.lookupsInFlight.remove(shard) } }
 
-  /// Records not settled, and the age of the oldest of those whose time is known. Nil if nothing is known yet.
+  /// Returns the number of unsettled records and the oldest known age, or nil if nothing has been published.
   /// - Parameters:
-  ///   - view: of the stream's shards.
-  ///   - asksLeft: how many shards may still be asked for the time of their oldest record; the others are next time.
-  ///   - ask: called for such a shard; `learn` is its answer.
-  ///   - overrun: called if retention has passed a floor: the owner does not know yet, and the number may be too small.
+  ///   - view: The current state of the stream's shards.
+  ///   - lookupsLeft: How many timestamp lookups may still start. Later calls start the remaining ones.
+  ///   - lookUp: Starts a lookup, which must end with `setOldest` or `lookupFailed`.
+  ///   - overrun: Called if a trim has passed a floor without the owner noticing. The count may then be too low.
   func backlog(
     _ view: [ShardView], now: Timestamp, lookupsLeft: inout Int, lookUp: (Int, Offset) -> Void,
     overrun: () -> Void
@@ -229,11 +231,11 @@ final class SubscriptionStats: Sendable {
 }
 
 extension Engine {
-  /// Reads for one look at figures, of however many subscriptions and shards.
+  /// The maximum number of timestamp lookups that one request starts, across all subscriptions and shards.
   static let statsReadsMax = 256
 
-  /// The subscription's backlog as it is known; what is missing is looked up for the next time. From any thread.
-  /// - Parameter view: of the stream, for whoever looks at many of its subscriptions.
+  /// Returns the known backlog, and starts to look up missing timestamps for the next call. Safe on any thread.
+  /// - Parameter view: The state of the stream's shards, if the caller reuses it for several subscriptions.
   func backlog(
     of subscription: Subscription, in stream: Stream, _ view: [ShardView]? = nil,
     readsLeft: inout Int
@@ -257,10 +259,10 @@ extension Engine {
 
 // MARK: - Metrics
 //
-// What `/metrics` says of subscriptions: a series for each of the first by name, one for all others together.
+// The subscription series in `/metrics`.
 
 extension Engine {
-  /// Subscriptions that are asked to read their journals for one look at the figures.
+  /// The maximum number of idle subscriptions that one scrape loads.
   private static let wakesMax = 200
 
   private struct Sums {
@@ -285,15 +287,15 @@ extension Engine {
     }
   }
 
-  /// From any thread. What nobody knows yet is looked up, and is there the next time: a subscription that nobody uses
-  /// has a backlog, too.
+  /// The samples of all subscriptions that this node owns. Safe on any thread. An idle subscription also has a backlog,
+  /// so unknown values are loaded in the background and appear in a later scrape.
   var subscriptionSamples: [MetricSample] {
     var samples: [MetricSample] = []
     var others = Sums()
     var wakes = 0
     var readsLeft = Self.statsReadsMax
     var count = 0
-    // By stream: thousands may read one that has a thousand shards.
+    // Views are cached by stream, because thousands of subscriptions may read a stream with a thousand shards.
     var views: [UInt64: [ShardView]] = [:]
     func view(of stream: Stream) -> [ShardView] {
       if let known = views[stream.incarnation] { return known }
@@ -325,12 +327,12 @@ extension Engine {
         others.add(backlog, stats.snapshot)
       }
     }
-    // No subscription has a name that begins so.
+    // Subscription names cannot start with an underscore, so this label is unambiguous.
     if count > SubscriptionSeries.namedMax { samples += Self.samples("_other", others) }
     return samples
   }
 
-  /// A slice at a time, so that the catalog is never held for long.
+  /// Iterates in pages, so that the catalog's lock is never held for long.
   private func forEachSubscription(_ body: (Subscription) -> Void) {
     var slice: [Subscription]
     var after: String?
@@ -355,7 +357,7 @@ extension Engine {
         sample(
           "backlog_records", .gauge, "Unsettled records up to the tail (consumer lag).",
           Double(backlog.records)))
-      // A record whose time is just being looked up has none: no age is better than a wrong one.
+      // Omit the age while the timestamp is being looked up, instead of reporting a wrong value.
       if let age = backlog.records == 0 ? .zero : backlog.oldestAge {
         samples.append(
           sample(

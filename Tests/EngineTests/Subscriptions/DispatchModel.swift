@@ -1,4 +1,4 @@
-// A dispatcher that is easy to believe: records in arrays, looked through from end to end for every question.
+// A simple reference model of the dispatcher, which keeps records in arrays and scans them for every query.
 import Wire
 
 @testable import Engine
@@ -19,20 +19,20 @@ struct ModelRecord {
   var isFetched = true
   var deliveries = 0
   var failures = 0
-  /// Milliseconds; 0: at once.
+  /// The earliest time of the next delivery in milliseconds. Zero means immediately.
   var due: Int64 = 0
   var isIsolated = false
-  /// Delivered since the last restart.
+  /// Whether the record was delivered since the last restart.
   var wasDelivered = false
 
-  /// Nobody after it in its line may go.
+  /// Whether the record blocks later records with the same key.
   var isHeld: Bool {
     switch state {
     case .inFlight, .parked, .settling, .undeliverable(isDurable: false): true
     case .waiting, .undeliverable(isDurable: true), .deadLettered, .settled: false
     }
   }
-  /// Without a key, and nothing ever happened to it.
+  /// Whether the record has no key and was never delivered.
   var isNew: Bool { key == 0 && !wasDelivered && deliveries == 0 && due == 0 }
   var isInFlight: Bool { if case .inFlight = state { true } else { false } }
 }
@@ -43,16 +43,16 @@ struct ModelCursor {
   let end: UInt64?
   let only: OffsetRanges?
   var start: UInt64
-  /// Above the floor.
+  /// The records at or above the floor.
   var records: [ModelRecord] = []
 
   func includes(_ offset: UInt64) -> Bool {
     (end.map { offset < $0 } ?? true) && (only?.contains(Offset(offset)) ?? true)
   }
 
-  /// The first offset that it is for and that is not settled.
+  /// The first offset that the cursor includes and that is not settled.
   var floor: UInt64 { unsettled { $0.state != .settled } }
-  /// The same of those that are not fetched.
+  /// The first such offset that has not been fetched.
   var nextFetch: UInt64 { unsettled { $0.state != .settled && !$0.isFetched } }
 
   private func unsettled(_ matches: (ModelRecord) -> Bool) -> UInt64 {
@@ -105,10 +105,10 @@ struct DispatchModel {
   var consumers: [ModelConsumer] = []
   var batches: [UInt64: ModelBatch] = [:]
   var deadLetters: [Undeliverable] = []
-  /// Serials below these were handed out, and are durable.
+  /// Serials below these two values have been passed to the writer and have been journaled, respectively.
   var takenSerialEnd: UInt64 = 0
   var durableSerialEnd: UInt64 = 0
-  /// Where records were that are dead letters.
+  /// The source position of each dead letter, by serial.
   var deadLetterPositions: [UInt64: Position] = [:]
   var nextDeadLetter: UInt64 = 0
   var nextBatch: UInt64 = 0
@@ -129,7 +129,7 @@ struct DispatchModel {
     failed = startOffsets.map { _ in [] }
   }
 
-  // MARK: Places
+  // MARK: Queries
 
   struct Position: Hashable {
     var cursor: CursorID
@@ -152,7 +152,7 @@ struct DispatchModel {
     }
   }
 
-  /// All records in a state, by track and offset.
+  /// Returns the positions of all matching records, sorted by cursor and offset.
   func positions(_ matches: (ModelRecord) -> Bool) -> [Position] {
     cursors.flatMap { cursor in
       cursor.records.filter(matches).map { Position(cursor: cursor.id, offset: $0.offset) }
@@ -185,7 +185,7 @@ struct DispatchModel {
         policy.maxInFlight - inFlight))
   }
 
-  /// What is tried alone has no company on its connection.
+  /// A connection that holds an isolated record receives nothing else.
   private func hasIsolatedRecord(_ consumer: Int) -> Bool {
     !positions {
       if case .inFlight(let lease) = $0.state {
@@ -197,12 +197,12 @@ struct DispatchModel {
     .isEmpty
   }
 
-  /// A connection that has others gets nothing that is tried alone.
+  /// A connection that holds other records receives no isolated record.
   func hasOtherLeases(_ consumer: Int) -> Bool {
     consumers[consumer].isConnection && inFlight(of: consumer) > 0
   }
 
-  /// Whether `other` is in the same line, of the same track or another one of the same shard.
+  /// Returns the key by which the record is ordered, or nil if it is unordered.
   private func orderingKey(_ record: ModelRecord) -> UInt64? {
     switch policy.ordering {
     case .none: nil
@@ -211,7 +211,7 @@ struct DispatchModel {
     }
   }
 
-  /// Whether a lease may have the record now, beside what it has already.
+  /// Returns whether the record may be added to the lease now.
   func isEligible(_ position: Position, for lease: Int) -> Bool {
     guard let record = self[position], record.isFetched, record.state == .waiting, record.due <= now
     else { return false }
@@ -229,9 +229,9 @@ struct DispatchModel {
     return true
   }
 
-  // MARK: Losing
+  // MARK: Failed deliveries
 
-  /// - Parameter isTogether: with others, any of which may have been the cause.
+  /// - Parameter isTogether: Whether the record failed together with others, any of which may be the cause.
   mutating func lose(_ position: Position, counted: Bool, delay: Int64?, isTogether: Bool = false) {
     guard var record = self[position], case .inFlight(let lease) = record.state else { return }
     let batch = leases[lease].batch
@@ -300,7 +300,7 @@ struct DispatchModel {
     if batches[batch]!.members == 0 { batches[batch] = nil }
   }
 
-  /// Whether records of several keys, or without one, are left of a lease.
+  /// Returns whether the lease holds several records that do not all have the same key.
   func isShared(_ lease: Int) -> Bool {
     let members = positions { isOfLease($0, lease) }
     let orderingKeys = Set(
@@ -359,7 +359,7 @@ struct DispatchModel {
     }
   }
 
-  /// Units that could be taken now.
+  /// The batches that can be leased now.
   var readyBatches: [UInt64] {
     batches.keys.sorted().filter { batch in
       let members = positions { $0.state == .parked(batch: batch) }
@@ -393,7 +393,7 @@ struct DispatchModel {
 
   // MARK: Restart
 
-  /// What a restart makes of it: nobody has anything, nothing is fetched.
+  /// Returns the model after a restart, in which no record is leased or fetched.
   func restarted() -> DispatchModel {
     var next = self
     for cursor in next.cursors.indices {

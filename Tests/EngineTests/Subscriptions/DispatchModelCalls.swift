@@ -1,4 +1,4 @@
-// The model's side of each call to a dispatcher.
+// The reference model's implementation of each dispatcher operation.
 import Wire
 
 @testable import Engine
@@ -74,9 +74,9 @@ extension DispatchModel {
     }
   }
 
-  // MARK: Taking
+  // MARK: Leasing
 
-  /// Gives what the dispatcher gave, if it may be given; else says what is wrong.
+  /// Applies the lease that the dispatcher granted. Returns a description of the mismatch if the lease is not allowed.
   mutating func take(
     _ lease: DispatchLease?, consumer: Int, max: Int, credit: Int, asBatch: Bool
   ) -> String? {
@@ -135,7 +135,7 @@ extension DispatchModel {
     guard (lease?.count ?? 0) < room || hasNew else { return nil }
     let left = positions { $0.state == .waiting }.filter { isEligible($0, for: number) }
     if (lease?.count ?? 0) < room, !left.isEmpty, !isIsolated {
-      // Somebody who must be alone may be next, and ends it.
+      // The lease may be short because the next record is isolated.
       guard lease != nil || hasOtherLeases, left.contains(where: { self[$0]!.isIsolated }) else {
         return "\(left) could go"
       }
@@ -265,7 +265,7 @@ extension DispatchModel {
     self[position]!.state = .inFlight(lease: extended!.lease)
   }
 
-  /// The lease with this serial that was not made by extending.
+  /// Returns the original lease with this serial, and not one that an extension split off.
   private func lease(_ serial: UInt64) -> Int? {
     guard let lease = leases.firstIndex(where: { $0.serial == serial }),
       !positions({ isOfLease($0, lease) }).isEmpty

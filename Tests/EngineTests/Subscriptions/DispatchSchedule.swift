@@ -1,4 +1,4 @@
-// A random life of a subscription, led by a dispatcher and by the model side by side, their answers compared.
+// Runs one random sequence of operations on a dispatcher and on the reference model, and compares their results.
 import Testing
 import Wire
 
@@ -16,17 +16,17 @@ struct DispatchSchedule {
   var now: Int64 = 0
   let hasBatches: Bool
   let keyCount: Int
-  /// Of each shard: what its log holds, and where it begins.
+  /// The key hashes in each shard's log.
   var logs: [[UInt64]]
   var earliest: [UInt64]
-  /// Ids that were handed out and not heard of since, and some older ones.
+  /// Ack IDs that were issued and not used yet. `old` holds used IDs, which test stale requests.
   var held: [AckID] = []
   var old: [AckID] = []
   var leases: [UInt64] = []
   var everIssued: Set<AckID> = []
-  /// Change sets that were taken and are not committed yet, with the model as it was then.
+  /// Change sets that were drained but not committed, each with the model at that time.
   var open: [(changes: DispatchChanges, model: DispatchModel)] = []
-  /// The journal: where it begins, and what was made durable since.
+  /// The last snapshot. `journal` holds the change sets that were committed since.
   var base: DispatchState
   var journal: [DispatchChanges] = []
   /// The model as of the last durable set.
@@ -112,7 +112,7 @@ struct DispatchSchedule {
       let shard = model.cursors[index].shard
       let expected = model.cursors[index]
       let (nextFetch, floor) = (expected.nextFetch, expected.floor)
-      // What stands before the place and is not there any more counts in the window all the same.
+      // Settled records between the floor and the next fetch still count towards the window.
       let hasRecords = expected.records.contains { $0.isFetched && $0.offset >= floor }
       let used = hasRecords ? nextFetch - floor : 0
       let isOpen =
@@ -194,7 +194,7 @@ struct DispatchSchedule {
     }
   }
 
-  /// True: somebody got something.
+  /// Returns whether a lease was granted.
   @discardableResult
   mutating func take(max: Int? = nil) throws -> Bool {
     let present = model.consumers.indices.filter { model.consumers[$0].isPresent }
@@ -300,7 +300,7 @@ struct DispatchSchedule {
     model.giveBack(lease)
   }
 
-  /// Of a lease just taken: what is too much.
+  /// Takes a lease and immediately returns part of it, as the owner does when a response would be too large.
   mutating func giveBackExcess() {
     let present = model.consumers.indices.filter { model.consumers[$0].isPresent }
     guard let consumer = present.first else { return }
@@ -314,7 +314,7 @@ struct DispatchSchedule {
       lease, consumer: consumer, max: 5, credit: credit, asBatch: hasBatches)
     precondition(mismatch == nil, mismatch ?? "")
     leases.append(lease.serial)
-    // A unit of before may not change any more.
+    // A batch can shrink only until the change set that formed it is drained.
     guard
       lease.batch == nil
         || lease.isNewBatch && lease.pieces.flatMap(\.picks).allSatisfy({ $0.delivery == 1 })
@@ -380,7 +380,7 @@ struct DispatchSchedule {
       }
       dead[entry.serial] = entry
       if random.oneIn(5) {
-        // That its append was durable never came to be known; those after it did not happen.
+        // Simulate an append whose outcome is unknown. The later appends did not happen.
         core.deadLettersFailed()
         model.takenSerialEnd = 0
         return
@@ -480,14 +480,14 @@ struct DispatchSchedule {
     }
   }
 
-  /// What the journal rebuilds is what a snapshot would hold.
+  /// Checks that the state rebuilt from the journal equals a snapshot.
   func compareStates(_ replayed: DispatchState) throws {
     let expected = plain(core.state(now: instants))
     let actual = plain(replayed)
     try check(expected == actual, "snapshot\n\(expected)\nis not the journal's\n\(actual)")
   }
 
-  /// Without back-offs that are over.
+  /// Returns the state without the backoffs that have already ended.
   private func plain(_ state: DispatchState) -> DispatchState {
     var state = state
     for cursor in state.cursors.indices {
@@ -503,13 +503,13 @@ struct DispatchSchedule {
     return state
   }
 
-  /// Consumers go on taking and acknowledging: everything gets settled.
+  /// Leases and acknowledges records until all are settled.
   private mutating func finish() throws {
     var policy = model.policy
     policy.maxDeliveries = nil
     core.policy = policy
     model.policy = policy
-    // Whoever may have little at a time would take too long.
+    // Replace the consumers, because one with a small share would need too many rounds.
     for consumer in model.consumers.indices where model.consumers[consumer].isPresent {
       core.leave(model.consumers[consumer].id, countsAsFailure: false, now: instants)
       model.leave(consumer, counted: false)

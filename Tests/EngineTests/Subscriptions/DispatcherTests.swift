@@ -1,4 +1,4 @@
-// The dispatcher by example: what each promise of it looks like.
+// Example-based tests of the dispatcher's guarantees.
 import Testing
 import Wire
 
@@ -9,7 +9,7 @@ func moment(_ milliseconds: Int64) -> Instants {
     monotonic: .milliseconds(milliseconds), wall: Timestamp(milliseconds: 1_000_000 + milliseconds))
 }
 
-/// A dispatcher of one shard with what its shell would keep.
+/// A dispatcher for one shard, with a manual clock.
 final class DispatcherHarness {
   var core: Dispatcher
   var now = moment(0)
@@ -82,7 +82,7 @@ private func policy(_ change: (inout DispatchPolicy) -> Void = { _ in }) -> Disp
 }
 
 struct DispatcherTests {
-  @Test func `an acknowledged record is settled at the commit and never comes again`() {
+  @Test func `an acknowledged record is settled at the commit and is never redelivered`() {
     let harness = DispatcherHarness(policy(), keys: [0, 0, 0])
     let worker = harness.core.join(share: nil)
     let ids = harness.take(worker, 2)
@@ -95,7 +95,7 @@ struct DispatcherTests {
     #expect(harness.take(worker, 10).offsets == [2])
   }
 
-  @Test func `the next of a key waits until those before it are settled, durably`() {
+  @Test func `the next record of a key waits until the earlier ones are durably settled`() {
     let harness = DispatcherHarness(policy(), keys: [1, 2, 1, 1])
     let one = harness.core.join(share: nil)
     let two = harness.core.join(share: nil)
@@ -109,7 +109,7 @@ struct DispatcherTests {
   }
 
   @Test(arguments: [true, false])
-  func `what was never given out goes first to whoever asks for that`(asBatch: Bool) {
+  func `newFirst prefers undelivered records to redeliveries`(asBatch: Bool) {
     let harness = DispatcherHarness(policy { $0.backoff = [] }, keys: [1, 2, 3, 1])
     let one = harness.core.join(share: nil)
     func next(newFirst: Bool) -> [UInt64]? {
@@ -124,12 +124,12 @@ struct DispatcherTests {
     }
     #expect(next(newFirst: true) == [1])
     #expect(next(newFirst: true) == [2])
-    // Only what waits for its key is new now.
+    // The only undelivered record is now blocked by its key.
     #expect(next(newFirst: true) == [0])
     #expect(next(newFirst: true) == nil)
   }
 
-  @Test func `losing one of a key takes back those after it, which is no failure of theirs`() {
+  @Test func `a nak revokes later records of the key without counting a failure for them`() {
     let harness = DispatcherHarness(policy { $0.maxDeliveries = 2 }, keys: [1, 1, 1, 2])
     let one = harness.core.join(share: nil)
     let ids = harness.take(one, 10)
@@ -145,7 +145,7 @@ struct DispatcherTests {
     #expect(again?.pieces[0].picks.map(\.failures) == [1, 0])
   }
 
-  @Test func `a deadline that passes gives the record to others after its back-off`() {
+  @Test func `an expired lease is redelivered after the backoff`() {
     let harness = DispatcherHarness(
       policy {
         $0.ackDeadline = .seconds(3)
@@ -166,8 +166,7 @@ struct DispatcherTests {
     #expect(harness.ack([ids[1]]) == [.ok])
   }
 
-  @Test func `after its last delivery a record is a dead letter once, and its key goes on before`()
-  {
+  @Test func `an exhausted record is dead-lettered once and unblocks its key before the append`() {
     let harness = DispatcherHarness(
       policy {
         $0.maxDeliveries = 1
@@ -196,7 +195,7 @@ struct DispatcherTests {
     #expect(harness.core.history.deadLetterCount == 1)
   }
 
-  @Test func `what a consumer had is for others at once when it leaves`() {
+  @Test func `a consumer's records are redelivered immediately when it leaves`() {
     let harness = DispatcherHarness(policy { $0.ordering = .none }, keys: [0, 0, 0])
     let one = harness.core.join(share: 2)
     let two = harness.core.join(share: nil)
@@ -206,7 +205,9 @@ struct DispatcherTests {
     #expect(harness.take(two, 10).offsets == [0, 1])
   }
 
-  @Test func `what was lost together twice is tried one by one, and only then given up`() {
+  @Test
+  func `after two expired leases, records are isolated and only the failing one is dead-lettered`()
+  {
     let harness = DispatcherHarness(
       policy {
         $0.ackDeadline = .seconds(1)
@@ -218,7 +219,7 @@ struct DispatcherTests {
       #expect(harness.take(one, 10).offsets == [0, 1, 2, 3, 4])
       harness.wait(1000)
     }
-    // The worker dies of 1, whatever else it has.
+    // Record 1 crashes the worker in every delivery that contains it.
     for offset in [0, 2, 3] as [UInt64] {
       if offset == 2 { #expect(harness.take(one, 10).offsets == [1]) }
       let alone = harness.take(one, 10)
@@ -234,7 +235,7 @@ struct DispatcherTests {
     #expect(harness.undeliverable().map(\.offset) == [Offset(1)])
   }
 
-  @Test func `a broken connection loses all that it has together`() {
+  @Test func `a broken connection fails all of its leases together`() {
     let harness = DispatcherHarness(policy { $0.maxDeliveries = 1 }, keys: [0, 0, 0])
     let one = harness.core.join(share: nil, isConnection: true)
     let two = harness.core.join(share: nil, isConnection: true)
@@ -250,7 +251,7 @@ struct DispatcherTests {
     #expect(harness.core.history.failed == [OffsetRanges(offsets: [0])])
   }
 
-  @Test func `who is active shares what may be in flight`() {
+  @Test func `active consumers share maxInFlight equally`() {
     let harness = DispatcherHarness(
       policy { $0.maxInFlight = 10 }, keys: Array(repeating: 0, count: 40))
     let one = harness.core.join(share: nil)
@@ -263,7 +264,7 @@ struct DispatcherTests {
     #expect(harness.core.demand == 0)
   }
 
-  @Test func `a unit comes again as it was, and is split before anything is given up`() {
+  @Test func `a batch is retried unchanged and is split before a record is dead-lettered`() {
     let harness = DispatcherHarness(
       policy {
         $0.ackDeadline = nil; $0.maxDeliveries = nil; $0.hasDeadLetterStream = true
@@ -292,7 +293,7 @@ struct DispatcherTests {
     #expect(harness.lease(hook, 2, asBatch: true)?.offsets == [2])
   }
 
-  @Test func `what was trimmed is a gap, and who has it cannot settle it`() {
+  @Test func `trimmed records become a gap and their ack IDs become stale`() {
     let harness = DispatcherHarness(policy(), keys: [1, 1, 0, 0])
     let one = harness.core.join(share: nil)
     let ids = harness.take(one, 2)
@@ -303,7 +304,7 @@ struct DispatcherTests {
     #expect(harness.core.inFlight == 0)
   }
 
-  @Test func `what a journal holds is what goes on after a restart`() {
+  @Test func `a restart resumes from the journaled state`() {
     let start = DispatchState(startOffsets: [.zero])
     let harness = DispatcherHarness(
       policy { $0.backoff = [.seconds(9)] }, keys: [1, 1, 0, 0, 0], state: start)
@@ -321,12 +322,12 @@ struct DispatcherTests {
     #expect(next.lease(two, 5)?.deliveries == [2, 2])
   }
 
-  @Test func `a unit shows its members in the same order at every attempt`() {
+  @Test func `a batch lists its members in the same order at every attempt`() {
     let harness = DispatcherHarness(
       policy { $0.ackDeadline = nil }, keys: [0, 0],
       state: DispatchState(startOffsets: [.zero, .zero]))
     let hook = harness.core.join(share: nil)
-    // The first shard's record is the second to be taken.
+    // Lease one record first, so that the batch is drawn from both shards.
     #expect(harness.take(hook, 1).count == 1)
     harness.core.arrived(CursorID(1), .zero..<Offset(2), keys: [0, 0], now: harness.now)
     var orders: Set<[CursorID]> = []
@@ -341,7 +342,7 @@ struct DispatcherTests {
     #expect(orders == [[CursorID(0), CursorID(1)]])
   }
 
-  @Test func `giving a record up takes those of its key behind it from nobody`() {
+  @Test func `term does not revoke later records of the key`() {
     let harness = DispatcherHarness(policy { $0.hasDeadLetterStream = true }, keys: [7, 7, 7, 7])
     let one = harness.core.join(share: nil)
     let ids = harness.take(one, 3)
@@ -354,7 +355,7 @@ struct DispatcherTests {
     #expect(harness.take(one, 9).offsets == [3])
   }
 
-  @Test func `a replay of what failed goes through these only, and then away`() {
+  @Test func `a replay of failed records delivers only those and then ends`() {
     let harness = DispatcherHarness(policy { $0.maxDeliveries = 1 }, keys: [0, 0, 0, 0])
     let one = harness.core.join(share: nil)
     let ids = harness.take(one, 4)

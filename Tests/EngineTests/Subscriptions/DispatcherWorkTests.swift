@@ -1,12 +1,12 @@
-// What a message costs the dispatcher: the same with few and with many unacknowledged, with few and with many keys.
+// Checks that the dispatcher's work per record does not grow with the number of records in flight or of keys.
 import Testing
 import Wire
 
 @testable import Engine
 
 struct DispatcherWorkTests {
-  /// Slots and queue entries looked at for each of 2,000 messages that come, are taken and acknowledged in tens, and
-  /// committed, while `inFlight` others are out.
+  /// Returns the steps needed to fetch, lease, acknowledge and commit 2,000 records in groups of ten, while `inFlight`
+  /// other records stay leased.
   private func steps(inFlight: Int, ordering: DispatchPolicy.Ordering, keys: Int) -> Int {
     var policy = DispatchPolicy()
     policy.ordering = ordering
@@ -22,7 +22,7 @@ struct DispatcherWorkTests {
         CursorID(0), offset..<(offset + count), keys: ordering == .key ? hashes : [], now: moment(0)
       )
     }
-    // So many that stay out; of another key each, so that they hold nobody up.
+    // These records stay in flight. Their keys are distinct, so they block no other records.
     feed(inFlight)
     while core.inFlight < inFlight,
       core.lease(worker, max: inFlight - core.inFlight, asBatch: false, now: moment(0)) != nil

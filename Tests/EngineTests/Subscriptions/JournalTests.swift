@@ -1,4 +1,4 @@
-// The journal's bytes: read back as they were written, refused in any other form, and never a reason to trap.
+// Tests that journal records round-trip, and that invalid bytes are rejected without trapping.
 import NIOCore
 import Samples
 import Testing
@@ -131,7 +131,7 @@ struct JournalTests {
     let records = JournalFormat.records(of: changes, bytesMax: 1 << 20)
     #expect(records.count == 1)
     #expect(try read(records[0]) == .changes(changes))
-    // In small records: the same, one after the other, and what is settled comes last.
+    // Small records must add up to the same changes, with the acknowledgements last.
     var joined = DispatchChanges()
     for record in JournalFormat.records(of: changes, bytesMax: 40) {
       guard case .changes(let part) = try read(record) else {
@@ -168,7 +168,7 @@ struct JournalTests {
   }
 
   @Test(arguments: seeds(60))
-  func `bytes cut off or changed never trap, and never read as what they were`(seed: UInt64) {
+  func `corrupt bytes never trap, and a truncated snapshot is rejected`(seed: UInt64) {
     var random = Random(seed: seed)
     let record = JournalFormat.records(of: Self.changes(&random), bytesMax: 1 << 20)[0]
     let original = Array(record.readableBytesView)
@@ -191,8 +191,8 @@ struct JournalTests {
     #expect(throws: FormatFault.self) { try JournalReader.state(stateBytes + [0]) }
   }
 
-  // Made from docs/formats.md alone by an encoder in another language.
-  @Test func `the journal's bytes are what they were`() throws {
+  // The expected bytes come from an independent encoder that was written from docs/formats.md.
+  @Test func `the encoding matches the documented format`() throws {
     let time = Timestamp(milliseconds: 1_767_225_600_000)
     var changes = DispatchChanges()
     changes.settled = [

@@ -1,4 +1,4 @@
-// Requests with thousands of words: a part in each turn, and for everybody else as if it were one.
+// Tests that a large settle request is applied in parts but is journaled and answered as one request.
 import Testing
 import Wire
 
@@ -39,10 +39,10 @@ struct LongSettlementTests {
     return response
   }
 
-  @Test func `no turn settles more than its part, and the journal has it as one`() throws {
+  @Test func `each job settles at most one part, and the journal gets one record`() throws {
     let ids = messages.map(\.ackID)
     let tail = subscription.journal.tail
-    // One is there twice: the second time it is stale, whatever part that is in.
+    // One ID appears twice. The second use is stale even though it is in another part.
     let response = begin(
       Settlement(
         ack: Array(ids[..<1500]), nak: ids[2500...].map { .init($0) } + [.init(ids[0])],
@@ -62,7 +62,7 @@ struct LongSettlementTests {
     #expect(try bench.crashed().status("sub").counts.dropped == 500)
   }
 
-  @Test func `a seek in the middle makes the rest stale`() throws {
+  @Test func `a seek during the request makes the remaining parts stale`() throws {
     let response = begin(Settlement(ack: messages.map(\.ackID)))
     bench.turns.run(jobsMax: 1)
     let seekResult = Box<Result<[Offset], SubscriptionError>>()
@@ -75,7 +75,7 @@ struct LongSettlementTests {
     #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
   }
 
-  @Test func `a journal that fails in the middle fails all of it`() throws {
+  @Test func `a journal failure during the request fails the whole request`() throws {
     let early = begin(Settlement(ack: [messages[0].ackID]))
     bench.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil

@@ -1,4 +1,4 @@
-// Sets of offsets as ranges, against sets.
+// Compares `OffsetRanges` with `Set`.
 import Samples
 import Testing
 import Wire
@@ -22,7 +22,9 @@ struct OffsetRangesTests {
     Set((0..<random.below(40)).map { _ in UInt64(random.below(60)) })
   }
 
-  @Test(arguments: seeds(200)) func `they do as sets do, and have one form`(seed: UInt64) {
+  @Test(arguments: seeds(200)) func `operations match those of Set and produce canonical ranges`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     let one = some(&random)
     let two = some(&random)

@@ -1,4 +1,4 @@
-// What only goes wrong now and then: reads that are late, journals that fail in between, logs that were cut by hand.
+// Tests the owner under rare conditions: slow reads, journal failures, ownership moves and truncated logs.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import Engine
 
 struct OwnerHazardTests {
-  @Test func `numbers that a client made up are places in a list, and no reason to trap`() throws {
+  @Test func `arbitrary page tokens do not trap`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
@@ -33,7 +33,7 @@ struct OwnerHazardTests {
     }
   }
 
-  @Test func `a batch that could not be stored is given once the journal can be written again`()
+  @Test func `a batch that could not be journaled is delivered after the journal recovers`()
     throws
   {
     let bench = try EngineBench()
@@ -58,7 +58,7 @@ struct OwnerHazardTests {
     #expect(try bench.status("hook").counts.acked == 2)
   }
 
-  /// Runs jobs one by one until so many records are leased.
+  /// Runs jobs one at a time until `count` records are leased.
   private func run(_ bench: EngineBench, untilInFlight count: Int) throws {
     let subscription = try #require(
       bench.engine.subscriptions(prefix: "", after: nil, limit: 1).first)
@@ -67,7 +67,9 @@ struct OwnerHazardTests {
     }
   }
 
-  @Test func `an ack is what it was said to be, whenever the subscription moves away`() throws {
+  @Test func `the status of an ack is accurate whenever the subscription moves to another node`()
+    throws
+  {
     var outcomes: Set<Bool> = []
     for jobs in 0... {
       let bench = try EngineBench()
@@ -91,14 +93,14 @@ struct OwnerHazardTests {
         #expect(error == .fenced)
         isSettled = false
       }
-      // Whoever has it next reads the journal.
+      // The next owner loads the journal.
       #expect(try bench.pull("sub").isEmpty == isSettled, "moved after \(jobs) jobs")
       outcomes.insert(isSettled)
     }
     #expect(outcomes == [true, false])
   }
 
-  @Test func `credit counts a batch that is just being stored`() throws {
+  @Test func `credit includes a batch that is being journaled`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.webhook("hook", "s")
@@ -114,7 +116,7 @@ struct OwnerHazardTests {
     #expect(consumer.deliveries().count == 2)
   }
 
-  @Test func `a batch that others get before it is stored stays as it was formed`() throws {
+  @Test func `a batch that is reassigned before it is durable keeps its members`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.webhook("hook", "s")
@@ -139,7 +141,7 @@ struct OwnerHazardTests {
     #expect(second.deliveries().map { $0.messages.map(\.value) } == [["1", "2"]])
   }
 
-  @Test func `a delivery whose deadline passed while it was read is not made`() throws {
+  @Test func `a delivery is not sent if its lease expires during the read`() throws {
     let bench = try EngineBench { $0.cacheBytes = 0 }
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") {
@@ -163,12 +165,12 @@ struct OwnerHazardTests {
     #expect(try bench.ack("sub", messages) == [.ok])
   }
 
-  @Test func `a stream that lost its end is read from where it ends`() throws {
+  @Test func `a subscription that is ahead of a truncated stream continues at the tail`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.append((0..<5).map(String.init), to: "s")
     try bench.subscription("sub", "s") { $0.start = .set(.tail) }
-    // The catalog is there, and the logs are empty.
+    // Keep the catalog, but start with empty logs.
     let lost = try EngineBench(meta: bench.meta)
     let waiting = try lost.beginPull("sub")
     #expect(waiting.value == nil)
@@ -177,13 +179,15 @@ struct OwnerHazardTests {
     #expect(first.map(\.value) == ["a"])
     try lost.append(["b"], to: "s")
     try lost.ack("sub", try lost.pull("sub"))
-    // It is what the journal says from then on.
+    // The truncated state must survive a crash.
     let again = try lost.crashed()
     #expect(try again.status("sub").backlog.records == 1)
     #expect(try again.pull("sub").map(\.value) == ["a"])
   }
 
-  @Test func `a replay after a restart is of all that was settled, fetched since or not`() throws {
+  @Test func `a replay after a restart includes settled records that were not fetched again`()
+    throws
+  {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
@@ -206,7 +210,9 @@ struct OwnerHazardTests {
     }
   }
 
-  @Test func `what no frame of the journal can hold is refused, and all else goes on`() throws {
+  @Test func `a change that exceeds the journal's frame size is rejected, and delivery continues`()
+    throws
+  {
     let bench = try EngineBench { $0.walFileBytes = 8 << 10 }
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") { fields in
@@ -228,7 +234,7 @@ struct OwnerHazardTests {
     #expect(try bench.pull("sub", max: 1).map(\.offset) == [0])
   }
 
-  @Test func `a state that no journal of this stream leads to is a fault, not a trap`() {
+  @Test func `a state that does not match the stream fails validation`() {
     let good = DispatchState(startOffsets: [Offset(3), Offset(4)])
     #expect(good.validationError(shardCount: 2) == nil)
     func undeliverable(_ shard: Int, _ serial: UInt64) -> Undeliverable {
@@ -255,7 +261,7 @@ struct OwnerHazardTests {
     }
   }
 
-  @Test func `a state is cut to logs that end before it`() throws {
+  @Test func `a state is truncated to the tails of the logs`() throws {
     var state = DispatchState(startOffsets: [Offset(10), Offset(4)])
     state.cursors[1].settled = OffsetRanges(merging: [Offset(5)..<Offset(7), Offset(8)..<Offset(9)])
     state.cursors.append(
@@ -276,7 +282,7 @@ struct OwnerHazardTests {
     #expect(cut.history.failed == [OffsetRanges(Offset(2)..<Offset(5))])
   }
 
-  @Test func `a wait that was reckoned by a wrong clock ends all the same`() throws {
+  @Test func `a backoff that was computed with a wrong clock is bounded`() throws {
     let day = Int64(86_400_000)
     for (years, isReady) in [(Int64(3), false), (-3, true)] {
       var state = DispatchState(startOffsets: [.zero])

@@ -1,4 +1,4 @@
-// What outlives a crash, what a failing disk may do, and what thousands of subscriptions cost.
+// Tests the owner's durability, its handling of disk failures, and the cost of many subscriptions.
 import Testing
 import Wire
 

@@ -1,4 +1,4 @@
-// Fetching what can only wait: judged by what consumers take, slowed down, never stopped.
+// Tests that prefetching slows down, but never stops, when most fetched records are blocked by their keys.
 import Testing
 
 @testable import Engine
@@ -8,7 +8,7 @@ struct PrefetchGateTests {
     prefetch.allows(time)
   }
 
-  @Test func `as long as an eighth of what comes is taken at once, fetching goes on`() {
+  @Test func `fetching continues while an eighth of the scanned records is leased`() {
     var prefetch = PrefetchGate()
     for _ in 0..<100 {
       prefetch.learn(offered: 256, taken: 32)
@@ -17,7 +17,7 @@ struct PrefetchGateTests {
     #expect(prefetch.resumesAt == nil)
   }
 
-  @Test func `when nearly all waits it pauses, goes on for once, and pauses again`() {
+  @Test func `when most records are blocked, one fetch is allowed after each pause`() {
     var prefetch = PrefetchGate()
     prefetch.learn(offered: 256, taken: 31)
     #expect(!allowsFetch(&prefetch, at: .seconds(1)))
@@ -31,7 +31,7 @@ struct PrefetchGateTests {
     #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(51)))
   }
 
-  @Test func `what is taken again counts again`() {
+  @Test func `fetching resumes when records are leased again`() {
     var prefetch = PrefetchGate()
     prefetch.learn(offered: 256, taken: 0)
     #expect(!allowsFetch(&prefetch, at: .zero))
@@ -39,7 +39,7 @@ struct PrefetchGateTests {
     #expect(allowsFetch(&prefetch, at: .zero))
   }
 
-  @Test func `of many small records it keeps about what was asked for, for a while`() throws {
+  @Test func `a small pull keeps few records in memory, and the cache expires`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -67,7 +67,7 @@ struct PrefetchGateTests {
     }
   }
 
-  @Test func `a key that is stuck does not stop the others, however much of it there is`() throws {
+  @Test func `a blocked key with a large backlog does not stop other keys`() throws {
     var settings = EngineSettings()
     settings.subscriptions.shelfBytes = 64 << 10
     let bench = try EngineBench(settings: settings)

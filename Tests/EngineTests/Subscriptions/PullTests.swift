@@ -1,11 +1,11 @@
-// Pulling and acknowledging over a real store: what a consumer may rely on.
+// Tests pulling and acknowledging with a real store.
 import Testing
 import Wire
 
 @testable import Engine
 
 struct PullTests {
-  @Test func `records come in order, once, until they are acknowledged`() throws {
+  @Test func `records are delivered once and in order, and can be acknowledged once`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -24,7 +24,7 @@ struct PullTests {
     #expect(status.counts.acked == 3)
   }
 
-  @Test func `what was acknowledged does not come again after a crash, all else does`() throws {
+  @Test func `after a crash, only unacknowledged records are redelivered`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -35,13 +35,13 @@ struct PullTests {
     let again = try bench.crashed()
     let remaining = try again.pull("sub")
     #expect(remaining.map(\.offset) == [1, 2, 4, 5, 7, 8])
-    // Ids of before the crash are another owner's.
+    // Ack IDs from before the crash belong to the previous owner.
     #expect(try again.ack("sub", [messages[1]]) == [.stale])
     try again.ack("sub", remaining)
     #expect(try again.crashed().pull("sub") == [])
   }
 
-  @Test func `a long poll is answered when something comes, and empty when nothing does`() throws {
+  @Test func `a long poll returns when a record arrives, and is empty after its timeout`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -57,7 +57,7 @@ struct PullTests {
     #expect(empty.backlog.records == 1)
   }
 
-  @Test func `waiting pulls have their turns in the order in which they came`() throws {
+  @Test func `waiting pulls are served in arrival order`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -69,7 +69,7 @@ struct PullTests {
     #expect(try second.value?.get().messages.map(\.value) == ["2"])
   }
 
-  @Test func `a pull that was given up takes nothing, and what it was leased comes back`() throws {
+  @Test func `a cancelled pull releases the records that were leased for it`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -82,7 +82,7 @@ struct PullTests {
           on: bench.client
         ) { response.set($0) })
     }
-    // The records are leased, and the client is gone before it hears of them.
+    // Cancel the request after the record is leased but before the response arrives.
     let stream = try #require(bench.engine.stream(named: "s"))
     var builder = FrameBuilder(valuesBytesHint: 16)
     [UInt8](arrayLiteral: 49).withUnsafeBytes { builder.appendPlain($0) }
@@ -100,7 +100,8 @@ struct PullTests {
     #expect(next.map(\.delivery) == [1])
   }
 
-  @Test func `an answer stays within its bytes, and the rest comes with the next`() throws {
+  @Test func `a response respects its byte limit, and the next pull returns the remainder`() throws
+  {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -113,7 +114,7 @@ struct PullTests {
     #expect(last.map(\.delivery) == [1])
   }
 
-  @Test func `after its deadline a record comes again, counted`() throws {
+  @Test func `a record is redelivered after its deadline with a higher delivery count`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s") { $0.ackDeadline = .set(.seconds(3)) }
@@ -128,14 +129,14 @@ struct PullTests {
     #expect(second.map(\.delivery) == [2])
     #expect(try bench.ack("sub", first) == [.stale])
     #expect(try bench.ack("sub", second) == [.ok])
-    // The count outlives a crash.
+    // The delivery count survives a crash.
     try bench.append(["2"], to: "s")
     _ = try bench.pull("sub")
     bench.turns.advance(by: .seconds(4))
     #expect(try bench.crashed().pull("sub").map(\.delivery) == [2])
   }
 
-  @Test func `records that the cachedChunks has let go of are read again`() throws {
+  @Test func `records that were evicted from the cache are read again`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s") { $0.maxInFlight = .set(1000) }
@@ -153,7 +154,7 @@ struct PullTests {
     #expect(again.map(\.value) == [all[3].value, all[50].value])
   }
 
-  @Test func `a paused subscription takes acks and gives nothing`() throws {
+  @Test func `a paused subscription accepts acks and delivers nothing`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -178,7 +179,7 @@ struct PullTests {
     #expect(try last.value?.get().messages.map(\.value) == ["2"])
   }
 
-  @Test func `what retention took is a gap, and the rest goes on`() throws {
+  @Test func `trimmed records are reported as a gap, and delivery continues`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -191,7 +192,7 @@ struct PullTests {
     #expect(try bench.crashed().status("sub").counts.missed == 4)
   }
 
-  @Test func `a deleted subscription and a deleted stream answer whoever waits`() throws {
+  @Test func `deleting a subscription or its stream fails the waiting pulls`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -221,18 +222,17 @@ struct PullTests {
   }
 }
 
-/// So many letters.
 func filler(_ count: Int) -> String { String(repeating: "x", count: count) }
 
 extension EngineBench {
-  /// Lets go of all chunks, as an owner does when there is no room for them.
+  /// Empties the chunk cache, as the owner does when the node's budget is exceeded.
   func clearChunkCache(_ subscription: Subscription) {
     turns.asCurrent(subscription.journal.executor as? TurnExecutor) {
       (subscription.local.owner as? SubscriptionOwner)?.cachedChunks?.clear()
     }
   }
 
-  /// How many records are leased just now, without running anything.
+  /// Returns the number of leased records without running any jobs.
   func inFlightNow(_ subscription: Subscription) throws -> Int {
     turns.asCurrent(subscription.journal.executor as? TurnExecutor) {
       (subscription.local.owner as? SubscriptionOwner)?.core?.inFlight ?? 0

@@ -1,11 +1,11 @@
-// Consumers that are pushed to: credit, shares, coming and going, batches.
+// Tests push consumers: credit, shares, disconnects and webhook batches.
 import Testing
 import Wire
 
 @testable import Engine
 
 struct PushTests {
-  @Test func `an attached consumer gets what comes, as far as its share goes`() throws {
+  @Test func `an attached consumer receives records up to its share`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -21,7 +21,7 @@ struct PushTests {
     #expect(consumer.messages().map(\.value) == ["4"])
   }
 
-  @Test func `closing a connection gives its messages back at once`() throws {
+  @Test func `closing a connection releases its records immediately`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -37,7 +37,7 @@ struct PushTests {
     #expect(again.map(\.delivery) == [2, 2])
   }
 
-  @Test func `without credit nothing is given, and credit counts deliveries`() throws {
+  @Test func `credit limits the number of deliveries`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -54,7 +54,7 @@ struct PushTests {
     #expect(consumer.messages().map(\.value) == ["3"])
   }
 
-  @Test func `a slow consumer holds back its own share only`() throws {
+  @Test func `a slow consumer holds only its own share`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s") { $0.maxInFlight = .set(4) }
@@ -71,7 +71,7 @@ struct PushTests {
     #expect(messages.count + kept.count == 12)
   }
 
-  @Test func `a webhook's batch is stored before it is given, and comes again as it was`() throws {
+  @Test func `a webhook batch is journaled before delivery and is retried unchanged`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.webhook("hook", "s")
@@ -113,8 +113,7 @@ struct PushTests {
     #expect(try again.crashed().status("hook").shards[0].floor == Offset(4))
   }
 
-  @Test func `a stopping engine ends who is attached, and a webhook cannot be pulled from`() throws
-  {
+  @Test func `stopping ends attached consumers, and the wrong consumer kind is rejected`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")

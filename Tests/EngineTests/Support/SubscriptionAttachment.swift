@@ -1,4 +1,4 @@
-// A name for the Engine's attachments where swift-testing has some of its own.
+// An alias for the Engine's `Attachment`, whose name conflicts with a type in Swift Testing.
 import Engine
 
 typealias SubscriptionAttachment = Attachment

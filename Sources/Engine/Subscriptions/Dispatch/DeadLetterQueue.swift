@@ -1,15 +1,15 @@
-// Records that were given up, on their way to the dead-letter stream: numbered, in order.
+// The queue of undeliverable records that are waiting to be appended to the dead-letter stream.
 import Storage
 import Wire
 
 struct DeadLetterQueue {
-  /// In the order of serials; those before `head` are appended.
+  /// The waiting records, sorted by serial.
   private var entries: [Undeliverable]
   private var head = 0
   private(set) var next: UInt64
-  /// What is below was journaled.
+  /// All serials below this one have been journaled.
   private var durableEnd: UInt64
-  /// What is below was handed out.
+  /// All serials below this one have been passed to the dead-letter writer.
   private var takenEnd: UInt64 = 0
 
   init(_ entries: [Undeliverable] = [], next: UInt64 = 0) {
@@ -45,7 +45,7 @@ struct DeadLetterQueue {
 
   mutating func failed() { takenEnd = 0 }
 
-  /// The letter, which stands in its stream.
+  /// Removes and returns a record that was appended to the dead-letter stream.
   mutating func appended(_ serial: UInt64) -> Undeliverable {
     let index = index(of: serial)
     precondition(
@@ -64,7 +64,7 @@ struct DeadLetterQueue {
     return entry
   }
 
-  /// The track is no longer concerned about them.
+  /// Detaches the cursor's records below `offset`, so that appending them no longer affects the cursor.
   mutating func detach(_ cursor: CursorID, below offset: Offset) {
     for index in entries.indices[head...]
     where entries[index].cursor == cursor && entries[index].offset < offset {
@@ -72,7 +72,7 @@ struct DeadLetterQueue {
     }
   }
 
-  /// Of the first letter with this serial or a higher one.
+  /// Returns the index of the first entry whose serial is at least `serial`.
   private func index(of serial: UInt64) -> Int {
     var low = head
     var high = entries.count
@@ -86,13 +86,13 @@ struct DeadLetterQueue {
 
 // MARK: - Settlement
 //
-// What consumers say of the records that they were given.
+// The requests with which consumers settle the records that they received.
 
-/// One request's words on deliveries. Answers come in the order ack, nak, extend, term.
+/// The operations of one settle request. Their statuses are returned in the order ack, nak, extend, term.
 public struct Settlement: Sendable, Equatable {
   public struct Nak: Sendable, Equatable {
     public var id: AckID
-    /// In place of the subscription's back-off.
+    /// Overrides the subscription's backoff.
     public var delay: Duration?
     public init(_ id: AckID, delay: Duration? = nil) {
       self.id = id
@@ -101,7 +101,7 @@ public struct Settlement: Sendable, Equatable {
   }
   public struct Extension: Sendable, Equatable {
     public var id: AckID
-    /// From now, in place of what was left.
+    /// The new deadline, measured from now. It replaces the remaining time.
     public var by: Duration
     public init(_ id: AckID, by: Duration) {
       self.id = id
@@ -117,13 +117,13 @@ public struct Settlement: Sendable, Equatable {
     }
   }
 
-  /// Done: never again.
+  /// Records that were processed and must not be redelivered.
   public var ack: [AckID]
-  /// Not done: again, after `delay`.
+  /// Records that failed and must be redelivered after a delay.
   public var nak: [Nak]
-  /// Still at it.
+  /// Records that the consumer needs more time for.
   public var extend: [Extension]
-  /// Not to be done at all: to the dead letters at once.
+  /// Records that must be dead-lettered without further retries.
   public var term: [Term]
 
   public init(
@@ -139,8 +139,8 @@ public struct Settlement: Sendable, Equatable {
 }
 
 extension Settlement {
-  /// The same in parts of up to `countMax` words, in the order in which they take effect; and where each one's answers
-  /// have their place.
+  /// Splits the request into parts of at most `countMax` operations, in the order in which they take effect.
+  /// `statusIndex` is the index of a part's first status in the response.
   func parts(of countMax: Int) -> [(settlement: Settlement, statusIndex: Int)] {
     func split<Item>(
       _ items: [Item], at statusIndex: Int, _ settlement: ([Item]) -> Settlement
@@ -158,19 +158,19 @@ extension Settlement {
 }
 
 public enum SettleStatus: String, Sendable {
-  /// For ack and term only once what the request changed is durable.
+  /// The operation was applied. For ack and term, this status is returned only after the change is durable.
   case ok
-  /// That delivery is over: settled before, lost at its deadline, or of an owner that is no more.
+  /// The delivery is no longer current: it was already settled, its deadline passed, or an earlier owner made it.
   case stale
 }
 
-/// What became of one lease as a whole.
+/// The outcome of a whole delivery, such as one webhook request. A unit is a batch of records that is retried as one.
 public enum UnitVerdict: Sendable, Equatable {
   case delivered
-  /// Again as it is. One that does not count leaves delivery and failure numbers as if it had not been tried.
+  /// Redelivers the same records. If the attempt does not count as a failure, it does not count as a delivery either.
   case retry(after: Duration, countsAsFailure: Bool)
-  /// No more tries: to the dead letters; a unit of several records is split first, and its records tried one by one.
+  /// Dead-letters the records. A batch of several records is split instead, and its records are retried individually.
   case exhausted(reason: String)
-  /// From now on each record by itself, at once, its delivery and failure numbers those of the unit.
+  /// Redelivers each record individually and immediately. The records inherit the batch's delivery and failure counts.
   case split
 }

@@ -1,14 +1,14 @@
-// A journal, read again: the state that its change sets lead to.
+// Rebuilds a dispatcher's durable state from the change sets in its journal.
 import Storage
 import Wire
 
-/// Rebuilds what is durable: begin with the first places or a snapshot, apply each set in order.
+/// Starts from the initial offsets or from a snapshot, and applies each change set in order.
 struct DispatchStateBuilder {
   fileprivate struct Progress {
     var state: CursorState
-    /// Not in `state.settled` yet: merged in when there are many.
+    /// Ranges that are not in `state.settled` yet. They are merged in bulk, because each merge takes linear time.
     var settled: [Range<Offset>] = []
-    /// By offset; in place of `state.attempts`.
+    /// Replaces `state.attempts` during recovery. The key is the offset.
     var attempts: [UInt64: CursorState.Attempt] = [:]
   }
 
@@ -31,7 +31,7 @@ struct DispatchStateBuilder {
     cursors[cursor.cursor] = progress
   }
 
-  /// What names a track, a unit or a letter that there is not is passed over.
+  /// Applies one change set. Events that refer to an unknown cursor, batch or dead letter are ignored.
   mutating func apply(_ changes: DispatchChanges) {
     for event in changes.events { apply(event) }
     for settled in changes.settled {
@@ -101,7 +101,7 @@ struct DispatchStateBuilder {
     cursors[cursor]?.merge()
   }
 
-  /// Attempts of records that are settled, or count as their unit does.
+  /// Removes the attempt counters of records that were settled or that now share the counters of a batch.
   private mutating func removeAttempts(_ range: Range<Offset>, in cursor: CursorID) {
     guard let count = cursors[cursor]?.attempts.count, count > 0 else { return }
     if range.upperBound.distance(from: range.lowerBound) > count {
@@ -114,7 +114,7 @@ struct DispatchStateBuilder {
     }
   }
 
-  /// Where it has come to.
+  /// The state after all change sets that were applied so far.
   var state: DispatchState {
     var state = base
     state.cursors = cursors.values.map { progress in
@@ -134,7 +134,7 @@ struct DispatchStateBuilder {
     return state
   }
 
-  /// The unit without members that are settled; nil if none is left.
+  /// Returns the batch without its settled members, or nil if all of them are settled.
   private func removingSettledMembers(_ batch: BatchState, _ cursors: [CursorState]) -> BatchState?
   {
     var batch = batch
@@ -158,14 +158,15 @@ extension DispatchStateBuilder.Progress {
 }
 
 extension CursorState.Attempt {
-  /// It says more than that the record is there.
+  /// Whether the attempt differs from that of a record that was never delivered, and must therefore be stored.
   var isSignificant: Bool {
     deliveries > 0 || failures > 0 || notBefore.milliseconds > 0 || isIsolated
   }
 }
 
 extension CursorState {
-  /// Lifts the floor over what is settled or not meant, and keeps of the settled what is above it and meant.
+  /// Advances the floor past records that are settled or that the replay excludes, and removes the settled ranges that
+  /// become redundant.
   mutating func normalize() {
     settled.remove(below: floor)
     if let only { settled = only.intersection(settled) }
@@ -187,40 +188,41 @@ extension CursorState {
 
 // MARK: - Changes
 //
-// What must be journaled of a dispatcher's decisions: one set for all of a turn.
+// The dispatcher decisions that must be written to the journal.
 
-/// One decision that outlives a restart, but for plain settling.
+/// A decision, other than an acknowledgement, that must survive a restart.
 enum DispatchEvent: Sendable, Equatable {
-  /// A record was delivered in vain.
+  /// A delivery of a record did not succeed.
   case attempted(CursorID, CursorState.Attempt)
-  /// A record was given up; it goes to the dead-letter stream.
+  /// A record became undeliverable and must be appended to the dead-letter stream.
   case undeliverable(Undeliverable)
-  /// A dead letter stands in its stream; its record is settled.
+  /// A dead letter was appended to its stream, which settles its record.
   case deadLettered(serial: UInt64, at: DeadLetterLocation?)
-  /// A record was given up and, for want of a dead-letter stream, dropped; it is settled.
+  /// An undeliverable record was dropped and settled, because there is no dead-letter stream.
   case dropped(
     CursorID, shardIndex: Int, offset: Offset, deliveries: Int, reason: String,
     at: Timestamp)
-  /// These were trimmed before they were settled, and with them everything below `below` is over.
+  /// These records were trimmed before they were settled. All offsets below `below` now count as settled.
   case missing(CursorID, OffsetRanges, below: Offset)
   case batchFormed(BatchState)
   case batchTried(UInt64, deliveries: Int, failures: Int, notBefore: Timestamp)
-  /// Its members are settled, or each for itself from now on.
+  /// The members of the batch were settled, or are delivered individually from now on.
   case batchEnded(UInt64)
-  /// A replay begins; what it is for is no longer failed.
+  /// A replay started. The records that it covers no longer count as failed.
   case cursorAdded(CursorState)
-  /// A replay was called off. Journals may say so; no dispatcher does.
+  /// A replay was cancelled. This event is valid in a journal, but the dispatcher never produces it.
   case cursorRemoved(CursorID)
 }
 
-/// The decisions between one `drainChanges` and the next. Applied whole: the events in order, then what is settled.
+/// The decisions between two calls of `Dispatcher.drainChanges`. Recovery applies the events in order, and then the
+/// acknowledgements.
 struct DispatchChanges: Sendable, Equatable {
   struct Settled: Sendable, Equatable {
     var cursor: CursorID
     var offsets: OffsetRanges
   }
   var events: [DispatchEvent] = []
-  /// Acknowledged records; a track stands here once, in the order of ids.
+  /// The acknowledged records, with at most one element for each cursor, sorted by cursor ID.
   var settled: [Settled] = []
 
   var isEmpty: Bool { events.isEmpty && settled.isEmpty }

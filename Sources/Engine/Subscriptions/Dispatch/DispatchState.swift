@@ -1,36 +1,36 @@
-// What is durable of a dispatcher: what snapshots hold and a replay of its changes rebuilds.
+// The durable state of a dispatcher, which snapshots store and recovery rebuilds.
 import NIOCore
 import Storage
 import Wire
 
-/// What is durable of a track.
+/// The durable state of a delivery cursor.
 struct CursorState: Sendable, Equatable {
-  /// A record that was delivered in vain.
+  /// The retry state of a record whose delivery did not succeed.
   struct Attempt: Sendable, Equatable {
     var offset: Offset
     var deliveries: Int
-    /// Those that count against `maxDeliveries`.
+    /// The number of deliveries that count towards `maxDeliveries`.
     var failures: Int
-    /// Not to be delivered again before this; milliseconds 0: at once.
+    /// The earliest time of the next delivery. Zero means immediately.
     var notBefore: Timestamp
-    /// It failed together with others: to be tried by itself.
+    /// Whether the record failed together with others and must be redelivered on its own.
     var isIsolated: Bool
   }
 
   var cursor: CursorID
   var shardIndex: Int
-  /// A replay's end, exclusive; nil: endless.
+  /// The exclusive end of a replay, or nil for the cursor of a shard.
   var end: Offset?
-  /// The records that a replay is for; nil: all of them.
+  /// The records that a replay covers, or nil if it covers its whole range.
   var only: OffsetRanges?
-  /// Everything below is settled.
+  /// All records below this offset are settled.
   var floor: Offset
-  /// What is settled above the floor.
+  /// The settled records above the floor.
   var settled = OffsetRanges()
-  /// Of unsettled records, in the order of offsets.
+  /// The retry state of unsettled records, sorted by offset.
   var attempts: [Attempt] = []
 
-  /// A shard's own, from `floor` on.
+  /// Creates the cursor of a shard, which starts at `floor` and has no end.
   init(shard: Int, floor: Offset) {
     self.init(cursor: CursorID(UInt32(shard)), shardIndex: shard, end: nil, only: nil, floor: floor)
   }
@@ -43,14 +43,14 @@ struct CursorState: Sendable, Equatable {
     self.floor = floor
   }
 
-  /// A replay that has come to its end.
+  /// Whether this is a replay that has reached its end.
   var isFinished: Bool { end.map { floor >= $0 } ?? false }
 }
 
-/// Where a state's undeliverable records lie in their tracks. There may be a million, so they are sorted where nobody
-/// waits, before there is a dispatcher.
+/// The offsets of a state's undeliverable records. There can be a million of them, so they are sorted on a background
+/// thread before the dispatcher is created.
 struct UndeliverableOffsets: Sendable {
-  /// By track, sorted.
+  /// The sorted offsets of each cursor.
   private(set) var cursors: [CursorID: [UInt64]] = [:]
 
   init(_ state: DispatchState) {
@@ -61,11 +61,11 @@ struct UndeliverableOffsets: Sendable {
   }
 }
 
-/// A record that was given up and waits to be appended to the dead-letter stream.
+/// A record that will not be delivered again and is waiting to be appended to the dead-letter stream.
 struct Undeliverable: Sendable, Equatable {
-  /// Its number among the subscription's dead letters: 0, 1, 2, … for ever.
+  /// The position among all dead letters of the subscription. Serials start at 0 and are never reused.
   var serial: UInt64
-  /// nil: its track is no more (a seek, a trim), but a dead letter it is all the same.
+  /// The record's cursor, or nil after a seek or trim has passed the record. It still becomes a dead letter.
   var cursor: CursorID?
   var shardIndex: Int
   var offset: Offset
@@ -74,20 +74,20 @@ struct Undeliverable: Sendable, Equatable {
   var at: Timestamp
 }
 
-/// Where a dead letter stands.
+/// The location of a dead letter in the dead-letter stream.
 struct DeadLetterLocation: Sendable, Equatable {
   var shard: Int
   var offset: Offset
 }
 
-/// A batch whose members stay together.
+/// The durable state of a batch whose members are retried together.
 struct BatchState: Sendable, Equatable {
   struct Members: Sendable, Equatable {
     var cursor: CursorID
     var offsets: OffsetRanges
   }
   var id: UInt64
-  /// In the order of tracks.
+  /// The members, sorted by cursor ID.
   var members: [Members]
   var deliveries: Int
   var failures: Int
@@ -95,27 +95,26 @@ struct BatchState: Sendable, Equatable {
   var count: Int { members.reduce(0) { $0 + $1.offsets.count } }
 }
 
-/// Everything durable of a subscription's dispatcher.
 struct DispatchState: Sendable, Equatable {
-  /// In the order of ids: first one for each shard of the stream.
+  /// The cursors, sorted by ID. Those of the shards come first.
   var cursors: [CursorState]
-  /// In the order of serials.
+  /// The records that are waiting for the dead-letter stream, sorted by serial.
   var undeliverable: [Undeliverable] = []
-  /// In the order of ids.
+  /// The unsettled batches, sorted by ID.
   var batches: [BatchState] = []
   var nextDeadLetter: UInt64 = 0
   var nextBatch: UInt64 = 0
   var nextCursor: UInt32
   var history = DispatchHistory()
 
-  /// A new subscription's: shard i from `places[i]` on.
+  /// Creates the state of a new subscription, given the start offset of each shard.
   init(startOffsets offsets: [Offset]) {
     cursors = offsets.enumerated().map { CursorState(shard: $0.offset, floor: $0.element) }
     nextCursor = UInt32(offsets.count)
   }
 
-  /// What a seek makes of it: each shard from its place on, nothing settled above, no replays and no units. What was
-  /// undeliverable still goes to the dead letters, and numbers go on.
+  /// Returns the state after a seek, which discards all acknowledgements, replays and batches. Undeliverable records
+  /// still become dead letters, and serials and IDs continue from their current values.
   func afterSeek(to offsets: [Offset]) -> DispatchState {
     precondition(cursors.count >= offsets.count, "an offset is required for each shard")
     var state = self
@@ -126,12 +125,10 @@ struct DispatchState: Sendable, Equatable {
   }
 }
 
-// MARK: - Checks
-//
-// What a state must be to be gone on from: one of this stream's shards, and not ahead of their logs.
+// MARK: - Validation
 
 extension DispatchState {
-  /// Why nothing of a stream with so many shards can have led to it; nil: something can.
+  /// Returns the reason why this state cannot belong to a stream with `shardCount` shards, or nil if it can.
   func validationError(shardCount: Int) -> String? {
     let shardCursors = cursors.prefix { $0.end == nil }
     guard shardCursors.count == shardCount,
@@ -156,8 +153,8 @@ extension DispatchState {
     return nil
   }
 
-  /// What is left of it when the shards' logs end at `tails`; nil: everything. A log that was cut by hand gives its
-  /// places to other records, and nothing that was said of the ones before holds for them.
+  /// Returns the state without any offsets at or above `tails`, or nil if it has none. A truncated log assigns those
+  /// offsets to new records, to which the old state does not apply.
   func truncated(to tails: [Offset]) -> DispatchState? {
     var state = self
     for index in state.cursors.indices {
@@ -194,19 +191,19 @@ extension CursorState {
 
 // MARK: - History
 //
-// What a subscription remembers of records that nobody got done: dead letters, dropped ones, gaps.
+// A subscription's history of records that were never acknowledged: dead letters, dropped records and gaps.
 
 struct DispatchHistory: Sendable, Equatable {
-  /// A record that was given up.
+  /// A record that was dead-lettered or dropped.
   struct DeadLetter: Sendable, Equatable {
-    /// nil: dropped, for want of a dead-letter stream.
+    /// The dead letter's serial, or nil if the record was dropped because there is no dead-letter stream.
     var serial: UInt64?
     var shardIndex: Int
     var offset: Offset
     var deliveries: Int
     var reason: String
     var at: Timestamp
-    /// nil: dropped, or its record was trimmed before it could be appended.
+    /// The location is nil if the record was dropped, or was trimmed before it could be appended.
     var location: DeadLetterLocation?
 
     init(
@@ -237,17 +234,17 @@ struct DispatchHistory: Sendable, Equatable {
   static let gapsMax = 100
   static let failedRangesMax = 100_000
 
-  /// The newest, oldest first, dropped ones too.
+  /// The most recent dead letters and dropped records, oldest first.
   var deadLetters: CircularBuffer<DeadLetter> = []
-  /// How many were ever appended to their stream.
+  /// The total number of dead letters since the subscription was created.
   var deadLetterCount = 0
-  /// How many were ever dropped.
+  /// The total number of dropped records.
   var droppedCount = 0
-  /// The newest, oldest first.
+  /// The most recent gaps, oldest first.
   var gaps: [Gap] = []
-  /// How many records were ever trimmed before they were settled.
+  /// The total number of records that were trimmed before they were settled.
   var gapRecords = 0
-  /// By shard: what was given up and not replayed since.
+  /// For each shard, the records that were dead-lettered or dropped and have not been replayed since.
   var failed: [OffsetRanges] = []
 
   mutating func addDeadLetter(_ entry: DeadLetter) {
@@ -267,13 +264,12 @@ struct DispatchHistory: Sendable, Equatable {
     if gaps.count > Self.gapsMax { gaps.removeFirst(gaps.count - Self.gapsMax) }
   }
 
-  /// What a replay takes up again is no longer failed.
+  /// Removes the records that the replay covers from `failed`.
   mutating func replayStarted(_ replay: CursorState) {
     guard failed.indices.contains(replay.shardIndex), let end = replay.end else { return }
     failed[replay.shardIndex].subtract(replay.only ?? OffsetRanges(replay.floor..<end))
   }
 
-  /// What failed in a shard within `offsets`.
   func failed(inShard shardIndex: Int, within offsets: Range<Offset>) -> OffsetRanges {
     guard failed.indices.contains(shardIndex) else { return OffsetRanges() }
     return failed[shardIndex].clamped(to: offsets)
@@ -282,18 +278,19 @@ struct DispatchHistory: Sendable, Equatable {
 
 // MARK: - Restored records
 //
-// What a journal said of a track's records that were not fetched since.
+// The state that the journal holds for records that a cursor has not fetched since recovery.
 
+/// Records are fetched in offset order, so each list is consumed from the front by `advance(to:)`.
 struct RestoredRecords {
   private(set) var settled: OffsetRanges
   private(set) var attempts: [CursorState.Attempt]
   private(set) var undeliverable: [UInt64] = []
-  /// Members of units, in the order of offsets.
+  /// The members of batches, sorted by offset.
   private(set) var members: [(offsets: Range<Offset>, batch: UInt32)] = []
-  /// Undeliverable ones that were appended to their stream meanwhile, and not passed yet; true: durably.
+  /// Undeliverable records that were dead-lettered before they were fetched. The value is whether that is journaled.
   private var deadLettered: [UInt64: Bool] = [:]
   private var settledIndex = 0
-  /// Of the settled ones, those that were not passed.
+  /// The number of settled records at or above `advancedTo`.
   private var settledAhead: Int
   private var advancedTo: UInt64 = 0
   private var attemptIndex = 0
@@ -306,13 +303,13 @@ struct RestoredRecords {
     attempts = state.attempts
   }
 
-  /// - Parameter offsets: sorted.
+  /// - Parameter offsets: The offsets in ascending order.
   mutating func add(undeliverable offsets: [UInt64]) { undeliverable = offsets }
 
-  /// An undeliverable record stands in its stream now.
+  /// Records that an undeliverable record was appended to the dead-letter stream.
   mutating func deadLettered(_ offset: UInt64, isDurable: Bool) { deadLettered[offset] = isDurable }
 
-  /// nil: it does not stand in its stream.
+  /// Returns nil if the record has not been appended to the dead-letter stream.
   func deadLetterIsDurable(_ offset: UInt64) -> Bool? { deadLettered[offset] }
 
   mutating func add(_ offsets: OffsetRanges, of batch: UInt32) {
@@ -320,7 +317,7 @@ struct RestoredRecords {
     members.sort { $0.offsets.lowerBound < $1.offsets.lowerBound }
   }
 
-  /// The first offset from `offset` on that is not settled.
+  /// Returns the end of the settled range that contains `offset`, or `offset` if that record is not settled.
   func skippingSettled(_ offset: UInt64) -> UInt64 {
     if deadLettered[offset] == true { return offset + 1 }
     var index = settledIndex
@@ -333,7 +330,7 @@ struct RestoredRecords {
     return settled.ranges[index].upperBound.rawValue
   }
 
-  /// Lets go of what is below `offset`.
+  /// Discards the state of all records below `offset`.
   mutating func advance(to offset: UInt64) {
     while settledIndex < settled.ranges.count,
       settled.ranges[settledIndex].upperBound.rawValue <= offset
@@ -366,7 +363,7 @@ struct RestoredRecords {
     }
   }
 
-  /// Takes those of the next settled range below `offset` out of what is ahead.
+  /// Subtracts the part of the current settled range that is below `offset` from `settledAhead`.
   private mutating func countSkipped(upTo offset: UInt64) {
     guard settledIndex < settled.ranges.count else { return }
     let range = settled.ranges[settledIndex]
@@ -375,7 +372,7 @@ struct RestoredRecords {
     if start < end { settledAhead -= Int(end - start) }
   }
 
-  /// Nothing is settled or given up from here on.
+  /// No record at or above this offset is settled or undeliverable.
   var end: UInt64 {
     max(settled.ranges.last?.upperBound.rawValue ?? 0, undeliverable.last.map { $0 + 1 } ?? 0)
   }
@@ -389,7 +386,7 @@ struct RestoredRecords {
       && undeliverableIndex == undeliverable.count && memberIndex == members.count
   }
 
-  /// Of those asked in the order of offsets, each after `pass` of it.
+  /// This lookup and the next three are valid only directly after `advance(to: offset)`.
   func isSettled(_ offset: UInt64) -> Bool {
     settledIndex < settled.ranges.count
       && settled.ranges[settledIndex].lowerBound.rawValue <= offset
@@ -413,7 +410,7 @@ struct RestoredRecords {
     return members[memberIndex].batch
   }
 
-  /// What is settled from `offset` on.
+  /// Returns the settled records at or above `offset`.
   func settled(from offset: UInt64) -> OffsetRanges {
     var result = OffsetRanges()
     for range in settled.ranges[settledIndex...] {
@@ -425,7 +422,7 @@ struct RestoredRecords {
     return result
   }
 
-  /// How many are settled for good from `offset` on; nothing above it was passed.
+  /// Returns the number of durably settled records at or above `offset`, which must not be below `advancedTo`.
   func settledCount(from offset: UInt64) -> Int {
     var count = settledAhead
     for range in settled.ranges[settledIndex...] {
@@ -444,7 +441,7 @@ struct RestoredRecords {
     undeliverable[undeliverableIndex...].drop { $0 < offset }
   }
 
-  /// Members of units from `offset` up to `end`.
+  /// Returns the batch members in `offset..<end`.
   func members(from offset: UInt64, to end: UInt64) -> [(offsets: Range<Offset>, batch: UInt32)] {
     members[memberIndex...].compactMap { member in
       let part = member.offsets.clamped(to: Offset(offset)..<Offset(max(offset, end)))
@@ -452,7 +449,7 @@ struct RestoredRecords {
     }
   }
 
-  /// How many of those in `start..<end` are not in their stream yet.
+  /// Returns the number of undeliverable records in `start..<end` that are not durably dead-lettered yet.
   func waitingUndeliverable(from start: UInt64, to end: UInt64) -> Int {
     undeliverable(from: start).prefix { $0 < end }.count { deadLettered[$0] != true }
   }

@@ -1,9 +1,9 @@
-// The words between a dispatcher and its shell: tracks, times, policy, leases.
+// The value types that the dispatcher exchanges with its callers.
 import Storage
 import Wire
 
-/// A way through a shard: track i below the number of shards is shard i, without end; higher ones are replays. Never
-/// used again within a subscription.
+/// Identifies a delivery cursor. IDs below the shard count belong to the shard with that index, and higher IDs belong
+/// to replays. A subscription never reuses an ID. The public API calls a delivery cursor a track.
 struct CursorID: Hashable, Comparable, Sendable, CustomStringConvertible {
   let rawValue: UInt32
   init(_ rawValue: UInt32) { self.rawValue = rawValue }
@@ -11,67 +11,69 @@ struct CursorID: Hashable, Comparable, Sendable, CustomStringConvertible {
   var description: String { String(rawValue) }
 }
 
-/// One moment on both clocks: deadlines run on the monotonic one, what is kept over a restart on the wall's.
+/// One moment on both clocks. Deadlines use the monotonic clock, and times that must survive a restart use the wall
+/// clock.
 struct Instants: Sendable, Equatable {
   var monotonic: Duration
   var wall: Timestamp
 }
 
+/// The subscription settings that the dispatcher enforces.
 struct DispatchPolicy: Sendable, Equatable {
   enum Ordering: Sendable { case key, shard, none }
   var ordering = Ordering.key
-  /// How long a consumer has for a record; nil: as long as it likes.
+  /// How long a consumer may hold a record. Leases never expire if this is nil.
   var ackDeadline: Duration? = .seconds(30)
   var maxInFlight = 1000
-  /// After so many failures a record is given up; nil: the consumer says when.
+  /// The number of failures after which a record is undeliverable. If this is nil, the consumer decides.
   var maxDeliveries: Int? = 16
-  /// The n-th failure waits for the n-th, later ones for the last; none: 0.
+  /// The delay after the first, second and later failures. The last value repeats, and an empty list means no delay.
   var backoff: [Duration] = []
-  /// Records that are given up go to a dead-letter stream; else they are dropped and counted.
+  /// Whether undeliverable records go to a dead-letter stream. Otherwise they are dropped and counted.
   var hasDeadLetterStream = false
-  /// The most records of a track between the floor and the newest fetched.
+  /// The maximum number of records between a cursor's floor and its newest fetched record.
   var windowMax = 1_000_000
-  /// While so many that were given up wait for their stream, nothing is delivered.
+  /// Delivery pauses while this many records are waiting to be appended to the dead-letter stream.
   var undeliverableMax = 3000
 }
 
-/// One consumer from its joining to its leaving.
+/// Identifies a consumer from `Dispatcher.join` until `Dispatcher.leave`.
 struct ConsumerID: Hashable, Sendable {
   let index: UInt32
   let generation: UInt32
 }
 
-/// Records given to one consumer together, under one deadline.
+/// Records that are delivered to one consumer together and share one deadline.
 struct DispatchLease: Sendable, Equatable {
   struct Pick: Sendable, Equatable {
     var offset: Offset
-    /// 1 for the first; what an `ack_id`'s message shows.
+    /// The delivery count that the consumer sees, starting at 1.
     var delivery: Int
-    /// Failures so far.
+    /// The number of earlier deliveries that failed.
     var failures: Int
   }
   struct Piece: Sendable, Equatable {
     var cursor: CursorID
     var shardIndex: Int
-    /// In the order of offsets.
+    /// The records, sorted by offset.
     var picks: [Pick]
   }
 
   var serial: UInt64
-  /// On the monotonic clock.
+  /// The acknowledgement deadline on the monotonic clock.
   var deadline: Duration?
-  /// A track has one piece.
+  /// The leased records, with one piece for each cursor.
   var pieces: [Piece]
   var count: Int
-  /// A batch that stays together from one attempt to the next; nil: each record for itself.
+  /// The ID of the batch that is retried as a whole, or nil if the records are retried individually.
   var batch: UInt64?
-  /// The unit's membership is not durable before the next change set is: it may not be shown to anybody before.
+  /// Whether the batch must be withheld from the consumer until the next change set makes its membership durable.
   var isNewBatch = false
-  /// The unit was formed just now: until changes are taken it may still lose members that are too much.
+  /// Whether this lease formed the batch. Records can be removed from such a batch until the changes are drained.
   var mayShrink = false
 }
 
-/// A record that somebody has, for showing.
+/// A leased record, as listed by the status API.
 struct InFlightRecord: Sendable, Equatable {
   var cursor: CursorID
   var shardIndex: Int
@@ -79,19 +81,19 @@ struct InFlightRecord: Sendable, Equatable {
   var delivery: Int
   var ackID: AckID
   var consumer: ConsumerID
-  /// On the monotonic clock.
+  /// The acknowledgement deadline on the monotonic clock.
   var deadline: Duration?
 }
 
 struct DispatchSummary: Sendable, Equatable {
-  /// The floors of the tracks, those of the shards first.
+  /// The cursors of the shards, followed by those of the replays.
   var cursors: [CursorSummary]
   var inFlight: Int
-  /// Deliveries that were not a record's first, since this dispatcher was made.
+  /// The number of redeliveries since this dispatcher was created.
   var redeliveries: Int
-  /// Dead letters that wait for their stream.
+  /// The number of records that are waiting to be appended to the dead-letter stream.
   var deadLettersWaiting: Int
-  /// A track has as many unsettled or settled records above its floor as there may be.
+  /// Whether any cursor has reached `DispatchPolicy.windowMax`.
   var isWindowFull: Bool
 }
 
@@ -99,14 +101,14 @@ struct CursorSummary: Sendable, Equatable {
   var cursor: CursorID
   var shardIndex: Int
   var end: Offset?
-  /// A replay of only some of its records.
+  /// Whether this is a replay of only some of the records in its range.
   var isPartial: Bool
   var floor: Offset
-  /// Above the floor.
+  /// The number of settled records above the floor.
   var settled: Int
   var inFlight: Int
-  /// The next to be fetched.
+  /// The offset of the next record to fetch.
   var nextFetch: Offset
-  /// From here on nothing was fetched, settled or given up.
+  /// No record at or above this offset has been fetched, settled or marked undeliverable.
   var untouchedFrom: Offset
 }

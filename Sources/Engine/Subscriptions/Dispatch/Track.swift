@@ -1,35 +1,36 @@
-// One way through a shard: its records from the floor to the newest fetched, each in a slot of a ring.
+// A delivery cursor: the progress of a subscription, or of one replay, through one shard.
 import Storage
 import Wire
 
+/// Keeps one `Slot` in a ring buffer for each record in the window `floor..<fetched`.
 struct DeliveryCursor {
-  /// A queue's entry that is a line, not a record.
+  /// Marks an entry of `queue` as a key queue number. Other entries are the low bits of an offset.
   static let keyQueueTag: UInt64 = 1 << 32
 
   let id: CursorID
   let shardIndex: Int
-  /// Exclusive; `UInt64.max`: none.
+  /// The exclusive end of a replay, or `UInt64.max` for the cursor of a shard.
   let end: UInt64
   let only: OffsetRanges?
-  /// Everything below is settled for good.
+  /// All records below this offset are durably settled.
   private(set) var floor: UInt64
   private(set) var fetched: UInt64
-  /// From here on nobody was asked whether they want the record.
+  /// No record at or above this offset has been considered for a lease yet.
   var scanOffset: UInt64
-  /// The slot of offset n is at n & mask.
+  /// The ring buffer. The slot of offset `n` is at index `n & mask`.
   var slots: [Slot] = []
   private var mask: UInt64 = 0
-  /// Those in the ring.
+  /// The number of slots in the window whose state is `done`.
   private(set) var doneCount = 0
   var keyQueues = KeyQueues()
-  /// Records and lines that are due and were passed by the cursor.
+  /// The ready queue: records and key queues that became deliverable after `scanOffset` had passed them.
   var queue = Fifo<UInt64>()
-  /// The records that stand in it, by themselves or in lines.
+  /// The number of records in the ready queue, including those in its key queues.
   var queuedCount = 0
-  /// Acknowledged since changes were last taken.
+  /// The offsets that were acknowledged since the changes were last drained.
   var acked: [UInt64] = []
   var inFlight = 0
-  /// What a journal said of records not fetched yet.
+  /// The journaled state of records that have not been fetched yet.
   var restored: RestoredRecords
   var isInReadyRotation = false
   var isInScanRotation = false
@@ -55,7 +56,7 @@ struct DeliveryCursor {
 
   func holds(_ offset: UInt64) -> Bool { offset >= floor && offset < fetched }
 
-  /// The next offset at or after `fetched` that is not settled and that this track is for.
+  /// The first offset at or above `fetched` that is unsettled and that this cursor includes.
   var nextFetch: UInt64 {
     var nextFetch = fetched
     while nextFetch < end {
@@ -70,10 +71,8 @@ struct DeliveryCursor {
     return end
   }
 
-  /// Where to fetch next and how many there is room for; nil: nothing.
-  ///
-  /// This and `summary` stand here, not with whoever has the tracks: to copy a track takes longer than to look at it,
-  /// and there may be thousands.
+  /// Returns the next offset to fetch and the number of records that fit, or nil if the window is full or the replay is
+  /// completely fetched.
   func fetchWindow(windowMax: UInt64) -> (offset: Offset, capacity: Int)? {
     let nextFetch = nextFetch
     let used = floor == fetched ? 0 : nextFetch - floor
@@ -92,7 +91,7 @@ struct DeliveryCursor {
 
   func includes(_ offset: UInt64) -> Bool { only?.contains(Offset(offset)) ?? true }
 
-  /// Makes room up to `end` and fills what lies before `start` with what is settled.
+  /// Grows the ring buffer to hold offsets up to `end`, and marks the skipped offsets below `start` as done.
   mutating func extend(from start: UInt64, to end: UInt64) {
     if floor == fetched {
       floor = start
@@ -114,7 +113,7 @@ struct DeliveryCursor {
     doneCount += 1
   }
 
-  /// Moves the floor to the first record that is not settled; what is below it has no slot any more.
+  /// Advances the floor to the first unsettled record, and shrinks the ring buffer if it is mostly empty.
   mutating func advanceFloor() {
     while floor < fetched, slots[index(floor)].state == .done {
       floor += 1
@@ -129,7 +128,7 @@ struct DeliveryCursor {
     if slots.count > 64, (fetched - floor) * 8 < UInt64(slots.count) { resize(slots.count / 4) }
   }
 
-  /// Everything below `offset` is over.
+  /// Removes all records below `offset` from the window, whatever their state.
   mutating func drop(below offset: UInt64) {
     while floor < min(offset, fetched) {
       if slots[index(floor)].state == .done { doneCount -= 1 }
@@ -161,70 +160,69 @@ struct DeliveryCursor {
 
 // MARK: - Slots
 //
-// One record between a track's floor and the newest fetched.
+// The delivery state of one record in a cursor's window.
 
 struct Slot {
   enum State: UInt8 {
-    /// For a consumer, or for its back-off, or for others of its key.
+    /// The record is waiting for a consumer, for its backoff to end, or for earlier records with its key.
     case waiting
-    /// In a lease.
+    /// The record is leased to a consumer.
     case inFlight
-    /// In a unit that nobody has.
+    /// The record belongs to a batch that is not leased.
     case parked
-    /// Acknowledged or dropped, not durably yet.
+    /// The record was acknowledged or dropped, but that is not durable yet.
     case settling
-    /// Given up, not in the dead-letter stream yet.
+    /// The record is waiting to be appended to the dead-letter stream.
     case undeliverable
-    /// In the dead-letter stream, which is not journaled yet.
+    /// The record was appended to the dead-letter stream, but that is not journaled yet.
     case deadLettered
-    /// Settled for good; or not one of those that a replay is for.
+    /// The record is durably settled, or the replay excludes it.
     case done
   }
 
-  /// While waiting: not before this, on the monotonic clock in nanoseconds; 0: at once.
+  /// The earliest time of the next delivery, in nanoseconds on the monotonic clock. Zero means immediately.
   var due: Int64 = 0
-  /// In flight: its lease's index. Parked: its unit's.
+  /// The index of the record's lease while it is in flight, or of its batch while it is parked.
   var holder: UInt32 = 0
-  /// Its line's number; 0: it has no order.
+  /// The number of the record's key queue, or 0 if the record is unordered.
   var keyQueue: UInt32 = 0
-  /// The low bits of the next offset in its line, if it is not the line's last.
+  /// The low bits of the next offset in the key queue. The value is undefined for the queue's last record.
   var next: UInt32 = 0
-  /// With the one that is going on.
+  /// The number of deliveries, including the current one.
   var deliveries: UInt16 = 0
   var failures: UInt16 = 0
   var state = State.waiting
-  /// In its track's queue.
+  /// Whether the record is in its cursor's ready queue.
   var isQueued = false
-  /// Others that it was given with may have failed for it, or it for them: never with others again.
+  /// Whether the record must be delivered on its own, because it failed together with others and may be the cause.
   var isIsolated = false
 }
 
 extension Slot {
-  /// The holder of a undeliverable record that still holds its line: not durably undeliverable.
+  /// The `holder` of an undeliverable record that still blocks its key, because its state is not durable yet.
   static let undeliverableHolds = UInt32.max
 }
 
 extension UInt64 {
   var low: UInt32 { UInt32(truncatingIfNeeded: self) }
 
-  /// The offset with these low bits at or after this one.
+  /// Returns the first offset at or above this one that has the given low bits.
   func offset(low: UInt32) -> UInt64 { self &+ UInt64(low &- self.low) }
 }
 
 extension Int64 {
-  /// Later by `delay`, or as late as can be.
+  /// Adds `delay` and saturates at `Int64.max`.
   func later(by delay: Int64) -> Int64 {
     let (sum, overflow) = addingReportingOverflow(delay)
     return overflow ? .max : sum
   }
 }
 
-// MARK: - Lines of keys
-//
-// A track's records in their lines and in its queue.
+// MARK: - Key queues and the ready queue
 
 extension DeliveryCursor {
-  /// Puts a record, about to be appended, at the end of its line; `holds`: it is in a unit, so nobody after it may go.
+  /// Adds a record to the end of its key queue, before its slot is appended.
+  /// - Parameter holds: Whether the record is parked in a batch, and therefore blocks the records after it.
   mutating func queue(_ offset: UInt64, in number: UInt32, holds: Bool) {
     var keyQueue = keyQueues[number]
     if keyQueue.held > 0 || keyQueue.waiting > 0 {
@@ -243,7 +241,7 @@ extension DeliveryCursor {
     keyQueues[number] = keyQueue
   }
 
-  /// Takes the first that waits out of its line.
+  /// Removes the first waiting record from its key queue.
   mutating func leaveKeyQueue(_ offset: UInt64, _ slot: Slot) {
     precondition(
       keyQueues[slot.keyQueue].next == offset.low, "\(offset) is not the first that waits")
@@ -251,8 +249,9 @@ extension DeliveryCursor {
     keyQueues[slot.keyQueue].next = slot.next
   }
 
-  /// Makes whoever is held after `offset` in its line wait again, and `offset` before them if it `isFirst`; those after
-  /// it, in order, whose slots say still that they are held.
+  /// Returns the held records after `offset` to the waiting part of their key queue, preceded by `offset` itself if
+  /// `isFirst` is true.
+  /// - Returns: The affected offsets after `offset`, in order. The caller must update their slots.
   mutating func rewind(_ number: UInt32, to offset: UInt64, isFirst: Bool) -> [UInt64] {
     var keyQueue = keyQueues[number]
     var revoked: [UInt64] = []
@@ -268,7 +267,7 @@ extension DeliveryCursor {
       }
       current = following
       let state = slots[index(current)].state
-      // Whoever is settled or given up leaves the line; that it holds it is counted all the same.
+      // Settled and undeliverable records are unlinked, but they still count in `held` until they are durable.
       guard state == .inFlight || state == .parked else { continue }
       revoked.append(current)
       slots[index(last)].next = current.low
@@ -286,14 +285,14 @@ extension DeliveryCursor {
     return revoked
   }
 
-  /// Puts a record that is due into the queue.
+  /// Adds an unordered record to the ready queue.
   mutating func enqueue(_ offset: UInt64) {
     slots[index(offset)].isQueued = true
     queue.append(UInt64(offset.low))
     queuedCount += 1
   }
 
-  /// Puts a line into the queue whose first is due; how many wait in it.
+  /// Adds a key queue to the ready queue, and returns the number of its waiting records.
   mutating func enqueue(keyQueue number: UInt32) -> Int {
     keyQueues[number].isQueued = true
     keyQueues[number].queued = keyQueues[number].waiting
@@ -316,7 +315,8 @@ extension DeliveryCursor {
     return count
   }
 
-  /// Of offsets not fetched yet: those that this track is for and that are neither settled nor undeliverable.
+  /// Returns the unfetched offsets in `start..<end` that this cursor includes and that are neither settled nor
+  /// undeliverable.
   func unsettled(from start: UInt64, to end: UInt64) -> OffsetRanges {
     let bounds = Offset(start)..<Offset(end)
     var remaining = only?.clamped(to: bounds) ?? OffsetRanges(bounds)
@@ -327,31 +327,31 @@ extension DeliveryCursor {
   }
 }
 
-// MARK: - Lines
+// MARK: - Key queues
 //
-// The records of each key of a track that are not settled, in line.
+// The per-key queues that keep the records of a key in order.
 
-/// The records of one key: those held (in flight, parked, or settled but not durably) before those that wait. The
-/// links between them run through the slots.
+/// The unsettled records of one key in one cursor, as a list that is linked through `Slot.next`. Held records (in
+/// flight, parked, or settled but not yet durable) come before waiting records.
 struct KeyQueue {
   var key: UInt64
-  /// Of the lease that holds it, while it is held.
+  /// The serial of the lease that holds the key. The value is meaningful only while `held` is positive.
   var holder: UInt64 = 0
-  /// The back-off that the queue of due times knows of.
+  /// The due time of the backoff timer that is already scheduled for this queue, or 0.
   var timer: Int64 = 0
-  /// The low bits of the first offset that waits, if any.
+  /// The low bits of the first waiting offset.
   var next: UInt32 = 0
-  /// Of the last in line.
+  /// The low bits of the last offset.
   var tail: UInt32 = 0
   var held: UInt32 = 0
   var waiting: UInt32 = 0
-  /// How many waited when it was put into its track's queue.
+  /// The value of `waiting` when this queue was added to the ready queue.
   var queued: UInt32 = 0
   var isQueued = false
 }
 
 struct KeyQueues {
-  /// Line n is at n - 1; 0 is no line.
+  /// Queue number `n` is at index `n - 1`, so that 0 can mean no queue.
   private(set) var keyQueues: [KeyQueue] = []
   private var free: [UInt32] = []
   private var numbers: [UInt64: UInt32] = [:]
@@ -363,12 +363,12 @@ struct KeyQueues {
     _modify { yield &keyQueues[Int(number) - 1] }
   }
 
-  /// False for numbers of before everything was let go of.
+  /// Returns false for a number that was assigned before the storage was released.
   func has(_ number: UInt32) -> Bool { Int(number) <= keyQueues.count }
 
   func number(of key: UInt64) -> UInt32? { numbers[key] }
 
-  /// The key's line, made if there is none.
+  /// Returns the number of the key's queue, and creates the queue if necessary.
   mutating func keyQueue(for key: UInt64) -> UInt32 {
     if lastNumber != 0, lastKey == key { return lastNumber }
     let number = numbers[key] ?? make(key)
@@ -390,7 +390,7 @@ struct KeyQueues {
     return number
   }
 
-  /// Lets a line go that holds nobody and that nobody waits in.
+  /// Removes an empty queue. The storage is released when no queues remain.
   mutating func end(_ number: UInt32) {
     let keyQueue = self[number]
     precondition(
@@ -439,9 +439,9 @@ struct Fifo<Element> {
 
 // MARK: - Offset ranges
 //
-// A set of offsets, kept as ranges.
+// A set of offsets that is stored as ranges.
 
-/// Sorted ranges that neither overlap nor touch; none is empty. So a set has exactly one form.
+/// The ranges are sorted and non-empty, and they neither overlap nor touch. Each set therefore has one representation.
 struct OffsetRanges: Sendable, Equatable {
   private(set) var ranges: [Range<Offset>] = []
 
@@ -449,13 +449,13 @@ struct OffsetRanges: Sendable, Equatable {
 
   init(_ range: Range<Offset>) { if !range.isEmpty { ranges = [range] } }
 
-  /// Of ranges in any order, overlapping or not.
+  /// Creates the union of ranges, which may overlap and may be in any order.
   init(merging unsorted: [Range<Offset>]) {
     ranges = unsorted.filter { !$0.isEmpty }
     coalesce()
   }
 
-  /// Of offsets in any order, each once or more.
+  /// Creates a set from offsets, which may repeat and may be in any order.
   init(offsets: some Sequence<UInt64>) {
     var sorted = Array(offsets)
     if !zip(sorted, sorted.dropFirst()).allSatisfy({ $0 < $1 }) { sorted.sort() }
@@ -473,7 +473,7 @@ struct OffsetRanges: Sendable, Equatable {
 
   var isEmpty: Bool { ranges.isEmpty }
 
-  /// How many offsets, not ranges.
+  /// The number of offsets in all ranges.
   var count: Int { ranges.reduce(0) { $0 + $1.upperBound.distance(from: $1.lowerBound) } }
 
   func contains(_ offset: Offset) -> Bool {
@@ -481,7 +481,7 @@ struct OffsetRanges: Sendable, Equatable {
     return index < ranges.count && ranges[index].lowerBound <= offset
   }
 
-  /// The index of the first range that ends above `offset`.
+  /// Returns the index of the first range that ends above `offset`.
   func firstIndex(endingAbove offset: Offset) -> Int {
     var low = 0
     var high = ranges.count
@@ -500,7 +500,7 @@ struct OffsetRanges: Sendable, Equatable {
       ranges.append(range)
       return
     }
-    // Those that overlap or touch become one with it.
+    // Merge the range with all ranges that it overlaps or touches.
     var low = 0
     var high = ranges.count
     while low < high {
@@ -567,7 +567,8 @@ struct OffsetRanges: Sendable, Equatable {
     OffsetRanges(merging: ranges.map { $0.clamped(to: bounds) })
   }
 
-  /// Lets the lowest ranges go until there are `keeping`, once there are an eighth more: all others move.
+  /// Removes the lowest ranges until `countMax` remain. An excess of one eighth is tolerated, because each removal
+  /// moves all other ranges.
   mutating func dropLowest(keeping countMax: Int) {
     if ranges.count > countMax + countMax / 8 { ranges.removeFirst(ranges.count - countMax) }
   }

@@ -1,14 +1,14 @@
-// A subscription's journal as bytes: one record for each set of changes, and snapshots in parts.
+// Encodes a subscription's journal: one record for each change set, and several records for a snapshot.
 //
-// docs/formats.md describes every byte. Numbers are varints, times zigzag varints of milliseconds.
+// docs/formats.md describes every byte. Numbers are varints, and times are zigzag varints of milliseconds.
 import NIOCore
 import Storage
 import Wire
 
-/// What one record of a journal says.
+/// One decoded journal record.
 enum JournalEntry: Sendable, Equatable {
   case changes(DispatchChanges)
-  /// Part `index` of `count` of a snapshot. Only all of them together, in order and in a row, say anything.
+  /// Part `index` of a snapshot. A snapshot is valid only if all `count` parts are consecutive and in order.
   case snapshotPart(index: Int, count: Int, bytes: [UInt8])
 }
 
@@ -16,7 +16,7 @@ enum JournalFormat {
   static let version: UInt8 = 1
   static let changesKind: UInt8 = 1
   static let snapshotKind: UInt8 = 2
-  /// A part of a snapshot is this long at most: small enough for any frame.
+  /// The maximum size of a snapshot part.
   static let partBytesMax = 256 << 10
 
   enum EventTag: UInt8 {
@@ -28,8 +28,8 @@ enum JournalFormat {
 
   // MARK: Records
 
-  /// The records of a set of changes: one, unless that were longer than `bytesMax`. Of several the last says what is
-  /// settled: what a crash may keep of them is a beginning, and so never more than was decided.
+  /// Encodes a change set as one record, or as several if one would exceed `bytesMax`. Acknowledgements come last, so
+  /// that any prefix that survives a crash is a valid state.
   static func records(of changes: DispatchChanges, bytesMax: Int) -> [ByteBuffer] {
     var buffer = ByteBuffer()
     write(changes, into: &buffer)
@@ -50,7 +50,7 @@ enum JournalFormat {
     for event in changes.events { write(event, into: &buffer) }
   }
 
-  /// The records of a snapshot of `state`, in order.
+  /// Encodes a snapshot of `state` as consecutive records.
   static func snapshot(of state: DispatchState, partBytesMax: Int) -> [ByteBuffer] {
     var encoded = ByteBuffer()
     write(state, into: &encoded)
@@ -207,7 +207,7 @@ enum JournalFormat {
     for offsets in history.failed { write(offsets, into: &buffer) }
   }
 
-  // MARK: Words
+  // MARK: Primitives
 
   private static func write(_ count: Int, into buffer: inout ByteBuffer) {
     Varint.write(UInt64(count), into: &buffer)
@@ -231,7 +231,7 @@ enum JournalFormat {
     buffer.writeString(text)
   }
 
-  /// Each range by its distance from the end of the one before (the first: from 0) and its length.
+  /// Writes each range as its distance from the end of the previous range (or from 0), followed by its length.
   private static func write(_ offsets: OffsetRanges, into buffer: inout ByteBuffer) {
     write(offsets.ranges.count, into: &buffer)
     var end = Offset.zero
@@ -244,7 +244,7 @@ enum JournalFormat {
 }
 
 extension DispatchChanges {
-  /// Two sets that say the same one after the other; nil of one that is too small for that.
+  /// Two change sets that have the same effect when applied in order, or nil if this one cannot be split.
   fileprivate var halves: (DispatchChanges, DispatchChanges)? {
     var (first, second) = (DispatchChanges(), DispatchChanges())
     if events.count > 1 || !events.isEmpty && !settled.isEmpty {
@@ -272,27 +272,27 @@ extension DispatchChanges {
 
 // MARK: - Journal writer
 //
-// Appends to a subscription's journal: records of one set in a row, a few frames on their way at once, all in order.
+// Appends records to a subscription's journal in order, with a few frames in flight at a time.
 //
-// Each frame holds one record and says where it belongs. So nothing gets in between, nor behind what another owner
-// wrote: in a cluster a former one may go on for a while, and what is sent again may be overtaken.
+// Each frame holds one record and is conditional on its expected offset. In a cluster, a former owner may still be
+// writing and a retry may be overtaken. The condition ensures that neither can interleave records.
 
-/// On the journal's executor. When something fails it is over: whatever was not committed is void, and the owner starts
-/// anew from what the journal holds.
+/// Confined to the journal's executor. The writer closes at the first failure, and the owner must then reload the
+/// journal.
 final class JournalWriter {
-  /// One set of records: all of them durable, or the writer fails.
+  /// One record of a change set or snapshot.
   private struct Frame {
     var draft: FrameDraft
-    /// The first record's place, once it has one; of the set that this frame belongs to.
+    /// Whether this is the first record of its set.
     var isFirst: Bool
     var isLast: Bool
     var committed: ((Offset) -> Void)?
     var offset: Offset
   }
 
-  /// While these are on their way, sets are better made larger than sent.
+  /// The maximum number of frames in flight. At this limit, changes accumulate into a larger set.
   private static let framesMax = 4
-  /// When the queue to disk is full.
+  /// The delay before an append is retried when the disk write queue is full.
   private static let retryDelay = Duration.milliseconds(5)
 
   private let engine: Engine
@@ -302,18 +302,18 @@ final class JournalWriter {
   private var unsent: [Frame] = []
   private var sent: [Frame] = []
   private var setStart = Offset.zero
-  /// Where the next record belongs.
+  /// The offset of the next record.
   private var end: Offset
   private var isSubmitting = false
   private var wasRejected = false
   private var isClosed = false
-  /// Bytes that a reader has to go through beside the last snapshot.
+  /// The number of bytes that recovery must read after the last snapshot.
   private(set) var bytesSinceSnapshot: Int
   private(set) var snapshotBytes: Int
 
   /// - Parameters:
-  ///   - end: of the journal, as far as its owner has read it.
-  ///   - failed: called once, at most.
+  ///   - end: The tail of the journal when it was loaded.
+  ///   - failed: Called at most once.
   init(
     _ engine: Engine, _ shard: Shard, end: Offset, bytesSinceSnapshot: Int, snapshotBytes: Int,
     snapshotAfterBytes: Int, failed: @escaping (AppendError) -> Void
@@ -327,16 +327,16 @@ final class JournalWriter {
     self.snapshotAfterBytes = snapshotAfterBytes
   }
 
-  /// So much is on its way that the next set had better wait.
+  /// Whether the caller should delay the next set.
   var isFull: Bool { !unsent.isEmpty || sent.count >= Self.framesMax }
   var isIdle: Bool { unsent.isEmpty && sent.isEmpty }
 
-  /// The longest record that fits a frame.
+  /// The size of the largest record that fits into a frame.
   var recordBytesMax: Int { engine.services.log.frameBytesMax / 2 }
 
   var isSnapshotDue: Bool { bytesSinceSnapshot > max(snapshotAfterBytes, 2 * snapshotBytes) }
 
-  /// Appends the records of a set; `committed` is called with the first one's place once all are durable.
+  /// Appends the records of one set. Calls `committed` with the offset of the first record when all are durable.
   func append(
     _ records: [ByteBuffer], isSnapshot: Bool = false, committed: @escaping (Offset) -> Void
   ) {
@@ -361,13 +361,13 @@ final class JournalWriter {
     submit()
   }
 
-  /// Sends nothing more, and says how many sets are on their way whole: those still get their answers.
+  /// Discards the unsent frames. Returns the number of sets that were sent completely, whose callbacks still run.
   func stopSending() -> Int {
     unsent = []
     return sent.count { $0.isLast }
   }
 
-  /// Nothing more comes of what is on its way.
+  /// Closes the writer. No further callbacks run.
   func abandon() {
     isClosed = true
     unsent = []
@@ -399,7 +399,7 @@ final class JournalWriter {
       }
       isSubmitting = false
       guard wasRejected, !isClosed else { continue }
-      // Nothing was appended after it, so that the order holds.
+      // No later frame has been sent, so retrying this one preserves the order.
       unsent.insert(sent.removeLast(), at: 0)
       shard.executor.schedule(after: Self.retryDelay) { writer.value.submit() }
       return
@@ -424,10 +424,10 @@ final class JournalWriter {
 }
 
 extension SubscriptionError {
-  /// What a failure of the journal means for the calls that waited for it.
+  /// Converts a journal failure into the error for the requests that were waiting for the journal.
   init(_ error: AppendError, of subscription: Subscription) {
     switch error {
-    // Another owner wrote the journal.
+    // Another owner has written to the journal.
     case .fenced, .tailMoved: self = .fenced
     case .diskFull: self = .diskFull
     case .gone: self = .notFound

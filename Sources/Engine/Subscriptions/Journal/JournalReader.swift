@@ -1,10 +1,10 @@
-// Reads a journal's bytes back: strictly, and without ever trapping, whatever they are.
+// Decodes journal records strictly, and never traps on invalid input.
 import NIOCore
 import Storage
 import Wire
 
-/// Reads what `JournalFormat` writes. Anything else throws: a byte too few or too many, a number in another form, a set
-/// whose ranges touch, a text that is not UTF-8.
+/// Reads what `JournalFormat` writes, and throws for anything else: missing or trailing bytes, non-canonical numbers,
+/// adjacent ranges or invalid UTF-8.
 struct JournalReader: FormatReader {
   let bytes: UnsafeRawBufferPointer
   var position = 0
@@ -184,7 +184,7 @@ struct JournalReader: FormatReader {
     return history
   }
 
-  // MARK: Words
+  // MARK: Primitives
 
   private func end() throws(FormatFault) {
     guard position == bytes.count else { throw fault("unexpected trailing bytes") }
@@ -209,7 +209,7 @@ struct JournalReader: FormatReader {
   }
 
   private func end(of start: Offset, length: Int) throws(FormatFault) -> Offset {
-    // Both are below 2^62: the sum is a number, but perhaps too large for an offset that goes on.
+    // Both values are below 2^62, so the sum cannot overflow, but it may exceed the range of valid offsets.
     let end = start + length
     guard end.rawValue < 1 << 62 else { throw fault("offset out of range") }
     return end
@@ -236,31 +236,31 @@ struct JournalReader: FormatReader {
   }
 }
 
-// MARK: - Journal replay
+// MARK: - Journal recovery
 //
 // Rebuilds a subscription's state from its journal, page by page.
 
-/// What a journal says, as far as it was read. A value: pages in, a state out.
+/// Assembles snapshots from their parts and applies the change sets that follow them.
 struct JournalRecovery {
   private var builder: DispatchStateBuilder?
-  /// A snapshot whose last part is still missing.
+  /// The bytes of a snapshot whose last part has not been read yet.
   private var parts: [UInt8] = []
   private var nextPart = 0
   private var partsBytes = 0
-  /// Bytes of frames: of the last snapshot, and behind it.
+  /// The size of the frames of the last snapshot.
   private(set) var snapshotBytes = 0
   private(set) var bytesSinceSnapshot = 0
-  /// Where the next page has to begin.
+  /// The offset at which the next page must start.
   private(set) var offset: Offset
 
-  /// - Parameter first: the state of a subscription whose journal was never cut; nil if it was: then it has to begin
-  ///   with a snapshot.
+  /// - Parameter first: The initial state if the journal was never trimmed. If it is nil, the journal must start with a
+  ///   snapshot.
   init(from offset: Offset, first: DispatchState?) {
     self.offset = offset
     builder = first.map { DispatchStateBuilder($0) }
   }
 
-  /// - Throws: where and why the journal cannot be what was written.
+  /// - Throws: The offset and the reason if a record is invalid.
   mutating func read(_ chunk: FrameChunk) throws(JournalCorruption) {
     var corruption: JournalCorruption?
     let frameBytes = chunk.byteCount / max(1, chunk.end.distance(from: chunk.start))
@@ -277,7 +277,7 @@ struct JournalRecovery {
     if let corruption { throw corruption }
   }
 
-  /// What the whole of it says.
+  /// Returns the state after all pages that were read.
   func state() throws(JournalCorruption) -> DispatchState {
     guard let builder else {
       throw JournalCorruption(
@@ -291,7 +291,7 @@ struct JournalRecovery {
   ) throws(FormatFault) {
     switch try JournalReader.entry(record) {
     case .changes(let changes):
-      // A snapshot that was not finished is none; what it would have held is known from before.
+      // Discard an incomplete snapshot. The records before it contain the same state.
       nextPart = 0
       guard builder != nil else {
         throw FormatFault(position: 0, what: "state changes without a preceding snapshot")
@@ -314,9 +314,9 @@ struct JournalRecovery {
   }
 }
 
-/// A journal that cannot be what was written to it.
+/// The error for a journal whose contents are invalid.
 struct JournalCorruption: Error, Equatable {
-  /// The record.
+  /// The offset of the invalid record.
   var offset: Offset
   var reason: String
 }

@@ -1,16 +1,16 @@
-// How an owner comes to know what its journal says: claims it for this node's epoch, then reads it to its end.
+// Loads a subscription's state: claims the journal for this node's epoch, and then reads it to its end.
 import Storage
 import Synchronization
 import Wire
 
-/// One attempt, on the journal's executor.
+/// One attempt to load a journal. All methods run on the journal's executor.
 final class JournalLoader {
   struct Outcome {
     var state: DispatchState
     var undeliverable: UndeliverableOffsets
-    /// The journal says otherwise: it knows of records that the stream has lost.
+    /// Whether `state` was truncated, because the journal refers to records that the stream has lost.
     var isTruncated: Bool
-    /// Where the journal ends.
+    /// The tail of the journal.
     var end: Offset
     var snapshotBytes: Int
     var bytesSinceSnapshot: Int
@@ -18,7 +18,7 @@ final class JournalLoader {
   typealias Reply = (Result<Outcome, SubscriptionError>) -> Void
 
   private static let pageBytes = 128 << 10
-  /// Others on the journal's executor wait while so much is read; what is longer is read elsewhere.
+  /// Pages beyond this many bytes are decoded on a background thread, so that they do not block the executor.
   private static let inlineBytesMax = 64 << 10
 
   private let engine: Engine
@@ -43,7 +43,7 @@ final class JournalLoader {
     -> JournalRecovery
   {
     let start = subscription.journal.earliest
-    // A journal that was never trimmed says everything that ever happened.
+    // A journal that was never trimmed contains every change, so it does not need to start with a snapshot.
     let first = start == .zero ? DispatchState(startOffsets: subscription.spec.startPlaces) : nil
     return JournalRecovery(from: start, first: first)
   }
@@ -54,7 +54,7 @@ final class JournalLoader {
 
   func start() {
     guard engine.isOneOfSeveral else { return open() }
-    // A node that stood still may know a subscription that others have deleted, and would begin its journal anew.
+    // A stalled node may have missed the deletion of the subscription, and would then recreate its journal.
     let loader = confined
     engine.learn(.subscription, named: subscription.name, on: loader.executor) { _ in
       let loader = loader.value
@@ -68,7 +68,7 @@ final class JournalLoader {
 
   private func open() {
     let (loader, journal) = (confined, subscription.journal)
-    // Trims nothing, but opens the log for this epoch: from here on nobody else writes what is about to be read.
+    // This trim removes nothing, but it opens the log for this epoch, which fences all earlier writers.
     engine.trim(journal, before: .zero, on: journal.executor) { result in
       let loader = loader.value
       switch result {
@@ -79,7 +79,7 @@ final class JournalLoader {
     }
   }
 
-  /// The journal may know of records that this node has not heard of.
+  /// Refreshes the tails first, because the journal may refer to records that this node does not know about yet.
   private func refreshTails() {
     let loader = confined
     let shards = source.shards + [subscription.journal]
@@ -116,7 +116,7 @@ final class JournalLoader {
       readNextPage()
     case .atTail: finish()
     case .trimmed:
-      // A snapshot of before was finished meanwhile: what comes now begins with it.
+      // An earlier owner's snapshot trimmed the journal during the read. Start again from that snapshot.
       recovery = Self.emptyRecovery(subscription, source)
       readNextPage()
     case .beyondTail(let tail):
@@ -132,7 +132,7 @@ final class JournalLoader {
 
   private func decodeInBackground(_ chunk: FrameChunk) {
     let loader = confined
-    // Handed over and back: two who hold it would each copy what they change.
+    // Move the value instead of sharing it, because a second reference would cause copy-on-write copies.
     let shared = SharedRecovery(recovery)
     recovery = Self.emptyRecovery(subscription, source)
     engine.settings.background {
@@ -145,7 +145,7 @@ final class JournalLoader {
     }
   }
 
-  /// Puts a state together elsewhere: a million records that were settled or given up take seconds.
+  /// Builds the state on a background thread, which takes seconds for a million settled or undeliverable records.
   private func finish() {
     let (loader, recovery, tails) = (confined, recovery, source.shards.map(\.tail))
     self.recovery = Self.emptyRecovery(subscription, source)
@@ -160,9 +160,9 @@ final class JournalLoader {
     }
   }
 
-  /// Replies with `outcome`, without what it says about offsets that a restored stream has given to new records.
+  /// Replies with `outcome`, without the state of offsets that a restored stream has assigned to new records.
   private func discardReplacedRecords(in outcome: Outcome) {
-    // An empty journal stands for the start positions, which the catalog stored when the subscription was created.
+    // An empty journal represents the start offsets, which the catalog stored when the subscription was created.
     let write = lastWrite ?? JournalWrite(time: subscription.createdAt, epoch: Epoch(0))
     guard engine.isOneOfSeveral || (lastWrite != nil && write.epoch < engine.epoch) else {
       return reply(.success(outcome))
@@ -214,7 +214,7 @@ final class JournalLoader {
   }
 }
 
-/// A replay on its way between executors.
+/// Carries a `JournalRecovery` to a background thread and back.
 private final class SharedRecovery: Sendable {
   private let recovery: Mutex<JournalRecovery>
   init(_ recovery: JournalRecovery) { self.recovery = Mutex(recovery) }

@@ -1,9 +1,9 @@
-// Chunks that a subscription fetched lately, so that delivering them, and delivering them again, needs no read.
+// Caches the chunks that a subscription fetched recently, so that deliveries and redeliveries need no further read.
 import Storage
 import Synchronization
 import Wire
 
-/// Bytes that all shelves of a node hold together.
+/// Counts the bytes in the chunk caches of all subscriptions on a node.
 final class CacheBudget: Sendable {
   static let bytesMax = 256 << 20
   private let bytes = Atomic<Int>(0)
@@ -11,23 +11,23 @@ final class CacheBudget: Sendable {
   var isExceeded: Bool { bytes.load(ordering: .relaxed) > Self.bytesMax }
 }
 
-/// A few chunks of each shard, by offset; the ones put there longest ago go first. What was delivered holds its own
-/// chunks, so that anything may leave at any time.
+/// Holds chunks by shard and offset, and evicts the oldest first. A delivery retains its own chunks, so any entry can
+/// be evicted at any time.
 struct ChunkCache {
   private struct Entry {
     var chunk: FrameChunk
-    /// When it came, in puts.
+    /// The value of `lastSerial` when the chunk was inserted.
     var serial: UInt64
   }
   private struct Row {
-    /// By start; they do not overlap.
+    /// The entries are sorted by offset and do not overlap.
     var entries: [Entry] = []
   }
 
   private let budget: CacheBudget
   private let bytesMax: Int
   private var rows: [Row]
-  /// The order in which chunks came; those that are gone are passed over.
+  /// The eviction order. Items whose entry was already removed are skipped.
   private var insertions: [(shard: Int, start: Offset, serial: UInt64)] = []
   private var arrivalsDone = 0
   private var lastSerial: UInt64 = 0
@@ -40,7 +40,7 @@ struct ChunkCache {
     self.budget = budget
   }
 
-  /// The chunk that holds the record at `offset`.
+  /// Returns the chunk that contains the record at `offset`.
   func chunk(_ shard: Int, at offset: Offset) -> FrameChunk? {
     let entries = rows[shard].entries
     let index = entries.partitionPoint { $0.chunk.end <= offset }
@@ -51,7 +51,7 @@ struct ChunkCache {
   mutating func put(_ chunk: FrameChunk, _ shard: Int) {
     guard !chunk.isEmpty else { return }
     let entries = rows[shard].entries
-    // One that overlaps others takes their place: reads of the same records may cut them otherwise.
+    // The chunk replaces all chunks that it overlaps, because two reads can split the same records differently.
     let first = entries.partitionPoint { $0.chunk.end <= chunk.start }
     var last = first
     while last < entries.count, entries[last].chunk.start < chunk.end { last += 1 }
@@ -68,15 +68,15 @@ struct ChunkCache {
     if insertions.count > 2 * entryCount + 64 { compactInsertions() }
   }
 
-  /// Gives everything back if all shelves together hold too much: what is needed is read again.
+  /// Empties the cache if the node's budget is exceeded. Chunks that are still needed are read again.
   mutating func yieldToOthers() {
     if byteCount > 0, budget.isExceeded { clear() }
   }
 
-  /// Another `bytes` would push out what may still be needed.
+  /// Returns whether inserting `bytes` more bytes would evict a chunk.
   func isFull(for bytes: Int) -> Bool { byteCount + bytes > bytesMax }
 
-  /// Lets everything below `offset` go.
+  /// Removes the chunks that end at or below `offset`.
   mutating func drop(_ shard: Int, below offset: Offset) {
     let expired = rows[shard].entries.partitionPoint { $0.chunk.end <= offset }
     guard expired > 0 else { return }
@@ -113,7 +113,7 @@ struct ChunkCache {
     return false
   }
 
-  /// Arrivals of what is there no more, once they are the most.
+  /// Removes the items of `insertions` whose entry no longer exists.
   private mutating func compactInsertions() {
     insertions.removeFirst(arrivalsDone)
     arrivalsDone = 0
@@ -131,7 +131,7 @@ struct ChunkCache {
 }
 
 extension FrameChunk {
-  /// The XXH64 of the keys of these records, all of them in the chunk; 0 for a record without one.
+  /// Returns the XXH64 hash of each record's key, or 0 for a record without a key. The chunk must contain `offsets`.
   func keyHashes(of offsets: Range<Offset>) -> [UInt64] {
     var hashes: [UInt64] = []
     hashes.reserveCapacity(offsets.upperBound.distance(from: offsets.lowerBound))
@@ -144,7 +144,7 @@ extension FrameChunk {
       }
       _ = header.forEachRecord(in: frame, from: part.lowerBound) { record in
         guard record.offset < part.upperBound else { return false }
-        // 0 stands for no key: the one key in 2^64 that has this hash shares another's line.
+        // Zero means no key, so a key that hashes to 0 shares the queue of the keys that hash to 1.
         hashes.append(record.key.map { max(1, KeyHash.xxh64($0)) } ?? 0)
         return true
       }

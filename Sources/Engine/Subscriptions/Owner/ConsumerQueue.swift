@@ -1,26 +1,24 @@
-// Who waits for records, and whose turn it is.
+// The round-robin queue of consumers that are waiting for records.
 import Storage
 import Synchronization
 import Wire
 
-/// A consumer as its owner knows it: everybody who pulls under one name, or one that is attached. On the journal's
-/// executor.
+/// One attached consumer, or all pull requests that use the same consumer name. Confined to the journal's executor.
 final class RegisteredConsumer {
-  /// In the order of coming.
+  /// Increases in the order of registration.
   let number: UInt64
   let name: String
   let since: Timestamp
   var lastSeen: Timestamp
   var lastSeenMonotonic: Duration
-  /// In the dispatcher; nil while there is none.
+  /// The consumer's ID in the dispatcher, or nil while the subscription is not active.
   var id: ConsumerID?
-  /// Pulls that wait.
   var pullsWaiting = 0
-  /// nil: it pulls.
+  /// The connection of an attached consumer, or nil for a pull consumer.
   let push: Push?
-  /// Deliveries leased for it that did not reach it yet: they are being read, or stored.
+  /// The number of leases that have not been sent yet, because they are being read or journaled.
   var pendingDeliveries = 0
-  /// Until when a batch that is not full waits for more.
+  /// The time until which an incomplete batch waits for more records.
   var lingersUntil: Duration?
   var isRemoved = false
 
@@ -29,12 +27,12 @@ final class RegisteredConsumer {
     var executor: any Executor
     var deliver: @Sendable (ConsumerEvent) -> Void
   }
-  /// Deliveries that an attached one may still be given beside those under way. Below zero it asked for fewer than are
-  /// under way.
+  /// The number of deliveries that an attached consumer accepts in addition to the pending ones. The value is negative
+  /// if the consumer lowered its credit below the number of pending deliveries.
   var credit: Int
-  /// What was never given out goes to it before what is due again.
+  /// Whether the consumer prefers records that were never delivered to redeliveries.
   var wantsNewFirst = false
-  /// Since it was last given credit.
+  /// Whether the consumer has already waited for new records to be fetched since it last set its credit.
   var hasWaitedForNew = false
 
   init(number: UInt64, name: String, push: Push?, now: Instants) {
@@ -49,11 +47,11 @@ final class RegisteredConsumer {
 
   var kind: ConsumerOptions.Kind { push?.options.kind ?? .pull }
   var share: Int? { push?.options.share }
-  /// It would take records if there were some.
+  /// Whether the consumer can accept a delivery now.
   var isWaiting: Bool { push == nil ? pullsWaiting > 0 : credit > 0 }
 }
 
-/// A pull on its way. On the journal's executor, but for its ticket.
+/// A pull request that has no response yet. Except for `ticket`, it is confined to the journal's executor.
 final class WaitingPull {
   let consumer: RegisteredConsumer
   let countMax: Int
@@ -62,7 +60,7 @@ final class WaitingPull {
   let executor: any Executor
   let ticket: PullState
   let reply: @Sendable (Result<Pulled, SubscriptionError>) -> Void
-  /// For a read that was under way when it could have been given less than it asks for.
+  /// Whether the request has already waited once for a read in progress instead of accepting fewer records.
   var hasWaited = false
 
   init(
@@ -80,10 +78,10 @@ final class WaitingPull {
   }
 }
 
-/// Whether a pull was answered or given up, whichever came first.
+/// Decides the race between the response to a pull request and its cancellation.
 final class PullState: Sendable {
   private let decided = Atomic<Bool>(false)
-  /// True for the first who asks.
+  /// Returns true for the first caller only.
   func decide() -> Bool {
     decided.compareExchange(expected: false, desired: true, ordering: .acquiringAndReleasing)
       .exchanged
@@ -91,8 +89,8 @@ final class PullState: Sendable {
   var isDecided: Bool { decided.load(ordering: .acquiring) }
 }
 
-/// Pulls, each until it is answered, and attached consumers, each as long as it would take something: in one line,
-/// where whoever was served goes to the end.
+/// Holds each pull request until it is served, and each attached consumer while it has credit. An attached consumer
+/// moves to the back after each delivery.
 struct ConsumerQueue {
   enum Entry {
     case pull(WaitingPull)
@@ -102,14 +100,14 @@ struct ConsumerQueue {
   private var first = 0
   private(set) var count = 0
   private(set) var pullCount = 0
-  /// Pulls that nobody waits for any more may be among them.
+  /// Whether the queue may contain cancelled pull requests.
   var hasAbandoned = false
-  /// No pull's time is over before this.
+  /// No pull request expires before this time.
   private(set) var nextExpiry: Duration?
 
   var isEmpty: Bool { count == 0 }
 
-  /// How many records they would take now; of a long line the first ones speak for all.
+  /// The number of records that the consumers would accept now. Only the first 100 entries are counted.
   var requestedRecords: Int {
     var sum = 0
     for case let entry? in entries[first...].prefix(100) {
@@ -132,7 +130,7 @@ struct ConsumerQueue {
     count += 1
   }
 
-  /// Whoever lost what he was about to be given is the next again.
+  /// Returns a pull request to the front after its delivery was abandoned.
   mutating func prepend(_ pull: WaitingPull) {
     if first == 0 { entries.insert(nil, at: 0) } else { first -= 1 }
     entries[first] = .pull(pull)
@@ -154,7 +152,7 @@ struct ConsumerQueue {
     return entry
   }
 
-  /// Takes out the pulls for which `isOver` holds.
+  /// Removes and returns the pull requests for which `isOver` returns true.
   mutating func remove(where isOver: (WaitingPull) -> Bool) -> [WaitingPull] {
     var removed: [WaitingPull] = []
     var earliest: Duration?
@@ -191,13 +189,13 @@ struct ConsumerQueue {
   }
 }
 
-// MARK: - Consumer roster
+// MARK: - Consumer registry
 //
-// Everybody who consumes from a subscription, or did so a moment ago.
+// The current and recent consumers of a subscription.
 
-/// On the journal's executor.
+/// Finds consumers by name and by dispatcher ID. Confined to the journal's executor.
 struct ConsumerRegistry {
-  /// In the order of coming.
+  /// The consumers in the order of registration.
   private(set) var all: [RegisteredConsumer] = []
   private var byName: [String: RegisteredConsumer] = [:]
   private var byID: [ConsumerID: RegisteredConsumer] = [:]
@@ -207,10 +205,8 @@ struct ConsumerRegistry {
   var count: Int { all.count }
   var hasPullers: Bool { !byName.isEmpty }
 
-  /// The one that pulls under this name.
   func puller(named name: String) -> RegisteredConsumer? { byName[name] }
 
-  /// Whom the dispatcher calls so.
   func consumer(_ id: ConsumerID) -> RegisteredConsumer? { byID[id] }
 
   mutating func add(_ name: String, push: RegisteredConsumer.Push?, now: Instants)
@@ -223,7 +219,7 @@ struct ConsumerRegistry {
     return consumer
   }
 
-  /// It has its `id` now.
+  /// Indexes a consumer that has just received its `id`.
   mutating func joined(_ consumer: RegisteredConsumer) { byID[consumer.id!] = consumer }
 
   mutating func remove(_ consumer: RegisteredConsumer) {

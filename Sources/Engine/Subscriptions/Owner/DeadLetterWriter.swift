@@ -1,19 +1,19 @@
-// Dead letters: undeliverable records are appended to the dead-letter stream, in order and each once.
+// Appends undeliverable records to the dead-letter stream, in order and exactly once.
 //
-// They go in batches, one frame for each shard of that stream. A letter's serial stands in the journal before it is
-// appended, and a frame bears the serial of its last letter as its sequence under a producer of the subscription's own.
-// So after a crash each shard can say up to which letter it has them all.
+// A batch is written as one frame for each shard of that stream. A dead letter's serial is journaled before the append.
+// Each frame uses the subscription's own producer ID, with the serial of its last dead letter as the sequence number.
+// After a crash, each shard can therefore report the serial up to which it has all dead letters.
 import NIOCore
 import Storage
 import Wire
 
 struct DeadLetterWriter {
   fileprivate(set) var batch: DeadLetterBatch?
-  /// Not all could be appended: the next batch begins with those.
+  /// The retry state after a failed append. The next batch starts with the dead letters that were not appended.
   var retry = RetryState()
-  /// The last frame in each shard that was asked for it in this life; nil: it has none.
+  /// The producer's last frame in each shard that this writer has queried. A nil value means that there is none.
   fileprivate var last: [ShardID: ProducerPlace?] = [:]
-  /// Frames on their way, those of earlier lives included: a shard is asked what it has only once it has answered all.
+  /// Appends in flight, including those of earlier dispatchers. A shard is queried only after all have completed.
   fileprivate var unanswered = 0
 
   mutating func begin() {
@@ -26,14 +26,14 @@ struct DeadLetterWriter {
   var isIdle: Bool { !isUnderWay && retry.reason == nil }
 }
 
-/// Letters that are appended together. On the journal's executor.
+/// Dead letters that are appended together. Confined to the journal's executor.
 final class DeadLetterBatch {
-  /// An undeliverable record that has found its bytes.
+  /// An undeliverable record and the chunk that contains it.
   fileprivate struct Letter {
     var undeliverable: Undeliverable
     var chunk: FrameChunk
   }
-  /// What goes to one shard of the dead-letter stream, in the order of serials.
+  /// The dead letters for one shard of the dead-letter stream, sorted by serial.
   fileprivate struct Part {
     var shard: Shard
     var letters: [Letter]
@@ -41,14 +41,14 @@ final class DeadLetterBatch {
   }
 
   fileprivate let undeliverable: [Undeliverable]
-  /// How many of them were looked at.
+  /// The number of elements of `undeliverable` that have been read or skipped.
   fileprivate var done = 0
   fileprivate var bytes = 0
   fileprivate var parts: [Part] = []
-  /// Parts that are still on their way.
+  /// The number of parts that have not completed.
   fileprivate var pending = 0
   fileprivate var appended: [(serial: UInt64, place: DeadLetterLocation?)] = []
-  /// Why a part was not appended.
+  /// The reason why a part was not appended.
   fileprivate var failure: String?
 
   fileprivate init(_ undeliverable: [Undeliverable]) { self.undeliverable = undeliverable }
@@ -65,7 +65,7 @@ final class DeadLetterBatch {
 extension SubscriptionOwner {
   private static let batchMax = 1000
   private static let batchBytesMax = 512 << 10
-  /// Read at once where the next letter is near.
+  /// The read size if the next dead letter is within `nearRecords` of this one. Otherwise one frame is read.
   private static let nearBytes = 128 << 10
   private static let nearRecords = 1000
 
@@ -81,7 +81,7 @@ extension SubscriptionOwner {
     let batch = DeadLetterBatch(undeliverable)
     deadLetterWriter.batch = batch
     guard let name = subscription.spec.deadLetter else {
-      // There is no such stream any more: what was meant for it is given up.
+      // The dead-letter stream was removed from the settings, so these records are discarded.
       batch.appended = undeliverable.map { ($0.serial, nil) }
       return batchIsOver(batch)
     }
@@ -93,7 +93,7 @@ extension SubscriptionOwner {
 
   // MARK: Reading
 
-  /// Finds the bytes of each letter, and the shard that it goes to.
+  /// Finds the record and the target shard of each dead letter, and then sends the batch.
   private func gather(_ batch: DeadLetterBatch, for target: Stream) {
     while batch.done < batch.undeliverable.count, batch.bytes < Self.batchBytesMax {
       let first = batch.undeliverable[batch.done]
@@ -105,7 +105,7 @@ extension SubscriptionOwner {
         return read(first, for: batch, target)
       }
       let before = batch.done
-      // Letters that lie one behind the other in a chunk take one walk.
+      // Consecutive dead letters in the same chunk are found in one scan.
       chunk.forEachRecord(from: first.offset) { record in
         let undeliverable = batch.undeliverable[batch.done]
         guard record.offset == undeliverable.offset else {
@@ -131,7 +131,7 @@ extension SubscriptionOwner {
     for part in batch.parts { send(part, of: batch, to: target) }
   }
 
-  /// There is nothing left of the next letter.
+  /// Skips the next dead letter, because its record was trimmed.
   private func passTrimmed(_ batch: DeadLetterBatch) {
     batch.appended.append((batch.undeliverable[batch.done].serial, nil))
     batch.done += 1
@@ -172,7 +172,7 @@ extension SubscriptionOwner {
 
   // MARK: Appending
 
-  /// Appends what the shard does not have yet.
+  /// Appends the dead letters that the shard does not have yet.
   private func send(_ part: DeadLetterBatch.Part, of batch: DeadLetterBatch, to target: Stream) {
     guard let engine else { return }
     let (owner, confinedWave) = (confined, Confined(batch, to: executor))
@@ -226,12 +226,12 @@ extension SubscriptionOwner {
     }
   }
 
-  /// Notes the letters that the shard has, up to the end of its last frame; how many.
+  /// Marks the dead letters that the shard already has as appended, and returns their number.
   private func noteThere(
     _ part: DeadLetterBatch.Part, _ last: ProducerPlace, _ batch: DeadLetterBatch
   ) -> Int {
     let there = part.letters.prefix { $0.undeliverable.serial <= last.sequence }
-    // Where each one of the last frame lies can be told if the frame's last letter is among them.
+    // The offsets in the last frame can be derived only if the part includes that frame's last dead letter.
     let isWhole = there.last?.undeliverable.serial == last.sequence
     var offset = last.offsets.upperBound
     for letter in there.reversed() {
@@ -248,7 +248,7 @@ extension SubscriptionOwner {
   private func frame(of part: DeadLetterBatch.Part) -> FrameDraft {
     let serials = (first: part.letters[0].undeliverable.serial, last: part.lastSerial)
     let stamp = ProducerStamp(id: producerID, epoch: 0, sequence: serials.last)
-    // The same letters are the same request, whoever sends them.
+    // The digest depends only on the serials, so that a retry by any owner is recognized as a duplicate.
     let digest = BodyDigest(high: serials.first, low: UInt64(part.letters.count))
     var builder = FrameBuilder(
       extras: FrameExtras(producer: stamp, digest: digest), valuesBytesHint: 4 << 10)
@@ -270,7 +270,7 @@ extension SubscriptionOwner {
     return builder.finish()
   }
 
-  /// The record as it was, and in headers where it comes from and why.
+  /// Appends the original record, with additional headers that give its origin and the reason for the failure.
   private func add(
     _ undeliverable: Undeliverable, _ record: RecordView, to builder: inout FrameBuilder
   ) {
@@ -300,7 +300,7 @@ extension SubscriptionOwner {
     }
   }
 
-  // MARK: What comes of it
+  // MARK: Completion
 
   private func partIsOver(_ batch: DeadLetterBatch, _ failure: String? = nil) {
     if let failure { batch.failure = failure }
@@ -315,14 +315,14 @@ extension SubscriptionOwner {
     if let failure = batch.failure { return deadLettersFailed(failure) }
     deadLetterWriter.batch = nil
     deadLetterWriter.retry.succeed()
-    // Those that the batch had no room for.
+    // Requeue the dead letters that did not fit into the batch.
     if batch.done < batch.undeliverable.count { core!.deadLettersFailed() }
     scheduleTurn()
   }
 
   private func deadLettersFailed(_ what: String) {
     deadLetterWriter.batch = nil
-    // A frame that was not answered may be there.
+    // A failed append may still have been applied, so each shard must be queried again.
     deadLetterWriter.last = [:]
     deadLetterWriter.retry.fail(what, now: services.time.monotonic, tuning)
     core!.deadLettersFailed()
