@@ -1,4 +1,5 @@
 // Who follows a shard, and how they hear what comes: a few at once, many in turns.
+import DequeModule
 import Storage
 
 /// On the shard's executor.
@@ -34,7 +35,7 @@ final class Followers {
   /// In the order of ids.
   private var all: [Follower] = []
   private var lastID: UInt64 = 0
-  private var rounds = Fifo<Round>()
+  private var rounds = Deque<Round>()
 
   init(on executor: any Executor, _ mailboxes: Mailboxes) {
     self.executor = executor
@@ -98,7 +99,7 @@ final class Followers {
     let end = min(round.next + Self.inOneJob, round.followers.count)
     for follower in round.followers[round.next..<end] { tell(round.event, to: follower) }
     round.next = end
-    if end < round.followers.count { rounds.replaceFirst(round) } else { _ = rounds.removeFirst() }
+    if end < round.followers.count { rounds[0] = round } else { rounds.removeFirst() }
     if !rounds.isEmpty { goOnLater() }
   }
 

@@ -16,7 +16,7 @@ extension Engine {
     let ticket = PullState()
     let pull: @Sendable () -> Void = { [self] in
       use(subscription) { owner in
-        owner.pull(
+        owner.consumers.pull(
           named: consumer, countMax: countMax, bytesMax: bytesMax, wait: wait, on: executor,
           ticket: ticket, reply: reply)
       }
@@ -29,7 +29,7 @@ extension Engine {
     }
     return PullTicket { [self] in
       guard ticket.decide() else { return }
-      use(subscription) { $0.abandon() }
+      use(subscription) { $0.consumers.pullCancelled() }
     }
   }
 
@@ -38,12 +38,12 @@ extension Engine {
     _ subscription: Subscription, _ settlement: Settlement, on executor: any Executor,
     reply: @escaping @Sendable (Result<[SettleStatus], SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.settle(settlement, on: executor, reply: reply) }
+    use(subscription, executor, reply) { $0.settlements.settle(settlement, reply: $1) }
   }
 
   /// Releases a delivery that never reached its consumer. Its records are available at once, and it is not counted.
   public func giveBack(_ subscription: Subscription, _ lease: LeaseID) {
-    use(subscription) { $0.giveBack(lease) }
+    use(subscription) { $0.settlements.giveBack(lease) }
   }
 
   /// Adds a push consumer. `deliver` runs on `executor`, in order, and never before `reply`.
@@ -52,7 +52,9 @@ extension Engine {
     deliver: @escaping @Sendable (ConsumerEvent) -> Void,
     reply: @escaping @Sendable (Result<Attachment, SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.attach(options, on: executor, deliver: deliver, reply: reply) }
+    use(subscription, executor, reply) {
+      $0.consumers.attach(.init(options: options, executor: executor, deliver: deliver), reply: $1)
+    }
   }
 
   // MARK: Status
@@ -61,7 +63,7 @@ extension Engine {
     of subscription: Subscription, on executor: any Executor,
     reply: @escaping @Sendable (Result<SubscriptionStatus, SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.status(on: executor, reply: reply) }
+    use(subscription, executor, reply) { SubscriptionInspector(owner: $0).status(reply: $1) }
   }
 
   /// Lists the consumers in the order of registration. `after` is the `next` value of the previous page.
@@ -69,7 +71,9 @@ extension Engine {
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply: @escaping @Sendable (Result<ListPage<ConsumerInfo, String>, SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.consumers(after: after, limit: limit, on: executor, reply: reply) }
+    use(subscription, executor, reply) {
+      SubscriptionInspector(owner: $0).consumers(after: after, limit: limit, reply: $1)
+    }
   }
 
   /// Lists the leased records by shard and offset, followed by those of replays.
@@ -79,7 +83,9 @@ extension Engine {
       @escaping @Sendable (Result<ListPage<MessageInFlight, String>, SubscriptionError>)
       -> Void
   ) {
-    use(subscription) { $0.inFlight(after: after, limit: limit, on: executor, reply: reply) }
+    use(subscription, executor, reply) {
+      SubscriptionInspector(owner: $0).inFlight(after: after, limit: limit, reply: $1)
+    }
   }
 
   /// Lists the most recent dead letters and dropped records, oldest first.
@@ -87,7 +93,9 @@ extension Engine {
     of subscription: Subscription, after: String?, limit: Int, on executor: any Executor,
     reply: @escaping @Sendable (Result<ListPage<DeadLetter, String>, SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.deadLetters(after: after, limit: limit, on: executor, reply: reply) }
+    use(subscription, executor, reply) {
+      SubscriptionInspector(owner: $0).deadLetters(after: after, limit: limit, reply: $1)
+    }
   }
 
   // MARK: Seeking and replaying
@@ -98,7 +106,7 @@ extension Engine {
     _ subscription: Subscription, to target: SeekTarget, on executor: any Executor,
     reply: @escaping @Sendable (Result<[Offset], SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.seek(to: target, on: executor, reply: reply) }
+    use(subscription, executor, reply) { SubscriptionSeeker(owner: $0).seek(to: target, reply: $1) }
   }
 
   /// Starts to redeliver records in addition to normal delivery. Replies when that is durable, with one replay for each
@@ -107,7 +115,7 @@ extension Engine {
     _ subscription: Subscription, _ request: ReplayRequest, on executor: any Executor,
     reply: @escaping @Sendable (Result<[SubscriptionStatus.Replay], SubscriptionError>) -> Void
   ) {
-    use(subscription) { $0.replay(request, on: executor, reply: reply) }
+    use(subscription, executor, reply) { SubscriptionSeeker(owner: $0).replay(request, reply: $1) }
   }
 
   // MARK: Owners
@@ -121,11 +129,21 @@ extension Engine {
     }
   }
 
+  private func use<Value>(
+    _ subscription: Subscription, _ executor: any Executor,
+    _ reply: @escaping @Sendable (Result<Value, SubscriptionError>) -> Void,
+    _ body: @escaping @Sendable (SubscriptionOwner, SubscriptionReply<Value>) -> Void
+  ) {
+    let reply = SubscriptionReply(mailboxes: services.mailboxes, executor: executor, reply: reply)
+    services.mailboxes.post(to: subscription.journal.executor) { [self] in
+      body(owner(of: subscription), reply)
+    }
+  }
+
   /// Loads the subscription if it is idle, so that its statistics become available and reflect recent trims.
   func wake(_ subscription: Subscription) {
     services.mailboxes.queue(to: subscription.journal.executor) { [self] in
-      let owner = owner(of: subscription)
-      owner.whenActive { error in if error == nil { owner.noticeTrims() } }
+      owner(of: subscription).whenActive { try? $0.get().fetcher.applyTrims() }
     }
   }
 

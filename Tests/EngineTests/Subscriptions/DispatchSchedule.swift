@@ -286,7 +286,7 @@ struct DispatchSchedule {
       case 4: .exhausted(reason: "500")
       default: .split
       }
-    let isKnown = core.settleBatch(lease, verdict, now: instants)
+    let isKnown = core.settleLease(lease, verdict, now: instants)
     trace.append("settle lease \(lease) \(verdict) \(isKnown)")
     let expected = model.settle(lease: lease, verdict)
     try check(isKnown == expected, "lease \(lease): \(isKnown)")
@@ -331,7 +331,7 @@ struct DispatchSchedule {
   }
 
   private func isFormedNow(_ lease: DispatchLease) -> Bool {
-    core.changes.events.contains {
+    core.changeLog.events.contains {
       if case .batchFormed(let batch) = $0 { batch.id == lease.batch } else { false }
     }
   }
@@ -381,7 +381,7 @@ struct DispatchSchedule {
       dead[entry.serial] = entry
       if random.oneIn(5) {
         // Simulate an append whose outcome is unknown. The later appends did not happen.
-        core.deadLettersFailed()
+        core.requeueUndeliverable()
         model.takenSerialEnd = 0
         return
       }
@@ -472,7 +472,7 @@ struct DispatchSchedule {
         && core.history.deadLetterCount == model.deadLettered,
       "history \(core.history), not \(model.gapRecords), \(model.dropped), \(model.deadLettered)")
     if let due = core.nextDue { try check(due.milliseconds >= now, "due \(due) at \(now)") }
-    if step % 16 == 0, core.changes.isEmpty, core.cursors.allSatisfy({ $0.acked.isEmpty }) {
+    if step % 16 == 0, !core.hasUndrainedChanges {
       var replay = DispatchStateBuilder(base)
       for changes in journal { replay.apply(changes) }
       for (changes, _) in open { replay.apply(changes) }
@@ -526,7 +526,7 @@ struct DispatchSchedule {
         try settle(Settlement(ack: held))
         held = []
         for lease in leases {
-          let isKnown = core.settleBatch(lease, .delivered, now: instants)
+          let isKnown = core.settleLease(lease, .delivered, now: instants)
           try check(isKnown == model.settle(lease: lease, .delivered), "lease \(lease)")
         }
         leases = []

@@ -53,10 +53,14 @@ final class DispatcherHarness {
   func settle(_ request: Settlement) -> [SettleStatus] { core.settle(request, now: now) }
 
   func settle(_ lease: DispatchLease, _ verdict: UnitVerdict) -> Bool {
-    core.settleBatch(lease.serial, verdict, now: now)
+    core.settleLease(lease.serial, verdict, now: now)
   }
 
   func undeliverable() -> [Undeliverable] { core.nextUndeliverable(max: 4) }
+}
+
+extension Dispatcher {
+  var cursorIDs: [CursorID] { summary.cursors.map(\.cursor) }
 }
 
 extension DispatchLease {
@@ -182,7 +186,7 @@ struct DispatcherTests {
     #expect(deadLetters.map(\.offset) == [.zero])
     #expect(deadLetters.map(\.reason) == ["max_deliveries"])
     #expect(harness.undeliverable() == [])
-    harness.core.deadLettersFailed()
+    harness.core.requeueUndeliverable()
     #expect(harness.undeliverable() == deadLetters)
     let next = harness.take(one, 1)
     #expect(next.offsets == [1])
@@ -335,7 +339,7 @@ struct DispatcherTests {
       guard let lease = harness.lease(hook, 3, asBatch: true) else { break }
       orders.insert(lease.pieces.map(\.cursor))
       harness.commit()
-      let isKnown = harness.core.settleBatch(
+      let isKnown = harness.core.settleLease(
         lease.serial, .retry(after: .zero, countsAsFailure: false), now: harness.now)
       #expect(isKnown)
     }

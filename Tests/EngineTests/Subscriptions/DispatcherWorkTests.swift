@@ -27,7 +27,7 @@ struct DispatcherWorkTests {
     while core.inFlight < inFlight,
       core.lease(worker, max: inFlight - core.inFlight, asBatch: false, now: moment(0)) != nil
     {}
-    let before = core.steps
+    let before = core.scheduler.steps
     for _ in 0..<200 {
       feed(10)
       let lease = core.lease(worker, max: 10, asBatch: false, now: moment(0))
@@ -40,7 +40,7 @@ struct DispatcherWorkTests {
       _ = core.settle(Settlement(ack: ids), now: moment(0))
       if core.drainChanges() != nil { core.committed(now: moment(0)) }
     }
-    return core.steps - before
+    return core.scheduler.steps - before
   }
 
   @Test func `a message costs as much with 100,000 in flight as with 100`() {

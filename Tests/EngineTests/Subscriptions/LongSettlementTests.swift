@@ -25,7 +25,7 @@ struct LongSettlementTests {
 
   private var inFlight: Int {
     bench.turns.asCurrent(executor) {
-      (subscription.local.owner as? SubscriptionOwner)?.core?.inFlight ?? 0
+      (subscription.local.owner as? SubscriptionOwner)?.active?.session.dispatcher.inFlight ?? 0
     }
   }
 
@@ -53,7 +53,7 @@ struct LongSettlementTests {
       most = max(most, before - inFlight)
       before = inFlight
     }
-    #expect(most == SubscriptionOwner.settledAtOnce)
+    #expect(most == SettlementHandler.partSize)
     #expect(inFlight == 500)
     let statuses = try #require(response.value).get()
     #expect(statuses.count == 3501)

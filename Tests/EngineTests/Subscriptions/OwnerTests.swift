@@ -34,7 +34,7 @@ struct OwnerTests {
     #expect(bench.disk.operations.count { $0.hasPrefix("sync ") } == 1)
   }
 
-  @Test func `the journal is cut behind a snapshot, and says as much as before`() throws {
+  @Test func `a snapshot trims the journal and preserves the state`() throws {
     var settings = EngineSettings()
     settings.subscriptions.snapshotAfterBytes = 8 << 10
     let bench = try EngineBench(settings: settings)
@@ -47,7 +47,7 @@ struct OwnerTests {
     for round in 0..<24 {
       try bench.append(values, to: "s")
       let some = try bench.pull("sub", max: 200)
-      // Every other one, so that there are many ranges; naks make attempts to be kept.
+      // Acknowledge every second record to create many ranges. The naks create attempts that must be stored.
       try bench.settle(
         "sub",
         Settlement(
@@ -70,7 +70,7 @@ struct OwnerTests {
     #expect(remaining.allSatisfy { $0.delivery == 2 })
   }
 
-  @Test func `a dead letter is appended once, whatever crashes on the way`() throws {
+  @Test func `a dead letter is appended exactly once despite repeated crashes`() throws {
     var bench = try EngineBench()
     try bench.stream("s")
     try bench.stream("dead", shards: 2)
@@ -80,7 +80,7 @@ struct OwnerTests {
     }
     try bench.append((0..<9).map(String.init), to: "s")
     var crashes = 0
-    // A crash after every job in turn, until there are no more jobs.
+    // Crash repeatedly, each time after a few more jobs.
     let started = try bench.pull("sub")
     #expect(started.count == 9)
     let termed = try bench.settle(
@@ -94,7 +94,7 @@ struct OwnerTests {
     }
     var steps = 0
     while crashes < 12 {
-      // The journal says that they are undeliverable; what comes of it stops somewhere.
+      // The journal marks the records as undeliverable, and each crash interrupts their append at another step.
       bench = try bench.crashed()
       let current = try bench.subscription("sub")
       bench.turns.asCurrent(bench.client) {
@@ -124,7 +124,7 @@ struct OwnerTests {
     #expect(page.next == "3")
   }
 
-  @Test func `after so many failures a record is a dead letter or dropped, and its key goes on`()
+  @Test func `after max deliveries a record is dead-lettered or dropped, and its key continues`()
     throws
   {
     let bench = try EngineBench()
@@ -149,8 +149,7 @@ struct OwnerTests {
     #expect(try bench.status("keeps").counts.deadLetters == 1)
   }
 
-  @Test func `a dead letter without its stream waits, says so, and goes there once it can`() throws
-  {
+  @Test func `a missing dead-letter stream is reported, and the append is retried`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.stream("dead")
@@ -175,7 +174,7 @@ struct OwnerTests {
     #expect(try bench.status("sub").blockedBy == nil)
   }
 
-  @Test func `a full disk is said, storms nothing, and goes on when there is room`() throws {
+  @Test func `a full disk is reported and retried with backoff until there is space`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -203,7 +202,7 @@ struct OwnerTests {
         break
       }
     }
-    // A minute of a full disk: a handful of attempts, not thousands.
+    // Retries must back off while the disk is full.
     #expect(bench.disk.operations.count { $0.hasPrefix("write") } < 50)
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(60))
@@ -216,7 +215,7 @@ struct OwnerTests {
     #expect(try bench.status("sub").backlog.records == 0)
   }
 
-  @Test func `a damaged journal is named, with its subscription and offset`() throws {
+  @Test func `the error for a corrupt journal names the subscription and the offset`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -239,7 +238,7 @@ struct OwnerTests {
     #expect(what.contains("corrupt at offset 0"))
   }
 
-  @Test func `nothing is left in memory of what was deleted`() throws {
+  @Test func `deleted streams and subscriptions are released from memory`() throws {
     let bench = try EngineBench()
     weak var stream: Stream?
     weak var shard: Shard?
@@ -261,7 +260,7 @@ struct OwnerTests {
         bench.engine.deleteStream("s", ifRevision: nil, force: false, on: bench.client, reply: $0)
       }
       try removed.get()
-      // Somebody who held the stream asks for it once more.
+      // A caller that still holds the shard reads from it again.
       if let shard {
         let read: ReadOutcome = try bench.call {
           bench.engine.read(shard, from: .zero, bytesMax: 100, on: bench.client, reply: $0)
@@ -274,7 +273,7 @@ struct OwnerTests {
     #expect(subscription == nil && journal == nil)
   }
 
-  @Test func `a subscription that is changed for years costs no more stack for it`() throws {
+  @Test func `repeated changes to a subscription do not grow the stack`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -299,7 +298,7 @@ struct OwnerTests {
     #expect(addresses[0] - addresses[199] < 1024, "the stack grows downwards")
   }
 
-  @Test func `a seek makes old deliveries stale, and outlives a crash`() throws {
+  @Test func `a seek makes earlier deliveries stale and survives a crash`() throws {
     let bench = try EngineBench()
     try bench.stream("s", shards: 2)
     let subscription = try bench.subscription("sub", "s")
@@ -336,7 +335,7 @@ struct OwnerTests {
     #expect(try all(bench) == [])
   }
 
-  @Test func `a replay delivers again beside what goes on, and says how far it is`() throws {
+  @Test func `a replay runs alongside normal delivery and reports its progress`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
@@ -370,7 +369,7 @@ struct OwnerTests {
     #expect(try again.pull("sub") == [])
   }
 
-  @Test func `consumers are listed, and those that pull vanish when they were idle`() throws {
+  @Test func `consumers are listed, and idle pull consumers are removed`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -392,14 +391,16 @@ struct OwnerTests {
     #expect(try names() == [])
   }
 
-  @Test func `ten thousand idle subscriptions are ordinary, and fall asleep`() throws {
+  @Test func `ten thousand idle subscriptions need no timers, and an unused one is unloaded`()
+    throws
+  {
     let bench = try EngineBench(lanes: 2)
     try bench.stream("s")
     for index in 0..<10_000 { try bench.subscription("sub-\(index)", "s") }
     try bench.append(["1"], to: "s")
     #expect(try bench.pull("sub-77").map(\.value) == ["1"])
     bench.turns.advance(by: .seconds(5))
-    // Nothing but the subscription in use has a timer.
+    // Only the subscription in use has a timer.
     #expect(bench.turns.timersWaiting < 20)
     let samples = bench.engine.metrics.filter { $0.name.hasSuffix("subscription_backlog_records") }
     #expect(samples.count == 201)
@@ -412,7 +413,7 @@ struct OwnerTests {
     bench.turns.advance(by: .seconds(300))
     let owner = try bench.subscription("sub-77").local
     bench.turns.asCurrent(bench.bench.executor(of: try bench.subscription("sub-77").incarnation)) {
-      #expect((owner.owner as? SubscriptionOwner)?.core == nil)
+      #expect((owner.owner as? SubscriptionOwner)?.active == nil)
     }
     #expect(try bench.pull("sub-77").map(\.delivery) == [2])
   }

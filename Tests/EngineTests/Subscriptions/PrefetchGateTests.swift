@@ -11,7 +11,7 @@ struct PrefetchGateTests {
   @Test func `fetching continues while an eighth of the scanned records is leased`() {
     var prefetch = PrefetchGate()
     for _ in 0..<100 {
-      prefetch.learn(offered: 256, taken: 32)
+      prefetch.observe(scanned: 256, leased: 32)
       #expect(allowsFetch(&prefetch, at: .zero))
     }
     #expect(prefetch.resumesAt == nil)
@@ -19,7 +19,7 @@ struct PrefetchGateTests {
 
   @Test func `when most records are blocked, one fetch is allowed after each pause`() {
     var prefetch = PrefetchGate()
-    prefetch.learn(offered: 256, taken: 31)
+    prefetch.observe(scanned: 256, leased: 31)
     #expect(!allowsFetch(&prefetch, at: .seconds(1)))
     #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(49)))
     #expect(prefetch.resumesAt == .seconds(1) + .milliseconds(50))
@@ -33,9 +33,9 @@ struct PrefetchGateTests {
 
   @Test func `fetching resumes when records are leased again`() {
     var prefetch = PrefetchGate()
-    prefetch.learn(offered: 256, taken: 0)
+    prefetch.observe(scanned: 256, leased: 0)
     #expect(!allowsFetch(&prefetch, at: .zero))
-    prefetch.learn(offered: 256, taken: 200)
+    prefetch.observe(scanned: 256, leased: 200)
     #expect(allowsFetch(&prefetch, at: .zero))
   }
 
@@ -47,8 +47,10 @@ struct PrefetchGateTests {
     func kept() throws -> (slots: Int, bytes: Int) {
       let owner = Box<(slots: Int, bytes: Int)>()
       bench.turns.on(subscription.journal.executor) {
-        guard let found = subscription.local.owner as? SubscriptionOwner else { return }
-        owner.set((found.core!.cursors[0].slots.count, found.cachedChunks!.byteCount))
+        guard let found = (subscription.local.owner as? SubscriptionOwner)?.active?.session else {
+          return
+        }
+        owner.set((found.dispatcher.scheduler.cursors[0].slots.count, found.cache.byteCount))
       }
       return try #require(owner.value)
     }

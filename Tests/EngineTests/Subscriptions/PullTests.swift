@@ -228,14 +228,14 @@ extension EngineBench {
   /// Empties the chunk cache, as the owner does when the node's budget is exceeded.
   func clearChunkCache(_ subscription: Subscription) {
     turns.asCurrent(subscription.journal.executor as? TurnExecutor) {
-      (subscription.local.owner as? SubscriptionOwner)?.cachedChunks?.clear()
+      (subscription.local.owner as? SubscriptionOwner)?.active?.session.cache.clear()
     }
   }
 
   /// Returns the number of leased records without running any jobs.
   func inFlightNow(_ subscription: Subscription) throws -> Int {
     turns.asCurrent(subscription.journal.executor as? TurnExecutor) {
-      (subscription.local.owner as? SubscriptionOwner)?.core?.inFlight ?? 0
+      (subscription.local.owner as? SubscriptionOwner)?.active?.session.dispatcher.inFlight ?? 0
     }
   }
 }

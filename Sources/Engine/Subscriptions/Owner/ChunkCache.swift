@@ -1,4 +1,5 @@
 // Caches the chunks that a subscription fetched recently, so that deliveries and redeliveries need no further read.
+import DequeModule
 import Storage
 import Synchronization
 import Wire
@@ -13,7 +14,7 @@ final class CacheBudget: Sendable {
 
 /// Holds chunks by shard and offset, and evicts the oldest first. A delivery retains its own chunks, so any entry can
 /// be evicted at any time.
-struct ChunkCache {
+final class ChunkCache {
   private struct Entry {
     var chunk: FrameChunk
     /// The value of `lastSerial` when the chunk was inserted.
@@ -28,8 +29,7 @@ struct ChunkCache {
   private let bytesMax: Int
   private var rows: [Row]
   /// The eviction order. Items whose entry was already removed are skipped.
-  private var insertions: [(shard: Int, start: Offset, serial: UInt64)] = []
-  private var arrivalsDone = 0
+  private var insertions = Deque<(shard: Int, start: Offset, serial: UInt64)>()
   private var lastSerial: UInt64 = 0
   private var entryCount = 0
   private(set) var byteCount = 0
@@ -48,7 +48,7 @@ struct ChunkCache {
     return entries[index].chunk
   }
 
-  mutating func put(_ chunk: FrameChunk, _ shard: Int) {
+  func put(_ chunk: FrameChunk, _ shard: Int) {
     guard !chunk.isEmpty else { return }
     let entries = rows[shard].entries
     // The chunk replaces all chunks that it overlaps, because two reads can split the same records differently.
@@ -69,7 +69,7 @@ struct ChunkCache {
   }
 
   /// Empties the cache if the node's budget is exceeded. Chunks that are still needed are read again.
-  mutating func yieldToOthers() {
+  func yieldToOthers() {
     if byteCount > 0, budget.isExceeded { clear() }
   }
 
@@ -77,7 +77,7 @@ struct ChunkCache {
   func isFull(for bytes: Int) -> Bool { byteCount + bytes > bytesMax }
 
   /// Removes the chunks that end at or below `offset`.
-  mutating func drop(_ shard: Int, below offset: Offset) {
+  func drop(_ shard: Int, below offset: Offset) {
     let expired = rows[shard].entries.partitionPoint { $0.chunk.end <= offset }
     guard expired > 0 else { return }
     for entry in rows[shard].entries[..<expired] { count(-entry.chunk.byteCount) }
@@ -85,23 +85,17 @@ struct ChunkCache {
     entryCount -= expired
   }
 
-  mutating func clear() {
+  func clear() {
     for index in rows.indices { rows[index].entries = [] }
     insertions = []
-    arrivalsDone = 0
     entryCount = 0
     count(-byteCount)
   }
 
-  private mutating func dropOldest(but newest: UInt64) -> Bool {
-    while arrivalsDone < insertions.count {
-      let (shard, start, serial) = insertions[arrivalsDone]
+  private func dropOldest(but newest: UInt64) -> Bool {
+    while let (shard, start, serial) = insertions.first {
       guard serial != newest else { return false }
-      arrivalsDone += 1
-      if arrivalsDone > 64, arrivalsDone * 2 > insertions.count {
-        insertions.removeFirst(arrivalsDone)
-        arrivalsDone = 0
-      }
+      insertions.removeFirst()
       let entries = rows[shard].entries
       let index = entries.partitionPoint { $0.chunk.start < start }
       guard index < entries.count, entries[index].serial == serial else { continue }
@@ -114,17 +108,15 @@ struct ChunkCache {
   }
 
   /// Removes the items of `insertions` whose entry no longer exists.
-  private mutating func compactInsertions() {
-    insertions.removeFirst(arrivalsDone)
-    arrivalsDone = 0
-    insertions.removeAll { [rows] insertion in
+  private func compactInsertions() {
+    insertions.removeAll { insertion in
       let entries = rows[insertion.shard].entries
       let index = entries.partitionPoint { $0.chunk.start < insertion.start }
       return index == entries.count || entries[index].serial != insertion.serial
     }
   }
 
-  private mutating func count(_ bytes: Int) {
+  private func count(_ bytes: Int) {
     byteCount += bytes
     budget.add(bytes)
   }

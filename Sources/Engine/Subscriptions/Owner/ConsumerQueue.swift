@@ -1,55 +1,8 @@
 // The round-robin queue of consumers that are waiting for records.
+import DequeModule
 import Storage
 import Synchronization
 import Wire
-
-/// One attached consumer, or all pull requests that use the same consumer name. Confined to the journal's executor.
-final class RegisteredConsumer {
-  /// Increases in the order of registration.
-  let number: UInt64
-  let name: String
-  let since: Timestamp
-  var lastSeen: Timestamp
-  var lastSeenMonotonic: Duration
-  /// The consumer's ID in the dispatcher, or nil while the subscription is not active.
-  var id: ConsumerID?
-  var pullsWaiting = 0
-  /// The connection of an attached consumer, or nil for a pull consumer.
-  let push: Push?
-  /// The number of leases that have not been sent yet, because they are being read or journaled.
-  var pendingDeliveries = 0
-  /// The time until which an incomplete batch waits for more records.
-  var lingersUntil: Duration?
-  var isRemoved = false
-
-  struct Push {
-    var options: ConsumerOptions
-    var executor: any Executor
-    var deliver: @Sendable (ConsumerEvent) -> Void
-  }
-  /// The number of deliveries that an attached consumer accepts in addition to the pending ones. The value is negative
-  /// if the consumer lowered its credit below the number of pending deliveries.
-  var credit: Int
-  /// Whether the consumer prefers records that were never delivered to redeliveries.
-  var wantsNewFirst = false
-  /// Whether the consumer has already waited for new records to be fetched since it last set its credit.
-  var hasWaitedForNew = false
-
-  init(number: UInt64, name: String, push: Push?, now: Instants) {
-    self.number = number
-    self.name = name
-    self.push = push
-    since = now.wall
-    lastSeen = now.wall
-    lastSeenMonotonic = now.monotonic
-    credit = push?.options.credit ?? 0
-  }
-
-  var kind: ConsumerOptions.Kind { push?.options.kind ?? .pull }
-  var share: Int? { push?.options.share }
-  /// Whether the consumer can accept a delivery now.
-  var isWaiting: Bool { push == nil ? pullsWaiting > 0 : credit > 0 }
-}
 
 /// A pull request that has no response yet. Except for `ticket`, it is confined to the journal's executor.
 final class WaitingPull {
@@ -94,27 +47,38 @@ final class PullState: Sendable {
 struct ConsumerQueue {
   enum Entry {
     case pull(WaitingPull)
-    case push(RegisteredConsumer)
+    case push(RegisteredConsumer, RegisteredConsumer.Push)
+
+    var consumer: RegisteredConsumer {
+      switch self {
+      case .pull(let pull): pull.consumer
+      case .push(let consumer, _): consumer
+      }
+    }
+
+    var bytesMax: Int {
+      switch self {
+      case .pull(let pull): pull.bytesMax
+      case .push(_, let push): push.options.bytesMax
+      }
+    }
   }
-  private var entries: [Entry?] = []
-  private var first = 0
-  private(set) var count = 0
+  private var entries = Deque<Entry>()
   private(set) var pullCount = 0
-  /// Whether the queue may contain cancelled pull requests.
-  var hasAbandoned = false
   /// No pull request expires before this time.
   private(set) var nextExpiry: Duration?
 
-  var isEmpty: Bool { count == 0 }
+  var count: Int { entries.count }
+  var isEmpty: Bool { entries.isEmpty }
 
   /// The number of records that the consumers would accept now. Only the first 100 entries are counted.
   var requestedRecords: Int {
     var sum = 0
-    for case let entry? in entries[first...].prefix(100) {
+    for entry in entries.prefix(100) {
       switch entry {
       case .pull(let pull): sum += pull.countMax
-      case .push(let consumer):
-        let options = consumer.push!.options
+      case .push(let consumer, let push):
+        let options = push.options
         sum += (options.units?.recordsMax ?? options.recordsMax) * min(consumer.credit, 100)
       }
     }
@@ -124,45 +88,35 @@ struct ConsumerQueue {
   mutating func append(_ entry: Entry) {
     if case .pull(let pull) = entry {
       pullCount += 1
-      nextExpiry = min(nextExpiry ?? pull.expiry, pull.expiry)
+      nextExpiry.lower(to: pull.expiry)
     }
     entries.append(entry)
-    count += 1
   }
 
   /// Returns a pull request to the front after its delivery was abandoned.
   mutating func prepend(_ pull: WaitingPull) {
-    if first == 0 { entries.insert(nil, at: 0) } else { first -= 1 }
-    entries[first] = .pull(pull)
-    count += 1
+    entries.prepend(.pull(pull))
     pullCount += 1
-    nextExpiry = min(nextExpiry ?? pull.expiry, pull.expiry)
+    nextExpiry.lower(to: pull.expiry)
   }
 
   mutating func next() -> Entry? {
-    guard first < entries.count, let entry = entries[first] else { return nil }
-    entries[first] = nil
-    first += 1
-    count -= 1
+    let entry = entries.popFirst()
     if case .pull = entry { pullCount -= 1 }
-    if first > 64, first * 2 > entries.count {
-      entries.removeFirst(first)
-      first = 0
-    }
     return entry
   }
 
-  /// Removes and returns the pull requests for which `isOver` returns true.
-  mutating func remove(where isOver: (WaitingPull) -> Bool) -> [WaitingPull] {
+  /// Removes and returns the pull requests for which `matches` returns true.
+  mutating func remove(where matches: (WaitingPull) -> Bool) -> [WaitingPull] {
     var removed: [WaitingPull] = []
     var earliest: Duration?
-    filter { entry in
+    entries = entries.filter { entry in
       guard case .pull(let pull) = entry else { return true }
-      if isOver(pull) {
+      if matches(pull) {
         removed.append(pull)
         return false
       }
-      earliest = min(earliest ?? pull.expiry, pull.expiry)
+      earliest.lower(to: pull.expiry)
       return true
     }
     nextExpiry = earliest
@@ -171,64 +125,6 @@ struct ConsumerQueue {
   }
 
   mutating func remove(_ consumer: RegisteredConsumer) {
-    filter { entry in
-      if case .push(let other) = entry { return other !== consumer }
-      return true
-    }
+    entries.removeAll { $0.consumer === consumer }
   }
-
-  private mutating func filter(_ keeps: (Entry) -> Bool) {
-    var kept: [Entry?] = []
-    kept.reserveCapacity(count)
-    for index in first..<entries.count {
-      if let entry = entries[index], keeps(entry) { kept.append(entry) }
-    }
-    entries = kept
-    first = 0
-    count = kept.count
-  }
-}
-
-// MARK: - Consumer registry
-//
-// The current and recent consumers of a subscription.
-
-/// Finds consumers by name and by dispatcher ID. Confined to the journal's executor.
-struct ConsumerRegistry {
-  /// The consumers in the order of registration.
-  private(set) var all: [RegisteredConsumer] = []
-  private var byName: [String: RegisteredConsumer] = [:]
-  private var byID: [ConsumerID: RegisteredConsumer] = [:]
-  private var lastNumber: UInt64 = 0
-
-  var isEmpty: Bool { all.isEmpty }
-  var count: Int { all.count }
-  var hasPullers: Bool { !byName.isEmpty }
-
-  func puller(named name: String) -> RegisteredConsumer? { byName[name] }
-
-  func consumer(_ id: ConsumerID) -> RegisteredConsumer? { byID[id] }
-
-  mutating func add(_ name: String, push: RegisteredConsumer.Push?, now: Instants)
-    -> RegisteredConsumer
-  {
-    lastNumber += 1
-    let consumer = RegisteredConsumer(number: lastNumber, name: name, push: push, now: now)
-    all.append(consumer)
-    if push == nil { byName[name] = consumer }
-    return consumer
-  }
-
-  /// Indexes a consumer that has just received its `id`.
-  mutating func joined(_ consumer: RegisteredConsumer) { byID[consumer.id!] = consumer }
-
-  mutating func remove(_ consumer: RegisteredConsumer) {
-    let index = all.partitionPoint { $0.number < consumer.number }
-    guard index < all.count, all[index] === consumer else { return }
-    all.remove(at: index)
-    if consumer.push == nil { byName[consumer.name] = nil }
-    if let id = consumer.id { byID[id] = nil }
-  }
-
-  mutating func forgetDispatcher() { byID = [:] }
 }

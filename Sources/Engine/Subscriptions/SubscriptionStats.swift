@@ -1,0 +1,122 @@
+// A subscription's statistics, which its owner publishes and any thread can read.
+import Storage
+import Synchronization
+import Wire
+
+final class SubscriptionStats: Sendable {
+  struct Snapshot: Sendable {
+    /// For each shard, the offset below which all records are settled.
+    var floors: [Offset]
+    /// The number of settled records above the floors.
+    var settledAbove = 0
+    var inFlight = 0
+    var counts = SubscriptionCounts()
+  }
+  /// The timestamp of a shard's first unsettled record.
+  private struct Oldest: Sendable {
+    var offset: Offset
+    var timestamp: Timestamp
+  }
+  private struct State: Sendable {
+    var snapshot: Snapshot?
+    var oldest: [Oldest?] = []
+    /// The shards whose oldest unsettled record is being read for its timestamp.
+    var lookupsInFlight: Set<Int> = []
+  }
+  private let state = Mutex(State())
+
+  /// The last published values, or nil if the journal has not been loaded yet.
+  var snapshot: Snapshot? { state.withLock { $0.snapshot } }
+
+  /// Publishes the values for an empty journal, unless values were already published.
+  func begin(_ startOffsets: [Offset]) {
+    if snapshot == nil { publish(Snapshot(floors: startOffsets)) }
+  }
+
+  func publish(_ snapshot: Snapshot) {
+    state.withLock { state in
+      state.snapshot = snapshot
+      if state.oldest.count != snapshot.floors.count {
+        state.oldest = Array(repeating: nil, count: snapshot.floors.count)
+      }
+    }
+  }
+
+  /// Stores the timestamp of a shard's first unsettled record.
+  func setOldest(_ shard: Int, _ offset: Offset, _ timestamp: Timestamp) {
+    state.withLock { state in
+      state.lookupsInFlight.remove(shard)
+      guard state.oldest.indices.contains(shard) else { return }
+      state.oldest[shard] = Oldest(offset: offset, timestamp: timestamp)
+    }
+  }
+
+  func lookupFailed(_ shard: Int) { state.withLock { _ = $0.lookupsInFlight.remove(shard) } }
+
+  /// Returns the number of unsettled records and the oldest known age, or nil if nothing has been published.
+  /// - Parameters:
+  ///   - view: The current state of the stream's shards.
+  ///   - lookupsLeft: How many timestamp lookups may still start. Later calls start the remaining ones.
+  ///   - lookUp: Starts a lookup, which must end with `setOldest` or `lookupFailed`.
+  ///   - overrun: Called if a trim has passed a floor without the owner noticing. The count may then be too low.
+  func backlog(
+    _ view: [ShardView], now: Timestamp, lookupsLeft: inout Int, lookUp: (Int, Offset) -> Void,
+    overrun: () -> Void
+  ) -> Backlog? {
+    var lookups: [(shard: Int, offset: Offset)] = []
+    var isOverrun = false
+    let backlog: Backlog? = state.withLock { state in
+      guard let snapshot = state.snapshot, snapshot.floors.count == view.count else { return nil }
+      var records = -snapshot.settledAbove
+      var oldest: Timestamp?
+      for index in view.indices {
+        let (floor, tail) = (snapshot.floors[index], view[index].tail)
+        let first = max(floor, view[index].earliest)
+        isOverrun = isOverrun || first > floor
+        guard first < tail else { continue }
+        records += tail.distance(from: first)
+        if let known = state.oldest[index], known.offset == first {
+          oldest = min(oldest ?? known.timestamp, known.timestamp)
+        } else if let known = view[index].knownTime, known.offset == first {
+          state.oldest[index] = Oldest(offset: first, timestamp: known.time)
+          oldest = min(oldest ?? known.time, known.time)
+        } else if lookupsLeft > 0, state.lookupsInFlight.insert(index).inserted {
+          lookupsLeft -= 1
+          lookups.append((index, first))
+        }
+      }
+      let age = oldest.map { Duration.milliseconds(max(0, now.milliseconds - $0.milliseconds)) }
+      return Backlog(records: max(0, records), oldestAge: age)
+    }
+    for lookup in lookups { lookUp(lookup.shard, lookup.offset) }
+    if isOverrun { overrun() }
+    return backlog
+  }
+}
+
+extension Engine {
+  /// The maximum number of timestamp lookups that one request starts, across all subscriptions and shards.
+  static let statsReadsMax = 256
+
+  /// Returns the known backlog, and starts to look up missing timestamps for the next call. Safe on any thread.
+  /// - Parameter view: The state of the stream's shards, if the caller reuses it for several subscriptions.
+  func backlog(
+    of subscription: Subscription, in stream: Stream, _ view: [ShardView]? = nil,
+    readsLeft: inout Int
+  ) -> Backlog? {
+    let stats = subscription.local.stats
+    return stats.backlog(
+      view ?? stream.shards.map(\.view), now: services.time.now, lookupsLeft: &readsLeft,
+      lookUp: { index, offset in
+        let shard = stream.shards[index]
+        read(shard, from: offset, bytesMax: 1, on: shard.executor) { outcome in
+          guard case .frames(let chunk) = outcome else { return stats.lookupFailed(shard.index) }
+          chunk.forEachRecord(from: offset) { record in
+            shard.keep(time: record.timestamp, of: offset)
+            stats.setOldest(shard.index, offset, record.timestamp)
+            return false
+          }
+        }
+      }, overrun: { wake(subscription) })
+  }
+}

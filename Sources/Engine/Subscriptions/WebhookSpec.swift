@@ -1,0 +1,80 @@
+// The settings of a webhook: endpoint, format, signing keys and retry schedule.
+import Storage
+import Wire
+
+public struct WebhookSpec: Sendable, Equatable {
+  public enum Format: String, Sendable, CaseIterable {
+    /// The record's value, sent with its own content type.
+    case record
+    /// A structured CloudEvent.
+    case cloudevents
+    /// An array of records.
+    case batch
+  }
+
+  /// The HTTP or HTTPS endpoint. The code that accepts it from a client must validate it.
+  public var url: String
+  public var format = Format.record
+  /// One key, or two during a rotation, newest first. They are stored in plain text for signing, and never shown again.
+  public var secrets: [WebhookSecret]
+  /// The timeout of one attempt.
+  public var timeout = Duration.seconds(15)
+  /// The maximum number of concurrent attempts.
+  public var concurrency = 8
+  /// The maximum number of attempts per second, or nil for no limit.
+  public var rateLimit: Int?
+  public var batchRecordsMax = 100
+  /// How long an incomplete batch waits for more records.
+  public var batchLinger = Duration.milliseconds(100)
+  /// The delay after each failure, with 20% jitter. When the list is exhausted, the record is dead-lettered.
+  public var retry = Self.retryDefault
+  /// The subscription is disabled after failing continuously for this long. If it is nil, it is never disabled.
+  public var disableAfter: Duration? = .seconds(120 * 3600)
+  /// Additional request headers, keyed by lowercase name.
+  public var headers: [String: String] = [:]
+
+  public init(url: String, secrets: [WebhookSecret]) {
+    self.url = url
+    self.secrets = secrets
+  }
+
+  /// Svix's schedule, which receivers of Standard Webhooks expect, extended to about three days.
+  public static let retryDefault: [Duration] =
+    [.seconds(5), .seconds(300), .seconds(1800)]
+    + [2, 5, 10, 14, 20, 24].map { .seconds($0 * 3600) }
+
+  /// Returns the keys to sign with at the given time, newest first. The result is never empty.
+  public func keys(at now: Timestamp) -> [SigningSecret] {
+    secrets.enumerated()
+      .filter { index, secret in index == 0 || secret.expiresAt.map { now < $0 } ?? true }
+      .map(\.element.key)
+  }
+}
+
+/// A webhook signing key.
+public struct WebhookSecret: Sendable, Equatable {
+  public var key: SigningSecret
+  public var createdAt: Timestamp
+  /// The expiry of a replaced key. If it is nil, the key is used until the next rotation.
+  public var expiresAt: Timestamp?
+
+  public init(key: SigningSecret, createdAt: Timestamp, expiresAt: Timestamp? = nil) {
+    self.key = key
+    self.createdAt = createdAt
+    self.expiresAt = expiresAt
+  }
+}
+
+extension SubscriptionLimits {
+  public static let webhookTimeout = Duration.milliseconds(100)...Duration.seconds(120)
+  public static let webhookConcurrency = 1...256
+  public static let webhookRate = 1...1_000_000
+  public static let batchRecords = 1...1000
+  public static let batchLinger = Duration.zero...Duration.seconds(60)
+  public static let retryCountMax = 32
+  public static let retry = Duration.zero...Duration.seconds(7 * 86_400)
+  public static let disableAfter = Duration.seconds(60)...Duration.seconds(365 * 86_400)
+  public static let headersMax = 32
+  public static let headerNameBytesMax = 128
+  public static let headerValueBytesMax = 4096
+}
