@@ -39,9 +39,7 @@ public struct Settlement: Sendable, Equatable {
   /// Records that must be dead-lettered without further retries.
   public var term: [Term]
 
-  public init(
-    ack: [AckID] = [], nak: [Nak] = [], extend: [Extension] = [], term: [Term] = []
-  ) {
+  public init(ack: [AckID] = [], nak: [Nak] = [], extend: [Extension] = [], term: [Term] = []) {
     self.ack = ack
     self.nak = nak
     self.extend = extend

@@ -3,7 +3,7 @@ import Storage
 import Wire
 
 extension Engine {
-  /// Returns the current subscription with this name. The call is cheap and can be made from any thread.
+  /// Returns the current subscription with this name. The call is cheap and safe on any thread.
   public func subscription(named name: String) -> Subscription? {
     catalog.subscriptions.entry(named: name)
   }

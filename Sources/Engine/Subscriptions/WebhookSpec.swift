@@ -1,5 +1,4 @@
 // The settings of a webhook: endpoint, format, signing keys and retry schedule.
-import Storage
 import Wire
 
 public struct WebhookSpec: Sendable, Equatable {

@@ -1,6 +1,5 @@
 // Tracks webhook batches, whose records are retried together until they are settled or the batch is split.
 import DequeModule
-import Storage
 import Wire
 
 struct DeliveryBatch {
@@ -40,8 +39,6 @@ struct BatchTable {
     get { batches[Int(index)] }
     _modify { yield &batches[Int(index)] }
   }
-
-  // MARK: Creating and ending batches
 
   /// Adds a batch from the journal. It becomes ready after `memberFetched` was called for all of its members.
   mutating func restore(_ state: BatchState, _ now: Instants) -> UInt32 {
@@ -91,8 +88,6 @@ struct BatchTable {
     if !self[index].isQueued { free.append(index) }
   }
 
-  // MARK: Members
-
   mutating func memberFetched(
     _ record: RecordRef, of index: UInt32, _ timers: inout TimerQueue, _ now: Instants
   ) {
@@ -117,8 +112,6 @@ struct BatchTable {
     for _ in 0..<count { removeMember(of: index, &changeLog) }
     if !self[index].hasEnded { schedule(index, &timers, now) }
   }
-
-  // MARK: Retries
 
   mutating func countFailure(of index: UInt32) {
     self[index].deliveries += 1
@@ -168,8 +161,6 @@ struct BatchTable {
     self[index].isQueued = false
     readyRecords -= self[index].memberCount
   }
-
-  // MARK: Snapshots
 
   /// Returns the durable state of all batches, sorted by ID.
   func states(in scheduler: RecordScheduler, _ now: Instants) -> [BatchState] {

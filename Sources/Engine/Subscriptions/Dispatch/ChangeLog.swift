@@ -1,6 +1,5 @@
 // Collects the dispatcher's decisions into change sets and keeps them until the journal has committed them.
 import DequeModule
-import Storage
 import Wire
 
 struct ChangeLog {

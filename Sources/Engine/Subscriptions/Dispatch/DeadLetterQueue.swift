@@ -1,6 +1,5 @@
 // The queue of undeliverable records that are waiting to be appended to the dead-letter stream.
 import DequeModule
-import Storage
 import Wire
 
 struct DeadLetterQueue {

@@ -1,6 +1,5 @@
 // A delivery cursor: the progress of a subscription, or of one replay, through one shard.
 import DequeModule
-import Storage
 import Wire
 
 /// Keeps one `Slot` in a ring buffer for each record in the window `floor..<fetched`.

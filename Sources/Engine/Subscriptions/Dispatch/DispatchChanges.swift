@@ -1,5 +1,4 @@
 // The dispatcher decisions that must be written to the journal.
-import Storage
 import Wire
 
 /// A decision, other than an acknowledgement, that must survive a restart.

@@ -1,6 +1,5 @@
 // A subscription's history of records that were never acknowledged: dead letters, dropped records and gaps.
 import NIOCore
-import Storage
 import Wire
 
 struct DispatchHistory: Sendable, Equatable {
@@ -15,25 +14,6 @@ struct DispatchHistory: Sendable, Equatable {
     var at: Timestamp
     /// The location is nil if the record was dropped, or was trimmed before it could be appended.
     var location: DeadLetterLocation?
-
-    init(
-      serial: UInt64?, shardIndex: Int, offset: Offset, deliveries: Int, reason: String,
-      at: Timestamp, location: DeadLetterLocation?
-    ) {
-      self.serial = serial
-      self.shardIndex = shardIndex
-      self.offset = offset
-      self.deliveries = deliveries
-      self.reason = reason
-      self.at = at
-      self.location = location
-    }
-
-    init(_ entry: Undeliverable, at location: DeadLetterLocation?) {
-      self.init(
-        serial: entry.serial, shardIndex: entry.shardIndex, offset: entry.offset,
-        deliveries: entry.deliveries, reason: entry.reason, at: entry.at, location: location)
-    }
   }
   struct Gap: Sendable, Equatable {
     var shardIndex: Int
@@ -83,5 +63,13 @@ struct DispatchHistory: Sendable, Equatable {
   func failed(inShard shardIndex: Int, within offsets: Range<Offset>) -> OffsetRanges {
     guard failed.indices.contains(shardIndex) else { return OffsetRanges() }
     return failed[shardIndex].clamped(to: offsets)
+  }
+}
+
+extension DispatchHistory.DeadLetter {
+  init(_ entry: Undeliverable, at location: DeadLetterLocation?) {
+    self.init(
+      serial: entry.serial, shardIndex: entry.shardIndex, offset: entry.offset,
+      deliveries: entry.deliveries, reason: entry.reason, at: entry.at, location: location)
   }
 }

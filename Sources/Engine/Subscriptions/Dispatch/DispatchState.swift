@@ -1,5 +1,4 @@
 // The durable state of a dispatcher, which snapshots store and recovery rebuilds.
-import Storage
 import Wire
 
 /// The durable state of a delivery cursor.
@@ -44,6 +43,14 @@ struct CursorState: Sendable, Equatable {
 
   /// Whether this is a replay that has reached its end.
   var isFinished: Bool { end.map { floor >= $0 } ?? false }
+
+  fileprivate mutating func truncate(to tail: Offset) {
+    floor = min(floor, tail)
+    settled = settled.clamped(to: .zero..<tail)
+    attempts.removeAll { $0.offset >= tail }
+    end = end.map { min($0, tail) }
+    only = only?.clamped(to: .zero..<tail)
+  }
 }
 
 /// The offsets of a state's undeliverable records. There can be a million of them, so they are sorted on a background
@@ -175,15 +182,5 @@ extension DispatchState {
       state.history.failed[shard] = state.history.failed[shard].clamped(to: .zero..<tail)
     }
     return state == self ? nil : state
-  }
-}
-
-extension CursorState {
-  fileprivate mutating func truncate(to tail: Offset) {
-    floor = min(floor, tail)
-    settled = settled.clamped(to: .zero..<tail)
-    attempts.removeAll { $0.offset >= tail }
-    end = end.map { min($0, tail) }
-    only = only?.clamped(to: .zero..<tail)
   }
 }

@@ -1,15 +1,20 @@
 // Rebuilds a dispatcher's durable state from the change sets in its journal.
-import Storage
 import Wire
 
 /// Starts from the initial offsets or from a snapshot, and applies each change set in order.
 struct DispatchStateBuilder {
-  fileprivate struct Progress {
+  private struct Progress {
     var state: CursorState
     /// Ranges that are not in `state.settled` yet. They are merged in bulk, because each merge takes linear time.
     var settled: [Range<Offset>] = []
     /// Replaces `state.attempts` during recovery. The key is the offset.
     var attempts: [UInt64: CursorState.Attempt] = [:]
+
+    mutating func merge() {
+      state.settled.formUnion(settled)
+      settled = []
+      state.normalize()
+    }
   }
 
   private var cursors: [CursorID: Progress] = [:]
@@ -146,14 +151,6 @@ struct DispatchStateBuilder {
       return members.offsets.isEmpty ? nil : members
     }
     return batch.members.isEmpty ? nil : batch
-  }
-}
-
-extension DispatchStateBuilder.Progress {
-  fileprivate mutating func merge() {
-    state.settled.formUnion(settled)
-    settled = []
-    state.normalize()
   }
 }
 

@@ -1,5 +1,4 @@
 // The value types that the dispatcher exchanges with its callers.
-import Storage
 import Wire
 
 /// Identifies a delivery cursor. IDs below the shard count belong to the shard with that index, and higher IDs belong

@@ -1,5 +1,4 @@
 // A set of offsets that is stored as ranges.
-import Storage
 import Wire
 
 /// The ranges are sorted and non-empty, and they neither overlap nor touch. Each set therefore has one representation.
@@ -44,13 +43,7 @@ struct OffsetRanges: Sendable, Equatable {
 
   /// Returns the index of the first range that ends above `offset`.
   func firstIndex(endingAbove offset: Offset) -> Int {
-    var low = 0
-    var high = ranges.count
-    while low < high {
-      let middle = (low + high) / 2
-      if ranges[middle].upperBound > offset { high = middle } else { low = middle + 1 }
-    }
-    return low
+    ranges.partitionPoint { $0.upperBound <= offset }
   }
 
   mutating func insert(_ offset: Offset) { insert(offset..<(offset + 1)) }
@@ -62,19 +55,12 @@ struct OffsetRanges: Sendable, Equatable {
       return
     }
     // Merge the range with all ranges that it overlaps or touches.
-    var low = 0
-    var high = ranges.count
-    while low < high {
-      let middle = (low + high) / 2
-      if ranges[middle].upperBound >= range.lowerBound { high = middle } else { low = middle + 1 }
-    }
+    let low = ranges.partitionPoint { $0.upperBound < range.lowerBound }
     var end = low
     var merged = range
     while end < ranges.count, ranges[end].lowerBound <= range.upperBound {
-      merged =
-        min(
-          merged.lowerBound, ranges[end].lowerBound)..<max(
-          merged.upperBound, ranges[end].upperBound)
+      let other = ranges[end]
+      merged = min(merged.lowerBound, other.lowerBound)..<max(merged.upperBound, other.upperBound)
       end += 1
     }
     ranges.replaceSubrange(low..<end, with: CollectionOfOne(merged))

@@ -1,5 +1,4 @@
 // The state that the journal holds for records that a cursor has not fetched since recovery.
-import Storage
 import Wire
 
 /// Records are fetched in offset order, so each list is consumed from the front by `advance(to:)`.

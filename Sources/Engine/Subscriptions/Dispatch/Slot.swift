@@ -1,5 +1,4 @@
 // The delivery state of one record in a cursor's window.
-import Storage
 import Wire
 
 struct Slot {

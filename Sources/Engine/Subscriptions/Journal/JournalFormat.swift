@@ -2,7 +2,6 @@
 //
 // docs/formats.md describes every byte. Numbers are varints, and times are zigzag varints of milliseconds.
 import NIOCore
-import Storage
 import Wire
 
 /// One decoded journal record.

@@ -29,19 +29,15 @@ final class JournalLoader {
   private var bytesRead = 0
   private var lastWrite: JournalWrite?
 
-  init(
-    _ engine: Engine, _ subscription: Subscription, _ source: Stream, reply: @escaping Reply
-  ) {
+  init(_ engine: Engine, _ subscription: Subscription, _ source: Stream, reply: @escaping Reply) {
     self.engine = engine
     self.subscription = subscription
     self.source = source
     self.reply = reply
-    recovery = Self.emptyRecovery(subscription, source)
+    recovery = Self.emptyRecovery(subscription)
   }
 
-  private static func emptyRecovery(_ subscription: Subscription, _ source: Stream)
-    -> JournalRecovery
-  {
+  private static func emptyRecovery(_ subscription: Subscription) -> JournalRecovery {
     let start = subscription.journal.earliest
     // A journal that was never trimmed contains every change, so it does not need to start with a snapshot.
     let first = start == .zero ? DispatchState(startOffsets: subscription.spec.startPlaces) : nil
@@ -73,8 +69,7 @@ final class JournalLoader {
       let loader = loader.value
       switch result {
       case .success: loader.refreshTails()
-      case .failure(let error):
-        loader.reply(.failure(SubscriptionError(error, of: loader.subscription)))
+      case .failure(let error): loader.fail(error)
       }
     }
   }
@@ -86,17 +81,15 @@ final class JournalLoader {
     engine.refresh(shards, on: subscription.journal.executor) { error in
       let loader = loader.value
       guard let error else { return loader.readNextPage() }
-      loader.reply(.failure(SubscriptionError(error, of: loader.subscription)))
+      loader.fail(error)
     }
   }
 
   private func readNextPage() {
     let (loader, journal) = (confined, subscription.journal)
     guard recovery.offset < journal.tail else { return finish() }
-    engine.read(
-      journal, from: recovery.offset, bytesMax: Self.pageBytes, on: journal.executor
-    ) { outcome in
-      loader.value.pageRead(outcome)
+    engine.read(journal, from: recovery.offset, bytesMax: Self.pageBytes, on: journal.executor) {
+      loader.value.pageRead($0)
     }
   }
 
@@ -108,25 +101,19 @@ final class JournalLoader {
         lastWrite = JournalWrite(time: header.timestamp, epoch: header.epoch)
       }
       guard bytesRead <= Self.inlineBytesMax else { return decodeInBackground(chunk) }
-      do throws(JournalCorruption) {
-        try recovery.read(chunk)
-      } catch {
-        return fail(error)
-      }
+      do { try recovery.read(chunk) } catch { return fail(error) }
       readNextPage()
     case .atTail: finish()
     case .trimmed:
       // An earlier owner's snapshot trimmed the journal during the read. Start again from that snapshot.
-      recovery = Self.emptyRecovery(subscription, source)
+      recovery = Self.emptyRecovery(subscription)
       readNextPage()
     case .beyondTail(let tail):
       fail(
         JournalCorruption(
           offset: recovery.offset, reason: "the journal ends early, at offset \(tail)"))
     case .failed(.gone): reply(.failure(.notFound))
-    case .failed(let error):
-      let applied = Applied.no
-      reply(.failure(SubscriptionError(AppendError(error, applied: applied), of: subscription)))
+    case .failed(let error): fail(AppendError(error, applied: .no))
     }
   }
 
@@ -134,7 +121,7 @@ final class JournalLoader {
     let loader = confined
     // Move the value instead of sharing it, because a second reference would cause copy-on-write copies.
     let shared = SharedRecovery(recovery)
-    recovery = Self.emptyRecovery(subscription, source)
+    recovery = Self.emptyRecovery(subscription)
     engine.settings.background {
       let corruption = shared.read(chunk)
       loader.executor.run {
@@ -148,7 +135,7 @@ final class JournalLoader {
   /// Builds the state on a background thread, which takes seconds for a million settled or undeliverable records.
   private func finish() {
     let (loader, recovery, tails) = (confined, recovery, source.shards.map(\.tail))
-    self.recovery = Self.emptyRecovery(subscription, source)
+    self.recovery = Self.emptyRecovery(subscription)
     engine.settings.background {
       let outcome = Self.outcome(of: recovery, tails)
       loader.executor.run {
@@ -172,16 +159,12 @@ final class JournalLoader {
       of: source, for: outcome.state, writtenAt: write, on: loader.executor
     ) { result in
       switch result {
-      case .failure(let error):
-        let failure = AppendError(error, applied: .no)
-        loader.value.reply(
-          .failure(SubscriptionError(failure, of: loader.value.subscription)))
+      case .failure(let error): loader.value.fail(AppendError(error, applied: .no))
       case .success(let surviving):
         var outcome = outcome
         if surviving != tails, let truncated = outcome.state.truncated(to: surviving) {
-          (outcome.state, outcome.undeliverable, outcome.isTruncated) = (
-            truncated, UndeliverableOffsets(truncated), true
-          )
+          (outcome.state, outcome.isTruncated) = (truncated, true)
+          outcome.undeliverable = UndeliverableOffsets(truncated)
         }
         loader.value.reply(.success(outcome))
       }
@@ -203,6 +186,10 @@ final class JournalLoader {
         end: recovery.offset,
         snapshotBytes: recovery.snapshotBytes, bytesSinceSnapshot: recovery.bytesSinceSnapshot)
     }
+  }
+
+  private func fail(_ error: AppendError) {
+    reply(.failure(SubscriptionError(error, of: subscription)))
   }
 
   private func fail(_ corruption: JournalCorruption) {

@@ -32,27 +32,21 @@ struct JournalReader: FormatReader {
 
   /// Decodes a snapshot from its concatenated parts.
   static func state(_ bytes: [UInt8]) throws(FormatFault) -> DispatchState {
-    let result: Result<DispatchState, FormatFault> = bytes.withUnsafeBytes { raw in
-      do throws(FormatFault) { return .success(try state(raw)) } catch { return .failure(error) }
-    }
-    return try result.get()
-  }
-
-  private static func state(
-    _ bytes: UnsafeRawBufferPointer
-  ) throws(FormatFault) -> DispatchState {
-    var reader = JournalReader(bytes)
-    let state = try reader.state()
-    try reader.end()
-    return state
+    try bytes.withUnsafeBytes { raw in
+      Result { () throws(FormatFault) in
+        var reader = JournalReader(raw)
+        let state = try reader.state()
+        try reader.end()
+        return state
+      }
+    }.get()
   }
 
   // MARK: Changes
 
   private mutating func changes() throws(FormatFault) -> DispatchChanges {
     var changes = DispatchChanges()
-    let settled = try count()
-    for _ in 0..<settled {
+    for _ in 0..<(try count()) {
       let cursor = try cursor()
       if let last = changes.settled.last, last.cursor >= cursor {
         throw fault("settled delivery cursors out of order")
@@ -91,18 +85,15 @@ struct JournalReader: FormatReader {
 
   private mutating func state() throws(FormatFault) -> DispatchState {
     var state = DispatchState(startOffsets: [])
-    let cursors = try count()
-    for _ in 0..<cursors {
+    for _ in 0..<(try count()) {
       let cursor = try cursorState()
       if let last = state.cursors.last, last.cursor >= cursor.cursor {
         throw fault("delivery cursors out of order")
       }
       state.cursors.append(cursor)
     }
-    let undeliverableCount = try count()
-    for _ in 0..<undeliverableCount { state.undeliverable.append(try undeliverable()) }
-    let batches = try count()
-    for _ in 0..<batches { state.batches.append(try batch()) }
+    for _ in 0..<(try count()) { state.undeliverable.append(try undeliverable()) }
+    for _ in 0..<(try count()) { state.batches.append(try batch()) }
     state.nextDeadLetter = try varint()
     state.nextBatch = try varint()
     state.nextCursor = try cursor().rawValue
@@ -120,8 +111,7 @@ struct JournalReader: FormatReader {
     var state = CursorState(
       cursor: id, shardIndex: shardIndex, end: end, only: only, floor: try offset())
     state.settled = try ranges()
-    let attempts = try count()
-    for _ in 0..<attempts {
+    for _ in 0..<(try count()) {
       let attempt = try attempt()
       if let last = state.attempts.last, last.offset >= attempt.offset {
         throw fault("delivery attempts out of order")
@@ -150,8 +140,7 @@ struct JournalReader: FormatReader {
   private mutating func batch() throws(FormatFault) -> BatchState {
     let id = try varint()
     var members: [BatchState.Members] = []
-    let cursors = try count()
-    for _ in 0..<cursors {
+    for _ in 0..<(try count()) {
       members.append(BatchState.Members(cursor: try cursor(), offsets: try ranges()))
     }
     return BatchState(
@@ -161,8 +150,7 @@ struct JournalReader: FormatReader {
 
   private mutating func history() throws(FormatFault) -> DispatchHistory {
     var history = DispatchHistory()
-    let deadLetterCount = try count()
-    for _ in 0..<deadLetterCount {
+    for _ in 0..<(try count()) {
       history.deadLetters.append(
         DispatchHistory.DeadLetter(
           serial: try flag() ? try varint() : nil, shardIndex: try shardIndex(),
@@ -171,16 +159,14 @@ struct JournalReader: FormatReader {
     }
     history.deadLetterCount = try number()
     history.droppedCount = try number()
-    let gaps = try count()
-    for _ in 0..<gaps {
+    for _ in 0..<(try count()) {
       let shardIndex = try shardIndex()
       let start = try offset()
       let end = try self.end(of: start, length: try number())
       history.gaps.append(DispatchHistory.Gap(shardIndex: shardIndex, offsets: start..<end))
     }
     history.gapRecords = try number()
-    let shards = try count()
-    for _ in 0..<shards { history.failed.append(try ranges()) }
+    for _ in 0..<(try count()) { history.failed.append(try ranges()) }
     return history
   }
 

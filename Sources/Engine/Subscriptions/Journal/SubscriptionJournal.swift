@@ -53,8 +53,6 @@ final class SubscriptionJournal {
   var isIdle: Bool { uncommitted.isEmpty }
   var owesReplies: Bool { !uncommitted.isEmpty || !next.replies.isEmpty }
 
-  // MARK: Effects of the next change set
-
   func afterCommit(send statuses: [SettleStatus], to reply: SubscriptionReply<[SettleStatus]>) {
     next.replies.append((statuses, reply))
   }
@@ -62,8 +60,6 @@ final class SubscriptionJournal {
   func afterCommit(deliver delivery: PendingDelivery) { next.deliveries.append(delivery) }
 
   func afterCommit(_ completion: @escaping Completion) { next.completions.append(completion) }
-
-  // MARK: Writing
 
   func append(_ changes: DispatchChanges) {
     guard let writer else { return }
@@ -133,8 +129,6 @@ final class SubscriptionJournal {
     case .closed: break
     }
   }
-
-  // MARK: Closing
 
   /// Stops writing, but lets the sets that were already sent report their real outcome. If such an ack were reported
   /// as not applied, the client would repeat it and the next owner would reject it as stale.

@@ -16,7 +16,7 @@ final class DispatchSession {
   let stream: Stream
   let cache: ChunkCache
   var dispatcher: Dispatcher
-  /// Whether a seek is being journaled. No decisions are made until it has replaced this session.
+  /// Whether a seek is being journaled. Processing pauses until it has replaced this session.
   var isSeeking = false
   /// Replays that are not durable yet. They are not fetched, because a crash would let other replays reuse their IDs.
   var uncommittedReplays: Set<CursorID> = []

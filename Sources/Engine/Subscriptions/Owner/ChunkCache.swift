@@ -15,34 +15,32 @@ final class CacheBudget: Sendable {
 /// Holds chunks by shard and offset, and evicts the oldest first. A delivery retains its own chunks, so any entry can
 /// be evicted at any time.
 final class ChunkCache {
+  private typealias Insertion = (shard: Int, start: Offset, serial: UInt64)
   private struct Entry {
     var chunk: FrameChunk
     /// The value of `lastSerial` when the chunk was inserted.
     var serial: UInt64
   }
-  private struct Row {
-    /// The entries are sorted by offset and do not overlap.
-    var entries: [Entry] = []
-  }
 
   private let budget: CacheBudget
   private let bytesMax: Int
-  private var rows: [Row]
+  /// The entries of each shard, which are sorted by offset and do not overlap.
+  private var rows: [[Entry]]
   /// The eviction order. Items whose entry was already removed are skipped.
-  private var insertions = Deque<(shard: Int, start: Offset, serial: UInt64)>()
+  private var insertions = Deque<Insertion>()
   private var lastSerial: UInt64 = 0
   private var entryCount = 0
   private(set) var byteCount = 0
 
   init(shardCount: Int, bytesMax: Int, budget: CacheBudget) {
-    rows = Array(repeating: Row(), count: shardCount)
+    rows = Array(repeating: [], count: shardCount)
     self.bytesMax = bytesMax
     self.budget = budget
   }
 
   /// Returns the chunk that contains the record at `offset`.
   func chunk(_ shard: Int, at offset: Offset) -> FrameChunk? {
-    let entries = rows[shard].entries
+    let entries = rows[shard]
     let index = entries.partitionPoint { $0.chunk.end <= offset }
     guard index < entries.count, entries[index].chunk.start <= offset else { return nil }
     return entries[index].chunk
@@ -50,7 +48,7 @@ final class ChunkCache {
 
   func put(_ chunk: FrameChunk, _ shard: Int) {
     guard !chunk.isEmpty else { return }
-    let entries = rows[shard].entries
+    let entries = rows[shard]
     // The chunk replaces all chunks that it overlaps, because two reads can split the same records differently.
     let first = entries.partitionPoint { $0.chunk.end <= chunk.start }
     var last = first
@@ -58,14 +56,14 @@ final class ChunkCache {
     for entry in entries[first..<last] { count(-entry.chunk.byteCount) }
     entryCount += 1 - (last - first)
     lastSerial += 1
-    rows[shard].entries.replaceSubrange(
+    rows[shard].replaceSubrange(
       first..<last, with: CollectionOfOne(Entry(chunk: chunk, serial: lastSerial)))
     insertions.append((shard, chunk.start, lastSerial))
     count(chunk.byteCount)
     while byteCount > bytesMax || budget.isExceeded && byteCount > chunk.byteCount {
       guard dropOldest(but: lastSerial) else { break }
     }
-    if insertions.count > 2 * entryCount + 64 { compactInsertions() }
+    if insertions.count > 2 * entryCount + 64 { insertions.removeAll { index(of: $0) == nil } }
   }
 
   /// Empties the cache if the node's budget is exceeded. Chunks that are still needed are read again.
@@ -78,42 +76,36 @@ final class ChunkCache {
 
   /// Removes the chunks that end at or below `offset`.
   func drop(_ shard: Int, below offset: Offset) {
-    let expired = rows[shard].entries.partitionPoint { $0.chunk.end <= offset }
+    let expired = rows[shard].partitionPoint { $0.chunk.end <= offset }
     guard expired > 0 else { return }
-    for entry in rows[shard].entries[..<expired] { count(-entry.chunk.byteCount) }
-    rows[shard].entries.removeFirst(expired)
+    for entry in rows[shard][..<expired] { count(-entry.chunk.byteCount) }
+    rows[shard].removeFirst(expired)
     entryCount -= expired
   }
 
   func clear() {
-    for index in rows.indices { rows[index].entries = [] }
+    for index in rows.indices { rows[index] = [] }
     insertions = []
     entryCount = 0
     count(-byteCount)
   }
 
   private func dropOldest(but newest: UInt64) -> Bool {
-    while let (shard, start, serial) = insertions.first {
-      guard serial != newest else { return false }
+    while let insertion = insertions.first, insertion.serial != newest {
       insertions.removeFirst()
-      let entries = rows[shard].entries
-      let index = entries.partitionPoint { $0.chunk.start < start }
-      guard index < entries.count, entries[index].serial == serial else { continue }
-      count(-entries[index].chunk.byteCount)
-      rows[shard].entries.remove(at: index)
+      guard let index = index(of: insertion) else { continue }
+      count(-rows[insertion.shard].remove(at: index).chunk.byteCount)
       entryCount -= 1
       return true
     }
     return false
   }
 
-  /// Removes the items of `insertions` whose entry no longer exists.
-  private func compactInsertions() {
-    insertions.removeAll { insertion in
-      let entries = rows[insertion.shard].entries
-      let index = entries.partitionPoint { $0.chunk.start < insertion.start }
-      return index == entries.count || entries[index].serial != insertion.serial
-    }
+  /// Returns the index of the inserted entry, or nil if it no longer exists.
+  private func index(of insertion: Insertion) -> Int? {
+    let entries = rows[insertion.shard]
+    let index = entries.partitionPoint { $0.chunk.start < insertion.start }
+    return index < entries.count && entries[index].serial == insertion.serial ? index : nil
   }
 
   private func count(_ bytes: Int) {

@@ -30,8 +30,6 @@ final class DeliveryBuilder {
     return due
   }
 
-  // MARK: Leasing
-
   /// Serves the consumers in turn until none of them can get a record.
   func serveConsumers(_ now: Instants) {
     guard owner.isDelivering, !fetcher.blocksDelivery else { return }
@@ -106,8 +104,6 @@ final class DeliveryBuilder {
     consumer.lingersUntil = nil
     return false
   }
-
-  // MARK: Finding the records
 
   /// Takes the delivery's chunks from the cache, and reads those that were evicted.
   /// - Parameter mayShrink: Whether the delivery is a batch that was formed in this same call stack.

@@ -1,6 +1,5 @@
 // Sends finished deliveries to their consumers, after checking that the lease and this node's ownership still hold.
 import Storage
-import Wire
 
 final class DeliverySender {
   private unowned let owner: SubscriptionOwner

@@ -1,5 +1,4 @@
 // A lease that has not been sent to its consumer yet, and the chunks that have been found for its records.
-import Storage
 import Wire
 
 final class PendingDelivery {

@@ -1,6 +1,5 @@
 // Applies the settle requests of consumers, and replies when their effects are durable.
 import Storage
-import Wire
 
 final class SettlementHandler {
   /// A request that is applied in several jobs, so that it does not block the executor.

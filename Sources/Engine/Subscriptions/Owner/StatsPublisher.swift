@@ -1,5 +1,4 @@
 // Copies the dispatcher's statistics to `SubscriptionStats`, where other threads can read them.
-import Storage
 import Wire
 
 final class StatsPublisher {

@@ -1,5 +1,4 @@
 // Handles the requests for a subscription's status and for its lists of consumers, leased records and dead letters.
-import Storage
 import Wire
 
 struct SubscriptionInspector {
