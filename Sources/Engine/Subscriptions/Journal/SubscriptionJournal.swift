@@ -77,9 +77,10 @@ final class SubscriptionJournal {
       uncommitted[last].deliveries += next.deliveries
       next.deliveries = []
     }
+    // A reply may add another reply to `next`, so the list is cleared first.
     let effects = next
-    effects.sendReplies()
     next.replies = []
+    effects.sendReplies()
   }
 
   /// Appends a snapshot after the earlier change sets. When it is durable, the records before it are trimmed.
