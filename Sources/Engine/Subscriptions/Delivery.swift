@@ -1,24 +1,25 @@
-// What a subscription hands to a consumer, and why a call about one can fail.
+// The deliveries that consumers receive, and the errors of subscription requests.
 import Storage
 import Wire
 
-/// Records for one consumer, in order, still in the frames they were stored in; encode them on your own executor.
+/// Records for one consumer, in order and still in their stored frames. Encode them on the consumer's executor.
 public struct Delivery: Sendable {
   public struct Pick: Sendable {
     public var offset: Offset
-    /// 1 for the first time.
+    /// The delivery count, starting at 1.
     public var delivery: UInt32
     public init(offset: Offset, delivery: UInt32) {
       self.offset = offset
       self.delivery = delivery
     }
   }
-  /// Some of one chunk's records.
+  /// The delivered records of one chunk.
   public struct Piece: Sendable {
+    /// The ID of the delivery cursor: the shard index, or a higher number for a replay.
     public var track: UInt32
     public var shardIndex: Int
     public var chunk: FrameChunk
-    /// Ascending, never empty, all inside `chunk`.
+    /// The records, sorted by offset. The array is never empty, and `chunk` contains all of them.
     public var picks: [Pick]
     public init(track: UInt32, shardIndex: Int, chunk: FrameChunk, picks: [Pick]) {
       self.track = track
@@ -40,14 +41,14 @@ public struct Delivery: Sendable {
     }
   }
 
-  /// Names the whole of it: for `giveBack` and `Attachment.settle`.
+  /// Identifies the whole delivery in `Engine.giveBack` and `Attachment.settle`.
   public var lease: LeaseID
-  /// In order of delivery.
+  /// The records, in delivery order.
   public var pieces: [Piece]
   public var recordCount: Int
-  /// When it is taken back unless settled; of all its records. nil: never (webhooks settle by their own clock).
+  /// The time at which the lease on all unsettled records expires. Webhooks have none, because they use a timeout.
   public var deadline: Timestamp?
-  /// A webhook's batch, to be settled as a whole.
+  /// Whether this is a webhook batch, which must be settled as a whole.
   public var isUnit: Bool
   public init(
     lease: LeaseID, pieces: [Piece], recordCount: Int, deadline: Timestamp?, isUnit: Bool
@@ -59,17 +60,17 @@ public struct Delivery: Sendable {
     self.isUnit = isUnit
   }
 
-  /// What acknowledges one of its records.
+  /// Returns the ID that acknowledges one record of this delivery.
   @inlinable
   public func ackID(_ pick: Pick, in piece: Piece) -> AckID {
     AckID(track: piece.track, offset: pick.offset, lease: lease.serial, epoch: lease.epoch)
   }
 }
 
-/// One handing over of records to one consumer; never used again, not after a restart either.
+/// Identifies one delivery to one consumer. IDs are not reused, even after a restart.
 public struct LeaseID: Hashable, Sendable {
   public var serial: UInt64
-  /// Of the owner that gave it: after a restart it is another.
+  /// Identifies the dispatcher that granted the lease. The value changes with every restart.
   public var epoch: UInt32
   public init(serial: UInt64, epoch: UInt32) {
     self.serial = serial
@@ -77,10 +78,10 @@ public struct LeaseID: Hashable, Sendable {
   }
 }
 
-/// Records that are not settled, up to the tail as it is known.
+/// The unsettled records up to the last known tail.
 public struct Backlog: Sendable, Equatable {
   public var records: Int
-  /// How long ago the oldest of them was appended; nil if there is none, or as long as nobody knows.
+  /// The age of the oldest unsettled record, or nil if there is none or its timestamp is not known yet.
   public var oldestAge: Duration?
   public init(records: Int, oldestAge: Duration?) {
     self.records = records
@@ -88,9 +89,9 @@ public struct Backlog: Sendable, Equatable {
   }
 }
 
-/// What a pull brought.
+/// The response to a pull request.
 public struct Pulled: Sendable {
-  /// nil: nothing came within the wait.
+  /// The records, or nil if none became available within the wait time.
   public var delivery: Delivery?
   public var backlog: Backlog
   public var state: SubscriptionSpec.State
@@ -102,134 +103,24 @@ public struct Pulled: Sendable {
 }
 
 public enum SubscriptionError: Error, Sendable, Equatable {
-  /// It was deleted.
+  /// The subscription was deleted.
   case notFound
-  /// Its stream was deleted, perhaps made again since.
+  /// The subscription's stream was deleted. A new stream with the same name may exist.
   case streamReplaced
-  /// The engine is stopping; nothing was done.
+  /// The Engine is stopping. The request had no effect.
   case stopping
-  /// Too much waits already; try again after a moment.
+  /// Too many requests are waiting. Retry after a short delay.
   case busy(String)
-  /// More consumers than a subscription may have.
+  /// The subscription has reached its limit of consumers.
   case tooManyConsumers(max: Int)
-  /// A webhook subscription was asked for messages, or the other way round.
+  /// The consumer's kind does not match the delivery type, for example a pull request on a webhook subscription.
   case wrongDelivery
-  /// Another owner has it; nothing was done.
+  /// Another node owns the subscription. The request had no effect.
   case fenced
-  /// The disk is full; nothing was done.
+  /// The disk is full. The request had no effect.
   case diskFull
   /// The journal or the stream's log cannot be read or written.
   case storage(String, applied: Applied)
-  /// A place that is beyond a shard's tail, or of a shard that the stream does not have.
+  /// The offset is beyond the shard's tail. If `tail` is nil, the stream has no such shard.
   case badPlace(shard: Int, tail: Offset?)
-}
-
-// MARK: - Requests and answers
-//
-// The words between a subscription and those who consume from it.
-
-/// A consumer that is pushed to.
-public struct ConsumerOptions: Sendable {
-  public enum Kind: String, Sendable { case pull, sse, webhook }
-  /// A webhook's batches: each is settled as a whole, and its membership is stored before it is delivered.
-  public struct Units: Sendable, Equatable {
-    public var recordsMax: Int
-    /// How long fewer records than that wait for more.
-    public var linger: Duration
-    public init(recordsMax: Int, linger: Duration) {
-      self.recordsMax = recordsMax
-      self.linger = linger
-    }
-  }
-  /// Shown in `consumers`; several may share it.
-  public var name: String
-  public var kind: Kind
-  /// Records it may have in flight; nil: a fair share of the subscription's.
-  public var share: Int?
-  /// Records of one delivery.
-  public var recordsMax = 100
-  /// Bytes of one delivery, about; one record at least.
-  public var bytesMax = 1 << 20
-  public var units: Units?
-  /// Deliveries it may be given before it asks for more.
-  public var credit: Int
-  public init(name: String, kind: Kind, share: Int? = nil, credit: Int) {
-    self.credit = credit
-    self.name = name
-    self.kind = kind
-    self.share = share
-  }
-}
-
-public enum ConsumerEvent: Sendable {
-  case delivery(Delivery)
-  /// Nothing follows; what it had in flight is not its own any more.
-  case ended(ConsumerEnd)
-}
-
-public enum ConsumerEnd: Sendable, Equatable {
-  /// The subscription was deleted.
-  case deleted
-  /// Its stream was deleted.
-  case streamReplaced
-  /// The engine is stopping.
-  case stopping
-  /// Its delivery is of another kind by now.
-  case wrongDelivery
-  /// The subscription cannot go on: its journal is damaged.
-  case failed(String)
-}
-
-/// A consumer's hold on its subscription. From any thread.
-public struct Attachment: Sendable {
-  enum Word: Sendable {
-    case credit(Int, newFirst: Bool)
-    case more(Int)
-    case settle(
-      LeaseID, UnitVerdict, reply: @Sendable (Result<SettleStatus, SubscriptionError>) -> Void)
-    case close
-  }
-  let say: @Sendable (Word) -> Void
-
-  /// From now on it is given up to `deliveries`, and then nothing until told again.
-  /// - Parameter newFirst: those of records that were never given out go before those that are due again.
-  public func credit(_ deliveries: Int, newFirst: Bool = false) {
-    say(.credit(deliveries, newFirst: newFirst))
-  }
-
-  /// It may be given so many more than it was allowed so far. Who says this of each delivery that it is done with never
-  /// has more of them waiting than it began with.
-  public func more(_ deliveries: Int) { say(.more(deliveries)) }
-
-  /// Settles everything of one delivery. Replies on the executor that it was attached with, after the commit;
-  /// `.stale` if the delivery was no longer its own.
-  public func settle(
-    _ lease: LeaseID, _ verdict: UnitVerdict,
-    reply: @escaping @Sendable (Result<SettleStatus, SubscriptionError>) -> Void = { _ in }
-  ) {
-    say(.settle(lease, verdict, reply: reply))
-  }
-
-  /// Leaves; what it has in flight goes to others at once. A delivery on its way may still come.
-  public func close() { say(.close) }
-}
-
-/// A pull that may still be waiting. From any thread.
-public struct PullTicket: Sendable {
-  let abandon: @Sendable () -> Void
-  /// The client went away: there is no reply any more, and what was leased for it is given back. Nothing after the
-  /// reply: then `Engine.giveBack` is what gives back.
-  public func cancel() { abandon() }
-}
-
-extension ConsumerEnd {
-  init(_ error: SubscriptionError) {
-    switch error {
-    case .notFound: self = .deleted
-    case .streamReplaced: self = .streamReplaced
-    case .stopping: self = .stopping
-    case .wrongDelivery: self = .wrongDelivery
-    default: self = .failed("\(error)")
-    }
-  }
 }

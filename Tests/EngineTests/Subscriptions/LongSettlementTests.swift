@@ -1,4 +1,4 @@
-// Requests with thousands of words: a part in each turn, and for everybody else as if it were one.
+// Tests that a large settle request is applied in parts but is journaled and answered as one request.
 import Testing
 import Wire
 
@@ -7,7 +7,7 @@ import Wire
 struct LongSettlementTests {
   private let bench: EngineBench
   private let subscription: Subscription
-  private let got: [EngineBench.Message]
+  private let messages: [EngineBench.Message]
 
   init() throws {
     bench = try EngineBench()
@@ -16,34 +16,34 @@ struct LongSettlementTests {
     for start in stride(from: 0, to: 3500, by: 500) {
       try bench.append((start..<(start + 500)).map(String.init), to: "s")
     }
-    var got: [EngineBench.Message] = []
-    while got.count < 3500 { got += try bench.pull("sub", max: 3500) }
-    self.got = got
+    var messages: [EngineBench.Message] = []
+    while messages.count < 3500 { messages += try bench.pull("sub", max: 3500) }
+    self.messages = messages
   }
 
   private var executor: TurnExecutor? { subscription.journal.executor as? TurnExecutor }
 
   private var inFlight: Int {
     bench.turns.asCurrent(executor) {
-      (subscription.local.owner as? SubscriptionOwner)?.core?.inFlight ?? 0
+      (subscription.local.owner as? SubscriptionOwner)?.active?.session.dispatcher.inFlight ?? 0
     }
   }
 
   private func begin(
     _ settlement: Settlement
   ) -> Box<Result<[SettleStatus], SubscriptionError>> {
-    let answer = Box<Result<[SettleStatus], SubscriptionError>>()
+    let response = Box<Result<[SettleStatus], SubscriptionError>>()
     bench.turns.asCurrent(bench.client) {
-      bench.engine.settle(subscription, settlement, on: bench.client) { answer.set($0) }
+      bench.engine.settle(subscription, settlement, on: bench.client) { response.set($0) }
     }
-    return answer
+    return response
   }
 
-  @Test func `no turn settles more than its part, and the journal has it as one`() throws {
-    let ids = got.map(\.ackID)
+  @Test func `each job settles at most one part, and the journal gets one record`() throws {
+    let ids = messages.map(\.ackID)
     let tail = subscription.journal.tail
-    // One is there twice: the second time it is stale, whatever part that is in.
-    let answer = begin(
+    // One ID appears twice. The second use is stale even though it is in another part.
+    let response = begin(
       Settlement(
         ack: Array(ids[..<1500]), nak: ids[2500...].map { .init($0) } + [.init(ids[0])],
         extend: ids[1500..<2000].map { .init($0, by: .seconds(60)) },
@@ -53,38 +53,38 @@ struct LongSettlementTests {
       most = max(most, before - inFlight)
       before = inFlight
     }
-    #expect(most == SubscriptionOwner.settledAtOnce)
+    #expect(most == SettlementHandler.partSize)
     #expect(inFlight == 500)
-    let statuses = try #require(answer.value).get()
+    let statuses = try #require(response.value).get()
     #expect(statuses.count == 3501)
     #expect(statuses.indices.filter { statuses[$0] == .stale } == [2500])
     #expect(subscription.journal.tail == tail + 1)
     #expect(try bench.crashed().status("sub").counts.dropped == 500)
   }
 
-  @Test func `a seek in the middle makes the rest stale`() throws {
-    let answer = begin(Settlement(ack: got.map(\.ackID)))
+  @Test func `a seek during the request makes the remaining parts stale`() throws {
+    let response = begin(Settlement(ack: messages.map(\.ackID)))
     bench.turns.run(jobsMax: 1)
-    let sought = Box<Result<[Offset], SubscriptionError>>()
+    let seekResult = Box<Result<[Offset], SubscriptionError>>()
     bench.turns.on(bench.client) {
-      bench.engine.seek(subscription, to: .earliest, on: bench.client) { sought.set($0) }
+      bench.engine.seek(subscription, to: .earliest, on: bench.client) { seekResult.set($0) }
     }
-    #expect(try sought.value?.get() == [.zero])
-    let statuses = try #require(answer.value).get()
+    #expect(try seekResult.value?.get() == [.zero])
+    let statuses = try #require(response.value).get()
     #expect(statuses.count == 3500 && statuses.contains(.stale) && statuses.contains(.ok))
     #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
   }
 
-  @Test func `a journal that fails in the middle fails all of it`() throws {
-    let early = begin(Settlement(ack: [got[0].ackID]))
+  @Test func `a journal failure during the request fails the whole request`() throws {
+    let early = begin(Settlement(ack: [messages[0].ackID]))
     bench.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
     bench.turns.run(jobsMax: 1)
-    let answer = begin(Settlement(ack: got[1...].map(\.ackID)))
+    let response = begin(Settlement(ack: messages[1...].map(\.ackID)))
     bench.turns.run()
     #expect(throws: SubscriptionError.self) { try early.value?.get() }
-    #expect(throws: SubscriptionError.self) { try answer.value?.get() }
+    #expect(throws: SubscriptionError.self) { try response.value?.get() }
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(60))
     #expect(try bench.pull("sub", max: 1).map(\.value) == ["0"])
