@@ -258,7 +258,7 @@ def test_a_rejected_resend_does_not_forget_the_batch_in_flight(cli, server, stre
     path.write_text(json.dumps({**json.loads(path.read_text()), "producer": "fenced", "sequence": 0, "ends": ends}))
     server.append(stream, 0, {"Producer-Id": "fenced", "Producer-Epoch": "2", "Producer-Seq": "0"})
     append_file(cli, stream, "a.jsonl", "1\n2\n", code=4)
-    assert json.loads(path.read_text())["ends"] == ends
+    assert json.loads(path.read_text()[:4096])["ends"] == ends
 
 
 def crc32c(data):
