@@ -92,7 +92,7 @@ struct NumberSyntax {
     guard let mark = marks.first else { return .formatted }
     // Indian grouping, as in 12,34,567, has pairs of digits before the last three.
     let isGrouped =
-      groups[0] <= 3 && groups.last == 3
+      groups[0] <= 3 && text.first != "0" && groups.last == 3
       && groups.dropFirst().allSatisfy { $0 == 3 || ($0 == 2 && mark == ",") }
     let isAddress = mark == "." && marks.count == 3
     return isGrouped && !isAddress && ".,' ’\u{a0}\u{202f}".contains(mark)

@@ -129,7 +129,10 @@ struct TableLayout {
         fitting.removeAll { $0.separator == .comma }
       }
     }
-    let best = fitting.max { ($0.matches, $0.width) < ($1.matches, $1.width) }
+    // Cells rarely contain tabs, so the tab wins a tie.
+    let best = (fitting.filter { $0.separator == .tab } + fitting).max {
+      ($0.matches, $0.width) < ($1.matches, $1.width)
+    }
     if let best {
       separator = best.separator
       alternative =
