@@ -1,18 +1,18 @@
-// The words of an append: what a caller asks beside the records, and what comes back.
+// The conditions, results and errors of an append.
 import Storage
 import Wire
 
-/// Conditions beside a frame's own stamps.
+/// Conditions for an append, in addition to the frame's own deduplication metadata.
 public struct AppendCondition: Sendable, Equatable {
-  /// Append only when the shard's tail is this.
+  /// The append succeeds only if the shard's tail is this offset.
   public var expectedTail: Offset?
-  /// Refuse a producer's skipped sequence: on a shard's own URL.
+  /// Rejects a skipped sequence number. Appends to a shard's own URL set this.
   public var refusesGap: Bool
-  /// A producer's request waits a moment for those that belong before it; nil: not at all.
+  /// The requests of the same producer that this one briefly waits for, or nil if it does not wait.
   public var order: ProducerOrder?
-  /// Monotonic: how long it does that; nil before it has begun.
+  /// The monotonic time at which the wait for `order` ends, or nil before it has started.
   var waitsUntil: Duration?
-  /// Monotonic: begin nothing from then on, for whoever asks has stopped waiting. nil: as long as calls last at most.
+  /// The monotonic time after which the append must not start, because the client has stopped waiting.
   public var deadline: Duration?
   public init(expectedTail: Offset? = nil, refusesGap: Bool = false, deadline: Duration? = nil) {
     self.expectedTail = expectedTail
@@ -22,20 +22,20 @@ public struct AppendCondition: Sendable, Equatable {
   public static let none = AppendCondition()
 }
 
-/// Which requests of a producer belong before one, in the shard that takes it.
+/// Identifies the request of the same producer that must precede this one in a shard.
 public enum ProducerOrder: Sendable, Equatable {
-  /// The one with the number before.
+  /// The request with the previous sequence number.
   case next
-  /// The same, but a producer may skip numbers: whole ranges at once, or single ones when nobody sends them in time.
+  /// Like `next`, but numbers may be skipped: a wide gap at once, and a narrow one after a timeout.
   case near
-  /// The one with this number: those between went to other shards.
+  /// The request with this sequence number. The requests in between went to other shards.
   case after(UInt64)
 }
 
-/// Where a batch's records are, once durable.
+/// The offsets of a durable batch.
 public struct Appended: Sendable, Equatable {
   public var offsets: Range<Offset>
-  /// The same batch had been appended before, here.
+  /// Whether the batch had already been appended at these offsets.
   public var isDuplicate: Bool
   public init(offsets: Range<Offset>, isDuplicate: Bool) {
     self.offsets = offsets
@@ -43,7 +43,7 @@ public struct Appended: Sendable, Equatable {
   }
 }
 
-/// Where a producer's last batch lies in a shard.
+/// The position of a producer's latest batch in a shard.
 public struct ProducerPlace: Sendable, Equatable {
   public var epoch: UInt64
   public var sequence: UInt64
@@ -64,29 +64,29 @@ public enum AppendError: Error, Sendable, Equatable {
   case sequenceTooOld(oldest: UInt64)
   case sequenceGap(expected: UInt64)
   case staleProducer(current: UInt64)
-  /// The shard remembers as many producers as it may; the oldest is not yet idle for long enough.
+  /// The shard tracks its maximum number of producers, and none has been idle for long enough to be evicted.
   case producersFull
   case idempotencyMismatch
   case idempotencyInProgress
   case idempotencyFull
-  /// One shard's part of the batch is larger than any frame of its log may be.
+  /// The records for one shard exceed the log's maximum frame size.
   case tooLarge(bytes: Int, bytesMax: Int)
-  /// Another owner has the shard; nothing was appended.
+  /// Another node owns the shard. Nothing was appended.
   case fenced
-  /// The queue to disk is full; try again after a moment.
+  /// The write queue is full. The caller should retry shortly.
   case busy
   case diskFull
   case device(String, applied: Applied)
-  /// The shard's owner could not be asked, or did not answer.
+  /// The shard's owner was unreachable or did not respond.
   case unavailable(String, applied: Applied)
-  /// The stream was deleted; nothing was appended.
+  /// The stream was deleted. Nothing was appended.
   case gone
-  /// The engine is stopping; nothing was appended.
+  /// The Engine is stopping. Nothing was appended.
   case stopping
 }
 
 extension AppendError {
-  /// The shard remembers as many stamps as it may; `Shard.roomAt` says when that is over.
+  /// Whether a deduplication table is full. `Shard.roomAt` gives the time at which it has capacity again.
   public var isForWantOfRoom: Bool { self == .producersFull || self == .idempotencyFull }
 }
 

@@ -1,5 +1,6 @@
-// The Engine: streams, appends, reads and live following, over whichever stores stand behind the two seams.
-// Whoever imports the Engine knows what it is given: stores, executors, clocks.
+// The Engine's facade for streams, appends, reads and live following, on top of a log store and a catalog store.
+//
+// It re-exports Storage, because callers must supply stores, executors and clocks.
 @_exported import Storage
 import Synchronization
 import Wire
@@ -7,14 +8,14 @@ import Wire
 public struct EngineSettings: Sendable {
   public var shardLimits = ShardLimits()
   public var catalogLimits = CatalogLimits()
-  /// How often records past their stream's retention are looked for.
+  /// How often the Engine checks for records that have exceeded their retention.
   public var retentionInterval = Duration.seconds(10)
-  /// Shards looked at in one go, so that a sweep over many holds no lane for long.
+  /// The number of streams that one retention job checks, so that a sweep never blocks a lane for long.
   public var retentionSlice = 500
   public var subscriptions = SubscriptionTuning()
-  /// Hears what belongs in the server's log and is no answer to anybody: a sentence each, on any thread.
+  /// Receives messages for the server's log, on any thread.
   public var notice: @Sendable (String) -> Void = { _ in }
-  /// Runs a long computation where it holds up no executor; unless told otherwise at once.
+  /// Runs a long computation without blocking an executor. The default runs it synchronously.
   public var background: @Sendable (@escaping @Sendable () -> Void) -> Void = { $0() }
   /// Mixed into ack IDs. Set it to a random number in each process: a restored store repeats its epochs, so that ack
   /// IDs from after the backup would otherwise be issued again.
@@ -34,15 +35,15 @@ public final class Engine: Sendable {
   private let isStopping = Atomic<Bool>(false)
   let shelfBudget = CacheBudget()
 
-  /// This node's term as the owner of its shards.
+  /// The epoch that this node claimed at startup.
   public var epoch: Epoch { services.epoch }
 
-  /// Claims a new epoch in `meta`, so that an owner from before can no longer write, and starts the Engine.
+  /// Claims a new epoch in `meta`, which fences earlier owners, and starts the Engine.
   /// - Parameters:
-  ///   - contents: what `CatalogContents.load` found in the same `meta`.
-  ///   - log: opened with `contents.liveShards`.
-  ///   - lanes: every executor that `log` names as a shard's.
-  ///   - cluster: if this node is one of several that share `meta` and `log`.
+  ///   - contents: The result of `CatalogContents.load` for the same `meta`.
+  ///   - log: A log store that was opened with `contents.liveShards`.
+  ///   - lanes: Every executor that `log` assigns to a shard.
+  ///   - cluster: The configuration if several nodes share `meta` and `log`.
   public static func open(
     _ contents: CatalogContents, meta: any MetaStore, log: any LogStore, time: any TimeSource,
     lanes: [any Executor], settings: EngineSettings, cluster: ClusterConfiguration? = nil,
@@ -114,13 +115,13 @@ public final class Engine: Sendable {
       connectorChanged: { connectorChanges.announce($0, $1) })
   }
 
-  /// The shard's owner, made now if there is none. On the shard's executor.
+  /// Returns the shard's owner, and creates it if needed. Call it on the shard's executor.
   func owner(of shard: Shard) -> ShardOwner {
     let local = shard.local.value
     if let owner = local.owner { return owner }
     let owner = ShardOwner(shard, services)
     if shard.isRemoved {
-      // Not kept: the two would hold one another for good.
+      // Storing this owner would create a permanent reference cycle.
       owner.end(.gone)
       return owner
     }
@@ -133,10 +134,10 @@ public final class Engine: Sendable {
 
   // MARK: Streams
 
-  /// The stream of this name, as of now. Cheap; from any thread.
+  /// Returns the current stream with this name. It is cheap, and any thread may call it.
   public func stream(named name: String) -> Stream? { catalog.streams.entry(named: name) }
 
-  /// Up to `limit` streams in name order that start with `prefix` and come after the name `after`.
+  /// Returns up to `limit` streams that start with `prefix` and sort after `after`, in order of name.
   public func streams(prefix: String, after: String?, limit: Int) -> [Stream] {
     catalog.streams.entries(prefix: prefix, after: after, limit: limit)
   }
@@ -153,8 +154,8 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Creates the stream, or finds that it is as `fields` say (only those present are compared).
-  /// - Parameter createOnly: refuse with `.alreadyExists` instead of comparing.
+  /// Creates the stream, or checks that the existing one matches the fields that are set.
+  /// - Parameter createOnly: Whether an existing stream fails with `.alreadyExists` instead of being compared.
   public func ensureStream(
     _ name: String, _ fields: StreamFields, createOnly: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<EnsureOutcome, CatalogError>) -> Void
@@ -169,7 +170,7 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Changes the stream as a merge patch would; `ifRevision` refuses a lost race.
+  /// Applies `fields` as a merge patch. Fails if `ifRevision` is set and is not the current revision.
   public func changeStream(
     _ name: String, _ fields: StreamFields, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
@@ -179,9 +180,9 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Deletes the stream; its followers hear that it is gone, and its space follows.
-  /// - Parameter force: also while it is used, which is `.inUse` otherwise. Subscriptions that read from it never
-  ///   deliver again, whatever has its name later.
+  /// Deletes the stream and ends its followers. The disk space is freed asynchronously.
+  /// - Parameter force: Whether to delete a stream that is in use instead of failing with `.inUse`. Its subscriptions
+  ///   never deliver again, even if the name is reused.
   public func deleteStream(
     _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
@@ -195,7 +196,7 @@ public final class Engine: Sendable {
 
   // MARK: Records
 
-  /// Gives `draft` its place in `shard` and replies on `executor` once it is durable, or with why not.
+  /// Appends `draft` to `shard`, and replies on `executor` once it is durable or has failed.
   public func append(
     _ draft: consuming FrameDraft, to shard: Shard, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
@@ -212,8 +213,8 @@ public final class Engine: Sendable {
     }
   }
 
-  /// The same for who must not outlive the shard's stay on this node: `.fenced` once it lives elsewhere, where the next
-  /// one has read the log by then and would not see what came behind. On the shard's executor.
+  /// Appends only while this node owns the shard, and otherwise fails with `.fenced`. Use it for a journal, whose next
+  /// owner would not see a write that arrives after it has read the log. Call it on the shard's executor.
   func appendHere(
     _ draft: consuming FrameDraft, to shard: Shard, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
@@ -224,13 +225,12 @@ public final class Engine: Sendable {
     owner(of: shard).append(draft, if: condition, on: executor, reply: reply)
   }
 
-  /// Raises the epoch of the producer `id` in `shard`: batches of lower epochs are `.staleProducer` from then on, when
-  /// nothing of the new one is written yet. Replies on `executor` with its last batch, once that is durable and no
-  /// later one can come up after a crash; nil if the shard remembers none. The same epoch may be claimed again; a lower
-  /// one is `.staleProducer`.
+  /// Raises the epoch of the producer `id` in `shard`, so that batches with a lower epoch fail with `.staleProducer`.
+  /// Replies on `executor` with the producer's latest batch, once that is durable and no later one can reappear after a
+  /// crash. Claiming the same epoch again is allowed.
   ///
-  /// The claim is kept in memory: whoever could still write under an older epoch is gone once this process is. Where
-  /// another node may become the shard's owner, that one has to learn of it.
+  /// The claim is kept only in memory, because writers with an older epoch do not outlive this process. If the shard
+  /// moves, the claim must be repeated with the new owner.
   public func claimProducer(
     _ id: String, epoch: UInt64, in shard: Shard, on executor: any Executor,
     reply: @escaping ClaimReply
@@ -243,7 +243,7 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Durable records from `from` on: at least one whole frame (which may begin before `from`), about `bytesMax`.
+  /// Reads about `bytesMax` bytes of durable records. The result has at least one frame, which may start before `from`.
   public func read(
     _ shard: Shard, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
@@ -252,13 +252,13 @@ public final class Engine: Sendable {
       return read(shard, from: from, bytesMax: bytesMax, in: cluster, on: executor, reply: reply)
     }
     services.mailboxes.post(to: shard.executor) { [services] in
-      // The log has forgotten it, and would call it a shard without records.
+      // The log has dropped a removed shard, and would report it as empty.
       guard !shard.isRemoved else { return executor.execute { reply(.failed(.gone)) } }
       services.log.read(shard.id, from: from, bytesMax: bytesMax, on: executor, reply: reply)
     }
   }
 
-  /// Where records of `shard` with a key may be, from `from` on: whoever wants only those passes over the rest.
+  /// Replies with the next range of offsets that may contain `key`, so that a filtered read can skip the others.
   public func seek(
     _ key: KeyDigest, in shard: Shard, from: Offset, on executor: any Executor,
     reply: @escaping @Sendable (KeyRun) -> Void
@@ -271,7 +271,7 @@ public final class Engine: Sendable {
     }
   }
 
-  /// The first record at or after `time`, or the tail.
+  /// Replies with the offset of the first record at or after `time`, or with the tail.
   public func find(
     _ time: Timestamp, in shard: Shard, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
@@ -285,7 +285,7 @@ public final class Engine: Sendable {
     }
   }
 
-  /// The same in each of `shards`, of which there is at least one.
+  /// Searches each of `shards`, which must not be empty.
   func find(
     _ time: Timestamp, in shards: [Shard], on executor: any Executor,
     reply: @escaping @Sendable ([Result<Offset, LogError>]) -> Void
@@ -296,8 +296,8 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Drops the records below `before` (at most the tail); replies with the earliest offset that holds from now on.
-  /// - Parameter deadline: monotonic; another node's owner is looked for no longer.
+  /// Deletes the records before `before`, which is capped at the tail, and replies with the new earliest offset.
+  /// - Parameter deadline: The monotonic time until which an owner on another node is searched for.
   public func trim(
     _ shard: Shard, before: Offset, until deadline: Duration? = nil, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
@@ -314,21 +314,21 @@ public final class Engine: Sendable {
   // MARK: Following
 
   public enum FollowOutcome: Sendable {
-    /// From now on every committed chunk comes to `deliver`, the first one beginning at `start`.
+    /// `deliver` receives every committed chunk, starting at `Following.start`.
     case following(Following)
-    /// The shard's tail is elsewhere: read up to it first.
+    /// The requested offset is not the tail. The caller must read up to `tail` first.
     case behind(tail: Offset)
-    /// The shard was removed, or the engine stops.
+    /// The shard was deleted, or the Engine is stopping.
     case gone
   }
   public enum FollowEvent: Sendable {
     case records(FrameChunk)
-    /// The stream was deleted (`gone`), or the engine stops: nothing follows.
+    /// The last event. `gone` is true if the stream was deleted.
     case ended(gone: Bool)
   }
-  /// Joins the live tail at `from` if that is exactly where it stands: the hand-over from history to live without a
-  /// hole. nil joins wherever it stands by then, which a busy loop that asks for a place may always be too late for.
-  /// `deliver` runs on `executor`, in order, once for each commit, and never before `reply`.
+  /// Joins the live tail if it is exactly at `from`, so that a reader switches from storage without a gap. If `from` is
+  /// nil, it joins at the current tail, which a reader of a busy shard might otherwise never reach. `deliver` runs on
+  /// `executor` once per commit, in order, and never before `reply`.
   public func follow(
     _ shard: Shard, from: Offset?, on executor: any Executor,
     deliver: @escaping @Sendable (FollowEvent) -> Void,
@@ -355,7 +355,7 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Looks at the streams after the name `after`, a slice at a time, and trims what their retention lets go.
+  /// Trims the expired records of the streams after the name `after`, one slice per job.
   private func sweep(_ lane: any Executor, after: String?) {
     guard !isStopping.load(ordering: .acquiring) else { return }
     lane.note("looking for streams with expired records")
@@ -367,7 +367,7 @@ public final class Engine: Sendable {
     lane.execute { [weak self, lane] in self?.sweep(lane, after: last.name) }
   }
 
-  /// The same with the logs of connectors.
+  /// Trims the expired records of connector logs in the same way.
   private func sweepLogs(_ lane: any Executor, after: String?) {
     guard !isStopping.load(ordering: .acquiring) else { return }
     let slice = connectors(prefix: "", after: after, limit: settings.retentionSlice)
@@ -398,19 +398,19 @@ public final class Engine: Sendable {
 
   var hasStopped: Bool { isStopping.load(ordering: .acquiring) }
 
-  /// Whether an append can be taken now: nil, or the reason why not.
+  /// The reason that appends are not accepted, or nil if they are.
   public var unready: String? {
     isStopping.load(ordering: .acquiring)
       ? "the server is shutting down" : services.cluster?.refusal ?? services.log.unready
   }
 
-  /// What is kept cannot be written, whichever node this one is.
+  /// Whether the store itself rejects writes, regardless of this node's state.
   public var isStoreAway: Bool { services.log.unready != nil }
 
-  /// What somebody should see to although appends are taken.
+  /// Problems that need an operator's attention, although appends are accepted.
   public var warnings: [String] { services.log.warnings + clock.warnings }
 
-  /// What is worth knowing and not wrong.
+  /// Informational notices.
   public var remarks: [String] { services.log.remarks }
 
   /// Describes the limit behind a `diskFull` error and how to make room. Nil if that limit is the local disk.
@@ -419,7 +419,7 @@ public final class Engine: Sendable {
   /// The largest frame that the store accepts.
   public var frameBytesMax: Int { services.log.frameBytesMax }
 
-  /// The servers that keep the logs; nil: this machine does.
+  /// The servers that store the logs, or nil for the embedded store.
   public var logServers: LogServers? { services.log.servers }
 
   public var metrics: [MetricSample] {
@@ -450,13 +450,13 @@ public final class Engine: Sendable {
     ] + subscriptionSamples + balancingSamples + clock.samples + services.log.metrics
   }
 
-  /// Refuses new appends and deliveries, finishes those in flight, ends followers, and closes the stores. Replies on
+  /// Rejects new appends and deliveries, finishes those in flight, ends the followers and closes the stores. Replies on
   /// `executor`.
   public func stop(on executor: any Executor, reply: @escaping @Sendable () -> Void) {
     isStopping.store(true, ordering: .releasing)
     catalog.stop()
     clock.stop()
-    // What serves a subscription appends to shards until it is settled: those go last.
+    // Shard owners stop last, because subscriptions append to shards until they have stopped.
     stopLanes(lanes[...], owners: { $0.subscriptionOwners(on: $1) }) { [self] in
       stopLanes(lanes[...], owners: { $0.shardOwners(on: $1) }) { [services, meta] in
         services.log.close {
@@ -466,7 +466,7 @@ public final class Engine: Sendable {
     }
   }
 
-  /// Stops the owners lane after lane; each once the answers it owes are given.
+  /// Stops the owners one lane at a time, each after it has sent its pending replies.
   private func stopLanes(
     _ rest: ArraySlice<any Executor>,
     owners find: @escaping @Sendable (Engine, any Executor) -> [any StoppableOwner],
@@ -511,44 +511,44 @@ public final class Engine: Sendable {
   }
 }
 
-/// What has to be brought to rest before the stores are closed. On its executor.
+/// An owner that must stop before the stores are closed. Its methods run on its executor.
 protocol StoppableOwner: AnyObject {
-  /// Takes nothing new; what is under way is still finished.
+  /// Rejects new work, but finishes the work in flight.
   func refuse()
-  /// True when no answer is owed.
+  /// Whether all replies have been sent.
   var isSettled: Bool { get }
-  /// Tells whoever waits that the Engine stops; nothing is taken from now on.
+  /// Fails all remaining callers with a shutdown error.
   func stop()
 }
 
 extension OwnerServices {
-  /// Tells the shard's owner and the log that it is no more; from any thread.
+  /// Notifies the shard's owner and the log that the shard was deleted. Any thread may call it.
   func remove(_ shard: Shard) {
     shard.publishRemoved()
     mailboxes.post(to: shard.executor) { end(shard) }
   }
 
-  /// The same on the shard's executor, once it is published as removed.
+  /// Performs the removal on the shard's executor, after it has been published.
   func end(_ shard: Shard) {
     let local = shard.local.value
     local.owner?.end(.gone)
     local.tail?.finish(gone: true)
-    // They hold the shard, which holds them.
+    // This breaks the reference cycles with the shard.
     (local.owner, local.tail, local.keys, local.sequences) = (nil, nil, nil, nil)
     log.remove(shard.id)
   }
 }
 
 extension Retention {
-  /// One shard's part of a stream's retention: bytes are shared out, age is not.
+  /// Returns the retention of one shard, which gets an equal share of the size limit.
   func share(of shardCount: Int) -> Retention {
     Retention(age: age, bytes: bytes.map { $0 / shardCount })
   }
 }
 
-/// A place in the live tail; let go of by `cancel`.
+/// A subscription to a shard's live tail.
 public struct Following: Sendable {
-  /// The first record that comes.
+  /// The offset of the first record that is delivered.
   public let start: Offset
   private let cancelFollowing: @Sendable () -> Void
 
@@ -557,6 +557,6 @@ public struct Following: Sendable {
     cancelFollowing = cancel
   }
 
-  /// Asks that no more events come; those already on their way may still.
+  /// Stops the events. Those that are in flight may still arrive.
   public func cancel() { cancelFollowing() }
 }

@@ -1,11 +1,11 @@
-// Producers of a stream of several shards: their requests take turns, however they arrive and wherever records go.
+// Orders the requests of a producer across the shards of a stream.
 import Storage
 import Wire
 
 extension Engine {
-  /// Replies on `executor` once it is the request's turn among its producer's, with what belongs before it in each of
-  /// `shards`, by their places in the stream: its appends carry that. A request that came too early waits for a moment
-  /// and is `.sequenceGap` then: to be sent again.
+  /// Waits until the producer's earlier requests have been admitted. Replies on `executor` with the preceding request
+  /// in each of `shards` (shard indexes), which the appends must carry as their `order`. If an earlier request does not
+  /// arrive in time, the result is `.sequenceGap`, and the client should retry.
   public func takeTurn(
     _ stamp: ProducerStamp, for shards: [Int], of stream: Stream, until deadline: Duration? = nil,
     on executor: any Executor,
@@ -47,7 +47,7 @@ extension Engine {
     }
   }
 
-  /// The same on this node. On the home shard's executor, as the reply.
+  /// Admits a request on this node. Runs and replies on the executor of the producer's coordinator shard.
   func takeTurnHere(
     _ stamp: ProducerStamp, for shards: [Int], of stream: Stream, until deadline: Duration?,
     reply: @escaping @Sendable (Result<[UInt64?], AppendError>) -> Void
@@ -61,10 +61,10 @@ extension Engine {
       reply: { reply($0) })
   }
 
-  /// A producer's request was refused for good, so that those behind it need not wait for it.
+  /// Reports that a producer's request was permanently rejected, so that later requests stop waiting for it.
   /// - Parameters:
-  ///   - shards: which ones of its shards did; nil if it came to none.
-  ///   - shard: the only one that it could go to, if it is known.
+  ///   - shards: The shards that rejected it, or nil if it reached none.
+  ///   - shard: The request's only possible shard, if that is known.
   public func refused(
     _ stamp: ProducerStamp, by shards: [Int]?, of stream: Stream, to shard: Shard? = nil
   ) {
@@ -88,7 +88,7 @@ extension Engine {
     ask(call, in: cluster, on: home.executor) { _ in }
   }
 
-  /// On the home shard's executor.
+  /// Runs on the executor of the producer's coordinator shard.
   func refusedHere(_ stamp: ProducerStamp, by shards: [Int]?, of stream: Stream) {
     stream.home(ofKey: stamp.id).local.value.sequences?.refuse(stamp, by: shards)
   }
@@ -98,22 +98,22 @@ extension Engine {
     let placement = services.cluster?.placement ?? 0
     if let sequencer = local.sequences {
       if sequencer.placement == placement { return sequencer }
-      // The home may have been elsewhere meanwhile, and this one have missed what happened there.
+      // The coordinator may have moved away and back, so this sequencer may have missed requests.
       sequencer.close()
     }
     let sequencer = ProducerSequencer(
       services, stream: stream.name, on: home.executor, placement: placement)
-    // One of a shard that is gone would hold nothing that anybody asks for again.
+    // A deleted shard must not retain a sequencer.
     if !home.isRemoved { local.sequences = sequencer }
     return sequencer
   }
 
-  /// Asks every shard that holds records what it remembers of a producer; replies on `executor`.
+  /// Fetches the producer's latest batches from every shard of `stream`, and replies on `executor`.
   func traces(
     of producer: String, in stream: Stream, on executor: any Executor,
     reply: @escaping @Sendable (ProducerSequencer.Traces) -> Void
   ) {
-    // A shard that nothing was appended to since the start, nor before, remembers nothing; in a cluster others know.
+    // An empty shard has no history. In a cluster, only its owner knows whether a shard is empty.
     let asked = services.cluster == nil ? stream.shards.filter { $0.tail > .zero } : stream.shards
     guard !asked.isEmpty else { return reply(.success([])) }
     let all = JoinAll<Result<ProducerTrace?, AppendError>>(asked.count) { traces in
@@ -148,13 +148,11 @@ extension Engine {
 }
 
 // MARK: - Engine keys
-//
-// Idempotency keys of a stream of several shards: claimed at their home before anything is appended, then settled.
 
 extension Engine {
-  /// Claims an idempotency key for a request with this digest; replies on `executor` with the claim, or with why not.
-  /// Whoever was let through appends frames that carry key and digest, and then settles the claim.
-  /// - Parameter deadline: monotonic; the claim is given up then, if its home cannot be asked.
+  /// Claims an idempotency key for a request, and replies on `executor`. On success, the caller must append frames that
+  /// carry the key and digest, and then call `settle`.
+  /// - Parameter deadline: The monotonic time until which the key's coordinator is searched for.
   public func claim(
     _ key: String, _ digest: BodyDigest, in stream: Stream, until deadline: Duration? = nil,
     on executor: any Executor, reply: @escaping @Sendable (Result<KeyClaim, AppendError>) -> Void
@@ -171,13 +169,13 @@ extension Engine {
     }
   }
 
-  /// Claims it on this node; replies on the home shard's executor.
+  /// Claims a key on this node, and replies on the executor of the key's coordinator shard.
   func claimHere(
     _ key: String, _ digest: BodyDigest, by claimant: KeyClaimant, in stream: Stream,
     reply: @escaping @Sendable (AppendError?) -> Void
   ) {
     let home = stream.home(ofKey: key)
-    // Not before the word of another loop that a request under this key, already answered, is over.
+    // Always enqueue, so that an earlier request's settlement from another event loop is processed first.
     services.mailboxes.queue(to: home.executor) { [self] in
       let keyClaims = keyClaims(of: home)
       keyClaims.claim(
@@ -191,7 +189,7 @@ extension Engine {
     }
   }
 
-  /// The request that `claim` was given to is over.
+  /// Reports the outcome of the request that holds `claim`.
   public func settle(_ claim: KeyClaim, _ outcome: KeyOutcome) {
     if let cluster = services.cluster { return tell(claim, outcome, in: cluster) }
     settleHere(claim.key, claim.digest, outcome, by: claim.claimant, in: claim.stream)
@@ -211,14 +209,14 @@ extension Engine {
     let local = home.local.value
     if let keyClaims = local.keys { return keyClaims }
     let keyClaims = IdempotencyClaims(services)
-    // One of a shard that is gone would hold nothing that anybody asks for again.
+    // A deleted shard must not retain its claims.
     if !home.isRemoved { local.keys = keyClaims }
     return keyClaims
   }
 
-  /// Asks every shard that holds records what it remembers of keys that are at home at `home`.
+  /// Loads the keys that `home` coordinates from every shard. Returns the number of shards that were queried.
   private func fill(_ keyClaims: IdempotencyClaims, of home: Shard, in stream: Stream) -> Int {
-    // A shard that nothing was appended to since the start, nor before, remembers nothing; in a cluster others know.
+    // An empty shard has no keys. In a cluster, only its owner knows whether a shard is empty.
     let asked = services.cluster == nil ? stream.shards.filter { $0.tail > .zero } : stream.shards
     let keyClaims = Confined(keyClaims, to: home.executor)
     let mailboxes = services.mailboxes
@@ -239,18 +237,19 @@ extension Engine {
   }
 }
 
-/// Leave for one request to append under its idempotency key.
+/// Permission for one request to append with its idempotency key.
 public struct KeyClaim: Sendable {
   let key: String
   let digest: BodyDigest
   let stream: Stream
-  /// This node's epoch, above a count of 40 bits.
+  /// Unique in the cluster: the node's epoch, followed by a 40-bit counter.
   fileprivate let number: UInt64
 
   var claimant: KeyClaimant { KeyClaimant(number: number) }
 }
 
 extension Stream {
-  /// The shard that an idempotency key belongs to, and where the keyless records of its request go.
+  /// Returns the coordinator shard of an idempotency key or a producer ID. Records without a key are appended to the
+  /// coordinator of their request's idempotency key.
   public func home(ofKey key: String) -> Shard { shard(forKeyHash: KeyHash.xxh64(key)) }
 }

@@ -1,4 +1,4 @@
-// Errors as people read them, wherever one ends up in a log, a status or a problem's detail.
+// The descriptions of the Engine's errors, for logs, statuses and problem details.
 import Storage
 import Wire
 

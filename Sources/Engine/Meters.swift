@@ -1,12 +1,12 @@
-// The Engine's own counters, read by `/metrics`.
+// The Engine's counters for `/metrics`.
 import Storage
 import Synchronization
 
 final class Meters: Sendable {
   let records = Atomic<Int>(0)
-  /// Idempotency keys that were asked for.
+  /// The number of idempotency key claims.
   let claims = Atomic<Int>(0)
-  /// Batches that were refused because their description did not fit them.
+  /// The number of batches that were rejected because their metadata did not match their bytes.
   let misdescribed = Atomic<Int>(0)
   let streamsCreated = Atomic<Int>(0)
   let streamsDeleted = Atomic<Int>(0)

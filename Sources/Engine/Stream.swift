@@ -1,9 +1,9 @@
-// Streams and shards as the rest of the house sees them: immutable descriptions with a few live numbers.
+// The handles of streams and shards: immutable descriptions with a few values that any thread can read.
 import Storage
 import Synchronization
 import Wire
 
-/// What a stream is meant to be.
+/// The configuration of a stream.
 public struct StreamSpec: Sendable, Equatable {
   public var shardCount: Int
   public var retention: Retention
@@ -20,20 +20,20 @@ public struct StreamSpec: Sendable, Equatable {
   }
 }
 
-/// A field of a request that may be left out. `.set(nil)` is an explicit null.
+/// An optional field of a request. `.set(nil)` represents an explicit null.
 public enum Field<Value: Sendable & Equatable>: Sendable, Equatable {
   case absent
   case set(Value)
 }
 
 extension Field {
-  /// Puts the value that is set in `value`'s place.
+  /// Overwrites `value` if the field is set.
   public func patch(_ value: inout Value) {
     if case .set(let wanted) = self { value = wanted }
   }
 }
 
-/// The fields of a request that something has otherwise, by their names in requests.
+/// Collects the names of the request fields that differ from an existing resource.
 public struct FieldDifferences {
   public var names: [String] = []
   public init() {}
@@ -43,28 +43,28 @@ public struct FieldDifferences {
   }
 }
 
-/// The fields of a stream that a request names. PUT compares or creates with them, PATCH changes by them.
+/// The stream fields of a request. PUT creates a stream with them or compares them, and PATCH applies them.
 public struct StreamFields: Sendable, Equatable {
   public var shardCount: Field<Int> = .absent
   public var retentionAge: Field<Duration?> = .absent
   public var retentionBytes: Field<Int?> = .absent
-  /// PUT: the labels. PATCH: only those to change, nil to remove.
+  /// For PUT, all labels. For PATCH, the labels to change, where nil removes one.
   public var labels: Field<[String: String?]> = .absent
   public var limits: Field<LimitChanges> = .absent
   public init() {}
 }
 
-/// A stream as it stands in the catalog; a change makes a new one that shares the shards.
+/// A snapshot of a stream's catalog entry. An update creates a new instance that shares the shards.
 public final class Stream: Sendable {
   public let name: String
-  /// Differs from every other stream that had or will have this name.
+  /// Distinguishes this stream from every earlier and later stream with the same name.
   public let incarnation: UInt64
   public let spec: StreamSpec
   public let createdAt: Timestamp
-  /// Of its catalog entry: the ETag.
+  /// The revision of the catalog entry, from which the ETag is derived.
   public let revision: Revision
   public let shards: [Shard]
-  /// nil without limits.
+  /// Nil if the stream has no limits.
   public let quota: Quota?
   public let restores: RestoreHistory
 
@@ -95,29 +95,29 @@ public final class Stream: Sendable {
     EntryVersion(incarnation: incarnation, revision: revision)
   }
 
-  /// The shard of a record with this key hash: the hash space is cut into equal ranges.
+  /// Returns the shard for a key hash. The hash space is divided into equal ranges.
   public func shard(forKeyHash hash: UInt64) -> Shard {
     shards[Int(hash.multipliedFullWidth(by: UInt64(shards.count)).high)]
   }
 }
 
-/// A shard's numbers at one moment.
+/// A snapshot of a shard's offsets.
 struct ShardView {
   var earliest: Offset
   var tail: Offset
-  /// When a record was appended that was looked up last: subscriptions often wait at one place.
+  /// The most recently looked-up record timestamp, cached because subscriptions often wait at the same offset.
   var knownTime: (offset: Offset, time: Timestamp)?
 }
 
-/// A shard's handle: who it is, and its numbers as last published by its owner.
+/// The handle of a shard: its identity, and the offsets that its owner last published.
 public final class Shard: Sendable {
   public let id: ShardID
-  /// Its place in its stream, from 0.
+  /// The shard's index in its stream.
   public let index: Int
   public let shardCount: Int
-  /// nil for journals and connector logs.
+  /// Nil for journals and connector logs.
   let streamName: String?
-  /// Where everything about it happens.
+  /// The executor on which all of the shard's operations run.
   public let executor: any Executor
 
   private let tailNow: Atomic<UInt64>
@@ -126,21 +126,21 @@ public final class Shard: Sendable {
   private let workNow = Atomic<Int>(0)
   private let removedNow = Atomic<Bool>(false)
   private let epochNow = Atomic<UInt64>(0)
-  /// The number of a placement map, 48 bits, and the place of this shard's node in it.
+  /// The cached placement: the map's version in the upper 48 bits, and the owner's node index in the lower 16.
   private let homeNow = Atomic<UInt64>(0)
   private let roomNow = Atomic<Int64>(.min)
   private let timeKnown = Mutex<(offset: Offset, time: Timestamp)?>(nil)
   private let trimWatchers = Mutex(TrimWatchers())
   let local: Confined<LocalState>
 
-  /// What serves it on this node, once something is asked of it.
+  /// The objects that serve the shard on this node. Each is created on first use.
   final class LocalState {
     var owner: ShardOwner?
-    /// Of the idempotency keys that are at home here.
+    /// The claims for the idempotency keys that this shard coordinates.
     var keys: IdempotencyClaims?
-    /// Of the producers that are at home here.
+    /// The sequencer for the producers that this shard coordinates.
     var sequences: ProducerSequencer?
-    /// In a cluster: the live tail, wherever the owner is.
+    /// The live tail in a cluster, where the owner may be on another node.
     var tail: ShardTail?
   }
 
@@ -159,19 +159,19 @@ public final class Shard: Sendable {
     local = Confined(LocalState(), to: executor)
   }
 
-  /// One past the last durable record.
+  /// The offset after the last durable record.
   public var tail: Offset { Offset(tailNow.load(ordering: .acquiring)) }
-  /// The first record kept.
+  /// The offset of the first retained record.
   public var earliest: Offset { Offset(earliestNow.load(ordering: .acquiring)) }
   public var bytes: Int { bytesNow.load(ordering: .relaxed) }
-  /// True once its stream was deleted.
+  /// Whether the shard's stream was deleted.
   public var isRemoved: Bool { removedNow.load(ordering: .acquiring) }
 
-  /// The key hashes that belong here, both ends included.
+  /// The key hashes that belong to this shard.
   public var keyRange: ClosedRange<UInt64> {
     let count = UInt64(shardCount)
     func start(_ index: UInt64) -> UInt64 {
-      // The least hash with hash · count >> 64 == index.
+      // The lowest hash for which (hash * count) >> 64 equals `index`.
       let (quotient, remainder) = count.dividingFullWidth((index, 0))
       return remainder == 0 ? quotient : quotient + 1
     }
@@ -180,7 +180,7 @@ public final class Shard: Sendable {
     return first...last
   }
 
-  /// What this node has appended here since it started, in bytes; each frame counts `frameWork` beside its own.
+  /// The bytes that this node has appended to the shard since it started, plus `frameWork` per frame.
   var work: Int { workNow.load(ordering: .relaxed) }
   private static let frameWork = 4 << 10
 
@@ -195,13 +195,13 @@ public final class Shard: Sendable {
     learn(earliest: earliest)
   }
   func publish(roomAt time: Timestamp) { roomNow.store(time.milliseconds, ordering: .relaxed) }
-  /// When a stamp has room again that was refused last, because the shard remembers too many.
+  /// The time at which the deduplication table that last rejected a request has capacity again.
   public var roomAt: Timestamp { Timestamp(milliseconds: roomNow.load(ordering: .relaxed)) }
   func publishRemoved() { removedNow.store(true, ordering: .releasing) }
 
-  // MARK: Times of records
+  // MARK: Record timestamps
 
-  /// What subscriptions reckon with, as it is now.
+  /// A snapshot for subscriptions.
   var view: ShardView {
     ShardView(earliest: earliest, tail: tail, knownTime: timeKnown.withLock { $0 })
   }
@@ -209,7 +209,7 @@ public final class Shard: Sendable {
 
   // MARK: In a cluster
 
-  /// Its node in the placement map `serial`, if that was looked up before.
+  /// Returns the owner's cached node index, if it was computed for the placement map with this version.
   func home(in serial: UInt64) -> Int? {
     let known = homeNow.load(ordering: .relaxed)
     return known >> 16 == serial ? Int(known & 0xffff) : nil
@@ -218,10 +218,10 @@ public final class Shard: Sendable {
     homeNow.store(serial << 16 | UInt64(home), ordering: .relaxed)
   }
 
-  /// Under which its owner wrote when that was last heard of.
+  /// The last known epoch of the shard's owner.
   var epoch: Epoch { Epoch(epochNow.load(ordering: .relaxed)) }
 
-  /// Takes over what its owner says, unless something newer is known.
+  /// Applies the status that the owner reported, unless a newer one is known.
   func learn(_ summary: ShardSummary, _ epoch: Epoch) {
     epochNow.max(epoch.rawValue, ordering: .relaxed)
     learn(earliest: summary.earliest)
@@ -235,7 +235,7 @@ public final class Shard: Sendable {
     for watcher in trimWatchers.withLock({ $0.all }) { watcher.tell() }
   }
 
-  /// Calls `tell`, on any thread, whenever records were trimmed, for as long as somebody holds what this returns.
+  /// Calls `tell` on any thread after each trim, for as long as the caller retains the result.
   func watchTrims(_ tell: @escaping @Sendable () -> Void) -> TrimWatch {
     let id = trimWatchers.withLock { watchers in
       watchers.lastID += 1
@@ -250,7 +250,7 @@ public final class Shard: Sendable {
       let id: UInt64
       let tell: @Sendable () -> Void
     }
-    /// In the order in which they came: that of their addresses would make a seed play differently each time.
+    /// An array in order of registration. Ordering by address would make simulations nondeterministic.
     var all: [Watcher] = []
     var lastID: UInt64 = 0
   }

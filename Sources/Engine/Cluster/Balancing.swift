@@ -1,26 +1,26 @@
-// Keeps any node from having much more to do than the others: the first of them asks all, and moves a shard if need be.
+// Balances load between nodes. The node with the lowest ID polls the others, and moves a shard if one is overloaded.
 import NIOCore
 import Storage
 import Synchronization
 import Wire
 
-/// A stream's shard that lives on another node for the sake of load.
+/// A shard that was moved to another node to balance the load.
 public struct MovedShard: Sendable, Equatable {
   public var stream: String
-  /// From 0.
+  /// The shard's index in its stream.
   public var index: Int
   public var node: NodeID
 }
 
-/// What balancing shows to others.
+/// The balancer's results, for metrics and for other nodes.
 final class BalanceBoard: Sendable {
-  /// What this node had to do when it was last measured.
+  /// This node's most recently measured load.
   let load = Mutex(NodeLoad())
-  /// Shards that this node has moved since it started, its own and others'.
+  /// The number of moves that this node has decided since it started.
   let moves = Atomic<Int>(0)
 }
 
-/// Looks at every interval, on the Engine's first lane.
+/// Measures the load at every interval, and performs the moves that `LoadBalancer` decides. Confined to the first lane.
 final class Balancer {
   private weak var engine: Engine?
   private let cluster: Cluster
@@ -70,7 +70,7 @@ final class Balancer {
   }
 
   private func heard(_ loads: [(node: NodeID, load: NodeLoad)]) {
-    // Whoever did not answer may be about to go, and views may have changed.
+    // A node that did not respond may be about to leave, and the view may have changed.
     guard loads.map(\.node) == cluster.holders else { return core.forget() }
     var pins = cluster.pins
     let changes = core.look(loads, pinned: pins.pins.map(\.shard), now: time.monotonic)
@@ -85,7 +85,7 @@ final class Balancer {
       PinnedShards.bucket, PinnedShards.key, pins.encoded,
       if: pins.revision == Revision(0) ? .absent : .at(pins.revision), on: lane
     ) { [weak engine, cluster] result in
-      // If somebody was quicker, or nobody knows, the store tells all nodes what holds.
+      // After a conflict or an unknown outcome, the catalog watch delivers the stored value to every node.
       guard case .success(let revision) = result else { return }
       cluster.board.moves.wrappingAdd(moves, ordering: .relaxed)
       var pins = pins
@@ -95,13 +95,13 @@ final class Balancer {
   }
 }
 
-/// The loads of several nodes, as they come in.
+/// Collects the loads of several nodes as their responses arrive.
 private final class LoadSurvey {
   private var loads: [(node: NodeID, load: NodeLoad)]
   private var missing: Int
   private let then: ([(node: NodeID, load: NodeLoad)]) -> Void
 
-  /// - Parameter then: is called with those that answered, by id.
+  /// - Parameter then: Receives the loads of the nodes that responded, sorted by node ID.
   init(
     _ nodes: [NodeID], _ own: NodeLoad,
     then: @escaping ([(node: NodeID, load: NodeLoad)]) -> Void
@@ -121,19 +121,19 @@ private final class LoadSurvey {
 }
 
 extension NodeLoad {
-  /// The first byte of what is asked of a node, not of one of its shards.
+  /// The message type. Messages to a node use different first bytes than calls to a shard's owner.
   private static let word: UInt8 = 100
   static let question = ByteBuffer(integer: word)
   static func isQuestion(_ message: ByteBuffer) -> Bool { message == question }
 }
 
 extension Engine {
-  /// Follows what is pinned, and takes its part in balancing.
+  /// Starts watching the pinned shards and measuring the load.
   func beginBalancing(in cluster: Cluster) {
     meta.watch(PinnedShards.bucket) { [weak self] change in
       self?.apply(PinnedShards(decoding: change.value, revision: change.revision))
     }
-    // From memory, as it was when the store was opened. No news to anybody.
+    // The store serves this list from memory. No watcher needs to be notified at startup.
     if let record = (try? meta.list(PinnedShards.bucket))?.first {
       _ = cluster.apply(PinnedShards(decoding: record.value, revision: record.revision))
     }
@@ -156,18 +156,16 @@ extension Engine {
 }
 
 // MARK: - The decision
-//
-// Which shard moves when one node has much more to do than the others. No clocks or executors.
 
-/// What a node has to do: about as many bytes a second as its owners append, requests counted in.
+/// The load of a node: the bytes per second that its shards append, plus a fixed cost per request.
 struct NodeLoad: Sendable, Equatable {
   struct Part: Sendable, Equatable {
     var shard: ShardID
     var load: Int
   }
-  /// Everything that it owns.
+  /// The load of all shards that the node owns.
   var total = 0
-  /// Those of its streams' shards that have most to do, the first one most.
+  /// The busiest stream shards, in descending order of load.
   var busiest: [Part] = []
 
   var message: ByteBuffer {
@@ -191,20 +189,20 @@ extension NodeLoad {
   }
 }
 
-/// Measures it from what each shard has taken since the start.
+/// Computes a node's load from the cumulative work counters of its shards.
 struct LoadMeter {
   private struct Known {
     var work: Int
-    /// Bytes a second, the latest counting most.
+    /// An exponential moving average, in bytes per second.
     var rate: Double
   }
   private var known: [ShardID: Known] = [:]
   private var last: Duration?
-  /// What was measured longer ago than this hardly counts.
+  /// The time constant of the moving average.
   private static let memory = Duration.seconds(10)
   static let busiestMax = 64
 
-  /// - Parameter shards: all that the node owns, with what they have taken; a stream's may move.
+  /// - Parameter shards: Every shard that the node owns, with its work counter. Only stream shards can be moved.
   mutating func measure(
     _ shards: [(id: ShardID, work: Int, isStream: Bool)], now: Duration
   ) -> NodeLoad {
@@ -215,7 +213,7 @@ struct LoadMeter {
     next.reserveCapacity(shards.count)
     var load = NodeLoad()
     for (id, work, isStream) in shards {
-      // One that has just come begins at nothing: what it took before was another stay's.
+      // A newly owned shard starts at a rate of zero, because its counter includes earlier periods of ownership.
       var entry = known[id] ?? Known(work: work, rate: 0)
       if passed > 0 { entry.rate += (Double(work - entry.work) / passed - entry.rate) * weight }
       entry.work = work
@@ -232,11 +230,11 @@ struct LoadMeter {
 }
 
 public struct BalancingSettings: Sendable {
-  /// How long one node must have had too much to do before a shard moves.
+  /// How long a node must be overloaded before a shard is moved.
   public var maxWait = Duration.seconds(30)
-  /// How often the nodes are asked.
+  /// How often the nodes are polled.
   public var interval = Duration.seconds(5)
-  /// Bytes a second above the mean that are worth no move: any node does that by the way.
+  /// A node is not overloaded unless it exceeds the mean load by at least this many bytes per second.
   public var floor = 1 << 20
   public init() {}
 
@@ -247,38 +245,36 @@ public struct BalancingSettings: Sendable {
   }
 }
 
-/// One shard that is to live elsewhere.
 struct ShardMove: Sendable, Equatable {
   var shard: ShardID
   var from: NodeID
   var to: NodeID
 }
 
-/// Moves one shard at a time, and only where a node has clearly had more to do than its part for a while: a move costs
-/// a pause, and loads come and go. What has been quiet for long goes back to where the hash has it, which nobody
-/// notices, so that every node keeps about as many shards as any other.
+/// Moves one shard at a time, and only after a sustained overload, because a move pauses appends and load fluctuates. A
+/// pinned shard that stays idle returns to its hashed node, so that all nodes keep similar numbers of shards.
 struct LoadBalancer {
   struct Changes: Equatable {
     var move: ShardMove?
-    /// Pinned shards that need it no more.
+    /// Pinned shards that have been idle for long enough to be unpinned.
     var quiet: Set<ShardID> = []
     var isEmpty: Bool { move == nil && quiet.isEmpty }
   }
   private let settings: BalancingSettings
-  /// Nodes that have too much to do, and since when.
+  /// The time at which each overloaded node became overloaded.
   private var busySince: [NodeID: Duration] = [:]
-  /// Pinned shards that have next to nothing to do, and since when.
+  /// The time at which each idle pinned shard became idle.
   private var quietSince: [ShardID: Duration] = [:]
 
   init(_ settings: BalancingSettings) { self.settings = settings }
 
-  /// Not all nodes could be asked: what was seen before says nothing any more.
+  /// Discards the observations, because a node could not be polled.
   mutating func forget() {
     busySince = [:]
     quietSince = [:]
   }
 
-  /// - Parameter loads: of all nodes that take shards, by id.
+  /// - Parameter loads: The loads of all nodes that can own shards, sorted by node ID.
   mutating func look(
     _ loads: [(node: NodeID, load: NodeLoad)], pinned: [ShardID] = [], now: Duration
   ) -> Changes {
@@ -299,11 +295,12 @@ struct LoadBalancer {
     func highest(without part: NodeLoad.Part) -> Int {
       max(most.load.total - part.load, least.load.total + part.load)
     }
-    // The one that leaves both with the least; a single busy shard would only take the trouble along.
+    // Choose the shard that minimizes the higher of the two loads. Moving a single hot shard would only move the
+    // overload.
     guard let best = most.load.busiest.min(by: { highest(without: $0) < highest(without: $1) }),
       most.load.total - highest(without: best) > mean / 10
     else { return nil }
-    // What comes of it has to show before the next one.
+    // Wait for the effect of this move before deciding on another.
     busySince = [:]
     return ShardMove(shard: best.shard, from: most.node, to: least.node)
   }
@@ -311,7 +308,7 @@ struct LoadBalancer {
   private mutating func quiet(
     _ loads: [(node: NodeID, load: NodeLoad)], _ pinned: [ShardID], _ now: Duration
   ) -> Set<ShardID> {
-    // Where more are busy than a node tells of, those that it leaves out may be, too.
+    // A node reports only its busiest shards. If its list is full, an unlisted shard may be busy too.
     if loads.contains(where: { $0.load.busiest.count >= LoadMeter.busiestMax }) { quietSince = [:] }
     let active = Set(
       loads.flatMap(\.load.busiest).filter { $0.load > settings.floor / 16 }.map(\.shard))
@@ -324,14 +321,12 @@ struct LoadBalancer {
 }
 
 // MARK: - Node presence
-//
-// Which nodes serve what the store holds, as the store itself shows it: so that no two clusters do, each by itself.
 
-/// What a node tells in the store while it serves, for others that cannot talk to it.
+/// The details that a serving node publishes in the store, for nodes that cannot reach it by gossip.
 public struct NodeIdentity: Sendable, Equatable {
-  /// Where others reach its gossip.
+  /// The node's gossip address.
   public var gossip: String
-  /// Tells keys apart, and nothing else about them.
+  /// A fingerprint of the cluster key, which reveals nothing about the key.
   public var keyMark: String
   public init(gossip: String, keyMark: String) {
     self.gossip = gossip
@@ -339,28 +334,29 @@ public struct NodeIdentity: Sendable, Equatable {
   }
 }
 
-/// A node that finds others at work in the store, and not among those that it sees, does not begin to serve: it has
-/// another key, or does not reach them. Whoever served before goes on: for cuts between nodes there are views.
+/// A node does not start serving if the store shows an active node that is missing from its view, because it then has a
+/// different cluster key or cannot reach that node. A node that already serves continues; the quorum rule handles
+/// partitions.
 final class NodePresence: Sendable {
   static let bucket = "presence"
   private static let every = 3
-  /// Long enough for a slow store, and shorter than a node waits that hears nobody.
+  /// How long a heartbeat counts: long enough for a slow store, and shorter than an isolated node waits at startup.
   private static let aliveFor = Duration.seconds(8)
-  /// What is found in the store may be old: for so long a node looks whether it is.
+  /// An entry that exists at startup may be stale. The node waits this long for it to be refreshed.
   private static let looksFor = Duration.milliseconds(4500)
-  /// Two that began at the same moment may not have seen each other: the later one steps back.
+  /// Two nodes that start together can miss each other. Within this time, the one with the higher epoch stops serving.
   private static let youngFor = Duration.seconds(30)
 
   private struct Other {
     var epoch: Epoch
     var identity: NodeIdentity
     var revision: Revision
-    /// nil: it was there when this node started, and may be long gone.
+    /// The time of the last heartbeat, or nil if the entry predates this node's start and may be stale.
     var heard: Duration?
   }
   private struct State {
     var others: [NodeID: Other] = [:]
-    /// Whoever was in a view of this node's is no stranger: when it is gone from there, views and fences decide.
+    /// Nodes that have appeared in this node's view. If one disappears again, views and fencing handle it.
     var met: Set<NodeID> = []
     var servingSince: Duration?
     var startedAt: Duration?
@@ -377,7 +373,7 @@ final class NodePresence: Sendable {
     self.epoch = epoch
   }
 
-  /// Why this node must not serve with the nodes of `view`; nil if it may.
+  /// Returns the reason that this node must not serve with `view`, or nil if it may.
   func objection(to view: ClusterView, at now: Duration) -> String? {
     let (others, servingSince, startedAt) = state.withLock { state in
       state.met.formUnion(view.nodes.map(\.id))
@@ -426,7 +422,7 @@ final class NodePresence: Sendable {
 
   func begin(at now: Duration) { state.withLock { $0.startedAt = now } }
 
-  /// Says from time to time that this node serves. To be called every second while it does.
+  /// Writes a heartbeat on every third call. Call it every second while the node serves.
   func tell(in engine: Engine) {
     let now = engine.services.time.monotonic
     let isDue = state.withLock { state in
@@ -446,7 +442,7 @@ final class NodePresence: Sendable {
 }
 
 extension Engine {
-  /// Looks who else serves from this store, and says so of itself.
+  /// Starts watching the other nodes' heartbeats and writing this node's own.
   func beginPresence(in cluster: Cluster) {
     guard let presence = cluster.presence else { return }
     let time = services.time
@@ -462,7 +458,7 @@ extension Engine {
   private func keepPresence(_ presence: NodePresence, in cluster: Cluster) {
     lanes[0].schedule(after: .seconds(1)) { [weak self] in
       guard let self, !hasStopped else { return }
-      // Whom it kept from serving may be gone; and who began with it may have been first.
+      // Reevaluate the view: a conflicting node may have stopped, or one that started concurrently may have appeared.
       if let view = cluster.lastView { apply(view, isNews: false) }
       if cluster.refusal == nil { presence.tell(in: self) }
       keepPresence(presence, in: cluster)

@@ -1,11 +1,11 @@
-// A change of the catalog is answered once the other nodes show it, too.
+// Propagates catalog changes between the nodes of a cluster.
 import NIOCore
 import Storage
 import Wire
 
-/// What one node tells all others: look up this name.
+/// Tells another node to reload one catalog entry.
 struct CatalogNews {
-  /// The first byte of what is said to a node, not to one of its shards; `NodeLoad` has another.
+  /// The message type. It differs from the first byte of every other peer message.
   private static let word: UInt8 = 101
   var kind: Engine.CatalogKind
   var name: String
@@ -17,7 +17,7 @@ struct CatalogNews {
     return buffer
   }
 
-  /// nil: the message is something else.
+  /// Returns nil if the message has another type.
   init?(_ message: ByteBuffer) {
     guard message.getInteger(at: message.readerIndex) == Self.word else { return nil }
     var reader = PeerReader(message)
@@ -34,11 +34,11 @@ struct CatalogNews {
 }
 
 extension Engine {
-  /// A node that stands still or is cut off is not waited for any longer.
+  /// How long to wait for a stalled or partitioned node.
   private static let newsPatience = Duration.seconds(1)
 
-  /// Replies with what became of a change, on `executor`. Nodes follow the catalog some milliseconds behind, and
-  /// whoever has this answer must not find on another node what was before.
+  /// Replies with the result of a catalog change after the other nodes have loaded it. Their watches lag by a few
+  /// milliseconds, and a client that has the response must not see the old entry on another node.
   func answer<Value: Sendable>(
     _ result: Result<Value, CatalogError>, to change: CatalogNews, on executor: any Executor,
     reply: @escaping @Sendable (Result<Value, CatalogError>) -> Void
@@ -50,7 +50,7 @@ extension Engine {
     tellOthers(change.message, in: cluster, on: executor) { reply(result) }
   }
 
-  /// Calls `then` on `executor` once each other node has answered `news`, or was waited for long enough.
+  /// Calls `then` on `executor` after every other node has acknowledged `news` or has timed out.
   func tellOthers(
     _ news: ByteBuffer, in cluster: Cluster, on executor: any Executor,
     then: @escaping @Sendable () -> Void
@@ -67,13 +67,11 @@ extension Engine {
 }
 
 // MARK: - The shared catalog
-//
-// The catalog as several nodes share it: each takes over what the others change.
 
 extension Engine {
   public enum CatalogKind: String, Sendable { case stream, subscription, connector, token }
 
-  /// From now on takes over what other nodes change in the catalog.
+  /// Starts applying the catalog changes of other nodes.
   func followCatalog() {
     let lane = lanes[0]
     meta.watch(StoredStream.bucket) { [catalog] in catalog.streams.heard($0, on: lane) }
@@ -84,8 +82,8 @@ extension Engine {
     meta.watch(StoredToken.bucket) { [catalog] in catalog.tokens.heard($0, on: lane) }
   }
 
-  /// Takes over what the store says of `name` now, for a client may come here with what another node has just told it.
-  /// Calls `then` on `executor`, with why that is not known if it is not. Only in a cluster is there anything to learn
+  /// Reloads one entry from the store, because a client may arrive with a name that it just created on another node.
+  /// Calls `then` on `executor`, with an error if the store cannot be read. This is needed only in a cluster
   /// (`isOneOfSeveral`).
   public func learn(
     _ kind: CatalogKind, named name: String, on executor: any Executor,
@@ -100,7 +98,7 @@ extension Engine {
     }
   }
 
-  /// The same of everything that other nodes have changed before this call.
+  /// Loads every change that other nodes made before this call.
   public func learnAll(
     on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void
   ) {

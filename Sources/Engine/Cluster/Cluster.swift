@@ -1,23 +1,23 @@
-// What the Engine knows of its cluster: which node it is, who is there, and where shards live.
+// The Engine's cluster state: this node's ID, the current view and the placement of shards.
 import NIOCore
 import Storage
 import Synchronization
 import Wire
 
-/// What makes an Engine one of several.
+/// The configuration that makes an Engine a node of a cluster.
 public struct ClusterConfiguration: Sendable {
   public var node: NodeID
   public var peers: any PeerNetwork
-  /// How long a call looks for a shard's owner before it fails: longer than it takes to find a dead node and to take
-  /// its shards over.
+  /// How long a call searches for a shard's owner. It must exceed the time to detect a dead node and take over its
+  /// shards.
   public var maxWait = Duration.seconds(15)
-  /// How long an owner may give out records after the log has last shown it to be the only one; and how long the next
-  /// one waits before it does, if the former left no farewell.
+  /// The length of an owner's lease. An owner may serve reads for this long after the log last confirmed its ownership.
+  /// A new owner waits this long unless the previous one released the shard.
   public var ownerTerm = Duration.milliseconds(400)
   public var balancing = BalancingSettings()
-  /// What it tells of itself in the store; nil: nothing, and it asks nobody before it serves.
+  /// The details to publish in the store. If nil, the node publishes nothing and does not check for other nodes.
   public var identity: NodeIdentity?
-  /// Hears of each shard that was moved for the sake of load, on every node, from any thread.
+  /// Called on every node, from any thread, for each shard that is moved to balance the load.
   public var moved: @Sendable (MovedShard) -> Void = { _ in }
   public init(node: NodeID, peers: any PeerNetwork) {
     self.node = node
@@ -39,12 +39,12 @@ final class Cluster: Sendable {
     var judge = ViewJudge()
     var map = PlacementMap(serial: 0, nodes: [])
     var pins = PinnedShards()
-    /// Why this node owns nothing, if it does not.
+    /// The reason that this node may not own shards, or nil if it may.
     var refusal: String? = "the cluster nodes have not discovered each other yet"
     var watchers: [@Sendable () -> Void] = []
-    /// All that can be asked, those that hand over their shards included.
+    /// All reachable nodes, including draining ones.
     var present: [NodeID] = []
-    /// The messages that all of them understand.
+    /// The highest peer protocol version that all nodes support.
     var messages = 1
     var lastView: ClusterView?
   }
@@ -80,7 +80,7 @@ final class Cluster: Sendable {
     return map.nodes[place] == node ? .here : .node(map.nodes[place])
   }
 
-  /// `shards` by where they live, in their order.
+  /// Groups `shards` by owner, and keeps their order.
   func byHome(_ shards: [Shard]) -> [(home: Engine.Home, shards: [Shard])] {
     var groups: [(home: Engine.Home, shards: [Shard])] = []
     for shard in shards {
@@ -94,13 +94,13 @@ final class Cluster: Sendable {
     return groups
   }
 
-  /// Why this node takes no part at the moment, or nil.
+  /// The reason that this node is not serving, or nil.
   var refusal: String? { state.withLock { $0.refusal } }
 
-  /// Takes a new view; returns whom to tell that shards live elsewhere now, or nil if none does.
+  /// Applies a view. Returns the watchers to notify, or nil if the placement did not change.
   /// - Parameters:
-  ///   - objection: why this node must not serve with it.
-  ///   - isNews: false for the last one once more, which does nothing if there is another by now.
+  ///   - objection: A reason that this node must not serve with the view.
+  ///   - isNews: False when the last view is reapplied, which has no effect if a newer one has arrived.
   func apply(
     _ view: ClusterView, objection: String? = nil, isNews: Bool = true
   ) -> [@Sendable () -> Void]? {
@@ -129,7 +129,7 @@ final class Cluster: Sendable {
     }
   }
 
-  /// The same with what is pinned by now, unless something newer is known.
+  /// Applies `pins` unless a newer revision is known. Returns the watchers to notify, or nil if nothing moved.
   func apply(_ pins: PinnedShards) -> [@Sendable () -> Void]? {
     state.withLock { state in
       guard pins.revision > state.pins.revision else { return nil }
@@ -142,30 +142,31 @@ final class Cluster: Sendable {
     }
   }
 
-  /// What is pinned, as far as this node has heard.
+  /// The latest pinned shards that this node knows.
   var pins: PinnedShards { state.withLock { $0.pins } }
 
-  /// Those that shards are shared out among, by id; none while this node takes no part.
+  /// The nodes that can own shards, sorted by ID. Empty while this node is not serving.
   var holders: [NodeID] { state.withLock { $0.refusal == nil ? $0.map.nodes : [] } }
 
-  /// The last one that was taken, believed or not.
+  /// The most recent view, even if it lacked a quorum.
   var lastView: ClusterView? { state.withLock { $0.lastView } }
 
-  /// Changes whenever shards may live elsewhere.
+  /// A version number that changes whenever a shard may have moved.
   var placement: UInt64 { state.withLock { $0.map.serial } }
 
-  /// Whether every node knows the order of a producer's requests. While some are of version 0.1, nobody keeps it.
+  /// Whether every node can order a producer's requests. Nodes of version 0.1 cannot, so ordering is off while one is
+  /// present.
   var knowsOrder: Bool { state.withLock { $0.messages >= 2 } }
 
-  /// For a producer's request, until this node has seen who is there. If it waited for its owners as others do, it
-  /// would come to them without its order.
+  /// The error for a producer's request until the first view arrives. If the request waited for its owners instead, it
+  /// would reach them without ordering information.
   var refusalOfOrder: AppendError? {
     state.withLock { state in
       state.lastView == nil ? state.refusal.map { .unavailable($0, applied: .no) } : nil
     }
   }
 
-  /// The other nodes that are there.
+  /// The other reachable nodes.
   var others: [NodeID] { state.withLock { $0.present.filter { $0 != node } } }
 
   func watch(_ watcher: @escaping @Sendable () -> Void) {
@@ -173,22 +174,23 @@ final class Cluster: Sendable {
   }
 }
 
-/// Every shard by its id, for calls from other nodes.
+/// Finds a shard by its ID, for calls from other nodes.
 final class ShardIndex: Sendable {
   struct Entry: Sendable {
     var shard: Shard
-    /// The name of the stream that it is a shard of; nil for journals and logs.
+    /// The name of the shard's stream, or nil for a journal or a connector log.
     var stream: String?
   }
   private let entries = Mutex<[ShardID: Entry]>([:])
 
   subscript(_ id: ShardID) -> Entry? { entries.withLock { $0[id] } }
 
-  /// In the order of their ids.
+  /// Sorted by ID.
   var all: [Shard] { unordered.map(\.shard).sorted { $0.id < $1.id } }
   var unordered: [Entry] { entries.withLock { Array($0.values) } }
 
-  /// What had `before` has `now`; a change leaves the shards themselves. `stream` is its name if it is one.
+  /// Adds the shards of a created resource, or removes those of a deleted one. An update never changes the shards.
+  /// `stream` is the resource's name if it is a stream.
   func replace(_ before: [Shard]?, with now: [Shard]?, of stream: String?) {
     entries.withLock { entries in
       switch (before, now) {
@@ -203,17 +205,15 @@ final class ShardIndex: Sendable {
 }
 
 // MARK: - The view
-//
-// Who is in the cluster, as placement needs to know it.
 
-/// A node that is there.
+/// A reachable node.
 public struct ClusterNode: Sendable, Equatable {
   public var id: NodeID
-  /// It gives everything away and takes nothing: it is about to leave.
+  /// The node is about to leave, so it hands over its shards and accepts no new ones.
   public var isDraining: Bool
-  /// It does not reach the store, and others do: what it owns would be written by nobody.
+  /// The node cannot reach the store although others can, so it must not own shards.
   public var isCutOff: Bool
-  /// Which messages between nodes it understands: 1 those of version 0.1, 2 all.
+  /// The peer protocol version that the node supports: 1 for Millrace 0.1, and 2 for later releases.
   public var messages: Int
   public init(
     id: NodeID, isDraining: Bool = false, isCutOff: Bool = false, messages: Int = 2
@@ -225,43 +225,41 @@ public struct ClusterNode: Sendable, Equatable {
   }
 }
 
-/// The nodes that are there, once that has settled. A hint and no lock: two nodes may hold different views for some
-/// seconds, and the log's fence keeps them apart.
+/// The stable set of reachable nodes. A view is only a hint: two nodes may disagree for a few seconds, and the log's
+/// fencing keeps that safe.
 public struct ClusterView: Sendable, Equatable {
-  /// In the order of their ids.
+  /// Sorted by ID.
   public var nodes: [ClusterNode]
   public init(nodes: [ClusterNode]) { self.nodes = nodes.sorted { $0.id < $1.id } }
 }
 
 extension Engine {
-  /// Where a shard's owner is, with the subscription or connector whose journal it is.
+  /// The location of a shard's owner. A subscription or connector runs where its journal is owned.
   public enum Home: Sendable, Equatable {
     case here
     case node(NodeID)
-    /// Nowhere at the moment, and why.
+    /// No node owns the shard at the moment, for the given reason.
     case nowhere(String)
   }
 
-  /// Where the owner of `shard` is: of a stream's shard, or of a subscription's or connector's journal.
+  /// Returns the location of the owner of a stream's shard or of a journal.
   public func home(of shard: Shard) -> Home { services.cluster?.home(of: shard) ?? .here }
 }
 
 // MARK: - Placement
-//
-// Where each shard lives: the same answer on every node that holds the same view.
 
-/// Rendezvous hashing (Thaler and Ravishankar, 1998): every node has a rank for every shard, and the first one has it.
-/// So a node that comes takes its share from all the others, one that goes leaves its share to all of them, and nothing
-/// else moves. The shards of one stream are spread evenly on top: none of n nodes has more than its n-th part, rounded
-/// up. Single shards may be pinned to another node, for as long as that one is there.
+/// Assigns shards to nodes by rendezvous hashing (Thaler and Ravishankar, 1998), so every node with the same view
+/// computes the same owners. A joining node takes its share from all others, a leaving node's share is spread over all
+/// others, and no other shard moves. In addition, each of n nodes gets at most 1/n of a stream's shards, rounded up. A
+/// pin overrides the hash while its node is present.
 final class PlacementMap: Sendable {
-  /// Counts this node's maps; 0 is none.
+  /// The version of this map on this node, starting at 1.
   let serial: UInt64
-  /// Those that may own something, by id.
+  /// The nodes that can own shards, sorted by ID.
   let nodes: [NodeID]
   private let seeds: [UInt64]
   private let pinned: [ShardID: Int]
-  /// Of streams with several shards, by the id of the first one: the node of each.
+  /// The node of each shard in a multi-shard stream, keyed by the ID of the stream's first shard.
   private let groups = Mutex<[ShardID: [UInt16]]>([:])
 
   init(serial: UInt64, nodes: [NodeID], pins: [PinnedShards.Pin] = []) {
@@ -273,7 +271,7 @@ final class PlacementMap: Sendable {
     self.pinned = pinned
   }
 
-  /// The node of the shard: its place in `nodes`; nil if there is none.
+  /// Returns the index in `nodes` of the shard's owner, or nil if there are no nodes.
   func node(of shard: Shard) -> Int? {
     guard nodes.count > 1 else { return nodes.isEmpty ? nil : 0 }
     if let known = shard.home(in: serial) { return known }
@@ -282,8 +280,8 @@ final class PlacementMap: Sendable {
     return node
   }
 
-  /// Where the hash alone has it: `index` counts from 0 within its stream, whose shards have ids that follow one
-  /// another.
+  /// Returns the owner by hash, ignoring pins. The shards of a stream have consecutive IDs, and `index` is the shard's
+  /// index among them.
   func node(_ id: ShardID, index: Int, of count: Int) -> Int {
     guard count > 1 else { return ranked(id)[0] }
     let first = ShardID(id.rawValue - UInt64(index))
@@ -305,19 +303,19 @@ final class PlacementMap: Sendable {
     }
   }
 
-  /// The nodes in the order in which they are to have the shard.
+  /// Returns the node indexes in order of preference for the shard.
   private func ranked(_ id: ShardID) -> [Int] {
     let ranks = seeds.map { Random.mixed($0 ^ id.rawValue &* 0x9e37_79b9_7f4a_7c15) }
     return ranks.indices.sorted { ranks[$0] > ranks[$1] }
   }
 }
 
-/// Decides which views are to be believed: one that lost half of the nodes is one's own trouble.
+/// Rejects a view that has lost half of the nodes or more, because this node may be in a minority partition.
 struct ViewJudge {
-  /// Nodes that took part in the last view that was believed.
+  /// The number of nodes in the last accepted view, excluding draining ones.
   private var size = 0
 
-  /// Whether a node with this view may own anything. Those that said that they leave do not count afterwards.
+  /// Returns whether a node with this view may own shards. Draining nodes do not count towards later quorums.
   mutating func believes(_ view: ClusterView) -> Bool {
     guard 2 * view.nodes.count > size else { return false }
     size = view.nodes.count { !$0.isDraining }
@@ -326,14 +324,13 @@ struct ViewJudge {
 }
 
 // MARK: - Pinned shards
-//
-// The shards that live elsewhere than the hash says, so that no node has much more to do than the others.
 
-/// One document for all nodes, changed by compare-and-set. A hint like the views: who owns a shard, its log decides.
+/// One catalog entry for all nodes, updated by compare-and-set. Like a view it is only a hint; the log decides
+/// ownership.
 struct PinnedShards: Sendable, Equatable {
   static let bucket = "placement"
   static let key = "pinned"
-  /// The one that was pinned first gives way to the next: it goes back to where the hash says.
+  /// At this limit, the oldest pin is dropped and its shard returns to its hashed node.
   static let countMax = 1000
 
   struct Pin: Sendable, Equatable {
@@ -341,9 +338,9 @@ struct PinnedShards: Sendable, Equatable {
     var node: NodeID
   }
 
-  /// In the order in which they were pinned; each shard once.
+  /// Oldest first, with at most one pin per shard.
   private(set) var pins: [Pin] = []
-  /// Of the document; 0 while there is none.
+  /// The entry's revision, or 0 if it does not exist.
   var revision = Revision(0)
 
   mutating func pin(_ shard: ShardID, to node: NodeID) {
@@ -354,7 +351,7 @@ struct PinnedShards: Sendable, Equatable {
 
   mutating func drop(where isNeedless: (Pin) -> Bool) { pins.removeAll(where: isNeedless) }
 
-  /// `[["17","n2"],…]`.
+  /// JSON such as `[["17","n2"],…]`.
   var encoded: [UInt8] {
     let document = JSONValue.array(
       pins.map { .array([.string($0.shard.description), .string($0.node.text)]) })
@@ -363,7 +360,7 @@ struct PinnedShards: Sendable, Equatable {
 
   init() {}
 
-  /// What this version cannot read pins nothing: every shard has a place without it.
+  /// Ignores entries that it cannot parse, which is safe because the hash places every shard.
   init(decoding bytes: [UInt8]?, revision: Revision) {
     self.revision = revision
     guard let bytes, let document = try? JSONValue.parse(ByteBuffer(bytes: bytes)) else { return }
@@ -376,12 +373,10 @@ struct PinnedShards: Sendable, Equatable {
 }
 
 // MARK: - Moving
-//
-// What happens when the nodes of the cluster are others than before: owners let go of what lives elsewhere now.
 
 extension Engine {
-  /// Takes the nodes that there are by now. What this node owned and owns no longer is finished and let go of, shard by
-  /// shard; what it owns from now on is opened when somebody asks for it.
+  /// Applies a new view. Shards that moved away finish their in-flight work and are released. Shards that moved here
+  /// are opened on demand.
   public func apply(_ view: ClusterView) { apply(view, isNews: true) }
 
   @available(*, deprecated, renamed: "apply")
@@ -397,7 +392,7 @@ extension Engine {
     for watcher in watchers { watcher() }
   }
 
-  /// The same with what is pinned by now.
+  /// Applies a change of the pinned shards.
   func apply(_ pins: PinnedShards) {
     guard let cluster = services.cluster else { return }
     let before = cluster.pins.pins
@@ -410,7 +405,7 @@ extension Engine {
     }
   }
 
-  /// The shard's live tail on this node. On the shard's executor.
+  /// Returns the shard's live tail on this node, and creates it if needed. Call it on the shard's executor.
   func tail(of shard: Shard, in cluster: Cluster) -> ShardTail {
     let local = shard.local.value
     if let tail = local.tail { return tail }
@@ -424,12 +419,12 @@ extension Engine {
     return tail
   }
 
-  /// Calls `watcher`, from any thread, whenever subscriptions and connectors may live elsewhere than before.
+  /// Calls `watcher` from any thread whenever subscriptions or connectors may have moved.
   public func watchPlacement(_ watcher: @escaping @Sendable () -> Void) {
     services.cluster?.watch(watcher)
   }
 
-  /// Calls `then` once no shard that lives elsewhere is open here.
+  /// Calls `then` once this node has released every shard that another node owns.
   public func whenLetGo(on executor: any Executor, _ then: @escaping @Sendable () -> Void) {
     guard let cluster = services.cluster else { return executor.execute(then) }
     let all = JoinAll<Void>(lanes.count) { _ in then() }
@@ -453,8 +448,8 @@ extension Engine {
     }
   }
 
-  /// Notices when this process stood still for so long that others may have taken over its shards and given them back,
-  /// which no view tells: then everything is opened anew when it is asked for.
+  /// Detects a stall of this process, during which other nodes may have taken over its shards and returned them. No
+  /// view reports that, so every shard is released and later reopened.
   func watchStalls(since last: Duration? = nil) {
     let lane = lanes[0]
     lane.schedule(after: Self.stallStep) { [weak self] in
@@ -468,11 +463,11 @@ extension Engine {
   }
 
   private static let stallStep = Duration.milliseconds(250)
-  /// Below what it takes to be held for dead.
+  /// Shorter than the time after which other nodes declare this one dead.
   private static let stallMax = Duration.seconds(2)
 
   private func letGo(in cluster: Cluster, evenIfHere: Bool = false) {
-    // First those that use shards, so that what they have under way still gets into their journals.
+    // Subscriptions stop first, so that their in-flight writes still reach their journals.
     for subscription in subscriptions(prefix: "", after: nil, limit: .max)
     where evenIfHere || cluster.home(of: subscription.journal) != .here {
       services.mailboxes.queue(to: subscription.journal.executor) {
@@ -495,16 +490,14 @@ extension Engine {
 }
 
 // MARK: - Epochs
-//
-// The epochs under which a node writes: each given once in the whole cluster.
 
-/// A node opens shards under its newest epoch. When one was written under a higher one, by a node that had it
-/// meanwhile, a new epoch is claimed, which is above all that anybody has.
+/// A node opens shards with its latest epoch. If another node has since written to a shard with a higher epoch, this
+/// node claims a new one, which exceeds every epoch in the cluster.
 final class NodeTerms: Sendable {
   typealias Reply = @Sendable (Result<Epoch, CatalogError>) -> Void
   private struct State {
     var current: Epoch
-    /// Those that wait for the claim that is under way.
+    /// The callers that wait for the claim in flight.
     var waiting: [(executor: any Executor, reply: Reply)] = []
   }
   private let state: Mutex<State>
@@ -517,7 +510,7 @@ final class NodeTerms: Sendable {
 
   var current: Epoch { state.withLock { $0.current } }
 
-  /// Replies on `executor` with an epoch above `epoch`: the newest, if it is, else one that is claimed now.
+  /// Replies on `executor` with an epoch above `epoch`, and claims a new one if the current one is too low.
   func raise(above epoch: Epoch, on executor: any Executor, reply: @escaping Reply) {
     enum Turn { case known(Epoch), first, later }
     let turn: Turn = state.withLock { state in

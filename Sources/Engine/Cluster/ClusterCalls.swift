@@ -1,4 +1,4 @@
-// The Engine's calls about one shard, as they are in a cluster: asked of its owner.
+// Routes the Engine's shard operations to the owner of each shard in a cluster.
 import NIOCore
 import Storage
 import Wire
@@ -9,7 +9,7 @@ extension Engine {
     in cluster: Cluster,
     on executor: any Executor, reply: @escaping AppendReply
   ) {
-    // Its owner looks, too; but then it would be told as damage on the way.
+    // The owner also checks the draft, but a remote owner would report the error as a corrupt message.
     if home(of: shard) != .here, let refusal = services.refusal(of: draft, for: shard) {
       return executor.execute { reply(.failure(refusal)) }
     }
@@ -91,7 +91,7 @@ extension Engine {
     ask(call, in: cluster, on: executor) { reply($0.mapError(LogError.init)) }
   }
 
-  /// Asks the shard's owner which idempotency keys it remembers.
+  /// Fetches the idempotency keys that the shard's owner knows.
   func rememberedKeys(
     of shard: Shard, in cluster: Cluster, on executor: any Executor,
     reply: @escaping @Sendable (IdempotencyClaims.Remembered) -> Void
@@ -104,11 +104,11 @@ extension Engine {
     ask(call, in: cluster, on: executor, reply: reply)
   }
 
-  /// How often a key in progress is asked for again, and how long after the last time.
+  /// The attempts and the pause between them while another request holds a key.
   private static let claimTries = 20
   private static let claimPause = Duration.milliseconds(25)
 
-  /// Claims an idempotency key at its home shard's owner, which knows the stream as well.
+  /// Claims an idempotency key at the owner of its coordinator shard.
   func ask(
     _ claim: KeyClaim, triesLeft: Int = claimTries, until deadline: Duration?,
     in cluster: Cluster, on executor: any Executor,
@@ -127,7 +127,7 @@ extension Engine {
     call.deadline = deadline
     ask(call, in: cluster, on: executor) { [self] result in
       if case .failure(.idempotencyInProgress) = result, triesLeft > 1 {
-        // The client may have its answer from another node already, whose word that it is over is still on its way.
+        // Another node may have responded to the client already, while its settlement of the key is still in flight.
         executor.schedule(after: Self.claimPause) { [self] in
           ask(
             claim, triesLeft: triesLeft - 1, until: deadline, in: cluster, on: executor,
@@ -136,13 +136,13 @@ extension Engine {
         return
       }
       guard case .failure(.unavailable(let reason, _)) = result else { return reply(result) }
-      // It may have been granted, and nobody have heard of it. Nothing was appended in any case.
+      // The claim may have been granted although its response was lost. Nothing was appended, so release it.
       tell(claim, .nothing, in: cluster)
       reply(.failure(.unavailable(reason, applied: .no)))
     }
   }
 
-  /// Tells a claim's home what became of the request.
+  /// Reports the outcome of a request to the coordinator of its key.
   func tell(_ claim: KeyClaim, _ outcome: KeyOutcome, in cluster: Cluster) {
     let (key, digest, claimant) = (claim.key, claim.digest, claim.claimant)
     let home = claim.stream.home(ofKey: key)
@@ -157,20 +157,20 @@ extension Engine {
     ask(call, in: cluster, on: home.executor) { _ in }
   }
 
-  // MARK: Numbers
+  // MARK: Shard status
 
-  /// The epoch under which the shard is written, as of the last `refresh`.
+  /// The epoch of the shard's owner, as of the last `refresh`.
   public func epoch(of shard: Shard) -> Epoch { services.cluster == nil ? epoch : shard.epoch }
 
-  /// Makes sure that the numbers which `shards` show (tail, earliest, bytes) are no older than this call. On one
-  /// machine they never are. Calls `then` on `executor`, at once if it can, with why some are not known.
+  /// Brings the tail, earliest offset and size of `shards` up to date with their owners. Calls `then` on `executor` or
+  /// immediately, with an error if an owner was unreachable. On a single server, the values are always current.
   public func refresh(
     _ shards: [Shard], on executor: any Executor, then: @escaping @Sendable (AppendError?) -> Void
   ) {
     refresh(shards, within: nil, on: executor, then: then)
   }
 
-  /// - Parameter maxWait: how long an owner is looked for; nil: as long as for any other call.
+  /// - Parameter maxWait: How long to search for an owner, or nil for the cluster's default.
   public func refresh(
     _ shards: [Shard], within maxWait: Duration?, on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
@@ -179,7 +179,7 @@ extension Engine {
     let groups = cluster.byHome(shards)
     let all = JoinAll<AppendError?>(shards.count) { then($0.lazy.compactMap { $0 }.first) }
     var start = 0
-    // Those of one node by one question; whatever that does not tell is asked of each shard's owner, wherever it is.
+    // One request per node covers the shards that are open there. The owners of the remaining shards are called singly.
     for (home, shards) in groups {
       let places = start..<(start + shards.count)
       start = places.upperBound
@@ -210,7 +210,7 @@ extension Engine {
     }
   }
 
-  /// Replies, on `executor` or at once, with as many as it was asked for; nil for those to be asked for by themselves.
+  /// Replies immediately or on `executor` with one element per shard, which is nil if the shard needs its own call.
   private func askOpenFacts(
     of shards: [Shard], at home: Home, in cluster: Cluster, on executor: any Executor,
     reply: @escaping @Sendable ([ShardFacts?]) -> Void
@@ -233,7 +233,7 @@ extension Engine {
     }
   }
 
-  /// What the owners on this node know of their shards; nil for those that are not open here. Waits for none of them.
+  /// Replies with the status of each shard that is open on this node, and nil for the others. Never waits for an owner.
   func openFacts(
     of shards: [Shard?], in cluster: Cluster, on executor: any Executor,
     reply: @escaping @Sendable ([ShardFacts?]) -> Void

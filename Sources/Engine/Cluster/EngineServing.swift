@@ -1,4 +1,4 @@
-// The Engine as other nodes see it: asked about the shards that it owns.
+// Serves the requests that other nodes send about the shards that this node owns.
 import NIOCore
 import Storage
 import Wire
@@ -23,7 +23,7 @@ extension Engine: PeerHost {
     do throws(PeerDamage) {
       question = try PeerCall.read(message)
     } catch {
-      // Not "elsewhere": whoever asks would look for the owner until its time is over.
+      // Responding "not the owner" would make the caller retry until its deadline.
       let unread = AppendError.device(
         "a node could not decode a request from another node", applied: .no)
       return executor.execute { reply(PeerAnswer.failed(unread)) }
@@ -43,7 +43,7 @@ extension Engine: PeerHost {
     }
   }
 
-  /// The shard, if this node is to answer for it: one that it does not know yet may be some milliseconds old.
+  /// Returns the shard if this node owns it. An unknown shard may have been created a few milliseconds ago.
   private func entry(of shard: ShardID) -> ShardIndex.Entry? {
     guard let cluster = services.cluster, !hasStopped, let entry = cluster.shards[shard],
       cluster.home(of: entry.shard) == .here
@@ -61,7 +61,7 @@ extension Engine: PeerHost {
       { result in
         switch result {
         case .success(let value): reply(PeerAnswer.done { write(&$0, value) })
-        // Nothing was done: another node is the owner, and the one that asks finds it.
+        // The call had no effect, so the caller can retry it with the real owner.
         case .failure(.fenced), .failure(.stopping): reply(PeerAnswer.elsewhere())
         case .failure(let error): reply(PeerAnswer.failed(error, of: entry.shard))
         }
@@ -135,7 +135,7 @@ extension Engine: PeerHost {
     entry.stream.flatMap { stream(named: $0) }
   }
 
-  // MARK: Streams
+  // MARK: Streaming requests
 
   public func stream(
     _ message: ByteBuffer, on executor: any Executor,

@@ -1,27 +1,27 @@
-// A call to the owner of a shard, wherever it lives: made again elsewhere while nothing has happened.
+// Calls the owner of a shard on any node, and retries while the call is known to be safe to repeat.
 import NIOCore
 import Storage
 import Synchronization
 import Wire
 
-/// How to ask an owner, here and there.
+/// One operation, in its local and remote forms.
 struct OwnerCall<Value: Sendable>: Sendable {
   typealias Reply = @Sendable (Result<Value, AppendError>) -> Void
   var shard: Shard
-  /// Twice is the same as once.
+  /// Whether the operation is idempotent.
   var isRepeatable: Bool
-  /// Asks the owner on this node. On the shard's executor; `.fenced` says that it is not the owner, and did nothing.
+  /// Calls the owner on this node, on the shard's executor. `.fenced` means that it is not the owner and did nothing.
   var here: @Sendable (ShardOwner, @escaping Reply) -> Void
-  /// Asks another node's.
+  /// Builds the request for an owner on another node.
   var there: @Sendable () -> PeerCall
-  /// Reads what that one answered.
+  /// Decodes the response to `there`.
   var read: @Sendable (inout PeerReader) throws(PeerDamage) -> Value
-  /// Until when the owner is looked for and waited for, monotonic; nil: as long as the cluster's settings say.
+  /// The monotonic deadline, or nil for the cluster's default timeout.
   var deadline: Duration?
 }
 
-/// Looks for the owner until one has answered, or the time is up. Views of nodes differ for a moment, owners die and
-/// others take over: who calls sees a pause.
+/// Retries a call until an owner responds or the deadline passes. During a failover or a disagreement between views,
+/// the caller therefore sees only a delay.
 final class OwnerSearch<Value: Sendable>: Sendable {
   let engine: Engine
   let cluster: Cluster
@@ -30,7 +30,7 @@ final class OwnerSearch<Value: Sendable>: Sendable {
   let reply: OwnerCall<Value>.Reply
   private let started: Duration
   private let tries = Atomic(0)
-  /// One of them was sent and not answered.
+  /// Whether an attempt was sent but got no response.
   private let isLost = Atomic(false)
 
   init(
@@ -70,7 +70,7 @@ final class OwnerSearch<Value: Sendable>: Sendable {
 
   private var end: Duration { call.deadline ?? started + cluster.maxWait }
 
-  /// How much time is left; the last try has some in any case, unless somebody waits for it.
+  /// The time left for an attempt. Without an explicit deadline, even the last attempt gets half a second.
   private var rest: Duration {
     max(.milliseconds(call.deadline == nil ? 500 : 1), end - engine.services.time.monotonic)
   }
@@ -101,7 +101,6 @@ final class OwnerSearch<Value: Sendable>: Sendable {
 
   private func again(_ reason: String) {
     if engine.hasStopped { return answer(.failure(.stopping)) }
-    // 5 ms at first, for most changes are over then; never above 160.
     let pause = Duration.milliseconds(5 << min(tries.add(1, ordering: .relaxed).oldValue, 5))
     guard engine.services.time.monotonic + pause < end else {
       let isLost = isLost.load(ordering: .relaxed)
@@ -117,7 +116,7 @@ final class OwnerSearch<Value: Sendable>: Sendable {
 }
 
 extension Engine {
-  /// Asks the owner of the call's shard; replies on `executor`.
+  /// Sends `call` to the owner of its shard, and replies on `executor`.
   func ask<Value>(
     _ call: OwnerCall<Value>, in cluster: Cluster, on executor: any Executor,
     reply: @escaping OwnerCall<Value>.Reply

@@ -1,12 +1,12 @@
-// What nodes ask each other about shards, and what is answered, as messages.
+// The requests that nodes send to the owner of a shard, and their encoding.
 import NIOCore
 import Storage
 import Synchronization
 import Wire
 
-/// A question to the owner of a shard.
+/// A request to the owner of a shard.
 enum PeerCall: Sendable {
-  /// The frame is one of records; its place is to be given.
+  /// Appends a frame of records. The owner assigns its offsets.
   case append(Frame, AppendCondition)
   case trim(before: Offset)
   case read(from: Offset, bytesMax: Int)
@@ -16,21 +16,21 @@ enum PeerCall: Sendable {
   case claimKey(String, BodyDigest, by: UInt64)
   case settleKey(String, BodyDigest, KeyOutcome, by: UInt64)
   case facts
-  /// What is known of several at once, the call's own among them: of those only that are open where it is asked.
+  /// Requests the status of several shards. The response includes only those that are open on the receiving node.
   case openFacts([ShardID])
-  /// By `PeerNetwork.stream`: everything from there on.
+  /// Requests all records from an offset, through `PeerNetwork.stream`.
   case follow(from: Offset)
-  /// The place of a producer's request among its others, for these shards of the stream.
+  /// Orders a producer's request among its other requests, for these shards of the stream.
   case takeTurn(ProducerStamp, shards: [Int])
-  /// A producer's request was refused for good: by these shards of the stream, or (nil) before it came to any.
+  /// Reports that a producer's request was permanently rejected by these shards, or before it reached any (nil).
   case refused(ProducerStamp, by: [Int]?, atHome: Bool)
   case producerTrace(String)
 
   private static let version: UInt8 = 1
-  /// Milliseconds: longer than anybody waits.
+  /// The longest accepted timeout, in milliseconds.
   private static let timeMax: UInt64 = 3_600_000
 
-  /// - Parameter time: how long the answer is waited for; nothing is to be begun later.
+  /// - Parameter time: The caller's timeout. The owner must not start the operation after it.
   func message(of shard: ShardID, within time: Duration) -> ByteBuffer {
     var bytesHint = 64
     if case .append(let frame, _) = self { bytesHint += frame.byteCount }
@@ -141,28 +141,28 @@ enum PeerCall: Sendable {
   }
 }
 
-/// How an answer begins; what follows depends on the question.
+/// The first byte of a response. The remainder depends on the request.
 enum PeerAnswerKind: UInt8 {
   case done = 0
   /// An `AppendError` follows.
   case failed = 1
-  /// This node is not the owner, as far as it knows, or does not know the shard yet: nothing was done.
+  /// The node does not own the shard or does not know it yet. The call had no effect.
   case elsewhere = 2
 }
 
 enum PeerAnswer {
   static func elsewhere() -> ByteBuffer { ByteBuffer(integer: PeerAnswerKind.elsewhere.rawValue) }
 
-  /// - Parameter shard: who says no.
+  /// - Parameter shard: The shard that rejected the request.
   static func failed(_ error: AppendError, of shard: Shard? = nil) -> ByteBuffer {
     var buffer = ByteBuffer(integer: PeerAnswerKind.failed.rawValue)
     error.write(into: &buffer)
-    // Version 0.1 ends its message here, and reads no further.
+    // Version 0.1 neither writes nor reads this field.
     if error.isForWantOfRoom, let shard { buffer.writePeer(shard.roomAt) }
     return buffer
   }
 
-  /// When a shard has room again that refused for want of it; nil: it did not say.
+  /// Returns the time at which a full deduplication table has capacity again, if the response includes it.
   static func room(in failure: ByteBuffer) -> Timestamp? {
     var reader = PeerReader(failure)
     guard (try? reader.byte()) != nil, (try? AppendError(&reader)) != nil else { return nil }
@@ -176,7 +176,7 @@ enum PeerAnswer {
     return buffer
   }
 
-  /// What the owner said; nil: nothing, for it is not the owner.
+  /// Decodes a response. Returns nil if the node is not the owner.
   static func read<Value>(
     _ message: ByteBuffer, _ read: (inout PeerReader) throws(PeerDamage) -> Value
   ) throws(PeerDamage) -> Result<Value, AppendError>? {
@@ -191,7 +191,8 @@ enum PeerAnswer {
 }
 
 extension AppendCondition {
-  /// A byte that version 0.1 wrote as 0 or 1, and reads so; `ClusterNode.messages` says who knows the others.
+  /// Version 0.1 understands only the values 0 and 1. `ClusterNode.messages` shows whether a node understands the
+  /// others.
   fileprivate func writeOrder(into buffer: inout ByteBuffer) {
     switch order {
     case nil: buffer.writeInteger(UInt8(refusesGap ? 1 : 0))
@@ -215,7 +216,7 @@ extension AppendCondition {
   }
 }
 
-// MARK: What answers hold
+// MARK: Response values
 
 extension ProducerTrace {
   func write(into buffer: inout ByteBuffer) {
@@ -272,7 +273,7 @@ extension IdempotencyTable.Entry {
   }
 }
 
-/// A shard as its owner knows it.
+/// A shard's offsets, size and epoch, as reported by its owner.
 struct ShardFacts: Sendable {
   var summary: ShardSummary
   var epoch: Epoch
@@ -286,7 +287,7 @@ struct ShardFacts: Sendable {
 }
 
 extension ShardFacts {
-  /// Of several shards; nil for those that are not open there.
+  /// Decodes the response to `openFacts`, in which a shard that is not open is nil.
   static func readOpen(_ reader: inout PeerReader) throws(PeerDamage) -> [ShardFacts?] {
     try reader.list { reader throws(PeerDamage) in
       try reader.optional { reader throws(PeerDamage) in try ShardFacts(&reader) }
@@ -332,7 +333,7 @@ extension ReadOutcome {
 }
 
 extension FrameChunk {
-  /// Frames that another node sent; all of `buffer`, checked.
+  /// Validates frames from another node, which must fill `buffer` exactly.
   init(whole buffer: ByteBuffer) throws(PeerDamage) {
     self.init(emptyAt: .zero)
     guard let taken = try? append(checking: buffer), taken == buffer.readableBytes, !isEmpty else {
@@ -342,10 +343,8 @@ extension FrameChunk {
 }
 
 // MARK: - A batch on its way
-//
-// A batch that may have to be handed to one owner after another, until one takes it.
 
-/// An owner closes the draft that it gets, in place. The first one gets the batch as it is, each later one a copy.
+/// An owner seals a draft in place. The first attempt therefore gets the original, and each retry gets a copy.
 final class CarriedDraft: Sendable {
   private let state: Mutex<(draft: FrameDraft, isUsed: Bool)>
 
@@ -359,19 +358,18 @@ final class CarriedDraft: Sendable {
     }
   }
 
-  /// As a frame for another node; `FrameDraft(reopening:)` makes a draft of it again.
+  /// Seals the draft for transmission. The receiver restores it with `FrameDraft(reopening:)`.
   func frame(for shard: ShardID) -> Frame {
     nextDraft().seal(
       shard: shard, baseOffset: .zero, epoch: Epoch(0), timestamp: Timestamp(milliseconds: 0))
   }
 }
 
-// MARK: - Refusals
-//
-// Why an owner refused, on its way to the node that asked.
+// MARK: - Errors
 
 extension AppendError {
-  /// A byte that names it, then its facts. The numbers stay: nodes of two versions talk to each other in an upgrade.
+  /// Writes a tag followed by the error's details. The tags must not change, because versions are mixed during an
+  /// upgrade.
   func write(into buffer: inout ByteBuffer) {
     func put(_ name: UInt8, _ numbers: UInt64...) {
       buffer.writeInteger(name)
@@ -450,7 +448,7 @@ extension Applied {
 }
 
 extension LogError {
-  /// What a reader is told of an owner's trouble.
+  /// Converts an owner's error for a reader.
   public init(_ error: AppendError) {
     switch error {
     case .gone: self = .gone
@@ -463,13 +461,11 @@ extension LogError {
 }
 
 // MARK: - Bytes
-//
-// Numbers and texts of the messages between nodes.
 
-/// What came is no message of ours.
+/// A message from another node is malformed.
 struct PeerDamage: Error {}
 
-/// Takes a message apart, in the order in which it was written.
+/// Decodes the fields of a message in the order in which they were written.
 struct PeerReader {
   private(set) var buffer: ByteBuffer
   init(_ buffer: ByteBuffer) { self.buffer = buffer }
@@ -530,7 +526,7 @@ struct PeerReader {
     _ read: (inout PeerReader) throws(PeerDamage) -> Value
   ) throws(PeerDamage) -> [Value] {
     var values: [Value] = []
-    // Each takes a byte at least.
+    // Each element needs at least one byte, which bounds the count.
     let count = try length()
     values.reserveCapacity(count)
     for _ in 0..<count { values.append(try read(&self)) }
@@ -545,7 +541,7 @@ struct PeerReader {
     ProducerStamp(id: try text(), epoch: try number(), sequence: try number())
   }
 
-  /// All that is left, as a buffer that begins at 0.
+  /// Returns the remaining bytes as a slice.
   mutating func rest() -> ByteBuffer { buffer.readSlice(length: buffer.readableBytes)! }
 }
 

@@ -1,12 +1,12 @@
-// The seam to the other nodes of a cluster: messages that are bytes to whoever carries them.
+// The interface for exchanging messages with other nodes.
 //
-// The Engine says what is in them (Engine/Cluster), the gateway carries them over HTTP/2, the simulator through its
-// own network.
+// The Engine encodes the messages, and the transport treats them as opaque bytes. The Gateway carries them over HTTP/2,
+// and the simulator over its simulated network.
 import NIOCore
 import Storage
 import Wire
 
-/// A node's name, as its operator gave it: the name that it has among the cluster's members.
+/// The name that the operator gave a node, which is also its name in the member list.
 public struct NodeID: Hashable, Comparable, Sendable, CustomStringConvertible {
   public let text: String
   public init(_ text: String) { self.text = text }
@@ -15,9 +15,9 @@ public struct NodeID: Hashable, Comparable, Sendable, CustomStringConvertible {
 }
 
 public enum PeerError: Error, Sendable, Equatable {
-  /// The message did not get there: nothing happened.
+  /// The message was not delivered, so it had no effect.
   case unreachable(String)
-  /// It was sent, and no answer came: nobody knows.
+  /// The message was sent but got no response, so its outcome is unknown.
   case lost(String)
 
   public var reason: String {
@@ -26,8 +26,7 @@ public enum PeerError: Error, Sendable, Equatable {
     }
   }
 
-  /// Whether what was asked may be asked again, there or elsewhere: where nothing was done; and where twice is the same
-  /// as once, as with all that only reads.
+  /// Whether the call may be retried on any node: either it had no effect, or it is idempotent.
   public func allowsAnother(ofRepeatable isRepeatable: Bool) -> Bool {
     switch self {
     case .unreachable: true
@@ -37,14 +36,13 @@ public enum PeerError: Error, Sendable, Equatable {
 }
 
 public protocol PeerNetwork: AnyObject, Sendable {
-  /// Sends `message` to `node`, whose Engine answers it by `Engine.answer`. Replies on `executor`, once, `within` that
-  /// time.
+  /// Sends `message` to `node`, where `PeerHost.answer` handles it. Replies exactly once on `executor`, within `time`.
   func call(
     _ node: NodeID, _ message: ByteBuffer, within time: Duration, on executor: any Executor,
     reply: @escaping @Sendable (Result<ByteBuffer, PeerError>) -> Void)
 
-  /// Asks `node` for a stream of messages, which its Engine sends by `Engine.stream`. `receive` is called on `executor`
-  /// with each, in order and without a hole, and at last with `.ended`; never within this call.
+  /// Requests a stream of messages from `node`, where `PeerHost.stream` handles it. `receive` runs on `executor` for
+  /// each message in order, and finally with `.ended`. It never runs during this call.
   func stream(
     _ node: NodeID, _ message: ByteBuffer, on executor: any Executor,
     receive: @escaping @Sendable (PeerEvent) -> Void
@@ -53,26 +51,26 @@ public protocol PeerNetwork: AnyObject, Sendable {
 
 public enum PeerEvent: Sendable {
   case message(ByteBuffer)
-  /// Nothing follows. nil: the other side ended it in order.
+  /// The stream has ended. The error is nil if the sender ended it normally.
   case ended(PeerError?)
 }
 
-/// A stream of messages, let go of by `cancel`: nothing more is sent, though some may be on their way.
+/// A handle for cancelling a stream of messages. Messages that are in flight may still arrive after `cancel`.
 public struct PeerStream: Sendable {
   private let cancelStream: @Sendable () -> Void
   public init(cancel: @escaping @Sendable () -> Void) { cancelStream = cancel }
   public func cancel() { cancelStream() }
 }
 
-/// What answers the messages of other nodes: the Engine. Whoever carries them has made sure that they come from a node.
+/// Handles messages from other nodes. The transport must have authenticated the sender.
 public protocol PeerHost: AnyObject, Sendable {
-  /// Answers a message that came by `PeerNetwork.call`; replies on `executor`.
+  /// Handles a message from `PeerNetwork.call`, and replies on `executor`.
   func answer(
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void)
 
-  /// Answers one that came by `PeerNetwork.stream`. `send` is called on `executor` with each message, and with nil when
-  /// nothing follows. A peer that does not take them is cut off by whoever carries them, and asks anew.
+  /// Handles a message from `PeerNetwork.stream`. `send` runs on `executor` with each message, and with nil at the end.
+  /// The transport disconnects a peer that reads too slowly, and that peer then requests a new stream.
   func stream(
     _ message: ByteBuffer, on executor: any Executor,
     send: @escaping @Sendable (ByteBuffer?) -> Void

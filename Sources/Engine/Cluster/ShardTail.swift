@@ -1,9 +1,9 @@
-// A shard's live tail on one node of a cluster, wherever the owner lives: fed once, however many follow it here.
+// The live tail of a shard on one cluster node. All local followers share one feed from the owner.
 import NIOCore
 import Storage
 import Wire
 
-/// On the shard's executor. When the owner moves, its followers see a pause and no hole.
+/// Confined to the shard's executor. When the owner moves, followers see a pause but miss no records.
 final class ShardTail {
   private struct Joining {
     var from: Offset
@@ -14,12 +14,12 @@ final class ShardTail {
   private unowned let engine: Engine
   private let cluster: Cluster
   private let followers: Followers
-  /// The next record that followers get.
+  /// The offset of the next record for the followers.
   private var place = Offset.zero
-  /// Those that know of records which did not come here yet.
+  /// Followers that start at an offset which the feed has not reached yet.
   private var joining: [Joining] = []
   private var cancelFeed: (() -> Void)?
-  /// Counts feeds: what an earlier one still says means nothing.
+  /// Identifies the current feed, so that late events from an earlier one are ignored.
   private var feed: UInt64 = 0
   private var setbacks = 0
   private var end: Bool?
@@ -43,7 +43,7 @@ final class ShardTail {
   ) {
     if end != nil || shard.isRemoved { return mailboxes.post(to: executor) { reply(.gone) } }
     if cancelFeed == nil {
-      // Nobody follows: it begins where this one wants it, unless that one has to read first.
+      // The first follower decides where the feed starts, unless it must catch up from storage first.
       let start = from ?? shard.tail
       guard start >= shard.tail else {
         let tail = shard.tail
@@ -54,7 +54,7 @@ final class ShardTail {
     }
     let from = from ?? place
     if from > place {
-      // The shard's numbers were quicker than its records.
+      // The follower learned the shard's tail before the feed delivered those records.
       joining.append(
         Joining(from: from) { [self] in
           follow(from: from, on: executor, deliver: deliver, reply: reply)
@@ -90,7 +90,7 @@ final class ShardTail {
     case .here:
       let source = TailFeed(shard, from: place, engine) { tail.value.heard($0, feed) }
       cancelFeed = { source.cancel() }
-      // Not within the call of the follower that it is started for.
+      // Start asynchronously, so that no event is delivered during the follower's own call.
       let confined = Confined(source, to: shard.executor)
       shard.executor.execute { confined.value.start() }
     case .node(let node):
@@ -111,7 +111,7 @@ final class ShardTail {
     cancelFeed = nil
   }
 
-  /// Asks again in a moment, from where it stands.
+  /// Requests a new feed from the current offset after a backoff.
   private func restart() {
     stopFeed()
     cancelFeed = {}
@@ -123,7 +123,7 @@ final class ShardTail {
     }
   }
 
-  /// The shard may live elsewhere now. A feed from this node's own owner ends by itself.
+  /// Restarts the feed because the shard may have moved.
   func placeChanged() {
     guard cancelFeed != nil, end == nil else { return }
     stopFeed()
@@ -148,7 +148,7 @@ final class ShardTail {
     switch event {
     case .records(let chunk):
       setbacks = 0
-      // A batch that was begun before is whole only if it begins where the followers stand.
+      // The chunk is usable only if it starts exactly at the followers' offset. An older chunk is a duplicate.
       guard chunk.start == place else { return chunk.end > place ? hole() : () }
       place = chunk.end
       shard.learn(tail: chunk.end, addingBytes: chunk.byteCount)
@@ -158,7 +158,7 @@ final class ShardTail {
       shard.learn(earliest: earliest)
       hole()
     case .unreadable(let tail):
-      // The followers read for themselves, and hear why they cannot.
+      // The followers fall back to reading from storage, where they get the error.
       shard.learn(tail: tail, addingBytes: 0)
       hole()
     case .gone: finish(gone: true)
@@ -172,7 +172,7 @@ final class ShardTail {
     for joining in ready { joining.join() }
   }
 
-  /// The followers cannot get what is missing from here: they begin anew, and read.
+  /// Ends the current followers, so that they read the missing records from storage and join again.
   private func hole() {
     stopFeed()
     followers.end(gone: false)
@@ -181,7 +181,7 @@ final class ShardTail {
     for joining in waiting { joining.join() }
   }
 
-  /// Nothing follows: the stream was deleted, or the Engine stops.
+  /// Ends the tail permanently, because the stream was deleted (`gone`) or the Engine is stopping.
   func finish(gone: Bool) {
     guard end == nil else { return }
     end = gone
@@ -194,21 +194,19 @@ final class ShardTail {
 }
 
 // MARK: - Tail feed
-//
-// Everything that a shard gets from a place on, read from its owner on this node: first what is there, then what comes.
 
 enum FeedEvent: Sendable {
   case records(FrameChunk)
-  /// Records up to there are gone; it goes on behind them.
+  /// The records before `earliest` were trimmed, and the feed continues there.
   case trimmed(earliest: Offset)
-  /// What comes next cannot be read, though there are records up to `tail`: nothing follows from here.
+  /// The next record cannot be read, although the shard extends to `tail`. The feed ends.
   case unreadable(tail: Offset)
-  /// The shard is no more: nothing follows.
+  /// The shard was deleted. The feed ends.
   case gone
-  /// The owner is elsewhere now, or this node stops: nothing follows from here.
+  /// The shard has moved, or this node is stopping. The feed ends.
   case moved
 
-  /// As a message to another node; `moved` is the end of the stream.
+  /// The encoding for another node. `moved` has none, because the end of the stream expresses it.
   var message: ByteBuffer {
     var buffer = ByteBuffer()
     switch self {
@@ -220,7 +218,7 @@ enum FeedEvent: Sendable {
       buffer.writePeer(earliest)
     case .gone: buffer.writeInteger(UInt8(2))
     case .unreadable(let tail):
-      // A node of version 0.1.0 does not know it, and asks again in a moment.
+      // A node of version 0.1.0 does not know this event, and retries after a backoff.
       buffer.writeInteger(UInt8(3))
       buffer.writePeer(tail)
     case .moved: preconditionFailure("it has no message")
@@ -240,7 +238,7 @@ enum FeedEvent: Sendable {
   }
 }
 
-/// On the shard's executor.
+/// Reads stored records until it has caught up, and then follows the owner. Confined to the shard's executor.
 final class TailFeed {
   private static let pageBytes = 256 << 10
   private let shard: Shard

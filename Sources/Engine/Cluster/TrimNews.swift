@@ -1,11 +1,11 @@
-// A trim is answered once the other nodes know of it: their subscriptions hold records in memory and in flight.
+// Propagates trims to other nodes, whose subscriptions may hold the trimmed records in memory.
 import NIOCore
 import Storage
 import Wire
 
-/// What one node tells all others: this shard begins there now. Those of version 0.1 make nothing of it.
+/// Tells another node a shard's new earliest offset. Nodes of version 0.1 ignore it.
 struct TrimNews {
-  /// Its first byte; `CatalogNews` and `NodeLoad` have others.
+  /// The message type. It differs from the first byte of every other peer message.
   private static let word: UInt8 = 102
   var shard: ShardID
   var earliest: Offset
@@ -17,7 +17,7 @@ struct TrimNews {
     return buffer
   }
 
-  /// nil: the message is something else.
+  /// Returns nil if the message has another type.
   init?(_ message: ByteBuffer) {
     guard message.getInteger(at: message.readerIndex) == Self.word else { return nil }
     var reader = PeerReader(message)
@@ -34,12 +34,12 @@ struct TrimNews {
 }
 
 extension Engine {
-  /// Calls `then` on `executor` once the other nodes, if there are any, have heard where `shard` begins.
+  /// Calls `then` on `executor` after any other nodes have learned the shard's new earliest offset.
   func tellTrim(
     of shard: Shard, earliest: Offset, on executor: any Executor,
     then: @escaping @Sendable () -> Void
   ) {
-    // Journals are read by their owners alone.
+    // Only its owner reads a journal.
     guard let cluster = services.cluster, cluster.shards[shard.id]?.stream != nil else {
       return then()
     }
@@ -47,7 +47,7 @@ extension Engine {
       TrimNews(shard.id, earliest: earliest).message, in: cluster, on: executor, then: then)
   }
 
-  /// Calls `then` on `executor` once it counts here.
+  /// Applies a trim from another node, and calls `then` on `executor`.
   func learn(
     _ news: TrimNews, on executor: any Executor, then: @escaping @Sendable () -> Void
   ) {
@@ -55,9 +55,9 @@ extension Engine {
       return executor.execute(then)
     }
     services.mailboxes.post(to: shard.executor) {
-      // An owner goes by its log alone: it may be a former one, whose log ends before that place.
+      // An open owner trusts only its log. It may be a former owner whose log ends before this offset.
       if shard.local.value.owner?.isOpen != true {
-        // This node may not have heard of any of these records; a shard never begins behind its end.
+        // This node may not know these records yet, and the earliest offset must never exceed the tail.
         shard.learn(tail: news.earliest, addingBytes: 0)
         shard.learn(earliest: news.earliest)
       }

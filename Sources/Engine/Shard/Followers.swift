@@ -1,7 +1,7 @@
-// Who follows a shard, and how they hear what comes: a few at once, many in turns.
+// Delivers a shard's events to its followers, in batches if there are many.
 import Storage
 
-/// On the shard's executor.
+/// Confined to the shard's executor.
 final class Followers {
   private final class Follower {
     let id: UInt64
@@ -17,21 +17,21 @@ final class Followers {
       self.deliver = deliver
     }
   }
-  /// An event on its way to those who followed when it came.
+  /// An event and the followers that had joined when it occurred.
   private struct Round {
     var event: Engine.FollowEvent
     var followers: [Follower]
     var next = 0
   }
 
-  /// One append may go to a thousand shards in a row, each with as many followers: so no shard tells more at once.
+  /// The most followers to notify synchronously. One append can reach a thousand shards, each with many followers.
   private static let atOnce = 2
-  /// Told in one job of the executor; others have their turn between two.
+  /// The most followers to notify in one executor job, so that other work can run in between.
   static let inOneJob = 64
 
   private let executor: any Executor
   private let mailboxes: Mailboxes
-  /// In the order of ids.
+  /// Sorted by ID.
   private var all: [Follower] = []
   private var lastID: UInt64 = 0
   private var rounds = Fifo<Round>()
@@ -43,7 +43,7 @@ final class Followers {
 
   var isEmpty: Bool { all.isEmpty }
 
-  /// Adds one, who hears of what comes from now on; how it leaves, from any thread.
+  /// Adds a follower for all future events. Returns a function that removes it, which any thread may call.
   func add(
     on executor: any Executor, deliver: @escaping @Sendable (Engine.FollowEvent) -> Void,
     left: @escaping @Sendable () -> Void = {}
@@ -68,10 +68,10 @@ final class Followers {
     if place < all.count, all[place] === follower { all.remove(at: place) }
   }
 
-  /// Tells everybody, each after what was told before.
+  /// Delivers `event` to every follower, after all earlier events.
   func tell(_ event: Engine.FollowEvent) { tell(event, all) }
 
-  /// Tells everybody that nothing follows, and forgets them. Whoever comes again at once has a new place.
+  /// Delivers the final event and removes all followers. One that rejoins immediately counts as a new follower.
   func end(gone: Bool) {
     let ended = all
     all = []

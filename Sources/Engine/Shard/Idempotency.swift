@@ -1,4 +1,4 @@
-// What a shard remembers of idempotency keys: the same key and body within ten minutes answers as the first did.
+// The idempotency keys of one shard. A retry with the same key and body gets the original offsets for ten minutes.
 import Storage
 import Wire
 
@@ -10,12 +10,12 @@ struct IdempotencyTable {
     var timestamp: Timestamp
   }
 
-  /// Where each key stands in `order`, counted from the first entry there ever was.
+  /// The position of each key in `order`, counted from the first entry that was ever added.
   private var places: [String: Int] = [:]
-  /// Entries in the order they came, which is the order they end; those before `oldest` are gone.
+  /// Entries in order of insertion, which is also their order of expiry. Those before `oldest` have expired.
   private var order: [Entry] = []
   private var oldest = 0
-  /// So many left `order` at its front.
+  /// The number of entries that were removed from the front of `order`.
   private var dropped = 0
   private let keysMax: Int
   private let kept: Duration
@@ -30,8 +30,8 @@ struct IdempotencyTable {
     case duplicate(Range<Offset>)
   }
 
-  /// Says whether a request is new; first lets go of keys whose time is over.
-  /// - Throws: `.idempotencyInProgress` while the first one is not durable.
+  /// Expires old keys, and then returns whether the request is new or a duplicate.
+  /// - Throws: `.idempotencyInProgress` while the original request is not durable yet.
   mutating func judge(
     _ key: String, _ digest: BodyDigest, durable: Offset, now: Timestamp
   ) throws(AppendError) -> Verdict {
@@ -53,7 +53,7 @@ struct IdempotencyTable {
     order.append(Entry(key: key, digest: digest, offsets: offsets, timestamp: timestamp))
   }
 
-  /// Forgets what was staged at or after `offset` and never became durable.
+  /// Removes the entries of batches at or after `offset` that never became durable.
   mutating func forget(from offset: Offset) {
     while order.count > oldest, let last = order.last, last.offsets.upperBound > offset {
       order.removeLast()
@@ -71,7 +71,7 @@ struct IdempotencyTable {
     limitTimestamps(to: now)
     let horizon = now.milliseconds - kept.milliseconds
     while oldest < order.count, order[oldest].timestamp.milliseconds < horizon {
-      // The log may hold a key twice: used again when its time was over.
+      // The log can contain a key twice if it was reused after it expired.
       if isCurrent(oldest) { places[order[oldest].key] = nil }
       oldest += 1
     }
@@ -82,30 +82,26 @@ struct IdempotencyTable {
     }
   }
 
-  /// Whether the entry there is the last one of its key.
+  /// Whether the entry at `index` is the latest one for its key.
   private func isCurrent(_ index: Int) -> Bool { places[order[index].key] == dropped + index }
 
   var count: Int { places.count }
 
-  /// When the next key makes room for another.
+  /// The time at which the oldest key expires.
   var nextRoom: Timestamp? {
     oldest < order.count ? order[oldest].timestamp + kept : nil
   }
 
-  /// Those not yet let go of, in the order they came.
+  /// The entries that have not expired, in order of insertion.
   var remembered: [Entry] { order.indices[oldest...].filter(isCurrent).map { order[$0] } }
 }
 
 // MARK: - Idempotency claims
-//
-// Where the idempotency keys of one home shard are claimed: a registry, filled from all shards at its first use.
-//
-// Lives on the home shard's executor.
 
 final class IdempotencyClaims {
   private enum State {
     case closed
-    /// What waits until every shard has said what it remembers.
+    /// The operations that wait until every shard has reported its keys.
     case filling([Turn])
     case open(KeyRegistry)
   }
@@ -126,18 +122,18 @@ final class IdempotencyClaims {
     case settlement(Settlement)
   }
 
-  /// What one shard remembers of the keys of this home.
+  /// The keys that one shard reports to this coordinator.
   typealias Remembered = Result<[IdempotencyTable.Entry], AppendError>
 
-  /// Claims that may wait for the registry.
+  /// The most claims that may wait for the registry to load.
   private static let fillingQueueMax = 10_000
 
   private let services: OwnerServices
   private var state = State.closed
   private var registry: KeyRegistry
-  /// Shards asked that have not answered.
+  /// The number of shards that have not responded yet.
   private var missing = 0
-  /// Some may answer before all are asked.
+  /// True while the shards are being queried, because some may respond before the rest are queried.
   private var isAsking = false
   private var failure: AppendError?
 
@@ -151,8 +147,8 @@ final class IdempotencyClaims {
       keysMax: services.limits.idempotencyKeysMax, kept: services.limits.idempotencyKept)
   }
 
-  /// Claims `key`; `reply` gets nil, or why not.
-  /// - Parameter fill: asks all shards; each answers by `filled`. Returns how many there are.
+  /// Claims `key`, and replies with nil or the reason for the rejection.
+  /// - Parameter fill: Queries all shards and returns their number. Each response must be passed to `filled`.
   func claim(
     _ key: String, _ digest: BodyDigest, by claimant: KeyClaimant, fill: () -> Int,
     reply: @escaping (AppendError?) -> Void
@@ -177,14 +173,14 @@ final class IdempotencyClaims {
     }
   }
 
-  /// When there is room for another key, if there is none.
+  /// The time at which a full registry has capacity again.
   var nextRoom: Timestamp? {
     if case .open(let registry) = state { registry.nextRoom } else { nil }
   }
 
   private func decide(_ claim: Claim) {
     guard case .open(var registry) = state else { return claim.reply(.busy) }
-    // Moved out while it changes, so that its tables are not copied.
+    // Moving the registry out of `state` avoids a copy-on-write copy of its tables.
     state = .closed
     var refusal: AppendError?
     do throws(AppendError) {
@@ -196,7 +192,7 @@ final class IdempotencyClaims {
     claim.reply(refusal)
   }
 
-  /// One shard's answer to `fill`.
+  /// Receives one shard's response to `fill`.
   func filled(_ remembered: Remembered) {
     switch remembered {
     case .success(let entries):
@@ -214,7 +210,7 @@ final class IdempotencyClaims {
     var filled = registry
     registry = Self.makeRegistry(services)
     if let failure {
-      // The next claim asks again.
+      // The next claim loads the registry again.
       state = .closed
       for case .claim(let claim) in queue { claim.reply(failure) }
       return
@@ -234,7 +230,7 @@ final class IdempotencyClaims {
   ) {
     let settlement = Settlement(key: key, digest: digest, outcome: outcome, claimant: claimant)
     guard case .filling(var queue) = state else { return settle(settlement) }
-    // Its claim may wait here, too; or its records came after their shard had said what it remembers.
+    // The matching claim may be queued too, or its records may have arrived after their shard reported its keys.
     state = .closed
     queue.append(.settlement(settlement))
     state = .filling(queue)
@@ -249,27 +245,24 @@ final class IdempotencyClaims {
 }
 
 // MARK: - Key registry
-//
-// What a stream's idempotency keys were used for, whichever of its shards took the records. No clocks or executors.
 
-/// A shard's own table knows what lies in that shard: it answers repeats, but cannot see that a key was used for
-/// records of another shard. So on a stream of several shards each key has a home, the shard that its hash chooses, and
-/// a request claims its key there before anything is appended. Nothing is written for it: the records' own frames carry
-/// key and digest, and after a start the registry is filled from what all shards remember of them.
+/// A shard's own table deduplicates retries, but cannot detect that a key was used for records in another shard. In a
+/// multi-shard stream, each key is therefore hashed to a coordinator shard, where a request claims it before appending.
+/// The registry is not stored: the frames carry the key and digest, and it is rebuilt from all shards after a restart.
 /// - SeeAlso: docs/decisions/007-idempotency-keys.md
 struct KeyRegistry {
   private struct Entry {
     var digest: BodyDigest
     var timestamp: Timestamp
-    /// Whose request goes on under it.
+    /// The request that currently holds the key.
     var claimant: KeyClaimant?
     var claimedAt: Timestamp
-    /// Records may have been appended under it.
+    /// Whether records may have been appended with the key.
     var isUsed: Bool
   }
 
   private var entries: [String: Entry] = [:]
-  /// Keys in the order in which their time ends; one that was used again stands here twice, first in vain.
+  /// Keys in order of expiry. A renewed key appears again, and its earlier element is ignored.
   private var order: [(key: String, timestamp: Timestamp)] = []
   private var oldest = 0
   private let keysMax: Int
@@ -280,26 +273,27 @@ struct KeyRegistry {
     self.kept = kept
   }
 
-  /// Takes in what a shard remembers.
+  /// Adds a key that a shard reported.
   mutating func remember(_ key: String, _ digest: BodyDigest, timestamp: Timestamp) {
     if let known = entries[key], known.timestamp >= timestamp { return }
     entries[key] = Entry(
       digest: digest, timestamp: timestamp, claimedAt: timestamp, isUsed: true)
   }
 
-  /// Brings in order what was remembered from several shards.
+  /// Sorts the keys after all shards have reported.
   mutating func filled() { sortOrder() }
 
   private mutating func sortOrder() {
-    // Keys of one moment by name: expiry may stop between them, and is to stop at the same one in every process.
+    // Ties are broken by key, because expiry can stop between them and must be deterministic.
     order = entries.map { ($0.key, $0.value.timestamp) }.sorted {
       ($0.timestamp, $0.key) < ($1.timestamp, $1.key)
     }
     oldest = 0
   }
 
-  /// Lets a request go on; every claim is to be settled. The same request may ask again.
-  /// - Throws: `.idempotencyMismatch`, `.idempotencyInProgress` until the first one is settled, `.idempotencyFull`.
+  /// Grants the key to a request, which must settle it later. The same claimant may claim it again.
+  /// - Throws: `.idempotencyMismatch`, `.idempotencyFull`, or `.idempotencyInProgress` while another request holds the
+  ///   key.
   mutating func claim(
     _ key: String, _ digest: BodyDigest, by claimant: KeyClaimant, now: Timestamp
   ) throws(AppendError) {
@@ -309,7 +303,7 @@ struct KeyRegistry {
       entries[key] = Entry(
         digest: digest, timestamp: now, claimant: claimant, claimedAt: now, isUsed: false)
       order.append((key, now))
-      // Refused requests free their keys and leave their places.
+      // Rejected requests release their keys but leave elements in `order`, so compact it occasionally.
       if placeCount > 2 * entries.count + 1024 { sortOrder() }
       return
     }
@@ -323,20 +317,20 @@ struct KeyRegistry {
     entries[key] = entry
   }
 
-  /// Whether a request of another node would have been heard of by now: nobody looks for an owner for longer, and the
-  /// same request once more is told by the shards' own frames.
+  /// Whether a claim from another node is older than any call can last. Granting the key again is safe, because the
+  /// shards deduplicate the records themselves.
   private func isLost(_ entry: Entry, _ now: Timestamp) -> Bool {
     now.milliseconds - entry.claimedAt.milliseconds > 20_000
   }
 
-  /// A claimed request is over. If nothing of it can have been appended, now or before, its key is free again.
+  /// Ends a claim. The key is released if no request can have appended records with it.
   mutating func settle(
     _ key: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant,
     now: Timestamp
   ) {
     limitTimestamps(to: now)
     guard var entry = entries[key], entry.claimant == claimant else {
-      // The claim was given by an owner from before, and this one has heard of no records under it.
+      // A previous owner granted the claim, and this one has not seen its records.
       if outcome == .appended, entries[key] == nil {
         remember(key, digest, timestamp: now)
         order.append((key, now))
@@ -375,7 +369,7 @@ struct KeyRegistry {
       oldest += 1
       guard let entry = entries[key], entry.timestamp == timestamp else { continue }
       if let claimant = entry.claimant, !claimant.mayBeLost || !isLost(entry, now) {
-        // Whoever still waits for the disk settles it later.
+        // The claimant is still waiting for its write, and settles the key later.
         order.append((key, timestamp))
         break
       }
@@ -387,31 +381,31 @@ struct KeyRegistry {
     }
   }
 
-  /// When the next key makes room for another.
+  /// The time at which the oldest key expires.
   var nextRoom: Timestamp? {
     oldest < order.count ? order[oldest].timestamp + kept : nil
   }
 
   var count: Int { entries.count }
-  /// Keys in order, those that are free again and those that stand there twice included.
+  /// The number of elements in `order`, including those of released and renewed keys.
   var placeCount: Int { order.count - oldest }
 }
 
-/// The request that has claimed a key.
+/// The request that holds a key.
 struct KeyClaimant: Sendable, Equatable {
-  /// No other request has it, on any node.
+  /// Unique across all nodes.
   var number: UInt64
-  /// It is another node's, which may die without a word.
+  /// Whether the request is on another node, which may crash without settling the claim.
   var mayBeLost = false
 
   static func == (left: Self, right: Self) -> Bool { left.number == right.number }
 }
 
-/// What became of a request that had claimed its key.
+/// The outcome of a request that claimed a key.
 public enum KeyOutcome: UInt8, Sendable, Equatable {
   /// Records were appended, or may have been.
   case appended
-  /// All of it that stands had been appended before.
+  /// Every stored record was a duplicate of an earlier append.
   case known
   case nothing
 }

@@ -1,23 +1,24 @@
-// Where producers' requests to a stream of several shards get their order: one place for all at home at a shard.
+// Admits the requests of producers to a multi-shard stream in order of their sequence numbers.
 //
-// Lives on the home shard's executor. What it knows can be asked of the shards at any time, so nothing of it is stored.
+// Each producer is hashed to a coordinator shard, on whose executor its sequencer runs. The state is not stored,
+// because it can be rebuilt from the shards at any time.
 import NIOCore
 import Storage
 import Wire
 
 final class ProducerSequencer {
-  /// What the stream's shards remember of a producer.
+  /// A producer's latest batches in each shard of the stream.
   typealias Traces = Result<[(shard: Int, trace: ProducerTrace)], AppendError>
   typealias Ask = @Sendable (_ producer: String, @escaping @Sendable (Traces) -> Void) -> Void
   typealias Reply = (Result<[UInt64?], AppendError>) -> Void
 
   private enum Line {
-    /// What waits until the shards have said what they remember.
+    /// The requests that wait until the shards have reported their batches.
     case asking([(AppendError?) -> Void])
     case known(SequenceQueue)
   }
 
-  /// Producers kept; all are asked for anew when there are more.
+  /// At this limit the cache is cleared, and producers are loaded from the shards again.
   private static let linesMax = 10_000
   private static let askingQueueMax = 100
 
@@ -27,7 +28,7 @@ final class ProducerSequencer {
   private var early = EarlyRequests()
   private var isClosed = false
   private let stream: String
-  /// Which of the cluster's placements it was made in.
+  /// The placement version under which the sequencer was created.
   let placement: UInt64
 
   init(_ services: OwnerServices, stream: String, on executor: any Executor, placement: UInt64) {
@@ -37,17 +38,17 @@ final class ProducerSequencer {
     self.placement = placement
   }
 
-  /// Another one is asked from now on; who waits here goes there.
+  /// Closes the sequencer. Waiting requests fail with `.fenced`, and are retried with its successor.
   func close() {
     isClosed = true
     for request in early.removeAll() { request.retry(true) }
   }
 
-  /// Lets a request in when its turn has come, or says why not.
+  /// Admits a request once its predecessors have been admitted, or replies with an error.
   /// - Parameters:
-  ///   - waitsUntil: monotonic; nil: it has not waited yet.
-  ///   - isInformed: the shards were asked once more about what is missing before it.
-  ///   - ask: asks the stream's shards; replies on this one's executor.
+  ///   - waitsUntil: The monotonic end of the request's wait, or nil if it has not waited yet.
+  ///   - isInformed: Whether the shards have already been queried again for the missing requests.
+  ///   - ask: Queries the stream's shards, and replies on this sequencer's executor.
   func enter(
     _ stamp: ProducerStamp, for shards: [Int], until deadline: Duration?,
     waitsUntil: Duration? = nil, isInformed: Bool = false, ask: @escaping Ask,
@@ -61,7 +62,7 @@ final class ProducerSequencer {
       }
     }
     if !isInformed, services.cluster != nil, line.skips(stamp) {
-      // Or the requests between came while another node was this producer's home.
+      // The missing requests may have been admitted while another node was the coordinator.
       return renew(stamp, ask) { [self] in
         enter(stamp, for: shards, until: deadline, isInformed: true, ask: ask, reply: reply)
       }
@@ -98,7 +99,7 @@ final class ProducerSequencer {
     }
     lines[stamp.id] = .known(line)
     if case .failure(.sequenceGap) = entered, !isInformed {
-      // One before this one may have let in what is missing, and it has come to its shards since.
+      // A previous sequencer may have admitted the missing request, which may have reached its shards by now.
       return renew(stamp, ask) { [self] in
         enter(
           stamp, for: shards, until: deadline, waitsUntil: now, isInformed: true, ask: ask,
@@ -109,7 +110,7 @@ final class ProducerSequencer {
     if case .success = entered { advance(stamp.id) }
   }
 
-  /// Asks the shards what has come to them since they were asked.
+  /// Queries the shards for batches that arrived since the last query.
   private func renew(_ stamp: ProducerStamp, _ ask: Ask, then: @escaping () -> Void) {
     let held = Confined((sequencer: self, then: then), to: executor)
     ask(stamp.id) { traces in
@@ -156,13 +157,13 @@ final class ProducerSequencer {
       lines[producer] = .known(SequenceQueue(traces, now: services.time.now))
       for then in queue { then(nil) }
     case .failure(let error):
-      // The next request asks again.
+      // The next request queries the shards again.
       lines[producer] = nil
       for then in queue { then(error) }
     }
   }
 
-  /// A request was refused for good; those behind it wait for it no longer.
+  /// Records a permanent rejection, so that later requests stop waiting for that request.
   func refuse(_ stamp: ProducerStamp, by shards: [Int]?) {
     guard case .known(var line) = lines[stamp.id] else { return }
     line.refuse(stamp, by: shards)
@@ -172,34 +173,32 @@ final class ProducerSequencer {
 }
 
 // MARK: - Sequence line
-//
-// What a stream of several shards knows of one producer's requests, whichever shards take their records. No clocks.
 
-/// What a shard remembers of a producer: its last batches there.
+/// A producer's latest batches in one shard.
 struct ProducerTrace: Sendable, Equatable {
   struct Batch: Sendable, Equatable {
     var sequence: UInt64
     var start: Offset
-    /// Of the whole request, if there are several.
+    /// All shards of the request, or empty if it had only one.
     var shards: [Int] = []
   }
   var epoch: UInt64
   var batches: [Batch]
 }
 
-/// A frame of a producer's request that goes to several shards names them all in its annex. So after a restart it is
-/// known which of its parts are missing, and nothing gets into their places.
+/// The annex that lists all shards of a multi-shard request. After a restart it shows which parts of the request are
+/// missing, so that later requests wait for them.
 public enum SpreadNote {
   private static let mark: UInt8 = 0x73
 
-  /// A bit for each shard of the stream.
+  /// Encodes a bitmap with one bit per shard index.
   public static func encoded(_ shards: [Int]) -> ByteBuffer {
     var bits = [UInt8](repeating: 0, count: (shards.max() ?? 0) / 8 + 1)
     for shard in shards { bits[shard / 8] |= 1 << UInt8(shard % 8) }
     return ByteBuffer(bytes: [mark] + bits)
   }
 
-  /// nil of a frame that has none.
+  /// Returns the shards in the annex of the chunk's first frame, or nil if it has no such annex.
   static func shards(in chunk: FrameChunk) -> [Int]? {
     var annex: ByteBuffer?
     var isFirst = true
@@ -214,29 +213,30 @@ public enum SpreadNote {
   }
 }
 
-/// Each request hears, for each of its shards, which one went there before it. A shard that has not seen that one lets
-/// the request wait: so requests are under way together and stand in the order of their numbers all the same.
+/// For each of its shards, a request is told which request preceded it there, and that shard holds it until the
+/// predecessor has arrived. Requests can thus be in flight concurrently and still be stored in sequence order.
 struct SequenceQueue {
   private struct Known {
     var sequence: UInt64
-    /// Where its records go.
+    /// The shards that receive the request's records.
     var shards: [Int]
   }
 
   private static let knownMax = 2 * Int(SequenceGaps.underWayMax)
 
   private var epoch: UInt64 = 0
-  /// In the order of their numbers.
+  /// Sorted by sequence number.
   private var known: [Known] = []
   private var gaps = SequenceGaps()
-  /// After a restart: requests of which some shards lack their part, or all of them. They come again.
+  /// Requests that are missing from some or all of their shards after a restart. The producer is expected to retry
+  /// them.
   private var torn: [(sequence: UInt64, missing: [Int])] = []
-  /// The shards were asked, and more is missing than can be under way: its numbers have wide gaps.
+  /// Whether the shards confirmed a gap wider than the in-flight limit, which means that the producer skips numbers.
   var skipsWidely = false
-  /// Shards remember a producer's last batches: one below this may have been stored and forgotten.
+  /// A request below this number may have been stored and then evicted from its shard's history.
   private var forgottenBelow: UInt64 = 0
 
-  /// - Parameter traces: by their shards.
+  /// - Parameter traces: The producer's history in each shard.
   init(_ traces: [(shard: Int, trace: ProducerTrace)], now: Timestamp) {
     epoch = traces.map(\.trace.epoch).max() ?? 0
     forget(traces)
@@ -254,9 +254,9 @@ struct SequenceQueue {
     var before: UInt64?
     for request in known {
       let sequence = request.sequence
-      // Whoever went to other shards need not have waited for those between.
+      // A request to other shards did not have to wait for the numbers in between, so they may still be missing.
       if let before { awaitThose(between: before, and: sequence) }
-      // A shard that has a later one has had its part of this one, too, and forgotten it.
+      // A shard with a later batch has also stored its part of this request, and has since evicted it.
       let missing = (shards[sequence].map { $0.meant.subtracting($0.there) } ?? [])
         .filter { last[$0].map { $0 < sequence } ?? true }
       if !missing.isEmpty { torn.append((sequence, missing.sorted())) }
@@ -271,7 +271,7 @@ struct SequenceQueue {
     }
   }
 
-  /// Takes in what shards have by now.
+  /// Merges the shards' current histories.
   mutating func add(_ traces: [(shard: Int, trace: ProducerTrace)]) {
     forget(traces)
     let last = known.last?.sequence
@@ -291,7 +291,7 @@ struct SequenceQueue {
       }
     }
     known = known.suffix(Self.knownMax)
-    // Those between are still awaited, though a later one is there by now.
+    // The numbers in between are still awaited, although a later request has been stored.
     guard var before = last else { return }
     for request in known where request.sequence > before {
       awaitThose(between: before, and: request.sequence)
@@ -299,7 +299,7 @@ struct SequenceQueue {
     }
   }
 
-  /// A wider gap was meant.
+  /// Marks the numbers in a narrow gap as awaited. A gap wider than the in-flight limit is intentional.
   private mutating func awaitThose(between before: UInt64, and next: UInt64) {
     guard next - before <= SequenceGaps.underWayMax else { return }
     torn += ((before + 1)..<next).filter { $0 >= forgottenBelow && !gaps.isRefused($0) }
@@ -313,19 +313,21 @@ struct SequenceQueue {
     return missing(before: stamp).map { .behind($0) }
   }
 
-  /// Whether too much is missing before it to be under way: skipped on purpose, or stored and not known here.
+  /// Whether the gap before the request exceeds the in-flight limit. The numbers were either skipped or stored without
+  /// this sequencer's knowledge.
   func skips(_ stamp: ProducerStamp) -> Bool {
     guard !skipsWidely, stamp.epoch == epoch, let last = known.last?.sequence else { return false }
     return stamp.sequence > last && missing(before: stamp) == nil
       && gaps.missing(before: stamp.sequence, after: last) != nil
   }
 
-  /// Some shards lack it, though later ones are there: it comes again to be stored, not just to hear that it was.
+  /// Whether some shards lack the request although later ones are known. Its retry must then be stored, not just
+  /// deduplicated.
   private func isTorn(_ stamp: ProducerStamp) -> Bool {
     torn.contains { $0.sequence == stamp.sequence }
   }
 
-  /// The request that this one has to wait for; nil, too, if this one is there and only wants to hear so.
+  /// Returns the sequence number that the request must wait for, or nil if there is none or the request is a duplicate.
   private func missing(before stamp: ProducerStamp) -> UInt64? {
     guard let last = known.last?.sequence, stamp.sequence > last || isTorn(stamp) else {
       return nil
@@ -335,8 +337,8 @@ struct SequenceQueue {
     return torn ?? gaps.awaited(before: stamp.sequence, after: last)
   }
 
-  /// Takes a request in that may wait no longer.
-  /// - Returns: for each of `shards` the number of the last request before it that has records there.
+  /// Admits a request whose wait has ended.
+  /// - Returns: For each of `shards`, the sequence number of the preceding request with records there.
   mutating func enter(
     _ stamp: ProducerStamp, for shards: [Int], now: Timestamp
   ) throws(AppendError) -> [UInt64?] {
@@ -349,14 +351,14 @@ struct SequenceQueue {
       if let missing, !gaps.giveUp(now: now) { throw .sequenceGap(expected: missing) }
       torn.removeAll { $0.sequence == stamp.sequence }
       if missing != nil { forgetTorn() }
-      // Of one that some shards lacked, too: others may have waited for it.
+      // This also applies to a partially stored request, which others may have waited for.
       gaps.took(stamp.sequence)
     }
     let before = shards.map { shard in
       known.last { $0.sequence < stamp.sequence && $0.shards.contains(shard) }?.sequence
     }
     if let place = known.firstIndex(where: { $0.sequence == stamp.sequence }) {
-      // What the shards told of it may have been only a part.
+      // The shards may have reported only a part of the request.
       known[place].shards = Set(known[place].shards).union(shards).sorted()
     } else {
       let place = known.firstIndex { $0.sequence > stamp.sequence } ?? known.endIndex
@@ -366,7 +368,7 @@ struct SequenceQueue {
     return before
   }
 
-  /// Nobody sends the missing parts.
+  /// Stops waiting for the missing parts, because the producer does not retry them.
   private mutating func forgetTorn() {
     for (sequence, missing) in torn {
       guard let place = known.firstIndex(where: { $0.sequence == sequence }) else { continue }
@@ -375,7 +377,7 @@ struct SequenceQueue {
     torn = []
   }
 
-  /// The request was refused for good: by these shards, or before it was known to which it goes (nil).
+  /// Records a permanent rejection by `shards`, or before the request's shards were known (nil).
   mutating func refuse(_ stamp: ProducerStamp, by shards: [Int]?) {
     guard stamp.epoch == epoch else { return }
     guard let shards else {
@@ -389,41 +391,38 @@ struct SequenceQueue {
 }
 
 // MARK: - Gaps
-//
-// Requests of a producer that come before others that belong before them.
 
-/// What a request has to wait for.
+/// The reason that a request must wait.
 enum Early: Equatable {
-  /// Nothing is known of its epoch, so one with a lower number may be on its way.
+  /// No request of this epoch is known, so one with a lower number may be in flight.
   case first
-  /// The request with this number has not come.
+  /// The request with this number has not arrived.
   case behind(UInt64)
 }
 
-/// The numbers that are missing behind the last one taken. Requests that are under way together arrive in any order,
-/// and what is taken after its successor would stand in the wrong place; so a number that is missing is waited for,
-/// unless nobody means to send it.
+/// Tracks the sequence numbers that are missing after the last accepted one. Concurrent requests arrive in any order,
+/// so a missing number is awaited unless the producer evidently does not intend to send it.
 struct SequenceGaps {
-  /// So many requests of a producer may be under way at once.
+  /// The maximum number of in-flight requests per producer.
   static let underWayMax: UInt64 = 5
-  /// A producer that never sends what is missing skips numbers on purpose; that is believed after this time.
-  /// Calls last 15 seconds at most.
+  /// If a number is missing for this long, the producer is assumed to skip numbers. A call between nodes lasts at most
+  /// 15 seconds.
   static let maxWait = Duration.seconds(20)
   private static let refusedMax = 16
 
-  /// Behind the last one taken, and refused for good: nobody needs to wait for them.
+  /// Numbers after the last accepted one that were permanently rejected, and are therefore not awaited.
   private var refused: [UInt64] = []
   private var missingSince: Timestamp?
   private var skipsOnPurpose = false
 
-  /// The first number missing between `last` and `sequence`.
+  /// Returns the first missing number between `last` and `sequence`.
   func missing(before sequence: UInt64, after last: UInt64) -> UInt64? {
     var next = last + 1
     while next < sequence, refused.contains(next) { next += 1 }
     return next < sequence ? next : nil
   }
 
-  /// The same where numbers may be skipped: only what may still be under way.
+  /// Like `missing`, but only if that number could still be in flight.
   func awaited(before sequence: UInt64, after last: UInt64) -> UInt64? {
     guard !skipsOnPurpose, let missing = missing(before: sequence, after: last),
       sequence - missing < Self.underWayMax
@@ -431,8 +430,8 @@ struct SequenceGaps {
     return missing
   }
 
-  /// A request is about to be refused because of what is missing.
-  /// - Returns: true if it has been missing for so long that the request is to be taken.
+  /// Call this before rejecting a request for a gap. Returns true if the gap is so old that the request should be
+  /// accepted.
   mutating func giveUp(now: Timestamp) -> Bool {
     let since = min(missingSince ?? now, now)
     missingSince = since
@@ -453,22 +452,22 @@ struct SequenceGaps {
   }
 }
 
-/// Requests that wait for others of their producer, until those are there or a moment is over.
+/// Holds requests until their predecessors arrive or their wait ends.
 struct EarlyRequests {
   struct Request {
     var stamp: ProducerStamp
     var early: Early
-    /// Tries again; `isLast` if it must not wait any more.
+    /// Retries the request. `isLast` means that it must not wait again.
     var retry: (_ isLast: Bool) -> Void
   }
 
-  /// Longer than requests sent together lie apart, shorter than anybody minds once. Numbers begin with 0 or 1, so one a
-  /// little above that has others before it, most probably.
+  /// The wait of a producer's first request, which exceeds the usual reordering of concurrent requests. Sequences start
+  /// at 0 or 1, so a slightly higher number probably has predecessors and gets `lateFirstPause`.
   private static let firstPause = Duration.milliseconds(250)
   private static let lateFirstPause = Duration.seconds(2)
   private static let gapPause = Duration.seconds(1)
   private static let requestsMax = 1_000
-  /// What a producer may have under way, and some that it has given up.
+  /// The limit per producer, which allows for its in-flight requests and some abandoned ones.
   private static let ofOneMax = 2 * Int(SequenceGaps.underWayMax)
 
   private var requests: [(id: UInt64, request: Request)] = []
@@ -485,7 +484,7 @@ struct EarlyRequests {
     return held.request.early == .first ? .waitingForFirst : .waitingForMissing
   }
 
-  /// nil: there is no room for it.
+  /// Returns the ID for `expire`, or nil if too many requests are waiting.
   mutating func hold(_ request: Request) -> UInt64? {
     guard requests.count < Self.requestsMax,
       requests.count(where: { $0.request.stamp.id == request.stamp.id }) < Self.ofOneMax
@@ -495,7 +494,7 @@ struct EarlyRequests {
     return lastID
   }
 
-  /// Takes out what waits for `producer`, in the order of its numbers.
+  /// Removes and returns the producer's requests in sequence order.
   mutating func remove(of producer: String) -> [Request] {
     let found = requests.filter { $0.request.stamp.id == producer }.map(\.request)
     if !found.isEmpty { requests.removeAll { $0.request.stamp.id == producer } }
@@ -504,10 +503,11 @@ struct EarlyRequests {
     }
   }
 
-  /// The time of one is over. Takes out all that are to try again now, in order, with whether it is their last time.
+  /// Ends the wait of one request. Returns all requests of its producer in order, each with whether this is its last
+  /// attempt.
   mutating func expire(_ id: UInt64) -> [(request: Request, isLast: Bool)] {
     guard let expired = requests.first(where: { $0.id == id })?.request else { return [] }
-    // Of those that came first the lowest goes first, whichever came first.
+    // Among first requests, the lowest number proceeds, regardless of the order of arrival.
     return remove(of: expired.stamp.id).enumerated().map { place, request in
       (request, request.stamp == expired.stamp || (place == 0 && request.early == .first))
     }

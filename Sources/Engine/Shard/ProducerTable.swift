@@ -1,9 +1,10 @@
-// What a shard remembers of its producers, so that a batch sent twice is appended once.
+// The producers of one shard and their latest batches, for deduplicating retries.
 import Storage
 import Wire
 
-/// Each producer's epoch and its last batches. Sequences of one producer only grow within a shard, so that the order of
-/// sequences is the order of offsets, and what is forgotten is always the oldest.
+/// Invariants, for each producer:
+/// - The batches are in order of offset and do not overlap.
+/// - Within an epoch, the sequence numbers increase with the offsets, so the oldest batch is always evicted first.
 struct ProducerTable {
   struct Batch: Equatable {
     var epoch: UInt64
@@ -14,28 +15,28 @@ struct ProducerTable {
   private struct Producer {
     /// In offset order.
     var batches: [Batch] = []
-    /// Batches of lower epochs are refused, whether or not there are any of this one.
+    /// Batches with a lower epoch are rejected, even before this epoch has appended anything.
     var claimed: UInt64?
     var lastSeen: Timestamp
     var gaps = SequenceGaps()
 
-    /// nil only if nothing is known of it.
+    /// The highest known epoch, or nil if the producer has no state.
     var epoch: UInt64? { [claimed, batches.last?.epoch].compactMap { $0 }.max() }
   }
 
-  /// Durable batches remembered for each producer; Kafka's number, for the same reason: requests in flight.
+  /// The number of durable batches kept per producer. As in Kafka, it equals the maximum number of in-flight requests.
   static let batchesKept = Int(SequenceGaps.underWayMax)
 
-  /// Dead letters are appended under names of their subscriptions, which are deleted without a word here. They must not
-  /// take the room of clients' producers.
+  /// Subscriptions append dead letters as producers with this prefix. The table is not notified when a subscription is
+  /// deleted, so these entries expire sooner, to leave capacity for clients.
   private static let ownPrefix = "_subscription."
   private static let ownIdleMin = Duration.seconds(600)
 
   private var producers: [String: Producer] = [:]
   private let producersMax: Int
-  /// A producer may be forgotten to make room once it was silent this long.
+  /// A producer may be evicted after it has been idle for this long.
   private let idleMin: Duration
-  /// None of those that fill the table is idle for long enough before.
+  /// The earliest time at which a producer in a full table can be evicted.
   private(set) var nextRoom = Timestamp(milliseconds: .min)
 
   init(_ limits: ShardLimits) {
@@ -48,7 +49,7 @@ struct ProducerTable {
     case duplicate(Range<Offset>)
   }
 
-  /// Says whether a batch is new.
+  /// Returns whether a batch is new or a duplicate, and throws if it must be rejected.
   mutating func judge(
     _ stamp: ProducerStamp, _ digest: BodyDigest, _ condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Verdict {
@@ -80,7 +81,7 @@ struct ProducerTable {
     return .new
   }
 
-  /// For a batch that must not wait any more.
+  /// Checks the order of a batch whose wait has ended.
   private mutating func checkOrder(
     _ stamp: ProducerStamp, _ condition: AppendCondition, now: Timestamp
   ) throws(AppendError) {
@@ -94,7 +95,7 @@ struct ProducerTable {
     }
   }
 
-  /// What a batch has to wait for; nil if nothing, or if `judge` has another word for it.
+  /// Returns what a batch must wait for, or nil if `judge` can decide now.
   func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> Early? {
     let producer = producers[stamp.id]
     if let epoch = producer?.epoch, stamp.epoch < epoch { return nil }
@@ -111,7 +112,7 @@ struct ProducerTable {
     return missing.map { .behind($0) }
   }
 
-  /// A request was refused before it became a batch; those behind it need not wait for it.
+  /// Records that a request was rejected before it was staged, so that later requests do not wait for it.
   mutating func refuse(_ stamp: ProducerStamp) {
     guard let last = producers[stamp.id]?.batches.last, last.epoch == stamp.epoch,
       stamp.sequence > last.sequence
@@ -119,7 +120,7 @@ struct ProducerTable {
     producers[stamp.id]!.gaps.refuse(stamp.sequence)
   }
 
-  /// What is remembered of a producer's last epoch.
+  /// Returns the batches of the producer's latest epoch.
   func trace(of id: String) -> ProducerTrace? {
     guard let producer = producers[id], let epoch = producer.batches.last?.epoch else { return nil }
     return ProducerTrace(
@@ -133,9 +134,9 @@ struct ProducerTable {
     producers.keys.compactMap { id in trace(of: id).map { (id, $0) } }
   }
 
-  /// Refuses batches of epochs below `epoch` from now on. There must be room for `id`.
-  /// - Throws: `.staleProducer` if its epoch is higher already.
-  /// - Returns: where its last batch lies, if one is remembered; it may not be durable yet.
+  /// Fences the batches with an epoch below `epoch`. The caller must have called `makeRoom`.
+  /// - Throws: `.staleProducer` if the producer already has a higher epoch.
+  /// - Returns: The producer's latest batch, which may not be durable yet.
   mutating func claim(
     _ id: String, epoch: UInt64, now: Timestamp
   ) throws(AppendError) -> ProducerPlace? {
@@ -147,12 +148,12 @@ struct ProducerTable {
     return producer.batches.last.map(ProducerPlace.init)
   }
 
-  /// Where the producer's last batch lies that ends at or before `durable`.
+  /// Returns the producer's latest batch that ends at or before `durable`.
   func place(of id: String, durable: Offset) -> ProducerPlace? {
     producers[id]?.batches.last { $0.offsets.upperBound <= durable }.map(ProducerPlace.init)
   }
 
-  /// Makes room for one more producer if `id` is unknown, forgetting those idle for long.
+  /// Evicts idle producers if the table is full and `id` is new.
   mutating func makeRoom(for id: String, now: Timestamp) throws(AppendError) {
     guard producers.count >= producersMax, producers[id] == nil else { return }
     if now < nextRoom, !nextRoom.isFarAhead(of: now + idleMin) { throw .producersFull }
@@ -162,7 +163,7 @@ struct ProducerTable {
     }
     let horizon = now.milliseconds - idleMin.milliseconds
     let ownHorizon = now.milliseconds - min(idleMin, Self.ownIdleMin).milliseconds
-    // Only a full table pays for this walk, and it frees places or is not made again until it would.
+    // Only a full table is scanned. If the scan frees nothing, `nextRoom` prevents another until one can succeed.
     producers = producers.filter { id, producer in
       producer.lastSeen.milliseconds > (id.hasPrefix(Self.ownPrefix) ? ownHorizon : horizon)
     }
@@ -174,7 +175,7 @@ struct ProducerTable {
     }
   }
 
-  /// Remembers a batch that was given `offsets`. Batches beyond the last five durable ones are forgotten.
+  /// Adds a staged batch, and evicts all but the latest `batchesKept` durable ones.
   mutating func remember(
     _ stamp: ProducerStamp, _ digest: BodyDigest, at offsets: Range<Offset>, durable: Offset,
     now: Timestamp
@@ -194,7 +195,7 @@ struct ProducerTable {
     producers[stamp.id] = producer
   }
 
-  /// Forgets what was staged at or after `offset` and never became durable.
+  /// Removes the batches at or after `offset` that never became durable.
   mutating func forget(from offset: Offset) {
     for (id, var producer) in producers {
       guard let last = producer.batches.last, last.offsets.upperBound > offset else { continue }

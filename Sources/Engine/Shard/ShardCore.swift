@@ -1,10 +1,10 @@
-// The owner's mind: gives batches their offsets, tells repeated ones, and takes back what never became durable.
+// The state machine of a shard: assigns offsets, deduplicates batches and rolls back those that fail to commit.
 //
-// No clocks, stores or waiters: `ShardOwner` brings those.
+// It uses no clock or storage; `ShardOwner` performs the I/O.
 import Storage
 import Wire
 
-/// Limits of what one shard remembers.
+/// The limits of a shard's deduplication state.
 public struct ShardLimits: Sendable {
   public var producersMax = 100_000
   public var producerIdleMin = Duration.seconds(86_400)
@@ -13,17 +13,21 @@ public struct ShardLimits: Sendable {
   public init() {}
 }
 
-/// A class, so that its owner changes it in place.
+/// A class, so that the owner can mutate it inside an enum without a copy.
+///
+/// Invariants:
+/// - `durable <= tail`, and `durable` never decreases.
+/// - Every batch in the deduplication tables ends at or before `tail`.
 final class ShardCore {
   let shard: ShardID
   let epoch: Epoch
-  /// The next offset to be given.
+  /// The offset of the next record.
   private(set) var tail: Offset
-  /// Everything before it is durable.
+  /// All records before this offset are durable.
   private(set) var durable: Offset
   private(set) var lastTimestamp: Timestamp
   private let limits: ShardLimits
-  /// Made on first use: most shards see no stamps.
+  /// Created on first use, because most shards never need deduplication.
   private var producers: ProducerTable?
   private var idempotency: IdempotencyTable?
 
@@ -40,14 +44,14 @@ final class ShardCore {
   }
 
   enum Staged {
-    /// A new frame; append it to the log. Its records are the shard's next.
+    /// A new frame, which the caller must append to the log.
     case frame(Frame)
-    /// The batch stands here already, perhaps not durable yet.
+    /// The batch is already at these offsets, which may not be durable yet.
     case duplicate(Range<Offset>)
   }
 
-  /// Gives `draft` the next offsets, unless its stamps say that it is not new or `condition` does not hold.
-  /// Refused batches change nothing.
+  /// Assigns the next offsets to `draft`, unless it is a duplicate or `condition` fails. A rejected batch changes
+  /// nothing.
   func stage(
     _ draft: consuming FrameDraft, if condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Staged {
@@ -58,7 +62,8 @@ final class ShardCore {
     if let expected = condition.expectedTail, expected != tail { throw .tailMoved(tail: tail) }
     if let producer = extras.producer { try producers?.makeRoom(for: producer.id, now: now) }
 
-    // Ordinary skew is hidden. After a larger step the clock is believed, or one wrong timestamp would stick.
+    // Small clock skew is hidden. After a larger step the clock is trusted, because one wrong timestamp would otherwise
+    // persist.
     let timestamp = lastTimestamp.isFarAhead(of: now) ? now : max(now, lastTimestamp)
     let frame = draft.seal(shard: shard, baseOffset: tail, epoch: epoch, timestamp: timestamp)
     if isStamped { remember(extras, at: tail..<frame.endOffset, timestamp: timestamp) }
@@ -107,7 +112,7 @@ final class ShardCore {
 
   // MARK: Producers
 
-  /// What a producer's batch has to wait for; nil: nothing.
+  /// Returns what a producer's batch must wait for, or nil if it can proceed.
   func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> Early? {
     (producers ?? ProducerTable(limits)).early(stamp, order)
   }
@@ -119,7 +124,7 @@ final class ShardCore {
   /// The latest batches of every producer, by producer ID.
   var producerTraces: [(producer: String, trace: ProducerTrace)] { producers?.traces ?? [] }
 
-  /// Batches of `producer` below `epoch` are refused from now on. Returns where its last one lies, durable or not.
+  /// Fences the batches of `producer` with a lower epoch. Returns its latest batch, which may not be durable yet.
   func claim(
     _ producer: String, epoch: UInt64, now: Timestamp
   ) throws(AppendError) -> ProducerPlace? {
@@ -128,12 +133,12 @@ final class ShardCore {
     return try producers!.claim(producer, epoch: epoch, now: now)
   }
 
-  /// Where the last durable batch of `producer` lies.
+  /// Returns the latest durable batch of `producer`.
   func place(of producer: String) -> ProducerPlace? {
     producers?.place(of: producer, durable: durable)
   }
 
-  /// When there is room again for what was refused by `error`, if that was for want of it.
+  /// If `error` reports a full table, returns the time at which that table has capacity again.
   func nextRoom(after error: AppendError) -> Timestamp? {
     switch error {
     case .producersFull: producers?.nextRoom
@@ -142,16 +147,16 @@ final class ShardCore {
     }
   }
 
-  /// The idempotency keys under which records of this shard were appended.
+  /// The unexpired idempotency keys of this shard.
   var rememberedKeys: [IdempotencyTable.Entry] { idempotency?.remembered ?? [] }
 
-  /// The log holds everything before `offset`.
+  /// Marks all records before `offset` as durable.
   func commit(upTo offset: Offset) {
     precondition(durable <= offset && offset <= tail, "\(durable), \(offset), \(tail)")
     durable = offset
   }
 
-  /// Forgets what was staged and is not durable: the next batch gets those offsets.
+  /// Discards the batches that are not durable. The next batch reuses their offsets.
   func rollBack() {
     producers?.forget(from: durable)
     idempotency?.forget(from: durable)

@@ -1,7 +1,7 @@
-// The owner of one shard: stages appends, answers them when they are durable, and wakes followers.
+// The owner of one shard: stages appends, responds when they are durable, and notifies followers.
 //
-// Lives on the shard's executor. Opens the log under the node's epoch on the first append or trim, not before: ten
-// thousand idle shards cost ten thousand handles and nothing else.
+// An owner is confined to the shard's executor. It opens the log on the first append or trim, so an idle shard costs
+// only its handle.
 import Storage
 import Synchronization
 import Wire
@@ -12,11 +12,11 @@ final class ShardOwner: LogClient, StoppableOwner {
     /// Calls that wait for the log to open.
     case opening([(Result<Void, AppendError>) -> Void])
     case open(ShardCore)
-    /// Deleted, or the engine stopped: what every later call hears.
+    /// The shard was deleted or the Engine stopped. Every later call gets this error.
     case ended(AppendError)
   }
   private struct Waiter {
-    /// Answered once everything before this is durable.
+    /// The reply is sent once these offsets are durable.
     var offsets: Range<Offset>
     var isDuplicate: Bool
     var executor: any Executor
@@ -28,30 +28,30 @@ final class ShardOwner: LogClient, StoppableOwner {
     var reply: @Sendable (Result<Offset, AppendError>) -> Void
   }
 
-  /// Appends of one shard that may wait for the log to open.
+  /// The most calls that may wait for the log to open.
   private static let openingQueueMax = 10_000
 
   let shard: Shard
   let services: OwnerServices
-  /// Changed by this type alone, in whichever file.
   var state = State.closed
-  /// In the order of the offsets that they wait for.
+  /// Sorted by the end of their offsets.
   private var waiters: [Waiter] = []
   private let followers: Followers
-  /// Who waits for the one trim that is under way.
+  /// The callers that wait for the trim in flight.
   private var trimmers: [Trimmer] = []
-  /// Who came since: what the log says to a trim that was sent before they asked proves nothing to them.
+  /// The callers that arrived later. They need a new trim, because the result of an earlier one confirms nothing for
+  /// them.
   private var nextTrimmers: [Trimmer] = []
-  /// What new calls hear while what is under way is finished.
+  /// The error for new calls while in-flight work is being finished.
   private var refusal: AppendError?
-  /// Under which the log is open.
+  /// The epoch with which the log is open.
   private(set) var epoch = Epoch(0)
-  /// Frames were dropped that may be found after a crash, unless something durable has followed them.
+  /// Whether failed frames could reappear after a crash. The next durable write rules that out.
   private(set) var isInDoubt = false
-  /// In a cluster, while the log is open.
+  /// The lease, which exists only in a cluster.
   var term: OwnerTerm?
   var isProving = false
-  /// Who wants to know whether this is the shard's only owner.
+  /// The callers that wait for the lease to be renewed.
   var termWaiters: [(AppendError?) -> Void] = []
   var early = EarlyRequests()
 
@@ -93,7 +93,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     {
       return
     }
-    // Whose others may wait for it.
+    // The producer whose later requests may be waiting for this one.
     let producer = early.isEmpty ? nil : draft.extras.producer?.id
     guard services.log.room(for: shard.id) > 0 else {
       return answer(executor, reply, .failure(.busy))
@@ -129,8 +129,8 @@ final class ShardOwner: LogClient, StoppableOwner {
     }
   }
 
-  /// Says no. In a cluster what is missing here may have been written by another node while this one stood still: then
-  /// the answer is that one's.
+  /// Rejects an append. In a cluster, another node may have written the missing records while this one was stalled, so
+  /// ownership is confirmed first.
   private func refuse(
     _ error: AppendError, _ condition: AppendCondition, on executor: any Executor,
     reply: @escaping AppendReply
@@ -150,10 +150,10 @@ final class ShardOwner: LogClient, StoppableOwner {
     }
   }
 
-  /// Calls `then` here with nil once it is certain that nobody else wrote since the log was opened under `epoch`.
+  /// Calls `then` with nil once the log confirms that no other owner has written since it was opened with `epoch`.
   func confirm(_ epoch: Epoch, then: @escaping @Sendable (AppendError?) -> Void) {
     guard case .open = state, epoch == self.epoch else { return then(.fenced) }
-    // A trim that takes nothing is the one thing that can follow without leaving a trace.
+    // An empty trim is the only write that passes the fence without changing the log.
     send(
       Trimmer(before: shard.earliest, executor: shard.executor) { settled in
         switch settled {
@@ -165,7 +165,7 @@ final class ShardOwner: LogClient, StoppableOwner {
       })
   }
 
-  /// Answers with the batch at `offsets`, which is staged: what follows that one may fail.
+  /// Replies as a duplicate once the already staged batch at `offsets` is durable, even if later batches fail.
   func wait(
     for offsets: Range<Offset>, on executor: any Executor, reply: @escaping AppendReply
   ) {
@@ -183,7 +183,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     services.mailboxes.post(to: executor) { reply(result) }
   }
 
-  /// Calls `then` once the log is open for this owner, or with why it cannot be.
+  /// Opens the log if needed, and calls `then` with the result.
   func whenOpen(_ then: @escaping (Result<Void, AppendError>) -> Void) {
     if let refusal { return then(.failure(refusal)) }
     switch state {
@@ -214,7 +214,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     shard.executor.note("opening a shard")
     switch result {
     case .success(var recovery) where services.cluster != nil && recovery.hasFormerOwner:
-      // It may not know, and answer reads from what it remembers: nothing is acknowledged here until its term is over.
+      // The previous owner may still serve reads from memory, so nothing is acknowledged until its lease has expired.
       recovery.hasFormerOwner = false
       let (owner, epoch, later) = (Confined(self, to: shard.executor), epoch, recovery)
       shard.executor.schedule(after: services.cluster!.ownerTerm) {
@@ -223,9 +223,9 @@ final class ShardOwner: LogClient, StoppableOwner {
       }
     case .success(let recovery)
     where services.cluster != nil && recovery.summary.tail < shard.tail:
-      // Another owner has written since this one took its place in the log.
+      // Another owner has written since this one opened the log.
       if shard.epoch > epoch { return opened(.failure(.fenced(by: shard.epoch)), asked: asked) }
-      // Not a mistake of ours to trap on: servers that lost their disks may have forgotten what they acknowledged.
+      // This must not trap: NATS servers that lost their disks can lose acknowledged records.
       opened(
         .failure(
           .device(
@@ -253,7 +253,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     }
   }
 
-  /// Another node had the shard since this one's epoch was claimed: takes it back under a new one.
+  /// Reopens the log with a new epoch, because another node has owned the shard since this epoch was claimed.
   private func overrule(_ epoch: Epoch) {
     let owner = Confined(self, to: shard.executor)
     services.cluster!.terms.raise(above: epoch, on: shard.executor) { raised in
@@ -267,10 +267,10 @@ final class ShardOwner: LogClient, StoppableOwner {
     }
   }
 
-  /// Whether the cluster's nodes, as this one sees them, leave the shard to it.
+  /// Whether the current view assigns the shard to this node.
   private var isOurs: Bool { services.cluster?.home(of: shard) == .here }
 
-  // MARK: The log's answers
+  // MARK: Log events
 
   func log(_ shard: ShardID, committed frames: [Frame]) {
     guard case .open(let core) = state, let last = frames.last else { return }
@@ -304,7 +304,7 @@ final class ShardOwner: LogClient, StoppableOwner {
   func log(_ shard: ShardID, undecided error: LogError) {
     var error = error
     if error == .gone, services.cluster != nil, !self.shard.isRemoved {
-      // The servers do not know its log, and the catalog knows the shard: whoever opens it next finds out.
+      // NATS has no such log although the catalog has the shard. Reopening the log determines the cause.
       error = .fenced(by: epoch)
     }
     if case .open(let core) = state { core.rollBack() }
@@ -332,9 +332,9 @@ final class ShardOwner: LogClient, StoppableOwner {
     switch error {
     case .fenced, .lost:
       state = .closed
-      // Who asked again at once asked a log that is not this owner's any more.
+      // A caller that retried from its reply has sent a trim to a log that this owner has lost.
       failTrimmers(AppendError(error, applied: applied))
-      // What others have written meanwhile does not come to them from here.
+      // The followers would miss the records that another owner has written.
       followers.end(gone: false)
     case .full, .gone, .device, .damaged: break
     }
@@ -387,7 +387,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     sendNextTrim()
   }
 
-  /// One for all who wait, unless one is under way.
+  /// Sends one trim for all waiting callers, unless a trim is in flight.
   private func sendNextTrim() {
     guard trimmers.isEmpty, let before = nextTrimmers.map(\.before).max() else { return }
     swap(&trimmers, &nextTrimmers)
@@ -421,14 +421,14 @@ final class ShardOwner: LogClient, StoppableOwner {
     services.mailboxes.post(to: executor) { reply(outcome) }
   }
 
-  // MARK: Ending
+  // MARK: Shutdown
 
   func refuse() {
     refusal = .stopping
     letGo()
   }
 
-  /// The shard lives on another node from now on: finishes what is under way, and leaves the log to that one.
+  /// Finishes the in-flight work and releases the log, because the shard has moved to another node.
   func release() {
     guard refusal == nil, isOpen else { return }
     refusal = .fenced
@@ -453,10 +453,10 @@ final class ShardOwner: LogClient, StoppableOwner {
     followers.end(gone: false)
   }
 
-  /// Whether the log is open for this owner, and stays so.
+  /// Whether the log is open and is not being released.
   var isAnswering: Bool { if refusal == nil, case .open = state { true } else { false } }
 
-  /// Whether the log is open for this owner, or about to be.
+  /// Whether the log is open or being opened.
   var isOpen: Bool {
     switch state {
     case .open, .opening: true
@@ -464,7 +464,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     }
   }
 
-  /// Nothing is taken from now on: the stream was deleted, or the engine is stopping.
+  /// Fails all current and future calls, because the stream was deleted or the Engine is stopping.
   func end(_ error: AppendError) {
     let opening: [(Result<Void, AppendError>) -> Void]
     if case .opening(let queue) = state { opening = queue } else { opening = [] }
@@ -490,27 +490,25 @@ final class ShardOwner: LogClient, StoppableOwner {
 }
 
 // MARK: - What owners use
-//
-// What the owners of shards and subscriptions are given by their node.
 
-/// What every owner of a node shares.
+/// The dependencies that all shard and subscription owners of a node share.
 struct OwnerServices: Sendable {
   let log: any LogStore
   let time: any TimeSource
-  /// This process's: never another's, and above those of all before it.
+  /// The epoch that this process claimed at startup. It is unique, and higher than that of every earlier process.
   let epoch: Epoch
   let limits: ShardLimits
   let mailboxes: Mailboxes
   let meters: Meters
-  /// nil for a node by itself.
+  /// Nil on a single server.
   let cluster: Cluster?
   var notice: @Sendable (String) -> Void = { _ in }
   var clock: ClockMonitor?
   var ackNonce: UInt32 = 0
   let sharedSequences = SharedSequences()
 
-  /// Why `draft` must not get a place in `shard`'s log, or nil. Whoever reads a log relies on what frames say of
-  /// themselves, so a mistake that was made while this one was built ends here.
+  /// Returns an error if `draft` is inconsistent. Readers trust a frame's metadata, so an encoding bug must not reach
+  /// the log.
   func refusal(of draft: borrowing FrameDraft, for shard: Shard) -> AppendError? {
     do throws(FrameDamage) {
       try draft.check()
@@ -519,7 +517,7 @@ struct OwnerServices: Sendable {
       let refused = meters.misdescribed.wrappingAdd(1, ordering: .relaxed).newValue
       let reason =
         "the server encoded a batch of \(draft.count) records incorrectly (\(error))"
-      // The 1st, 2nd, 4th, 8th …: a client that tries for ever fills no log.
+      // Log only the 1st, 2nd, 4th, 8th … rejection, so that a retrying client cannot flood the log.
       if refused.nonzeroBitCount == 1 {
         notice(
           "\(reason) and rejected it; shard \(shard.index), id \(shard.id), \(refused) rejected "
@@ -531,30 +529,27 @@ struct OwnerServices: Sendable {
 }
 
 // MARK: - Terms
-//
-// How long an owner in a cluster may rely on being the only one.
 
-/// A log refuses what a former owner writes, but nothing keeps that one from giving out what it remembers: it may have
-/// stood still, or be cut off from the others, and not know. So each message that the log accepts gives its owner a
-/// term, counted from when it was sent; and the next owner keeps still until the last one's term is surely over, unless
-/// that one left a farewell. A lease (Gray and Cheriton, 1989) whose grants are the appends themselves.
+/// The log fences a former owner's writes, but that owner could still serve stale reads while it is stalled or
+/// partitioned. Each write that the log accepts therefore grants a lease (Gray and Cheriton, 1989), counted from when
+/// the write was sent. The next owner waits for that lease to expire, unless the shard was released.
 struct OwnerTerm {
   private let length: Duration
-  /// When the last message that is known to be accepted was sent.
+  /// The time at which the last accepted write was sent.
   private var proven: Duration
-  /// A frame that is measured, and when it was given to the log.
+  /// The in-flight frame whose commit will renew the lease, and the time at which it was sent.
   private var measured: (end: Offset, sent: Duration)?
 
-  /// - Parameter asked: when the log was asked to let this owner in.
+  /// - Parameter asked: The time at which the owner requested to open the log.
   init(_ length: Duration, asked: Duration) {
     self.length = length
     proven = asked
   }
 
-  /// An eighth is left for clocks that do not go alike, and for the way to the client.
+  /// Whether the lease is valid. One eighth is reserved for clock drift and for delivering the response.
   func holds(at now: Duration) -> Bool { now - proven < length * 7 / 8 }
 
-  /// Time for a new proof, so that nobody waits for one.
+  /// Whether the lease should be renewed now, before callers have to wait for it.
   func isAging(at now: Duration) -> Bool { now - proven >= length / 2 }
 
   mutating func sent(upTo end: Offset, at now: Duration) {
@@ -567,15 +562,15 @@ struct OwnerTerm {
     self.measured = nil
   }
 
-  /// What was sent came to nothing.
+  /// Records that the in-flight writes failed.
   mutating func lost() { measured = nil }
 
   mutating func proved(since sent: Duration) { proven = max(proven, sent) }
 }
 
 extension ShardOwner {
-  /// Calls `then` as soon as this is certain to be the shard's only owner, or with why that cannot be said. At once on
-  /// one machine, and usually in a cluster.
+  /// Calls `then` once this is certainly the shard's only owner, or with an error. The call is immediate on a single
+  /// server, and in a cluster while the lease is valid.
   func whenSole(_ then: @escaping (AppendError?) -> Void) {
     guard services.cluster != nil else { return then(nil) }
     guard isAnswering, let term else { return then(.fenced) }
@@ -585,8 +580,8 @@ extension ShardOwner {
     termWaiters.append(then)
   }
 
-  /// The same for whoever only wants to know what is newest. A log that is silent acknowledges nothing to anybody, so
-  /// what is known here is the newest then, unless this owner had stood still, too.
+  /// Like `whenSole`, for callers that only need the latest state. An unresponsive log acknowledges no writes from any
+  /// node, so the local state is then the latest, unless this owner was also stalled.
   func whenNewest(_ then: @escaping (AppendError?) -> Void) {
     var waiting: ((AppendError?) -> Void)? = then
     func end(_ doubt: AppendError?) {
@@ -605,14 +600,14 @@ extension ShardOwner {
 
   private static let silence = Duration.seconds(2)
 
-  /// Whether that is certain without a question to the log.
+  /// Whether this is certainly the only owner, without a call to the log.
   var isSole: Bool {
     guard isAnswering else { return false }
     guard let term else { return services.cluster == nil }
     return term.holds(at: services.time.monotonic)
   }
 
-  /// Asks the log, once for all who want to know.
+  /// Renews the lease with one write for all waiting callers.
   private func prove(_ now: Duration, isAgain: Bool = false) {
     guard !isProving else { return }
     isProving = true
@@ -625,8 +620,8 @@ extension ShardOwner {
     if doubt == nil { term?.proved(since: sent) }
     guard !termWaiters.isEmpty else { return }
     let now = services.time.monotonic
-    // This process may have stood still since it asked. Twice in a row it is the log that is slow, and then nobody else
-    // has taken the shard over in less time than that takes.
+    // This process may have stalled since it sent the renewal. If the lease expires twice in a row, the log itself is
+    // slow, and no other node can have taken over the shard faster.
     if doubt == nil, let term, !term.holds(at: now), !isAgain { return prove(now, isAgain: true) }
     let waiting = termWaiters
     termWaiters = []
@@ -635,11 +630,9 @@ extension ShardOwner {
 }
 
 // MARK: - Producers
-//
-// What a shard's owner knows of producers: their claims, requests that came too early, and what it tells others.
 
 extension ShardOwner {
-  /// Keeps a request that came before others of its producer; false if it must not wait any more.
+  /// Holds a request that overtook its predecessors. Returns false if its wait has ended.
   func hold(
     _ draft: FrameDraft, _ stamp: ProducerStamp, _ early: Early, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
@@ -669,7 +662,7 @@ extension ShardOwner {
     return true
   }
 
-  /// Lets those of `producer` that wait try again.
+  /// Retries the waiting requests of `producer`.
   func advance(_ producer: String) {
     for request in early.remove(of: producer) { request.retry(false) }
   }
@@ -678,14 +671,14 @@ extension ShardOwner {
     for (request, isLast) in early.expire(id) { request.retry(isLast) }
   }
 
-  /// A request of a producer was refused before it came here; those behind it need not wait for it.
+  /// Records that a request was rejected before it reached this owner, so that later requests do not wait for it.
   func refuse(_ stamp: ProducerStamp) {
     guard case .open(let core) = state else { return }
     core.refuse(stamp)
     advance(stamp.id)
   }
 
-  /// What is remembered of a producer; opens the log for that if need be.
+  /// Replies with the producer's latest batches, and opens the log if needed.
   func trace(
     of producer: String,
     _ reply: @escaping @Sendable (Result<ProducerTrace?, AppendError>) -> Void
@@ -698,19 +691,19 @@ extension ShardOwner {
       guard let last = trace.batches.last?.start, last >= core.durable else {
         return readSpread(of: trace, next: 0, reply)
       }
-      // Where else a request went is read from the log.
+      // The request's other shards are read from the log, so the batch must be durable first.
       let owner = Confined(self, to: shard.executor)
       wait(for: last..<(last + 1), on: shard.executor) { stored in
         switch stored {
         case .success: owner.value.readSpread(of: trace, next: 0, reply)
-        // It is remembered no more.
+        // The batch was rolled back, so the history has changed.
         case .failure: owner.executor.execute { owner.value.trace(of: producer, reply) }
         }
       }
     }
   }
 
-  /// Looks up where else the requests went.
+  /// Reads each batch's annex to find the other shards of its request.
   private func readSpread(
     of trace: ProducerTrace, next: Int,
     _ reply: @escaping @Sendable (Result<ProducerTrace?, AppendError>) -> Void
@@ -756,7 +749,7 @@ extension ShardOwner {
     }
   }
 
-  /// Replies with the place of its last batch once no other can come up after a crash.
+  /// Replies with the producer's latest batch, once no failed batch can reappear after a crash.
   private func tellPlace(
     of producer: String, on executor: any Executor, reply: @escaping ClaimReply
   ) {
@@ -773,7 +766,7 @@ extension ShardOwner {
     }
   }
 
-  /// Where its last durable batch lies.
+  /// Returns the producer's latest durable batch.
   private func place(of producer: String) -> Result<ProducerPlace?, AppendError> {
     switch state {
     case .open(let core): .success(core.place(of: producer))
@@ -782,7 +775,7 @@ extension ShardOwner {
     }
   }
 
-  /// Says which idempotency keys it remembers; opens the log for that if need be.
+  /// Replies with the shard's idempotency keys, and opens the log if needed.
   func rememberedKeys(_ reply: @escaping (IdempotencyClaims.Remembered) -> Void) {
     whenOpenAndNewest { [self] opened in
       guard case .success = opened, case .open(let core) = state else {
@@ -792,17 +785,15 @@ extension ShardOwner {
     }
   }
 
-  /// What waits for others hears at once that they do not come.
+  /// Ends the wait of every out-of-order request.
   func letGo() {
     for request in early.removeAll() { request.retry(true) }
   }
 }
 
 // MARK: - Reading
-//
-// What a shard's owner says to other nodes, and to its own: records, places and numbers, once its log is open.
 
-/// In a cluster; on one machine the log is asked itself.
+/// These reads are used only in a cluster. A single server reads from the log directly.
 extension ShardOwner {
   func read(
     from: Offset, bytesMax: Int, on executor: any Executor,
@@ -817,11 +808,11 @@ extension ShardOwner {
       services.log.read(shard.id, from: from, bytesMax: bytesMax, on: executor) { [shard] outcome in
         let isBeyond: Bool
         switch outcome {
-        // It went to another node meanwhile: who asks finds it there.
+        // The shard has moved, so the caller retries with the new owner.
         case .failed(.fenced): return reply(.failure(.fenced))
-        // Who asks has seen more than this owner: another one may have written it.
+        // The caller knows a later offset than this owner, so another owner may have written it.
         case .beyondTail: isBeyond = true
-        // What lies before the tail stays as it is. At the tail another owner may have added something.
+        // Records before the tail never change. At the tail, another owner may have appended more.
         case .frames(let chunk) where chunk.end < shard.tail: return reply(.success(outcome))
         case _ where wasSole: return reply(.success(outcome))
         default: isBeyond = false
@@ -840,7 +831,7 @@ extension ShardOwner {
     }
   }
 
-  /// Calls `then` once the log is open and no other owner can have written what is not known here.
+  /// Calls `then` once the log is open and no other owner can have written unknown records.
   func whenOpenAndNewest(_ then: @escaping (Result<Void, AppendError>) -> Void) {
     whenOpen { [self] opened in
       guard case .success = opened else { return then(opened) }
@@ -867,7 +858,7 @@ extension ShardOwner {
     whenOpenAndNewest { [self] opened in reply(opened.map { factsNow }) }
   }
 
-  /// Nil unless they are certain without a question to the log.
+  /// The shard's status, or nil if confirming it would need a call to the log.
   var openFacts: ShardFacts? { isSole ? factsNow : nil }
 
   private var factsNow: ShardFacts {
