@@ -35,6 +35,11 @@ public final class Engine: Sendable {
   private let isStopping = Atomic<Bool>(false)
   let shelfBudget = CacheBudget()
 
+  /// Nil on a single server.
+  var router: ShardRouter? { services.cluster.map { ShardRouter(engine: self, cluster: $0) } }
+  var producers: ProducerCoordinator { ProducerCoordinator(engine: self) }
+  var idempotency: IdempotencyCoordinator { IdempotencyCoordinator(engine: self) }
+
   /// The epoch that this node claimed at startup.
   public var epoch: Epoch { services.epoch }
 
@@ -59,12 +64,10 @@ public final class Engine: Sendable {
           epoch: epoch, cluster: cluster, clock: clock)
         engine.services.sharedSequences.attach(engine)
         clock.start(every: settings.retentionInterval, on: lanes[0])
-        engine.startRetention()
+        for lane in lanes { RetentionSweeper(engine, on: lane).schedule() }
         if let cluster = engine.services.cluster {
           engine.followCatalog()
-          engine.beginBalancing(in: cluster)
-          engine.beginPresence(in: cluster)
-          engine.watchStalls()
+          PlacementMonitor(engine: engine, cluster: cluster).start()
           for lane in lanes { lane.execute { IdleShardOpener(engine, on: lane).schedule() } }
         }
         reply(.success(engine))
@@ -201,8 +204,8 @@ public final class Engine: Sendable {
     _ draft: consuming FrameDraft, to shard: Shard, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
   ) {
-    if let cluster = services.cluster {
-      return append(draft, to: shard, if: condition, in: cluster, on: executor, reply: reply)
+    if let router {
+      return router.append(draft, to: shard, if: condition, on: executor, reply: reply)
     }
     if shard.executor.isCurrent {
       return owner(of: shard).append(draft, if: condition, on: executor, reply: reply)
@@ -235,8 +238,8 @@ public final class Engine: Sendable {
     _ id: String, epoch: UInt64, in shard: Shard, on executor: any Executor,
     reply: @escaping ClaimReply
   ) {
-    if let cluster = services.cluster {
-      return claimProducer(id, epoch: epoch, in: shard, in: cluster, on: executor, reply: reply)
+    if let router {
+      return router.claimProducer(id, epoch: epoch, in: shard, on: executor, reply: reply)
     }
     services.mailboxes.post(to: shard.executor) { [self] in
       owner(of: shard).claim(id, epoch: epoch, on: executor, reply: reply)
@@ -248,8 +251,8 @@ public final class Engine: Sendable {
     _ shard: Shard, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
-    if let cluster = services.cluster {
-      return read(shard, from: from, bytesMax: bytesMax, in: cluster, on: executor, reply: reply)
+    if let router {
+      return router.read(shard, from: from, bytesMax: bytesMax, on: executor, reply: reply)
     }
     services.mailboxes.post(to: shard.executor) { [services] in
       // The log has dropped a removed shard, and would report it as empty.
@@ -276,8 +279,8 @@ public final class Engine: Sendable {
     _ time: Timestamp, in shard: Shard, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
-    if let cluster = services.cluster {
-      return find(time, in: shard, in: cluster, on: executor, reply: reply)
+    if let router {
+      return router.find(time, in: shard, on: executor, reply: reply)
     }
     services.mailboxes.post(to: shard.executor) { [services] in
       guard !shard.isRemoved else { return executor.execute { reply(.failure(.gone)) } }
@@ -302,13 +305,33 @@ public final class Engine: Sendable {
     _ shard: Shard, before: Offset, until deadline: Duration? = nil, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
   ) {
-    if let cluster = services.cluster {
-      return trim(
-        shard, before: before, until: deadline, in: cluster, on: executor, reply: reply)
+    if let router {
+      return router.trim(
+        shard, before: before, until: deadline, on: executor, reply: reply)
     }
     services.mailboxes.post(to: shard.executor) { [self] in
       owner(of: shard).trim(before: before, on: executor, reply: reply)
     }
+  }
+
+  /// The epoch of the shard's owner, as of the last `refresh`.
+  public func epoch(of shard: Shard) -> Epoch { services.cluster == nil ? epoch : shard.epoch }
+
+  /// Brings the tail, earliest offset and size of `shards` up to date with their owners. Calls `then` on `executor` or
+  /// immediately, with an error if an owner was unreachable. On a single server, the values are always current.
+  public func refresh(
+    _ shards: [Shard], on executor: any Executor, then: @escaping @Sendable (AppendError?) -> Void
+  ) {
+    refresh(shards, within: nil, on: executor, then: then)
+  }
+
+  /// - Parameter maxWait: How long to search for an owner, or nil for the cluster's default.
+  public func refresh(
+    _ shards: [Shard], within maxWait: Duration?, on executor: any Executor,
+    then: @escaping @Sendable (AppendError?) -> Void
+  ) {
+    guard let router, !shards.isEmpty else { return then(nil) }
+    router.refresh(shards, within: maxWait, on: executor, then: then)
   }
 
   // MARK: Following
@@ -336,61 +359,10 @@ public final class Engine: Sendable {
   ) {
     services.mailboxes.post(to: shard.executor) { [self] in
       if let cluster = services.cluster {
-        return tail(of: shard, in: cluster)
+        return ShardTail.of(shard, self, cluster)
           .follow(from: from, on: executor, deliver: deliver, reply: reply)
       }
       owner(of: shard).follow(from: from, on: executor, deliver: deliver, reply: reply)
-    }
-  }
-
-  // MARK: Retention
-
-  private func startRetention() {
-    for lane in lanes { scheduleSweep(on: lane) }
-  }
-
-  private func scheduleSweep(on lane: any Executor) {
-    lane.schedule(after: settings.retentionInterval) { [weak self, lane] in
-      self?.sweep(lane, after: nil)
-    }
-  }
-
-  /// Trims the expired records of the streams after the name `after`, one slice per job.
-  private func sweep(_ lane: any Executor, after: String?) {
-    guard !isStopping.load(ordering: .acquiring) else { return }
-    lane.note("looking for streams with expired records")
-    let slice = streams(prefix: "", after: after, limit: settings.retentionSlice)
-    for stream in slice { trimExpired(stream, on: lane) }
-    guard slice.count == settings.retentionSlice, let last = slice.last else {
-      return sweepLogs(lane, after: nil)
-    }
-    lane.execute { [weak self, lane] in self?.sweep(lane, after: last.name) }
-  }
-
-  /// Trims the expired records of connector logs in the same way.
-  private func sweepLogs(_ lane: any Executor, after: String?) {
-    guard !isStopping.load(ordering: .acquiring) else { return }
-    let slice = connectors(prefix: "", after: after, limit: settings.retentionSlice)
-    for connector in slice { trimExpired(connector.log, on: lane) }
-    guard slice.count == settings.retentionSlice, let last = slice.last else {
-      return scheduleSweep(on: lane)
-    }
-    lane.execute { [weak self, lane] in self?.sweepLogs(lane, after: last.name) }
-  }
-
-  private func trimExpired(_ stream: Stream, on lane: any Executor) {
-    guard stream.spec.retention != Retention(age: nil, bytes: nil) else { return }
-    for shard in stream.shards
-    where shard.executor === lane && !shard.isRemoved && home(of: shard) == .here {
-      let policy = stream.spec.retention.share(of: stream.shards.count)
-      let now = clock.retentionTime(forAge: policy.age)
-      guard let before = services.log.expired(shard.id, policy: policy, now: now),
-        before > shard.earliest
-      else { continue }
-      owner(of: shard).trim(before: before, on: lane) { [self] result in
-        guard case .success(let earliest) = result else { return }
-        tellTrim(of: shard, earliest: earliest, on: lane) {}
-      }
     }
   }
 
@@ -424,6 +396,7 @@ public final class Engine: Sendable {
 
   public var metrics: [MetricSample] {
     let meters = services.meters
+    let balancing = services.cluster?.board.samples ?? []
     return [
       MetricSample(
         "millrace_streams", .gauge, "Number of streams.", value: Double(catalog.streams.count)),
@@ -447,7 +420,7 @@ public final class Engine: Sendable {
         "millrace_appends_misdescribed_total", .counter,
         "Batches that the server encoded incorrectly and rejected. Should always be 0.",
         value: Double(meters.misdescribed.load(ordering: .relaxed))),
-    ] + subscriptionSamples + balancingSamples + clock.samples + services.log.metrics
+    ] + subscriptionSamples + balancing + clock.samples + services.log.metrics
   }
 
   /// Rejects new appends and deliveries, finishes those in flight, ends the followers and closes the stores. Replies on
@@ -456,94 +429,9 @@ public final class Engine: Sendable {
     isStopping.store(true, ordering: .releasing)
     catalog.stop()
     clock.stop()
-    // Shard owners stop last, because subscriptions append to shards until they have stopped.
-    stopLanes(lanes[...], owners: { $0.subscriptionOwners(on: $1) }) { [self] in
-      stopLanes(lanes[...], owners: { $0.shardOwners(on: $1) }) { [services, meta] in
-        services.log.close {
-          meta.close { executor.execute(reply) }
-        }
-      }
-    }
+    EngineShutdown(engine: self).run(on: executor, reply: reply)
   }
 
-  /// Stops the owners one lane at a time, each after it has sent its pending replies.
-  private func stopLanes(
-    _ rest: ArraySlice<any Executor>,
-    owners find: @escaping @Sendable (Engine, any Executor) -> [any StoppableOwner],
-    then: @escaping @Sendable () -> Void
-  ) {
-    guard let lane = rest.first else { return then() }
-    lane.execute { [self] in
-      let owners = find(self, lane)
-      for owner in owners { owner.refuse() }
-      awaitSettled(Confined(owners, to: lane)) { [self] in
-        stopLanes(rest.dropFirst(), owners: find, then: then)
-      }
-    }
-  }
-
-  private func awaitSettled(
-    _ owners: Confined<[any StoppableOwner]>, then: @escaping @Sendable () -> Void
-  ) {
-    guard owners.value.allSatisfy(\.isSettled) else {
-      owners.executor.schedule(after: .milliseconds(2)) { [self] in
-        awaitSettled(owners, then: then)
-      }
-      return
-    }
-    for owner in owners.value { owner.stop() }
-    then()
-  }
-
-  private func shardOwners(on lane: any Executor) -> [any StoppableOwner] {
-    let shards =
-      streams(prefix: "", after: nil, limit: .max).flatMap(\.shards)
-      + subscriptions(prefix: "", after: nil, limit: .max).map(\.journal)
-      + connectors(prefix: "", after: nil, limit: .max).flatMap(\.shards)
-    let locals = shards.filter { $0.executor === lane }.map(\.local.value)
-    for local in locals { local.tail?.finish(gone: false) }
-    return locals.compactMap(\.owner)
-  }
-
-  private func subscriptionOwners(on lane: any Executor) -> [any StoppableOwner] {
-    subscriptions(prefix: "", after: nil, limit: .max)
-      .filter { $0.journal.executor === lane }.compactMap(\.local.owner)
-  }
-}
-
-/// An owner that must stop before the stores are closed. Its methods run on its executor.
-protocol StoppableOwner: AnyObject {
-  /// Rejects new work, but finishes the work in flight.
-  func refuse()
-  /// Whether all replies have been sent.
-  var isSettled: Bool { get }
-  /// Fails all remaining callers with a shutdown error.
-  func stop()
-}
-
-extension OwnerServices {
-  /// Notifies the shard's owner and the log that the shard was deleted. Any thread may call it.
-  func remove(_ shard: Shard) {
-    shard.publishRemoved()
-    mailboxes.post(to: shard.executor) { end(shard) }
-  }
-
-  /// Performs the removal on the shard's executor, after it has been published.
-  func end(_ shard: Shard) {
-    let local = shard.local.value
-    local.owner?.end(.gone)
-    local.tail?.finish(gone: true)
-    // This breaks the reference cycles with the shard.
-    (local.owner, local.tail, local.keys, local.sequences) = (nil, nil, nil, nil)
-    log.remove(shard.id)
-  }
-}
-
-extension Retention {
-  /// Returns the retention of one shard, which gets an equal share of the size limit.
-  func share(of shardCount: Int) -> Retention {
-    Retention(age: age, bytes: bytes.map { $0 / shardCount })
-  }
 }
 
 /// A subscription to a shard's live tail.

@@ -29,6 +29,8 @@ final class OwnerSearch<Value: Sendable>: Sendable {
   let executor: any Executor
   let reply: OwnerCall<Value>.Reply
   private let started: Duration
+  /// Most placement changes are complete after the first delay.
+  private let backoff = Backoff(from: .milliseconds(5), upTo: .milliseconds(160))
   private let tries = Atomic(0)
   /// Whether an attempt was sent but got no response.
   private let isLost = Atomic(false)
@@ -101,7 +103,7 @@ final class OwnerSearch<Value: Sendable>: Sendable {
 
   private func again(_ reason: String) {
     if engine.hasStopped { return answer(.failure(.stopping)) }
-    let pause = Duration.milliseconds(5 << min(tries.add(1, ordering: .relaxed).oldValue, 5))
+    let pause = backoff.delay(afterFailures: tries.add(1, ordering: .relaxed).newValue)
     guard engine.services.time.monotonic + pause < end else {
       let isLost = isLost.load(ordering: .relaxed)
       return answer(.failure(.unavailable(reason, applied: isLost ? .maybe : .no)))
@@ -115,12 +117,23 @@ final class OwnerSearch<Value: Sendable>: Sendable {
   }
 }
 
-extension Engine {
-  /// Sends `call` to the owner of its shard, and replies on `executor`.
-  func ask<Value>(
-    _ call: OwnerCall<Value>, in cluster: Cluster, on executor: any Executor,
-    reply: @escaping OwnerCall<Value>.Reply
-  ) {
-    OwnerSearch(call, self, cluster, on: executor, reply: reply).start()
+/// An owner seals a draft in place. The first attempt therefore gets the original, and each retry gets a copy.
+final class CarriedDraft: Sendable {
+  private let state: Mutex<(draft: FrameDraft, isUsed: Bool)>
+
+  init(_ draft: consuming FrameDraft) { state = Mutex((draft, false)) }
+
+  func nextDraft() -> FrameDraft {
+    state.withLock { state in
+      if state.isUsed { return state.draft.reopened() }
+      state.isUsed = true
+      return state.draft
+    }
+  }
+
+  /// Seals the draft for transmission. The receiver restores it with `FrameDraft(reopening:)`.
+  func frame(for shard: ShardID) -> Frame {
+    nextDraft().seal(
+      shard: shard, baseOffset: .zero, epoch: Epoch(0), timestamp: Timestamp(milliseconds: 0))
   }
 }

@@ -7,7 +7,7 @@ import Synchronization
 import Wire
 
 final class ShardOwner: LogClient, StoppableOwner {
-  enum State {
+  private enum State {
     case closed
     /// Calls that wait for the log to open.
     case opening([(Result<Void, AppendError>) -> Void])
@@ -33,7 +33,7 @@ final class ShardOwner: LogClient, StoppableOwner {
 
   let shard: Shard
   let services: OwnerServices
-  var state = State.closed
+  private var state = State.closed
   /// Sorted by the end of their offsets.
   private var waiters: [Waiter] = []
   private let followers: Followers
@@ -47,13 +47,13 @@ final class ShardOwner: LogClient, StoppableOwner {
   /// The epoch with which the log is open.
   private(set) var epoch = Epoch(0)
   /// Whether failed frames could reappear after a crash. The next durable write rules that out.
-  private(set) var isInDoubt = false
+  private var isInDoubt = false
   /// The lease, which exists only in a cluster.
-  var term: OwnerTerm?
-  var isProving = false
+  private var term: OwnerTerm?
+  private var isProving = false
   /// The callers that wait for the lease to be renewed.
-  var termWaiters: [(AppendError?) -> Void] = []
-  var early = EarlyRequests()
+  private var termWaiters: [(AppendError?) -> Void] = []
+  private var early = EarlyRequests()
 
   init(_ shard: Shard, _ services: OwnerServices) {
     self.shard = shard
@@ -166,7 +166,7 @@ final class ShardOwner: LogClient, StoppableOwner {
   }
 
   /// Replies as a duplicate once the already staged batch at `offsets` is durable, even if later batches fail.
-  func wait(
+  private func wait(
     for offsets: Range<Offset>, on executor: any Executor, reply: @escaping AppendReply
   ) {
     let place = waiters.firstIndex { $0.offsets.upperBound > offsets.upperBound }
@@ -489,84 +489,7 @@ final class ShardOwner: LogClient, StoppableOwner {
   }
 }
 
-// MARK: - What owners use
-
-/// The dependencies that all shard and subscription owners of a node share.
-struct OwnerServices: Sendable {
-  let log: any LogStore
-  let time: any TimeSource
-  /// The epoch that this process claimed at startup. It is unique, and higher than that of every earlier process.
-  let epoch: Epoch
-  let limits: ShardLimits
-  let mailboxes: Mailboxes
-  let meters: Meters
-  /// Nil on a single server.
-  let cluster: Cluster?
-  var notice: @Sendable (String) -> Void = { _ in }
-  var clock: ClockMonitor?
-  var ackNonce: UInt32 = 0
-  let sharedSequences = SharedSequences()
-
-  /// Returns an error if `draft` is inconsistent. Readers trust a frame's metadata, so an encoding bug must not reach
-  /// the log.
-  func refusal(of draft: borrowing FrameDraft, for shard: Shard) -> AppendError? {
-    do throws(FrameDamage) {
-      try draft.check()
-      return nil
-    } catch {
-      let refused = meters.misdescribed.wrappingAdd(1, ordering: .relaxed).newValue
-      let reason =
-        "the server encoded a batch of \(draft.count) records incorrectly (\(error))"
-      // Log only the 1st, 2nd, 4th, 8th … rejection, so that a retrying client cannot flood the log.
-      if refused.nonzeroBitCount == 1 {
-        notice(
-          "\(reason) and rejected it; shard \(shard.index), id \(shard.id), \(refused) rejected "
-            + "since the server started")
-      }
-      return .device("\(reason), so the batch was not written", applied: .no)
-    }
-  }
-}
-
-// MARK: - Terms
-
-/// The log fences a former owner's writes, but that owner could still serve stale reads while it is stalled or
-/// partitioned. Each write that the log accepts therefore grants a lease (Gray and Cheriton, 1989), counted from when
-/// the write was sent. The next owner waits for that lease to expire, unless the shard was released.
-struct OwnerTerm {
-  private let length: Duration
-  /// The time at which the last accepted write was sent.
-  private var proven: Duration
-  /// The in-flight frame whose commit will renew the lease, and the time at which it was sent.
-  private var measured: (end: Offset, sent: Duration)?
-
-  /// - Parameter asked: The time at which the owner requested to open the log.
-  init(_ length: Duration, asked: Duration) {
-    self.length = length
-    proven = asked
-  }
-
-  /// Whether the lease is valid. One eighth is reserved for clock drift and for delivering the response.
-  func holds(at now: Duration) -> Bool { now - proven < length * 7 / 8 }
-
-  /// Whether the lease should be renewed now, before callers have to wait for it.
-  func isAging(at now: Duration) -> Bool { now - proven >= length / 2 }
-
-  mutating func sent(upTo end: Offset, at now: Duration) {
-    if measured == nil { measured = (end, now) }
-  }
-
-  mutating func accepted(upTo end: Offset) {
-    guard let measured, measured.end <= end else { return }
-    proved(since: measured.sent)
-    self.measured = nil
-  }
-
-  /// Records that the in-flight writes failed.
-  mutating func lost() { measured = nil }
-
-  mutating func proved(since sent: Duration) { proven = max(proven, sent) }
-}
+// MARK: - Ownership
 
 extension ShardOwner {
   /// Calls `then` once this is certainly the shard's only owner, or with an error. The call is immediate on a single
@@ -582,7 +505,7 @@ extension ShardOwner {
 
   /// Like `whenSole`, for callers that only need the latest state. An unresponsive log acknowledges no writes from any
   /// node, so the local state is then the latest, unless this owner was also stalled.
-  func whenNewest(_ then: @escaping (AppendError?) -> Void) {
+  private func whenNewest(_ then: @escaping (AppendError?) -> Void) {
     var waiting: ((AppendError?) -> Void)? = then
     func end(_ doubt: AppendError?) {
       guard let then = waiting else { return }
@@ -633,7 +556,7 @@ extension ShardOwner {
 
 extension ShardOwner {
   /// Holds a request that overtook its predecessors. Returns false if its wait has ended.
-  func hold(
+  private func hold(
     _ draft: FrameDraft, _ stamp: ProducerStamp, _ early: Early, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
   ) -> Bool {
@@ -663,11 +586,11 @@ extension ShardOwner {
   }
 
   /// Retries the waiting requests of `producer`.
-  func advance(_ producer: String) {
+  private func advance(_ producer: String) {
     for request in early.remove(of: producer) { request.retry(false) }
   }
 
-  func stopWaiting(_ id: UInt64) {
+  private func stopWaiting(_ id: UInt64) {
     for (request, isLast) in early.expire(id) { request.retry(isLast) }
   }
 
@@ -786,7 +709,7 @@ extension ShardOwner {
   }
 
   /// Ends the wait of every out-of-order request.
-  func letGo() {
+  private func letGo() {
     for request in early.removeAll() { request.retry(true) }
   }
 }
@@ -832,7 +755,7 @@ extension ShardOwner {
   }
 
   /// Calls `then` once the log is open and no other owner can have written unknown records.
-  func whenOpenAndNewest(_ then: @escaping (Result<Void, AppendError>) -> Void) {
+  private func whenOpenAndNewest(_ then: @escaping (Result<Void, AppendError>) -> Void) {
     whenOpen { [self] opened in
       guard case .success = opened else { return then(opened) }
       whenNewest { doubt in then(doubt.map { .failure($0) } ?? .success(())) }

@@ -176,7 +176,7 @@ final class SharedSequences: Sendable {
       }
     }
     for (index, stream) in ([stream] + streams).enumerated() {
-      engine.traces(of: request.stamp.id, in: stream, on: request.executor) { traces in
+      engine.producers.traces(of: request.stamp.id, in: stream, on: request.executor) { traces in
         let uses = ((try? traces.get()) ?? []).filter { $0.trace.epoch == request.stamp.epoch }
           .flatMap { shard, trace in
             trace.batches.map { Use(stream: stream.name, shard: stream.shards[shard], batch: $0) }

@@ -8,11 +8,31 @@ extension Engine: PeerHost {
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) {
+    PeerRequestHandler(engine: self).answer(message, on: executor, reply: reply)
+  }
+
+  public func stream(
+    _ message: ByteBuffer, on executor: any Executor,
+    send: @escaping @Sendable (ByteBuffer?) -> Void
+  ) -> PeerStream {
+    PeerRequestHandler(engine: self).stream(message, on: executor, send: send)
+  }
+}
+
+private struct PeerRequestHandler: Sendable {
+  let engine: Engine
+
+  private var services: OwnerServices { engine.services }
+
+  func answer(
+    _ message: ByteBuffer, on executor: any Executor,
+    reply: @escaping @Sendable (ByteBuffer) -> Void
+  ) {
     if NodeLoad.isQuestion(message), let board = services.cluster?.board {
       return executor.execute { reply(board.load.withLock { $0.message }) }
     }
     if let news = CatalogNews(message) {
-      return learn(news.kind, named: news.name, on: executor) { _ in
+      return engine.learn(news.kind, named: news.name, on: executor) { _ in
         reply(PeerAnswer.done { _ in })
       }
     }
@@ -37,7 +57,7 @@ extension Engine: PeerHost {
     let mailboxes = services.mailboxes
     let deadline = services.time.monotonic + time
     mailboxes.post(to: shard.executor) { [self] in
-      answer(call, entry, owner(of: shard), until: deadline, on: executor) { message in
+      answer(call, entry, engine.owner(of: shard), until: deadline, on: executor) { message in
         mailboxes.post(to: executor) { reply(message) }
       }
     }
@@ -45,7 +65,7 @@ extension Engine: PeerHost {
 
   /// Returns the shard if this node owns it. An unknown shard may have been created a few milliseconds ago.
   private func entry(of shard: ShardID) -> ShardIndex.Entry? {
-    guard let cluster = services.cluster, !hasStopped, let entry = cluster.shards[shard],
+    guard let cluster = services.cluster, !engine.hasStopped, let entry = cluster.shards[shard],
       cluster.home(of: entry.shard) == .here
     else { return nil }
     return entry
@@ -89,8 +109,8 @@ extension Engine: PeerHost {
       owner.rememberedKeys(answer { $0.writePeer(list: $1) { $1.write(into: &$0) } })
     case .facts: owner.facts(answer { $1.write(into: &$0) })
     case .openFacts(let ids):
-      let cluster = services.cluster!
-      openFacts(of: ids.map { cluster.shards[$0]?.shard }, in: cluster, on: executor) { facts in
+      guard let router = engine.router else { return reply(PeerAnswer.elsewhere()) }
+      router.openFacts(of: ids.map { router.cluster.shards[$0]?.shard }, on: executor) { facts in
         reply(
           PeerAnswer.done { buffer in
             buffer.writePeer(list: facts) { $0.writePeer(optional: $1) { $1.write(into: &$0) } }
@@ -99,23 +119,24 @@ extension Engine: PeerHost {
     case .claimKey(let key, let digest, let number):
       guard let stream = stream(of: entry) else { return reply(PeerAnswer.elsewhere()) }
       let claimant = KeyClaimant(number: number, mayBeLost: true)
-      claimHere(key, digest, by: claimant, in: stream) { refusal in
+      engine.idempotency.claimHere(key, digest, by: claimant, in: stream) { refusal in
         reply(refusal.map { PeerAnswer.failed($0, of: entry.shard) } ?? PeerAnswer.done { _ in })
       }
     case .settleKey(let key, let digest, let outcome, let number):
       guard let stream = stream(of: entry) else { return reply(PeerAnswer.elsewhere()) }
-      settleHere(key, digest, outcome, by: KeyClaimant(number: number), in: stream)
+      engine.idempotency.settleHere(
+        key, digest, outcome, by: KeyClaimant(number: number), in: stream)
       reply(PeerAnswer.done { _ in })
     case .takeTurn(let stamp, let shards):
       guard let stream = stream(of: entry) else { return reply(PeerAnswer.elsewhere()) }
-      takeTurnHere(
+      engine.producers.takeTurnHere(
         stamp, for: shards, of: stream, until: deadline,
         reply: answer { buffer, before in
           buffer.writePeer(list: before) { $0.writePeer(optional: $1) { $0.writePeer(number: $1) } }
         })
     case .refused(let stamp, let shards, let atHome):
       if atHome, let stream = stream(of: entry) {
-        refusedHere(stamp, by: shards, of: stream)
+        engine.producers.refusedHere(stamp, by: shards, of: stream)
       } else {
         owner.refuse(stamp)
       }
@@ -132,12 +153,30 @@ extension Engine: PeerHost {
   }
 
   private func stream(of entry: ShardIndex.Entry) -> Stream? {
-    entry.stream.flatMap { stream(named: $0) }
+    entry.stream.flatMap { engine.stream(named: $0) }
+  }
+
+  /// Applies a trim from another node, and calls `then` on `executor`.
+  private func learn(
+    _ news: TrimNews, on executor: any Executor, then: @escaping @Sendable () -> Void
+  ) {
+    guard let shard = services.cluster?.shards[news.shard]?.shard else {
+      return executor.execute(then)
+    }
+    services.mailboxes.post(to: shard.executor) {
+      // An open owner trusts only its log. It may be a former owner whose log ends before this offset.
+      if shard.local.value.owner?.isOpen != true {
+        // This node may not know these records yet, and the earliest offset must never exceed the tail.
+        shard.learn(tail: news.earliest, addingBytes: 0)
+        shard.learn(earliest: news.earliest)
+      }
+      executor.execute(then)
+    }
   }
 
   // MARK: Streaming requests
 
-  public func stream(
+  func stream(
     _ message: ByteBuffer, on executor: any Executor,
     send: @escaping @Sendable (ByteBuffer?) -> Void
   ) -> PeerStream {
@@ -148,7 +187,7 @@ extension Engine: PeerHost {
       return PeerStream {}
     }
     let shard = entry.shard
-    let feed = TailFeed(shard, from: from, self) { event in
+    let feed = TailFeed(shard, from: from, engine) { event in
       executor.execute {
         switch event {
         case .records, .trimmed, .unreadable, .gone: send(event.message)

@@ -34,8 +34,6 @@ struct CatalogNews {
 }
 
 extension Engine {
-  /// How long to wait for a stalled or partitioned node.
-  private static let newsPatience = Duration.seconds(1)
 
   /// Replies with the result of a catalog change after the other nodes have loaded it. Their watches lag by a few
   /// milliseconds, and a client that has the response must not see the old entry on another node.
@@ -44,26 +42,12 @@ extension Engine {
     reply: @escaping @Sendable (Result<Value, CatalogError>) -> Void
   ) {
     let mailboxes = services.mailboxes
-    guard case .success = result, let cluster = services.cluster else {
+    guard case .success = result, let router else {
       return mailboxes.post(to: executor) { reply(result) }
     }
-    tellOthers(change.message, in: cluster, on: executor) { reply(result) }
+    router.broadcast(change.message, on: executor) { reply(result) }
   }
 
-  /// Calls `then` on `executor` after every other node has acknowledged `news` or has timed out.
-  func tellOthers(
-    _ news: ByteBuffer, in cluster: Cluster, on executor: any Executor,
-    then: @escaping @Sendable () -> Void
-  ) {
-    let (others, mailboxes) = (cluster.others, services.mailboxes)
-    guard !others.isEmpty else { return mailboxes.post(to: executor, then) }
-    let all = JoinAll<Void>(others.count) { _ in mailboxes.post(to: executor, then) }
-    for (place, node) in others.enumerated() {
-      cluster.peers.call(node, news, within: Self.newsPatience, on: executor) { _ in
-        all.finish(place)
-      }
-    }
-  }
 }
 
 // MARK: - The shared catalog

@@ -3,14 +3,27 @@ import NIOCore
 import Storage
 import Wire
 
-extension Engine {
+/// Every operation replies on the caller's executor, and is retried as `OwnerCall` describes.
+struct ShardRouter: Sendable {
+  let engine: Engine
+  let cluster: Cluster
+
+  private var services: OwnerServices { engine.services }
+
+  /// Sends `call` to the owner of its shard, and replies on `executor`.
+  func send<Value>(
+    _ call: OwnerCall<Value>, on executor: any Executor,
+    reply: @escaping OwnerCall<Value>.Reply
+  ) {
+    OwnerSearch(call, engine, cluster, on: executor, reply: reply).start()
+  }
+
   func append(
     _ draft: consuming FrameDraft, to shard: Shard, if condition: AppendCondition,
-    in cluster: Cluster,
     on executor: any Executor, reply: @escaping AppendReply
   ) {
     // The owner also checks the draft, but a remote owner would report the error as a corrupt message.
-    if home(of: shard) != .here, let refusal = services.refusal(of: draft, for: shard) {
+    if cluster.home(of: shard) != .here, let refusal = services.refusal(of: draft, for: shard) {
       return executor.execute { reply(.failure(refusal)) }
     }
     if condition.order != nil, let refusal = cluster.refusalOfOrder {
@@ -31,11 +44,11 @@ extension Engine {
       there: { .append(draft.frame(for: shard.id), condition) },
       read: { reader throws(PeerDamage) in try Appended(&reader) })
     call.deadline = condition.deadline
-    ask(call, in: cluster, on: executor, reply: reply)
+    send(call, on: executor, reply: reply)
   }
 
   func claimProducer(
-    _ id: String, epoch: UInt64, in shard: Shard, in cluster: Cluster, on executor: any Executor,
+    _ id: String, epoch: UInt64, in shard: Shard, on executor: any Executor,
     reply: @escaping ClaimReply
   ) {
     let call = OwnerCall<ProducerPlace?>(
@@ -45,11 +58,11 @@ extension Engine {
       read: { reader throws(PeerDamage) in
         try reader.optional { reader throws(PeerDamage) in try ProducerPlace(&reader) }
       })
-    ask(call, in: cluster, on: executor, reply: reply)
+    send(call, on: executor, reply: reply)
   }
 
   func trim(
-    _ shard: Shard, before: Offset, until deadline: Duration?, in cluster: Cluster,
+    _ shard: Shard, before: Offset, until deadline: Duration?,
     on executor: any Executor, reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
   ) {
     var call = OwnerCall<Offset>(
@@ -57,15 +70,15 @@ extension Engine {
       here: { $0.trim(before: before, on: executor, reply: $1) }, there: { .trim(before: before) },
       read: { reader throws(PeerDamage) in try reader.offset() })
     call.deadline = deadline
-    ask(call, in: cluster, on: executor) { [self] result in
+    send(call, on: executor) { [self] result in
       guard case .success(let earliest) = result else { return reply(result) }
       shard.learn(earliest: earliest)
-      tellTrim(of: shard, earliest: earliest, on: executor) { reply(result) }
+      announceTrim(of: shard, earliest: earliest, on: executor) { reply(result) }
     }
   }
 
   func read(
-    _ shard: Shard, from: Offset, bytesMax: Int, in cluster: Cluster, on executor: any Executor,
+    _ shard: Shard, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
     let call = OwnerCall<ReadOutcome>(
@@ -73,7 +86,7 @@ extension Engine {
       here: { $0.read(from: from, bytesMax: bytesMax, on: executor, reply: $1) },
       there: { .read(from: from, bytesMax: bytesMax) },
       read: { reader throws(PeerDamage) in try ReadOutcome(&reader) })
-    ask(call, in: cluster, on: executor) { result in
+    send(call, on: executor) { result in
       switch result {
       case .success(let outcome): reply(outcome)
       case .failure(let error): reply(.failed(LogError(error)))
@@ -82,18 +95,18 @@ extension Engine {
   }
 
   func find(
-    _ time: Timestamp, in shard: Shard, in cluster: Cluster, on executor: any Executor,
+    _ time: Timestamp, in shard: Shard, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
     let call = OwnerCall<Offset>(
       shard: shard, isRepeatable: true, here: { $0.find(time, on: executor, reply: $1) },
       there: { .find(time) }, read: { reader throws(PeerDamage) in try reader.offset() })
-    ask(call, in: cluster, on: executor) { reply($0.mapError(LogError.init)) }
+    send(call, on: executor) { reply($0.mapError(LogError.init)) }
   }
 
   /// Fetches the idempotency keys that the shard's owner knows.
   func rememberedKeys(
-    of shard: Shard, in cluster: Cluster, on executor: any Executor,
+    of shard: Shard, on executor: any Executor,
     reply: @escaping @Sendable (IdempotencyClaims.Remembered) -> Void
   ) {
     let call = OwnerCall<[IdempotencyTable.Entry]>(
@@ -101,7 +114,7 @@ extension Engine {
       read: { reader throws(PeerDamage) in
         try reader.list { reader throws(PeerDamage) in try IdempotencyTable.Entry(&reader) }
       })
-    ask(call, in: cluster, on: executor, reply: reply)
+    send(call, on: executor, reply: reply)
   }
 
   /// The attempts and the pause between them while another request holds a key.
@@ -109,73 +122,60 @@ extension Engine {
   private static let claimPause = Duration.milliseconds(25)
 
   /// Claims an idempotency key at the owner of its coordinator shard.
-  func ask(
+  func claim(
     _ claim: KeyClaim, triesLeft: Int = claimTries, until deadline: Duration?,
-    in cluster: Cluster, on executor: any Executor,
+    on executor: any Executor,
     reply: @escaping @Sendable (Result<KeyClaim, AppendError>) -> Void
   ) {
     let (key, digest, claimant) = (claim.key, claim.digest, claim.claimant)
     var call = OwnerCall<KeyClaim>(
       shard: claim.stream.home(ofKey: key), isRepeatable: true,
       here: { [self] _, reply in
-        claimHere(key, digest, by: claimant, in: claim.stream) { refusal in
+        engine.idempotency.claimHere(key, digest, by: claimant, in: claim.stream) { refusal in
           reply(refusal.map { .failure($0) } ?? .success(claim))
         }
       },
       there: { .claimKey(key, digest, by: claimant.number) },
       read: { _ throws(PeerDamage) in claim })
     call.deadline = deadline
-    ask(call, in: cluster, on: executor) { [self] result in
+    send(call, on: executor) { [self] result in
       if case .failure(.idempotencyInProgress) = result, triesLeft > 1 {
         // Another node may have responded to the client already, while its settlement of the key is still in flight.
         executor.schedule(after: Self.claimPause) { [self] in
-          ask(
-            claim, triesLeft: triesLeft - 1, until: deadline, in: cluster, on: executor,
+          self.claim(
+            claim, triesLeft: triesLeft - 1, until: deadline, on: executor,
             reply: reply)
         }
         return
       }
       guard case .failure(.unavailable(let reason, _)) = result else { return reply(result) }
       // The claim may have been granted although its response was lost. Nothing was appended, so release it.
-      tell(claim, .nothing, in: cluster)
+      settle(claim, .nothing)
       reply(.failure(.unavailable(reason, applied: .no)))
     }
   }
 
   /// Reports the outcome of a request to the coordinator of its key.
-  func tell(_ claim: KeyClaim, _ outcome: KeyOutcome, in cluster: Cluster) {
+  func settle(_ claim: KeyClaim, _ outcome: KeyOutcome) {
     let (key, digest, claimant) = (claim.key, claim.digest, claim.claimant)
     let home = claim.stream.home(ofKey: key)
     let call = OwnerCall<Bool>(
       shard: home, isRepeatable: true,
       here: { [self] _, reply in
-        settleHere(key, digest, outcome, by: claimant, in: claim.stream)
+        engine.idempotency.settleHere(key, digest, outcome, by: claimant, in: claim.stream)
         reply(.success(true))
       },
       there: { .settleKey(key, digest, outcome, by: claimant.number) },
       read: { _ throws(PeerDamage) in true })
-    ask(call, in: cluster, on: home.executor) { _ in }
+    send(call, on: home.executor) { _ in }
   }
 
   // MARK: Shard status
 
-  /// The epoch of the shard's owner, as of the last `refresh`.
-  public func epoch(of shard: Shard) -> Epoch { services.cluster == nil ? epoch : shard.epoch }
-
-  /// Brings the tail, earliest offset and size of `shards` up to date with their owners. Calls `then` on `executor` or
-  /// immediately, with an error if an owner was unreachable. On a single server, the values are always current.
-  public func refresh(
-    _ shards: [Shard], on executor: any Executor, then: @escaping @Sendable (AppendError?) -> Void
-  ) {
-    refresh(shards, within: nil, on: executor, then: then)
-  }
-
-  /// - Parameter maxWait: How long to search for an owner, or nil for the cluster's default.
-  public func refresh(
+  func refresh(
     _ shards: [Shard], within maxWait: Duration?, on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
   ) {
-    guard let cluster = services.cluster, !shards.isEmpty else { return then(nil) }
     let groups = cluster.byHome(shards)
     let all = JoinAll<AppendError?>(shards.count) { then($0.lazy.compactMap { $0 }.first) }
     var start = 0
@@ -183,13 +183,13 @@ extension Engine {
     for (home, shards) in groups {
       let places = start..<(start + shards.count)
       start = places.upperBound
-      askOpenFacts(of: shards, at: home, in: cluster, on: executor) { [self] found in
+      askOpenFacts(of: shards, at: home, on: executor) { [self] found in
         for (place, (shard, facts)) in zip(places, zip(shards, found)) {
           if let facts {
             shard.learn(facts.summary, facts.epoch)
             all.finish(place, nil)
           } else {
-            refresh(shard, within: maxWait, in: cluster, on: executor) { all.finish(place, $0) }
+            refresh(shard, within: maxWait, on: executor) { all.finish(place, $0) }
           }
         }
       }
@@ -197,14 +197,14 @@ extension Engine {
   }
 
   private func refresh(
-    _ shard: Shard, within maxWait: Duration?, in cluster: Cluster, on executor: any Executor,
+    _ shard: Shard, within maxWait: Duration?, on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
   ) {
     var call = OwnerCall<ShardFacts>(
       shard: shard, isRepeatable: true, here: { $0.facts($1) }, there: { .facts },
       read: { reader throws(PeerDamage) in try ShardFacts(&reader) })
     call.deadline = maxWait.map { services.time.monotonic + $0 }
-    ask(call, in: cluster, on: executor) { result in
+    send(call, on: executor) { result in
       if case .success(let facts) = result { shard.learn(facts.summary, facts.epoch) }
       then(result.failure)
     }
@@ -212,14 +212,14 @@ extension Engine {
 
   /// Replies immediately or on `executor` with one element per shard, which is nil if the shard needs its own call.
   private func askOpenFacts(
-    of shards: [Shard], at home: Home, in cluster: Cluster, on executor: any Executor,
+    of shards: [Shard], at home: Engine.Home, on executor: any Executor,
     reply: @escaping @Sendable ([ShardFacts?]) -> Void
   ) {
     let none = [ShardFacts?](repeating: nil, count: shards.count)
     guard shards.count > 1 else { return reply(none) }
     switch home {
     case .nowhere: reply(none)
-    case .here: openFacts(of: shards, in: cluster, on: executor, reply: reply)
+    case .here: openFacts(of: shards, on: executor, reply: reply)
     case .node(let node):
       let time = Duration.milliseconds(500)
       let message = PeerCall.openFacts(shards.map(\.id)).message(of: shards[0].id, within: time)
@@ -235,14 +235,14 @@ extension Engine {
 
   /// Replies with the status of each shard that is open on this node, and nil for the others. Never waits for an owner.
   func openFacts(
-    of shards: [Shard?], in cluster: Cluster, on executor: any Executor,
+    of shards: [Shard?], on executor: any Executor,
     reply: @escaping @Sendable ([ShardFacts?]) -> Void
   ) {
     let none = [ShardFacts?](repeating: nil, count: shards.count)
-    let all = JoinAll<[ShardFacts?]>(lanes.count) { found in
+    let all = JoinAll<[ShardFacts?]>(engine.lanes.count) { found in
       reply(found.reduce(none) { facts, more in zip(facts, more).map { $0 ?? $1 } })
     }
-    for (place, lane) in lanes.enumerated() {
+    for (place, lane) in engine.lanes.enumerated() {
       services.mailboxes.post(to: lane) { [self] in
         let found = shards.map { shard -> ShardFacts? in
           guard let shard, shard.executor === lane, cluster.home(of: shard) == .here else {
@@ -254,4 +254,38 @@ extension Engine {
       }
     }
   }
+
+  // MARK: Notifications
+
+  /// How long to wait for a stalled or partitioned node.
+  private static let broadcastTimeout = Duration.seconds(1)
+
+  /// Calls `then` on `executor` after every other node has acknowledged `news` or has timed out.
+  func broadcast(
+    _ news: ByteBuffer, on executor: any Executor,
+    then: @escaping @Sendable () -> Void
+  ) {
+    let (others, mailboxes) = (cluster.others, services.mailboxes)
+    guard !others.isEmpty else { return mailboxes.post(to: executor, then) }
+    let all = JoinAll<Void>(others.count) { _ in mailboxes.post(to: executor, then) }
+    for (place, node) in others.enumerated() {
+      cluster.peers.call(node, news, within: Self.broadcastTimeout, on: executor) { _ in
+        all.finish(place)
+      }
+    }
+  }
+
+  /// Calls `then` on `executor` after any other nodes have learned the shard's new earliest offset.
+  func announceTrim(
+    of shard: Shard, earliest: Offset, on executor: any Executor,
+    then: @escaping @Sendable () -> Void
+  ) {
+    // Only its owner reads a journal.
+    guard cluster.shards[shard.id]?.stream != nil else {
+      return then()
+    }
+    broadcast(
+      TrimNews(shard.id, earliest: earliest).message, on: executor, then: then)
+  }
+
 }

@@ -1,0 +1,124 @@
+// Encodes and decodes the fields of messages between nodes.
+import NIOCore
+import Storage
+import Wire
+
+/// A message from another node is malformed.
+struct PeerDamage: Error {}
+
+/// Decodes the fields of a message in the order in which they were written.
+struct PeerReader {
+  private(set) var buffer: ByteBuffer
+  init(_ buffer: ByteBuffer) { self.buffer = buffer }
+
+  mutating func byte() throws(PeerDamage) -> UInt8 {
+    guard let byte = buffer.readInteger(as: UInt8.self) else { throw PeerDamage() }
+    return byte
+  }
+
+  mutating func number() throws(PeerDamage) -> UInt64 {
+    var position = 0
+    let value = buffer.withUnsafeReadableBytes { Varint.read($0, at: &position) }
+    guard let value else { throw PeerDamage() }
+    buffer.moveReaderIndex(forwardBy: position)
+    return value
+  }
+
+  mutating func count() throws(PeerDamage) -> Int {
+    guard let count = Int(exactly: try number()) else { throw PeerDamage() }
+    return count
+  }
+
+  mutating func text() throws(PeerDamage) -> String {
+    guard let text = buffer.readString(length: try length()) else { throw PeerDamage() }
+    return text
+  }
+
+  private mutating func length() throws(PeerDamage) -> Int {
+    let count = try count()
+    guard count <= buffer.readableBytes else { throw PeerDamage() }
+    return count
+  }
+
+  mutating func offset() throws(PeerDamage) -> Offset { Offset(try number()) }
+  mutating func shard() throws(PeerDamage) -> ShardID { ShardID(try number()) }
+
+  mutating func offsets() throws(PeerDamage) -> Range<Offset> {
+    let (start, end) = (try offset(), try offset())
+    guard start <= end else { throw PeerDamage() }
+    return start..<end
+  }
+
+  mutating func timestamp() throws(PeerDamage) -> Timestamp {
+    Timestamp(milliseconds: Int64(bitPattern: try number()))
+  }
+
+  mutating func digest() throws(PeerDamage) -> BodyDigest {
+    BodyDigest(high: try number(), low: try number())
+  }
+
+  mutating func optional<Value>(
+    _ read: (inout PeerReader) throws(PeerDamage) -> Value
+  ) throws(PeerDamage) -> Value? {
+    try byte() == 0 ? nil : try read(&self)
+  }
+
+  mutating func list<Value>(
+    _ read: (inout PeerReader) throws(PeerDamage) -> Value
+  ) throws(PeerDamage) -> [Value] {
+    var values: [Value] = []
+    // Each element needs at least one byte, which bounds the count.
+    let count = try length()
+    values.reserveCapacity(count)
+    for _ in 0..<count { values.append(try read(&self)) }
+    return values
+  }
+
+  mutating func counts() throws(PeerDamage) -> [Int] {
+    try list { reader throws(PeerDamage) in try reader.count() }
+  }
+
+  mutating func producer() throws(PeerDamage) -> ProducerStamp {
+    ProducerStamp(id: try text(), epoch: try number(), sequence: try number())
+  }
+
+  /// Returns the remaining bytes as a slice.
+  mutating func rest() -> ByteBuffer { buffer.readSlice(length: buffer.readableBytes)! }
+}
+
+extension ByteBuffer {
+  mutating func writePeer(number: UInt64) { Varint.write(number, into: &self) }
+  mutating func writePeer(_ count: Int) { writePeer(number: UInt64(count)) }
+  mutating func writePeer(_ offset: Offset) { writePeer(number: offset.rawValue) }
+  mutating func writePeer(_ shard: ShardID) { writePeer(number: shard.rawValue) }
+  mutating func writePeer(_ time: Timestamp) {
+    writePeer(number: UInt64(bitPattern: time.milliseconds))
+  }
+  mutating func writePeer(_ text: String) {
+    writePeer(text.utf8.count)
+    writeString(text)
+  }
+  mutating func writePeer(_ offsets: Range<Offset>) {
+    writePeer(offsets.lowerBound)
+    writePeer(offsets.upperBound)
+  }
+  mutating func writePeer(_ stamp: ProducerStamp) {
+    writePeer(stamp.id)
+    writePeer(number: stamp.epoch)
+    writePeer(number: stamp.sequence)
+  }
+  mutating func writePeer(_ digest: BodyDigest) {
+    writePeer(number: digest.high)
+    writePeer(number: digest.low)
+  }
+  mutating func writePeer<Value>(
+    optional value: Value?, _ write: (inout ByteBuffer, Value) -> Void
+  ) {
+    writeInteger(UInt8(value == nil ? 0 : 1))
+    if let value { write(&self, value) }
+  }
+  mutating func writePeer<Value>(list: [Value], _ write: (inout ByteBuffer, Value) -> Void) {
+    writePeer(list.count)
+    for value in list { write(&self, value) }
+  }
+}

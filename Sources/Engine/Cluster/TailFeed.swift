@@ -1,0 +1,149 @@
+// Feeds the records of a locally owned shard to a `ShardTail` on this or another node.
+import NIOCore
+import Storage
+import Wire
+
+enum FeedEvent: Sendable {
+  case records(FrameChunk)
+  /// The records before `earliest` were trimmed, and the feed continues there.
+  case trimmed(earliest: Offset)
+  /// The next record cannot be read, although the shard extends to `tail`. The feed ends.
+  case unreadable(tail: Offset)
+  /// The shard was deleted. The feed ends.
+  case gone
+  /// The shard has moved, or this node is stopping. The feed ends.
+  case moved
+
+  /// The encoding for another node. `moved` has none, because the end of the stream expresses it.
+  var message: ByteBuffer {
+    var buffer = ByteBuffer()
+    switch self {
+    case .records(let chunk):
+      buffer.writeInteger(UInt8(0))
+      for frames in chunk.buffers { buffer.writeImmutableBuffer(frames) }
+    case .trimmed(let earliest):
+      buffer.writeInteger(UInt8(1))
+      buffer.writePeer(earliest)
+    case .gone: buffer.writeInteger(UInt8(2))
+    case .unreadable(let tail):
+      // A node of version 0.1.0 does not know this event, and retries after a backoff.
+      buffer.writeInteger(UInt8(3))
+      buffer.writePeer(tail)
+    case .moved: preconditionFailure("it has no message")
+    }
+    return buffer
+  }
+
+  init(_ message: ByteBuffer) throws(PeerDamage) {
+    var reader = PeerReader(message)
+    switch try reader.byte() {
+    case 0: self = .records(try FrameChunk(whole: reader.rest()))
+    case 1: self = .trimmed(earliest: try reader.offset())
+    case 2: self = .gone
+    case 3: self = .unreadable(tail: try reader.offset())
+    default: throw PeerDamage()
+    }
+  }
+}
+
+/// Reads stored records until it has caught up, and then follows the owner. Confined to the shard's executor.
+final class TailFeed {
+  private static let pageBytes = 256 << 10
+  private let shard: Shard
+  private let engine: Engine
+  private let receive: @Sendable (FeedEvent) -> Void
+  private var place: Offset
+  private var following: Following?
+  private var isOver = false
+
+  init(
+    _ shard: Shard, from place: Offset, _ engine: Engine,
+    receive: @escaping @Sendable (FeedEvent) -> Void
+  ) {
+    self.shard = shard
+    self.place = place
+    self.engine = engine
+    self.receive = receive
+  }
+
+  private var confined: Confined<TailFeed> { Confined(self, to: shard.executor) }
+
+  func start() {
+    guard !isOver else { return }
+    let feed = confined
+    engine.owner(of: shard).whenOpen { opened in
+      switch opened {
+      case .success: feed.value.join()
+      case .failure(.gone): feed.value.end(.gone)
+      case .failure: feed.value.end(.moved)
+      }
+    }
+  }
+
+  private func join() {
+    guard !isOver else { return }
+    let feed = confined
+    engine.owner(of: shard).follow(
+      from: place, on: shard.executor, deliver: { feed.value.heard($0) },
+      reply: { feed.value.joined($0) })
+  }
+
+  private func joined(_ outcome: Engine.FollowOutcome) {
+    switch outcome {
+    case .following(let following):
+      if isOver { following.cancel() } else { self.following = following }
+    case .behind: read()
+    case .gone: end(shard.isRemoved ? .gone : .moved)
+    }
+  }
+
+  private func heard(_ event: Engine.FollowEvent) {
+    guard !isOver else { return }
+    switch event {
+    case .records(let chunk): pass(chunk)
+    case .ended(let gone): end(gone ? .gone : .moved)
+    }
+  }
+
+  private func pass(_ chunk: FrameChunk) {
+    place = chunk.end
+    receive(.records(chunk))
+  }
+
+  private func read() {
+    guard !isOver else { return }
+    let feed = confined
+    engine.owner(of: shard).read(
+      from: place, bytesMax: Self.pageBytes, on: shard.executor
+    ) { result in
+      let feed = feed.value
+      guard !feed.isOver else { return }
+      switch result {
+      case .success(.frames(let chunk)):
+        feed.pass(chunk)
+        feed.read()
+      case .success(.atTail): feed.join()
+      case .success(.trimmed(let earliest)):
+        feed.place = earliest
+        feed.receive(.trimmed(earliest: earliest))
+        feed.read()
+      case .success(.failed(.gone)), .failure(.gone): feed.end(.gone)
+      case .success(.failed(.damaged)), .success(.failed(.device)):
+        feed.end(.unreadable(tail: feed.shard.tail))
+      case .success(.beyondTail), .success(.failed), .failure: feed.end(.moved)
+      }
+    }
+  }
+
+  private func end(_ event: FeedEvent) {
+    guard !isOver else { return }
+    cancel()
+    receive(event)
+  }
+
+  func cancel() {
+    isOver = true
+    following?.cancel()
+    following = nil
+  }
+}

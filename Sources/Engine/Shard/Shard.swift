@@ -1,0 +1,180 @@
+// The handle of a shard, whose offsets any thread can read.
+import Storage
+import Synchronization
+import Wire
+
+/// A snapshot of a shard's offsets.
+struct ShardView {
+  var earliest: Offset
+  var tail: Offset
+  /// The most recently looked-up record timestamp, cached because subscriptions often wait at the same offset.
+  var knownTime: (offset: Offset, time: Timestamp)?
+}
+
+/// The handle of a shard: its identity, and the offsets that its owner last published.
+public final class Shard: Sendable {
+  public let id: ShardID
+  /// The shard's index in its stream.
+  public let index: Int
+  public let shardCount: Int
+  /// Nil for journals and connector logs.
+  let streamName: String?
+  /// The executor on which all of the shard's operations run.
+  public let executor: any Executor
+
+  private let tailNow: Atomic<UInt64>
+  private let earliestNow: Atomic<UInt64>
+  private let bytesNow: Atomic<Int>
+  private let workNow = Atomic<Int>(0)
+  private let removedNow = Atomic<Bool>(false)
+  private let epochNow = Atomic<UInt64>(0)
+  /// The cached placement: the map's version in the upper 48 bits, and the owner's node index in the lower 16.
+  private let homeNow = Atomic<UInt64>(0)
+  private let roomNow = Atomic<Int64>(.min)
+  private let timeKnown = Mutex<(offset: Offset, time: Timestamp)?>(nil)
+  private let trimWatchers = Mutex(TrimWatchers())
+  let local: Confined<LocalState>
+
+  /// The objects that serve the shard on this node. Each is created on first use.
+  final class LocalState {
+    var owner: ShardOwner?
+    /// The claims for the idempotency keys that this shard coordinates.
+    var keys: IdempotencyClaims?
+    /// The sequencer for the producers that this shard coordinates.
+    var sequences: ProducerSequencer?
+    /// The live tail in a cluster, where the owner may be on another node.
+    var tail: ShardTail?
+  }
+
+  init(
+    id: ShardID, index: Int, shardCount: Int, executor: any Executor, summary: ShardSummary,
+    streamName: String? = nil
+  ) {
+    self.id = id
+    self.streamName = streamName
+    self.index = index
+    self.shardCount = shardCount
+    self.executor = executor
+    tailNow = Atomic(summary.tail.rawValue)
+    earliestNow = Atomic(summary.earliest.rawValue)
+    bytesNow = Atomic(summary.bytes)
+    local = Confined(LocalState(), to: executor)
+  }
+
+  /// The offset after the last durable record.
+  public var tail: Offset { Offset(tailNow.load(ordering: .acquiring)) }
+  /// The offset of the first retained record.
+  public var earliest: Offset { Offset(earliestNow.load(ordering: .acquiring)) }
+  public var bytes: Int { bytesNow.load(ordering: .relaxed) }
+  /// Whether the shard's stream was deleted.
+  public var isRemoved: Bool { removedNow.load(ordering: .acquiring) }
+
+  /// The key hashes that belong to this shard.
+  public var keyRange: ClosedRange<UInt64> {
+    let count = UInt64(shardCount)
+    func start(_ index: UInt64) -> UInt64 {
+      // The lowest hash for which (hash * count) >> 64 equals `index`.
+      let (quotient, remainder) = count.dividingFullWidth((index, 0))
+      return remainder == 0 ? quotient : quotient + 1
+    }
+    let first = index == 0 ? 0 : start(UInt64(index))
+    let last = index == shardCount - 1 ? UInt64.max : start(UInt64(index) + 1) - 1
+    return first...last
+  }
+
+  /// The bytes that this node has appended to the shard since it started, plus `frameWork` per frame.
+  var work: Int { workNow.load(ordering: .relaxed) }
+  private static let frameWork = 4 << 10
+
+  func publish(tail: Offset, adding frames: [Frame]) {
+    let bytes = frames.reduce(0) { $0 + $1.byteCount }
+    workNow.wrappingAdd(bytes + frames.count * Self.frameWork, ordering: .relaxed)
+    bytesNow.wrappingAdd(bytes, ordering: .relaxed)
+    tailNow.store(tail.rawValue, ordering: .releasing)
+  }
+  func publish(earliest: Offset, bytes: Int) {
+    bytesNow.store(bytes, ordering: .relaxed)
+    learn(earliest: earliest)
+  }
+  func publish(roomAt time: Timestamp) { roomNow.store(time.milliseconds, ordering: .relaxed) }
+  /// The time at which the deduplication table that last rejected a request has capacity again.
+  public var roomAt: Timestamp { Timestamp(milliseconds: roomNow.load(ordering: .relaxed)) }
+  func publishRemoved() { removedNow.store(true, ordering: .releasing) }
+
+  // MARK: Record timestamps
+
+  /// A snapshot for subscriptions.
+  var view: ShardView {
+    ShardView(earliest: earliest, tail: tail, knownTime: timeKnown.withLock { $0 })
+  }
+  func keep(time: Timestamp, of offset: Offset) { timeKnown.withLock { $0 = (offset, time) } }
+
+  // MARK: In a cluster
+
+  /// Returns the owner's cached node index, if it was computed for the placement map with this version.
+  func home(in serial: UInt64) -> Int? {
+    let known = homeNow.load(ordering: .relaxed)
+    return known >> 16 == serial ? Int(known & 0xffff) : nil
+  }
+  func keep(home: Int, in serial: UInt64) {
+    homeNow.store(serial << 16 | UInt64(home), ordering: .relaxed)
+  }
+
+  /// The last known epoch of the shard's owner.
+  var epoch: Epoch { Epoch(epochNow.load(ordering: .relaxed)) }
+
+  /// Applies the status that the owner reported, unless a newer one is known.
+  func learn(_ summary: ShardSummary, _ epoch: Epoch) {
+    epochNow.max(epoch.rawValue, ordering: .relaxed)
+    learn(earliest: summary.earliest)
+    guard summary.tail >= tail else { return }
+    bytesNow.store(summary.bytes, ordering: .relaxed)
+    tailNow.max(summary.tail.rawValue, ordering: .acquiringAndReleasing)
+  }
+  func learn(earliest: Offset) {
+    let (before, now) = earliestNow.max(earliest.rawValue, ordering: .acquiringAndReleasing)
+    guard now > before else { return }
+    for watcher in trimWatchers.withLock({ $0.all }) { watcher.tell() }
+  }
+
+  /// Calls `tell` on any thread after each trim, for as long as the caller retains the result.
+  func watchTrims(_ tell: @escaping @Sendable () -> Void) -> TrimWatch {
+    let id = trimWatchers.withLock { watchers in
+      watchers.lastID += 1
+      watchers.all.append(TrimWatchers.Watcher(id: watchers.lastID, tell: tell))
+      return watchers.lastID
+    }
+    return TrimWatch(self, id)
+  }
+
+  private struct TrimWatchers {
+    struct Watcher {
+      let id: UInt64
+      let tell: @Sendable () -> Void
+    }
+    /// An array in order of registration. Ordering by address would make simulations nondeterministic.
+    var all: [Watcher] = []
+    var lastID: UInt64 = 0
+  }
+
+  final class TrimWatch: Sendable {
+    private let shard: Shard
+    private let id: UInt64
+
+    fileprivate init(_ shard: Shard, _ id: UInt64) {
+      self.shard = shard
+      self.id = id
+    }
+
+    deinit {
+      let id = id
+      _ = shard.trimWatchers.withLock { $0.all.remove(at: $0.all.partitionPoint { $0.id < id }) }
+    }
+  }
+
+  func learn(tail: Offset, addingBytes bytes: Int) {
+    guard tail > self.tail else { return }
+    bytesNow.wrappingAdd(bytes, ordering: .relaxed)
+    tailNow.max(tail.rawValue, ordering: .acquiringAndReleasing)
+  }
+}
