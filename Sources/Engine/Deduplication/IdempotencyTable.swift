@@ -1,7 +1,9 @@
 // The idempotency keys of one shard. A retry with the same key and body gets the original offsets for ten minutes.
+import DequeModule
 import Storage
 import Wire
 
+/// Invariant: the entries are in order of offset.
 struct IdempotencyTable {
   struct Entry: Equatable {
     var key: String
@@ -12,9 +14,8 @@ struct IdempotencyTable {
 
   /// The position of each key in `order`, counted from the first entry that was ever added.
   private var places: [String: Int] = [:]
-  /// Entries in order of insertion, which is also their order of expiry. Those before `oldest` have expired.
-  private var order: [Entry] = []
-  private var oldest = 0
+  /// Entries in order of insertion, which is also their order of expiry.
+  private var order: Deque<Entry> = []
   /// The number of entries that were removed from the front of `order`.
   private var dropped = 0
   private let keysMax: Int
@@ -55,7 +56,7 @@ struct IdempotencyTable {
 
   /// Removes the entries of batches at or after `offset` that never became durable.
   mutating func forget(from offset: Offset) {
-    while order.count > oldest, let last = order.last, last.offsets.upperBound > offset {
+    while let last = order.last, last.offsets.upperBound > offset {
       order.removeLast()
       places[last.key] = nil
     }
@@ -70,15 +71,11 @@ struct IdempotencyTable {
   private mutating func expire(now: Timestamp) {
     limitTimestamps(to: now)
     let horizon = now.milliseconds - kept.milliseconds
-    while oldest < order.count, order[oldest].timestamp.milliseconds < horizon {
+    while let oldest = order.first, oldest.timestamp.milliseconds < horizon {
       // The log can contain a key twice if it was reused after it expired.
-      if isCurrent(oldest) { places[order[oldest].key] = nil }
-      oldest += 1
-    }
-    if oldest > 1024, oldest * 2 > order.count {
-      order.removeFirst(oldest)
-      dropped += oldest
-      oldest = 0
+      if isCurrent(0) { places[oldest.key] = nil }
+      order.removeFirst()
+      dropped += 1
     }
   }
 
@@ -86,12 +83,12 @@ struct IdempotencyTable {
   private func isCurrent(_ index: Int) -> Bool { places[order[index].key] == dropped + index }
 
   var count: Int { places.count }
+  /// The offset after the latest batch.
+  var end: Offset? { order.last?.offsets.upperBound }
 
   /// The time at which the oldest key expires.
-  var nextRoom: Timestamp? {
-    oldest < order.count ? order[oldest].timestamp + kept : nil
-  }
+  var nextRoom: Timestamp? { order.first.map { $0.timestamp + kept } }
 
   /// The entries that have not expired, in order of insertion.
-  var remembered: [Entry] { order.indices[oldest...].filter(isCurrent).map { order[$0] } }
+  var remembered: [Entry] { order.indices.filter(isCurrent).map { order[$0] } }
 }

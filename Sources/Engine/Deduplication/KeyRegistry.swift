@@ -1,4 +1,5 @@
 // The idempotency keys that one shard coordinates for a multi-shard stream. Performs no I/O.
+import DequeModule
 import Storage
 import Wire
 
@@ -19,8 +20,7 @@ struct KeyRegistry {
 
   private var entries: [String: Entry] = [:]
   /// Keys in order of expiry. A renewed key appears again, and its earlier element is ignored.
-  private var order: [(key: String, timestamp: Timestamp)] = []
-  private var oldest = 0
+  private var order: Deque<(key: String, timestamp: Timestamp)> = []
   private let keysMax: Int
   private let kept: Duration
 
@@ -41,10 +41,9 @@ struct KeyRegistry {
 
   private mutating func sortOrder() {
     // Ties are broken by key, because expiry can stop between them and must be deterministic.
-    order = entries.map { ($0.key, $0.value.timestamp) }.sorted {
+    order = Deque(entries.map { ($0.key, $0.value.timestamp) }.sorted {
       ($0.timestamp, $0.key) < ($1.timestamp, $1.key)
-    }
-    oldest = 0
+    })
   }
 
   /// Grants the key to a request, which must settle it later. The same claimant may claim it again.
@@ -120,9 +119,8 @@ struct KeyRegistry {
   private mutating func expire(now: Timestamp) {
     limitTimestamps(to: now)
     let horizon = now.milliseconds - kept.milliseconds
-    while oldest < order.count, order[oldest].timestamp.milliseconds < horizon {
-      let (key, timestamp) = order[oldest]
-      oldest += 1
+    while let (key, timestamp) = order.first, timestamp.milliseconds < horizon {
+      order.removeFirst()
       guard let entry = entries[key], entry.timestamp == timestamp else { continue }
       if let claimant = entry.claimant, !claimant.mayBeLost || !isLost(entry, now) {
         // The claimant is still waiting for its write, and settles the key later.
@@ -131,20 +129,14 @@ struct KeyRegistry {
       }
       entries[key] = nil
     }
-    if oldest > 1024, oldest * 2 > order.count {
-      order.removeFirst(oldest)
-      oldest = 0
-    }
   }
 
   /// The time at which the oldest key expires.
-  var nextRoom: Timestamp? {
-    oldest < order.count ? order[oldest].timestamp + kept : nil
-  }
+  var nextRoom: Timestamp? { order.first.map { $0.timestamp + kept } }
 
   var count: Int { entries.count }
   /// The number of elements in `order`, including those of released and renewed keys.
-  var placeCount: Int { order.count - oldest }
+  var placeCount: Int { order.count }
 }
 
 /// The request that holds a key.

@@ -2,9 +2,9 @@
 import Storage
 import Wire
 
-/// Invariants, for each producer:
-/// - The batches are in order of offset and do not overlap.
-/// - Within an epoch, the sequence numbers increase with the offsets, so the oldest batch is always evicted first.
+/// A producer's sequence numbers increase with the offsets, so its oldest batch is always evicted first.
+///
+/// Invariant: each producer's batches are in order of offset and do not overlap.
 struct ProducerTable {
   struct Batch: Equatable {
     var epoch: UInt64
@@ -205,6 +205,20 @@ struct ProducerTable {
   }
 
   var count: Int { producers.count }
+
+  /// Checks one producer's invariants, and that its batches end at or before `tail`.
+  func checkInvariants(of id: String, tail: Offset) {
+    let batches = producers[id]?.batches ?? []
+    precondition(batches.allSatisfy { $0.offsets.upperBound <= tail }, "\(id): beyond \(tail)")
+    for (earlier, later) in zip(batches, batches.dropFirst()) {
+      precondition(earlier.offsets.upperBound <= later.offsets.lowerBound, "\(id): \(batches)")
+    }
+  }
+
+  /// Checks the invariants of every producer.
+  func checkInvariants(tail: Offset) {
+    for id in producers.keys { checkInvariants(of: id, tail: tail) }
+  }
 }
 
 extension ProducerPlace {

@@ -69,6 +69,7 @@ final class ShardCore {
     if isStamped { remember(extras, at: tail..<frame.endOffset, timestamp: timestamp) }
     lastTimestamp = timestamp
     tail = frame.endOffset
+    if Invariants.isEnabled { checkInvariants(producer: extras.producer?.id) }
     return .frame(frame)
   }
 
@@ -161,5 +162,16 @@ final class ShardCore {
     producers?.forget(from: durable)
     idempotency?.forget(from: durable)
     tail = durable
+    if Invariants.isEnabled {
+      checkInvariants(producer: nil)
+      producers?.checkInvariants(tail: tail)
+    }
+  }
+
+  /// - Parameter producer: The only producer that has changed, so that an append does not check all of them.
+  private func checkInvariants(producer: String?) {
+    precondition(durable <= tail, "durable \(durable), tail \(tail)")
+    precondition(idempotency?.end ?? tail <= tail, "an idempotency key is beyond \(tail)")
+    if let producer { producers?.checkInvariants(of: producer, tail: tail) }
   }
 }
