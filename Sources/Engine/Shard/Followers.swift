@@ -1,4 +1,5 @@
 // Delivers a shard's events to its followers, in batches if there are many.
+import DequeModule
 import Storage
 
 /// Confined to the shard's executor.
@@ -34,7 +35,7 @@ final class Followers {
   /// Sorted by ID.
   private var all: [Follower] = []
   private var lastID: UInt64 = 0
-  private var rounds = Fifo<Round>()
+  private var rounds = Deque<Round>()
 
   init(on executor: any Executor, _ mailboxes: Mailboxes) {
     self.executor = executor
@@ -98,7 +99,7 @@ final class Followers {
     let end = min(round.next + Self.inOneJob, round.followers.count)
     for follower in round.followers[round.next..<end] { tell(round.event, to: follower) }
     round.next = end
-    if end < round.followers.count { rounds.replaceFirst(round) } else { _ = rounds.removeFirst() }
+    if end < round.followers.count { rounds[0] = round } else { rounds.removeFirst() }
     if !rounds.isEmpty { goOnLater() }
   }
 

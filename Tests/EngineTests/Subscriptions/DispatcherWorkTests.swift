@@ -1,45 +1,46 @@
-// What a message costs the dispatcher: the same with few and with many unacknowledged, with few and with many keys.
+// Checks that the dispatcher's work per record does not grow with the number of records in flight or of keys.
 import Testing
 import Wire
 
 @testable import Engine
 
 struct DispatcherWorkTests {
-  /// Slots and queue entries looked at for each of 2,000 messages that come, are taken and acknowledged in tens, and
-  /// committed, while `inFlight` others are out.
+  /// Returns the steps needed to fetch, lease, acknowledge and commit 2,000 records in groups of ten, while `inFlight`
+  /// other records stay leased.
   private func steps(inFlight: Int, ordering: DispatchPolicy.Ordering, keys: Int) -> Int {
     var policy = DispatchPolicy()
     policy.ordering = ordering
     policy.maxInFlight = inFlight + 2000
     var core = Dispatcher(
-      policy, epoch: 1, state: DispatchState(places: [.zero]), firstLease: 1, now: moment(0))
+      policy, epoch: 1, state: DispatchState(startOffsets: [.zero]), firstLease: 1, now: moment(0))
     let worker = core.join(share: nil)
     var random = Random(seed: 1)
     func feed(_ count: Int) {
-      guard let place = core.fetchPlace(TrackID(0))?.place else { return }
+      guard let offset = core.fetchWindow(CursorID(0))?.offset else { return }
       let hashes = (0..<count).map { _ in UInt64(1 + random.below(keys)) }
       core.arrived(
-        TrackID(0), place..<(place + count), keys: ordering == .key ? hashes : [], now: moment(0))
+        CursorID(0), offset..<(offset + count), keys: ordering == .key ? hashes : [], now: moment(0)
+      )
     }
-    // So many that stay out; of another key each, so that they hold nobody up.
+    // These records stay in flight. Their keys are distinct, so they block no other records.
     feed(inFlight)
     while core.inFlight < inFlight,
-      core.lease(worker, max: inFlight - core.inFlight, asUnit: false, now: moment(0)) != nil
+      core.lease(worker, max: inFlight - core.inFlight, asBatch: false, now: moment(0)) != nil
     {}
-    let before = core.steps
+    let before = core.scheduler.steps
     for _ in 0..<200 {
       feed(10)
-      let lease = core.lease(worker, max: 10, asUnit: false, now: moment(0))
+      let lease = core.lease(worker, max: 10, asBatch: false, now: moment(0))
       let ids = (lease?.pieces ?? []).flatMap { piece in
         piece.picks.map {
           AckID(
-            track: piece.track.rawValue, offset: $0.offset, lease: lease!.serial, epoch: 1)
+            track: piece.cursor.rawValue, offset: $0.offset, lease: lease!.serial, epoch: 1)
         }
       }
       _ = core.settle(Settlement(ack: ids), now: moment(0))
       if core.drainChanges() != nil { core.committed(now: moment(0)) }
     }
-    return core.steps - before
+    return core.scheduler.steps - before
   }
 
   @Test func `a message costs as much with 100,000 in flight as with 100`() {
