@@ -95,7 +95,7 @@ public final class Engine: Sendable {
     self.meta = meta
     self.lanes = lanes
     self.settings = settings
-    let cluster = configuration.map { Cluster($0, terms: NodeTerms(epoch, meta: meta)) }
+    let cluster = configuration.map { Cluster($0, epochs: NodeEpochs(epoch, meta: meta)) }
     let services = OwnerServices(
       log: log, time: time, epoch: epoch, limits: settings.shardLimits,
       mailboxes: Mailboxes(lanes), meters: Meters(), cluster: cluster, notice: settings.notice,
@@ -169,7 +169,7 @@ public final class Engine: Sendable {
         return services.mailboxes.post(to: executor) { reply(outcome) }
       }
       services.meters.streamsCreated.wrappingAdd(1, ordering: .relaxed)
-      answer(outcome, to: CatalogNews(.stream, name), on: executor, reply: reply)
+      propagate(outcome, of: CatalogNotification(.stream, name), on: executor, reply: reply)
     }
   }
 
@@ -179,7 +179,7 @@ public final class Engine: Sendable {
     reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
     catalog.changeStream(name, fields, ifRevision: ifRevision, on: executor) { [self] result in
-      answer(result, to: CatalogNews(.stream, name), on: executor, reply: reply)
+      propagate(result, of: CatalogNotification(.stream, name), on: executor, reply: reply)
     }
   }
 
@@ -193,7 +193,7 @@ public final class Engine: Sendable {
     catalog.deleteStream(name, ifRevision: ifRevision, force: force, on: executor) {
       [self] result in
       if force, case .success = result { tellReaders(of: name) }
-      answer(result, to: CatalogNews(.stream, name), on: executor, reply: reply)
+      propagate(result, of: CatalogNotification(.stream, name), on: executor, reply: reply)
     }
   }
 
@@ -294,8 +294,8 @@ public final class Engine: Sendable {
     reply: @escaping @Sendable ([Result<Offset, LogError>]) -> Void
   ) {
     let all = JoinAll<Result<Offset, LogError>>(shards.count, then: reply)
-    for (place, shard) in shards.enumerated() {
-      find(time, in: shard, on: executor) { all.finish(place, $0) }
+    for (index, shard) in shards.enumerated() {
+      find(time, in: shard, on: executor) { all.finish(index, $0) }
     }
   }
 
@@ -396,7 +396,7 @@ public final class Engine: Sendable {
 
   public var metrics: [MetricSample] {
     let meters = services.meters
-    let balancing = services.cluster?.board.samples ?? []
+    let balancing = services.cluster?.stats.samples ?? []
     return [
       MetricSample(
         "millrace_streams", .gauge, "Number of streams.", value: Double(catalog.streams.count)),

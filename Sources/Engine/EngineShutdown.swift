@@ -21,16 +21,16 @@ struct EngineShutdown: Sendable {
 
   /// Stops the owners one lane at a time, each after it has sent its pending replies.
   private func stopLanes(
-    _ rest: ArraySlice<any Executor>,
+    _ remaining: ArraySlice<any Executor>,
     owners find: @escaping @Sendable (EngineShutdown, any Executor) -> [any StoppableOwner],
     then: @escaping @Sendable () -> Void
   ) {
-    guard let lane = rest.first else { return then() }
+    guard let lane = remaining.first else { return then() }
     lane.execute { [self] in
       let owners = find(self, lane)
       for owner in owners { owner.refuse() }
       awaitSettled(Confined(owners, to: lane)) { [self] in
-        stopLanes(rest.dropFirst(), owners: find, then: then)
+        stopLanes(remaining.dropFirst(), owners: find, then: then)
       }
     }
   }

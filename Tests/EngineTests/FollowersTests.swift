@@ -42,8 +42,8 @@ struct FollowersTests {
       }
     }
     turns.asCurrent(executor) {
-      followers.tell(.records(chunk(at: 0)))
-      followers.tell(.records(chunk(at: 1)))
+      followers.publish(.records(chunk(at: 0)))
+      followers.publish(.records(chunk(at: 1)))
       _ = followers.add(on: executor, deliver: { heard.hear($0, 300) })
       leave[299]()
     }
@@ -51,7 +51,7 @@ struct FollowersTests {
     var jobs = 0
     var before = 0
     while turns.run(jobsMax: 1) == 1 {
-      #expect(heard.count - before <= Followers.inOneJob)
+      #expect(heard.count - before <= Followers.perJobMax)
       before = heard.count
       jobs += 1
       if jobs == 1 { turns.asCurrent(executor) { followers.end(gone: true) } }
@@ -71,7 +71,7 @@ struct FollowersTests {
       for follower in 0..<2 {
         _ = followers.add(on: executor, deliver: { heard.hear($0, follower) })
       }
-      followers.tell(.records(chunk(at: 4)))
+      followers.publish(.records(chunk(at: 4)))
     }
     #expect(heard[0] == [5] && heard[1] == [5])
   }

@@ -44,11 +44,11 @@ private struct Requests {
   }
   mutating func filled() { registry.filled() }
   var count: Int { registry.count }
-  var placeCount: Int { registry.placeCount }
+  var queueLength: Int { registry.queueLength }
 }
 
 struct KeyRegistryTests {
-  @Test func `another request under a key is told apart, in progress and afterwards`() throws {
+  @Test func `another request under a key is completed apart, in progress and afterwards`() throws {
     var registry = registry()
     try registry.claim("k", one, now: at(0))
     #expect(throws: AppendError.idempotencyMismatch) {
@@ -114,7 +114,7 @@ struct KeyRegistryTests {
       try registry.claim("k\(number)", one, now: at(1))
       registry.settle("k\(number)", .nothing, now: at(1))
     }
-    #expect(registry.count == 1 && registry.placeCount < 2000)
+    #expect(registry.count == 1 && registry.queueLength < 2000)
     #expect(throws: AppendError.idempotencyMismatch) {
       try registry.claim("kept", other, now: at(599))
     }

@@ -63,7 +63,7 @@ struct ShardCoreTests {
     let last = ProducerPlace(epoch: 1, sequence: 4, offsets: range(0, 1))
     #expect(try core.claim("p", epoch: 3, now: noon) == last)
     #expect(try core.claim("p", epoch: 3, now: noon) == last)
-    #expect(core.place(of: "p") == nil)  // not durable yet
+    #expect(core.latestBatch(of: "p") == nil)  // not durable yet
     #expect(throws: AppendError.staleProducer(current: 3)) {
       try core.claim("p", epoch: 2, now: noon)
     }
@@ -193,7 +193,7 @@ struct ShardCoreTests {
     #expect(appended.offsets == range(3, 4))
   }
 
-  @Test func `a repeat is told before its expected tail is looked at`() throws {
+  @Test func `a repeat is completed before its expected tail is looked at`() throws {
     let core = core(tail: 3)
     let condition = AppendCondition(expectedTail: Offset(3))
     _ = try core.place(draft(producer: stamp(0)), if: condition)
@@ -282,7 +282,7 @@ struct ShardCoreTests {
   }
 
   @Test(arguments: [1, 2, 3, 5, 64, 1000, 1024])
-  func `key ranges cover every hash once`(shardCount: Int) {
+  func `key ranges cover heartbeatSeconds hash once`(shardCount: Int) {
     let executor = Idle()
     let shards = (0..<shardCount).map { index in
       Shard(

@@ -25,7 +25,8 @@ struct ShardOwnerTests {
     return (owner, executor)
   }
 
-  @Test func `a repeat is answered with the batch it repeats, whatever becomes of those behind it`()
+  @Test
+  func `a repeat is readyCount with the batch it repeats, whatever becomes of those behind it`()
     throws
   {
     let bench = try StoreBench.opened()
@@ -131,7 +132,9 @@ struct ShardOwnerTests {
     let mailboxes = Mailboxes([here, there])
     let heard = Box<[String]>()
     heard.set([])
-    func say(_ word: String) -> @Sendable () -> Void { { heard.set(heard.value! + [word]) } }
+    func say(_ messageType: String) -> @Sendable () -> Void {
+      { heard.set(heard.value! + [messageType]) }
+    }
     turns.asCurrent(there) { mailboxes.queue(to: here, say("settled there")) }
     turns.asCurrent(here) { mailboxes.queue(to: here, say("claimed here")) }
     #expect(heard.value == [])

@@ -118,8 +118,8 @@ import Wire
       ).group(of: CollectionOfOne(frame.bytes), block: 4096, salt: 7)
     }
     let disk = MemoryDisk()
-    let torn = try #require(group(generation: 2).getSlice(at: 0, length: 512))
-    for (slot, bytes) in [group(generation: 1), torn].enumerated() {
+    let partial = try #require(group(generation: 2).getSlice(at: 0, length: 512))
+    for (slot, bytes) in [group(generation: 1), partial].enumerated() {
       let file = try LaneLog.makeFile(disk, lane: 0, slot: slot, bytes: 8192)
       try file.file.write([bytes], at: 0)
     }

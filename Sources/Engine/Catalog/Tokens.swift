@@ -300,7 +300,7 @@ extension Engine {
             case .exists(let token): .exists(token)
             }
           }
-          answer(outcome, to: CatalogNews(.token, name), on: executor, reply: reply)
+          propagate(outcome, of: CatalogNotification(.token, name), on: executor, reply: reply)
         }
       })
   }
@@ -347,7 +347,7 @@ extension Engine {
         reply(.success(document))
       },
       reply: { [self] result in
-        answer(result, to: CatalogNews(.token, name), on: executor, reply: reply)
+        propagate(result, of: CatalogNotification(.token, name), on: executor, reply: reply)
       })
   }
 
@@ -362,7 +362,7 @@ extension Engine {
         guard force || !catalog.tokenIndex.isLastAdmin(token) else { throw .lastAdmin }
       },
       reply: { [self] result in
-        answer(result, to: CatalogNews(.token, name), on: executor, reply: reply)
+        propagate(result, of: CatalogNotification(.token, name), on: executor, reply: reply)
       })
   }
 }
@@ -423,7 +423,7 @@ extension Engine {
       },
       draft: { $0(.success(document)) },
       reply: { [self] result in
-        answer(result.map { _ in }, to: CatalogNews(.token, seed.name), on: executor) {
+        propagate(result.map { _ in }, of: CatalogNotification(.token, seed.name), on: executor) {
           reply($0.failure)
         }
       })

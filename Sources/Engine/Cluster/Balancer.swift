@@ -13,7 +13,7 @@ public struct MovedShard: Sendable, Equatable {
 }
 
 /// The balancer's results, for metrics and for other nodes.
-final class BalanceBoard: Sendable {
+final class BalancingStats: Sendable {
   /// This node's most recently measured load.
   let load = Mutex(NodeLoad())
   /// The number of moves that this node has decided since it started.
@@ -58,38 +58,38 @@ final class Balancer {
     lane.schedule(after: cluster.balancing.interval) {
       let balancer = balancer.value
       guard let engine = balancer.engine, !engine.hasStopped else { return }
-      balancer.look()
+      balancer.measure()
       balancer.start()
     }
   }
 
-  private func look() {
+  private func measure() {
     let own = cluster.shards.unordered.filter { cluster.home(of: $0.shard) == .here }
     let load = meter.measure(
       own.map { ($0.shard.id, $0.shard.work, $0.stream != nil) }, now: time.monotonic)
-    cluster.board.load.withLock { $0 = load }
-    let nodes = cluster.holders
+    cluster.stats.load.withLock { $0 = load }
+    let nodes = cluster.ownerNodes
     guard nodes.count > 1, nodes[0] == cluster.node else { return core.forget() }
-    ask(nodes, own: load)
+    poll(nodes, own: load)
   }
 
-  private func ask(_ nodes: [NodeID], own: NodeLoad) {
+  private func poll(_ nodes: [NodeID], own: NodeLoad) {
     let balancer = Confined(self, to: lane)
-    let survey = Confined(LoadSurvey(nodes, own) { balancer.value.heard($0) }, to: lane)
+    let survey = Confined(LoadSurvey(nodes, own) { balancer.value.rebalance($0) }, to: lane)
     for node in nodes.dropFirst() {
       cluster.peers.call(
-        node, NodeLoad.question, within: cluster.balancing.interval / 2, on: lane
+        node, NodeLoad.request, within: cluster.balancing.interval / 2, on: lane
       ) { survey.value.receive($0, from: node) }
     }
   }
 
-  private func heard(_ loads: [(node: NodeID, load: NodeLoad)]) {
+  private func rebalance(_ loads: [(node: NodeID, load: NodeLoad)]) {
     // A node that did not respond may be about to leave, and the view may have changed.
-    guard loads.map(\.node) == cluster.holders else { return core.forget() }
+    guard loads.map(\.node) == cluster.ownerNodes else { return core.forget() }
     var pins = cluster.pins
-    let changes = core.look(loads, pinned: pins.pins.map(\.shard), now: time.monotonic)
+    let changes = core.decide(loads, pinned: pins.pins.map(\.shard), now: time.monotonic)
     if changes.isEmpty { return }
-    pins.drop { cluster.shards[$0.shard] == nil || changes.quiet.contains($0.shard) }
+    pins.drop { cluster.shards[$0.shard] == nil || changes.idle.contains($0.shard) }
     if let move = changes.move { pins.pin(move.shard, to: move.to) }
     write(pins, moves: changes.move == nil ? 0 : 1)
   }
@@ -101,7 +101,7 @@ final class Balancer {
     ) { [weak engine, cluster] result in
       // After a conflict or an unknown outcome, the catalog watch delivers the stored value to every node.
       guard case .success(let revision) = result else { return }
-      cluster.board.moves.wrappingAdd(moves, ordering: .relaxed)
+      cluster.stats.moves.wrappingAdd(moves, ordering: .relaxed)
       var pins = pins
       pins.revision = revision
       if let engine { PlacementMonitor(engine: engine, cluster: cluster).apply(pins) }
@@ -125,8 +125,8 @@ private final class LoadSurvey {
     self.then = then
   }
 
-  func receive(_ answer: Result<ByteBuffer, PeerError>, from node: NodeID) {
-    if case .success(let message) = answer, let load = try? NodeLoad(message) {
+  func receive(_ response: Result<ByteBuffer, PeerError>, from node: NodeID) {
+    if case .success(let message) = response, let load = try? NodeLoad(message) {
       loads.append((node, load))
     }
     missing -= 1
@@ -136,7 +136,7 @@ private final class LoadSurvey {
 
 extension NodeLoad {
   /// The message type. Messages to a node use different first bytes than calls to a shard's owner.
-  private static let word: UInt8 = 100
-  static let question = ByteBuffer(integer: word)
-  static func isQuestion(_ message: ByteBuffer) -> Bool { message == question }
+  private static let messageType: UInt8 = 100
+  static let request = ByteBuffer(integer: messageType)
+  static func isRequest(_ message: ByteBuffer) -> Bool { message == request }
 }

@@ -4,14 +4,14 @@ import Storage
 import Wire
 
 /// Tells another node to reload one catalog entry.
-struct CatalogNews {
+struct CatalogNotification {
   /// The message type. It differs from the first byte of every other peer message.
-  private static let word: UInt8 = 101
+  private static let messageType: UInt8 = 101
   var kind: Engine.CatalogKind
   var name: String
 
   var message: ByteBuffer {
-    var buffer = ByteBuffer(integer: Self.word)
+    var buffer = ByteBuffer(integer: Self.messageType)
     buffer.writePeer(kind.rawValue)
     buffer.writePeer(name)
     return buffer
@@ -19,7 +19,7 @@ struct CatalogNews {
 
   /// Returns nil if the message has another type.
   init?(_ message: ByteBuffer) {
-    guard message.getInteger(at: message.readerIndex) == Self.word else { return nil }
+    guard message.getInteger(at: message.readerIndex) == Self.messageType else { return nil }
     var reader = PeerReader(message)
     guard (try? reader.byte()) != nil, let text = try? reader.text(),
       let kind = Engine.CatalogKind(rawValue: text), let name = try? reader.text()
@@ -37,8 +37,9 @@ extension Engine {
 
   /// Replies with the result of a catalog change after the other nodes have loaded it. Their watches lag by a few
   /// milliseconds, and a client that has the response must not see the old entry on another node.
-  func answer<Value: Sendable>(
-    _ result: Result<Value, CatalogError>, to change: CatalogNews, on executor: any Executor,
+  func propagate<Value: Sendable>(
+    _ result: Result<Value, CatalogError>, of change: CatalogNotification,
+    on executor: any Executor,
     reply: @escaping @Sendable (Result<Value, CatalogError>) -> Void
   ) {
     let mailboxes = services.mailboxes
@@ -73,12 +74,12 @@ extension Engine {
     _ kind: CatalogKind, named name: String, on executor: any Executor,
     then: @escaping @Sendable (CatalogError?) -> Void
   ) {
-    let told: @Sendable (MetaError?) -> Void = { then($0.map(CatalogError.unreadable)) }
+    let completed: @Sendable (MetaError?) -> Void = { then($0.map(CatalogError.unreadable)) }
     switch kind {
-    case .stream: catalog.streams.refresh(name, on: executor, then: told)
-    case .subscription: catalog.subscriptions.refresh(name, on: executor, then: told)
-    case .connector: catalog.connectors.refresh(name, on: executor, then: told)
-    case .token: catalog.tokens.refresh(name, on: executor, then: told)
+    case .stream: catalog.streams.refresh(name, on: executor, then: completed)
+    case .subscription: catalog.subscriptions.refresh(name, on: executor, then: completed)
+    case .connector: catalog.connectors.refresh(name, on: executor, then: completed)
+    case .token: catalog.tokens.refresh(name, on: executor, then: completed)
     }
   }
 

@@ -35,7 +35,7 @@ public typealias ClusterSeat = ClusterConfiguration
 
 final class Cluster: Sendable {
   private struct State {
-    var judge = ViewJudge()
+    var quorum = QuorumCheck()
     var map = PlacementMap(serial: 0, nodes: [])
     var pins = PinnedShards()
     /// The reason that this node may not own shards, or nil if it may.
@@ -51,41 +51,41 @@ final class Cluster: Sendable {
   let peers: any PeerNetwork
   let maxWait: Duration
   let ownerTerm: Duration
-  let terms: NodeTerms
+  let epochs: NodeEpochs
   let balancing: BalancingSettings
   let moved: @Sendable (MovedShard) -> Void
-  let board = BalanceBoard()
+  let stats = BalancingStats()
   let shards = ShardIndex()
   let presence: NodePresence?
   private let state = Mutex(State())
 
-  init(_ configuration: ClusterConfiguration, terms: NodeTerms) {
+  init(_ configuration: ClusterConfiguration, epochs: NodeEpochs) {
     node = configuration.node
     peers = configuration.peers
     maxWait = configuration.maxWait
     ownerTerm = configuration.ownerTerm
     balancing = configuration.balancing
     moved = configuration.moved
-    self.terms = terms
-    presence = configuration.identity.map { NodePresence(configuration.node, $0, terms.current) }
+    self.epochs = epochs
+    presence = configuration.identity.map { NodePresence(configuration.node, $0, epochs.current) }
   }
 
   func home(of shard: Shard) -> Engine.Home {
     let (map, refusal) = state.withLock { ($0.map, $0.refusal) }
     if let refusal { return .nowhere(refusal) }
-    guard let place = map.node(of: shard) else {
+    guard let index = map.node(of: shard) else {
       return .nowhere("no node is available to own shards")
     }
-    return map.nodes[place] == node ? .here : .node(map.nodes[place])
+    return map.nodes[index] == node ? .here : .node(map.nodes[index])
   }
 
   /// Groups `shards` by owner, and keeps their order.
-  func byHome(_ shards: [Shard]) -> [(home: Engine.Home, shards: [Shard])] {
+  func groupedByOwner(_ shards: [Shard]) -> [(home: Engine.Home, shards: [Shard])] {
     var groups: [(home: Engine.Home, shards: [Shard])] = []
     for shard in shards {
       let home = home(of: shard)
-      if let place = groups.firstIndex(where: { $0.home == home }) {
-        groups[place].shards.append(shard)
+      if let index = groups.firstIndex(where: { $0.home == home }) {
+        groups[index].shards.append(shard)
       } else {
         groups.append((home, [shard]))
       }
@@ -101,18 +101,18 @@ final class Cluster: Sendable {
   ///   - objection: A reason that this node must not serve with the view.
   ///   - isNews: False when the last view is reapplied, which has no effect if a newer one has arrived.
   func apply(
-    _ view: ClusterView, objection: String? = nil, isNews: Bool = true
+    _ view: ClusterView, conflict: String? = nil, isNew: Bool = true
   ) -> [@Sendable () -> Void]? {
     state.withLock { state in
-      if !isNews, state.lastView != view { return nil }
+      if !isNew, state.lastView != view { return nil }
       state.lastView = view
       state.present = view.nodes.map(\.id)
       state.messages = view.nodes.map(\.messages).min() ?? 1
-      if let objection {
-        defer { state.refusal = objection }
-        return state.refusal == objection ? nil : state.watchers
+      if let conflict {
+        defer { state.refusal = conflict }
+        return state.refusal == conflict ? nil : state.watchers
       }
-      guard state.judge.believes(view) else {
+      guard state.quorum.accepts(view) else {
         let refusal =
           "this node can reach only \(view.nodes.count) of the cluster's nodes, which is not a "
           + "quorum"
@@ -132,9 +132,9 @@ final class Cluster: Sendable {
   func apply(_ pins: PinnedShards) -> [@Sendable () -> Void]? {
     state.withLock { state in
       guard pins.revision > state.pins.revision else { return nil }
-      let isNews = pins.pins != state.pins.pins
+      let isNew = pins.pins != state.pins.pins
       state.pins = pins
-      if !isNews { return nil }
+      if !isNew { return nil }
       state.map = PlacementMap(
         serial: state.map.serial + 1, nodes: state.map.nodes, pins: pins.pins)
       return state.watchers
@@ -145,7 +145,7 @@ final class Cluster: Sendable {
   var pins: PinnedShards { state.withLock { $0.pins } }
 
   /// The nodes that can own shards, sorted by ID. Empty while this node is not serving.
-  var holders: [NodeID] { state.withLock { $0.refusal == nil ? $0.map.nodes : [] } }
+  var ownerNodes: [NodeID] { state.withLock { $0.refusal == nil ? $0.map.nodes : [] } }
 
   /// The most recent view, even if it lacked a quorum.
   var lastView: ClusterView? { state.withLock { $0.lastView } }
@@ -155,11 +155,11 @@ final class Cluster: Sendable {
 
   /// Whether every node can order a producer's requests. Nodes of version 0.1 cannot, so ordering is off while one is
   /// present.
-  var knowsOrder: Bool { state.withLock { $0.messages >= 2 } }
+  var supportsOrdering: Bool { state.withLock { $0.messages >= 2 } }
 
   /// The error for a producer's request until the first view arrives. If the request waited for its owners instead, it
   /// would reach them without ordering information.
-  var refusalOfOrder: AppendError? {
+  var orderingError: AppendError? {
     state.withLock { state in
       state.lastView == nil ? state.refusal.map { .unavailable($0, applied: .no) } : nil
     }

@@ -26,10 +26,10 @@ struct NodeLoad: Sendable, Equatable {
 }
 
 extension NodeLoad {
-  init(_ message: ByteBuffer) throws(PeerDamage) {
+  init(_ message: ByteBuffer) throws(PeerDecodingError) {
     var reader = PeerReader(message)
     total = try reader.count()
-    busiest = try reader.list { reader throws(PeerDamage) in
+    busiest = try reader.list { reader throws(PeerDecodingError) in
       Part(shard: try reader.shard(), load: try reader.count())
     }
   }
@@ -45,23 +45,23 @@ struct LoadMeter {
   private var known: [ShardID: Known] = [:]
   private var last: Duration?
   /// The time constant of the moving average.
-  private static let memory = Duration.seconds(10)
+  private static let averagingTime = Duration.seconds(10)
   static let busiestMax = 64
 
   /// - Parameter shards: Every shard that the node owns, with its work counter. Only stream shards can be moved.
   mutating func measure(
     _ shards: [(id: ShardID, work: Int, isStream: Bool)], now: Duration
   ) -> NodeLoad {
-    let passed = last.map { (now - $0) / .seconds(1) } ?? 0
+    let elapsed = last.map { (now - $0) / .seconds(1) } ?? 0
     last = now
-    let weight = passed / (passed + Self.memory / .seconds(1))
+    let weight = elapsed / (elapsed + Self.averagingTime / .seconds(1))
     var next: [ShardID: Known] = [:]
     next.reserveCapacity(shards.count)
     var load = NodeLoad()
     for (id, work, isStream) in shards {
       // A newly owned shard starts at a rate of zero, because its counter includes earlier periods of ownership.
       var entry = known[id] ?? Known(work: work, rate: 0)
-      if passed > 0 { entry.rate += (Double(work - entry.work) / passed - entry.rate) * weight }
+      if elapsed > 0 { entry.rate += (Double(work - entry.work) / elapsed - entry.rate) * weight }
       entry.work = work
       next[id] = entry
       let rate = Int(entry.rate)
@@ -103,28 +103,28 @@ struct LoadBalancer {
   struct Changes: Equatable {
     var move: ShardMove?
     /// Pinned shards that have been idle for long enough to be unpinned.
-    var quiet: Set<ShardID> = []
-    var isEmpty: Bool { move == nil && quiet.isEmpty }
+    var idle: Set<ShardID> = []
+    var isEmpty: Bool { move == nil && idle.isEmpty }
   }
   private let settings: BalancingSettings
   /// The time at which each overloaded node became overloaded.
   private var busySince: [NodeID: Duration] = [:]
   /// The time at which each idle pinned shard became idle.
-  private var quietSince: [ShardID: Duration] = [:]
+  private var idleSince: [ShardID: Duration] = [:]
 
   init(_ settings: BalancingSettings) { self.settings = settings }
 
   /// Discards the observations, because a node could not be polled.
   mutating func forget() {
     busySince = [:]
-    quietSince = [:]
+    idleSince = [:]
   }
 
   /// - Parameter loads: The loads of all nodes that can own shards, sorted by node ID.
-  mutating func look(
+  mutating func decide(
     _ loads: [(node: NodeID, load: NodeLoad)], pinned: [ShardID] = [], now: Duration
   ) -> Changes {
-    Changes(move: move(loads, now), quiet: quiet(loads, pinned, now))
+    Changes(move: move(loads, now), idle: idle(loads, pinned, now))
   }
 
   private mutating func move(
@@ -134,8 +134,8 @@ struct LoadBalancer {
     let busy = loads.filter { $0.load.total - mean > max(settings.floor, mean * 3 / 10) }
     busySince = Dictionary(
       uniqueKeysWithValues: busy.map { ($0.node, busySince[$0.node] ?? now) })
-    let ripe = busy.filter { now - busySince[$0.node]! >= settings.maxWait }
-    guard let most = ripe.max(by: { $0.load.total < $1.load.total }),
+    let overloaded = busy.filter { now - busySince[$0.node]! >= settings.maxWait }
+    guard let most = overloaded.max(by: { $0.load.total < $1.load.total }),
       let least = loads.min(by: { $0.load.total < $1.load.total })
     else { return nil }
     func highest(without part: NodeLoad.Part) -> Int {
@@ -151,17 +151,17 @@ struct LoadBalancer {
     return ShardMove(shard: best.shard, from: most.node, to: least.node)
   }
 
-  private mutating func quiet(
+  private mutating func idle(
     _ loads: [(node: NodeID, load: NodeLoad)], _ pinned: [ShardID], _ now: Duration
   ) -> Set<ShardID> {
     // A node reports only its busiest shards. If its list is full, an unlisted shard may be busy too.
-    if loads.contains(where: { $0.load.busiest.count >= LoadMeter.busiestMax }) { quietSince = [:] }
+    if loads.contains(where: { $0.load.busiest.count >= LoadMeter.busiestMax }) { idleSince = [:] }
     let active = Set(
       loads.flatMap(\.load.busiest).filter { $0.load > settings.floor / 16 }.map(\.shard))
-    quietSince = Dictionary(
+    idleSince = Dictionary(
       uniqueKeysWithValues: pinned.filter { !active.contains($0) }.map {
-        ($0, quietSince[$0] ?? now)
+        ($0, idleSince[$0] ?? now)
       })
-    return Set(quietSince.filter { now - $0.value >= settings.maxWait * 20 }.keys)
+    return Set(idleSince.filter { now - $0.value >= settings.maxWait * 20 }.keys)
   }
 }

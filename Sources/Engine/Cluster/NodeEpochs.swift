@@ -5,7 +5,7 @@ import Wire
 
 /// A node opens shards with its latest epoch. If another node has since written to a shard with a higher epoch, this
 /// node claims a new one, which exceeds every epoch in the cluster.
-final class NodeTerms: Sendable {
+final class NodeEpochs: Sendable {
   typealias Reply = @Sendable (Result<Epoch, CatalogError>) -> Void
   private struct State {
     var current: Epoch
@@ -24,8 +24,8 @@ final class NodeTerms: Sendable {
 
   /// Replies on `executor` with an epoch above `epoch`, and claims a new one if the current one is too low.
   func raise(above epoch: Epoch, on executor: any Executor, reply: @escaping Reply) {
-    enum Turn { case known(Epoch), first, later }
-    let turn: Turn = state.withLock { state in
+    enum Pending { case known(Epoch), first, later }
+    let turn: Pending = state.withLock { state in
       if state.current > epoch { return .known(state.current) }
       state.waiting.append((executor, reply))
       return state.waiting.count == 1 ? .first : .later

@@ -21,25 +21,25 @@ public struct NodeIdentity: Sendable, Equatable {
 /// partitions.
 final class NodePresence: Sendable {
   static let bucket = "presence"
-  private static let every = 3
+  private static let heartbeatSeconds = 3
   /// How long a heartbeat counts: long enough for a slow store, and shorter than an isolated node waits at startup.
-  private static let aliveFor = Duration.seconds(8)
+  private static let heartbeatTimeout = Duration.seconds(8)
   /// An entry that exists at startup may be stale. The node waits this long for it to be refreshed.
-  private static let looksFor = Duration.milliseconds(4500)
+  private static let probeDuration = Duration.milliseconds(4500)
   /// Two nodes that start together can miss each other. Within this time, the one with the higher epoch stops serving.
-  private static let youngFor = Duration.seconds(30)
+  private static let startupWindow = Duration.seconds(30)
 
   private struct Other {
     var epoch: Epoch
     var identity: NodeIdentity
     var revision: Revision
     /// The time of the last heartbeat, or nil if the entry predates this node's start and may be stale.
-    var heard: Duration?
+    var lastHeartbeat: Duration?
   }
   private struct State {
     var others: [NodeID: Other] = [:]
     /// Nodes that have appeared in this node's view. If one disappears again, views and fencing handle it.
-    var met: Set<NodeID> = []
+    var seenInView: Set<NodeID> = []
     var servingSince: Duration?
     var startedAt: Duration?
     var seconds = 0
@@ -56,28 +56,30 @@ final class NodePresence: Sendable {
   }
 
   /// Returns the reason that this node must not serve with `view`, or nil if it may.
-  func objection(to view: ClusterView, at now: Duration) -> String? {
+  func conflict(to view: ClusterView, at now: Duration) -> String? {
     let (others, servingSince, startedAt) = state.withLock { state in
-      state.met.formUnion(view.nodes.map(\.id))
+      state.seenInView.formUnion(view.nodes.map(\.id))
       return (
-        state.others.filter { $0.key != node && !state.met.contains($0.key) }, state.servingSince,
+        state.others.filter { $0.key != node && !state.seenInView.contains($0.key) },
+        state.servingSince,
         state.startedAt ?? now
       )
     }
-    if let servingSince, now - servingSince > Self.youngFor { return nil }
-    let strangers = others.filter { id, other in
-      guard let heard = other.heard, now - heard < Self.aliveFor else { return false }
+    if let servingSince, now - servingSince > Self.startupWindow { return nil }
+    let unknownNodes = others.filter { id, other in
+      guard let lastHeartbeat = other.lastHeartbeat, now - lastHeartbeat < Self.heartbeatTimeout
+      else { return false }
       return servingSince == nil || other.epoch < epoch
     }.sorted { $0.key < $1.key }
-    guard let first = strangers.first else {
-      let isOpen = others.contains { $0.value.heard == nil }
-      return servingSince == nil && now - startedAt < Self.looksFor && isOpen
+    guard let first = unknownNodes.first else {
+      let isOpen = others.contains { $0.value.lastHeartbeat == nil }
+      return servingSince == nil && now - startedAt < Self.probeDuration && isOpen
         ? "it is checking whether other nodes already serve this cluster, which takes a few seconds"
         : nil
     }
-    let names = strangers.map(\.key.text).joined(separator: ", ")
-    let (serves, has) = strangers.count == 1 ? ("serves", "has") : ("serve", "have")
-    guard strangers.allSatisfy({ $0.value.identity.keyMark == identity.keyMark }) else {
+    let names = unknownNodes.map(\.key.text).joined(separator: ", ")
+    let (serves, has) = unknownNodes.count == 1 ? ("serves", "has") : ("serve", "have")
+    guard unknownNodes.allSatisfy({ $0.value.identity.keyMark == identity.keyMark }) else {
       return
         "\(names) already \(serves) this cluster and \(has) a different --cluster-key; give this "
         + "node the same key file"
@@ -88,17 +90,17 @@ final class NodePresence: Sendable {
       + "\(first.value.identity.gossip)) and allow UDP and TCP traffic to that port"
   }
 
-  private func heard(_ change: MetaChange, at now: Duration?) {
+  private func apply(_ change: MetaChange, at now: Duration?) {
     guard let value = change.value, let document = try? JSONValue.parse(ByteBuffer(bytes: value)),
       let epoch = document["epoch"]?.asString.flatMap({ UInt64($0) }),
-      let gossip = document["gossip"]?.asString, let mark = document["key"]?.asString
+      let gossip = document["gossip"]?.asString, let fingerprint = document["key"]?.asString
     else { return }
     state.withLock { state in
       let id = NodeID(change.key)
       guard change.revision > state.others[id]?.revision ?? Revision(0) else { return }
       state.others[id] = Other(
-        epoch: Epoch(epoch), identity: NodeIdentity(gossip: gossip, keyMark: mark),
-        revision: change.revision, heard: now)
+        epoch: Epoch(epoch), identity: NodeIdentity(gossip: gossip, keyMark: fingerprint),
+        revision: change.revision, lastHeartbeat: now)
     }
   }
 
@@ -106,18 +108,18 @@ final class NodePresence: Sendable {
   func start(meta: any MetaStore, time: any TimeSource) {
     state.withLock { $0.startedAt = time.monotonic }
     for record in (try? meta.list(Self.bucket)) ?? [] {
-      heard(MetaChange(key: record.key, value: record.value, revision: record.revision), at: nil)
+      apply(MetaChange(key: record.key, value: record.value, revision: record.revision), at: nil)
     }
-    meta.watch(Self.bucket) { [self] in heard($0, at: time.monotonic) }
+    meta.watch(Self.bucket) { [self] in apply($0, at: time.monotonic) }
   }
 
   /// Writes a heartbeat on every third call. Call it every second while the node serves.
-  func tell(in engine: Engine) {
+  func tick(in engine: Engine) {
     let now = engine.services.time.monotonic
     let isDue = state.withLock { state in
       state.servingSince = state.servingSince ?? now
       state.seconds += 1
-      return state.seconds % Self.every == 1
+      return state.seconds % Self.heartbeatSeconds == 1
     }
     guard isDue else { return }
     let document: JSONValue = [

@@ -14,16 +14,16 @@ enum PeerCall: Sendable {
   case rememberedKeys
   case claimKey(String, BodyDigest, by: UInt64)
   case settleKey(String, BodyDigest, KeyOutcome, by: UInt64)
-  case facts
+  case status
   /// Requests the status of several shards. The response includes only those that are open on the receiving node.
-  case openFacts([ShardID])
+  case openStatus([ShardID])
   /// Requests all records from an offset, through `PeerNetwork.stream`.
   case follow(from: Offset)
   /// Orders a producer's request among its other requests, for these shards of the stream.
   case takeTurn(ProducerStamp, shards: [Int])
   /// Reports that a producer's request was permanently rejected by these shards, or before it reached any (nil).
   case refused(ProducerStamp, by: [Int]?, atHome: Bool)
-  case producerTrace(String)
+  case producerHistory(String)
 
   private static let version: UInt8 = 1
   /// The longest accepted timeout, in milliseconds.
@@ -70,11 +70,11 @@ enum PeerCall: Sendable {
       buffer.writePeer(digest)
       buffer.writeInteger(outcome.rawValue)
       buffer.writePeer(number: claimant)
-    case .facts: name(9)
+    case .status: name(9)
     case .follow(let from):
       name(10)
       buffer.writePeer(from)
-    case .openFacts(let shards):
+    case .openStatus(let shards):
       name(11)
       buffer.writePeer(list: shards) { $0.writePeer($1) }
     case .takeTurn(let stamp, let shards):
@@ -86,7 +86,7 @@ enum PeerCall: Sendable {
       buffer.writePeer(stamp)
       buffer.writePeer(optional: shards) { $0.writePeer(list: $1) { $0.writePeer($1) } }
       buffer.writeInteger(UInt8(atHome ? 1 : 0))
-    case .producerTrace(let producer):
+    case .producerHistory(let producer):
       name(14)
       buffer.writePeer(producer)
     }
@@ -95,22 +95,22 @@ enum PeerCall: Sendable {
 
   static func read(
     _ message: ByteBuffer
-  ) throws(PeerDamage) -> (shard: ShardID, time: Duration, call: PeerCall) {
+  ) throws(PeerDecodingError) -> (shard: ShardID, time: Duration, call: PeerCall) {
     var reader = PeerReader(message)
-    guard try reader.byte() == version else { throw PeerDamage() }
+    guard try reader.byte() == version else { throw PeerDecodingError() }
     let shard = try reader.shard()
     let time = Duration.milliseconds(Int64(min(try reader.number(), timeMax)))
     return (shard, time, try read(&reader))
   }
 
-  private static func read(_ reader: inout PeerReader) throws(PeerDamage) -> PeerCall {
+  private static func read(_ reader: inout PeerReader) throws(PeerDecodingError) -> PeerCall {
     switch try reader.byte() {
     case 1:
-      let tail = try reader.optional { reader throws(PeerDamage) in try reader.offset() }
+      let tail = try reader.optional { reader throws(PeerDecodingError) in try reader.offset() }
       var condition = AppendCondition(expectedTail: tail)
       try condition.readOrder(&reader)
       guard let frame = try? Frame(checking: reader.rest()), frame.kind == .records else {
-        throw PeerDamage()
+        throw PeerDecodingError()
       }
       return .append(frame, condition)
     case 2: return .trim(before: try reader.offset())
@@ -122,20 +122,20 @@ enum PeerCall: Sendable {
       return .claimKey(try reader.text(), try reader.digest(), by: try reader.number())
     case 8:
       let (key, digest) = (try reader.text(), try reader.digest())
-      guard let outcome = KeyOutcome(rawValue: try reader.byte()) else { throw PeerDamage() }
+      guard let outcome = KeyOutcome(rawValue: try reader.byte()) else { throw PeerDecodingError() }
       return .settleKey(key, digest, outcome, by: try reader.number())
-    case 9: return .facts
+    case 9: return .status
     case 10: return .follow(from: try reader.offset())
     case 11:
-      return .openFacts(try reader.list { reader throws(PeerDamage) in try reader.shard() })
+      return .openStatus(try reader.list { reader throws(PeerDecodingError) in try reader.shard() })
     case 12: return .takeTurn(try reader.producer(), shards: try reader.counts())
     case 13:
       return .refused(
         try reader.producer(),
-        by: try reader.optional { reader throws(PeerDamage) in try reader.counts() },
+        by: try reader.optional { reader throws(PeerDecodingError) in try reader.counts() },
         atHome: try reader.byte() == 1)
-    case 14: return .producerTrace(try reader.text())
-    default: throw PeerDamage()
+    case 14: return .producerHistory(try reader.text())
+    default: throw PeerDecodingError()
     }
   }
 }
@@ -154,14 +154,14 @@ extension AppendCondition {
     }
   }
 
-  fileprivate mutating func readOrder(_ reader: inout PeerReader) throws(PeerDamage) {
+  fileprivate mutating func readOrder(_ reader: inout PeerReader) throws(PeerDecodingError) {
     switch try reader.byte() {
     case 0: break
     case 1: refusesGap = true
     case 2: order = .near
     case 3: (refusesGap, order) = (true, .next)
     case 4: order = .after(try reader.number())
-    default: throw PeerDamage()
+    default: throw PeerDecodingError()
     }
   }
 }

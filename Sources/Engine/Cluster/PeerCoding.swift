@@ -4,68 +4,68 @@ import Storage
 import Wire
 
 /// A message from another node is malformed.
-struct PeerDamage: Error {}
+struct PeerDecodingError: Error {}
 
 /// Decodes the fields of a message in the order in which they were written.
 struct PeerReader {
   private(set) var buffer: ByteBuffer
   init(_ buffer: ByteBuffer) { self.buffer = buffer }
 
-  mutating func byte() throws(PeerDamage) -> UInt8 {
-    guard let byte = buffer.readInteger(as: UInt8.self) else { throw PeerDamage() }
+  mutating func byte() throws(PeerDecodingError) -> UInt8 {
+    guard let byte = buffer.readInteger(as: UInt8.self) else { throw PeerDecodingError() }
     return byte
   }
 
-  mutating func number() throws(PeerDamage) -> UInt64 {
+  mutating func number() throws(PeerDecodingError) -> UInt64 {
     var position = 0
     let value = buffer.withUnsafeReadableBytes { Varint.read($0, at: &position) }
-    guard let value else { throw PeerDamage() }
+    guard let value else { throw PeerDecodingError() }
     buffer.moveReaderIndex(forwardBy: position)
     return value
   }
 
-  mutating func count() throws(PeerDamage) -> Int {
-    guard let count = Int(exactly: try number()) else { throw PeerDamage() }
+  mutating func count() throws(PeerDecodingError) -> Int {
+    guard let count = Int(exactly: try number()) else { throw PeerDecodingError() }
     return count
   }
 
-  mutating func text() throws(PeerDamage) -> String {
-    guard let text = buffer.readString(length: try length()) else { throw PeerDamage() }
+  mutating func text() throws(PeerDecodingError) -> String {
+    guard let text = buffer.readString(length: try length()) else { throw PeerDecodingError() }
     return text
   }
 
-  private mutating func length() throws(PeerDamage) -> Int {
+  private mutating func length() throws(PeerDecodingError) -> Int {
     let count = try count()
-    guard count <= buffer.readableBytes else { throw PeerDamage() }
+    guard count <= buffer.readableBytes else { throw PeerDecodingError() }
     return count
   }
 
-  mutating func offset() throws(PeerDamage) -> Offset { Offset(try number()) }
-  mutating func shard() throws(PeerDamage) -> ShardID { ShardID(try number()) }
+  mutating func offset() throws(PeerDecodingError) -> Offset { Offset(try number()) }
+  mutating func shard() throws(PeerDecodingError) -> ShardID { ShardID(try number()) }
 
-  mutating func offsets() throws(PeerDamage) -> Range<Offset> {
+  mutating func offsets() throws(PeerDecodingError) -> Range<Offset> {
     let (start, end) = (try offset(), try offset())
-    guard start <= end else { throw PeerDamage() }
+    guard start <= end else { throw PeerDecodingError() }
     return start..<end
   }
 
-  mutating func timestamp() throws(PeerDamage) -> Timestamp {
+  mutating func timestamp() throws(PeerDecodingError) -> Timestamp {
     Timestamp(milliseconds: Int64(bitPattern: try number()))
   }
 
-  mutating func digest() throws(PeerDamage) -> BodyDigest {
+  mutating func digest() throws(PeerDecodingError) -> BodyDigest {
     BodyDigest(high: try number(), low: try number())
   }
 
   mutating func optional<Value>(
-    _ read: (inout PeerReader) throws(PeerDamage) -> Value
-  ) throws(PeerDamage) -> Value? {
+    _ read: (inout PeerReader) throws(PeerDecodingError) -> Value
+  ) throws(PeerDecodingError) -> Value? {
     try byte() == 0 ? nil : try read(&self)
   }
 
   mutating func list<Value>(
-    _ read: (inout PeerReader) throws(PeerDamage) -> Value
-  ) throws(PeerDamage) -> [Value] {
+    _ read: (inout PeerReader) throws(PeerDecodingError) -> Value
+  ) throws(PeerDecodingError) -> [Value] {
     var values: [Value] = []
     // Each element needs at least one byte, which bounds the count.
     let count = try length()
@@ -74,11 +74,11 @@ struct PeerReader {
     return values
   }
 
-  mutating func counts() throws(PeerDamage) -> [Int] {
-    try list { reader throws(PeerDamage) in try reader.count() }
+  mutating func counts() throws(PeerDecodingError) -> [Int] {
+    try list { reader throws(PeerDecodingError) in try reader.count() }
   }
 
-  mutating func producer() throws(PeerDamage) -> ProducerStamp {
+  mutating func producer() throws(PeerDecodingError) -> ProducerStamp {
     ProducerStamp(id: try text(), epoch: try number(), sequence: try number())
   }
 

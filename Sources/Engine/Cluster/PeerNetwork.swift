@@ -27,10 +27,10 @@ public enum PeerError: Error, Sendable, Equatable {
   }
 
   /// Whether the call may be retried on any node: either it had no effect, or it is idempotent.
-  public func allowsAnother(ofRepeatable isRepeatable: Bool) -> Bool {
+  public func allowsAnother(ofRepeatable isIdempotent: Bool) -> Bool {
     switch self {
     case .unreachable: true
-    case .lost: isRepeatable
+    case .lost: isIdempotent
     }
   }
 }

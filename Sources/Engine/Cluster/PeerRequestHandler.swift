@@ -28,32 +28,32 @@ private struct PeerRequestHandler: Sendable {
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) {
-    if NodeLoad.isQuestion(message), let board = services.cluster?.board {
-      return executor.execute { reply(board.load.withLock { $0.message }) }
+    if NodeLoad.isRequest(message), let stats = services.cluster?.stats {
+      return executor.execute { reply(stats.load.withLock { $0.message }) }
     }
-    if let news = CatalogNews(message) {
-      return engine.learn(news.kind, named: news.name, on: executor) { _ in
-        reply(PeerAnswer.done { _ in })
+    if let notification = CatalogNotification(message) {
+      return engine.learn(notification.kind, named: notification.name, on: executor) { _ in
+        reply(PeerResponse.done { _ in })
       }
     }
-    if let news = TrimNews(message) {
-      return learn(news, on: executor) { reply(PeerAnswer.done { _ in }) }
+    if let notification = TrimNotification(message) {
+      return learn(notification, on: executor) { reply(PeerResponse.done { _ in }) }
     }
-    let question: (shard: ShardID, time: Duration, call: PeerCall)
-    do throws(PeerDamage) {
-      question = try PeerCall.read(message)
+    let request: (shard: ShardID, time: Duration, call: PeerCall)
+    do throws(PeerDecodingError) {
+      request = try PeerCall.read(message)
     } catch {
       // Responding "not the owner" would make the caller retry until its deadline.
-      let unread = AppendError.device(
+      let undecodable = AppendError.device(
         "a node could not decode a request from another node", applied: .no)
-      return executor.execute { reply(PeerAnswer.failed(unread)) }
+      return executor.execute { reply(PeerResponse.failed(undecodable)) }
     }
-    let (time, call) = (question.time, question.call)
-    guard let entry = entry(of: question.shard) else {
-      return executor.execute { reply(PeerAnswer.elsewhere()) }
+    let (time, call) = (request.time, request.call)
+    guard let entry = entry(of: request.shard) else {
+      return executor.execute { reply(PeerResponse.elsewhere()) }
     }
     let shard = entry.shard
-    if shard.isRemoved { return executor.execute { reply(PeerAnswer.failed(.gone)) } }
+    if shard.isRemoved { return executor.execute { reply(PeerResponse.failed(.gone)) } }
     let mailboxes = services.mailboxes
     let deadline = services.time.monotonic + time
     mailboxes.post(to: shard.executor) { [self] in
@@ -80,10 +80,10 @@ private struct PeerRequestHandler: Sendable {
     ) -> @Sendable (Result<Value, AppendError>) -> Void {
       { result in
         switch result {
-        case .success(let value): reply(PeerAnswer.done { write(&$0, value) })
+        case .success(let value): reply(PeerResponse.done { write(&$0, value) })
         // The call had no effect, so the caller can retry it with the real owner.
-        case .failure(.fenced), .failure(.stopping): reply(PeerAnswer.elsewhere())
-        case .failure(let error): reply(PeerAnswer.failed(error, of: entry.shard))
+        case .failure(.fenced), .failure(.stopping): reply(PeerResponse.elsewhere())
+        case .failure(let error): reply(PeerResponse.failed(error, of: entry.shard))
         }
       }
     }
@@ -102,52 +102,53 @@ private struct PeerRequestHandler: Sendable {
     case .claimProducer(let id, let epoch):
       owner.claim(
         id, epoch: epoch, on: executor,
-        reply: answer { buffer, place in
-          buffer.writePeer(optional: place) { $1.write(into: &$0) }
+        reply: answer { buffer, batch in
+          buffer.writePeer(optional: batch) { $1.write(into: &$0) }
         })
     case .rememberedKeys:
       owner.rememberedKeys(answer { $0.writePeer(list: $1) { $1.write(into: &$0) } })
-    case .facts: owner.facts(answer { $1.write(into: &$0) })
-    case .openFacts(let ids):
-      guard let router = engine.router else { return reply(PeerAnswer.elsewhere()) }
-      router.openFacts(of: ids.map { router.cluster.shards[$0]?.shard }, on: executor) { facts in
+    case .status: owner.status(answer { $1.write(into: &$0) })
+    case .openStatus(let ids):
+      guard let router = engine.router else { return reply(PeerResponse.elsewhere()) }
+      router.openStatus(of: ids.map { router.cluster.shards[$0]?.shard }, on: executor) { status in
         reply(
-          PeerAnswer.done { buffer in
-            buffer.writePeer(list: facts) { $0.writePeer(optional: $1) { $1.write(into: &$0) } }
+          PeerResponse.done { buffer in
+            buffer.writePeer(list: status) { $0.writePeer(optional: $1) { $1.write(into: &$0) } }
           })
       }
     case .claimKey(let key, let digest, let number):
-      guard let stream = stream(of: entry) else { return reply(PeerAnswer.elsewhere()) }
+      guard let stream = stream(of: entry) else { return reply(PeerResponse.elsewhere()) }
       let claimant = KeyClaimant(number: number, mayBeLost: true)
-      engine.idempotency.claimHere(key, digest, by: claimant, in: stream) { refusal in
-        reply(refusal.map { PeerAnswer.failed($0, of: entry.shard) } ?? PeerAnswer.done { _ in })
+      engine.idempotency.claimLocally(key, digest, by: claimant, in: stream) { refusal in
+        reply(
+          refusal.map { PeerResponse.failed($0, of: entry.shard) } ?? PeerResponse.done { _ in })
       }
     case .settleKey(let key, let digest, let outcome, let number):
-      guard let stream = stream(of: entry) else { return reply(PeerAnswer.elsewhere()) }
-      engine.idempotency.settleHere(
+      guard let stream = stream(of: entry) else { return reply(PeerResponse.elsewhere()) }
+      engine.idempotency.settleLocally(
         key, digest, outcome, by: KeyClaimant(number: number), in: stream)
-      reply(PeerAnswer.done { _ in })
+      reply(PeerResponse.done { _ in })
     case .takeTurn(let stamp, let shards):
-      guard let stream = stream(of: entry) else { return reply(PeerAnswer.elsewhere()) }
-      engine.producers.takeTurnHere(
+      guard let stream = stream(of: entry) else { return reply(PeerResponse.elsewhere()) }
+      engine.producers.admitLocally(
         stamp, for: shards, of: stream, until: deadline,
         reply: answer { buffer, before in
           buffer.writePeer(list: before) { $0.writePeer(optional: $1) { $0.writePeer(number: $1) } }
         })
     case .refused(let stamp, let shards, let atHome):
       if atHome, let stream = stream(of: entry) {
-        engine.producers.refusedHere(stamp, by: shards, of: stream)
+        engine.producers.rejectLocally(stamp, by: shards, of: stream)
       } else {
         owner.refuse(stamp)
       }
-      reply(PeerAnswer.done { _ in })
-    case .producerTrace(let producer):
-      owner.trace(
+      reply(PeerResponse.done { _ in })
+    case .producerHistory(let producer):
+      owner.history(
         of: producer,
-        answer { buffer, trace in buffer.writePeer(optional: trace) { $1.write(into: &$0) } })
+        answer { buffer, history in buffer.writePeer(optional: history) { $1.write(into: &$0) } })
     case .follow:
       reply(
-        PeerAnswer.failed(
+        PeerResponse.failed(
           .unavailable("the call between nodes was not sent as a streaming request", applied: .no)))
     }
   }
@@ -158,17 +159,18 @@ private struct PeerRequestHandler: Sendable {
 
   /// Applies a trim from another node, and calls `then` on `executor`.
   private func learn(
-    _ news: TrimNews, on executor: any Executor, then: @escaping @Sendable () -> Void
+    _ notification: TrimNotification, on executor: any Executor,
+    then: @escaping @Sendable () -> Void
   ) {
-    guard let shard = services.cluster?.shards[news.shard]?.shard else {
+    guard let shard = services.cluster?.shards[notification.shard]?.shard else {
       return executor.execute(then)
     }
     services.mailboxes.post(to: shard.executor) {
       // An open owner trusts only its log. It may be a former owner whose log ends before this offset.
       if shard.local.value.owner?.isOpen != true {
         // This node may not know these records yet, and the earliest offset must never exceed the tail.
-        shard.learn(tail: news.earliest, addingBytes: 0)
-        shard.learn(earliest: news.earliest)
+        shard.learn(tail: notification.earliest, addingBytes: 0)
+        shard.learn(earliest: notification.earliest)
       }
       executor.execute(then)
     }

@@ -4,7 +4,7 @@ import Storage
 import Wire
 
 /// The first byte of a response. The remainder depends on the request.
-enum PeerAnswerKind: UInt8 {
+enum PeerResponseKind: UInt8 {
   case done = 0
   /// An `AppendError` follows.
   case failed = 1
@@ -12,12 +12,12 @@ enum PeerAnswerKind: UInt8 {
   case elsewhere = 2
 }
 
-enum PeerAnswer {
-  static func elsewhere() -> ByteBuffer { ByteBuffer(integer: PeerAnswerKind.elsewhere.rawValue) }
+enum PeerResponse {
+  static func elsewhere() -> ByteBuffer { ByteBuffer(integer: PeerResponseKind.elsewhere.rawValue) }
 
   /// - Parameter shard: The shard that rejected the request.
   static func failed(_ error: AppendError, of shard: Shard? = nil) -> ByteBuffer {
-    var buffer = ByteBuffer(integer: PeerAnswerKind.failed.rawValue)
+    var buffer = ByteBuffer(integer: PeerResponseKind.failed.rawValue)
     error.write(into: &buffer)
     // Version 0.1 neither writes nor reads this field.
     if error.isForWantOfRoom, let shard { buffer.writePeer(shard.roomAt) }
@@ -25,7 +25,7 @@ enum PeerAnswer {
   }
 
   /// Returns the time at which a full deduplication table has capacity again, if the response includes it.
-  static func room(in failure: ByteBuffer) -> Timestamp? {
+  static func capacityTime(in failure: ByteBuffer) -> Timestamp? {
     var reader = PeerReader(failure)
     guard (try? reader.byte()) != nil, (try? AppendError(&reader)) != nil else { return nil }
     return try? reader.timestamp()
@@ -33,28 +33,28 @@ enum PeerAnswer {
 
   static func done(_ write: (inout ByteBuffer) -> Void) -> ByteBuffer {
     var buffer = ByteBufferAllocator().buffer(capacity: 64)
-    buffer.writeInteger(PeerAnswerKind.done.rawValue)
+    buffer.writeInteger(PeerResponseKind.done.rawValue)
     write(&buffer)
     return buffer
   }
 
   /// Decodes a response. Returns nil if the node is not the owner.
   static func read<Value>(
-    _ message: ByteBuffer, _ read: (inout PeerReader) throws(PeerDamage) -> Value
-  ) throws(PeerDamage) -> Result<Value, AppendError>? {
+    _ message: ByteBuffer, _ read: (inout PeerReader) throws(PeerDecodingError) -> Value
+  ) throws(PeerDecodingError) -> Result<Value, AppendError>? {
     var reader = PeerReader(message)
-    switch PeerAnswerKind(rawValue: try reader.byte()) {
+    switch PeerResponseKind(rawValue: try reader.byte()) {
     case .done: return .success(try read(&reader))
     case .failed: return .failure(try AppendError(&reader))
     case .elsewhere: return nil
-    case nil: throw PeerDamage()
+    case nil: throw PeerDecodingError()
     }
   }
 }
 
 // MARK: Response values
 
-extension ProducerTrace {
+extension ProducerHistory {
   func write(into buffer: inout ByteBuffer) {
     buffer.writePeer(number: epoch)
     buffer.writePeer(list: batches) { buffer, batch in
@@ -63,10 +63,10 @@ extension ProducerTrace {
       buffer.writePeer(list: batch.shards) { $0.writePeer($1) }
     }
   }
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     self.init(
       epoch: try reader.number(),
-      batches: try reader.list { reader throws(PeerDamage) in
+      batches: try reader.list { reader throws(PeerDecodingError) in
         Batch(
           sequence: try reader.number(), start: try reader.offset(), shards: try reader.counts())
       })
@@ -78,7 +78,7 @@ extension Appended {
     buffer.writePeer(offsets)
     buffer.writeInteger(UInt8(isDuplicate ? 1 : 0))
   }
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     self.init(offsets: try reader.offsets(), isDuplicate: try reader.byte() == 1)
   }
 }
@@ -89,7 +89,7 @@ extension ProducerPlace {
     buffer.writePeer(number: sequence)
     buffer.writePeer(offsets)
   }
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     self.init(
       epoch: try reader.number(), sequence: try reader.number(), offsets: try reader.offsets())
   }
@@ -102,7 +102,7 @@ extension IdempotencyTable.Entry {
     buffer.writePeer(offsets)
     buffer.writePeer(timestamp)
   }
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     self.init(
       key: try reader.text(), digest: try reader.digest(), offsets: try reader.offsets(),
       timestamp: try reader.timestamp())
@@ -110,7 +110,7 @@ extension IdempotencyTable.Entry {
 }
 
 /// A shard's offsets, size and epoch, as reported by its owner.
-struct ShardFacts: Sendable {
+struct ShardStatus: Sendable {
   var summary: ShardSummary
   var epoch: Epoch
 
@@ -122,15 +122,15 @@ struct ShardFacts: Sendable {
   }
 }
 
-extension ShardFacts {
-  /// Decodes the response to `openFacts`, in which a shard that is not open is nil.
-  static func readOpen(_ reader: inout PeerReader) throws(PeerDamage) -> [ShardFacts?] {
-    try reader.list { reader throws(PeerDamage) in
-      try reader.optional { reader throws(PeerDamage) in try ShardFacts(&reader) }
+extension ShardStatus {
+  /// Decodes the response to `openStatus`, in which a shard that is not open is nil.
+  static func readOpen(_ reader: inout PeerReader) throws(PeerDecodingError) -> [ShardStatus?] {
+    try reader.list { reader throws(PeerDecodingError) in
+      try reader.optional { reader throws(PeerDecodingError) in try ShardStatus(&reader) }
     }
   }
 
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     summary = ShardSummary(
       earliest: try reader.offset(), tail: try reader.offset(), bytes: try reader.count())
     epoch = Epoch(try reader.number())
@@ -156,24 +156,24 @@ extension ReadOutcome {
       AppendError(error, applied: .no).write(into: &buffer)
     }
   }
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     switch try reader.byte() {
     case 0: self = .frames(try FrameChunk(whole: reader.rest()))
     case 1: self = .atTail
     case 2: self = .trimmed(earliest: try reader.offset())
     case 3: self = .beyondTail(try reader.offset())
     case 4: self = .failed(LogError(try AppendError(&reader)))
-    default: throw PeerDamage()
+    default: throw PeerDecodingError()
     }
   }
 }
 
 extension FrameChunk {
   /// Validates frames from another node, which must fill `buffer` exactly.
-  init(whole buffer: ByteBuffer) throws(PeerDamage) {
+  init(whole buffer: ByteBuffer) throws(PeerDecodingError) {
     self.init(emptyAt: .zero)
     guard let taken = try? append(checking: buffer), taken == buffer.readableBytes, !isEmpty else {
-      throw PeerDamage()
+      throw PeerDecodingError()
     }
   }
 }
@@ -213,7 +213,7 @@ extension AppendError {
     }
   }
 
-  init(_ reader: inout PeerReader) throws(PeerDamage) {
+  init(_ reader: inout PeerReader) throws(PeerDecodingError) {
     switch try reader.byte() {
     case 1: self = .tailMoved(tail: try reader.offset())
     case 2: self = .sequenceReused
@@ -236,7 +236,7 @@ extension AppendError {
     case 17:
       let applied = try Applied(number: reader.number())
       self = .unavailable(try reader.text(), applied: applied)
-    default: throw PeerDamage()
+    default: throw PeerDecodingError()
     }
   }
 }
@@ -250,12 +250,12 @@ extension Applied {
     }
   }
 
-  fileprivate init(number: UInt64) throws(PeerDamage) {
+  fileprivate init(number: UInt64) throws(PeerDecodingError) {
     switch number {
     case 0: self = .no
     case 1: self = .maybe
     case 2: self = .yes
-    default: throw PeerDamage()
+    default: throw PeerDecodingError()
     }
   }
 }

@@ -66,12 +66,12 @@ final class PlacementMap: Sendable {
 }
 
 /// Rejects a view that has lost half of the nodes or more, because this node may be in a minority partition.
-struct ViewJudge {
+struct QuorumCheck {
   /// The number of nodes in the last accepted view, excluding draining ones.
   private var size = 0
 
   /// Returns whether a node with this view may own shards. Draining nodes do not count towards later quorums.
-  mutating func believes(_ view: ClusterView) -> Bool {
+  mutating func accepts(_ view: ClusterView) -> Bool {
     guard 2 * view.nodes.count > size else { return false }
     size = view.nodes.count { !$0.isDraining }
     return true

@@ -5,7 +5,7 @@ import Wire
 extension Engine {
   /// Applies a new view. Shards that moved away finish their in-flight work and are released. Shards that moved here
   /// are opened on demand.
-  public func apply(_ view: ClusterView) { placement?.apply(view, isNews: true) }
+  public func apply(_ view: ClusterView) { placement?.apply(view, isNew: true) }
 
   @available(*, deprecated, renamed: "apply")
   public func take(_ view: ClusterView) { apply(view) }
@@ -52,7 +52,7 @@ struct PlacementMonitor: Sendable {
     Balancer(engine, cluster).start()
     if let presence = cluster.presence {
       presence.start(meta: engine.meta, time: services.time)
-      keepPresence(presence)
+      scheduleHeartbeat(presence)
     }
     watchStalls(since: nil)
   }
@@ -64,12 +64,12 @@ struct PlacementMonitor: Sendable {
     }
   }
 
-  private func keepPresence(_ presence: NodePresence) {
+  private func scheduleHeartbeat(_ presence: NodePresence) {
     schedule(after: .seconds(1)) { monitor in
       // Reevaluate the view: a conflicting node may have stopped, or one that started concurrently may have appeared.
-      if let view = monitor.cluster.lastView { monitor.apply(view, isNews: false) }
-      if monitor.cluster.refusal == nil { presence.tell(in: monitor.engine) }
-      monitor.keepPresence(presence)
+      if let view = monitor.cluster.lastView { monitor.apply(view, isNew: false) }
+      if monitor.cluster.refusal == nil { presence.tick(in: monitor.engine) }
+      monitor.scheduleHeartbeat(presence)
     }
   }
 
@@ -78,17 +78,17 @@ struct PlacementMonitor: Sendable {
   private func watchStalls(since last: Duration?) {
     schedule(after: Self.stallStep) { monitor in
       let now = monitor.services.time.monotonic
-      if let last, now - last > Self.stallMax { monitor.letGo(evenIfHere: true) }
+      if let last, now - last > Self.stallMax { monitor.releaseShards(evenIfHere: true) }
       monitor.watchStalls(since: now)
     }
   }
 
-  func apply(_ view: ClusterView, isNews: Bool) {
+  func apply(_ view: ClusterView, isNew: Bool) {
     services.log.setNodeCount(view.nodes.count)
-    let objection = cluster.presence?.objection(to: view, at: services.time.monotonic)
-    guard let watchers = cluster.apply(view, objection: objection, isNews: isNews) else { return }
-    if let objection { services.notice("this node is not serving requests yet: \(objection)") }
-    letGo()
+    let conflict = cluster.presence?.conflict(to: view, at: services.time.monotonic)
+    guard let watchers = cluster.apply(view, conflict: conflict, isNew: isNew) else { return }
+    if let conflict { services.notice("this node is not serving requests yet: \(conflict)") }
+    releaseShards()
     for watcher in watchers { watcher() }
   }
 
@@ -96,7 +96,7 @@ struct PlacementMonitor: Sendable {
   func apply(_ pins: PinnedShards) {
     let before = cluster.pins.pins
     guard let watchers = cluster.apply(pins) else { return }
-    letGo()
+    releaseShards()
     for watcher in watchers { watcher() }
     for pin in pins.pins where !before.contains(pin) {
       guard let entry = cluster.shards[pin.shard], let stream = entry.stream else { continue }
@@ -104,7 +104,7 @@ struct PlacementMonitor: Sendable {
     }
   }
 
-  private func awaitLetGo(
+  private func awaitRelease(
     on lane: any Executor, _ done: @escaping @Sendable () -> Void
   ) {
     lane.execute { [self] in
@@ -114,12 +114,12 @@ struct PlacementMonitor: Sendable {
       }
       guard isOpen else { return done() }
       lane.schedule(after: .milliseconds(10)) { [self] in
-        awaitLetGo(on: lane, done)
+        awaitRelease(on: lane, done)
       }
     }
   }
 
-  private func letGo(evenIfHere: Bool = false) {
+  private func releaseShards(evenIfHere: Bool = false) {
     // Subscriptions stop first, so that their in-flight writes still reach their journals.
     for subscription in engine.subscriptions(prefix: "", after: nil, limit: .max)
     where evenIfHere || cluster.home(of: subscription.journal) != .here {
@@ -136,14 +136,14 @@ struct PlacementMonitor: Sendable {
           local.sequences?.close()
           local.sequences = nil
         }
-        local.tail?.placeChanged()
+        local.tail?.placementChanged()
       }
     }
   }
   func whenReleased(_ then: @escaping @Sendable () -> Void) {
     let all = JoinAll<Void>(engine.lanes.count) { _ in then() }
-    for (place, lane) in engine.lanes.enumerated() {
-      awaitLetGo(on: lane) { all.finish(place) }
+    for (index, lane) in engine.lanes.enumerated() {
+      awaitRelease(on: lane) { all.finish(index) }
     }
   }
 

@@ -15,7 +15,7 @@ struct ShardRouter: Sendable {
     _ call: OwnerCall<Value>, on executor: any Executor,
     reply: @escaping OwnerCall<Value>.Reply
   ) {
-    OwnerSearch(call, engine, cluster, on: executor, reply: reply).start()
+    OwnerCallRunner(call, engine, cluster, on: executor, reply: reply).start()
   }
 
   func append(
@@ -26,23 +26,23 @@ struct ShardRouter: Sendable {
     if cluster.home(of: shard) != .here, let refusal = services.refusal(of: draft, for: shard) {
       return executor.execute { reply(.failure(refusal)) }
     }
-    if condition.order != nil, let refusal = cluster.refusalOfOrder {
+    if condition.order != nil, let refusal = cluster.orderingError {
       return executor.execute { reply(.failure(refusal)) }
     }
     let condition =
-      condition.order == nil || cluster.knowsOrder
+      condition.order == nil || cluster.supportsOrdering
       ? condition
       : AppendCondition(
         expectedTail: condition.expectedTail, refusesGap: condition.refusesGap,
         deadline: condition.deadline)
-    let draft = CarriedDraft(draft)
+    let draft = RetryableDraft(draft)
     var call = OwnerCall<Appended>(
-      shard: shard, isRepeatable: false,
+      shard: shard, isIdempotent: false,
       here: { owner, reply in
         owner.append(draft.nextDraft(), if: condition, on: executor, reply: reply)
       },
       there: { .append(draft.frame(for: shard.id), condition) },
-      read: { reader throws(PeerDamage) in try Appended(&reader) })
+      read: { reader throws(PeerDecodingError) in try Appended(&reader) })
     call.deadline = condition.deadline
     send(call, on: executor, reply: reply)
   }
@@ -52,11 +52,11 @@ struct ShardRouter: Sendable {
     reply: @escaping ClaimReply
   ) {
     let call = OwnerCall<ProducerPlace?>(
-      shard: shard, isRepeatable: true,
+      shard: shard, isIdempotent: true,
       here: { $0.claim(id, epoch: epoch, on: executor, reply: $1) },
       there: { .claimProducer(id, epoch: epoch) },
-      read: { reader throws(PeerDamage) in
-        try reader.optional { reader throws(PeerDamage) in try ProducerPlace(&reader) }
+      read: { reader throws(PeerDecodingError) in
+        try reader.optional { reader throws(PeerDecodingError) in try ProducerPlace(&reader) }
       })
     send(call, on: executor, reply: reply)
   }
@@ -66,9 +66,9 @@ struct ShardRouter: Sendable {
     on executor: any Executor, reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
   ) {
     var call = OwnerCall<Offset>(
-      shard: shard, isRepeatable: true,
+      shard: shard, isIdempotent: true,
       here: { $0.trim(before: before, on: executor, reply: $1) }, there: { .trim(before: before) },
-      read: { reader throws(PeerDamage) in try reader.offset() })
+      read: { reader throws(PeerDecodingError) in try reader.offset() })
     call.deadline = deadline
     send(call, on: executor) { [self] result in
       guard case .success(let earliest) = result else { return reply(result) }
@@ -82,10 +82,10 @@ struct ShardRouter: Sendable {
     reply: @escaping @Sendable (ReadOutcome) -> Void
   ) {
     let call = OwnerCall<ReadOutcome>(
-      shard: shard, isRepeatable: true,
+      shard: shard, isIdempotent: true,
       here: { $0.read(from: from, bytesMax: bytesMax, on: executor, reply: $1) },
       there: { .read(from: from, bytesMax: bytesMax) },
-      read: { reader throws(PeerDamage) in try ReadOutcome(&reader) })
+      read: { reader throws(PeerDecodingError) in try ReadOutcome(&reader) })
     send(call, on: executor) { result in
       switch result {
       case .success(let outcome): reply(outcome)
@@ -99,8 +99,8 @@ struct ShardRouter: Sendable {
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
     let call = OwnerCall<Offset>(
-      shard: shard, isRepeatable: true, here: { $0.find(time, on: executor, reply: $1) },
-      there: { .find(time) }, read: { reader throws(PeerDamage) in try reader.offset() })
+      shard: shard, isIdempotent: true, here: { $0.find(time, on: executor, reply: $1) },
+      there: { .find(time) }, read: { reader throws(PeerDecodingError) in try reader.offset() })
     send(call, on: executor) { reply($0.mapError(LogError.init)) }
   }
 
@@ -110,9 +110,9 @@ struct ShardRouter: Sendable {
     reply: @escaping @Sendable (IdempotencyClaims.Remembered) -> Void
   ) {
     let call = OwnerCall<[IdempotencyTable.Entry]>(
-      shard: shard, isRepeatable: true, here: { $0.rememberedKeys($1) }, there: { .rememberedKeys },
-      read: { reader throws(PeerDamage) in
-        try reader.list { reader throws(PeerDamage) in try IdempotencyTable.Entry(&reader) }
+      shard: shard, isIdempotent: true, here: { $0.rememberedKeys($1) }, there: { .rememberedKeys },
+      read: { reader throws(PeerDecodingError) in
+        try reader.list { reader throws(PeerDecodingError) in try IdempotencyTable.Entry(&reader) }
       })
     send(call, on: executor, reply: reply)
   }
@@ -129,14 +129,14 @@ struct ShardRouter: Sendable {
   ) {
     let (key, digest, claimant) = (claim.key, claim.digest, claim.claimant)
     var call = OwnerCall<KeyClaim>(
-      shard: claim.stream.home(ofKey: key), isRepeatable: true,
+      shard: claim.stream.home(ofKey: key), isIdempotent: true,
       here: { [self] _, reply in
-        engine.idempotency.claimHere(key, digest, by: claimant, in: claim.stream) { refusal in
+        engine.idempotency.claimLocally(key, digest, by: claimant, in: claim.stream) { refusal in
           reply(refusal.map { .failure($0) } ?? .success(claim))
         }
       },
       there: { .claimKey(key, digest, by: claimant.number) },
-      read: { _ throws(PeerDamage) in claim })
+      read: { _ throws(PeerDecodingError) in claim })
     call.deadline = deadline
     send(call, on: executor) { [self] result in
       if case .failure(.idempotencyInProgress) = result, triesLeft > 1 {
@@ -160,13 +160,13 @@ struct ShardRouter: Sendable {
     let (key, digest, claimant) = (claim.key, claim.digest, claim.claimant)
     let home = claim.stream.home(ofKey: key)
     let call = OwnerCall<Bool>(
-      shard: home, isRepeatable: true,
+      shard: home, isIdempotent: true,
       here: { [self] _, reply in
-        engine.idempotency.settleHere(key, digest, outcome, by: claimant, in: claim.stream)
+        engine.idempotency.settleLocally(key, digest, outcome, by: claimant, in: claim.stream)
         reply(.success(true))
       },
       there: { .settleKey(key, digest, outcome, by: claimant.number) },
-      read: { _ throws(PeerDamage) in true })
+      read: { _ throws(PeerDecodingError) in true })
     send(call, on: home.executor) { _ in }
   }
 
@@ -176,20 +176,20 @@ struct ShardRouter: Sendable {
     _ shards: [Shard], within maxWait: Duration?, on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
   ) {
-    let groups = cluster.byHome(shards)
+    let groups = cluster.groupedByOwner(shards)
     let all = JoinAll<AppendError?>(shards.count) { then($0.lazy.compactMap { $0 }.first) }
     var start = 0
     // One request per node covers the shards that are open there. The owners of the remaining shards are called singly.
     for (home, shards) in groups {
-      let places = start..<(start + shards.count)
-      start = places.upperBound
-      askOpenFacts(of: shards, at: home, on: executor) { [self] found in
-        for (place, (shard, facts)) in zip(places, zip(shards, found)) {
-          if let facts {
-            shard.learn(facts.summary, facts.epoch)
-            all.finish(place, nil)
+      let indexes = start..<(start + shards.count)
+      start = indexes.upperBound
+      requestOpenStatus(of: shards, at: home, on: executor) { [self] found in
+        for (index, (shard, status)) in zip(indexes, zip(shards, found)) {
+          if let status {
+            shard.learn(status.summary, status.epoch)
+            all.finish(index, nil)
           } else {
-            refresh(shard, within: maxWait, on: executor) { all.finish(place, $0) }
+            refresh(shard, within: maxWait, on: executor) { all.finish(index, $0) }
           }
         }
       }
@@ -200,57 +200,57 @@ struct ShardRouter: Sendable {
     _ shard: Shard, within maxWait: Duration?, on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
   ) {
-    var call = OwnerCall<ShardFacts>(
-      shard: shard, isRepeatable: true, here: { $0.facts($1) }, there: { .facts },
-      read: { reader throws(PeerDamage) in try ShardFacts(&reader) })
+    var call = OwnerCall<ShardStatus>(
+      shard: shard, isIdempotent: true, here: { $0.status($1) }, there: { .status },
+      read: { reader throws(PeerDecodingError) in try ShardStatus(&reader) })
     call.deadline = maxWait.map { services.time.monotonic + $0 }
     send(call, on: executor) { result in
-      if case .success(let facts) = result { shard.learn(facts.summary, facts.epoch) }
+      if case .success(let status) = result { shard.learn(status.summary, status.epoch) }
       then(result.failure)
     }
   }
 
   /// Replies immediately or on `executor` with one element per shard, which is nil if the shard needs its own call.
-  private func askOpenFacts(
+  private func requestOpenStatus(
     of shards: [Shard], at home: Engine.Home, on executor: any Executor,
-    reply: @escaping @Sendable ([ShardFacts?]) -> Void
+    reply: @escaping @Sendable ([ShardStatus?]) -> Void
   ) {
-    let none = [ShardFacts?](repeating: nil, count: shards.count)
+    let none = [ShardStatus?](repeating: nil, count: shards.count)
     guard shards.count > 1 else { return reply(none) }
     switch home {
     case .nowhere: reply(none)
-    case .here: openFacts(of: shards, on: executor, reply: reply)
+    case .here: openStatus(of: shards, on: executor, reply: reply)
     case .node(let node):
       let time = Duration.milliseconds(500)
-      let message = PeerCall.openFacts(shards.map(\.id)).message(of: shards[0].id, within: time)
+      let message = PeerCall.openStatus(shards.map(\.id)).message(of: shards[0].id, within: time)
       cluster.peers.call(node, message, within: time, on: executor) { outcome in
-        guard case .success(let answer) = outcome,
-          case .success(let facts)? = try? PeerAnswer.read(answer, ShardFacts.readOpen),
-          facts.count == shards.count
+        guard case .success(let response) = outcome,
+          case .success(let status)? = try? PeerResponse.read(response, ShardStatus.readOpen),
+          status.count == shards.count
         else { return reply(none) }
-        reply(facts)
+        reply(status)
       }
     }
   }
 
   /// Replies with the status of each shard that is open on this node, and nil for the others. Never waits for an owner.
-  func openFacts(
+  func openStatus(
     of shards: [Shard?], on executor: any Executor,
-    reply: @escaping @Sendable ([ShardFacts?]) -> Void
+    reply: @escaping @Sendable ([ShardStatus?]) -> Void
   ) {
-    let none = [ShardFacts?](repeating: nil, count: shards.count)
-    let all = JoinAll<[ShardFacts?]>(engine.lanes.count) { found in
-      reply(found.reduce(none) { facts, more in zip(facts, more).map { $0 ?? $1 } })
+    let none = [ShardStatus?](repeating: nil, count: shards.count)
+    let all = JoinAll<[ShardStatus?]>(engine.lanes.count) { found in
+      reply(found.reduce(none) { status, more in zip(status, more).map { $0 ?? $1 } })
     }
-    for (place, lane) in engine.lanes.enumerated() {
+    for (index, lane) in engine.lanes.enumerated() {
       services.mailboxes.post(to: lane) { [self] in
-        let found = shards.map { shard -> ShardFacts? in
+        let found = shards.map { shard -> ShardStatus? in
           guard let shard, shard.executor === lane, cluster.home(of: shard) == .here else {
             return nil
           }
-          return shard.local.value.owner?.openFacts
+          return shard.local.value.owner?.openStatus
         }
-        services.mailboxes.post(to: executor) { all.finish(place, found) }
+        services.mailboxes.post(to: executor) { all.finish(index, found) }
       }
     }
   }
@@ -260,17 +260,17 @@ struct ShardRouter: Sendable {
   /// How long to wait for a stalled or partitioned node.
   private static let broadcastTimeout = Duration.seconds(1)
 
-  /// Calls `then` on `executor` after every other node has acknowledged `news` or has timed out.
+  /// Calls `then` on `executor` after every other node has acknowledged `notification` or has timed out.
   func broadcast(
-    _ news: ByteBuffer, on executor: any Executor,
+    _ notification: ByteBuffer, on executor: any Executor,
     then: @escaping @Sendable () -> Void
   ) {
     let (others, mailboxes) = (cluster.others, services.mailboxes)
     guard !others.isEmpty else { return mailboxes.post(to: executor, then) }
     let all = JoinAll<Void>(others.count) { _ in mailboxes.post(to: executor, then) }
-    for (place, node) in others.enumerated() {
-      cluster.peers.call(node, news, within: Self.broadcastTimeout, on: executor) { _ in
-        all.finish(place)
+    for (index, node) in others.enumerated() {
+      cluster.peers.call(node, notification, within: Self.broadcastTimeout, on: executor) { _ in
+        all.finish(index)
       }
     }
   }
@@ -285,7 +285,7 @@ struct ShardRouter: Sendable {
       return then()
     }
     broadcast(
-      TrimNews(shard.id, earliest: earliest).message, on: executor, then: then)
+      TrimNotification(shard.id, earliest: earliest).message, on: executor, then: then)
   }
 
 }

@@ -16,13 +16,13 @@ final class ShardTail {
   private let cluster: Cluster
   private let followers: Followers
   /// The offset of the next record for the followers.
-  private var place = Offset.zero
+  private var position = Offset.zero
   /// Followers that start at an offset which the feed has not reached yet.
   private var joining: [Joining] = []
   private var cancelFeed: (() -> Void)?
   /// Identifies the current feed, so that late events from an earlier one are ignored.
   private var feed: UInt64 = 0
-  private var setbacks = 0
+  private var failures = 0
   private var end: Bool?
 
   /// Returns the shard's live tail on this node, and creates it if needed. Call it on the shard's executor.
@@ -64,18 +64,18 @@ final class ShardTail {
         let tail = shard.tail
         return mailboxes.post(to: executor) { reply(.behind(tail: tail)) }
       }
-      place = start
+      position = start
       startFeed()
     }
-    let from = from ?? place
-    if from > place {
+    let from = from ?? position
+    if from > position {
       // The follower learned the shard's tail before the feed delivered those records.
       joining.append(
         Joining(from: from) { [self] in
           follow(from: from, on: executor, deliver: deliver, reply: reply)
         })
-    } else if from < place {
-      let tail = place
+    } else if from < position {
+      let tail = position
       mailboxes.post(to: executor) { reply(.behind(tail: tail)) }
     } else {
       join(on: executor, deliver: deliver, reply: reply)
@@ -87,12 +87,12 @@ final class ShardTail {
     reply: @escaping @Sendable (Engine.FollowOutcome) -> Void
   ) {
     let tail = confined
-    let leave = followers.add(on: executor, deliver: deliver) { tail.value.oneLeft() }
-    let following = Following(start: place, cancel: leave)
+    let leave = followers.add(on: executor, deliver: deliver) { tail.value.followerLeft() }
+    let following = Following(start: position, cancel: leave)
     mailboxes.post(to: executor) { reply(.following(following)) }
   }
 
-  private func oneLeft() {
+  private func followerLeft() {
     if followers.isEmpty, joining.isEmpty { stopFeed() }
   }
 
@@ -103,15 +103,15 @@ final class ShardTail {
     let (tail, feed) = (confined, feed)
     switch cluster.home(of: shard) {
     case .here:
-      let source = TailFeed(shard, from: place, engine) { tail.value.heard($0, feed) }
+      let source = TailFeed(shard, from: position, engine) { tail.value.handle($0, feed) }
       cancelFeed = { source.cancel() }
       // Start asynchronously, so that no event is delivered during the follower's own call.
       let confined = Confined(source, to: shard.executor)
       shard.executor.execute { confined.value.start() }
     case .node(let node):
-      let message = PeerCall.follow(from: place).message(of: shard.id, within: .zero)
+      let message = PeerCall.follow(from: position).message(of: shard.id, within: .zero)
       let stream = cluster.peers.stream(node, message, on: shard.executor) { event in
-        tail.value.heard(event, feed)
+        tail.value.handle(event, feed)
       }
       cancelFeed = { stream.cancel() }
     case .nowhere:
@@ -130,65 +130,65 @@ final class ShardTail {
   private func restart() {
     stopFeed()
     cancelFeed = {}
-    setbacks += 1
+    failures += 1
     let (tail, feed) = (confined, feed)
-    shard.executor.schedule(after: Self.backoff.delay(afterFailures: setbacks)) {
+    shard.executor.schedule(after: Self.backoff.delay(afterFailures: failures)) {
       let tail = tail.value
       if feed == tail.feed, tail.end == nil { tail.startFeed() }
     }
   }
 
   /// Restarts the feed because the shard may have moved.
-  func placeChanged() {
+  func placementChanged() {
     guard cancelFeed != nil, end == nil else { return }
     stopFeed()
     startFeed()
   }
 
-  private func heard(_ event: PeerEvent, _ feed: UInt64) {
+  private func handle(_ event: PeerEvent, _ feed: UInt64) {
     guard feed == self.feed else { return }
     switch event {
     case .ended: restart()
     case .message(let message):
-      do throws(PeerDamage) {
-        heard(try FeedEvent(message), feed)
+      do throws(PeerDecodingError) {
+        handle(try FeedEvent(message), feed)
       } catch {
         restart()
       }
     }
   }
 
-  private func heard(_ event: FeedEvent, _ feed: UInt64) {
+  private func handle(_ event: FeedEvent, _ feed: UInt64) {
     guard feed == self.feed, end == nil else { return }
     switch event {
     case .records(let chunk):
-      setbacks = 0
+      failures = 0
       // The chunk is usable only if it starts exactly at the followers' offset. An older chunk is a duplicate.
-      guard chunk.start == place else { return chunk.end > place ? hole() : () }
-      place = chunk.end
+      guard chunk.start == position else { return chunk.end > position ? endAtGap() : () }
+      position = chunk.end
       shard.learn(tail: chunk.end, addingBytes: chunk.byteCount)
-      followers.tell(.records(chunk))
+      followers.publish(.records(chunk))
       admit()
     case .trimmed(let earliest):
       shard.learn(earliest: earliest)
-      hole()
+      endAtGap()
     case .unreadable(let tail):
       // The followers fall back to reading from storage, where they get the error.
       shard.learn(tail: tail, addingBytes: 0)
-      hole()
+      endAtGap()
     case .gone: finish(gone: true)
     case .moved: engine.hasStopped ? finish(gone: false) : restart()
     }
   }
 
   private func admit() {
-    let ready = joining.filter { $0.from <= place }
-    joining.removeAll { $0.from <= place }
+    let ready = joining.filter { $0.from <= position }
+    joining.removeAll { $0.from <= position }
     for joining in ready { joining.join() }
   }
 
   /// Ends the current followers, so that they read the missing records from storage and join again.
-  private func hole() {
+  private func endAtGap() {
     stopFeed()
     followers.end(gone: false)
     let waiting = joining

@@ -34,14 +34,14 @@ enum FeedEvent: Sendable {
     return buffer
   }
 
-  init(_ message: ByteBuffer) throws(PeerDamage) {
+  init(_ message: ByteBuffer) throws(PeerDecodingError) {
     var reader = PeerReader(message)
     switch try reader.byte() {
     case 0: self = .records(try FrameChunk(whole: reader.rest()))
     case 1: self = .trimmed(earliest: try reader.offset())
     case 2: self = .gone
     case 3: self = .unreadable(tail: try reader.offset())
-    default: throw PeerDamage()
+    default: throw PeerDecodingError()
     }
   }
 }
@@ -52,16 +52,16 @@ final class TailFeed {
   private let shard: Shard
   private let engine: Engine
   private let receive: @Sendable (FeedEvent) -> Void
-  private var place: Offset
+  private var position: Offset
   private var following: Following?
-  private var isOver = false
+  private var isFinished = false
 
   init(
-    _ shard: Shard, from place: Offset, _ engine: Engine,
+    _ shard: Shard, from position: Offset, _ engine: Engine,
     receive: @escaping @Sendable (FeedEvent) -> Void
   ) {
     self.shard = shard
-    self.place = place
+    self.position = position
     self.engine = engine
     self.receive = receive
   }
@@ -69,7 +69,7 @@ final class TailFeed {
   private var confined: Confined<TailFeed> { Confined(self, to: shard.executor) }
 
   func start() {
-    guard !isOver else { return }
+    guard !isFinished else { return }
     let feed = confined
     engine.owner(of: shard).whenOpen { opened in
       switch opened {
@@ -81,24 +81,24 @@ final class TailFeed {
   }
 
   private func join() {
-    guard !isOver else { return }
+    guard !isFinished else { return }
     let feed = confined
     engine.owner(of: shard).follow(
-      from: place, on: shard.executor, deliver: { feed.value.heard($0) },
+      from: position, on: shard.executor, deliver: { feed.value.handle($0) },
       reply: { feed.value.joined($0) })
   }
 
   private func joined(_ outcome: Engine.FollowOutcome) {
     switch outcome {
     case .following(let following):
-      if isOver { following.cancel() } else { self.following = following }
+      if isFinished { following.cancel() } else { self.following = following }
     case .behind: read()
     case .gone: end(shard.isRemoved ? .gone : .moved)
     }
   }
 
-  private func heard(_ event: Engine.FollowEvent) {
-    guard !isOver else { return }
+  private func handle(_ event: Engine.FollowEvent) {
+    guard !isFinished else { return }
     switch event {
     case .records(let chunk): pass(chunk)
     case .ended(let gone): end(gone ? .gone : .moved)
@@ -106,25 +106,25 @@ final class TailFeed {
   }
 
   private func pass(_ chunk: FrameChunk) {
-    place = chunk.end
+    position = chunk.end
     receive(.records(chunk))
   }
 
   private func read() {
-    guard !isOver else { return }
+    guard !isFinished else { return }
     let feed = confined
     engine.owner(of: shard).read(
-      from: place, bytesMax: Self.pageBytes, on: shard.executor
+      from: position, bytesMax: Self.pageBytes, on: shard.executor
     ) { result in
       let feed = feed.value
-      guard !feed.isOver else { return }
+      guard !feed.isFinished else { return }
       switch result {
       case .success(.frames(let chunk)):
         feed.pass(chunk)
         feed.read()
       case .success(.atTail): feed.join()
       case .success(.trimmed(let earliest)):
-        feed.place = earliest
+        feed.position = earliest
         feed.receive(.trimmed(earliest: earliest))
         feed.read()
       case .success(.failed(.gone)), .failure(.gone): feed.end(.gone)
@@ -136,13 +136,13 @@ final class TailFeed {
   }
 
   private func end(_ event: FeedEvent) {
-    guard !isOver else { return }
+    guard !isFinished else { return }
     cancel()
     receive(event)
   }
 
   func cancel() {
-    isOver = true
+    isFinished = true
     following?.cancel()
     following = nil
   }

@@ -118,7 +118,7 @@ extension Engine {
       guard case .success(.created) = result else {
         return services.mailboxes.post(to: executor) { reply(outcome) }
       }
-      answer(outcome, to: CatalogNews(.connector, name), on: executor, reply: reply)
+      propagate(outcome, of: CatalogNotification(.connector, name), on: executor, reply: reply)
     }
   }
 
@@ -134,7 +134,7 @@ extension Engine {
     catalog.changeConnector(
       name, incarnation: incarnation, ifRevision: ifRevision, edit: edit, on: executor
     ) { [self] result in
-      answer(result, to: CatalogNews(.connector, name), on: executor, reply: reply)
+      propagate(result, of: CatalogNotification(.connector, name), on: executor, reply: reply)
     }
   }
 
@@ -144,7 +144,7 @@ extension Engine {
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
     catalog.deleteConnector(name, ifRevision: ifRevision, on: executor) { [self] result in
-      answer(result, to: CatalogNews(.connector, name), on: executor, reply: reply)
+      propagate(result, of: CatalogNotification(.connector, name), on: executor, reply: reply)
     }
   }
 
@@ -177,7 +177,7 @@ extension Engine {
     guard cluster.home(of: connector.journal) == .here else {
       return executor.execute { reply(.refused(reason: "the connector runs on another node")) }
     }
-    cluster.terms.raise(above: cluster.terms.current, on: executor) { [self] claimed in
+    cluster.epochs.raise(above: cluster.epochs.current, on: executor) { [self] claimed in
       switch claimed {
       case .success(let epoch): grantRun(of: connector, in: epoch, on: executor, reply: reply)
       case .failure(let error): reply(.refused(reason: "\(error)"))

@@ -6,7 +6,7 @@ final class IdempotencyClaims {
   private enum State {
     case closed
     /// The operations that wait until every shard has reported its keys.
-    case filling([Turn])
+    case loading([Pending])
     case open(KeyRegistry)
   }
   private struct Claim {
@@ -21,7 +21,7 @@ final class IdempotencyClaims {
     var outcome: KeyOutcome
     var claimant: KeyClaimant
   }
-  private enum Turn {
+  private enum Pending {
     case claim(Claim)
     case settlement(Settlement)
   }
@@ -30,7 +30,7 @@ final class IdempotencyClaims {
   typealias Remembered = Result<[IdempotencyTable.Entry], AppendError>
 
   /// The most claims that may wait for the registry to load.
-  private static let fillingQueueMax = 10_000
+  private static let loadingQueueMax = 10_000
 
   private let services: OwnerServices
   private var state = State.closed
@@ -38,7 +38,7 @@ final class IdempotencyClaims {
   /// The number of shards that have not responded yet.
   private var missing = 0
   /// True while the shards are being queried, because some may respond before the rest are queried.
-  private var isAsking = false
+  private var isQuerying = false
   private var failure: AppendError?
 
   init(_ services: OwnerServices) {
@@ -60,26 +60,26 @@ final class IdempotencyClaims {
     let claim = Claim(key: key, digest: digest, claimant: claimant, reply: reply)
     switch state {
     case .open: decide(claim)
-    case .filling(var queue):
-      guard queue.count < Self.fillingQueueMax else { return reply(.busy) }
+    case .loading(var queue):
+      guard queue.count < Self.loadingQueueMax else { return reply(.busy) }
       state = .closed
       queue.append(.claim(claim))
-      state = .filling(queue)
+      state = .loading(queue)
     case .closed:
-      state = .filling([.claim(claim)])
+      state = .loading([.claim(claim)])
       failure = nil
       missing = 0
-      isAsking = true
+      isQuerying = true
       let asked = fill()
-      isAsking = false
+      isQuerying = false
       missing += asked
       if missing == 0 { open() }
     }
   }
 
   /// The time at which a full registry has capacity again.
-  var nextRoom: Timestamp? {
-    if case .open(let registry) = state { registry.nextRoom } else { nil }
+  var nextCapacityAt: Timestamp? {
+    if case .open(let registry) = state { registry.nextCapacityAt } else { nil }
   }
 
   private func decide(_ claim: Claim) {
@@ -106,11 +106,11 @@ final class IdempotencyClaims {
     case .failure(let error): failure = error
     }
     missing -= 1
-    if missing == 0, !isAsking { open() }
+    if missing == 0, !isQuerying { open() }
   }
 
   private func open() {
-    guard case .filling(let queue) = state else { return }
+    guard case .loading(let queue) = state else { return }
     var filled = registry
     registry = Self.makeRegistry(services)
     if let failure {
@@ -133,11 +133,11 @@ final class IdempotencyClaims {
     _ key: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant
   ) {
     let settlement = Settlement(key: key, digest: digest, outcome: outcome, claimant: claimant)
-    guard case .filling(var queue) = state else { return settle(settlement) }
+    guard case .loading(var queue) = state else { return settle(settlement) }
     // The matching claim may be queued too, or its records may have arrived after their shard reported its keys.
     state = .closed
     queue.append(.settlement(settlement))
-    state = .filling(queue)
+    state = .loading(queue)
   }
 
   private func settle(_ it: Settlement) {

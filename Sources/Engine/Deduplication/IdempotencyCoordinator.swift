@@ -39,18 +39,18 @@ struct IdempotencyCoordinator: Sendable {
       return router.claim(claim, until: deadline, on: executor, reply: reply)
     }
     let mailboxes = services.mailboxes
-    claimHere(claim.key, claim.digest, by: claim.claimant, in: stream) { refusal in
+    claimLocally(claim.key, claim.digest, by: claim.claimant, in: stream) { refusal in
       mailboxes.post(to: executor) { reply(refusal.map { .failure($0) } ?? .success(claim)) }
     }
   }
 
   func settle(_ claim: KeyClaim, _ outcome: KeyOutcome) {
     if let router = engine.router { return router.settle(claim, outcome) }
-    settleHere(claim.key, claim.digest, outcome, by: claim.claimant, in: claim.stream)
+    settleLocally(claim.key, claim.digest, outcome, by: claim.claimant, in: claim.stream)
   }
 
   /// Claims a key on this node, and replies on the executor of the key's coordinator shard.
-  func claimHere(
+  func claimLocally(
     _ key: String, _ digest: BodyDigest, by claimant: KeyClaimant, in stream: Stream,
     reply: @escaping @Sendable (AppendError?) -> Void
   ) {
@@ -61,7 +61,7 @@ struct IdempotencyCoordinator: Sendable {
       keyClaims.claim(
         key, digest, by: claimant, fill: { fill(keyClaims, of: home, in: stream) },
         reply: { refusal in
-          if refusal == .idempotencyFull, let time = keyClaims.nextRoom {
+          if refusal == .idempotencyFull, let time = keyClaims.nextCapacityAt {
             home.publish(roomAt: time)
           }
           reply(refusal)
@@ -69,7 +69,7 @@ struct IdempotencyCoordinator: Sendable {
     }
   }
 
-  func settleHere(
+  func settleLocally(
     _ key: String, _ digest: BodyDigest, _ outcome: KeyOutcome, by claimant: KeyClaimant,
     in stream: Stream
   ) {
@@ -91,7 +91,7 @@ struct IdempotencyCoordinator: Sendable {
   /// Loads the keys that `home` coordinates from every shard. Returns the number of shards that were queried.
   private func fill(_ keyClaims: IdempotencyClaims, of home: Shard, in stream: Stream) -> Int {
     // An empty shard has no keys. In a cluster, only its owner knows whether a shard is empty.
-    let asked = services.cluster == nil ? stream.shards.filter { $0.tail > .zero } : stream.shards
+    let queried = services.cluster == nil ? stream.shards.filter { $0.tail > .zero } : stream.shards
     let keyClaims = Confined(keyClaims, to: home.executor)
     let mailboxes = services.mailboxes
     let filled: @Sendable (IdempotencyClaims.Remembered) -> Void = { remembered in
@@ -100,7 +100,7 @@ struct IdempotencyCoordinator: Sendable {
       }
       mailboxes.post(to: home.executor) { keyClaims.value.filled(atHome) }
     }
-    for shard in asked {
+    for shard in queried {
       if let router = engine.router {
         router.rememberedKeys(of: shard, on: home.executor, reply: filled)
       } else {
@@ -109,7 +109,7 @@ struct IdempotencyCoordinator: Sendable {
         }
       }
     }
-    return asked.count
+    return queried.count
   }
 }
 

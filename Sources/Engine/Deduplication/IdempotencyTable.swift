@@ -13,7 +13,7 @@ struct IdempotencyTable {
   }
 
   /// The position of each key in `order`, counted from the first entry that was ever added.
-  private var places: [String: Int] = [:]
+  private var indexes: [String: Int] = [:]
   /// Entries in order of insertion, which is also their order of expiry.
   private var order: Deque<Entry> = []
   /// The number of entries that were removed from the front of `order`.
@@ -26,23 +26,23 @@ struct IdempotencyTable {
     self.kept = kept
   }
 
-  enum Verdict: Equatable {
+  enum Decision: Equatable {
     case new
     case duplicate(Range<Offset>)
   }
 
   /// Expires old keys, and then returns whether the request is new or a duplicate.
   /// - Throws: `.idempotencyInProgress` while the original request is not durable yet.
-  mutating func judge(
+  mutating func classify(
     _ key: String, _ digest: BodyDigest, durable: Offset, now: Timestamp
-  ) throws(AppendError) -> Verdict {
+  ) throws(AppendError) -> Decision {
     expire(now: now)
-    if let known = places[key].map({ order[$0 - dropped] }) {
+    if let known = indexes[key].map({ order[$0 - dropped] }) {
       guard known.digest == digest else { throw .idempotencyMismatch }
       guard known.offsets.upperBound <= durable else { throw .idempotencyInProgress }
       return .duplicate(known.offsets)
     }
-    guard places.count < keysMax else { throw .idempotencyFull }
+    guard indexes.count < keysMax else { throw .idempotencyFull }
     return .new
   }
 
@@ -50,7 +50,7 @@ struct IdempotencyTable {
     _ key: String, _ digest: BodyDigest, at offsets: Range<Offset>, timestamp: Timestamp
   ) {
     limitTimestamps(to: timestamp)
-    places[key] = dropped + order.count
+    indexes[key] = dropped + order.count
     order.append(Entry(key: key, digest: digest, offsets: offsets, timestamp: timestamp))
   }
 
@@ -58,7 +58,7 @@ struct IdempotencyTable {
   mutating func forget(from offset: Offset) {
     while let last = order.last, last.offsets.upperBound > offset {
       order.removeLast()
-      places[last.key] = nil
+      indexes[last.key] = nil
     }
   }
 
@@ -73,21 +73,21 @@ struct IdempotencyTable {
     let horizon = now.milliseconds - kept.milliseconds
     while let oldest = order.first, oldest.timestamp.milliseconds < horizon {
       // The log can contain a key twice if it was reused after it expired.
-      if isCurrent(0) { places[oldest.key] = nil }
+      if isCurrent(0) { indexes[oldest.key] = nil }
       order.removeFirst()
       dropped += 1
     }
   }
 
   /// Whether the entry at `index` is the latest one for its key.
-  private func isCurrent(_ index: Int) -> Bool { places[order[index].key] == dropped + index }
+  private func isCurrent(_ index: Int) -> Bool { indexes[order[index].key] == dropped + index }
 
-  var count: Int { places.count }
+  var count: Int { indexes.count }
   /// The offset after the latest batch.
   var end: Offset? { order.last?.offsets.upperBound }
 
   /// The time at which the oldest key expires.
-  var nextRoom: Timestamp? { order.first.map { $0.timestamp + kept } }
+  var nextCapacityAt: Timestamp? { order.first.map { $0.timestamp + kept } }
 
   /// The entries that have not expired, in order of insertion.
   var remembered: [Entry] { order.indices.filter(isCurrent).map { order[$0] } }

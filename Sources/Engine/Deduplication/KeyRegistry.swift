@@ -41,9 +41,10 @@ struct KeyRegistry {
 
   private mutating func sortOrder() {
     // Ties are broken by key, because expiry can stop between them and must be deterministic.
-    order = Deque(entries.map { ($0.key, $0.value.timestamp) }.sorted {
-      ($0.timestamp, $0.key) < ($1.timestamp, $1.key)
-    })
+    order = Deque(
+      entries.map { (key: $0.key, timestamp: $0.value.timestamp) }.sorted {
+        ($0.timestamp, $0.key) < ($1.timestamp, $1.key)
+      })
   }
 
   /// Grants the key to a request, which must settle it later. The same claimant may claim it again.
@@ -59,7 +60,7 @@ struct KeyRegistry {
         digest: digest, timestamp: now, claimant: claimant, claimedAt: now, isUsed: false)
       order.append((key, now))
       // Rejected requests release their keys but leave elements in `order`, so compact it occasionally.
-      if placeCount > 2 * entries.count + 1024 { sortOrder() }
+      if queueLength > 2 * entries.count + 1024 { sortOrder() }
       return
     }
     guard entry.digest == digest else { throw .idempotencyMismatch }
@@ -132,11 +133,11 @@ struct KeyRegistry {
   }
 
   /// The time at which the oldest key expires.
-  var nextRoom: Timestamp? { order.first.map { $0.timestamp + kept } }
+  var nextCapacityAt: Timestamp? { order.first.map { $0.timestamp + kept } }
 
   var count: Int { entries.count }
   /// The number of elements in `order`, including those of released and renewed keys.
-  var placeCount: Int { order.count }
+  var queueLength: Int { order.count }
 }
 
 /// The request that holds a key.

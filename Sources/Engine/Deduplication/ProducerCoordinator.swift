@@ -37,38 +37,38 @@ struct ProducerCoordinator: Sendable {
     on executor: any Executor,
     reply: @escaping @Sendable (Result<[ProducerOrder?], AppendError>) -> Void
   ) {
-    let answer: @Sendable (Result<[UInt64?], AppendError>) -> Void = { before in
+    let respond: @Sendable (Result<[UInt64?], AppendError>) -> Void = { before in
       reply(before.map { $0.map { $0.map { .after($0) } } })
     }
     guard let cluster = services.cluster else {
       let mailboxes = services.mailboxes
       mailboxes.post(to: stream.home(ofKey: stamp.id).executor) { [self] in
-        takeTurnHere(stamp, for: shards, of: stream, until: deadline) { before in
-          mailboxes.post(to: executor) { answer(before) }
+        admitLocally(stamp, for: shards, of: stream, until: deadline) { before in
+          mailboxes.post(to: executor) { respond(before) }
         }
       }
       return
     }
-    if let refusal = cluster.refusalOfOrder { return answer(.failure(refusal)) }
-    guard cluster.knowsOrder else {
-      return answer(.success(Array(repeating: nil, count: shards.count)))
+    if let refusal = cluster.orderingError { return respond(.failure(refusal)) }
+    guard cluster.supportsOrdering else {
+      return respond(.success(Array(repeating: nil, count: shards.count)))
     }
     var call = OwnerCall<[UInt64?]>(
-      shard: stream.home(ofKey: stamp.id), isRepeatable: true,
+      shard: stream.home(ofKey: stamp.id), isIdempotent: true,
       here: { [self] _, reply in
-        takeTurnHere(stamp, for: shards, of: stream, until: deadline, reply: reply)
+        admitLocally(stamp, for: shards, of: stream, until: deadline, reply: reply)
       },
       there: { .takeTurn(stamp, shards: shards) },
-      read: { reader throws(PeerDamage) in
-        let before = try reader.list { reader throws(PeerDamage) in
-          try reader.optional { reader throws(PeerDamage) in try reader.number() }
+      read: { reader throws(PeerDecodingError) in
+        let before = try reader.list { reader throws(PeerDecodingError) in
+          try reader.optional { reader throws(PeerDecodingError) in try reader.number() }
         }
-        guard before.count == shards.count else { throw PeerDamage() }
+        guard before.count == shards.count else { throw PeerDecodingError() }
         return before
       })
     call.deadline = deadline
     ShardRouter(engine: engine, cluster: cluster).send(call, on: executor) { before in
-      guard case .failure(.unavailable(let reason, _)) = before else { return answer(before) }
+      guard case .failure(.unavailable(let reason, _)) = before else { return respond(before) }
       reply(.failure(.unavailable(reason, applied: .no)))
     }
   }
@@ -79,39 +79,39 @@ struct ProducerCoordinator: Sendable {
     let only = shard ?? (stream.shards.count == 1 ? stream.shards[0] : nil)
     let home = only ?? stream.home(ofKey: stamp.id)
     let refuse = { @Sendable [self] (owner: ShardOwner) in
-      if only != nil { owner.refuse(stamp) } else { refusedHere(stamp, by: shards, of: stream) }
+      if only != nil { owner.refuse(stamp) } else { rejectLocally(stamp, by: shards, of: stream) }
     }
     guard let cluster = services.cluster else {
       return services.mailboxes.post(to: home.executor) { [self] in refuse(engine.owner(of: home)) }
     }
-    guard cluster.knowsOrder else { return }
+    guard cluster.supportsOrdering else { return }
     let call = OwnerCall<Bool>(
-      shard: home, isRepeatable: true,
+      shard: home, isIdempotent: true,
       here: { owner, reply in
         refuse(owner)
         reply(.success(true))
       },
       there: { .refused(stamp, by: shards, atHome: only == nil) },
-      read: { _ throws(PeerDamage) in true })
+      read: { _ throws(PeerDecodingError) in true })
     ShardRouter(engine: engine, cluster: cluster).send(call, on: home.executor) { _ in }
   }
 
   /// Admits a request on this node. Runs and replies on the executor of the producer's coordinator shard.
-  func takeTurnHere(
+  func admitLocally(
     _ stamp: ProducerStamp, for shards: [Int], of stream: Stream, until deadline: Duration?,
     reply: @escaping @Sendable (Result<[UInt64?], AppendError>) -> Void
   ) {
     let home = stream.home(ofKey: stamp.id)
     sequencer(of: home, in: stream).enter(
       stamp, for: shards, until: deadline,
-      ask: { [self] producer, reply in
-        traces(of: producer, in: stream, on: home.executor, reply: reply)
+      query: { [self] producer, reply in
+        histories(of: producer, in: stream, on: home.executor, reply: reply)
       },
       reply: { reply($0) })
   }
 
   /// Runs on the executor of the producer's coordinator shard.
-  func refusedHere(_ stamp: ProducerStamp, by shards: [Int]?, of stream: Stream) {
+  func rejectLocally(_ stamp: ProducerStamp, by shards: [Int]?, of stream: Stream) {
     stream.home(ofKey: stamp.id).local.value.sequences?.refuse(stamp, by: shards)
   }
 
@@ -131,39 +131,39 @@ struct ProducerCoordinator: Sendable {
   }
 
   /// Fetches the producer's latest batches from every shard of `stream`, and replies on `executor`.
-  func traces(
+  func histories(
     of producer: String, in stream: Stream, on executor: any Executor,
-    reply: @escaping @Sendable (ProducerSequencer.Traces) -> Void
+    reply: @escaping @Sendable (ProducerSequencer.Histories) -> Void
   ) {
     // An empty shard has no history. In a cluster, only its owner knows whether a shard is empty.
-    let asked = services.cluster == nil ? stream.shards.filter { $0.tail > .zero } : stream.shards
-    guard !asked.isEmpty else { return reply(.success([])) }
-    let all = JoinAll<Result<ProducerTrace?, AppendError>>(asked.count) { traces in
-      var found: [(shard: Int, trace: ProducerTrace)] = []
-      for (shard, trace) in zip(asked, traces) {
-        switch trace {
-        case .success(let trace): if let trace { found.append((shard.index, trace)) }
+    let queried = services.cluster == nil ? stream.shards.filter { $0.tail > .zero } : stream.shards
+    guard !queried.isEmpty else { return reply(.success([])) }
+    let all = JoinAll<Result<ProducerHistory?, AppendError>>(queried.count) { histories in
+      var found: [(shard: Int, history: ProducerHistory)] = []
+      for (shard, history) in zip(queried, histories) {
+        switch history {
+        case .success(let history): if let history { found.append((shard.index, history)) }
         case .failure(let error): return reply(.failure(error))
         }
       }
       reply(.success(found))
     }
     let mailboxes = services.mailboxes
-    for (place, shard) in asked.enumerated() {
+    for (index, shard) in queried.enumerated() {
       if let cluster = services.cluster {
-        let call = OwnerCall<ProducerTrace?>(
-          shard: shard, isRepeatable: true, here: { $0.trace(of: producer, $1) },
-          there: { .producerTrace(producer) },
-          read: { reader throws(PeerDamage) in
-            try reader.optional { reader throws(PeerDamage) in try ProducerTrace(&reader) }
+        let call = OwnerCall<ProducerHistory?>(
+          shard: shard, isIdempotent: true, here: { $0.history(of: producer, $1) },
+          there: { .producerHistory(producer) },
+          read: { reader throws(PeerDecodingError) in
+            try reader.optional { reader throws(PeerDecodingError) in try ProducerHistory(&reader) }
           })
         ShardRouter(engine: engine, cluster: cluster).send(call, on: executor) {
-          all.finish(place, $0)
+          all.finish(index, $0)
         }
       } else {
         mailboxes.post(to: shard.executor) { [self] in
-          engine.owner(of: shard).trace(of: producer) { trace in
-            mailboxes.post(to: executor) { all.finish(place, trace) }
+          engine.owner(of: shard).history(of: producer) { history in
+            mailboxes.post(to: executor) { all.finish(index, history) }
           }
         }
       }

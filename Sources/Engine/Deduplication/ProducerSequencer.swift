@@ -7,24 +7,24 @@ import Wire
 
 final class ProducerSequencer {
   /// A producer's latest batches in each shard of the stream.
-  typealias Traces = Result<[(shard: Int, trace: ProducerTrace)], AppendError>
-  typealias Ask = @Sendable (_ producer: String, @escaping @Sendable (Traces) -> Void) -> Void
+  typealias Histories = Result<[(shard: Int, history: ProducerHistory)], AppendError>
+  typealias Query = @Sendable (_ producer: String, @escaping @Sendable (Histories) -> Void) -> Void
   typealias Reply = (Result<[UInt64?], AppendError>) -> Void
 
-  private enum Line {
+  private enum ProducerState {
     /// The requests that wait until the shards have reported their batches.
-    case asking([(AppendError?) -> Void])
+    case loading([(AppendError?) -> Void])
     case known(SequenceQueue)
   }
 
   /// At this limit the cache is cleared, and producers are loaded from the shards again.
-  private static let linesMax = 10_000
-  private static let askingQueueMax = 100
+  private static let producersMax = 10_000
+  private static let loadingQueueMax = 100
 
   private let services: OwnerServices
   private let executor: any Executor
-  private var lines: [String: Line] = [:]
-  private var early = EarlyRequests()
+  private var producers: [String: ProducerState] = [:]
+  private var early = OutOfOrderRequests()
   private var isClosed = false
   private let stream: String
   /// The placement version under which the sequencer was created.
@@ -50,30 +50,30 @@ final class ProducerSequencer {
   ///   - ask: Queries the stream's shards, and replies on this sequencer's executor.
   func enter(
     _ stamp: ProducerStamp, for shards: [Int], until deadline: Duration?,
-    waitsUntil: Duration? = nil, isInformed: Bool = false, ask: @escaping Ask,
+    waitsUntil: Duration? = nil, hasReloaded: Bool = false, query: @escaping Query,
     reply: @escaping Reply
   ) {
     if isClosed { return reply(.failure(.fenced)) }
-    guard case .known(var line) = lines[stamp.id] else {
-      return whenKnown(stamp.id, ask) { [self] failure in
+    guard case .known(var sequences) = producers[stamp.id] else {
+      return whenKnown(stamp.id, query) { [self] failure in
         if let failure { return reply(.failure(failure)) }
-        enter(stamp, for: shards, until: deadline, ask: ask, reply: reply)
+        enter(stamp, for: shards, until: deadline, query: query, reply: reply)
       }
     }
-    if !isInformed, services.cluster != nil, line.skips(stamp) {
+    if !hasReloaded, services.cluster != nil, sequences.skips(stamp) {
       // The missing requests may have been admitted while another node was the coordinator.
-      return renew(stamp, ask) { [self] in
-        enter(stamp, for: shards, until: deadline, isInformed: true, ask: ask, reply: reply)
+      return reload(stamp, query) { [self] in
+        enter(stamp, for: shards, until: deadline, hasReloaded: true, query: query, reply: reply)
       }
     }
     let now = services.time.monotonic
-    if let early = line.early(stamp) {
+    if let early = sequences.early(stamp) {
       let end =
         waitsUntil
-        ?? min(now + EarlyRequests.pause(early, of: stamp), deadline ?? .seconds(.max / 2))
-      let request = EarlyRequests.Request(stamp: stamp, early: early) { [self] isLast in
+        ?? min(now + OutOfOrderRequests.pause(early, of: stamp), deadline ?? .seconds(.max / 2))
+      let request = OutOfOrderRequests.Request(stamp: stamp, early: early) { [self] isLast in
         enter(
-          stamp, for: shards, until: deadline, waitsUntil: isLast ? now : end, ask: ask,
+          stamp, for: shards, until: deadline, waitsUntil: isLast ? now : end, query: query,
           reply: reply)
       }
       if now < end {
@@ -89,19 +89,19 @@ final class ProducerSequencer {
         return
       }
     }
-    lines[stamp.id] = nil
+    producers[stamp.id] = nil
     let entered: Result<[UInt64?], AppendError>
     do throws(AppendError) {
-      entered = .success(try line.enter(stamp, for: shards, now: services.time.now))
+      entered = .success(try sequences.enter(stamp, for: shards, now: services.time.now))
     } catch {
       entered = .failure(error)
     }
-    lines[stamp.id] = .known(line)
-    if case .failure(.sequenceGap) = entered, !isInformed {
+    producers[stamp.id] = .known(sequences)
+    if case .failure(.sequenceGap) = entered, !hasReloaded {
       // A previous sequencer may have admitted the missing request, which may have reached its shards by now.
-      return renew(stamp, ask) { [self] in
+      return reload(stamp, query) { [self] in
         enter(
-          stamp, for: shards, until: deadline, waitsUntil: now, isInformed: true, ask: ask,
+          stamp, for: shards, until: deadline, waitsUntil: now, hasReloaded: true, query: query,
           reply: reply)
       }
     }
@@ -110,14 +110,16 @@ final class ProducerSequencer {
   }
 
   /// Queries the shards for batches that arrived since the last query.
-  private func renew(_ stamp: ProducerStamp, _ ask: Ask, then: @escaping () -> Void) {
+  private func reload(_ stamp: ProducerStamp, _ query: Query, then: @escaping () -> Void) {
     let held = Confined((sequencer: self, then: then), to: executor)
-    ask(stamp.id) { traces in
+    query(stamp.id) { histories in
       let (sequencer, then) = held.value
-      if case .success(let found) = traces, case .known(var line) = sequencer.lines[stamp.id] {
-        line.add(found)
-        if line.skips(stamp) { line.skipsWidely = true }
-        sequencer.lines[stamp.id] = .known(line)
+      if case .success(let found) = histories,
+        case .known(var sequences) = sequencer.producers[stamp.id]
+      {
+        sequences.add(found)
+        if sequences.skips(stamp) { sequences.skipsWidely = true }
+        sequencer.producers[stamp.id] = .known(sequences)
       }
       then()
     }
@@ -133,40 +135,40 @@ final class ProducerSequencer {
   }
 
   private func whenKnown(
-    _ producer: String, _ ask: Ask, _ then: @escaping (AppendError?) -> Void
+    _ producer: String, _ query: Query, _ then: @escaping (AppendError?) -> Void
   ) {
-    if case .asking(var queue) = lines[producer] {
-      guard queue.count < Self.askingQueueMax else { return then(.busy) }
+    if case .loading(var queue) = producers[producer] {
+      guard queue.count < Self.loadingQueueMax else { return then(.busy) }
       queue.append(then)
-      lines[producer] = .asking(queue)
+      producers[producer] = .loading(queue)
       return
     }
-    if lines.count >= Self.linesMax {
-      lines = lines.filter { if case .asking = $0.value { true } else { false } }
+    if producers.count >= Self.producersMax {
+      producers = producers.filter { if case .loading = $0.value { true } else { false } }
     }
-    lines[producer] = .asking([then])
+    producers[producer] = .loading([then])
     let sequencer = Confined(self, to: executor)
-    ask(producer) { traces in sequencer.value.learn(producer, traces) }
+    query(producer) { histories in sequencer.value.learn(producer, histories) }
   }
 
-  private func learn(_ producer: String, _ traces: Traces) {
-    guard case .asking(let queue) = lines[producer] else { return }
-    switch traces {
-    case .success(let traces):
-      lines[producer] = .known(SequenceQueue(traces, now: services.time.now))
+  private func learn(_ producer: String, _ histories: Histories) {
+    guard case .loading(let queue) = producers[producer] else { return }
+    switch histories {
+    case .success(let histories):
+      producers[producer] = .known(SequenceQueue(histories, now: services.time.now))
       for then in queue { then(nil) }
     case .failure(let error):
       // The next request queries the shards again.
-      lines[producer] = nil
+      producers[producer] = nil
       for then in queue { then(error) }
     }
   }
 
   /// Records a permanent rejection, so that later requests stop waiting for that request.
   func refuse(_ stamp: ProducerStamp, by shards: [Int]?) {
-    guard case .known(var line) = lines[stamp.id] else { return }
-    line.refuse(stamp, by: shards)
-    lines[stamp.id] = .known(line)
+    guard case .known(var sequences) = producers[stamp.id] else { return }
+    sequences.refuse(stamp, by: shards)
+    producers[stamp.id] = .known(sequences)
     advance(stamp.id)
   }
 }

@@ -25,34 +25,34 @@ struct ProducerTable {
   }
 
   /// The number of durable batches kept per producer. As in Kafka, it equals the maximum number of in-flight requests.
-  static let batchesKept = Int(SequenceGaps.underWayMax)
+  static let batchesKept = Int(SequenceGaps.inFlightMax)
 
   /// Subscriptions append dead letters as producers with this prefix. The table is not notified when a subscription is
   /// deleted, so these entries expire sooner, to leave capacity for clients.
-  private static let ownPrefix = "_subscription."
-  private static let ownIdleMin = Duration.seconds(600)
+  private static let internalPrefix = "_subscription."
+  private static let internalIdleMin = Duration.seconds(600)
 
   private var producers: [String: Producer] = [:]
   private let producersMax: Int
   /// A producer may be evicted after it has been idle for this long.
   private let idleMin: Duration
   /// The earliest time at which a producer in a full table can be evicted.
-  private(set) var nextRoom = Timestamp(milliseconds: .min)
+  private(set) var nextCapacityAt = Timestamp(milliseconds: .min)
 
   init(_ limits: ShardLimits) {
     producersMax = limits.producersMax
     idleMin = limits.producerIdleMin
   }
 
-  enum Verdict: Equatable {
+  enum Decision: Equatable {
     case new
     case duplicate(Range<Offset>)
   }
 
   /// Returns whether a batch is new or a duplicate, and throws if it must be rejected.
-  mutating func judge(
+  mutating func classify(
     _ stamp: ProducerStamp, _ digest: BodyDigest, _ condition: AppendCondition, now: Timestamp
-  ) throws(AppendError) -> Verdict {
+  ) throws(AppendError) -> Decision {
     guard let producer = producers[stamp.id], let epoch = producer.epoch else {
       try checkOrder(stamp, condition, now: now)
       return .new
@@ -89,14 +89,14 @@ struct ProducerTable {
       return
     }
     guard order != .next else { throw .sequenceGap(expected: missing) }
-    try makeRoom(for: stamp.id, now: now)
-    guard producers[stamp.id, default: Producer(lastSeen: now)].gaps.giveUp(now: now) else {
+    try evictIfFull(for: stamp.id, now: now)
+    guard producers[stamp.id, default: Producer(lastSeen: now)].gaps.isGapExpired(now: now) else {
       throw .sequenceGap(expected: missing)
     }
   }
 
-  /// Returns what a batch must wait for, or nil if `judge` can decide now.
-  func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> Early? {
+  /// Returns what a batch must wait for, or nil if `classify` can decide now.
+  func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> WaitReason? {
     let producer = producers[stamp.id]
     if let epoch = producer?.epoch, stamp.epoch < epoch { return nil }
     let last = producer?.batches.last.flatMap { $0.epoch == stamp.epoch ? $0.sequence : nil }
@@ -121,20 +121,20 @@ struct ProducerTable {
   }
 
   /// Returns the batches of the producer's latest epoch.
-  func trace(of id: String) -> ProducerTrace? {
+  func history(of id: String) -> ProducerHistory? {
     guard let producer = producers[id], let epoch = producer.batches.last?.epoch else { return nil }
-    return ProducerTrace(
+    return ProducerHistory(
       epoch: epoch,
       batches: producer.batches.filter { $0.epoch == epoch }.map {
-        ProducerTrace.Batch(sequence: $0.sequence, start: $0.offsets.lowerBound)
+        ProducerHistory.Batch(sequence: $0.sequence, start: $0.offsets.lowerBound)
       })
   }
 
-  var traces: [(producer: String, trace: ProducerTrace)] {
-    producers.keys.compactMap { id in trace(of: id).map { (id, $0) } }
+  var histories: [(producer: String, history: ProducerHistory)] {
+    producers.keys.compactMap { id in history(of: id).map { (id, $0) } }
   }
 
-  /// Fences the batches with an epoch below `epoch`. The caller must have called `makeRoom`.
+  /// Fences the batches with an epoch below `epoch`. The caller must have called `evictIfFull`.
   /// - Throws: `.staleProducer` if the producer already has a higher epoch.
   /// - Returns: The producer's latest batch, which may not be durable yet.
   mutating func claim(
@@ -149,27 +149,29 @@ struct ProducerTable {
   }
 
   /// Returns the producer's latest batch that ends at or before `durable`.
-  func place(of id: String, durable: Offset) -> ProducerPlace? {
+  func latestBatch(of id: String, durable: Offset) -> ProducerPlace? {
     producers[id]?.batches.last { $0.offsets.upperBound <= durable }.map(ProducerPlace.init)
   }
 
   /// Evicts idle producers if the table is full and `id` is new.
-  mutating func makeRoom(for id: String, now: Timestamp) throws(AppendError) {
+  mutating func evictIfFull(for id: String, now: Timestamp) throws(AppendError) {
     guard producers.count >= producersMax, producers[id] == nil else { return }
-    if now < nextRoom, !nextRoom.isFarAhead(of: now + idleMin) { throw .producersFull }
+    if now < nextCapacityAt, !nextCapacityAt.isFarAhead(of: now + idleMin) { throw .producersFull }
     // After the clock was set back, producers from the future count as seen now.
     for (id, producer) in producers where producer.lastSeen.isFarAhead(of: now) {
       producers[id]!.lastSeen = now
     }
     let horizon = now.milliseconds - idleMin.milliseconds
-    let ownHorizon = now.milliseconds - min(idleMin, Self.ownIdleMin).milliseconds
-    // Only a full table is scanned. If the scan frees nothing, `nextRoom` prevents another until one can succeed.
+    let internalHorizon = now.milliseconds - min(idleMin, Self.internalIdleMin).milliseconds
+    // Only a full table is scanned. If the scan frees nothing, `nextCapacityAt` prevents another until one can succeed.
     producers = producers.filter { id, producer in
-      producer.lastSeen.milliseconds > (id.hasPrefix(Self.ownPrefix) ? ownHorizon : horizon)
+      producer.lastSeen.milliseconds
+        > (id.hasPrefix(Self.internalPrefix) ? internalHorizon : horizon)
     }
     guard producers.count < producersMax else {
-      nextRoom = producers.map { id, producer in
-        producer.lastSeen + (id.hasPrefix(Self.ownPrefix) ? min(idleMin, Self.ownIdleMin) : idleMin)
+      nextCapacityAt = producers.map { id, producer in
+        producer.lastSeen
+          + (id.hasPrefix(Self.internalPrefix) ? min(idleMin, Self.internalIdleMin) : idleMin)
       }.min()!
       throw .producersFull
     }
@@ -188,7 +190,7 @@ struct ProducerTable {
     if let last = producer.batches.last, last.epoch != stamp.epoch {
       producer.gaps = SequenceGaps()
     }
-    producer.gaps.took(stamp.sequence)
+    producer.gaps.accepted(stamp.sequence)
     producer.batches.append(
       Batch(epoch: stamp.epoch, sequence: stamp.sequence, digest: digest, offsets: offsets))
     producer.lastSeen = now

@@ -3,7 +3,7 @@ import Storage
 import Wire
 
 /// The reason that a request must wait.
-enum Early: Equatable {
+enum WaitReason: Equatable {
   /// No request of this epoch is known, so one with a lower number may be in flight.
   case first
   /// The request with this number has not arrived.
@@ -14,11 +14,11 @@ enum Early: Equatable {
 /// so a missing number is awaited unless the producer evidently does not intend to send it.
 struct SequenceGaps {
   /// The maximum number of in-flight requests per producer.
-  static let underWayMax: UInt64 = 5
+  static let inFlightMax: UInt64 = 5
   /// If a number is missing for this long, the producer is assumed to skip numbers. A call between nodes lasts at most
   /// 15 seconds.
   static let maxWait = Duration.seconds(20)
-  private static let refusedMax = 16
+  private static let rejectedMax = 16
 
   /// Numbers after the last accepted one that were permanently rejected, and are therefore not awaited.
   private var refused: [UInt64] = []
@@ -35,14 +35,14 @@ struct SequenceGaps {
   /// Like `missing`, but only if that number could still be in flight.
   func awaited(before sequence: UInt64, after last: UInt64) -> UInt64? {
     guard !skipsOnPurpose, let missing = missing(before: sequence, after: last),
-      sequence - missing < Self.underWayMax
+      sequence - missing < Self.inFlightMax
     else { return nil }
     return missing
   }
 
   /// Call this before rejecting a request for a gap. Returns true if the gap is so old that the request should be
   /// accepted.
-  mutating func giveUp(now: Timestamp) -> Bool {
+  mutating func isGapExpired(now: Timestamp) -> Bool {
     let since = min(missingSince ?? now, now)
     missingSince = since
     skipsOnPurpose = now.milliseconds - since.milliseconds >= Self.maxWait.milliseconds
@@ -50,23 +50,23 @@ struct SequenceGaps {
   }
 
   mutating func refuse(_ sequence: UInt64) {
-    guard refused.count < Self.refusedMax, !refused.contains(sequence) else { return }
+    guard refused.count < Self.rejectedMax, !refused.contains(sequence) else { return }
     refused.append(sequence)
   }
 
-  func isRefused(_ sequence: UInt64) -> Bool { refused.contains(sequence) }
+  func isRejected(_ sequence: UInt64) -> Bool { refused.contains(sequence) }
 
-  mutating func took(_ sequence: UInt64) {
+  mutating func accepted(_ sequence: UInt64) {
     missingSince = nil
     if !refused.isEmpty { refused.removeAll { $0 <= sequence } }
   }
 }
 
 /// Holds requests until their predecessors arrive or their wait ends.
-struct EarlyRequests {
+struct OutOfOrderRequests {
   struct Request {
     var stamp: ProducerStamp
-    var early: Early
+    var early: WaitReason
     /// Retries the request. `isLast` means that it must not wait again.
     var retry: (_ isLast: Bool) -> Void
   }
@@ -78,15 +78,15 @@ struct EarlyRequests {
   private static let gapPause = Duration.seconds(1)
   private static let requestsMax = 1_000
   /// The limit per producer, which allows for its in-flight requests and some abandoned ones.
-  private static let ofOneMax = 2 * Int(SequenceGaps.underWayMax)
+  private static let perProducerMax = 2 * Int(SequenceGaps.inFlightMax)
 
   private var requests: [(id: UInt64, request: Request)] = []
   private var lastID: UInt64 = 0
   var isEmpty: Bool { requests.isEmpty }
 
-  static func pause(_ early: Early, of stamp: ProducerStamp) -> Duration {
+  static func pause(_ early: WaitReason, of stamp: ProducerStamp) -> Duration {
     guard early == .first else { return gapPause }
-    return (2..<SequenceGaps.underWayMax).contains(stamp.sequence) ? lateFirstPause : firstPause
+    return (2..<SequenceGaps.inFlightMax).contains(stamp.sequence) ? lateFirstPause : firstPause
   }
 
   func status(of stamp: ProducerStamp) -> WaitingRequest.Status {
@@ -97,7 +97,7 @@ struct EarlyRequests {
   /// Returns the ID for `expire`, or nil if too many requests are waiting.
   mutating func hold(_ request: Request) -> UInt64? {
     guard requests.count < Self.requestsMax,
-      requests.count(where: { $0.request.stamp.id == request.stamp.id }) < Self.ofOneMax
+      requests.count(where: { $0.request.stamp.id == request.stamp.id }) < Self.perProducerMax
     else { return nil }
     lastID += 1
     requests.append((lastID, request))
@@ -118,8 +118,8 @@ struct EarlyRequests {
   mutating func expire(_ id: UInt64) -> [(request: Request, isLast: Bool)] {
     guard let expired = requests.first(where: { $0.id == id })?.request else { return [] }
     // Among first requests, the lowest number proceeds, regardless of the order of arrival.
-    return remove(of: expired.stamp.id).enumerated().map { place, request in
-      (request, request.stamp == expired.stamp || (place == 0 && request.early == .first))
+    return remove(of: expired.stamp.id).enumerated().map { index, request in
+      (request, request.stamp == expired.stamp || (index == 0 && request.early == .first))
     }
   }
 

@@ -4,7 +4,7 @@ import Storage
 import Wire
 
 /// A producer's latest batches in one shard.
-struct ProducerTrace: Sendable, Equatable {
+struct ProducerHistory: Sendable, Equatable {
   struct Batch: Sendable, Equatable {
     var sequence: UInt64
     var start: Offset
@@ -36,8 +36,8 @@ public enum SpreadNote {
       isFirst = false
     }
     guard let bytes = annex?.readableBytesView, bytes.first == mark else { return nil }
-    return bytes.dropFirst().enumerated().flatMap { place, byte in
-      (0..<8).filter { byte & (1 << UInt8($0)) != 0 }.map { 8 * place + $0 }
+    return bytes.dropFirst().enumerated().flatMap { index, byte in
+      (0..<8).filter { byte & (1 << UInt8($0)) != 0 }.map { 8 * index + $0 }
     }
   }
 }
@@ -51,7 +51,7 @@ struct SequenceQueue {
     var shards: [Int]
   }
 
-  private static let knownMax = 2 * Int(SequenceGaps.underWayMax)
+  private static let knownMax = 2 * Int(SequenceGaps.inFlightMax)
 
   private var epoch: UInt64 = 0
   /// Sorted by sequence number.
@@ -59,21 +59,21 @@ struct SequenceQueue {
   private var gaps = SequenceGaps()
   /// Requests that are missing from some or all of their shards after a restart. The producer is expected to retry
   /// them.
-  private var torn: [(sequence: UInt64, missing: [Int])] = []
+  private var partial: [(sequence: UInt64, missing: [Int])] = []
   /// Whether the shards confirmed a gap wider than the in-flight limit, which means that the producer skips numbers.
   var skipsWidely = false
   /// A request below this number may have been stored and then evicted from its shard's history.
-  private var forgottenBelow: UInt64 = 0
+  private var evictedBelow: UInt64 = 0
 
   /// - Parameter traces: The producer's history in each shard.
-  init(_ traces: [(shard: Int, trace: ProducerTrace)], now: Timestamp) {
-    epoch = traces.map(\.trace.epoch).max() ?? 0
-    forget(traces)
+  init(_ histories: [(shard: Int, history: ProducerHistory)], now: Timestamp) {
+    epoch = histories.map(\.history.epoch).max() ?? 0
+    forget(histories)
     var last: [Int: UInt64] = [:]
     var shards: [UInt64: (there: Set<Int>, meant: Set<Int>)] = [:]
-    for (shard, trace) in traces where trace.epoch == epoch {
-      last[shard] = trace.batches.last?.sequence
-      for batch in trace.batches {
+    for (shard, history) in histories where history.epoch == epoch {
+      last[shard] = history.batches.last?.sequence
+      for batch in history.batches {
         shards[batch.sequence, default: ([], [])].there.insert(shard)
         shards[batch.sequence]!.meant.formUnion(batch.shards + [shard])
       }
@@ -84,38 +84,38 @@ struct SequenceQueue {
     for request in known {
       let sequence = request.sequence
       // A request to other shards did not have to wait for the numbers in between, so they may still be missing.
-      if let before { awaitThose(between: before, and: sequence) }
+      if let before { awaitNumbers(between: before, and: sequence) }
       // A shard with a later batch has also stored its part of this request, and has since evicted it.
       let missing = (shards[sequence].map { $0.meant.subtracting($0.there) } ?? [])
         .filter { last[$0].map { $0 < sequence } ?? true }
-      if !missing.isEmpty { torn.append((sequence, missing.sorted())) }
+      if !missing.isEmpty { partial.append((sequence, missing.sorted())) }
       before = sequence
     }
   }
 
-  private mutating func forget(_ traces: [(shard: Int, trace: ProducerTrace)]) {
-    for (_, trace) in traces
-    where trace.epoch == epoch && trace.batches.count >= ProducerTable.batchesKept {
-      forgottenBelow = max(forgottenBelow, trace.batches[0].sequence)
+  private mutating func forget(_ histories: [(shard: Int, history: ProducerHistory)]) {
+    for (_, history) in histories
+    where history.epoch == epoch && history.batches.count >= ProducerTable.batchesKept {
+      evictedBelow = max(evictedBelow, history.batches[0].sequence)
     }
   }
 
   /// Merges the shards' current histories.
-  mutating func add(_ traces: [(shard: Int, trace: ProducerTrace)]) {
-    forget(traces)
+  mutating func add(_ histories: [(shard: Int, history: ProducerHistory)]) {
+    forget(histories)
     let last = known.last?.sequence
-    for (shard, trace) in traces where trace.epoch == epoch {
-      for batch in trace.batches {
-        if let place = torn.firstIndex(where: { $0.sequence == batch.sequence }) {
-          torn[place].missing.removeAll { $0 == shard }
-          if torn[place].missing.isEmpty { torn.remove(at: place) }
+    for (shard, history) in histories where history.epoch == epoch {
+      for batch in history.batches {
+        if let index = partial.firstIndex(where: { $0.sequence == batch.sequence }) {
+          partial[index].missing.removeAll { $0 == shard }
+          if partial[index].missing.isEmpty { partial.remove(at: index) }
         }
         let shards = Set(batch.shards + [shard])
-        if let place = known.firstIndex(where: { $0.sequence == batch.sequence }) {
-          known[place].shards = shards.union(known[place].shards).sorted()
+        if let index = known.firstIndex(where: { $0.sequence == batch.sequence }) {
+          known[index].shards = shards.union(known[index].shards).sorted()
         } else {
-          let place = known.firstIndex { $0.sequence > batch.sequence } ?? known.endIndex
-          known.insert(Known(sequence: batch.sequence, shards: shards.sorted()), at: place)
+          let index = known.firstIndex { $0.sequence > batch.sequence } ?? known.endIndex
+          known.insert(Known(sequence: batch.sequence, shards: shards.sorted()), at: index)
         }
       }
     }
@@ -123,19 +123,19 @@ struct SequenceQueue {
     // The numbers in between are still awaited, although a later request has been stored.
     guard var before = last else { return }
     for request in known where request.sequence > before {
-      awaitThose(between: before, and: request.sequence)
+      awaitNumbers(between: before, and: request.sequence)
       before = request.sequence
     }
   }
 
   /// Marks the numbers in a narrow gap as awaited. A gap wider than the in-flight limit is intentional.
-  private mutating func awaitThose(between before: UInt64, and next: UInt64) {
-    guard next - before <= SequenceGaps.underWayMax else { return }
-    torn += ((before + 1)..<next).filter { $0 >= forgottenBelow && !gaps.isRefused($0) }
+  private mutating func awaitNumbers(between before: UInt64, and next: UInt64) {
+    guard next - before <= SequenceGaps.inFlightMax else { return }
+    partial += ((before + 1)..<next).filter { $0 >= evictedBelow && !gaps.isRejected($0) }
       .map { ($0, []) }
   }
 
-  func early(_ stamp: ProducerStamp) -> Early? {
+  func early(_ stamp: ProducerStamp) -> WaitReason? {
     guard !known.isEmpty, stamp.epoch == epoch else {
       return stamp.epoch < epoch || stamp.sequence == 0 ? nil : .first
     }
@@ -152,18 +152,18 @@ struct SequenceQueue {
 
   /// Whether some shards lack the request although later ones are known. Its retry must then be stored, not just
   /// deduplicated.
-  private func isTorn(_ stamp: ProducerStamp) -> Bool {
-    torn.contains { $0.sequence == stamp.sequence }
+  private func isPartial(_ stamp: ProducerStamp) -> Bool {
+    partial.contains { $0.sequence == stamp.sequence }
   }
 
   /// Returns the sequence number that the request must wait for, or nil if there is none or the request is a duplicate.
   private func missing(before stamp: ProducerStamp) -> UInt64? {
-    guard let last = known.last?.sequence, stamp.sequence > last || isTorn(stamp) else {
+    guard let last = known.last?.sequence, stamp.sequence > last || isPartial(stamp) else {
       return nil
     }
-    let torn = torn.lazy.map(\.sequence)
-      .filter { $0 < stamp.sequence && stamp.sequence - $0 < SequenceGaps.underWayMax }.min()
-    return torn ?? gaps.awaited(before: stamp.sequence, after: last)
+    let partial = partial.lazy.map(\.sequence)
+      .filter { $0 < stamp.sequence && stamp.sequence - $0 < SequenceGaps.inFlightMax }.min()
+    return partial ?? gaps.awaited(before: stamp.sequence, after: last)
   }
 
   /// Admits a request whose wait has ended.
@@ -173,48 +173,48 @@ struct SequenceQueue {
   ) throws(AppendError) -> [UInt64?] {
     if stamp.epoch < epoch { throw .staleProducer(current: epoch) }
     if stamp.epoch > epoch {
-      (epoch, known, gaps, torn) = (stamp.epoch, [], SequenceGaps(), [])
+      (epoch, known, gaps, partial) = (stamp.epoch, [], SequenceGaps(), [])
     }
-    if let last = known.last?.sequence, stamp.sequence > last || isTorn(stamp) {
+    if let last = known.last?.sequence, stamp.sequence > last || isPartial(stamp) {
       let missing = missing(before: stamp)
-      if let missing, !gaps.giveUp(now: now) { throw .sequenceGap(expected: missing) }
-      torn.removeAll { $0.sequence == stamp.sequence }
-      if missing != nil { forgetTorn() }
+      if let missing, !gaps.isGapExpired(now: now) { throw .sequenceGap(expected: missing) }
+      partial.removeAll { $0.sequence == stamp.sequence }
+      if missing != nil { abandonPartial() }
       // This also applies to a partially stored request, which others may have waited for.
-      gaps.took(stamp.sequence)
+      gaps.accepted(stamp.sequence)
     }
     let before = shards.map { shard in
       known.last { $0.sequence < stamp.sequence && $0.shards.contains(shard) }?.sequence
     }
-    if let place = known.firstIndex(where: { $0.sequence == stamp.sequence }) {
+    if let index = known.firstIndex(where: { $0.sequence == stamp.sequence }) {
       // The shards may have reported only a part of the request.
-      known[place].shards = Set(known[place].shards).union(shards).sorted()
+      known[index].shards = Set(known[index].shards).union(shards).sorted()
     } else {
-      let place = known.firstIndex { $0.sequence > stamp.sequence } ?? known.endIndex
-      known.insert(Known(sequence: stamp.sequence, shards: shards), at: place)
+      let index = known.firstIndex { $0.sequence > stamp.sequence } ?? known.endIndex
+      known.insert(Known(sequence: stamp.sequence, shards: shards), at: index)
       if known.count > Self.knownMax { known.removeFirst() }
     }
     return before
   }
 
   /// Stops waiting for the missing parts, because the producer does not retry them.
-  private mutating func forgetTorn() {
-    for (sequence, missing) in torn {
-      guard let place = known.firstIndex(where: { $0.sequence == sequence }) else { continue }
-      known[place].shards.removeAll { missing.contains($0) }
+  private mutating func abandonPartial() {
+    for (sequence, missing) in partial {
+      guard let index = known.firstIndex(where: { $0.sequence == sequence }) else { continue }
+      known[index].shards.removeAll { missing.contains($0) }
     }
-    torn = []
+    partial = []
   }
 
   /// Records a permanent rejection by `shards`, or before the request's shards were known (nil).
   mutating func refuse(_ stamp: ProducerStamp, by shards: [Int]?) {
     guard stamp.epoch == epoch else { return }
     guard let shards else {
-      torn.removeAll { $0.sequence == stamp.sequence }
+      partial.removeAll { $0.sequence == stamp.sequence }
       if let last = known.last?.sequence, stamp.sequence > last { gaps.refuse(stamp.sequence) }
       return
     }
-    guard let place = known.firstIndex(where: { $0.sequence == stamp.sequence }) else { return }
-    known[place].shards.removeAll { shards.contains($0) }
+    guard let index = known.firstIndex(where: { $0.sequence == stamp.sequence }) else { return }
+    known[index].shards.removeAll { shards.contains($0) }
   }
 }

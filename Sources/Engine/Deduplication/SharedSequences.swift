@@ -29,7 +29,7 @@ final class SharedSequences: Sendable {
     var stream: String
     /// Nil if the stream was deleted.
     var shard: Shard?
-    var batch: ProducerTrace.Batch
+    var batch: ProducerHistory.Batch
   }
   private struct State {
     weak var engine: Engine?
@@ -55,12 +55,14 @@ final class SharedSequences: Sendable {
   func attach(_ engine: Engine) { state.withLock { $0.engine = engine } }
 
   /// Keeps the evidence that one shard of a deleted stream held, because its producers may continue in other streams.
-  func streamDeleted(_ stream: String, traces: [(producer: String, trace: ProducerTrace)]) {
-    guard traces.count <= Self.producersMax else { return }
+  func streamDeleted(_ stream: String, histories: [(producer: String, history: ProducerHistory)]) {
+    guard histories.count <= Self.producersMax else { return }
     state.withLock { state in
-      if state.deleted.count + traces.count > Self.producersMax { state.deleted = [:] }
-      for (producer, trace) in traces {
-        let uses = trace.batches.map { (epoch: trace.epoch, use: Use(stream: stream, batch: $0)) }
+      if state.deleted.count + histories.count > Self.producersMax { state.deleted = [:] }
+      for (producer, history) in histories {
+        let uses = history.batches.map {
+          (epoch: history.epoch, use: Use(stream: stream, batch: $0))
+        }
         state.deleted[producer] = (state.deleted[producer, default: []] + uses)
           .sorted { ($0.epoch, $0.use.batch.sequence) < ($1.epoch, $1.use.batch.sequence) }
           .suffix(Self.deletedBatchesPerProducerMax)
@@ -160,7 +162,7 @@ final class SharedSequences: Sendable {
     let all = JoinAll<[Use]>(streams.count + 1) { [self] uses in
       let others = uses.dropFirst().filter { !$0.isEmpty } + deleted
       guard !others.isEmpty else { return reply(false) }
-      let verdicts = JoinAll<Bool>(others.count) { reply($0.contains(true)) }
+      let results = JoinAll<Bool>(others.count) { reply($0.contains(true)) }
       for (index, other) in others.enumerated() {
         Self.isSameCounter(uses[0], other, request, engine) { [self] isSame in
           if isSame {
@@ -168,18 +170,19 @@ final class SharedSequences: Sendable {
             let (stamp, sequence) = (request.stamp, request.stamp.sequence)
             request.skip(
               other.map(\.batch.sequence)
-                .filter { $0 < sequence && sequence - $0 < SequenceGaps.underWayMax }
+                .filter { $0 < sequence && sequence - $0 < SequenceGaps.inFlightMax }
                 .map { ProducerStamp(id: stamp.id, epoch: stamp.epoch, sequence: $0) })
           }
-          verdicts.finish(index, isSame)
+          results.finish(index, isSame)
         }
       }
     }
     for (index, stream) in ([stream] + streams).enumerated() {
-      engine.producers.traces(of: request.stamp.id, in: stream, on: request.executor) { traces in
-        let uses = ((try? traces.get()) ?? []).filter { $0.trace.epoch == request.stamp.epoch }
-          .flatMap { shard, trace in
-            trace.batches.map { Use(stream: stream.name, shard: stream.shards[shard], batch: $0) }
+      engine.producers.histories(of: request.stamp.id, in: stream, on: request.executor) {
+        histories in
+        let uses = ((try? histories.get()) ?? []).filter { $0.history.epoch == request.stamp.epoch }
+          .flatMap { shard, history in
+            history.batches.map { Use(stream: stream.name, shard: stream.shards[shard], batch: $0) }
           }
         all.finish(index, uses.sorted { $0.batch.sequence < $1.batch.sequence })
       }

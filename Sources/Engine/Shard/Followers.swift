@@ -26,9 +26,9 @@ final class Followers {
   }
 
   /// The most followers to notify synchronously. One append can reach a thousand shards, each with many followers.
-  private static let atOnce = 2
+  private static let synchronousMax = 2
   /// The most followers to notify in one executor job, so that other work can run in between.
-  static let inOneJob = 64
+  static let perJobMax = 64
 
   private let executor: any Executor
   private let mailboxes: Mailboxes
@@ -65,45 +65,45 @@ final class Followers {
 
   private func remove(_ follower: Follower) {
     follower.hasLeft = true
-    let place = all.partitionPoint { $0.id < follower.id }
-    if place < all.count, all[place] === follower { all.remove(at: place) }
+    let index = all.partitionPoint { $0.id < follower.id }
+    if index < all.count, all[index] === follower { all.remove(at: index) }
   }
 
   /// Delivers `event` to every follower, after all earlier events.
-  func tell(_ event: Engine.FollowEvent) { tell(event, all) }
+  func publish(_ event: Engine.FollowEvent) { publish(event, all) }
 
   /// Delivers the final event and removes all followers. One that rejoins immediately counts as a new follower.
   func end(gone: Bool) {
     let ended = all
     all = []
-    tell(.ended(gone: gone), ended)
+    publish(.ended(gone: gone), ended)
   }
 
-  private func tell(_ event: Engine.FollowEvent, _ followers: [Follower]) {
+  private func publish(_ event: Engine.FollowEvent, _ followers: [Follower]) {
     guard !followers.isEmpty else { return }
-    if rounds.isEmpty, followers.count <= Self.atOnce {
-      for follower in followers { tell(event, to: follower) }
+    if rounds.isEmpty, followers.count <= Self.synchronousMax {
+      for follower in followers { publish(event, to: follower) }
       return
     }
     rounds.append(Round(event: event, followers: followers))
-    if rounds.count == 1 { goOnLater() }
+    if rounds.count == 1 { scheduleNextBatch() }
   }
 
-  private func goOnLater() {
+  private func scheduleNextBatch() {
     let followers = Confined(self, to: executor)
     executor.execute { followers.value.proceed() }
   }
 
   private func proceed() {
     guard var round = rounds.first else { return }
-    let end = min(round.next + Self.inOneJob, round.followers.count)
-    for follower in round.followers[round.next..<end] { tell(round.event, to: follower) }
+    let end = min(round.next + Self.perJobMax, round.followers.count)
+    for follower in round.followers[round.next..<end] { publish(round.event, to: follower) }
     round.next = end
     if end < round.followers.count { rounds[0] = round } else { rounds.removeFirst() }
-    if !rounds.isEmpty { goOnLater() }
+    if !rounds.isEmpty { scheduleNextBatch() }
   }
 
-  private func tell(_ event: Engine.FollowEvent, to follower: Follower) {
+  private func publish(_ event: Engine.FollowEvent, to follower: Follower) {
     guard !follower.hasLeft else { return }
     let deliver = follower.deliver
     mailboxes.post(to: follower.executor) { deliver(event) }

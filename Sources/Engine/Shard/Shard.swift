@@ -22,15 +22,15 @@ public final class Shard: Sendable {
   /// The executor on which all of the shard's operations run.
   public let executor: any Executor
 
-  private let tailNow: Atomic<UInt64>
-  private let earliestNow: Atomic<UInt64>
-  private let bytesNow: Atomic<Int>
-  private let workNow = Atomic<Int>(0)
-  private let removedNow = Atomic<Bool>(false)
-  private let epochNow = Atomic<UInt64>(0)
+  private let publishedTail: Atomic<UInt64>
+  private let publishedEarliest: Atomic<UInt64>
+  private let publishedBytes: Atomic<Int>
+  private let totalWork = Atomic<Int>(0)
+  private let publishedRemoved = Atomic<Bool>(false)
+  private let knownEpoch = Atomic<UInt64>(0)
   /// The cached placement: the map's version in the upper 48 bits, and the owner's node index in the lower 16.
-  private let homeNow = Atomic<UInt64>(0)
-  private let roomNow = Atomic<Int64>(.min)
+  private let cachedPlacement = Atomic<UInt64>(0)
+  private let capacityAt = Atomic<Int64>(.min)
   private let timeKnown = Mutex<(offset: Offset, time: Timestamp)?>(nil)
   private let trimWatchers = Mutex(TrimWatchers())
   let local: Confined<LocalState>
@@ -55,19 +55,19 @@ public final class Shard: Sendable {
     self.index = index
     self.shardCount = shardCount
     self.executor = executor
-    tailNow = Atomic(summary.tail.rawValue)
-    earliestNow = Atomic(summary.earliest.rawValue)
-    bytesNow = Atomic(summary.bytes)
+    publishedTail = Atomic(summary.tail.rawValue)
+    publishedEarliest = Atomic(summary.earliest.rawValue)
+    publishedBytes = Atomic(summary.bytes)
     local = Confined(LocalState(), to: executor)
   }
 
   /// The offset after the last durable record.
-  public var tail: Offset { Offset(tailNow.load(ordering: .acquiring)) }
+  public var tail: Offset { Offset(publishedTail.load(ordering: .acquiring)) }
   /// The offset of the first retained record.
-  public var earliest: Offset { Offset(earliestNow.load(ordering: .acquiring)) }
-  public var bytes: Int { bytesNow.load(ordering: .relaxed) }
+  public var earliest: Offset { Offset(publishedEarliest.load(ordering: .acquiring)) }
+  public var bytes: Int { publishedBytes.load(ordering: .relaxed) }
   /// Whether the shard's stream was deleted.
-  public var isRemoved: Bool { removedNow.load(ordering: .acquiring) }
+  public var isRemoved: Bool { publishedRemoved.load(ordering: .acquiring) }
 
   /// The key hashes that belong to this shard.
   public var keyRange: ClosedRange<UInt64> {
@@ -83,23 +83,23 @@ public final class Shard: Sendable {
   }
 
   /// The bytes that this node has appended to the shard since it started, plus `frameWork` per frame.
-  var work: Int { workNow.load(ordering: .relaxed) }
+  var work: Int { totalWork.load(ordering: .relaxed) }
   private static let frameWork = 4 << 10
 
   func publish(tail: Offset, adding frames: [Frame]) {
     let bytes = frames.reduce(0) { $0 + $1.byteCount }
-    workNow.wrappingAdd(bytes + frames.count * Self.frameWork, ordering: .relaxed)
-    bytesNow.wrappingAdd(bytes, ordering: .relaxed)
-    tailNow.store(tail.rawValue, ordering: .releasing)
+    totalWork.wrappingAdd(bytes + frames.count * Self.frameWork, ordering: .relaxed)
+    publishedBytes.wrappingAdd(bytes, ordering: .relaxed)
+    publishedTail.store(tail.rawValue, ordering: .releasing)
   }
   func publish(earliest: Offset, bytes: Int) {
-    bytesNow.store(bytes, ordering: .relaxed)
+    publishedBytes.store(bytes, ordering: .relaxed)
     learn(earliest: earliest)
   }
-  func publish(roomAt time: Timestamp) { roomNow.store(time.milliseconds, ordering: .relaxed) }
+  func publish(roomAt time: Timestamp) { capacityAt.store(time.milliseconds, ordering: .relaxed) }
   /// The time at which the deduplication table that last rejected a request has capacity again.
-  public var roomAt: Timestamp { Timestamp(milliseconds: roomNow.load(ordering: .relaxed)) }
-  func publishRemoved() { removedNow.store(true, ordering: .releasing) }
+  public var roomAt: Timestamp { Timestamp(milliseconds: capacityAt.load(ordering: .relaxed)) }
+  func publishRemoved() { publishedRemoved.store(true, ordering: .releasing) }
 
   // MARK: Record timestamps
 
@@ -113,35 +113,35 @@ public final class Shard: Sendable {
 
   /// Returns the owner's cached node index, if it was computed for the placement map with this version.
   func home(in serial: UInt64) -> Int? {
-    let known = homeNow.load(ordering: .relaxed)
+    let known = cachedPlacement.load(ordering: .relaxed)
     return known >> 16 == serial ? Int(known & 0xffff) : nil
   }
   func keep(home: Int, in serial: UInt64) {
-    homeNow.store(serial << 16 | UInt64(home), ordering: .relaxed)
+    cachedPlacement.store(serial << 16 | UInt64(home), ordering: .relaxed)
   }
 
   /// The last known epoch of the shard's owner.
-  var epoch: Epoch { Epoch(epochNow.load(ordering: .relaxed)) }
+  var epoch: Epoch { Epoch(knownEpoch.load(ordering: .relaxed)) }
 
   /// Applies the status that the owner reported, unless a newer one is known.
   func learn(_ summary: ShardSummary, _ epoch: Epoch) {
-    epochNow.max(epoch.rawValue, ordering: .relaxed)
+    knownEpoch.max(epoch.rawValue, ordering: .relaxed)
     learn(earliest: summary.earliest)
     guard summary.tail >= tail else { return }
-    bytesNow.store(summary.bytes, ordering: .relaxed)
-    tailNow.max(summary.tail.rawValue, ordering: .acquiringAndReleasing)
+    publishedBytes.store(summary.bytes, ordering: .relaxed)
+    publishedTail.max(summary.tail.rawValue, ordering: .acquiringAndReleasing)
   }
   func learn(earliest: Offset) {
-    let (before, now) = earliestNow.max(earliest.rawValue, ordering: .acquiringAndReleasing)
+    let (before, now) = publishedEarliest.max(earliest.rawValue, ordering: .acquiringAndReleasing)
     guard now > before else { return }
-    for watcher in trimWatchers.withLock({ $0.all }) { watcher.tell() }
+    for watcher in trimWatchers.withLock({ $0.all }) { watcher.notify() }
   }
 
-  /// Calls `tell` on any thread after each trim, for as long as the caller retains the result.
-  func watchTrims(_ tell: @escaping @Sendable () -> Void) -> TrimWatch {
+  /// Calls `notify` on any thread after each trim, for as long as the caller retains the result.
+  func watchTrims(_ notify: @escaping @Sendable () -> Void) -> TrimWatch {
     let id = trimWatchers.withLock { watchers in
       watchers.lastID += 1
-      watchers.all.append(TrimWatchers.Watcher(id: watchers.lastID, tell: tell))
+      watchers.all.append(TrimWatchers.Watcher(id: watchers.lastID, notify: notify))
       return watchers.lastID
     }
     return TrimWatch(self, id)
@@ -150,7 +150,7 @@ public final class Shard: Sendable {
   private struct TrimWatchers {
     struct Watcher {
       let id: UInt64
-      let tell: @Sendable () -> Void
+      let notify: @Sendable () -> Void
     }
     /// An array in order of registration. Ordering by address would make simulations nondeterministic.
     var all: [Watcher] = []
@@ -174,7 +174,7 @@ public final class Shard: Sendable {
 
   func learn(tail: Offset, addingBytes bytes: Int) {
     guard tail > self.tail else { return }
-    bytesNow.wrappingAdd(bytes, ordering: .relaxed)
-    tailNow.max(tail.rawValue, ordering: .acquiringAndReleasing)
+    publishedBytes.wrappingAdd(bytes, ordering: .relaxed)
+    publishedTail.max(tail.rawValue, ordering: .acquiringAndReleasing)
   }
 }

@@ -58,9 +58,9 @@ final class ShardCore {
     precondition(durable <= tail, "durable \(durable), tail \(tail)")
     let isStamped = !draft.flags.isDisjoint(with: [.producer, .idempotency])
     let extras = isStamped ? draft.extras : .none
-    if isStamped, let known = try judge(extras, condition, now: now) { return .duplicate(known) }
+    if isStamped, let known = try classify(extras, condition, now: now) { return .duplicate(known) }
     if let expected = condition.expectedTail, expected != tail { throw .tailMoved(tail: tail) }
-    if let producer = extras.producer { try producers?.makeRoom(for: producer.id, now: now) }
+    if let producer = extras.producer { try producers?.evictIfFull(for: producer.id, now: now) }
 
     // Small clock skew is hidden. After a larger step the clock is trusted, because one wrong timestamp would otherwise
     // persist.
@@ -73,20 +73,21 @@ final class ShardCore {
     return .frame(frame)
   }
 
-  private func judge(
+  private func classify(
     _ extras: FrameExtras, _ condition: AppendCondition, now: Timestamp
   ) throws(AppendError) -> Range<Offset>? {
     guard let digest = extras.digest else { return nil }
     if let producer = extras.producer {
       if producers == nil, condition.order != nil { producers = ProducerTable(limits) }
       if producers != nil,
-        case .duplicate(let offsets) = try producers!.judge(producer, digest, condition, now: now)
+        case .duplicate(let offsets) = try producers!.classify(
+          producer, digest, condition, now: now)
       {
         return offsets
       }
     }
     if let key = extras.idempotencyKey, idempotency != nil,
-      case .duplicate(let offsets) = try idempotency!.judge(
+      case .duplicate(let offsets) = try idempotency!.classify(
         key, digest, durable: durable, now: now)
     {
       return offsets
@@ -114,36 +115,38 @@ final class ShardCore {
   // MARK: Producers
 
   /// Returns what a producer's batch must wait for, or nil if it can proceed.
-  func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> Early? {
+  func early(_ stamp: ProducerStamp, _ order: ProducerOrder) -> WaitReason? {
     (producers ?? ProducerTable(limits)).early(stamp, order)
   }
 
   func refuse(_ stamp: ProducerStamp) { producers?.refuse(stamp) }
 
-  func trace(of producer: String) -> ProducerTrace? { producers?.trace(of: producer) }
+  func history(of producer: String) -> ProducerHistory? { producers?.history(of: producer) }
 
   /// The latest batches of every producer, by producer ID.
-  var producerTraces: [(producer: String, trace: ProducerTrace)] { producers?.traces ?? [] }
+  var producerHistories: [(producer: String, history: ProducerHistory)] {
+    producers?.histories ?? []
+  }
 
   /// Fences the batches of `producer` with a lower epoch. Returns its latest batch, which may not be durable yet.
   func claim(
     _ producer: String, epoch: UInt64, now: Timestamp
   ) throws(AppendError) -> ProducerPlace? {
     if producers == nil { producers = ProducerTable(limits) }
-    try producers!.makeRoom(for: producer, now: now)
+    try producers!.evictIfFull(for: producer, now: now)
     return try producers!.claim(producer, epoch: epoch, now: now)
   }
 
   /// Returns the latest durable batch of `producer`.
-  func place(of producer: String) -> ProducerPlace? {
-    producers?.place(of: producer, durable: durable)
+  func latestBatch(of producer: String) -> ProducerPlace? {
+    producers?.latestBatch(of: producer, durable: durable)
   }
 
   /// If `error` reports a full table, returns the time at which that table has capacity again.
-  func nextRoom(after error: AppendError) -> Timestamp? {
+  func nextCapacityAt(after error: AppendError) -> Timestamp? {
     switch error {
-    case .producersFull: producers?.nextRoom
-    case .idempotencyFull: idempotency?.nextRoom
+    case .producersFull: producers?.nextCapacityAt
+    case .idempotencyFull: idempotency?.nextCapacityAt
     default: nil
     }
   }

@@ -43,17 +43,17 @@ final class ShardOwner: LogClient, StoppableOwner {
   /// them.
   private var nextTrimmers: [Trimmer] = []
   /// The error for new calls while in-flight work is being finished.
-  private var refusal: AppendError?
+  private var rejection: AppendError?
   /// The epoch with which the log is open.
   private(set) var epoch = Epoch(0)
   /// Whether failed frames could reappear after a crash. The next durable write rules that out.
-  private var isInDoubt = false
+  private var hasUncertainWrites = false
   /// The lease, which exists only in a cluster.
-  private var term: OwnerTerm?
-  private var isProving = false
+  private var lease: OwnerLease?
+  private var isRenewing = false
   /// The callers that wait for the lease to be renewed.
-  private var termWaiters: [(AppendError?) -> Void] = []
-  private var early = EarlyRequests()
+  private var leaseWaiters: [(AppendError?) -> Void] = []
+  private var early = OutOfOrderRequests()
 
   init(_ shard: Shard, _ services: OwnerServices) {
     self.shard = shard
@@ -69,23 +69,23 @@ final class ShardOwner: LogClient, StoppableOwner {
   ) {
     let (bytes, bytesMax) = (draft.byteCount, services.log.frameBytesMax)
     guard bytes <= bytesMax else {
-      return answer(executor, reply, .failure(.tooLarge(bytes: bytes, bytesMax: bytesMax)))
+      return respond(executor, reply, .failure(.tooLarge(bytes: bytes, bytesMax: bytesMax)))
     }
-    if let refusal = services.refusal(of: draft, for: shard) {
-      return answer(executor, reply, .failure(refusal))
+    if let rejection = services.refusal(of: draft, for: shard) {
+      return respond(executor, reply, .failure(rejection))
     }
-    guard case .open(let core) = state, refusal == nil else {
+    guard case .open(let core) = state, rejection == nil else {
       let draft = draft
       return whenOpen { [self] opened in
         switch opened {
         case .success: append(draft, if: condition, on: executor, reply: reply)
-        case .failure(let error): answer(executor, reply, .failure(error))
+        case .failure(let error): respond(executor, reply, .failure(error))
         }
       }
     }
     if let deadline = condition.deadline, services.time.monotonic >= deadline {
       let late = AppendError.unavailable("the request deadline was exceeded", applied: .no)
-      return answer(executor, reply, .failure(late))
+      return respond(executor, reply, .failure(late))
     }
     if let order = condition.order, let stamp = draft.extras.producer,
       let early = core.early(stamp, order),
@@ -96,7 +96,7 @@ final class ShardOwner: LogClient, StoppableOwner {
     // The producer whose later requests may be waiting for this one.
     let producer = early.isEmpty ? nil : draft.extras.producer?.id
     guard services.log.room(for: shard.id) > 0 else {
-      return answer(executor, reply, .failure(.busy))
+      return respond(executor, reply, .failure(.busy))
     }
     let now = services.time.now
     if now.isFarAhead(of: core.lastTimestamp) || core.lastTimestamp.isFarAhead(of: now) {
@@ -108,14 +108,14 @@ final class ShardOwner: LogClient, StoppableOwner {
     } catch {
       staged = .failure(error)
     }
-    if case .failure(let error) = staged, let time = core.nextRoom(after: error) {
+    if case .failure(let error) = staged, let time = core.nextCapacityAt(after: error) {
       shard.publish(roomAt: time)
     }
     switch staged {
     case .failure(let error):
       refuse(error, condition, on: executor, reply: reply)
     case .success(.duplicate(let offsets)) where offsets.upperBound <= core.durable:
-      answer(executor, reply, .success(Appended(offsets: offsets, isDuplicate: true)))
+      respond(executor, reply, .success(Appended(offsets: offsets, isDuplicate: true)))
     case .success(.duplicate(let offsets)):
       wait(for: offsets, on: executor, reply: reply)
     case .success(.frame(let frame)):
@@ -123,7 +123,7 @@ final class ShardOwner: LogClient, StoppableOwner {
         Waiter(
           offsets: frame.baseOffset..<frame.endOffset, isDuplicate: false, executor: executor,
           reply: reply))
-      if term != nil { term!.sent(upTo: frame.endOffset, at: services.time.monotonic) }
+      if lease != nil { lease!.sent(upTo: frame.endOffset, at: services.time.monotonic) }
       services.log.append(frame)
       if let producer { advance(producer) }
     }
@@ -142,11 +142,11 @@ final class ShardOwner: LogClient, StoppableOwner {
       default: false
       }
     guard services.cluster != nil, isMissing else {
-      return answer(executor, reply, .failure(error))
+      return respond(executor, reply, .failure(error))
     }
     let mailboxes = services.mailboxes
-    confirm(epoch) { doubt in
-      mailboxes.post(to: executor) { reply(.failure(doubt ?? error)) }
+    confirm(epoch) { unconfirmed in
+      mailboxes.post(to: executor) { reply(.failure(unconfirmed ?? error)) }
     }
   }
 
@@ -158,8 +158,8 @@ final class ShardOwner: LogClient, StoppableOwner {
       Trimmer(before: shard.earliest, executor: shard.executor) { settled in
         switch settled {
         case .success: then(nil)
-        case .failure(.unavailable(let why, _)): then(.unavailable(why, applied: .no))
-        case .failure(.device(let why, _)): then(.device(why, applied: .no))
+        case .failure(.unavailable(let reason, _)): then(.unavailable(reason, applied: .no))
+        case .failure(.device(let reason, _)): then(.device(reason, applied: .no))
         case .failure(let error): then(error)
         }
       })
@@ -169,13 +169,13 @@ final class ShardOwner: LogClient, StoppableOwner {
   private func wait(
     for offsets: Range<Offset>, on executor: any Executor, reply: @escaping AppendReply
   ) {
-    let place = waiters.firstIndex { $0.offsets.upperBound > offsets.upperBound }
+    let index = waiters.firstIndex { $0.offsets.upperBound > offsets.upperBound }
     waiters.insert(
       Waiter(offsets: offsets, isDuplicate: true, executor: executor, reply: reply),
-      at: place ?? waiters.endIndex)
+      at: index ?? waiters.endIndex)
   }
 
-  private func answer(
+  private func respond(
     _ executor: any Executor, _ reply: @escaping AppendReply,
     _ result: Result<Appended, AppendError>
   ) {
@@ -185,7 +185,7 @@ final class ShardOwner: LogClient, StoppableOwner {
 
   /// Opens the log if needed, and calls `then` with the result.
   func whenOpen(_ then: @escaping (Result<Void, AppendError>) -> Void) {
-    if let refusal { return then(.failure(refusal)) }
+    if let rejection { return then(.failure(rejection)) }
     switch state {
     case .open: then(.success(()))
     case .ended(let error): then(.failure(error))
@@ -201,15 +201,15 @@ final class ShardOwner: LogClient, StoppableOwner {
   }
 
   private func openLog() {
-    epoch = services.cluster?.terms.current ?? services.epoch
+    epoch = services.cluster?.epochs.current ?? services.epoch
     let owner = Confined(self, to: shard.executor)
-    let asked = services.time.monotonic
+    let requestedAt = services.time.monotonic
     services.log.open(shard.id, epoch: epoch, client: self) { result in
-      owner.value.opened(result, asked: asked)
+      owner.value.opened(result, requestedAt: requestedAt)
     }
   }
 
-  private func opened(_ result: Result<ShardRecovery, LogError>, asked: Duration) {
+  private func opened(_ result: Result<ShardRecovery, LogError>, requestedAt: Duration) {
     guard case .opening(let queue) = state else { return }
     shard.executor.note("opening a shard")
     switch result {
@@ -219,23 +219,25 @@ final class ShardOwner: LogClient, StoppableOwner {
       let (owner, epoch, later) = (Confined(self, to: shard.executor), epoch, recovery)
       shard.executor.schedule(after: services.cluster!.ownerTerm) {
         guard owner.value.epoch == epoch else { return }
-        owner.value.opened(.success(later), asked: asked)
+        owner.value.opened(.success(later), requestedAt: requestedAt)
       }
     case .success(let recovery)
     where services.cluster != nil && recovery.summary.tail < shard.tail:
       // Another owner has written since this one opened the log.
-      if shard.epoch > epoch { return opened(.failure(.fenced(by: shard.epoch)), asked: asked) }
+      if shard.epoch > epoch {
+        return opened(.failure(.fenced(by: shard.epoch)), requestedAt: requestedAt)
+      }
       // This must not trap: NATS servers that lost their disks can lose acknowledged records.
       opened(
         .failure(
           .device(
             "the log ends at offset \(recovery.summary.tail), but it previously ended at "
               + "\(shard.tail)")),
-        asked: asked)
+        requestedAt: requestedAt)
     case .success(let recovery):
       if let cluster = services.cluster {
         shard.learn(recovery.summary, epoch)
-        term = OwnerTerm(cluster.ownerTerm, asked: asked)
+        lease = OwnerLease(cluster.ownerTerm, requestedAt: requestedAt)
       }
       precondition(
         recovery.summary.tail == shard.tail,
@@ -244,8 +246,8 @@ final class ShardOwner: LogClient, StoppableOwner {
       state = .open(
         ShardCore(shard: shard.id, epoch: epoch, recovery: recovery, limits: services.limits))
       for then in queue { then(.success(())) }
-    case .failure(.fenced(let other)) where isOurs:
-      overrule(other)
+    case .failure(.fenced(let other)) where isAssignedHere:
+      reopenWithNewEpoch(other)
     case .failure(let error):
       // The next call tries again.
       state = .closed
@@ -254,21 +256,21 @@ final class ShardOwner: LogClient, StoppableOwner {
   }
 
   /// Reopens the log with a new epoch, because another node has owned the shard since this epoch was claimed.
-  private func overrule(_ epoch: Epoch) {
+  private func reopenWithNewEpoch(_ epoch: Epoch) {
     let owner = Confined(self, to: shard.executor)
-    services.cluster!.terms.raise(above: epoch, on: shard.executor) { raised in
+    services.cluster!.epochs.raise(above: epoch, on: shard.executor) { raised in
       let owner = owner.value
       guard case .opening = owner.state else { return }
       switch raised {
       case .success: owner.openLog()
       case .failure(let error):
-        owner.opened(.failure(.lost("\(error)")), asked: owner.services.time.monotonic)
+        owner.opened(.failure(.lost("\(error)")), requestedAt: owner.services.time.monotonic)
       }
     }
   }
 
   /// Whether the current view assigns the shard to this node.
-  private var isOurs: Bool { services.cluster?.home(of: shard) == .here }
+  private var isAssignedHere: Bool { services.cluster?.home(of: shard) == .here }
 
   // MARK: Log events
 
@@ -276,28 +278,28 @@ final class ShardOwner: LogClient, StoppableOwner {
     guard case .open(let core) = state, let last = frames.last else { return }
     core.commit(upTo: last.endOffset)
     let durable = core.durable
-    isInDoubt = false
-    term?.accepted(upTo: durable)
+    hasUncertainWrites = false
+    lease?.accepted(upTo: durable)
     self.shard.publish(tail: durable, adding: frames)
-    if !followers.isEmpty { followers.tell(.records(FrameChunk(frames))) }
-    answerWaiters(upTo: durable)
+    if !followers.isEmpty { followers.publish(.records(FrameChunk(frames))) }
+    replyToWaiters(upTo: durable)
   }
 
-  private func answerWaiters(upTo durable: Offset) {
-    var answered = 0
-    while answered < waiters.count, waiters[answered].offsets.upperBound <= durable {
-      answered += 1
+  private func replyToWaiters(upTo durable: Offset) {
+    var readyCount = 0
+    while readyCount < waiters.count, waiters[readyCount].offsets.upperBound <= durable {
+      readyCount += 1
     }
-    guard answered > 0 else { return }
-    let ready = Array(waiters[..<answered])
-    waiters.removeFirst(answered)
+    guard readyCount > 0 else { return }
+    let ready = Array(waiters[..<readyCount])
+    waiters.removeFirst(readyCount)
     for waiter in ready {
       let appended = Appended(offsets: waiter.offsets, isDuplicate: waiter.isDuplicate)
       if !waiter.isDuplicate {
         services.meters.records.wrappingAdd(
           waiter.offsets.upperBound.distance(from: waiter.offsets.lowerBound), ordering: .relaxed)
       }
-      answer(waiter.executor, waiter.reply, .success(appended))
+      respond(waiter.executor, waiter.reply, .success(appended))
     }
   }
 
@@ -313,9 +315,9 @@ final class ShardOwner: LogClient, StoppableOwner {
     case .full, .fenced, .gone: applied = .no
     case .device, .damaged, .lost:
       applied = .maybe
-      isInDoubt = true
+      hasUncertainWrites = true
     }
-    term?.lost()
+    lease?.lost()
     let failed = waiters
     waiters = []
     if error == .full, !failed.isEmpty {
@@ -327,7 +329,7 @@ final class ShardOwner: LogClient, StoppableOwner {
       failTrimmers(AppendError(error, applied: applied))
     }
     for waiter in failed {
-      answer(waiter.executor, waiter.reply, .failure(AppendError(error, applied: applied)))
+      respond(waiter.executor, waiter.reply, .failure(AppendError(error, applied: applied)))
     }
     switch error {
     case .fenced, .lost:
@@ -342,7 +344,7 @@ final class ShardOwner: LogClient, StoppableOwner {
 
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int) {
     self.shard.publish(earliest: earliest, bytes: bytes)
-    isInDoubt = false
+    hasUncertainWrites = false
     let done = trimmers
     trimmers = []
     for trimmer in done {
@@ -424,15 +426,15 @@ final class ShardOwner: LogClient, StoppableOwner {
   // MARK: Shutdown
 
   func refuse() {
-    refusal = .stopping
-    letGo()
+    rejection = .stopping
+    endOutOfOrderWaits()
   }
 
   /// Finishes the in-flight work and releases the log, because the shard has moved to another node.
   func release() {
-    guard refusal == nil, isOpen else { return }
-    refusal = .fenced
-    letGo()
+    guard rejection == nil, isOpen else { return }
+    rejection = .fenced
+    endOutOfOrderWaits()
     awaitRelease()
   }
 
@@ -449,12 +451,12 @@ final class ShardOwner: LogClient, StoppableOwner {
   private func finishRelease() {
     if case .ended = state { return }
     state = .closed
-    if case .fenced = refusal { refusal = nil }
+    if case .fenced = rejection { rejection = nil }
     followers.end(gone: false)
   }
 
   /// Whether the log is open and is not being released.
-  var isAnswering: Bool { if refusal == nil, case .open = state { true } else { false } }
+  var isServing: Bool { if rejection == nil, case .open = state { true } else { false } }
 
   /// Whether the log is open or being opened.
   var isOpen: Bool {
@@ -469,16 +471,16 @@ final class ShardOwner: LogClient, StoppableOwner {
     let opening: [(Result<Void, AppendError>) -> Void]
     if case .opening(let queue) = state { opening = queue } else { opening = [] }
     if error == .gone, case .open(let core) = state, let stream = shard.streamName {
-      services.sharedSequences.streamDeleted(stream, traces: core.producerTraces)
+      services.sharedSequences.streamDeleted(stream, histories: core.producerHistories)
     }
     state = .ended(error)
     for then in opening { then(.failure(error)) }
     let failed = waiters
     waiters = []
-    for waiter in failed { answer(waiter.executor, waiter.reply, .failure(error)) }
+    for waiter in failed { respond(waiter.executor, waiter.reply, .failure(error)) }
     failTrimmers(error)
     followers.end(gone: error == .gone)
-    letGo()
+    endOutOfOrderWaits()
   }
 
   func stop() { end(.stopping) }
@@ -494,28 +496,28 @@ final class ShardOwner: LogClient, StoppableOwner {
 extension ShardOwner {
   /// Calls `then` once this is certainly the shard's only owner, or with an error. The call is immediate on a single
   /// server, and in a cluster while the lease is valid.
-  func whenSole(_ then: @escaping (AppendError?) -> Void) {
+  func whenExclusive(_ then: @escaping (AppendError?) -> Void) {
     guard services.cluster != nil else { return then(nil) }
-    guard isAnswering, let term else { return then(.fenced) }
+    guard isServing, let lease else { return then(.fenced) }
     let now = services.time.monotonic
-    if term.isAging(at: now) { prove(now) }
-    guard !term.holds(at: now) else { return then(nil) }
-    termWaiters.append(then)
+    if lease.needsRenewal(at: now) { renewLease(now) }
+    guard !lease.isValid(at: now) else { return then(nil) }
+    leaseWaiters.append(then)
   }
 
-  /// Like `whenSole`, for callers that only need the latest state. An unresponsive log acknowledges no writes from any
+  /// Like `whenExclusive`, for callers that only need the latest state. An unresponsive log acknowledges no writes from any
   /// node, so the local state is then the latest, unless this owner was also stalled.
-  private func whenNewest(_ then: @escaping (AppendError?) -> Void) {
+  private func whenCurrent(_ then: @escaping (AppendError?) -> Void) {
     var waiting: ((AppendError?) -> Void)? = then
-    func end(_ doubt: AppendError?) {
+    func end(_ error: AppendError?) {
       guard let then = waiting else { return }
       waiting = nil
-      switch doubt {
+      switch error {
       case .unavailable, .device: then(nil)
-      default: then(doubt)
+      default: then(error)
       }
     }
-    whenSole(end)
+    whenExclusive(end)
     guard waiting != nil else { return }
     let late = Confined({ end(nil) }, to: shard.executor)
     shard.executor.schedule(after: Self.silence) { late.value() }
@@ -524,31 +526,33 @@ extension ShardOwner {
   private static let silence = Duration.seconds(2)
 
   /// Whether this is certainly the only owner, without a call to the log.
-  var isSole: Bool {
-    guard isAnswering else { return false }
-    guard let term else { return services.cluster == nil }
-    return term.holds(at: services.time.monotonic)
+  var isExclusive: Bool {
+    guard isServing else { return false }
+    guard let lease else { return services.cluster == nil }
+    return lease.isValid(at: services.time.monotonic)
   }
 
   /// Renews the lease with one write for all waiting callers.
-  private func prove(_ now: Duration, isAgain: Bool = false) {
-    guard !isProving else { return }
-    isProving = true
+  private func renewLease(_ now: Duration, isAgain: Bool = false) {
+    guard !isRenewing else { return }
+    isRenewing = true
     let (owner, epoch) = (Confined(self, to: shard.executor), epoch)
-    confirm(epoch) { doubt in owner.value.heardProof(doubt, since: now, isAgain: isAgain) }
+    confirm(epoch) { error in owner.value.renewalCompleted(error, since: now, isAgain: isAgain) }
   }
 
-  private func heardProof(_ doubt: AppendError?, since sent: Duration, isAgain: Bool) {
-    isProving = false
-    if doubt == nil { term?.proved(since: sent) }
-    guard !termWaiters.isEmpty else { return }
+  private func renewalCompleted(_ error: AppendError?, since sent: Duration, isAgain: Bool) {
+    isRenewing = false
+    if error == nil { lease?.renewed(since: sent) }
+    guard !leaseWaiters.isEmpty else { return }
     let now = services.time.monotonic
     // This process may have stalled since it sent the renewal. If the lease expires twice in a row, the log itself is
     // slow, and no other node can have taken over the shard faster.
-    if doubt == nil, let term, !term.holds(at: now), !isAgain { return prove(now, isAgain: true) }
-    let waiting = termWaiters
-    termWaiters = []
-    for then in waiting { then(doubt) }
+    if error == nil, let lease, !lease.isValid(at: now), !isAgain {
+      return renewLease(now, isAgain: true)
+    }
+    let waiting = leaseWaiters
+    leaseWaiters = []
+    for then in waiting { then(error) }
   }
 }
 
@@ -557,13 +561,13 @@ extension ShardOwner {
 extension ShardOwner {
   /// Holds a request that overtook its predecessors. Returns false if its wait has ended.
   private func hold(
-    _ draft: FrameDraft, _ stamp: ProducerStamp, _ early: Early, if condition: AppendCondition,
+    _ draft: FrameDraft, _ stamp: ProducerStamp, _ early: WaitReason, if condition: AppendCondition,
     on executor: any Executor, reply: @escaping AppendReply
   ) -> Bool {
     let now = services.time.monotonic
-    let latest = now + EarlyRequests.pause(early, of: stamp)
+    let latest = now + OutOfOrderRequests.pause(early, of: stamp)
     let end = condition.waitsUntil ?? min(latest, condition.deadline ?? latest)
-    let request = EarlyRequests.Request(stamp: stamp, early: early) { [self] isLast in
+    let request = OutOfOrderRequests.Request(stamp: stamp, early: early) { [self] isLast in
       var condition = condition
       condition.waitsUntil = isLast ? now : end
       append(draft, if: condition, on: executor, reply: reply)
@@ -602,45 +606,45 @@ extension ShardOwner {
   }
 
   /// Replies with the producer's latest batches, and opens the log if needed.
-  func trace(
+  func history(
     of producer: String,
-    _ reply: @escaping @Sendable (Result<ProducerTrace?, AppendError>) -> Void
+    _ reply: @escaping @Sendable (Result<ProducerHistory?, AppendError>) -> Void
   ) {
-    whenOpenAndNewest { [self] opened in
+    whenOpenAndCurrent { [self] opened in
       guard case .success = opened, case .open(let core) = state else {
         return reply(.failure(opened.failure ?? .stopping))
       }
-      guard let trace = core.trace(of: producer) else { return reply(.success(nil)) }
-      guard let last = trace.batches.last?.start, last >= core.durable else {
-        return readSpread(of: trace, next: 0, reply)
+      guard let history = core.history(of: producer) else { return reply(.success(nil)) }
+      guard let last = history.batches.last?.start, last >= core.durable else {
+        return readRequestShards(of: history, next: 0, reply)
       }
       // The request's other shards are read from the log, so the batch must be durable first.
       let owner = Confined(self, to: shard.executor)
       wait(for: last..<(last + 1), on: shard.executor) { stored in
         switch stored {
-        case .success: owner.value.readSpread(of: trace, next: 0, reply)
+        case .success: owner.value.readRequestShards(of: history, next: 0, reply)
         // The batch was rolled back, so the history has changed.
-        case .failure: owner.executor.execute { owner.value.trace(of: producer, reply) }
+        case .failure: owner.executor.execute { owner.value.history(of: producer, reply) }
         }
       }
     }
   }
 
   /// Reads each batch's annex to find the other shards of its request.
-  private func readSpread(
-    of trace: ProducerTrace, next: Int,
-    _ reply: @escaping @Sendable (Result<ProducerTrace?, AppendError>) -> Void
+  private func readRequestShards(
+    of history: ProducerHistory, next: Int,
+    _ reply: @escaping @Sendable (Result<ProducerHistory?, AppendError>) -> Void
   ) {
-    guard next < trace.batches.count else { return reply(.success(trace)) }
+    guard next < history.batches.count else { return reply(.success(history)) }
     let owner = Confined(self, to: shard.executor)
     services.log.read(
-      shard.id, from: trace.batches[next].start, bytesMax: 1, on: shard.executor
+      shard.id, from: history.batches[next].start, bytesMax: 1, on: shard.executor
     ) { outcome in
-      var trace = trace
-      if case .frames(let chunk) = outcome, chunk.start == trace.batches[next].start {
-        trace.batches[next].shards = SpreadNote.shards(in: chunk) ?? []
+      var history = history
+      if case .frames(let chunk) = outcome, chunk.start == history.batches[next].start {
+        history.batches[next].shards = SpreadNote.shards(in: chunk) ?? []
       }
-      owner.value.readSpread(of: trace, next: next + 1, reply)
+      owner.value.readRequestShards(of: history, next: next + 1, reply)
     }
   }
 
@@ -648,7 +652,7 @@ extension ShardOwner {
     _ producer: String, epoch: UInt64, on executor: any Executor, reply: @escaping ClaimReply
   ) {
     let mailboxes = services.mailboxes
-    whenOpenAndNewest { [self] opened in
+    whenOpenAndCurrent { [self] opened in
       guard case .success = opened, case .open(let core) = state else {
         let error = opened.failure ?? .stopping
         return mailboxes.post(to: executor) { reply(.failure(error)) }
@@ -659,40 +663,40 @@ extension ShardOwner {
       } catch {
         claimed = .failure(error)
       }
-      guard case .success(let place) = claimed else {
+      guard case .success(let latestBatch) = claimed else {
         return mailboxes.post(to: executor) { reply(claimed) }
       }
-      guard let place, place.offsets.upperBound > core.durable else {
-        return tellPlace(of: producer, on: executor, reply: reply)
+      guard let latestBatch, latestBatch.offsets.upperBound > core.durable else {
+        return replyWithLatestBatch(of: producer, on: executor, reply: reply)
       }
       let owner = Confined(self, to: shard.executor)
-      wait(for: place.offsets, on: shard.executor) { _ in
-        owner.value.tellPlace(of: producer, on: executor, reply: reply)
+      wait(for: latestBatch.offsets, on: shard.executor) { _ in
+        owner.value.replyWithLatestBatch(of: producer, on: executor, reply: reply)
       }
     }
   }
 
   /// Replies with the producer's latest batch, once no failed batch can reappear after a crash.
-  private func tellPlace(
+  private func replyWithLatestBatch(
     of producer: String, on executor: any Executor, reply: @escaping ClaimReply
   ) {
     let mailboxes = services.mailboxes
-    guard case .open = state, isInDoubt else {
-      let outcome = place(of: producer)
+    guard case .open = state, hasUncertainWrites else {
+      let outcome = latestBatch(of: producer)
       return mailboxes.post(to: executor) { reply(outcome) }
     }
     let owner = Confined(self, to: shard.executor)
-    confirm(epoch) { doubt in
+    confirm(epoch) { error in
       let outcome: Result<ProducerPlace?, AppendError> =
-        doubt.map { .failure($0) } ?? owner.value.place(of: producer)
+        error.map { .failure($0) } ?? owner.value.latestBatch(of: producer)
       mailboxes.post(to: executor) { reply(outcome) }
     }
   }
 
   /// Returns the producer's latest durable batch.
-  private func place(of producer: String) -> Result<ProducerPlace?, AppendError> {
+  private func latestBatch(of producer: String) -> Result<ProducerPlace?, AppendError> {
     switch state {
-    case .open(let core): .success(core.place(of: producer))
+    case .open(let core): .success(core.latestBatch(of: producer))
     case .ended(let error): .failure(error)
     case .closed, .opening: .failure(.fenced)
     }
@@ -700,7 +704,7 @@ extension ShardOwner {
 
   /// Replies with the shard's idempotency keys, and opens the log if needed.
   func rememberedKeys(_ reply: @escaping (IdempotencyClaims.Remembered) -> Void) {
-    whenOpenAndNewest { [self] opened in
+    whenOpenAndCurrent { [self] opened in
       guard case .success = opened, case .open(let core) = state else {
         return reply(.failure(opened.failure ?? .stopping))
       }
@@ -709,7 +713,7 @@ extension ShardOwner {
   }
 
   /// Ends the wait of every out-of-order request.
-  private func letGo() {
+  private func endOutOfOrderWaits() {
     for request in early.removeAll() { request.retry(true) }
   }
 }
@@ -727,7 +731,7 @@ extension ShardOwner {
       if case .failure(let error) = opened {
         return mailboxes.post(to: executor) { reply(.failure(error)) }
       }
-      let (owner, epoch, wasSole) = (Confined(self, to: shard.executor), epoch, isSole)
+      let (owner, epoch, wasExclusive) = (Confined(self, to: shard.executor), epoch, isExclusive)
       services.log.read(shard.id, from: from, bytesMax: bytesMax, on: executor) { [shard] outcome in
         let isBeyond: Bool
         switch outcome {
@@ -737,17 +741,17 @@ extension ShardOwner {
         case .beyondTail: isBeyond = true
         // Records before the tail never change. At the tail, another owner may have appended more.
         case .frames(let chunk) where chunk.end < shard.tail: return reply(.success(outcome))
-        case _ where wasSole: return reply(.success(outcome))
+        case _ where wasExclusive: return reply(.success(outcome))
         default: isBeyond = false
         }
-        let decide: @Sendable (AppendError?) -> Void = { doubt in
-          mailboxes.post(to: executor) { reply(doubt.map { .failure($0) } ?? .success(outcome)) }
+        let decide: @Sendable (AppendError?) -> Void = { error in
+          mailboxes.post(to: executor) { reply(error.map { .failure($0) } ?? .success(outcome)) }
         }
         mailboxes.post(to: owner.executor) {
           if isBeyond {
             owner.value.confirm(epoch, then: decide)
           } else {
-            owner.value.whenNewest(decide)
+            owner.value.whenCurrent(decide)
           }
         }
       }
@@ -755,10 +759,10 @@ extension ShardOwner {
   }
 
   /// Calls `then` once the log is open and no other owner can have written unknown records.
-  private func whenOpenAndNewest(_ then: @escaping (Result<Void, AppendError>) -> Void) {
+  private func whenOpenAndCurrent(_ then: @escaping (Result<Void, AppendError>) -> Void) {
     whenOpen { [self] opened in
       guard case .success = opened else { return then(opened) }
-      whenNewest { doubt in then(doubt.map { .failure($0) } ?? .success(())) }
+      whenCurrent { error in then(error.map { .failure($0) } ?? .success(())) }
     }
   }
 
@@ -767,7 +771,7 @@ extension ShardOwner {
     reply: @escaping @Sendable (Result<Offset, AppendError>) -> Void
   ) {
     let mailboxes = services.mailboxes
-    whenOpenAndNewest { [self] opened in
+    whenOpenAndCurrent { [self] opened in
       if case .failure(let error) = opened {
         return mailboxes.post(to: executor) { reply(.failure(error)) }
       }
@@ -777,15 +781,15 @@ extension ShardOwner {
     }
   }
 
-  func facts(_ reply: @escaping (Result<ShardFacts, AppendError>) -> Void) {
-    whenOpenAndNewest { [self] opened in reply(opened.map { factsNow }) }
+  func status(_ reply: @escaping (Result<ShardStatus, AppendError>) -> Void) {
+    whenOpenAndCurrent { [self] opened in reply(opened.map { currentStatus }) }
   }
 
   /// The shard's status, or nil if confirming it would need a call to the log.
-  var openFacts: ShardFacts? { isSole ? factsNow : nil }
+  var openStatus: ShardStatus? { isExclusive ? currentStatus : nil }
 
-  private var factsNow: ShardFacts {
-    ShardFacts(
+  private var currentStatus: ShardStatus {
+    ShardStatus(
       summary: ShardSummary(earliest: shard.earliest, tail: shard.tail, bytes: shard.bytes),
       epoch: epoch)
   }

@@ -53,7 +53,7 @@ extension Engine {
       guard case .success(.created) = result else {
         return services.mailboxes.post(to: executor) { reply(outcome) }
       }
-      answer(outcome, to: CatalogNews(.subscription, name), on: executor, reply: reply)
+      propagate(outcome, of: CatalogNotification(.subscription, name), on: executor, reply: reply)
     }
   }
 
@@ -66,7 +66,7 @@ extension Engine {
     catalog.changeSubscription(
       name, fields, ifRevision: ifRevision, freshSecret: freshSecret, on: executor
     ) { [self] result in
-      answer(result, to: CatalogNews(.subscription, name), on: executor, reply: reply)
+      propagate(result, of: CatalogNotification(.subscription, name), on: executor, reply: reply)
     }
   }
 
@@ -79,7 +79,9 @@ extension Engine {
     catalog.edit(subscription, ifRevision: nil, on: executor) {
       $0.state = state
     } reply: { [self] result in
-      answer(result, to: CatalogNews(.subscription, subscription.name), on: executor, reply: reply)
+      propagate(
+        result, of: CatalogNotification(.subscription, subscription.name), on: executor,
+        reply: reply)
     }
   }
 
@@ -100,7 +102,9 @@ extension Engine {
       webhook.secrets = [WebhookSecret(key: key, createdAt: now), previous]
       spec.delivery = .webhook(webhook)
     } reply: { [self] result in
-      answer(result, to: CatalogNews(.subscription, subscription.name), on: executor, reply: reply)
+      propagate(
+        result, of: CatalogNotification(.subscription, subscription.name), on: executor,
+        reply: reply)
     }
   }
 
@@ -110,7 +114,7 @@ extension Engine {
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
     catalog.deleteSubscription(name, ifRevision: ifRevision, on: executor) { [self] result in
-      answer(result, to: CatalogNews(.subscription, name), on: executor, reply: reply)
+      propagate(result, of: CatalogNotification(.subscription, name), on: executor, reply: reply)
     }
   }
 

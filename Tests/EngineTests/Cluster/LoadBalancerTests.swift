@@ -22,7 +22,7 @@ private let megabyte = 1 << 20
     var balancer = LoadBalancer(BalancingSettings())
     return stride(from: 0, through: seconds, by: 5).compactMap { second in
       let named = zip(["a", "b", "c"], loads(second)).map { (NodeID($0), $1) }
-      return balancer.look(named, now: .seconds(second)).move.map { (second, $0) }
+      return balancer.decide(named, now: .seconds(second)).move.map { (second, $0) }
     }
   }
 
@@ -69,7 +69,7 @@ private let megabyte = 1 << 20
       }
       let nodes = ["a", "b", "c"].map { NodeID($0) }
       let named = Array(zip(nodes, loads))
-      if let move = balancer.look(named.map { ($0, $1) }, now: .seconds(second)).move {
+      if let move = balancer.decide(named.map { ($0, $1) }, now: .seconds(second)).move {
         homes[move.shard.rawValue] = nodes.firstIndex(of: move.to)!
         count += 1
       }
@@ -86,10 +86,10 @@ private let megabyte = 1 << 20
       (node: NodeID("a"), load: load([1: 9 * megabyte, 2: 9 * megabyte])),
       (node: NodeID("b"), load: load([:])),
     ]
-    #expect(balancer.look(loads, now: .seconds(0)).move == nil)
+    #expect(balancer.decide(loads, now: .seconds(0)).move == nil)
     balancer.forget()
-    #expect(balancer.look(loads, now: .seconds(31)).move == nil)
-    #expect(balancer.look(loads, now: .seconds(62)).move != nil)
+    #expect(balancer.decide(loads, now: .seconds(31)).move == nil)
+    #expect(balancer.decide(loads, now: .seconds(62)).move != nil)
   }
 
   @Test func `of two busy nodes each has its half minute, whichever is busier at the moment`() {
@@ -112,8 +112,8 @@ private let megabyte = 1 << 20
         (node: NodeID("a"), load: load([1: 30_000])),
         (node: NodeID("b"), load: load([2: megabyte])),
       ]
-      let changes = balancer.look(loads, pinned: pinned, now: .seconds(second))
-      if !changes.isEmpty, gone.isEmpty { gone[second] = changes.quiet }
+      let changes = balancer.decide(loads, pinned: pinned, now: .seconds(second))
+      if !changes.isEmpty, gone.isEmpty { gone[second] = changes.idle }
     }
     #expect(gone == [600: [ShardID(1)]])
   }
@@ -138,8 +138,8 @@ private let megabyte = 1 << 20
   }
 
   @Test func `a load comes whole to the node that asks`() throws {
-    let told = load([7: 70, 8: 80], beside: 5)
-    #expect(try NodeLoad(told.message) == told)
-    #expect(throws: PeerDamage.self) { try NodeLoad(ByteBuffer(bytes: [1, 9, 9])) }
+    let completed = load([7: 70, 8: 80], beside: 5)
+    #expect(try NodeLoad(completed.message) == completed)
+    #expect(throws: PeerDecodingError.self) { try NodeLoad(ByteBuffer(bytes: [1, 9, 9])) }
   }
 }

@@ -48,7 +48,7 @@ import Wire
           timestamp: place.timestamp
         ).bytes
       }
-      let carried = CarriedDraft(sample.draft.reopened())
+      let carried = RetryableDraft(sample.draft.reopened())
       // An owner here has let it go; then others there are asked, one after another.
       if random.oneIn(2) { #expect(sealed(carried.nextDraft()) == place.bytes) }
       for _ in 0..<2 {

@@ -48,7 +48,7 @@ import Wire
       "01069775 08 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 00 818080808060"
     ),
     ("facts", "01039775 09"), ("follow", "0103000a 06"), ("facts of several", "0103f403 0b 020306"),
-  ]) func `a question is understood, and asked in the same words`(
+  ]) func `a request is understood, and asked in the same words`(
     name: String, digits: String
   ) throws {
     let asked = try message(digits)
@@ -58,14 +58,14 @@ import Wire
   }
 
   private func expectSame<Value>(
-    _ digits: String, _ read: (inout PeerReader) throws(PeerDamage) -> Value,
+    _ digits: String, _ read: (inout PeerReader) throws(PeerDecodingError) -> Value,
     _ write: (inout ByteBuffer, Value) -> Void
   ) throws {
     let answer = try message(digits)
-    var again = PeerAnswer.elsewhere()
-    switch try PeerAnswer.read(answer, read) {
-    case .some(.success(let value)): again = PeerAnswer.done { write(&$0, value) }
-    case .some(.failure(let error)): again = PeerAnswer.failed(error)
+    var again = PeerResponse.elsewhere()
+    switch try PeerResponse.read(answer, read) {
+    case .some(.success(let value)): again = PeerResponse.done { write(&$0, value) }
+    case .some(.failure(let error)): again = PeerResponse.failed(error)
     case nil: break
     }
     #expect(again == answer)
@@ -75,19 +75,20 @@ import Wire
     // Offsets; the same as a duplicate; a tail that moved; a sequence that is missing.
     for digits in ["00 0102 00", "00 0203 01", "01 01 02", "01 04 01", "02"] {
       try expectSame(
-        digits, { reader throws(PeerDamage) in try Appended(&reader) }, { $1.write(into: &$0) })
+        digits, { reader throws(PeerDecodingError) in try Appended(&reader) },
+        { $1.write(into: &$0) })
     }
     try expectSame(
-      "00 02 06 d904 01", { reader throws(PeerDamage) in try ShardFacts(&reader) },
+      "00 02 06 d904 01", { reader throws(PeerDecodingError) in try ShardStatus(&reader) },
       { $1.write(into: &$0) })
     try expectSame(
       "00 02 01 00 06 d904 01 01 00 00 00 01",
-      { reader throws(PeerDamage) in try ShardFacts.readOpen(&reader) },
+      { reader throws(PeerDecodingError) in try ShardStatus.readOpen(&reader) },
       { $0.writePeer(list: $1) { $0.writePeer(optional: $1) { $1.write(into: &$0) } } })
     try expectSame(
       "00 01 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 0304 d4b3c5c6a934",
-      { reader throws(PeerDamage) in
-        try reader.list { reader throws(PeerDamage) in try IdempotencyTable.Entry(&reader) }
+      { reader throws(PeerDecodingError) in
+        try reader.list { reader throws(PeerDecodingError) in try IdempotencyTable.Entry(&reader) }
       }, { $0.writePeer(list: $1) { $1.write(into: &$0) } })
     let record = """
       4d52463155000000c4a84df98f2f98340300000000000000060000000000000001000000000000008f5bd198a201
@@ -96,12 +97,13 @@ import Wire
     // Records, and that they were trimmed up to the second.
     for digits in ["00 00" + record, "00 02 02"] {
       try expectSame(
-        digits, { reader throws(PeerDamage) in try ReadOutcome(&reader) }, { $1.write(into: &$0) })
+        digits, { reader throws(PeerDecodingError) in try ReadOutcome(&reader) },
+        { $1.write(into: &$0) })
     }
     let followed = try message("00" + record)
     #expect(try FeedEvent(followed).message == followed)
     let load = try message("a50f 01 03 a50f")
     #expect(try NodeLoad(load).message == load)
-    #expect(NodeLoad.isQuestion(try message("64")))
+    #expect(NodeLoad.isRequest(try message("64")))
   }
 }

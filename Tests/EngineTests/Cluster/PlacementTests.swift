@@ -72,17 +72,17 @@ import Wire
   }
 
   @Test func `a view that lost half of the nodes is one's own trouble`() {
-    var judge = ViewJudge()
-    func believes(_ names: String..., leaving: Set<String> = []) -> Bool {
-      judge.believes(
+    var classify = QuorumCheck()
+    func accepts(_ names: String..., leaving: Set<String> = []) -> Bool {
+      classify.accepts(
         ClusterView(
           nodes: names.map { ClusterNode(id: NodeID($0), isDraining: leaving.contains($0)) }))
     }
-    let verdicts = [
-      believes("a"), believes("a", "b", "c"), believes("a"), believes("a", "b"),
+    let results = [
+      accepts("a"), accepts("a", "b", "c"), accepts("a"), accepts("a", "b"),
       // One that says goodbye does not count afterwards.
-      believes("a", "b", leaving: ["b"]), believes("a"),
+      accepts("a", "b", leaving: ["b"]), accepts("a"),
     ]
-    #expect(verdicts == [true, true, false, true, true, true])
+    #expect(results == [true, true, false, true, true, true])
   }
 }

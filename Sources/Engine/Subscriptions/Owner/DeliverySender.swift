@@ -14,7 +14,7 @@ final class DeliverySender {
     guard let engine = owner.engine, owner.services.cluster != nil else { return send(delivery) }
     unconfirmed.append(delivery)
     guard unconfirmed.count == 1 else { return }
-    engine.owner(of: owner.subscription.journal).whenSole { [owner] in
+    engine.owner(of: owner.subscription.journal).whenExclusive { [owner] in
       owner.sender.ownershipChecked($0)
     }
   }
