@@ -18,7 +18,6 @@ COLUMNS_MAX = 120  # of comments, scripts and C, which no formatter here looks a
 
 # What is longer, because it cannot be understood apart.
 LONG_FILES = {
-    "Sources/Storage/Embedded/Lane.swift": "one lane: what is written, synced, stored and read shares its state",
     "Sources/Engine/Subscriptions/Dispatch/Dispatcher.swift": "every decision of a subscription, over one state",
     "Sources/Engine/Subscriptions/Owner/SubscriptionOwner.swift": "all that one owner does, over one state",
 }

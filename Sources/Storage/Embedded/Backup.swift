@@ -78,7 +78,7 @@ public final class Backups: Sendable {
   {
     let numbers: [Int] = await withCheckedContinuation { continuation in
       ask {
-        $1($0.parts.number)
+        $1($0.context.number)
       } then: {
         continuation.resume(returning: $0)
       }
@@ -94,7 +94,7 @@ public final class Backups: Sendable {
     // So that little is in logs alone, and to be copied.
     await withCheckedContinuation { continuation in
       ask {
-        $0.checkpointSoon(then: $1)
+        $0.backup.checkpoint(then: $1)
       } then: { (_: [Void]) in
         continuation.resume()
       }
@@ -127,12 +127,12 @@ public final class Backups: Sendable {
     try await withCheckedContinuation {
       (continuation: CheckedContinuation<Result<Moment, BackupFailure>, Never>) in
       ask {
-        $0.halt(within: Self.quietMax, then: $1)
+        $0.backup.pauseCommits(within: Self.quietMax, then: $1)
       } then: { [self] (areQuiet: [Bool?]) in
         guard areQuiet.allSatisfy({ $0 == true }) else {
           let isClosed = areQuiet.contains(nil)
           return ask {
-            $1($0.goOn())
+            $1($0.backup.resumeCommits())
           } then: { (_: [Void]) in
             continuation.resume(returning: .failure(isClosed ? .stopping : .noQuiet))
           }
@@ -140,7 +140,7 @@ public final class Backups: Sendable {
         catalog.view { [self] view in
           let now = time.now
           ask {
-            $1($0.seize(lost))
+            $1($0.backup.snapshot(lost))
           } then: { (lanes: [LaneMoment?]) in
             let known = lanes.compactMap(\.self)
             guard known.count == lanes.count else {
@@ -168,7 +168,7 @@ public final class Backups: Sendable {
             of: "\(directory)/\(LaneFiles.directory(lane.number))/checkpoint.db"))
       }
       // From now on checkpoints may go on to change what those say.
-      for lane in lanes { lane.executor.execute { lane.value.allowCheckpoints() } }
+      for lane in lanes { lane.executor.execute { lane.value.backup.resumeCheckpoints() } }
       try moment.catalog.copy(to: "\(directory)/\(BackupFiles.catalog)")
       for (lane, view) in zip(moment.lanes, views) {
         let path = "\(directory)/\(BackupFiles.checkpoint(lane.number))"
@@ -196,11 +196,11 @@ public final class Backups: Sendable {
     } catch {
       throw BackupFailure(error)
     }
-    for lane in lanes { lane.executor.execute { lane.value.unpinLog() } }
+    for lane in lanes { lane.executor.execute { lane.value.backup.unpinLog() } }
     let maker = ArchiveMaker(copies, at: moment.time, disk: disk, directory: directory) {
       [lanes] corruption in
       let lane = lanes[Int((corruption.shard?.rawValue ?? 0) % UInt64(lanes.count))]
-      lane.executor.execute { lane.value.report(corruption) }
+      lane.executor.execute { lane.value.reader.report(corruption) }
     }
     maker.note(found)
     return Backup(maker, on: executor) { [self] in end($0) }
@@ -243,7 +243,7 @@ public final class Backups: Sendable {
   /// Lets go of all that was kept for the backup.
   private func end(_ reply: @escaping @Sendable () -> Void) {
     ask {
-      $0.endBackup(then: $1)
+      $0.backup.end(then: $1)
     } then: { [self] (_: [Void]) in
       executor.execute { [self] in
         // If something stays, the next backup removes it, or the next start.
@@ -261,24 +261,9 @@ public final class Backups: Sendable {
     _ question: @escaping @Sendable (Lane, @escaping @Sendable (Value) -> Void) -> Void,
     then proceed: @escaping @Sendable ([Value]) -> Void
   ) {
-    let answers = Answers<Value>(count: lanes.count)
+    let results = JoinAll(lanes.count, then: proceed)
     for (index, lane) in lanes.enumerated() {
-      lane.executor.execute {
-        question(lane.value) { if let all = answers.take($0, of: index) { proceed(all) } }
-      }
-    }
-  }
-
-  private final class Answers<Value: Sendable>: Sendable {
-    private let known: Mutex<[Value?]>
-    init(count: Int) { known = Mutex(Array(repeating: nil, count: count)) }
-
-    /// All of them, once there are all.
-    func take(_ value: Value, of index: Int) -> [Value]? {
-      known.withLock { known in
-        known[index] = .some(value)
-        return known.contains { $0 == nil } ? nil : known.compactMap(\.self)
-      }
+      lane.executor.execute { question(lane.value) { results.finish(index, $0) } }
     }
   }
 
@@ -332,162 +317,6 @@ public final class Backup: Sendable {
       maker.value.close()
       release(reply)
     }
-  }
-}
-
-// MARK: - Lanes
-//
-// What a lane does for a backup.
-
-/// A lane at the moment of a backup.
-struct LaneMoment: Sendable {
-  struct Log: Sendable {
-    var slot: Int
-    var handle: SharedFile
-    /// nil: what it holds was there when the store was opened, and it is not written to.
-    var bytes: Int?
-    /// The last group in it.
-    var last: UInt64
-  }
-  var number: Int
-  var salt: UInt64
-  var blockBytes: Int
-  var logs: [Log]
-  /// Segments whose files are going or gone, because their records were trimmed.
-  var trimmed: [SegmentCheckpoint]
-  var removed: [ShardID]
-}
-
-/// Keeps the segments that a backup has still to read when their records go.
-struct SparedSegments: Sendable {
-  /// What is in use while it is removed may cost others their space.
-  final class Use: Sendable {
-    private let isThere = Atomic<Bool>(false)
-    private let lost: @Sendable (BackupFailure) -> Void
-    init(_ lost: @escaping @Sendable (BackupFailure) -> Void) { self.lost = lost }
-    func note() { isThere.store(true, ordering: .relaxed) }
-    func giveUp() { if isThere.exchange(false, ordering: .relaxed) { lost(.noSpace) } }
-  }
-
-  let lane: Int
-  let use: Use
-  /// Begun since the moment of the backup, which has none of them.
-  var younger: Set<String> = []
-
-  static func path(_ lane: Int, _ records: String) -> String {
-    let names = records.split(separator: "/").suffix(2)
-    return "\(BackupFiles.directory(lane))/\(names.joined(separator: "-"))"
-  }
-
-  /// Puts the file aside, if it is there. Whoever ended the backup has removed the place for it: then it may go.
-  func spare(_ records: String, _ disk: any Disk) {
-    guard !younger.contains(records) else { return }
-    if (try? disk.rename(records, to: Self.path(lane, records))) != nil { use.note() }
-  }
-}
-
-extension Lane {
-  struct BackupState {
-    /// No commit begins.
-    var isHalted = false
-    var whenQuiet: (@Sendable (Bool?) -> Void)?
-    var quietTimer: ScheduledJob?
-    /// No checkpoint begins.
-    var holdsCheckpoints = false
-    var whenCheckpointed: [@Sendable () -> Void] = []
-    var pinned: WALReader?
-    var spared: SparedSegments?
-  }
-
-  /// Replies when the next checkpoint is over, however it ends.
-  func checkpointSoon(then reply: @escaping @Sendable (()) -> Void) {
-    requestCheckpoint()
-    guard checkpointing.isRunning, !isClosing else { return reply(()) }
-    backup.whenCheckpointed.append { reply(()) }
-  }
-
-  /// Begins no commit until it is told to go on. Replies once none is on its way; with false if that takes too long,
-  /// with nil if the lane was closed.
-  func halt(within limit: Duration, then reply: @escaping @Sendable (Bool?) -> Void) {
-    guard !isClosing else { return reply(nil) }
-    backup.isHalted = true
-    guard flight != nil else { return reply(true) }
-    backup.whenQuiet = reply
-    let lane = confined
-    backup.quietTimer = executor.schedule(after: limit) { lane.value.tellQuiet(false) }
-  }
-
-  func tellQuiet(_ isQuiet: Bool?) {
-    guard let reply = backup.whenQuiet else { return }
-    backup.whenQuiet = nil
-    backup.quietTimer?.cancel()
-    reply(isQuiet)
-  }
-
-  func goOn() {
-    backup.isHalted = false
-    startCommit()
-  }
-
-  /// What there is at this moment, in which no lane writes; from then on it writes again. nil if it was closed.
-  func seize(_ lost: @escaping @Sendable (BackupFailure) -> Void) -> LaneMoment? {
-    guard backup.isHalted, !isClosing else { return nil }
-    backup.holdsCheckpoints = true
-    backup.pinned = log.pin()
-    backup.spared = SparedSegments(lane: parts.number, use: SparedSegments.Use(lost))
-    var moment = LaneMoment(
-      number: parts.number, salt: parts.salt, blockBytes: options.walBlockBytes, logs: [],
-      trimmed: [],
-      removed: (removed + checkpointing.removing).map(\.id))
-    for shard in dirty + checkpointing.shards { moment.trimmed += shard.doomed }
-    for file in log.files {
-      let last: UInt64
-      switch file.state {
-      case .free: continue
-      case .active: last = log.durable
-      case .sealed(let group): last = group
-      }
-      // Those that recovery found bear no position.
-      let bytes = file.commits > 0 || file.state == .active ? file.position : nil
-      guard bytes != 0 else { continue }
-      moment.logs.append(
-        LaneMoment.Log(slot: file.slot, handle: file.handle, bytes: bytes, last: last))
-    }
-    goOn()
-    return moment
-  }
-
-  func allowCheckpoints() {
-    guard backup.holdsCheckpoints else { return }
-    backup.holdsCheckpoints = false
-    guard checkpointing.isWanted, !checkpointing.isRunning else { return }
-    checkpointing.isWanted = false
-    requestCheckpoint()
-  }
-
-  func unpinLog() {
-    guard let pinned = backup.pinned else { return }
-    backup.pinned = nil
-    unpin(pinned)
-  }
-
-  /// Goes on as if there had been no backup, and removes what was kept for it.
-  func endBackup(then reply: @escaping @Sendable (()) -> Void) {
-    leaveBackup()
-    // Behind a checkpoint that may still put something there.
-    let (disk, directory) = (parts.disk, BackupFiles.directory(parts.number))
-    parts.checkpointExecutor.execute {
-      try? disk.remove(directory)
-      reply(())
-    }
-  }
-
-  func leaveBackup() {
-    tellQuiet(nil)
-    backup.spared = nil
-    allowCheckpoints()
-    unpinLog()
-    if backup.isHalted { goOn() }
   }
 }
 

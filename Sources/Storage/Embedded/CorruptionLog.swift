@@ -77,19 +77,3 @@ public final class CorruptionLog: Sendable {
     ]
   }
 }
-
-extension Lane {
-  /// Records the corruption, unless the affected records were trimmed or deleted in the meantime.
-  func report(_ corruption: Corruption) {
-    if let id = corruption.shard {
-      guard let shard = shards[id], corruption.offset >= shard.earliest else { return }
-    }
-    parts.corruption.record(corruption)
-  }
-
-  /// Records `error` if it is corruption that prevented a read of `shard` at `offset`.
-  func report(_ error: LogError, reading shard: ShardID, at offset: Offset) {
-    guard case .damaged(let file, let position, let reason) = error else { return }
-    report(Corruption(file: file, position: position, reason: reason, shard: shard, offset: offset))
-  }
-}

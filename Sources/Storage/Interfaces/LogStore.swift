@@ -255,3 +255,10 @@ public struct MetricSample: Sendable {
 extension LogError: CustomStringConvertible {
   public var description: String { reason }
 }
+
+extension Sequence<Frame> {
+  /// The offset after the last record, or nil if the records are not contiguous from `start`. Checks invariants.
+  func endOfContiguousRecords(from start: Offset) -> Offset? {
+    reduce(start) { $1.kind != .records ? $0 : $0 == $1.baseOffset ? $1.endOffset : nil }
+  }
+}

@@ -2,7 +2,11 @@
 import NIOCore
 import Wire
 
-/// Belongs to its shard's executor.
+/// Executes the steps that `ShardTakeover` and `ShardWriter` return. Confined to the shard's executor.
+///
+/// Invariants, in addition to the writer's:
+/// - A takeover runs only while the shard has no active writer and is not being released.
+/// - No writer has an epoch above `epoch`, and a removed shard has no writer.
 final class ReplicatedShard {
   private struct Opening {
     var core: ShardTakeover
@@ -34,7 +38,8 @@ final class ReplicatedShard {
   /// Run once the writer has settled, or the takeover is over.
   private var whenSettled: [() -> Void] = []
   private(set) var isRemoved = false
-  var reading = HistoryReading()
+  private var hasToldOfRepeatedLengths = false
+  private(set) lazy var reader = ReplicatedShardReader(self)
 
   init(_ id: ShardID, loop: StoreLoop) {
     self.id = id
@@ -78,6 +83,7 @@ final class ReplicatedShard {
       lostAfter: loop.options.lostAfter, now: loop.time.now, monotonic: loop.time.monotonic)
     opening = Opening(core: core, client: client, start: loop.time.monotonic, reply: reply)
     ask(core.start)
+    checkInvariants()
   }
 
   private func heardOpening(_ reply: LogReply) {
@@ -135,7 +141,7 @@ final class ReplicatedShard {
     loop.counters.queuedBytes.add(-queuedBytes)
     if writer != nil, writer!.end == nil { loop.counters.openShards.add(-1) }
     writer = nil
-    failReaders(.gone)
+    reader.failReaders(.gone)
     if let opening {
       self.opening = nil
       loop.executor.execute { [reply = opening.reply] in reply(.failure(.gone)) }
@@ -206,6 +212,14 @@ final class ReplicatedShard {
     isObeying = true
     while let step = steps.popFirst() { obey(step) }
     isObeying = false
+    checkInvariants()
+  }
+
+  private func checkInvariants() {
+    guard Invariants.isEnabled, let writer else { return }
+    writer.checkInvariants()
+    precondition(opening == nil || writer.end != nil && !isReleasing, "a takeover overlaps writes")
+    precondition(writer.epoch <= epoch && !isRemoved, "shard \(id) has an invalid writer")
   }
 
   private func obey(_ step: ShardWriter.Step) {
@@ -232,7 +246,12 @@ final class ReplicatedShard {
     }
   }
 
-  // MARK: Other owners
+  /// Once: what is read again would be told again.
+  func tellOfRepeatedLengths(at offset: Offset?) {
+    guard let offset, let client, !hasToldOfRepeatedLengths else { return }
+    hasToldOfRepeatedLengths = true
+    client.log(id, mended: offset..<(offset + 2))
+  }
 
   /// A node that stood still may own the shard again without ever having heard that another one had it meanwhile; and
   /// who writes nothing is refused nothing. So whoever was quiet since the message `last` looks what came behind it.
@@ -355,455 +374,5 @@ extension JetStreamOptions {
     limits.stateAfterTrimBytes = stateAfterTrimBytes
     limits.lostAfter = lostAfter
     return limits
-  }
-}
-
-// MARK: - Reading history
-//
-// Reading a shard's log: from memory what is there, the rest from the servers, in large pieces that readers share.
-
-/// Who waits for what is being fetched.
-struct HistoryReading {
-  struct Waiter {
-    var from: Offset
-    var bytesMax: Int
-    var executor: any Executor
-    var reply: @Sendable (ReadOutcome) -> Void
-    var since: Duration
-  }
-  struct Fetch {
-    var number: UInt64
-    /// What it will bring at least, or about that.
-    var offsets: Range<Offset>
-    var pace: RetryPace
-    var since: Duration
-    /// Something that was read could not be believed; another replica may have it right.
-    var damage: LogError?
-    /// The message that it begins with, whoever is asked.
-    var first: UInt64
-    /// Since when a replica says that its first records are gone.
-    var goneSince: Duration?
-  }
-  var waiters: [Waiter] = []
-  var fetches: [Fetch] = []
-  var fetchCount: UInt64 = 0
-  var hasToldOfRepeatedLengths = false
-}
-
-extension ReplicatedShard {
-  /// Replicas that are behind are asked again for this long.
-  private static let maxWait = Duration.seconds(10)
-  /// So long another replica may show that it has what one has not: it is a hole in that one, and no trim.
-  private static let holePatience = Duration.seconds(1)
-
-  func read(
-    from: Offset, bytesMax: Int, on executor: any Executor,
-    reply: @escaping @Sendable (ReadOutcome) -> Void
-  ) {
-    read(
-      HistoryReading.Waiter(
-        from: from, bytesMax: bytesMax, executor: executor, reply: reply,
-        since: loop.time.monotonic))
-  }
-
-  private func read(_ waiter: HistoryReading.Waiter) {
-    let (from, reply) = (waiter.from, waiter.reply)
-    if let outcome = outcomeWithoutRecords(from) {
-      return waiter.executor.execute { reply(outcome) }
-    }
-    if let recent = loop.recent.chunk(id, from: from, bytesMax: waiter.bytesMax) {
-      loop.counters.readsFromMemory.add(1)
-      return waiter.executor.execute { reply(.frames(recent.chunk)) }
-    }
-    if let found = loop.history.chunk(id, from: from, bytesMax: waiter.bytesMax) {
-      loop.counters.readsFromMemory.add(1)
-      waiter.executor.execute { reply(.frames(found.chunk)) }
-      // Whoever has come half the way through a piece will want the next.
-      let half = found.run.upperBound.distance(from: found.run.lowerBound) / 2
-      if found.chunk.end >= found.run.lowerBound + half { fetchAhead(found.run.upperBound) }
-      return
-    }
-    reading.waiters.append(waiter)
-    fetch(for: from)
-  }
-
-  private func outcomeWithoutRecords(_ from: Offset) -> ReadOutcome? {
-    guard let writer else { return .failed(.notOpen) }
-    let account = writer.account
-    if from < account.earliest { return .trimmed(earliest: account.earliest) }
-    if from < account.tail { return nil }
-    // A former owner knows what was; only the present one knows where it ends.
-    if case .fenced(let epoch) = writer.end { return .failed(.fenced(by: epoch)) }
-    return from == account.tail ? .atTail : .beyondTail(account.tail)
-  }
-
-  func failReaders(_ error: LogError) {
-    let waiters = reading.waiters
-    reading.waiters = []
-    reading.fetches = []
-    for waiter in waiters {
-      waiter.executor.execute { [reply = waiter.reply] in reply(.failed(error)) }
-    }
-  }
-
-  // MARK: Fetching
-
-  private func fetchAhead(_ offset: Offset) {
-    guard let tail = writer?.account.tail, offset < tail, !loop.recent.has(offset, of: id),
-      !loop.history.has(offset, of: id)
-    else { return }
-    fetch(for: offset)
-  }
-
-  private func fetch(for offset: Offset) {
-    guard let account = writer?.account,
-      !reading.fetches.contains(where: { $0.offsets.contains(offset) })
-    else { return }
-    let stretch = account.index.stretch(holding: offset)
-    let end = account.index.end(ofStretchHolding: offset) ?? account.tail
-    var start = (offset: stretch.offset, next: stretch.sequence)
-    // Behind a piece that was read the way is shorter, if there is any.
-    if let known = loop.history.end(before: offset, of: id), known.offset > start.offset {
-      start = known
-    }
-    reading.fetchCount += 1
-    reading.fetches.append(
-      HistoryReading.Fetch(
-        number: reading.fetchCount, offsets: start.offset..<end,
-        pace: RetryPace(seed: loop.random.next()), since: loop.time.monotonic, first: start.next))
-    ask(reading.fetchCount, from: start.next)
-  }
-
-  private func ask(_ number: UInt64, from sequence: UInt64) {
-    guard let account = writer?.account,
-      let fetch = reading.fetches.first(where: { $0.number == number })
-    else { return }
-    loop.counters.readsFromLog.add(1)
-    let piece = HistoryPiece(
-      shard: id, names: names, start: fetch.offsets.lowerBound, first: sequence,
-      last: account.sequence, tail: account.tail, void: account.void)
-    let (shard, owner) = (confined, loop.confined)
-    loop.logs.read(
-      names.log, subject: nil, from: sequence, bytesMax: loop.options.fetchBytes, on: loop.reader
-    ) { result in
-      let found = piece.check(result)
-      owner.executor.execute { withExtendedLifetime(owner) { shard.value.fetched(number, found) } }
-    }
-  }
-
-  private func fetched(_ number: UInt64, _ found: HistoryPiece.Found) {
-    guard let index = reading.fetches.firstIndex(where: { $0.number == number }) else { return }
-    switch found {
-    case .run(let run, let repeatsLengthAt):
-      reading.fetches.remove(at: index)
-      tellOfRepeatedLengths(at: repeatsLengthAt)
-      loop.history.insert(run, of: id)
-      serveWaiters()
-    case .onlyOthers(let next): ask(number, from: next)
-    case .gone(let below):
-      let now = loop.time.monotonic
-      let since = reading.fetches[index].goneSince ?? now
-      guard now - since >= Self.holePatience else {
-        reading.fetches[index].goneSince = since
-        return askAgain(index)
-      }
-      reading.fetches.remove(at: index)
-      let waiters = reading.waiters
-      reading.waiters = []
-      for waiter in waiters {
-        guard waiter.from < below else {
-          read(waiter)
-          continue
-        }
-        waiter.executor.execute { [reply = waiter.reply] in reply(.trimmed(earliest: below)) }
-      }
-    case .missing(let error):
-      let fetch = reading.fetches[index]
-      reading.fetches[index].damage = error ?? fetch.damage
-      guard loop.time.monotonic - fetch.since < Self.maxWait else {
-        reading.fetches.remove(at: index)
-        return failWaiters(
-          fetch, error ?? fetch.damage ?? .lost("no replica has the appended records"))
-      }
-      askAgain(index)
-    }
-  }
-
-  /// From the first message on: what was passed over since may have had a hole, too.
-  private func askAgain(_ index: Int) {
-    let (shard, owner) = (confined, loop.confined)
-    let (number, first) = (reading.fetches[index].number, reading.fetches[index].first)
-    let delay = reading.fetches[index].pace.next()
-    // The store may have been closed and let go of by then.
-    owner.executor.schedule(after: delay) {
-      withExtendedLifetime(owner) { shard.value.ask(number, from: first) }
-    }
-  }
-
-  private func serveWaiters() {
-    let waiters = reading.waiters
-    reading.waiters = []
-    for waiter in waiters { read(waiter) }
-  }
-
-  private func failWaiters(_ fetch: HistoryReading.Fetch, _ error: LogError) {
-    let now = loop.time.monotonic
-    let waiters = reading.waiters
-    reading.waiters = []
-    for waiter in waiters {
-      guard fetch.offsets.contains(waiter.from) || now - waiter.since > Self.maxWait * 2 else {
-        read(waiter)
-        continue
-      }
-      // It may have been trimmed meanwhile.
-      let outcome = outcomeWithoutRecords(waiter.from) ?? .failed(error)
-      waiter.executor.execute { [reply = waiter.reply] in reply(outcome) }
-    }
-  }
-
-  /// Once: what is read again would be told again.
-  func tellOfRepeatedLengths(at offset: Offset?) {
-    guard let offset, let client, !reading.hasToldOfRepeatedLengths else { return }
-    reading.hasToldOfRepeatedLengths = true
-    client.log(id, mended: offset..<(offset + 2))
-  }
-
-  // MARK: Times
-
-  func find(
-    _ time: Timestamp, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
-  ) {
-    find(TimeSearch(for: time, now: loop.time.now), from: .zero, on: executor, reply: reply)
-  }
-
-  private func find(
-    _ search: TimeSearch, from offset: Offset, on executor: any Executor,
-    reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
-  ) {
-    guard let account = writer?.account else {
-      return executor.execute { reply(.failure(.notOpen)) }
-    }
-    var search = search
-    guard
-      let from = account.index.advance(
-        &search, from: max(offset, account.earliest), lastTimestamp: account.lastTimestamp)
-    else {
-      let found = max(search.candidate ?? account.tail, account.earliest)
-      return executor.execute { reply(.success(found)) }
-    }
-    let shard = confined
-    read(from: from, bytesMax: loop.options.fetchBytes, on: loop.executor) { [search] outcome in
-      switch outcome {
-      case .frames(let chunk):
-        var search = search
-        var found: Offset?
-        chunk.forEachFrame { header, _ in
-          guard found == nil, header.endOffset > from else { return }
-          found = search.visit(max(header.baseOffset, from), stamped: header.timestamp)
-        }
-        guard let found else {
-          return shard.value.find(search, from: chunk.end, on: executor, reply: reply)
-        }
-        executor.execute { reply(.success(found)) }
-      case .atTail: executor.execute { reply(.success(search.candidate ?? from)) }
-      // Trimmed meanwhile: what is left is younger.
-      case .trimmed(let earliest):
-        shard.value.find(search, from: earliest, on: executor, reply: reply)
-      case .beyondTail(let tail): executor.execute { reply(.success(tail)) }
-      case .failed(let error): executor.execute { reply(.failure(error)) }
-      }
-    }
-  }
-}
-
-/// A piece of history that is asked of the servers, and what of the answer counts.
-struct HistoryPiece: Sendable {
-  enum Found: Sendable {
-    /// With the first record whose frame has its first length twice, if there is one.
-    case run(FrameCache.Run, repeatsLengthAt: Offset?)
-    /// Messages without records: the next one may have some.
-    case onlyOthers(next: UInt64)
-    /// The messages with these records were removed, though no trim says so.
-    case gone(below: Offset)
-    /// To be asked again; with an error if what came was wrong.
-    case missing(LogError?)
-  }
-
-  var shard: ShardID
-  var names: ShardLogNames
-  /// The first record's offset.
-  var start: Offset
-  /// The message with it, or one before.
-  var first: UInt64
-  /// The last message that was acknowledged: what is behind it may not be read yet.
-  var last: UInt64
-  /// The offset behind that one's records.
-  var tail: Offset
-  var void: [UInt64]
-
-  /// Runs where history is checked.
-  func check(_ result: Result<[LoggedMessage], ReplicatedLogError>) -> Found {
-    guard case .success(let messages) = result else { return .missing(nil) }
-    var chunks: [FrameChunk] = []
-    var end = start
-    var next = first
-    var repeatsLengthAt: Offset?
-    for message in messages where message.sequence <= last {
-      guard message.sequence >= next else { continue }
-      var hasRecords = false
-      if message.subject == names.frames, MessageNames.isOurs(message.messageID),
-        !void.contains(message.sequence)
-      {
-        do throws(FrameDamage) {
-          let chunk = try records(of: message)
-          if let chunk {
-            if chunks.isEmpty, chunk.start > start, messages[0].sequence > first {
-              return .gone(below: chunk.start)
-            }
-            guard chunk.start == end else { throw .field("base offset") }
-            end = chunk.end
-            hasRecords = true
-            chunks.append(chunk)
-            chunk.forEachFrame { header, frame in
-              guard repeatsLengthAt == nil, header.repeatsLength(in: frame) else { return }
-              repeatsLengthAt = header.baseOffset
-            }
-          }
-        } catch {
-          // What is whole before it can be read; the rest is asked again.
-          if !chunks.isEmpty { break }
-          return .missing(
-            .damaged(file: names.log.text, position: Int(message.sequence), "\(error)"))
-        }
-      }
-      // Behind a gap only records that go on where the last ones end show that no others were in it.
-      if hasRecords || chunks.isEmpty || message.sequence == next { next = message.sequence + 1 }
-    }
-    if !chunks.isEmpty {
-      return .run(FrameCache.Run(chunks, next: next), repeatsLengthAt: repeatsLengthAt)
-    }
-    if next > last { return .gone(below: tail) }
-    return next > first ? .onlyOthers(next: next) : .missing(nil)
-  }
-
-  private func records(of message: LoggedMessage) throws(FrameDamage) -> FrameChunk? {
-    var chunk = FrameChunk(emptyAt: .zero)
-    let taken = try chunk.append(checking: message.payload)
-    guard taken == message.payload.readableBytes else {
-      throw .cutOff(have: message.payload.readableBytes, need: taken)
-    }
-    return chunk.isEmpty ? nil : chunk
-  }
-}
-
-// MARK: - Frame cache
-//
-// Frames of many shards in memory, message by message, for their readers; the longest unused ones make room.
-
-struct FrameCache {
-  /// Messages of one shard without a hole between their records.
-  struct Run: Sendable {
-    /// The records of each; none is empty.
-    var messages: [FrameChunk]
-    /// The number of the message behind them.
-    var next: UInt64
-    fileprivate var bytes: Int
-    fileprivate var lastUse: UInt64 = 0
-
-    init(_ messages: [FrameChunk], next: UInt64) {
-      self.messages = messages
-      self.next = next
-      bytes = messages.reduce(0) { $0 + $1.byteCount }
-    }
-
-    var start: Offset { messages[0].start }
-    var end: Offset { messages[messages.count - 1].end }
-  }
-
-  let bytesMax: Int
-  /// A run that grows by single messages is followed by another at this size, so that it goes in pieces.
-  private static let growingBytesMax = 1 << 20
-  private var runs: [ShardID: [Run]] = [:]
-  private var uses: UInt64 = 0
-  private(set) var byteCount = 0
-
-  init(bytesMax: Int) { self.bytesMax = bytesMax }
-
-  // MARK: Filling
-
-  mutating func insert(_ run: Run, of shard: ShardID) {
-    uses += 1
-    var run = run
-    run.lastUse = uses
-    byteCount += run.bytes
-    runs[shard, default: []].append(run)
-    makeRoom()
-  }
-
-  /// Takes the next message behind the last one of the shard.
-  mutating func append(_ message: FrameChunk, at sequence: UInt64, of shard: ShardID) {
-    guard let last = runs[shard]?.indices.last, runs[shard]![last].end == message.start,
-      runs[shard]![last].bytes + message.byteCount <= Self.growingBytesMax
-    else { return insert(Run([message], next: sequence + 1), of: shard) }
-    uses += 1
-    runs[shard]![last].messages.append(message)
-    runs[shard]![last].next = sequence + 1
-    runs[shard]![last].bytes += message.byteCount
-    runs[shard]![last].lastUse = uses
-    byteCount += message.byteCount
-    makeRoom()
-  }
-
-  mutating func drop(_ shard: ShardID) {
-    byteCount -= runs.removeValue(forKey: shard)?.reduce(0) { $0 + $1.bytes } ?? 0
-  }
-
-  /// The newest stays, however long it is: somebody waits for it.
-  private mutating func makeRoom() {
-    while byteCount > bytesMax {
-      var oldest: (shard: ShardID, index: Int, use: UInt64)?
-      for (shard, runs) in runs {
-        for (index, run) in runs.enumerated() where run.lastUse < oldest?.use ?? uses {
-          oldest = (shard, index, run.lastUse)
-        }
-      }
-      guard let oldest else { return }
-      byteCount -= runs[oldest.shard]!.remove(at: oldest.index).bytes
-      if runs[oldest.shard]!.isEmpty { runs[oldest.shard] = nil }
-    }
-  }
-
-  // MARK: Reading
-
-  /// Frames from the one that holds `offset` on, and where the run ends that they are from; nil if it is not here.
-  mutating func chunk(
-    _ shard: ShardID, from offset: Offset, bytesMax: Int
-  ) -> (chunk: FrameChunk, run: Range<Offset>, next: UInt64)? {
-    guard let place = place(of: offset, in: shard) else { return nil }
-    uses += 1
-    runs[shard]![place].lastUse = uses
-    let run = runs[shard]![place]
-    var index = run.messages.partitionIndex { $0.end > offset }
-    var chunk = run.messages[index].part(from: offset, bytesMax: bytesMax)
-    while chunk.end == run.messages[index].end, index + 1 < run.messages.count,
-      chunk.byteCount + run.messages[index + 1].byteCount <= bytesMax
-    {
-      index += 1
-      chunk.append(run.messages[index])
-    }
-    return (chunk, run.start..<run.end, run.next)
-  }
-
-  func has(_ offset: Offset, of shard: ShardID) -> Bool { place(of: offset, in: shard) != nil }
-
-  /// The nearest place at or before `offset` where a run ends, and the message to go on with there.
-  func end(before offset: Offset, of shard: ShardID) -> (offset: Offset, next: UInt64)? {
-    let runs = (runs[shard] ?? []).filter { $0.end <= offset }
-    return runs.max { $0.end < $1.end }.map { ($0.end, $0.next) }
-  }
-
-  private func place(of offset: Offset, in shard: ShardID) -> Int? {
-    runs[shard]?.lastIndex { $0.start <= offset && offset < $0.end }
   }
 }

@@ -6,6 +6,10 @@
 import NIOCore
 import Wire
 
+/// Invariants, where the pending frames are those in flight followed by `queue`:
+/// - `queuedBytes` is their size, and their records are contiguous from the log's tail to `queuedTail`.
+/// - The message in flight is conditional on a sequence number that the writer has already seen.
+/// - Until the writer has ended, the log's epoch is `epoch`. Afterwards, nothing is pending or in flight.
 struct ShardWriter {
   struct Limits: Sendable {
     /// A message takes no further frame above this.
@@ -109,7 +113,19 @@ struct ShardWriter {
     account.expired(policy, now: now)
   }
 
-  // MARK: Queueing
+  func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    var frames = Array(queue)
+    if case .frames(let sent, _) = flight?.content { frames = sent + frames }
+    precondition(queuedBytes == frames.reduce(0) { $0 + $1.byteCount }, "queuedBytes is wrong")
+    precondition(frames.endOfContiguousRecords(from: account.tail) == queuedTail, "a gap is queued")
+    precondition(account.earliest <= account.tail, "the log is trimmed beyond its tail")
+    precondition(end == nil ? account.epoch == epoch : isIdle, "a fenced writer is still writing")
+    guard let append = flight?.append else { return }
+    guard case .last(let expected) = append.expectation, expected <= account.sequence else {
+      preconditionFailure("an append is not conditional on a known sequence number")
+    }
+  }
 
   /// Takes a frame; `flush` sends it.
   mutating func queue(_ frame: Frame) {

@@ -1,0 +1,187 @@
+// Restores a data directory from a backup archive.
+import Glibc
+import NIOCore
+import Wire
+
+/// Why an archive was not restored; the directory is as it was.
+public enum RestoreFailure: Error, Sendable, Equatable {
+  case directory(StoreOpenError)
+  /// It holds something.
+  case notEmpty
+  /// The archive ends too early, after so many bytes.
+  case cutOff(bytes: Int)
+  /// At this byte is what no backup holds.
+  case foreign(byte: Int)
+  /// It is not what was sent.
+  case damaged
+  case unreadable(String)
+}
+
+/// Makes a data directory from a backup's archive.
+public struct BackupRestorer {
+  /// While it is there the directory is not whole: no server opens lanes without a manifest.
+  private static let mark = "\(LaneFiles.root)/restoring"
+  /// What may be in a directory that counts as empty.
+  private static let ignored = ["lock", "lost+found"]
+  /// An empty file that tells the next server on this directory that it was restored. That server removes it.
+  public static let restoredMarker = "restored"
+  private static let pieceBytes = 1 << 20
+
+  private let archive: CInt
+  private let disk: PosixDisk
+  private let progress: (Int) -> Void
+  private var checksum: UInt32 = 0
+  public private(set) var bytes = 0
+  /// The moment that it shows.
+  public private(set) var time = Timestamp(milliseconds: 0)
+
+  /// - Parameters:
+  ///   - archive: an open file, or a pipe.
+  ///   - progress: called with how many of its bytes were read so far.
+  public init(
+    _ archive: CInt, to directory: String, progress: @escaping (Int) -> Void
+  ) throws(RestoreFailure) {
+    self.archive = archive
+    self.progress = progress
+    do {
+      disk = try PosixDisk(directory, access: .exclusive)
+    } catch {
+      throw .directory(error)
+    }
+  }
+
+  /// All of it is there and durable when it returns; nothing is if it throws.
+  public mutating func run() throws(RestoreFailure) {
+    do {
+      let found = try disk.list("").filter { !Self.ignored.contains($0) }
+      let isUnfinished = try disk.exists(Self.mark) && !disk.exists(StoreManifest.path)
+      guard found.isEmpty || isUnfinished else { throw RestoreFailure.notEmpty }
+      try clear()
+      do {
+        try disk.createDirectory(LaneFiles.root)
+        try disk.open(Self.mark, create: true).close()
+        let witness = try disk.witness()
+        let manifest = try unpack()
+        try write(manifest, to: StoreManifest.path + ".new")
+        try disk.open(Self.restoredMarker, create: true).close()
+        try witness.syncAll()
+        try disk.rename(StoreManifest.path + ".new", to: StoreManifest.path)
+        try disk.syncDirectory("")
+        try disk.remove(Self.mark)
+      } catch {
+        try? clear()
+        throw error
+      }
+    } catch let error as RestoreFailure {
+      throw error
+    } catch let error as DiskError {
+      throw .directory(.disk(error))
+    } catch {
+      throw .unreadable("\(error)")
+    }
+  }
+
+  private func clear() throws(DiskError) {
+    // The lanes last: without them a server would take the rest for a new directory.
+    let names = try disk.list("").filter { !Self.ignored.contains($0) && $0 != LaneFiles.root }
+    for name in names + [LaneFiles.root] { try disk.remove(name) }
+  }
+
+  /// - Returns: the manifest, which makes the directory whole.
+  private mutating func unpack() throws -> ByteBuffer {
+    var isChecked = false
+    while true {
+      let (start, before) = (bytes, checksum)
+      let block = Array(try read(TarHeader.blockBytes).readableBytesView)
+      guard let header = TarHeader(block) else { throw RestoreFailure.foreign(byte: start) }
+      if header.kind == .extended {
+        guard header.bytes <= 4096, !isChecked,
+          let sum = ArchiveChecksum.read(String(buffer: try content(of: header)))
+        else { throw RestoreFailure.foreign(byte: start) }
+        guard sum == before else { throw RestoreFailure.damaged }
+        isChecked = true
+      } else if isChecked {
+        guard header.name == StoreManifest.path, header.bytes <= 4096 else {
+          throw RestoreFailure.foreign(byte: start)
+        }
+        time = header.time
+        let manifest = try content(of: header)
+        guard try read(2 * TarHeader.blockBytes).readableBytesView.allSatisfy({ $0 == 0 }) else {
+          throw RestoreFailure.foreign(byte: start)
+        }
+        return manifest
+      } else {
+        guard header.kind == .file, Self.isOurs(header.name) else {
+          throw RestoreFailure.foreign(byte: start)
+        }
+        try unpack(header)
+      }
+    }
+  }
+
+  /// Whether a backup has files of this name: nothing is written elsewhere.
+  private static func isOurs(_ name: String) -> Bool {
+    let parts = name.split(separator: "/", omittingEmptySubsequences: false)
+    func isNumber(_ text: Substring) -> Bool {
+      !text.isEmpty && text.utf8.allSatisfy { $0 &- 48 < 10 }
+    }
+    switch parts.count {
+    case 1: return ["catalog.db", "connector.key"].contains(name)
+    case 3:
+      return parts[0] == LaneFiles.root && isNumber(parts[1])
+        && (["checkpoint.db", "log-files"].contains(parts[2])
+          || LaneFiles.slot(String(parts[2])) != nil)
+    case 4:
+      let file = parts[3].split(separator: ".", omittingEmptySubsequences: false)
+      return parts[0] == SegmentFiles.root && isNumber(parts[1]) && isNumber(parts[2])
+        && file.count == 2 && isNumber(file[0]) && ["seg", "idx", "keys"].contains(file[1])
+    default: return false
+    }
+  }
+
+  private mutating func unpack(_ header: TarHeader) throws {
+    if let slash = header.name.lastIndex(of: "/") {
+      try disk.createDirectory(String(header.name[..<slash]))
+    }
+    let file = try disk.open(header.name, create: true)
+    defer { file.close() }
+    var position = 0
+    while position < header.bytes {
+      let piece = try read(min(header.bytes - position, Self.pieceBytes))
+      try file.write([piece], at: position)
+      position += piece.readableBytes
+    }
+    _ = try read(TarHeader.padding(of: header.bytes))
+  }
+
+  private mutating func content(of header: TarHeader) throws(RestoreFailure) -> ByteBuffer {
+    let content = try read(header.bytes)
+    _ = try read(TarHeader.padding(of: header.bytes))
+    return content
+  }
+
+  private func write(_ content: ByteBuffer, to path: String) throws(DiskError) {
+    let file = try disk.open(path, create: true)
+    defer { file.close() }
+    try file.write([content], at: 0)
+  }
+
+  /// Exactly so many bytes of the archive.
+  private mutating func read(_ count: Int) throws(RestoreFailure) -> ByteBuffer {
+    var buffer = ByteBufferAllocator().buffer(capacity: count)
+    while buffer.readableBytes < count {
+      let missing = count - buffer.readableBytes
+      let archive = archive
+      let got = buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: missing) { room in
+        max(0, Glibc.read(archive, room.baseAddress, missing))
+      }
+      if got == 0 { throw .cutOff(bytes: bytes + buffer.readableBytes) }
+    }
+    bytes += count
+    checksum = buffer.readableBytesView.withUnsafeBytes {
+      CRC32C.checksum($0, continuing: checksum)
+    }
+    progress(bytes)
+    return buffer
+  }
+}

@@ -1,0 +1,271 @@
+// Decides when a lane runs a checkpoint, plans it and applies its outcome. `Checkpointer` does the disk I/O.
+import Wire
+
+/// Runs at most one checkpoint at a time, and retries a failed one after `StoreOptions.retryDelay`.
+///
+/// Invariants: `attempt` exists while a checkpoint is running or its outcome is unrecorded, and at no other time.
+/// Every shard in `dirty` has `isDirty` set and appears once. Every shard in `removed` has `isRemoved` set.
+final class CheckpointScheduler {
+  /// A checkpoint that has been planned but not yet applied or undone.
+  private struct Attempt {
+    var shards: [ShardLog]
+    var removedShards: [ShardLog]
+    /// The segments that the checkpoint deletes, for each of `shards`.
+    var removedSegments: [[SegmentCheckpoint]]
+    /// The end of the log when the plan was made.
+    var logEnd: WALAddress
+    /// The segments are written, but recording them failed. That must be retried before a new plan is made.
+    var unrecorded: CheckpointOutcome?
+  }
+
+  /// Up to this many shards, the number of files adds little to the cost of a checkpoint.
+  private static let fewShards = 64
+
+  private unowned let lane: Lane
+  private let counters: LaneCounters
+  /// Shards that changed since the last plan, in the order of their first change.
+  private var dirty: [ShardLog] = []
+  /// Removed shards whose files and rows have yet to be deleted.
+  private var removed: [ShardLog] = []
+  private var attempt: Attempt?
+  /// A checkpoint was requested while another was running or a backup had paused them.
+  private var isRequested = false
+  private var timer: ScheduledJob?
+  private var failures: CheckpointTrouble
+  private(set) var isRunning = false
+
+  init(_ lane: Lane) {
+    self.lane = lane
+    counters = lane.counters
+    failures = CheckpointTrouble(lane: lane.context.number)
+  }
+
+  var isFailing: Bool { failures.isThere }
+  var hasWork: Bool { !dirty.isEmpty || !removed.isEmpty }
+  var hasQueuedFramesOfRemovedShards: Bool { removed.contains { $0.queued > 0 } }
+
+  /// The trimmed segments and removed shards that the checkpoint store still lists. Their files may be gone already.
+  var pendingDeletions: (segments: [SegmentCheckpoint], shards: [ShardID]) {
+    let segments = (dirty + (attempt?.shards ?? [])).flatMap(\.doomed)
+    return (segments, (removed + (attempt?.removedShards ?? [])).map(\.id))
+  }
+
+  /// Adopts the work that recovery left for the first checkpoint.
+  func restore(_ recovered: RecoveredLane) {
+    dirty = recovered.dirty
+    removed = recovered.removed
+    for shard in recovered.order where !shard.doomed.isEmpty { addDirty(shard) }
+  }
+
+  func markDirty(_ shard: ShardLog) {
+    if addDirty(shard) { schedule() }
+  }
+
+  @discardableResult
+  private func addDirty(_ shard: ShardLog) -> Bool {
+    guard !shard.isDirty, !shard.isRemoved else { return false }
+    shard.isDirty = true
+    dirty.append(shard)
+    return true
+  }
+
+  func markRemoved(_ shard: ShardLog) {
+    removed.append(shard)
+    schedule()
+  }
+
+  /// Requests a checkpoint after the usual delay, or after the shorter retry delay if the disk is full or failing.
+  func schedule() {
+    guard timer == nil, !isRunning, !lane.isClosed else { return }
+    let isUrgent = isFailing || lane.space.isFull
+    let delay = isUrgent ? lane.options.retryDelay : lane.options.checkpointDelay
+    timer = lane.executor.schedule(after: delay) { [lane = lane.confined] in
+      lane.value.checkpoints.timer = nil
+      lane.value.checkpoints.request()
+    }
+  }
+
+  func cancelTimer() { timer?.cancel() }
+
+  /// Starts a checkpoint now or after the running one. After a failure, it waits for the scheduled retry instead.
+  func request() {
+    guard !lane.isClosed else { return }
+    if isRunning {
+      isRequested = true
+    } else if !isFailing || timer == nil {
+      start()
+    }
+  }
+
+  /// Starts the checkpoint that was requested while a backup had paused them, if any.
+  func resume() {
+    guard isRequested, !isRunning else { return }
+    isRequested = false
+    request()
+  }
+
+  /// Called when the log starts a new file. A checkpoint opens a file per shard, so with many shards it waits until
+  /// half of the log is sealed. With few shards it runs for each file, which keeps the log and each write burst small.
+  func requestIfEnoughFilesAreSealed() {
+    let sealed = lane.log.files.count { $0.state != .free && $0.state != .active }
+    let enough = dirty.count <= Self.fewShards ? 1 : max(1, lane.options.walFilesPerLane / 2)
+    if sealed >= enough { request() }
+  }
+
+  /// Starts a checkpoint even if a retry is scheduled. Does nothing if there is nothing to write.
+  func start() {
+    assert(!isRunning, "a checkpoint is already running")
+    guard !lane.backup.pausesCheckpoints else {
+      isRequested = true
+      return
+    }
+    timer?.cancel()
+    timer = nil
+    let (checkpointer, time) = (lane.context.checkpointer, lane.context.time)
+    let work: @Sendable () throws(CheckpointFailure) -> CheckpointOutcome
+    if let unrecorded = attempt?.unrecorded {
+      // On a full disk, recording may need the space of shards removed since. A backup still needs their files.
+      let deleted = lane.space.isFull && lane.backup.retained == nil ? removed.map(\.id) : []
+      work = { () throws(CheckpointFailure) in
+        checkpointer.deleteFiles(of: deleted)
+        return try checkpointer.record(unrecorded)
+      }
+    } else if let plan = makePlan() {
+      work = { () throws(CheckpointFailure) in try checkpointer.run(plan) }
+    } else {
+      return
+    }
+    isRunning = true
+    runInBackground { [lane = lane.confined] in
+      let start = time.monotonic
+      let result = Result(catching: work)
+      let elapsed = time.monotonic - start
+      lane.executor.execute { lane.value.checkpoints.completed(result, elapsed) }
+    }
+  }
+
+  /// Runs `job` on the checkpoint executor, at low CPU priority unless that could let the log fill up. Under load,
+  /// low priority gets a tenth of a core, and a checkpoint of thousands of shards then takes half a minute.
+  func runInBackground(_ job: @escaping @Sendable () -> Void) {
+    let shards = max(dirty.count, attempt.map { $0.shards.count + $0.removedShards.count } ?? 0)
+    let halfOfLog = lane.options.walFilesPerLane * lane.log.fileBytes / 2
+    if shards <= Self.fewShards, lane.log.bytesInUse <= halfOfLog {
+      lane.context.checkpointExecutor.executeGivingWay(job)
+    } else {
+      lane.context.checkpointExecutor.execute(job)
+    }
+  }
+
+  /// Plans a checkpoint of everything that is committed but not yet in segments. Returns nil if there is nothing.
+  private func makePlan() -> CheckpointPlan? {
+    // A removed shard's files are deleted only once none of its frames is queued.
+    let removing = removed.filter { $0.queued == 0 }
+    removed.removeAll { $0.queued == 0 }
+    let shards = dirty.filter { !$0.isRemoved }
+    dirty = []
+    let log = lane.log
+    guard !shards.isEmpty || !removing.isEmpty || log.durable > log.checkpointed else { return nil }
+    var plan = CheckpointPlan(logSequence: log.durable, log: log.reader, now: lane.context.time.now)
+    plan.spared = lane.backup.retained
+    plan.removedShards = removing.map(\.id)
+    for shard in shards {
+      shard.isDirty = false
+      plan.shards.append(shard.beginFlush(lane.options))
+    }
+    attempt = Attempt(
+      shards: shards, removedShards: removing, removedSegments: plan.shards.map(\.removed),
+      logEnd: log.end)
+    return plan
+  }
+
+  private func completed(
+    _ result: Result<CheckpointOutcome, CheckpointFailure>, _ elapsed: Duration
+  ) {
+    guard let attempt else { preconditionFailure("no checkpoint was running") }
+    isRunning = false
+    counters.checkpointNanoseconds.add(Int(elapsed.nanoseconds))
+    switch result {
+    case .success(let outcome):
+      let event = failures.succeeded(at: lane.context.time.monotonic)
+      counters.checkpointsFail.set(0)
+      counters.checkpointsGoOnFailing.set(0)
+      if let event { lane.context.notify(.checkpoints(event)) }
+      apply(outcome, of: attempt)
+      lane.space.checkpointMeasured(freeBytes: outcome.freeBytes)
+    case .failure(.files(let error)):
+      for shard in attempt.shards {
+        shard.undoFlush()
+        addDirty(shard)
+      }
+      removed = attempt.removedShards + removed
+      self.attempt = nil
+      failed(error, isFull: error == .full)
+    case .failure(.record(let error, let outcome)):
+      self.attempt?.unrecorded = outcome
+      failed(
+        .device("lanes/\(lane.context.number)/checkpoint.db: \(error)"),
+        isFull: outcome.freeBytes < lane.context.reserveBytes)
+    }
+    counters.isStuck.set(lane.committer.isStalled && isFailing ? 1 : 0)
+    lane.backup.checkpointEnded()
+    let again = isRequested && !isFailing
+    isRequested = false
+    if again {
+      start()
+    } else if isFailing || hasWork {
+      schedule()
+    }
+    if !isFailing { lane.committer.resumeIfStalled() }
+    lane.continueClosing()
+    checkInvariants()
+  }
+
+  private func failed(_ error: LogError, isFull: Bool) {
+    let now = lane.context.time.monotonic
+    let event = failures.failed(error, at: now)
+    let reason = error.reason
+    counters.failedCheckpoints.add(1)
+    counters.checkpointsFail.set(1)
+    counters.lastCheckpointFailure.withLock { $0 = reason }
+    if failures.goesOn(at: now) { counters.checkpointsGoOnFailing.set(1) }
+    if let event { lane.context.notify(.checkpoints(event)) }
+    if isFull { lane.space.markFull() }
+    // Frames that wait for log space would wait indefinitely. None of them was written, so they can be rejected.
+    let committer = lane.committer
+    guard committer.isStalled, !committer.isCommitting, committer.hasStagedFrames else { return }
+    if lane.filePool.needsEmergencyFile { return lane.filePool.prepareSpareFile() }
+    committer.dropStaged(
+      isFull
+        ? .full : .device("the write-ahead log is full because checkpoints are failing: \(reason)"))
+  }
+
+  private func apply(_ outcome: CheckpointOutcome, of attempt: Attempt) {
+    counters.checkpoints.add(1)
+    counters.checkpointBytes.add(outcome.bytesWritten)
+    lane.backup.exclude(newSegments: outcome.begun)
+    for (index, shard) in attempt.shards.enumerated() {
+      let removed = attempt.removedSegments[index]
+      shard.endFlush(written: outcome.written[index], removed: removed)
+      if outcome.stamped[index] { shard.hasStoredStamps = true }
+      for segment in removed + shard.doomed { lane.context.segmentReader.forget(segment) }
+      if !shard.doomed.isEmpty { markDirty(shard) }
+    }
+    self.attempt = nil
+    lane.log.checkpointed(upTo: outcome.change.logSequence)
+    lane.filePool.removeSpareFiles()
+    lane.eraser.advance()
+    // The checkpoint has read and verified everything in the log that is still needed.
+    let logPrefix = "\(LaneFiles.directory(lane.context.number))/wal-"
+    lane.context.corruption.forget { $0.file.hasPrefix(logPrefix) }
+    lane.reader.evictGroups(before: attempt.logEnd)
+    counters.logBytesInUse.set(lane.log.bytesInUse)
+  }
+
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    lane.log.checkInvariants()
+    precondition((attempt != nil) == (isRunning || attempt?.unrecorded != nil), "a plan was lost")
+    precondition(dirty.allSatisfy(\.isDirty) && removed.allSatisfy(\.isRemoved), "a flag is wrong")
+    precondition(Set(dirty.map(ObjectIdentifier.init)).count == dirty.count, "listed twice")
+  }
+}

@@ -1,0 +1,162 @@
+// A lane's part in a backup: pauses commits, takes a snapshot and keeps the files that the backup has yet to read.
+import Synchronization
+import Wire
+
+/// A lane at the moment of a backup.
+struct LaneMoment: Sendable {
+  struct Log: Sendable {
+    var slot: Int
+    var handle: SharedFile
+    /// nil: what it holds was there when the store was opened, and it is not written to.
+    var bytes: Int?
+    /// The last group in it.
+    var last: UInt64
+  }
+  var number: Int
+  var salt: UInt64
+  var blockBytes: Int
+  var logs: [Log]
+  /// Segments whose files are going or gone, because their records were trimmed.
+  var trimmed: [SegmentCheckpoint]
+  var removed: [ShardID]
+}
+
+/// Keeps the segments that a backup has still to read when their records go.
+struct SparedSegments: Sendable {
+  /// What is in use while it is removed may cost others their space.
+  final class Use: Sendable {
+    private let isThere = Atomic<Bool>(false)
+    private let lost: @Sendable (BackupFailure) -> Void
+    init(_ lost: @escaping @Sendable (BackupFailure) -> Void) { self.lost = lost }
+    func note() { isThere.store(true, ordering: .relaxed) }
+    func giveUp() { if isThere.exchange(false, ordering: .relaxed) { lost(.noSpace) } }
+  }
+
+  let lane: Int
+  let use: Use
+  /// Begun since the moment of the backup, which has none of them.
+  var younger: Set<String> = []
+
+  static func path(_ lane: Int, _ records: String) -> String {
+    let names = records.split(separator: "/").suffix(2)
+    return "\(BackupFiles.directory(lane))/\(names.joined(separator: "-"))"
+  }
+
+  /// Puts the file aside, if it is there. Whoever ended the backup has removed the place for it: then it may go.
+  func spare(_ records: String, _ disk: any Disk) {
+    guard !younger.contains(records) else { return }
+    if (try? disk.rename(records, to: Self.path(lane, records))) != nil { use.note() }
+  }
+}
+
+final class LaneBackup {
+  private unowned let lane: Lane
+  private var whenDrained: (@Sendable (Bool?) -> Void)?
+  private var drainTimer: ScheduledJob?
+  private var whenCheckpointed: [@Sendable () -> Void] = []
+  private var pinned: WALReader?
+  private(set) var pausesCommits = false
+  private(set) var pausesCheckpoints = false
+  /// Set from the snapshot until the end of the backup.
+  private(set) var retained: SparedSegments?
+
+  init(_ lane: Lane) { self.lane = lane }
+
+  /// Requests a checkpoint, and replies when the running one has succeeded or failed.
+  func checkpoint(then reply: @escaping @Sendable (()) -> Void) {
+    lane.checkpoints.request()
+    guard lane.checkpoints.isRunning, !lane.isClosing else { return reply(()) }
+    whenCheckpointed.append { reply(()) }
+  }
+
+  func checkpointEnded() {
+    let waiting = whenCheckpointed
+    whenCheckpointed = []
+    for reply in waiting { reply() }
+  }
+
+  /// Replies with true once no commit is in flight, false after `limit`, or nil if the lane is closing.
+  func pauseCommits(within limit: Duration, then reply: @escaping @Sendable (Bool?) -> Void) {
+    guard !lane.isClosing else { return reply(nil) }
+    pausesCommits = true
+    guard lane.committer.isCommitting else { return reply(true) }
+    whenDrained = reply
+    drainTimer = lane.executor.schedule(after: limit) { [lane = lane.confined] in
+      lane.value.backup.endDraining(false)
+    }
+  }
+
+  func commitsDrained() { endDraining(true) }
+
+  private func endDraining(_ isDrained: Bool?) {
+    guard let reply = whenDrained else { return }
+    whenDrained = nil
+    drainTimer?.cancel()
+    reply(isDrained)
+  }
+
+  func resumeCommits() {
+    pausesCommits = false
+    lane.committer.startCommit()
+  }
+
+  /// Captures the paused lane, resumes its commits and pauses its checkpoints. Returns nil if the lane is closing.
+  func snapshot(_ abort: @escaping @Sendable (BackupFailure) -> Void) -> LaneMoment? {
+    guard pausesCommits, !lane.isClosing else { return nil }
+    pausesCheckpoints = true
+    pinned = lane.log.pin()
+    retained = SparedSegments(lane: lane.context.number, use: SparedSegments.Use(abort))
+    let deletions = lane.checkpoints.pendingDeletions
+    var snapshot = LaneMoment(
+      number: lane.context.number, salt: lane.context.salt, blockBytes: lane.options.walBlockBytes,
+      logs: [], trimmed: deletions.segments, removed: deletions.shards)
+    for file in lane.log.files {
+      let last: UInt64
+      switch file.state {
+      case .free: continue
+      case .active: last = lane.log.durable
+      case .sealed(let group): last = group
+      }
+      // The write position is unknown for files that recovery found.
+      let bytes = file.commits > 0 || file.state == .active ? file.position : nil
+      guard bytes != 0 else { continue }
+      snapshot.logs.append(
+        LaneMoment.Log(slot: file.slot, handle: file.handle, bytes: bytes, last: last))
+    }
+    resumeCommits()
+    return snapshot
+  }
+
+  func exclude(newSegments paths: [String]) { retained?.younger.formUnion(paths) }
+
+  func abortIfHoldingSpace() { retained?.use.giveUp() }
+
+  func resumeCheckpoints() {
+    guard pausesCheckpoints else { return }
+    pausesCheckpoints = false
+    lane.checkpoints.resume()
+  }
+
+  func unpinLog() {
+    if let reader = pinned.take() { lane.unpin(reader) }
+  }
+
+  /// Resumes normal operation and deletes the files that were kept for the backup.
+  func end(then reply: @escaping @Sendable (()) -> Void) {
+    detach()
+    // Queued after any running checkpoint, which may still move segments into the directory.
+    let (disk, directory) = (lane.context.disk, BackupFiles.directory(lane.context.number))
+    lane.context.checkpointExecutor.execute {
+      try? disk.remove(directory)
+      reply(())
+    }
+  }
+
+  func detach() {
+    endDraining(nil)
+    retained = nil
+    resumeCheckpoints()
+    unpinLog()
+    if pausesCommits { resumeCommits() }
+  }
+}

@@ -1,0 +1,75 @@
+// A replicated shard's deduplication metadata: each producer's latest batches, and recent idempotency keys.
+import DequeModule
+import Wire
+
+/// It follows the log alone: whoever reads the same frames remembers the same.
+package struct StampTable: Sendable {
+  /// Of each producer; as many as owners ask for.
+  static let batchesKept = 5
+  /// How long idempotency keys are kept, at least.
+  static let keysKept = Duration.seconds(660)
+  /// How long an idle producer's last batches are kept, at least.
+  static let producersKept = Duration.seconds(7 * 86_400)
+
+  /// Without keys, in offset order.
+  private var producers: [String: [StampedRange]] = [:]
+  /// In offset order, with the producer removed from each entry.
+  private var keys: Deque<StampedRange> = []
+
+  package init() {}
+
+  /// - Parameter stamps: in offset order.
+  package init(_ stamps: [StampedRange]) {
+    for stamp in stamps { remember(stamp) }
+  }
+
+  mutating func remember(_ stamp: StampedRange) {
+    if let producer = stamp.extras.producer {
+      var batch = stamp
+      batch.extras.idempotencyKey = nil
+      producers[producer.id, default: []].append(batch)
+      if producers[producer.id]!.count > Self.batchesKept {
+        producers[producer.id]!.removeFirst()
+      }
+    }
+    guard stamp.extras.idempotencyKey != nil else { return }
+    var key = stamp
+    key.extras.producer = nil
+    if keys.last?.timestamp.isFarAhead(of: key.timestamp) == true {
+      // The clock was set back. A key from the future would keep all later keys from expiring.
+      for index in keys.indices {
+        keys[index].timestamp = min(keys[index].timestamp, key.timestamp)
+      }
+    }
+    keys.append(key)
+    let horizon = stamp.timestamp.earlier(by: Self.keysKept)
+    while keys[0].timestamp < horizon { keys.removeFirst() }
+  }
+
+  /// Forgets producers that were silent for long by the time `now`.
+  mutating func forgetIdle(now: Timestamp) {
+    let horizon = now.earlier(by: Self.producersKept)
+    guard producers.contains(where: { $0.value.last!.timestamp < horizon }) else { return }
+    producers = producers.filter { $0.value.last!.timestamp >= horizon }
+  }
+
+  /// In offset order; a frame that carried both is one stamp again.
+  var all: [StampedRange] {
+    var all = Array(producers.values.joined())
+    all += keys
+    all.sort { $0.offsets.lowerBound < $1.offsets.lowerBound }
+    var merged: [StampedRange] = []
+    merged.reserveCapacity(all.count)
+    for stamp in all {
+      guard let last = merged.last, last.offsets == stamp.offsets else {
+        merged.append(stamp)
+        continue
+      }
+      merged[merged.count - 1].extras = FrameExtras(
+        producer: last.extras.producer ?? stamp.extras.producer,
+        idempotencyKey: last.extras.idempotencyKey ?? stamp.extras.idempotencyKey,
+        digest: last.extras.digest)
+    }
+    return merged
+  }
+}

@@ -1,0 +1,110 @@
+// A least-recently-used cache of the frames of replicated shards.
+import NIOCore
+import Wire
+
+struct FrameCache {
+  /// Messages of one shard without a hole between their records.
+  struct Run: Sendable {
+    /// The records of each; none is empty.
+    var messages: [FrameChunk]
+    /// The number of the message behind them.
+    var next: UInt64
+    fileprivate var bytes: Int
+    fileprivate var lastUse: UInt64 = 0
+
+    init(_ messages: [FrameChunk], next: UInt64) {
+      self.messages = messages
+      self.next = next
+      bytes = messages.reduce(0) { $0 + $1.byteCount }
+    }
+
+    var start: Offset { messages[0].start }
+    var end: Offset { messages[messages.count - 1].end }
+  }
+
+  let bytesMax: Int
+  /// A run that grows by single messages is followed by another at this size, so that it goes in pieces.
+  private static let growingBytesMax = 1 << 20
+  private var runs: [ShardID: [Run]] = [:]
+  private var uses: UInt64 = 0
+  private(set) var byteCount = 0
+
+  init(bytesMax: Int) { self.bytesMax = bytesMax }
+
+  // MARK: Filling
+
+  mutating func insert(_ run: Run, of shard: ShardID) {
+    uses += 1
+    var run = run
+    run.lastUse = uses
+    byteCount += run.bytes
+    runs[shard, default: []].append(run)
+    makeRoom()
+  }
+
+  /// Takes the next message behind the last one of the shard.
+  mutating func append(_ message: FrameChunk, at sequence: UInt64, of shard: ShardID) {
+    guard let last = runs[shard]?.indices.last, runs[shard]![last].end == message.start,
+      runs[shard]![last].bytes + message.byteCount <= Self.growingBytesMax
+    else { return insert(Run([message], next: sequence + 1), of: shard) }
+    uses += 1
+    runs[shard]![last].messages.append(message)
+    runs[shard]![last].next = sequence + 1
+    runs[shard]![last].bytes += message.byteCount
+    runs[shard]![last].lastUse = uses
+    byteCount += message.byteCount
+    makeRoom()
+  }
+
+  mutating func drop(_ shard: ShardID) {
+    byteCount -= runs.removeValue(forKey: shard)?.reduce(0) { $0 + $1.bytes } ?? 0
+  }
+
+  /// The newest stays, however long it is: somebody waits for it.
+  private mutating func makeRoom() {
+    while byteCount > bytesMax {
+      var oldest: (shard: ShardID, index: Int, use: UInt64)?
+      for (shard, runs) in runs {
+        for (index, run) in runs.enumerated() where run.lastUse < oldest?.use ?? uses {
+          oldest = (shard, index, run.lastUse)
+        }
+      }
+      guard let oldest else { return }
+      byteCount -= runs[oldest.shard]!.remove(at: oldest.index).bytes
+      if runs[oldest.shard]!.isEmpty { runs[oldest.shard] = nil }
+    }
+  }
+
+  // MARK: Reading
+
+  /// Frames from the one that holds `offset` on, and where the run ends that they are from; nil if it is not here.
+  mutating func chunk(
+    _ shard: ShardID, from offset: Offset, bytesMax: Int
+  ) -> (chunk: FrameChunk, run: Range<Offset>, next: UInt64)? {
+    guard let place = place(of: offset, in: shard) else { return nil }
+    uses += 1
+    runs[shard]![place].lastUse = uses
+    let run = runs[shard]![place]
+    var index = run.messages.partitionIndex { $0.end > offset }
+    var chunk = run.messages[index].part(from: offset, bytesMax: bytesMax)
+    while chunk.end == run.messages[index].end, index + 1 < run.messages.count,
+      chunk.byteCount + run.messages[index + 1].byteCount <= bytesMax
+    {
+      index += 1
+      chunk.append(run.messages[index])
+    }
+    return (chunk, run.start..<run.end, run.next)
+  }
+
+  func has(_ offset: Offset, of shard: ShardID) -> Bool { place(of: offset, in: shard) != nil }
+
+  /// The nearest place at or before `offset` where a run ends, and the message to go on with there.
+  func end(before offset: Offset, of shard: ShardID) -> (offset: Offset, next: UInt64)? {
+    let runs = (runs[shard] ?? []).filter { $0.end <= offset }
+    return runs.max { $0.end < $1.end }.map { ($0.end, $0.next) }
+  }
+
+  private func place(of offset: Offset, in shard: ShardID) -> Int? {
+    runs[shard]?.lastIndex { $0.start <= offset && offset < $0.end }
+  }
+}

@@ -1,0 +1,188 @@
+// Parses JetStream's responses: batched reads, errors, acknowledgements and messages encoded as JSON.
+import NIOCore
+import Synchronization
+import Wire
+
+final class JetStreamBatch: Sendable {
+  enum Progress {
+    case unfinished
+    case finished([LoggedMessage])
+    /// No replica of the log is there.
+    case nobody
+    case refused(String)
+  }
+  /// In one answer; the limit in bytes comes first with all but tiny messages.
+  private static let messagesMax: Int64 = 20_000
+
+  private let names: JetStreamNames
+  private let messages = Mutex<[LoggedMessage]>([])
+  init(_ names: JetStreamNames) { self.names = names }
+
+  func request(subject: String?, from sequence: UInt64, bytesMax: Int) -> ByteBuffer {
+    var body: JSONObject = [
+      "seq": .integer(Int64(max(sequence, 1))), "batch": .integer(Self.messagesMax),
+      "max_bytes": .integer(Int64(max(bytesMax, 1))),
+    ]
+    if let subject { body["next_by_subj"] = .string(names.subject(subject)) }
+    return JSONValue.object(body).bytes
+  }
+
+  /// What has come so far: in order, and without a hole.
+  var received: [LoggedMessage] { messages.withLock { $0 } }
+
+  func receive(_ answer: borrowing NatsMessage) -> Progress {
+    switch answer.status {
+    case nil: break
+    // The end; nothing from there on.
+    case 204, 404: return .finished(received)
+    case 503: return .nobody
+    case let status?: return .refused("\(status) \(answer.header("Description") ?? "")")
+    }
+    guard let sequence = answer.header("Nats-Sequence").flatMap({ UInt64($0) }),
+      let subject = answer.header("Nats-Subject")
+    else { return .refused("a message has no sequence number") }
+    let before = answer.header("Nats-Last-Sequence").flatMap { UInt64($0) } ?? 0
+    let message = LoggedMessage(answer, sequence: sequence, subject: names.ownSubject(subject))
+    return messages.withLock { messages in
+      // A broken connection between two servers may have swallowed some.
+      guard before == messages.last?.sequence ?? 0 else { return .finished(messages) }
+      messages.append(message)
+      return .unfinished
+    }
+  }
+}
+
+// MARK: - Answers
+//
+// What JetStream's answers mean: its errors, acknowledgements, and messages that come as JSON.
+
+/// An error that JetStream answered with, or the lack of an answer.
+struct JetStreamFailure: Error {
+  /// As in the server's errors.json; 0 without an answer.
+  var code: Int64
+  /// As in HTTP.
+  var status: Int64
+  var text: String
+
+  static func silence(_ reason: String) -> JetStreamFailure {
+    JetStreamFailure(code: 0, status: 503, text: reason)
+  }
+
+  /// There is a stream of that name, kept in another way.
+  static let exists: Int64 = 10058
+  static let noMessage: Int64 = 10037
+  /// Fewer servers than replicas: some may still be starting.
+  static let noPeers: Int64 = 10005
+
+  /// The message had no effect, because the same one (10158) or another for that place (10164) is on its way to the
+  /// other servers, and may yet fail.
+  var isPassing: Bool { code == 10158 || code == 10164 }
+
+  var meaning: ReplicatedLogError {
+    switch code {
+    // Wrong last sequence, of the stream or the subject.
+    case 10071: .sequenceMoved
+    case _ where isPassing: .undecided(text)
+    case 10059: .noLog
+    // One is starting, or away: it passes.
+    case Self.noPeers: .undecided(text)
+    // Limits of the account, the server or the stream, held against a message before the other servers get it.
+    case 10002, 10023, 10028, 10047: .full(limitReached ?? text)
+    case 10077 where text.hasPrefix("maximum"): .full(text)
+    default: status >= 500 ? .undecided(text) : .refused(limitReached ?? text)
+    }
+  }
+}
+
+enum JetStreamHeader {
+  static let messageID = "Nats-Msg-Id"
+  static let expectedStream = "Nats-Expected-Stream"
+  static let expectedLast = "Nats-Expected-Last-Sequence"
+  static let expectedLastOfSubject = "Nats-Expected-Last-Subject-Sequence"
+  /// As NATS' own key-value buckets say it, so that its tools show what is gone.
+  static let operation = "KV-Operation"
+  static let removal = "DEL"
+  /// More than all of them together.
+  static let bytesMax = 4096
+}
+
+enum JetStreamAnswer {
+  /// What an answer says, or the error in it.
+  static func parse(_ payload: ByteBuffer) -> Result<JSONValue, JetStreamFailure> {
+    guard let document = try? JSONValue.parse(payload) else {
+      return .failure(.silence("the JetStream response is not valid JSON"))
+    }
+    guard let error = document["error"] else { return .success(document) }
+    return .failure(
+      JetStreamFailure(
+        code: error["err_code"]?.asInteger ?? 0, status: error["code"]?.asInteger ?? 500,
+        text: error["description"]?.asString ?? "JetStream returned an error without a description")
+    )
+  }
+
+  /// The number that an acknowledged message got in `stream`.
+  static func acknowledged(_ payload: ByteBuffer, by stream: String)
+    -> Result<UInt64, JetStreamFailure>
+  {
+    parse(payload).flatMap { answer in
+      guard answer["stream"]?.asString == stream, let number = answer["seq"]?.asInteger, number > 0
+      else { return .failure(.silence("unexpected acknowledgement: \(answer.text())")) }
+      return .success(UInt64(number))
+    }
+  }
+
+  /// The message in an answer to `STREAM.MSG.GET`; nil if it has another form than expected.
+  static func message(in answer: JSONValue, _ names: JetStreamNames) -> LoggedMessage? {
+    guard let message = answer["message"], let number = message["seq"]?.asInteger,
+      let subject = message["subject"]?.asString,
+      let data = Base64.decode(message["data"]?.asString ?? ""),
+      let headers = Base64.decode(message["hdrs"]?.asString ?? "")
+    else { return nil }
+    let lines = String(decoding: headers, as: UTF8.self).split(separator: "\r\n")
+    func header(_ name: String) -> String? {
+      let line = lines.first { $0.hasPrefix(name + ":") }
+      return line.map { String($0.dropFirst(name.count + 1).drop { $0 == " " }) }
+    }
+    return LoggedMessage(
+      sequence: UInt64(number), subject: names.ownSubject(subject),
+      messageID: header(JetStreamHeader.messageID),
+      isRemoval: header(JetStreamHeader.operation) == JetStreamHeader.removal,
+      payload: ByteBuffer(bytes: data))
+  }
+}
+
+extension LoggedMessage {
+  /// A message as a server sends it.
+  init(_ message: borrowing NatsMessage, sequence: UInt64, subject: String) {
+    self.init(
+      sequence: sequence, subject: subject, messageID: message.header(JetStreamHeader.messageID),
+      isRemoval: message.header(JetStreamHeader.operation) == JetStreamHeader.removal,
+      payload: message.payload)
+  }
+}
+
+extension NatsExchange {
+  /// Asks JetStream's API: a JSON document for another.
+  func call(
+    _ operation: String, _ body: JSONValue, maxWait: Duration,
+    reply: @escaping @Sendable (Result<JSONValue, JetStreamFailure>) -> Void
+  ) {
+    ask(
+      "$JS.API.\(operation)", [body.bytes], maxWait: maxWait,
+      receive: { answer in
+        reply(
+          answer.status == nil
+            ? JetStreamAnswer.parse(answer.payload)
+            : .failure(.silence("JetStream currently has no leader")))
+        return true
+      }, fail: { reply(.failure(.silence($0))) })
+  }
+}
+
+extension JSONValue {
+  var bytes: ByteBuffer {
+    var buffer = ByteBuffer()
+    write(into: &buffer)
+    return buffer
+  }
+}

@@ -1,0 +1,348 @@
+// Connects to NATS and checks the servers' version, message size limit, sync setting and free space.
+import Glibc
+import NIOCore
+import Wire
+
+/// Why a node cannot start on these servers, and what to do about it: sentences for the operator.
+public struct JetStreamStartError: Error, Sendable, CustomStringConvertible {
+  public var description: String
+  /// It may pass by itself, as when the servers start at the same time as we.
+  var mayPass = false
+}
+
+extension JetStreamLogs {
+  @available(*, deprecated, renamed: "connect(_:maxWait:)")
+  public static func connect(_ settings: JetStreamSettings, patience: Duration)
+    throws(JetStreamStartError) -> JetStreamLogs
+  {
+    try connect(settings, maxWait: patience)
+  }
+
+  /// Connects to the servers and checks them, again and again for up to `maxWait` if they are not ready. Blocks.
+  public static func connect(_ settings: JetStreamSettings, maxWait: Duration = .seconds(20))
+    throws(JetStreamStartError) -> JetStreamLogs
+  {
+    guard let names = JetStreamNames(cluster: settings.name) else {
+      throw JetStreamStartError(
+        description:
+          "The cluster name \"\(settings.name)\" is invalid. Use 1 to 64 characters from a-z, 0-9 "
+          + "and -.")
+    }
+    precondition((1...5).contains(settings.replicas), "\(settings.replicas) replicas")
+    do throws(NatsFault) {
+      try NatsConnection.loadLibrary()
+    } catch {
+      throw JetStreamStartError(description: error.reason)
+    }
+    let clock = ThreadExecutor(name: "jetstream")
+    let end = SystemTime().monotonic + maxWait
+    while true {
+      do throws(JetStreamStartError) {
+        return try JetStreamStartup.connect(settings, names, clock)
+      } catch {
+        guard error.mayPass, SystemTime().monotonic < end else {
+          clock.stop()
+          throw error
+        }
+        usleep(250_000)
+      }
+    }
+  }
+}
+
+private enum JetStreamStartup {
+  /// 4 MiB for the records of one request, what a frame says of them, and room to grow.
+  static let messageBytesNeeded = 8 << 20
+
+  static func connect(
+    _ settings: JetStreamSettings, _ names: JetStreamNames, _ clock: ThreadExecutor
+  ) throws(JetStreamStartError) -> JetStreamLogs {
+    let name = "millrace \(settings.name)"
+    let writing = try open(settings.address, name: name, on: clock)
+    do throws(JetStreamStartError) {
+      let remarks = try check(writing.connection, settings)
+      try makeHealthLog(by: writing.connection, settings, names)
+      let reading = try open(settings.address, name: name + " reads", on: clock)
+      let logs = JetStreamLogs(
+        settings, names, remarks: remarks, clock: clock, writing: writing, reading: reading)
+      logs.health.probe(logs, asNode: SecretBytes.generate(count: 8).map { "\($0)" }.joined())
+      return logs
+    } catch {
+      writing.close()
+      throw error
+    }
+  }
+
+  private static func open(_ address: NatsAddress, name: String, on clock: ThreadExecutor)
+    throws(JetStreamStartError) -> NatsExchange
+  {
+    do throws(NatsFault) {
+      return try NatsExchange(address, name: name, on: clock)
+    } catch {
+      throw JetStreamStartError(
+        description: """
+          Cannot connect to NATS at \(address.servers.joined(separator: ", ")): \(error.reason). \
+          Check that NATS is running at this address and that the user and password or the \
+          credentials are correct.
+          """, mayPass: !error.isFinal)
+    }
+  }
+
+  /// Returns what the operator should know all the same.
+  private static func check(_ connection: NatsConnection, _ settings: JetStreamSettings)
+    throws(JetStreamStartError) -> [String]
+  {
+    guard connection.messageBytesMax >= messageBytesNeeded else {
+      throw JetStreamStartError(
+        description: """
+          NATS accepts messages of at most \(connection.messageBytesMax) bytes, which is too \
+          small. Set max_payload: 8MB in the configuration of each NATS server.
+          """)
+    }
+    switch try ask(connection, "INFO") {
+    case .failure(let failure) where failure.status >= 500 && failure.code != 10039:
+      throw JetStreamStartError(
+        description: "JetStream is not ready: \(failure.text).", mayPass: true)
+    case .failure(let failure):
+      throw JetStreamStartError(
+        description: """
+          JetStream is not enabled for this NATS account: \(failure.text). In the configuration of \
+          each NATS server, add jetstream { … } at the top level and jetstream: enabled in the \
+          account.
+          """)
+    case .success(let answer):
+      // Level 1 came with 2.11, whose batched reads we need.
+      guard answer["api"]?["level"]?.asInteger ?? 0 >= 1 else {
+        throw JetStreamStartError(
+          description:
+            "The NATS servers are too old. Version 2.11 or later is required, and 2.15 is "
+            + "recommended.")
+      }
+    }
+    return try checkSync(connection, settings)
+  }
+
+  private static func checkSync(_ connection: NatsConnection, _ settings: JetStreamSettings)
+    throws(JetStreamStartError) -> [String]
+  {
+    let sync: JetStreamSync
+    do throws(NatsFault) {
+      sync = try JetStreamSync(of: connection)
+    } catch {
+      throw broken(error)
+    }
+    guard let complaint = sync.complaint else { return sync.remarks + sync.remarksOnOff }
+    guard settings.allowsUnsynced else {
+      throw JetStreamStartError(description: complaint, mayPass: sync.mayPass)
+    }
+    return [complaint] + sync.remarksOnOff
+  }
+
+  private static func broken(_ fault: NatsFault) -> JetStreamStartError {
+    JetStreamStartError(
+      description: "The connection to NATS was lost during startup: \(fault.reason).", mayPass: true
+    )
+  }
+
+  /// Makes sure that a log can be kept on as many servers as asked for.
+  private static func makeHealthLog(
+    by connection: NatsConnection, _ settings: JetStreamSettings, _ names: JetStreamNames
+  ) throws(JetStreamStartError) {
+    let stream = names.stream(JetStreamLogs.healthLog)
+    let body = names.configuration(
+      of: JetStreamLogs.healthLog, JetStreamHealth.healthSettings, replicas: settings.replicas)
+    let answer = try ask(connection, "STREAM.CREATE.\(stream)", body)
+    guard case .failure(let failure) = answer, failure.code != JetStreamFailure.exists else {
+      return
+    }
+    if let limit = failure.limitReached {
+      if case .success = try ask(connection, "STREAM.INFO.\(stream)") { return }
+      throw JetStreamStartError(description: "NATS cannot create a log: \(limit).")
+    }
+    throw JetStreamStartError(
+      description: """
+        NATS cannot create a log with \(settings.replicas) replicas: \(failure.text). Check that \
+        the NATS cluster has that many servers with JetStream enabled, or configure fewer replicas.
+        """, mayPass: failure.status >= 500 || failure.code == JetStreamFailure.noPeers)
+  }
+
+  private static func ask(
+    _ connection: NatsConnection, _ operation: String, _ body: JSONValue? = nil
+  ) throws(JetStreamStartError) -> Result<JSONValue, JetStreamFailure> {
+    do throws(NatsFault) {
+      let answers = try connection.ask(
+        "$JS.API.\(operation)", body?.bytes ?? ByteBuffer(), within: .seconds(5))
+      guard let answer = answers.first else {
+        return .failure(.silence("no response within 5 seconds"))
+      }
+      guard answer.status == nil else {
+        return .failure(JetStreamFailure(code: 0, status: 404, text: "no responders"))
+      }
+      return JetStreamAnswer.parse(answer.payload)
+    } catch {
+      throw broken(error)
+    }
+  }
+}
+
+/// Whether the servers sync what they acknowledge, as far as they say so.
+struct JetStreamSync {
+  static let question = "$SYS.REQ.SERVER.PING.JSZ"
+
+  /// How many servers with JetStream the cluster has; 0: none has said so.
+  private(set) var servers = 0
+  /// Nobody answered in time, not even that the question is not for this account: busy servers, and others come.
+  private var isSilent = true
+  private var syncing: [String] = []
+  /// These acknowledge first and sync within two minutes.
+  private var unsynced: [String] = []
+  /// JetStream is off there, so that they keep and acknowledge nothing.
+  private var off: [String] = []
+
+  /// Asks all servers for their configuration. It belongs to the system's account, which has to lend us the question.
+  init(of connection: NatsConnection) throws(NatsFault) {
+    let maxWait = Duration.seconds(2)
+    var found = Self()
+    try connection.ask(Self.question, Self.options, within: maxWait) { answer in
+      found.add(answer)
+      if answer.status != nil || found.isAlone { return .zero }
+      // Those where JetStream is off are not among the servers that the others count.
+      return found.hasHeardAll ? .milliseconds(250) : maxWait
+    }
+    self = found
+  }
+
+  private init() {}
+
+  static let options = JSONValue.members(["config": true]).bytes
+
+  private var isAlone = false
+  private var hasHeardAll: Bool { servers > 0 && syncing.count + unsynced.count >= servers }
+
+  /// How many servers with JetStream one of them counts; nil if it is off there.
+  static func count(in data: JSONValue) -> Int? {
+    guard data["config"] != nil, data["disabled"]?.asBool != true else { return nil }
+    return Int(data["meta_cluster"]?["cluster_size"]?.asInteger ?? 1)
+  }
+
+  private mutating func add(_ answer: NatsConnection.Answer) {
+    isSilent = false
+    guard answer.status == nil, let document = try? JSONValue.parse(answer.payload),
+      let data = document["data"], let config = data["config"]
+    else { return }
+    let name = document["server"]?["name"]?.asString ?? "?"
+    // Where JetStream is off the configuration is empty, whatever the file says.
+    guard let count = Self.count(in: data) else { return off.append(name) }
+    isAlone = data["meta_cluster"] == nil
+    servers = max(servers, count)
+    if config["sync_always"]?.asBool == true {
+      syncing.append(name)
+    } else {
+      unsynced.append(name)
+    }
+  }
+
+  /// Others may answer at another time.
+  var mayPass: Bool { isSilent || servers == 0 && !off.isEmpty }
+
+  /// What is wrong with them, or nil.
+  var complaint: String? {
+    if !unsynced.isEmpty {
+      return """
+        NATS acknowledges writes before syncing them on \
+        \(unsynced.sorted().joined(separator: ", ")), so a power failure can lose acknowledged \
+        records. Set sync_interval: always in the jetstream { … } block of each server's \
+        configuration.
+        """
+    }
+    if isSilent { return "The NATS servers did not respond to the request for their sync setting." }
+    if servers == 0, !off.isEmpty {
+      return "The sync setting cannot be checked, because no NATS server with JetStream enabled "
+        + "responded."
+    }
+    if servers == 0 {
+      return """
+        This account cannot check whether NATS syncs writes before acknowledging them. Export the \
+        service \(Self.question) (response_type: stream) from the system account and import it \
+        into this account.
+        """
+    }
+    return nil
+  }
+
+  /// Servers that keep nothing.
+  var remarksOnOff: [String] {
+    off.isEmpty
+      ? []
+      : [
+        """
+        JetStream is disabled on \(off.sorted().joined(separator: ", ")), so no records are being \
+        stored there. See the NATS server log for the cause. If the disk was full, free some space \
+        and restart that server.
+        """
+      ]
+  }
+
+  /// Servers that were away and must be believed.
+  var remarks: [String] {
+    syncing.count >= servers
+      ? []
+      : ["Only \(syncing.count) of \(servers) NATS servers confirmed that they sync every write."]
+  }
+}
+
+// MARK: - Jet stream room
+//
+// How much more the servers can keep, as far as they say so.
+
+/// Bytes are those of files, so that a log counts once for each server that keeps it.
+public struct JetStreamRoom: Sendable, Equatable {
+  /// Left on each server that said so.
+  public var servers: [Int] = []
+  /// Left to our account; nil: as much as the servers have.
+  public var account: Int?
+  /// How many logs more the account may have; nil: any number.
+  public var logs: Int?
+
+  /// What speaks against keeping `bytes` more, in `logs` logs, each on `replicas` servers; nil: nothing that is known.
+  public func complaint(bytes: Int, logs: Int, replicas: Int) -> String? {
+    if let left = self.logs, logs > left {
+      return "\(logs) logs are needed, but this NATS account can create only \(left) more"
+    }
+    if let account, bytes * replicas > account {
+      return "\(bytes * replicas) bytes are needed, but this NATS account has only \(account) left"
+    }
+    let isTight =
+      servers.count > replicas
+      ? bytes * replicas > servers.reduce(0, +) : bytes > servers.min() ?? .max
+    guard isTight else { return nil }
+    let free = servers.map(String.init).joined(separator: ", ")
+    return "\(bytes) bytes are needed on each of \(replicas) servers, but the servers have \(free) "
+      + "bytes free"
+  }
+}
+
+extension JetStreamLogs {
+  /// Asks the servers; what none tells is left out. Blocks for some seconds at most.
+  public func room() -> JetStreamRoom {
+    var room = JetStreamRoom()
+    let connection = writing.connection
+    if let answer = try? connection.ask("$JS.API.INFO", within: .seconds(3)).first,
+      case .success(let account) = JetStreamAnswer.parse(answer.payload)
+    {
+      let usage = AccountUsage(account, replicas)
+      room.account = usage.storage.map { max(0, $0.headroom * $0.copies) }
+      room.logs = usage.streamsLeft
+    }
+    let answers =
+      (try? connection.ask(
+        JetStreamSync.question, JetStreamSync.options, answersMax: 64, within: .seconds(1))) ?? []
+    for answer in answers {
+      guard let response = try? JSONValue.parse(answer.payload),
+        let limit = StorageLimit(server: response)
+      else { continue }
+      room.servers.append(max(0, limit.headroom))
+    }
+    return room
+  }
+}

@@ -1,0 +1,318 @@
+// Executes one node's reads and compare-and-set changes of the replicated catalog. Confined to one executor.
+import NIOCore
+import Wire
+
+final class MetaClient {
+  typealias Entry = MetaContents.Entry
+  typealias Finish = @Sendable (Result<Revision, MetaError>) -> Void
+
+  private struct Change {
+    var subject: MetaSubject
+    /// nil removes it.
+    var value: [UInt8]?
+    var condition: MetaCondition
+    /// Appends also what changes nothing.
+    var isTouch = false
+    var finish: Finish
+    var deadline: ScheduledJob?
+    /// Of the message that may be under way; nil: there is none.
+    var messageID: String?
+    var expected: UInt64 = 0
+    /// That message may have been appended without our hearing so.
+    var isDoubtful = false
+  }
+
+  private let logs: any ReplicatedLogs
+  private let contents: MetaContents
+  private let place: any Executor
+  private var random: Random
+  /// What the names of this one's messages begin with.
+  private let name: String
+  private let marks: MetaMarks
+  private var changes: [UInt64: Change] = [:]
+  private var numbered: UInt64 = 0
+  private var messages: UInt64 = 0
+  /// Keys with a change of ours that was given up and may yet come.
+  private var doubtful: Set<MetaSubject> = []
+  private var watchers: [String: @Sendable (MetaChange) -> Void] = [:]
+  /// What has come after this message is news.
+  private var openedAt: UInt64 = 0
+  private var closing: (@Sendable () -> Void)?
+
+  init(
+    _ logs: any ReplicatedLogs, _ contents: MetaContents, on place: any Executor, random: Random
+  ) {
+    self.logs = logs
+    self.contents = contents
+    self.place = place
+    self.random = random
+    name = String(self.random.next(), radix: 36)
+    marks = MetaMarks(logs, on: place, name: name)
+  }
+
+  private var own: Confined<MetaClient> { Confined(self, to: place) }
+
+  func open(triesLeft: Int = 100, _ reply: @escaping @Sendable (Result<Void, MetaError>) -> Void) {
+    let settings = ReplicatedLogSettings(subjects: ["meta.>"], keepsLastOnly: true)
+    logs.create(JetStreamMeta.log, settings, on: place) { [own, logs, place] result in
+      switch result {
+      case .success:
+        logs.watch(JetStreamMeta.log, on: place) { own.value.hear($0) }
+        own.value.catchUp(reply)
+      case .failure(.undecided) where triesLeft > 1:
+        place.schedule(after: .milliseconds(200)) {
+          own.value.open(triesLeft: triesLeft - 1, reply)
+        }
+      case .failure(let error): reply(.failure(.failed("the cluster catalog failed: \(error)")))
+      }
+    }
+  }
+
+  /// Servers that were started a moment ago, all of them, may take longer to find their leaders than anybody else has
+  /// to wait for them: a minute in all.
+  private func catchUp(
+    triesLeft: Int = 4, _ reply: @escaping @Sendable (Result<Void, MetaError>) -> Void
+  ) {
+    marks.catchUp { [own] result in
+      if case .failure = result, triesLeft > 1 {
+        return own.value.catchUp(triesLeft: triesLeft - 1, reply)
+      }
+      own.value.openedAt = own.value.marks.heard
+      reply(result)
+    }
+  }
+
+  /// Finishes what has begun, and takes nothing more.
+  func close(_ reply: @escaping @Sendable () -> Void) {
+    closing = reply
+    watchers = [:]
+    finishClosing()
+  }
+
+  private func finishClosing() {
+    guard changes.isEmpty, let reply = closing else { return }
+    closing = {}
+    reply()
+  }
+}
+
+// MARK: Reading
+
+extension MetaClient {
+  func watch(_ bucket: String, _ changed: @escaping @Sendable (MetaChange) -> Void) {
+    watchers[bucket] = changed
+    let news = contents.entries(of: bucket).filter { $0.value.sequence > openedAt }
+    for (key, entry) in news.sorted(by: { $0.value.sequence < $1.value.sequence }) {
+      changed(MetaChange(key: key, value: entry.value, revision: Revision(entry.sequence)))
+    }
+  }
+
+  func read(
+    _ subject: MetaSubject, reply: @escaping @Sendable (Result<Entry?, MetaError>) -> Void
+  ) {
+    guard closing == nil else { return reply(.failure(.failed("the store is closed"))) }
+    marks.catchUp { [own] result in
+      let client = own.value
+      if case .failure(let error) = result { return reply(.failure(error)) }
+      let entry = client.contents[subject]
+      guard client.doubtful.contains(subject) else { return reply(.success(entry)) }
+      // The same once more, under a new number: what expects the old one cannot be appended from then on.
+      let condition = entry?.value == nil ? .absent : MetaCondition.at(Revision(entry!.sequence))
+      client.change(subject, to: entry?.value, if: condition, isTouch: true) { result in
+        switch result {
+        case .success:
+          own.value.doubtful.remove(subject)
+          reply(.success(own.value.contents[subject]))
+        case .failure(.conflict): own.value.read(subject, reply: reply)
+        case .failure(let error): reply(.failure(.failed(error.description)))
+        }
+      }
+    }
+  }
+
+  /// Takes in a message of the log.
+  private func hear(_ message: LoggedMessage) {
+    defer { marks.heard(message.sequence, behind: message.behind) }
+    guard let subject = MetaSubject(parsing: message.subject) else { return }
+    let value = message.isRemoval ? nil : Array(message.payload.readableBytesView)
+    contents.learn(subject, Entry(sequence: message.sequence, value: value))
+    // Else a change of our own that came after it was acknowledged first.
+    if contents[subject]?.sequence == message.sequence {
+      let revision = Revision(message.sequence)
+      watchers[subject.bucket]?(MetaChange(key: subject.key, value: value, revision: revision))
+    }
+    guard let id = message.messageID, id.hasPrefix(name) else { return }
+    if let number = changes.first(where: { $0.value.messageID == id })?.key {
+      end(number, .success(Revision(message.sequence)))
+    }
+  }
+}
+
+// MARK: Changing
+
+extension MetaClient {
+  func change(
+    _ subject: MetaSubject, to value: [UInt8]?, if condition: MetaCondition, isTouch: Bool = false,
+    _ finish: @escaping Finish
+  ) {
+    guard closing == nil else { return finish(.failure(.failed("the store is closed"))) }
+    numbered += 1
+    let number = numbered
+    var change = Change(
+      subject: subject, value: value, condition: condition, isTouch: isTouch, finish: finish)
+    change.deadline = place.schedule(after: JetStreamMeta.maxWait) { [own] in
+      own.value.giveUp(number)
+    }
+    changes[number] = change
+    decide(number, isCaughtUp: false)
+  }
+
+  /// Holds a change against what is known; what speaks against it must be the newest.
+  private func decide(_ number: UInt64, isCaughtUp: Bool) {
+    guard var change = changes[number] else { return }
+    let entry = contents[change.subject]
+    let revision = entry?.value == nil ? nil : Revision(entry!.sequence)
+    let holds =
+      switch change.condition {
+      case .absent: revision == nil
+      case .at(let expected): revision == expected
+      case .always: true
+      }
+    let isIdle = change.value == nil && revision == nil && !change.isTouch
+    if !holds || isIdle {
+      guard isCaughtUp else { return catchUp(number) }
+      return end(
+        number, holds ? .success(Revision(entry?.sequence ?? 0)) : .failure(.conflict(revision)))
+    }
+    messages += 1
+    change.messageID = "\(name) \(messages)"
+    change.expected = entry?.sequence ?? 0
+    changes[number] = change
+    send(number)
+  }
+
+  private func catchUp(_ number: UInt64) {
+    marks.catchUp { [own] result in
+      switch result {
+      case .success: own.value.decide(number, isCaughtUp: true)
+      case .failure(let error): own.value.end(number, .failure(error))
+      }
+    }
+  }
+
+  private func send(_ number: UInt64) {
+    guard let change = changes[number], let id = change.messageID else { return }
+    logs.append(
+      change.value.map { [ByteBuffer(bytes: $0)] } ?? [], to: change.subject.text,
+      of: JetStreamMeta.log, if: .lastOfSubject(change.expected), messageID: id,
+      isRemoval: change.value == nil, on: place
+    ) { [own] in own.value.answered(number, id, $0) }
+  }
+
+  private func answered(
+    _ number: UInt64, _ id: String, _ result: Result<UInt64, ReplicatedLogError>
+  ) {
+    guard let change = changes[number], change.messageID == id else { return }
+    switch result {
+    case .success(let sequence):
+      contents.learn(change.subject, Entry(sequence: sequence, value: change.value))
+      end(number, .success(Revision(sequence)))
+    case .failure(.undecided), .failure(.noLog):
+      changes[number]?.isDoubtful = true
+      place.schedule(after: .milliseconds(20 + random.below(60))) { [own] in own.value.send(number)
+      }
+    case .failure(.sequenceMoved) where change.isDoubtful: resolve(number)
+    case .failure(.sequenceMoved):
+      changes[number]?.messageID = nil
+      catchUp(number)
+    case .failure(let error):
+      end(number, .failure(change.isDoubtful ? .undecided("\(error)") : .failed("\(error)")))
+    }
+  }
+
+  /// Something was appended to the key since an attempt without an answer: that attempt, or another's change.
+  private func resolve(_ number: UInt64) {
+    marks.catchUp { [own] result in
+      // Had ours come, it would have ended the change. It may have come and been replaced before we saw it; either way
+      // it cannot come any more.
+      let reason: MetaError = .undecided("the entry was modified concurrently")
+      switch result {
+      case .success: own.value.end(number, .failure(reason))
+      case .failure: own.value.giveUp(number)
+      }
+    }
+  }
+
+  private func giveUp(_ number: UInt64) {
+    guard let change = changes[number] else { return }
+    let reason = "the cluster store is not responding"
+    guard change.messageID != nil else { return end(number, .failure(.failed(reason))) }
+    doubtful.insert(change.subject)
+    end(number, .failure(.undecided(reason)))
+  }
+
+  private func end(_ number: UInt64, _ result: Result<Revision, MetaError>) {
+    guard let change = changes.removeValue(forKey: number) else { return }
+    change.deadline?.cancel()
+    change.finish(result)
+    finishClosing()
+  }
+}
+
+// MARK: - Subjects
+//
+// Where an entry of the metadata store stands in its log: a subject for each key.
+
+struct MetaSubject: Hashable {
+  var bucket: String
+  var key: String
+
+  /// `meta.<bucket>.<key>`; whatever would mean something in a subject is written as % and two hex digits.
+  var text: String { "meta.\(Self.escape(bucket)).\(Self.escape(key))" }
+
+  init(_ bucket: String, _ key: String) {
+    precondition(!bucket.isEmpty && !key.isEmpty, "an entry has a bucket and a key")
+    self.bucket = bucket
+    self.key = key
+  }
+
+  /// nil for subjects that are no entry's.
+  init?(parsing text: String) {
+    let tokens = text.split(separator: ".", omittingEmptySubsequences: false)
+    guard tokens.count == 3, tokens[0] == "meta", let bucket = Self.unescape(tokens[1]),
+      let key = Self.unescape(tokens[2]), !bucket.isEmpty, !key.isEmpty
+    else { return nil }
+    self.init(bucket, key)
+  }
+
+  private static func escape(_ text: String) -> String {
+    let digits = Array("0123456789ABCDEF".utf8)
+    var escaped: [UInt8] = []
+    for byte in text.utf8 {
+      switch byte {
+      case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "A")...UInt8(ascii: "Z"),
+        UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "_"), UInt8(ascii: "-"),
+        UInt8(ascii: "~"):
+        escaped.append(byte)
+      default: escaped += [UInt8(ascii: "%"), digits[Int(byte >> 4)], digits[Int(byte & 15)]]
+      }
+    }
+    return String(decoding: escaped, as: UTF8.self)
+  }
+
+  private static func unescape(_ token: Substring) -> String? {
+    var bytes: [UInt8] = []
+    var rest = token.utf8
+    while let byte = rest.popFirst() {
+      guard byte == UInt8(ascii: "%") else {
+        bytes.append(byte)
+        continue
+      }
+      let digits = Substring(rest.prefix(2))
+      guard digits.utf8.count == 2, let value = UInt8(digits, radix: 16) else { return nil }
+      bytes.append(value)
+      rest = rest.dropFirst(2)
+    }
+    return String(validating: bytes, as: UTF8.self)
+  }
+}

@@ -1,0 +1,328 @@
+// Reads a replicated shard from the caches, or from the servers in large fetches that concurrent readers share.
+import NIOCore
+import Wire
+
+final class ReplicatedShardReader {
+  private struct Waiter {
+    var from: Offset
+    var bytesMax: Int
+    var executor: any Executor
+    var reply: @Sendable (ReadOutcome) -> Void
+    var since: Duration
+  }
+  private struct Fetch {
+    var number: UInt64
+    /// What it will bring at least, or about that.
+    var offsets: Range<Offset>
+    var pace: RetryPace
+    var since: Duration
+    /// Something that was read could not be believed; another replica may have it right.
+    var damage: LogError?
+    /// The message that it begins with, whoever is asked.
+    var first: UInt64
+    /// Since when a replica says that its first records are gone.
+    var goneSince: Duration?
+  }
+  private unowned let shard: ReplicatedShard
+  private var waiters: [Waiter] = []
+  private var fetches: [Fetch] = []
+  private var fetchCount: UInt64 = 0
+
+  init(_ shard: ReplicatedShard) { self.shard = shard }
+
+  private var loop: StoreLoop { shard.loop }
+
+  /// Replicas that are behind are asked again for this long.
+  private static let maxWait = Duration.seconds(10)
+  /// So long another replica may show that it has what one has not: it is a hole in that one, and no trim.
+  private static let holePatience = Duration.seconds(1)
+
+  func read(
+    from: Offset, bytesMax: Int, on executor: any Executor,
+    reply: @escaping @Sendable (ReadOutcome) -> Void
+  ) {
+    read(
+      Waiter(
+        from: from, bytesMax: bytesMax, executor: executor, reply: reply,
+        since: loop.time.monotonic))
+  }
+
+  private func read(_ waiter: Waiter) {
+    let (from, reply) = (waiter.from, waiter.reply)
+    if let outcome = outcomeWithoutRecords(from) {
+      return waiter.executor.execute { reply(outcome) }
+    }
+    if let recent = loop.recent.chunk(shard.id, from: from, bytesMax: waiter.bytesMax) {
+      loop.counters.readsFromMemory.add(1)
+      return waiter.executor.execute { reply(.frames(recent.chunk)) }
+    }
+    if let found = loop.history.chunk(shard.id, from: from, bytesMax: waiter.bytesMax) {
+      loop.counters.readsFromMemory.add(1)
+      waiter.executor.execute { reply(.frames(found.chunk)) }
+      // Whoever has come half the way through a piece will want the next.
+      let half = found.run.upperBound.distance(from: found.run.lowerBound) / 2
+      if found.chunk.end >= found.run.lowerBound + half { fetchAhead(found.run.upperBound) }
+      return
+    }
+    waiters.append(waiter)
+    fetch(for: from)
+  }
+
+  private func outcomeWithoutRecords(_ from: Offset) -> ReadOutcome? {
+    guard let writer = shard.writer else { return .failed(.notOpen) }
+    let account = writer.account
+    if from < account.earliest { return .trimmed(earliest: account.earliest) }
+    if from < account.tail { return nil }
+    // A former owner knows what was; only the present one knows where it ends.
+    if case .fenced(let epoch) = writer.end { return .failed(.fenced(by: epoch)) }
+    return from == account.tail ? .atTail : .beyondTail(account.tail)
+  }
+
+  func failReaders(_ error: LogError) {
+    fetches = []
+    for waiter in takeWaiters() {
+      waiter.executor.execute { [reply = waiter.reply] in reply(.failed(error)) }
+    }
+  }
+
+  // MARK: Fetching
+
+  private func fetchAhead(_ offset: Offset) {
+    guard let tail = shard.writer?.account.tail, offset < tail,
+      !loop.recent.has(offset, of: shard.id),
+      !loop.history.has(offset, of: shard.id)
+    else { return }
+    fetch(for: offset)
+  }
+
+  private func fetch(for offset: Offset) {
+    guard let account = shard.writer?.account,
+      !fetches.contains(where: { $0.offsets.contains(offset) })
+    else { return }
+    let stretch = account.index.stretch(holding: offset)
+    let end = account.index.end(ofStretchHolding: offset) ?? account.tail
+    var start = (offset: stretch.offset, next: stretch.sequence)
+    // Behind a piece that was read the way is shorter, if there is any.
+    if let known = loop.history.end(before: offset, of: shard.id), known.offset > start.offset {
+      start = known
+    }
+    fetchCount += 1
+    fetches.append(
+      Fetch(
+        number: fetchCount, offsets: start.offset..<end,
+        pace: RetryPace(seed: loop.random.next()), since: loop.time.monotonic, first: start.next))
+    ask(fetchCount, from: start.next)
+  }
+
+  private func ask(_ number: UInt64, from sequence: UInt64) {
+    guard let account = shard.writer?.account,
+      let fetch = fetches.first(where: { $0.number == number })
+    else { return }
+    loop.counters.readsFromLog.add(1)
+    let piece = HistoryPiece(
+      shard: shard.id, names: shard.names, start: fetch.offsets.lowerBound, first: sequence,
+      last: account.sequence, tail: account.tail, void: account.void)
+    let (log, shard, owner) = (shard.names.log, shard.confined, loop.confined)
+    loop.logs.read(
+      log, subject: nil, from: sequence, bytesMax: loop.options.fetchBytes, on: loop.reader
+    ) { result in
+      let found = piece.check(result)
+      owner.executor.execute {
+        withExtendedLifetime(owner) { shard.value.reader.fetched(number, found) }
+      }
+    }
+  }
+
+  private func fetched(_ number: UInt64, _ found: HistoryPiece.Found) {
+    guard let index = fetches.firstIndex(where: { $0.number == number }) else { return }
+    switch found {
+    case .run(let run, let repeatsLengthAt):
+      fetches.remove(at: index)
+      shard.tellOfRepeatedLengths(at: repeatsLengthAt)
+      loop.history.insert(run, of: shard.id)
+      for waiter in takeWaiters() { read(waiter) }
+    case .onlyOthers(let next): ask(number, from: next)
+    case .gone(let below):
+      let now = loop.time.monotonic
+      let since = fetches[index].goneSince ?? now
+      guard now - since >= Self.holePatience else {
+        fetches[index].goneSince = since
+        return askAgain(index)
+      }
+      fetches.remove(at: index)
+      for waiter in takeWaiters() {
+        guard waiter.from < below else {
+          read(waiter)
+          continue
+        }
+        waiter.executor.execute { [reply = waiter.reply] in reply(.trimmed(earliest: below)) }
+      }
+    case .missing(let error):
+      let fetch = fetches[index]
+      fetches[index].damage = error ?? fetch.damage
+      guard loop.time.monotonic - fetch.since < Self.maxWait else {
+        fetches.remove(at: index)
+        return failWaiters(
+          fetch, error ?? fetch.damage ?? .lost("no replica has the appended records"))
+      }
+      askAgain(index)
+    }
+  }
+
+  /// From the first message on: what was passed over since may have had a hole, too.
+  private func askAgain(_ index: Int) {
+    let (shard, owner) = (shard.confined, loop.confined)
+    let (number, first) = (fetches[index].number, fetches[index].first)
+    let delay = fetches[index].pace.next()
+    // The store may have been closed and let go of by then.
+    owner.executor.schedule(after: delay) {
+      withExtendedLifetime(owner) { shard.value.reader.ask(number, from: first) }
+    }
+  }
+
+  private func takeWaiters() -> [Waiter] {
+    defer { waiters = [] }
+    return waiters
+  }
+
+  private func failWaiters(_ fetch: Fetch, _ error: LogError) {
+    let now = loop.time.monotonic
+    for waiter in takeWaiters() {
+      guard fetch.offsets.contains(waiter.from) || now - waiter.since > Self.maxWait * 2 else {
+        read(waiter)
+        continue
+      }
+      // It may have been trimmed meanwhile.
+      let outcome = outcomeWithoutRecords(waiter.from) ?? .failed(error)
+      waiter.executor.execute { [reply = waiter.reply] in reply(outcome) }
+    }
+  }
+
+  // MARK: Times
+
+  func find(
+    _ time: Timestamp, on executor: any Executor,
+    reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
+  ) {
+    find(TimeSearch(for: time, now: loop.time.now), from: .zero, on: executor, reply: reply)
+  }
+
+  private func find(
+    _ search: TimeSearch, from offset: Offset, on executor: any Executor,
+    reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
+  ) {
+    guard let account = shard.writer?.account else {
+      return executor.execute { reply(.failure(.notOpen)) }
+    }
+    var search = search
+    guard
+      let from = account.index.advance(
+        &search, from: max(offset, account.earliest), lastTimestamp: account.lastTimestamp)
+    else {
+      let found = max(search.candidate ?? account.tail, account.earliest)
+      return executor.execute { reply(.success(found)) }
+    }
+    let shard = shard.confined
+    read(from: from, bytesMax: loop.options.fetchBytes, on: loop.executor) { [search] outcome in
+      switch outcome {
+      case .frames(let chunk):
+        var search = search
+        var found: Offset?
+        chunk.forEachFrame { header, _ in
+          guard found == nil, header.endOffset > from else { return }
+          found = search.visit(max(header.baseOffset, from), stamped: header.timestamp)
+        }
+        guard let found else {
+          return shard.value.reader.find(search, from: chunk.end, on: executor, reply: reply)
+        }
+        executor.execute { reply(.success(found)) }
+      case .atTail: executor.execute { reply(.success(search.candidate ?? from)) }
+      // Trimmed meanwhile: what is left is younger.
+      case .trimmed(let earliest):
+        shard.value.reader.find(search, from: earliest, on: executor, reply: reply)
+      case .beyondTail(let tail): executor.execute { reply(.success(tail)) }
+      case .failed(let error): executor.execute { reply(.failure(error)) }
+      }
+    }
+  }
+}
+
+/// A piece of history that is asked of the servers, and what of the answer counts.
+struct HistoryPiece: Sendable {
+  enum Found: Sendable {
+    /// With the first record whose frame has its first length twice, if there is one.
+    case run(FrameCache.Run, repeatsLengthAt: Offset?)
+    /// Messages without records: the next one may have some.
+    case onlyOthers(next: UInt64)
+    /// The messages with these records were removed, though no trim says so.
+    case gone(below: Offset)
+    /// To be asked again; with an error if what came was wrong.
+    case missing(LogError?)
+  }
+
+  var shard: ShardID
+  var names: ShardLogNames
+  /// The first record's offset.
+  var start: Offset
+  /// The message with it, or one before.
+  var first: UInt64
+  /// The last message that was acknowledged: what is behind it may not be read yet.
+  var last: UInt64
+  /// The offset behind that one's records.
+  var tail: Offset
+  var void: [UInt64]
+
+  /// Runs where history is checked.
+  func check(_ result: Result<[LoggedMessage], ReplicatedLogError>) -> Found {
+    guard case .success(let messages) = result else { return .missing(nil) }
+    var chunks: [FrameChunk] = []
+    var end = start
+    var next = first
+    var repeatsLengthAt: Offset?
+    for message in messages where message.sequence <= last {
+      guard message.sequence >= next else { continue }
+      var hasRecords = false
+      if message.subject == names.frames, MessageNames.isOurs(message.messageID),
+        !void.contains(message.sequence)
+      {
+        do throws(FrameDamage) {
+          let chunk = try records(of: message)
+          if let chunk {
+            if chunks.isEmpty, chunk.start > start, messages[0].sequence > first {
+              return .gone(below: chunk.start)
+            }
+            guard chunk.start == end else { throw .field("base offset") }
+            end = chunk.end
+            hasRecords = true
+            chunks.append(chunk)
+            chunk.forEachFrame { header, frame in
+              guard repeatsLengthAt == nil, header.repeatsLength(in: frame) else { return }
+              repeatsLengthAt = header.baseOffset
+            }
+          }
+        } catch {
+          // What is whole before it can be read; the rest is asked again.
+          if !chunks.isEmpty { break }
+          return .missing(
+            .damaged(file: names.log.text, position: Int(message.sequence), "\(error)"))
+        }
+      }
+      // Behind a gap only records that go on where the last ones end show that no others were in it.
+      if hasRecords || chunks.isEmpty || message.sequence == next { next = message.sequence + 1 }
+    }
+    if !chunks.isEmpty {
+      return .run(FrameCache.Run(chunks, next: next), repeatsLengthAt: repeatsLengthAt)
+    }
+    if next > last { return .gone(below: tail) }
+    return next > first ? .onlyOthers(next: next) : .missing(nil)
+  }
+
+  private func records(of message: LoggedMessage) throws(FrameDamage) -> FrameChunk? {
+    var chunk = FrameChunk(emptyAt: .zero)
+    let taken = try chunk.append(checking: message.payload)
+    guard taken == message.payload.readableBytes else {
+      throw .cutOff(have: message.payload.readableBytes, need: taken)
+    }
+    return chunk.isEmpty ? nil : chunk
+  }
+}
