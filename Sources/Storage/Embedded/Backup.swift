@@ -1,19 +1,18 @@
-// A backup of a running store: all of it as it was at one moment, as an archive that is made while it is read.
+// Takes a consistent backup of a running store, as an archive that is generated while it is read.
 //
-// For some milliseconds no lane begins a commit and the catalog stands still: that is the moment. What the checkpoints
-// say then, and what is in logs alone, is copied below `backup/` at once. Segments only grow at their end, so they are
-// read where they lie; those that are removed meanwhile are put aside until the backup is over.
+// Commits and catalog changes pause for a few milliseconds to take a snapshot. The databases and the log files are then
+// copied to `backup/`. Segments are append-only, so they are read in place, and kept until the backup ends.
 import NIOCore
 import Synchronization
 import Wire
 
 public enum BackupFailure: Error, Sendable, Equatable {
-  /// Another one is being taken.
+  /// Another backup is in progress.
   case isRunning
   case stopping
-  /// The disk was never done with all that was written to it.
+  /// The commits in flight did not complete in time, in any attempt to pause the store.
   case noQuiet
-  /// The disk fills up, and what was removed since the backup began would make room.
+  /// The disk is nearly full, and the backup holds space that deletions would otherwise have freed.
   case noSpace
   case failed(String)
 
@@ -21,7 +20,7 @@ public enum BackupFailure: Error, Sendable, Equatable {
 }
 
 enum BackupFiles {
-  /// Nothing in it outlives the backup: a start removes what a killed process left.
+  /// Deleted when the backup ends, or at the next startup after a crash.
   static let root = "backup"
   static let catalog = "\(root)/catalog.db"
   static func directory(_ lane: Int) -> String { "\(root)/\(lane)" }
@@ -31,7 +30,7 @@ enum BackupFiles {
 
 /// Takes backups of one store, one at a time.
 public final class Backups: Sendable {
-  /// Appends wait so long at most, and as often, until the disk is done with what is on its way to it.
+  /// The longest time that one attempt pauses appends while it waits for the commits in flight.
   private static let quietMax = Duration.milliseconds(200)
   private static let attemptsMax = 40
   private static let pause = Duration.milliseconds(100)
@@ -44,9 +43,8 @@ public final class Backups: Sendable {
   private let executor: any Executor
   private let isRunning = Atomic<Bool>(false)
 
-  /// - Parameters:
-  ///   - directory: the path of `disk`, which holds the store and its catalog.
-  ///   - executor: may block; used by nobody else.
+  /// - Parameter directory: the path of `disk`, which contains the store and its catalog.
+  /// - Parameter executor: a dedicated executor that may block.
   public init(
     of store: EmbeddedStore, _ catalog: SQLiteMeta, disk: any Disk, directory: String,
     time: any TimeSource, on executor: any Executor
@@ -59,8 +57,8 @@ public final class Backups: Sendable {
     self.executor = executor
   }
 
-  /// Everything that was acknowledged before the call is in it.
-  /// - Parameter lost: called, on any thread, when the backup has to be given up; it is still to be ended.
+  /// Starts a backup that contains everything acknowledged before this call.
+  /// - Parameter lost: called on any thread if the backup must be aborted. The caller must still end it.
   public func begin(lost: @escaping @Sendable (BackupFailure) -> Void) async throws(BackupFailure)
     -> Backup
   {
@@ -91,7 +89,7 @@ public final class Backups: Sendable {
         throw BackupFailure(error)
       }
     }
-    // So that little is in logs alone, and to be copied.
+    // A checkpoint first reduces the amount of log data to copy.
     await withCheckedContinuation { continuation in
       ask {
         $0.backup.checkpoint(then: $1)
@@ -113,14 +111,14 @@ public final class Backups: Sendable {
     }
   }
 
-  /// The store at one moment: everything in it stays readable until the backup ends.
+  /// A consistent view of the store, which stays readable until the backup ends.
   private struct Moment: Sendable {
     var time: Timestamp
     var catalog: SQLiteDatabase
     var lanes: [LaneMoment]
   }
 
-  /// Nothing may come between these steps but what they wait for: appends wait, too.
+  /// Appends are paused during these steps, so they are chained with callbacks instead of `await`.
   private func seize(_ lost: @escaping @Sendable (BackupFailure) -> Void)
     async throws(BackupFailure) -> Moment
   {
@@ -155,8 +153,6 @@ public final class Backups: Sendable {
     }.get()
   }
 
-  // MARK: Copies
-
   private func copy(_ moment: Moment) throws(BackupFailure) -> Backup {
     defer { moment.catalog.close() }
     var views: [SQLiteDatabase] = []
@@ -167,7 +163,7 @@ public final class Backups: Sendable {
           try SQLiteDatabase.view(
             of: "\(directory)/\(LaneFiles.directory(lane.number))/checkpoint.db"))
       }
-      // From now on checkpoints may go on to change what those say.
+      // The open read transactions keep their view, so checkpoints can resume.
       for lane in lanes { lane.executor.execute { lane.value.backup.resumeCheckpoints() } }
       try moment.catalog.copy(to: "\(directory)/\(BackupFiles.catalog)")
       for (lane, view) in zip(moment.lanes, views) {
@@ -216,7 +212,7 @@ public final class Backups: Sendable {
     }
   }
 
-  /// Copies of each log file the groups that it had at the moment, if they are not all in segments.
+  /// Copies the log files that have groups after `checkpointed`, up to their length at the snapshot.
   private func copyLogs(of lane: LaneMoment, after checkpointed: UInt64) throws(DiskError) -> [Int]
   {
     var slots: [Int] = []
@@ -238,15 +234,13 @@ public final class Backups: Sendable {
     return slots
   }
 
-  // MARK: The end
-
-  /// Lets go of all that was kept for the backup.
+  /// Releases everything that was kept for the backup.
   private func end(_ reply: @escaping @Sendable () -> Void) {
     ask {
       $0.backup.end(then: $1)
     } then: { [self] (_: [Void]) in
       executor.execute { [self] in
-        // If something stays, the next backup removes it, or the next start.
+        // If this fails, the next backup or startup removes the directory.
         try? disk.remove(BackupFiles.root)
         isRunning.store(false, ordering: .releasing)
         reply()
@@ -254,9 +248,7 @@ public final class Backups: Sendable {
     }
   }
 
-  // MARK: Asking
-
-  /// Asks all lanes at once; the last one that answers goes on with what they said, in their order.
+  /// Runs `operation` on all lanes. The last lane to finish calls `proceed` with the results in lane order.
   private func ask<Value: Sendable>(
     _ question: @escaping @Sendable (Lane, @escaping @Sendable (Value) -> Void) -> Void,
     then proceed: @escaping @Sendable ([Value]) -> Void
@@ -279,9 +271,9 @@ public final class Backups: Sendable {
   }
 }
 
-/// An archive that is made as it is read.
+/// A backup archive that is generated as it is read.
 public final class Backup: Sendable {
-  /// Where `read` is called; it blocks.
+  /// The executor on which `read`, which blocks, must be called.
   public let executor: any Executor
   private let maker: Confined<ArchiveMaker>
   private let isOver = Atomic<Bool>(false)
@@ -296,20 +288,19 @@ public final class Backup: Sendable {
     self.release = release
   }
 
-  /// Adds about `bytesMax` bytes to `buffer`; nothing at the end.
+  /// Appends about `bytesMax` bytes to `buffer`, or nothing at the end of the archive.
   public func read(into buffer: inout ByteBuffer, bytesMax: Int) throws(BackupFailure) {
     try maker.value.write(into: &buffer, bytesMax: bytesMax)
   }
 
-  /// Files that could not be read as their checkpoints say, and are damaged in the archive as they are here. On
-  /// `executor`.
+  /// The corrupt files found so far, which are also corrupt in the archive. Must be read on `executor`.
   public var damaged: [String] { maker.value.damaged }
 
   /// The first corruption in the data that has been read so far. On `executor`.
   public var firstCorruption: Corruption? { maker.value.firstCorruption }
 
-  /// Lets go of everything; has to be called once it is no more read. From any thread.
-  /// - Parameter reply: called when another backup may begin, on any thread; not if it was ended before.
+  /// Releases the backup's resources. Must be called after reading, from any thread. Later calls do nothing.
+  /// - Parameter reply: called on any thread once another backup may begin.
   public func end(then reply: @escaping @Sendable () -> Void = {}) {
     guard !isOver.exchange(true, ordering: .relaxed) else { return }
     let (maker, release) = (maker, release)
@@ -320,10 +311,8 @@ public final class Backup: Sendable {
   }
 }
 
-// MARK: - Databases
-
 extension SQLiteDatabase {
-  /// A connection that shows what the file holds now for as long as it is open; others may write on.
+  /// Opens a read-only connection that keeps seeing the current contents while other connections write.
   static func view(of path: String) throws(MetaError) -> SQLiteDatabase {
     let database = try SQLiteDatabase(path: path, readOnly: true)
     try database.run("BEGIN; SELECT count(*) FROM sqlite_schema")
@@ -332,7 +321,7 @@ extension SQLiteDatabase {
 }
 
 extension SQLiteMeta {
-  /// What is stored now. Replies where changes are made: until it returns there is none.
+  /// Opens a view of the catalog. `reply` runs on the store's executor, so no change is made until it returns.
   func view(reply: @escaping @Sendable (Result<SQLiteDatabase, MetaError>) -> Void) {
     executor.execute { [self] in
       reply(Result { () throws(MetaError) in try SQLiteDatabase.view(of: path) })
@@ -341,7 +330,7 @@ extension SQLiteMeta {
 }
 
 extension SQLiteCheckpoint {
-  /// Takes out what says that there are files of these segments, and of these shards.
+  /// Deletes the rows of `segments`, and of all segments of `shards`, from the database at `path`.
   fileprivate static func forget(
     _ segments: [SegmentCheckpoint], of shards: [ShardID], in path: String
   ) throws(MetaError) {
@@ -354,7 +343,7 @@ extension SQLiteCheckpoint {
         try one.bind(.unsigned(segment.shard.rawValue), .unsigned(segment.baseOffset.rawValue))
         try one.run()
       }
-      // The rows of the shards stay: the log may go on behind them.
+      // The shards' own rows stay, because the log may contain frames that continue them.
       let all = try database.prepare("DELETE FROM segments WHERE shard = ?")
       for shard in shards {
         try all.bind(.unsigned(shard.rawValue))

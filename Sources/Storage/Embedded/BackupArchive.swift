@@ -1,17 +1,17 @@
-// A backup's archive: a data directory as `tar` packs it, so that `tar x` gives it back.
+// Writes a backup as a tar archive of a data directory, which `tar x` can also restore.
 //
-// The manifest comes last, and no server opens a directory with lanes and without one: an archive that was cut off
-// cannot pass for a whole one. Before it a comment of the pax format holds the checksum of all that came so far.
+// The manifest comes last, and a server rejects lanes without a manifest, so a truncated archive cannot be mistaken for
+// a complete one. A pax comment before the manifest holds the checksum of all preceding bytes.
 import CPlatform
 import Glibc
 import NIOCore
 import Wire
 
-/// Reads everything from where it lies and writes it as an archive. Blocks.
+/// Generates the archive incrementally from the files on disk. Blocks.
 final class ArchiveMaker {
   struct Lane {
     var number: Int
-    /// Of the log files that were copied.
+    /// The slots of the log files that were copied.
     var slots: [Int]
   }
 
@@ -26,7 +26,7 @@ final class ArchiveMaker {
   private let directory: String
   private let time: Timestamp
   private let owner = TarOwner()
-  /// In reverse.
+  /// The next members, in reverse order.
   private var waiting: [Member] = []
   private var lanes: ArraySlice<Lane>
   private var segments: (database: SQLiteDatabase, rows: SQLiteStatement, lane: Int)?
@@ -110,7 +110,7 @@ final class ArchiveMaker {
       do throws(DiskError) {
         done = try file.read(at: position, count: count, into: &buffer)
       } catch {
-        // As much as can be had: the same place is damaged in the archive.
+        // Archive as much as is readable. The rest is filled with zeros and reported as corrupt.
         guard error.kind != .full else { throw error }
       }
       if done < count {
@@ -129,8 +129,6 @@ final class ArchiveMaker {
     member.file?.close()
     self.member = nil
   }
-
-  // MARK: What is in it
 
   private func nextMember() throws -> Member? {
     while waiting.isEmpty {
@@ -175,7 +173,7 @@ final class ArchiveMaker {
     let home = LaneFiles.directory(lane.number)
     var members: [Member] = []
     if lane.slots.isEmpty {
-      // A lane in use has a log file; this one has yet to be written to.
+      // Recovery requires a log file in every lane, so add an empty one.
       members.append(
         text(String(repeating: "\0", count: 4096), as: LaneFiles.log(lane.number, slot: 0)))
     }
@@ -204,7 +202,7 @@ final class ArchiveMaker {
     let (shard, base) = (ShardID(row.unsigned(0)), Offset(row.unsigned(1)))
     let records = SegmentFiles.records(shard, base)
     if row.integer(3) != 0 {
-      // What is not there is made anew. Of a segment that still grows they may say too much.
+      // Missing index and filter files are rebuilt. Those of the last segment may cover too much, so they are omitted.
       for path in [SegmentFiles.keys(shard, base), SegmentFiles.index(shard, base)] {
         if let member = try? file(path, as: path) { waiting.append(member) }
       }
@@ -247,14 +245,14 @@ final class ArchiveMaker {
   }
 }
 
-/// A record of the pax format that every `tar` passes over.
+/// Encodes the checksum as a pax comment record, which `tar` ignores.
 enum ArchiveChecksum {
   private static let name = "comment=crc32c "
 
   static func record(_ checksum: UInt32) -> String {
     let digits = String(checksum, radix: 16)
     let text = " \(name)\(String(repeating: "0", count: 8 - digits.utf8.count))\(digits)\n"
-    // The length counts its own two digits.
+    // The length includes its own two digits.
     return "\(text.utf8.count + 2)\(text)"
   }
 

@@ -3,25 +3,23 @@ import Glibc
 import NIOCore
 import Wire
 
-/// Why an archive was not restored; the directory is as it was.
+/// Why an archive was not restored. Nothing of the archive is left in the directory.
 public enum RestoreFailure: Error, Sendable, Equatable {
   case directory(StoreOpenError)
-  /// It holds something.
   case notEmpty
-  /// The archive ends too early, after so many bytes.
+  /// The archive is truncated after this many bytes.
   case cutOff(bytes: Int)
-  /// At this byte is what no backup holds.
+  /// The archive has content at this position that no backup contains.
   case foreign(byte: Int)
-  /// It is not what was sent.
+  /// The archive does not match its checksum.
   case damaged
   case unreadable(String)
 }
 
-/// Makes a data directory from a backup's archive.
 public struct BackupRestorer {
-  /// While it is there the directory is not whole: no server opens lanes without a manifest.
+  /// Marks an incomplete restore, which the next attempt may overwrite.
   private static let mark = "\(LaneFiles.root)/restoring"
-  /// What may be in a directory that counts as empty.
+  /// A directory that contains only these entries counts as empty.
   private static let ignored = ["lock", "lost+found"]
   /// An empty file that tells the next server on this directory that it was restored. That server removes it.
   public static let restoredMarker = "restored"
@@ -32,12 +30,11 @@ public struct BackupRestorer {
   private let progress: (Int) -> Void
   private var checksum: UInt32 = 0
   public private(set) var bytes = 0
-  /// The moment that it shows.
+  /// The time of the backup's snapshot.
   public private(set) var time = Timestamp(milliseconds: 0)
 
-  /// - Parameters:
-  ///   - archive: an open file, or a pipe.
-  ///   - progress: called with how many of its bytes were read so far.
+  /// - Parameter archive: the descriptor of a file or pipe.
+  /// - Parameter progress: called with the total number of bytes read so far.
   public init(
     _ archive: CInt, to directory: String, progress: @escaping (Int) -> Void
   ) throws(RestoreFailure) {
@@ -50,7 +47,7 @@ public struct BackupRestorer {
     }
   }
 
-  /// All of it is there and durable when it returns; nothing is if it throws.
+  /// On return, the directory is complete and durable. After an error, the extracted files are removed.
   public mutating func run() throws(RestoreFailure) {
     do {
       let found = try disk.list("").filter { !Self.ignored.contains($0) }
@@ -82,12 +79,12 @@ public struct BackupRestorer {
   }
 
   private func clear() throws(DiskError) {
-    // The lanes last: without them a server would take the rest for a new directory.
+    // Remove the lanes last, because without them a server would treat the remains as a new directory.
     let names = try disk.list("").filter { !Self.ignored.contains($0) && $0 != LaneFiles.root }
     for name in names + [LaneFiles.root] { try disk.remove(name) }
   }
 
-  /// - Returns: the manifest, which makes the directory whole.
+  /// Extracts all files except the manifest, which it returns so that it can be written last.
   private mutating func unpack() throws -> ByteBuffer {
     var isChecked = false
     while true {
@@ -119,7 +116,7 @@ public struct BackupRestorer {
     }
   }
 
-  /// Whether a backup has files of this name: nothing is written elsewhere.
+  /// Whether a backup can contain this path. This keeps an archive from writing anywhere else.
   private static func isOurs(_ name: String) -> Bool {
     let parts = name.split(separator: "/", omittingEmptySubsequences: false)
     func isNumber(_ text: Substring) -> Bool {
@@ -166,7 +163,7 @@ public struct BackupRestorer {
     try file.write([content], at: 0)
   }
 
-  /// Exactly so many bytes of the archive.
+  /// Reads exactly `count` bytes of the archive.
   private mutating func read(_ count: Int) throws(RestoreFailure) -> ByteBuffer {
     var buffer = ByteBufferAllocator().buffer(capacity: count)
     while buffer.readableBytes < count {

@@ -1,14 +1,14 @@
-// Lays a lane's committed frames into their shards' segments, so that its log files may be used again. Blocks.
+// Copies a lane's committed frames into segment files, so that its log files can be reused. Blocks.
 import NIOCore
 import Wire
 
-/// What a checkpoint is to do: the lane's state at one moment.
+/// The work of one checkpoint, taken from the lane's state at one point in time.
 struct CheckpointPlan: Sendable {
   struct Shard: Sendable {
     var row: ShardCheckpoint
-    /// The segment to go on with, if there is one.
+    /// The shard's last segment, which the checkpoint continues if it has space.
     var open: SegmentCheckpoint?
-    /// Trimmed already: only their stamps are kept. They lie before the entries.
+    /// Trimmed frames that precede `entries`. Only their deduplication metadata is stored.
     var trimmed: [FrameEntry]
     var entries: [FrameEntry]
     var removed: [SegmentCheckpoint]
@@ -17,36 +17,34 @@ struct CheckpointPlan: Sendable {
   }
   var shards: [Shard] = []
   var removedShards: [ShardID] = []
-  /// What a backup has still to read.
+  /// Set while a backup needs the segments that the checkpoint deletes.
   var spared: SparedSegments?
   var logSequence: UInt64
   var log: WALReader
   var now: Timestamp
 }
 
-/// What a checkpoint did.
 struct CheckpointOutcome: Sendable {
   var change: CheckpointChange
-  /// Of each shard of the plan: its segments that are new or grew.
+  /// The new and extended segments, for each shard of the plan.
   var written: [[SegmentCheckpoint]]
   var stamped: [Bool]
-  /// Files of segments that are new since a backup began.
+  /// The paths of the segments that were created while a backup is running.
   var begun: [String] = []
   var bytesWritten = 0
   var freeBytes: Int
 }
 
 enum CheckpointFailure: Error {
-  /// Segments could not be written: nothing counts, all is done again.
+  /// The segments could not be written. The checkpoint has no effect and must be planned again.
   case files(LogError)
-  /// The segments are written and synced, but it is not known whether the store says so: exactly this must be
-  /// recorded before anything else is done.
+  /// The segments are durable but may not be recorded. This outcome must be recorded before any other checkpoint.
   case record(MetaError, CheckpointOutcome)
 }
 
-/// Used from one executor; holds nothing between calls.
+/// Keeps no state between calls. Calls must not overlap.
 package final class Checkpointer: Sendable {
-  /// Segments that are written side by side, each with an open file and half a MiB at most.
+  /// The number of segments that are written together. Each needs an open file and up to 512 KiB.
   private static let writersMax = 32
   package let store: any CheckpointStore
   private let disk: any Disk
@@ -77,7 +75,7 @@ package final class Checkpointer: Sendable {
     return try record(outcome)
   }
 
-  /// Makes what `run` wrote count. May be called again with what it failed with.
+  /// Commits the outcome to the checkpoint store. Idempotent, so it can be retried after a failure.
   func record(_ outcome: CheckpointOutcome) throws(CheckpointFailure) -> CheckpointOutcome {
     do {
       try options.emergencyReserve.writeDatabase { () throws(MetaError) in
@@ -95,11 +93,9 @@ package final class Checkpointer: Sendable {
     for shard in shards { try? disk.remove(SegmentFiles.directory(shard)) }
   }
 
-  // MARK: Segments
-
   /// Files and directories that must be synced before the checkpoint is recorded.
   private struct Unsynced {
-    /// nil: too many to count, the whole file system is synced.
+    /// Nil if there are so many files that the whole file system is synced instead.
     var files: [any DiskFile]?
     var directories: [String] = []
     mutating func note(_ directory: String) {
@@ -117,7 +113,7 @@ package final class Checkpointer: Sendable {
     defer { for file in unsynced.files ?? [] { file.close() } }
     do {
       if syncsAll { witness = try disk.witness() }
-      // Removals first: on a disk that is full to the last byte they make the room that the rest needs.
+      // Delete first, because on a completely full disk that frees the space for the writes.
       for shard in plan.shards {
         for segment in shard.removed { try remove(segment, plan.spared, &unsynced) }
       }
@@ -149,7 +145,7 @@ package final class Checkpointer: Sendable {
     return outcome
   }
 
-  /// Of a shard that was removed before it had a segment, there may be no directory, nor one above it.
+  /// Ignores a missing directory, which is normal for a shard that was removed before it had a segment.
   private func syncDirectory(_ path: String) throws(DiskError) {
     do {
       try disk.syncDirectory(path)
@@ -163,7 +159,7 @@ package final class Checkpointer: Sendable {
   ) throws(DiskError) {
     let records = SegmentFiles.records(segment.shard, segment.baseOffset)
     spared?.spare(records, disk)
-    // A crash may have come between the removal and its record: not there is fine, and so is the directory.
+    // The files may be missing already if a crash happened before their removal was recorded.
     try disk.remove(records)
     try disk.remove(SegmentFiles.index(segment.shard, segment.baseOffset))
     try disk.remove(SegmentFiles.keys(segment.shard, segment.baseOffset))
@@ -199,7 +195,7 @@ package final class Checkpointer: Sendable {
     }
   }
 
-  /// Cuts a shard's frames into segments, and makes the directory for them.
+  /// Divides a shard's frames into segments and creates the shard's directory.
   private func writers(
     for shard: CheckpointPlan.Shard, _ plan: CheckpointPlan, _ outcome: inout CheckpointOutcome,
     _ unsynced: inout Unsynced
@@ -233,13 +229,12 @@ package final class Checkpointer: Sendable {
     return writers
   }
 
-  /// Whether the frame still goes into this segment: judged by the frames alone, so that a checkpoint that is done
-  /// again after a crash cuts in the same places.
+  /// Depends only on the frames, so that a checkpoint repeated after a crash chooses the same segment boundaries.
   private func takes(
     _ entry: FrameEntry, in segment: SegmentCheckpoint, _ shard: CheckpointPlan.Shard
   ) -> Bool {
     segment.bytes + Int(entry.byteCount) <= shard.segmentBytesMax
-      // Searches by time need the frames of a segment in order.
+      // Searches by time require that timestamps never decrease within a segment.
       && entry.timestamp >= segment.lastTimestamp
       && entry.timestamp.milliseconds - segment.firstTimestamp.milliseconds
         <= shard.segmentMillisecondsMax
@@ -263,7 +258,7 @@ extension LogError {
     self = error.kind == .full ? .full : .device("\(error)")
   }
 
-  /// For people.
+  /// A message for the operator.
   public var reason: String {
     switch self {
     case .full: "the disk is full"

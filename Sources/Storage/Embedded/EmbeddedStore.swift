@@ -1,10 +1,9 @@
-// The embedded log store: lanes of write-ahead logs, and segments behind them, on one machine's disk.
+// The log store of a single server: write-ahead logs (lanes) and segment files on a local disk.
 import Wire
 
-/// Layout below the data directory: `millrace.store` says what it is; `lanes/N/wal-K.log` are the logs;
-/// `shards/ID÷1000/ID/BASE.seg` are the records. What each shard has is in the lanes' checkpoint stores.
+/// In the data directory, `millrace.store` is the manifest, `lanes/N/wal-K.log` are the write-ahead logs and
+/// `shards/ID÷1000/ID/BASE.seg` are the segments. Each lane's checkpoint store lists the segments of its shards.
 public final class EmbeddedStore: LogStore {
-  /// What opening found and did.
   public let report: RecoveryReport
   public let recovered: [ShardID: ShardSummary]
   public let frameBytesMax: Int
@@ -15,16 +14,13 @@ public final class EmbeddedStore: LogStore {
   private let counters: [LaneCounters]
   private let reader: SegmentReader
 
-  /// Opens the store, or makes a new one; blocks until it is ready. Nothing here runs on threads other than the
-  /// caller's and the given executors.
-  /// - Parameter lanes: one or more; shard `s` lives on `lanes[s % lanes.count]`.
-  /// - Parameter blocking: makes an executor that may block, named for what it does; the caller stops it after
-  ///   `close` has replied.
-  /// - Parameter checkpoints: the checkpoint store of the lane with this number, below `lanes/N`. Numbers are never
-  ///   used again: when the number of lanes changes, the new ones get new numbers, and the old files are removed.
-  /// - Parameter liveShards: shards that are on disk and not among these are dropped; nil keeps all.
-  /// - Parameter news: hears at once when something begins to fail, then seldom, and when it succeeds again; on the
-  ///   lane's executor.
+  /// Opens or creates the store, and blocks until it is ready. It runs only on the given executors.
+  /// - Parameter lanes: at least one. Shard `s` belongs to `lanes[s % lanes.count]`.
+  /// - Parameter blocking: creates a named executor that may block. The caller stops it after `close` has replied.
+  /// - Parameter checkpoints: opens the checkpoint store in `lanes/N`. Lane numbers are never reused: a change of the
+  ///   lane count creates lanes with new numbers and deletes the old ones.
+  /// - Parameter liveShards: all other shards on disk are deleted. Nil keeps all shards.
+  /// - Parameter news: called on a lane's executor when a failure begins, rarely while it lasts, and when it ends.
   public static func open(
     options: StoreOptions, disk: any Disk, lanes: [any Executor],
     blocking: (String) -> any Executor, time: any TimeSource,
@@ -124,7 +120,7 @@ public final class EmbeddedStore: LogStore {
     close(lane: 0, reply)
   }
 
-  /// One lane after another: each makes its last checkpoint.
+  /// Closes the lanes one at a time, starting at `index`.
   private func close(lane index: Int, _ reply: @escaping @Sendable () -> Void) {
     guard index < lanes.count else {
       reader.forgetAll()
@@ -173,7 +169,7 @@ public final class EmbeddedStore: LogStore {
 }
 
 extension StoreOptions {
-  /// Traps on sizes that cannot work together.
+  /// Traps if the options are inconsistent.
   fileprivate func check() {
     precondition(walBlockBytes >= 128, "a block holds a group's header and trailer")
     precondition(

@@ -16,27 +16,26 @@ struct GroupCache {
 
   init(bytesMax: Int) { self.bytesMax = bytesMax }
 
-  /// Takes the newest group; the oldest ones make room.
+  /// Adds the newest group, and evicts the oldest ones to stay within `bytesMax`.
   mutating func insert(_ bytes: ByteBuffer, at start: WALAddress) {
     groups.append(Group(start: start, bytes: bytes))
     byteCount += bytes.storageCapacity
     while byteCount > bytesMax, !groups.isEmpty { dropFirst() }
   }
 
-  /// Drops groups that begin before `address`.
   mutating func drop(before address: WALAddress) {
     while let oldest = groups.first, oldest.start < address { dropFirst() }
   }
 
   private mutating func dropFirst() { byteCount -= groups.removeFirst().bytes.storageCapacity }
 
-  /// As many of `entries` as are in memory from the first on, up to `bytesMax` but at least one; nil if the first
-  /// is not. An entry ends where the next begins, the last one at `end`.
+  /// Returns the cached prefix of `entries`, limited to `bytesMax` but with at least one frame, or nil if the first
+  /// frame is not cached. The last entry ends at the offset `end`.
   func chunk(_ entries: ArraySlice<FrameEntry>, end: Offset, bytesMax: Int) -> FrameChunk? {
     var chunk = FrameChunk(emptyAt: entries.first!.base)
     var next = entries.startIndex
     while next < entries.endIndex, let group = group(holding: entries[next].address) {
-      // Neighbours become one slice; a group's header and trailer part those of different groups.
+      // Adjacent frames share one slice. Frames of different groups are never adjacent, because of header and trailer.
       let first = next
       let start = entries[first].address
       var isOpaque = false
@@ -61,7 +60,7 @@ struct GroupCache {
 
   private func group(holding address: WALAddress) -> Group? {
     let next = groups.partitionIndex { $0.start > address }
-    // Groups go oldest first, so the one that is left begins there if it is left at all.
+    // Eviction is oldest first, so the last group that starts at or before the address contains it.
     return next > 0 ? groups[next - 1] : nil
   }
 }

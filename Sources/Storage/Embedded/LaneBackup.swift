@@ -2,28 +2,28 @@
 import Synchronization
 import Wire
 
-/// A lane at the moment of a backup.
+/// The state of a lane at a backup's snapshot.
 struct LaneMoment: Sendable {
   struct Log: Sendable {
     var slot: Int
     var handle: SharedFile
-    /// nil: what it holds was there when the store was opened, and it is not written to.
+    /// Nil if the file was found by recovery and has not been written to since.
     var bytes: Int?
-    /// The last group in it.
+    /// The sequence number of the file's last group.
     var last: UInt64
   }
   var number: Int
   var salt: UInt64
   var blockBytes: Int
   var logs: [Log]
-  /// Segments whose files are going or gone, because their records were trimmed.
+  /// Trimmed segments, whose files may already be deleted.
   var trimmed: [SegmentCheckpoint]
   var removed: [ShardID]
 }
 
-/// Keeps the segments that a backup has still to read when their records go.
+/// Keeps the files of segments that are trimmed or deleted before a backup has read them.
 struct SparedSegments: Sendable {
-  /// What is in use while it is removed may cost others their space.
+  /// Tracks whether the backup holds such files, so that it can be aborted when disk space runs low.
   final class Use: Sendable {
     private let isThere = Atomic<Bool>(false)
     private let lost: @Sendable (BackupFailure) -> Void
@@ -34,7 +34,7 @@ struct SparedSegments: Sendable {
 
   let lane: Int
   let use: Use
-  /// Begun since the moment of the backup, which has none of them.
+  /// Segments created after the snapshot, which the backup does not need.
   var younger: Set<String> = []
 
   static func path(_ lane: Int, _ records: String) -> String {
@@ -42,7 +42,7 @@ struct SparedSegments: Sendable {
     return "\(BackupFiles.directory(lane))/\(names.joined(separator: "-"))"
   }
 
-  /// Puts the file aside, if it is there. Whoever ended the backup has removed the place for it: then it may go.
+  /// Moves the file into the backup's directory. If the backup has ended, that fails and the file is deleted.
   func spare(_ records: String, _ disk: any Disk) {
     guard !younger.contains(records) else { return }
     if (try? disk.rename(records, to: Self.path(lane, records))) != nil { use.note() }

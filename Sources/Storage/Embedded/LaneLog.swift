@@ -1,4 +1,4 @@
-// A lane's log files: which one is written, which wait for a checkpoint, which are free to be used again.
+// The state of a lane's write-ahead log files, each of which is free, active or sealed.
 import NIOCore
 import Wire
 
@@ -12,7 +12,7 @@ package struct LaneLog {
     enum State: Equatable {
       case free
       case active
-      /// Holds groups up to `last` that wait for a checkpoint.
+      /// Contains groups up to the sequence number `last`, and waits for a checkpoint.
       case sealed(last: UInt64)
     }
     var slot: Int
@@ -20,13 +20,13 @@ package struct LaneLog {
     var handle: SharedFile
     var state: State
     var generation: UInt64 = 0
-    /// Where the next group goes.
+    /// The byte position of the next group.
     var position = 0
-    /// Groups committed in this generation.
+    /// The number of groups committed in this generation.
     var commits = 0
-    /// Readers on their way.
+    /// The number of reads and erasures in progress. A pinned file is not reused.
     var pins = 0
-    /// Not of the size that the options ask for: removed when it is free.
+    /// The file does not have the configured size, so it is deleted instead of being reused.
     var isOdd = false
     /// Created on a full disk without preallocation, so it grows with each commit. It is used only once.
     var isEmergency = false
@@ -37,18 +37,18 @@ package struct LaneLog {
   var files: [File] = []
   var nextSequence: UInt64 = 1
   var nextGeneration: UInt64 = 1
-  /// The last group that is in segments.
+  /// The sequence number of the last group that is in segments.
   var checkpointed: UInt64 = 0
   let fileBytes: Int
 
   init(fileBytes: Int) { self.fileBytes = fileBytes }
 
-  /// The last committed group.
+  /// The sequence number of the last committed group.
   var durable: UInt64 { nextSequence - 1 }
 
   var active: Int? { files.firstIndex { $0.state == .active } }
   var free: Int? { files.firstIndex { $0.state == .free && $0.pins == 0 && !$0.isOdd } }
-  /// What goes when all spare files but one are removed.
+  /// The space that deleting all spare files except one would free.
   var spareBytes: Int {
     max(0, files.count { $0.state == .free && $0.pins == 0 && !$0.isOdd } - 1) * fileBytes
   }
@@ -62,7 +62,7 @@ package struct LaneLog {
     }
   }
 
-  /// The file for a group of this size; begins the next one if need be. nil if there is none.
+  /// Returns the index of the file for a group of this size, starting a new file if needed, or nil if none is free.
   mutating func file(forGroupOf bytes: Int) -> Int? {
     if let active {
       if files[active].position + bytes <= fileBytes { return active }
@@ -78,7 +78,7 @@ package struct LaneLog {
     free != nil || active.map { files[$0].position + bytes <= fileBytes } ?? false
   }
 
-  /// The group that was written to the file in this slot is durable.
+  /// Records that a group written to the file in `slot` is durable.
   mutating func committed(bytes: Int, slot: Int) {
     guard let index = files.firstIndex(where: { $0.slot == slot }) else {
       preconditionFailure("log file \(slot) was removed while a group was written to it")
@@ -106,10 +106,10 @@ package struct LaneLog {
     checkpointed(upTo: checkpointed)
   }
 
-  /// After a failed write or sync nothing more is written behind it: what the file holds from there on is unknown.
+  /// Called after a failed write or sync. The rest of the file has unknown contents, so nothing may follow it.
   mutating func abandonActive() {
     guard let active else { return }
-    // Without a committed group there is nothing to keep: the next generation is written over this one.
+    // A file without committed groups can be overwritten under a new generation.
     if files[active].commits == 0 { begin(active) } else { seal(active) }
   }
 
@@ -138,7 +138,7 @@ package struct LaneLog {
     }
   }
 
-  /// A view of the files as they are, which keeps them from being used again until `unpin`.
+  /// Returns a reader of the files in use, which are not reused until `unpin` is called.
   mutating func pin() -> WALReader {
     for index in files.indices where files[index].state != .free { files[index].pins += 1 }
     return reader
@@ -152,7 +152,7 @@ package struct LaneLog {
     }
   }
 
-  /// For a checkpoint, which is what frees files: it needs no pin.
+  /// A reader that pins nothing. A checkpoint can use it, because only checkpoints free files.
   package var reader: WALReader {
     WALReader(
       files: files.filter { $0.state != .free }.map {
@@ -161,10 +161,8 @@ package struct LaneLog {
   }
 }
 
-// MARK: Making files
-
 extension LaneLog {
-  /// A new file, written full of zeros and durable.
+  /// Creates a durable file that is filled with zeros.
   static func makeFile(_ disk: any Disk, lane: Int, slot: Int, bytes: Int) throws(DiskError)
     -> SharedFile
   {
@@ -178,7 +176,7 @@ extension LaneLog {
       try LogFileList.change(disk, lane: lane) { $0.insert(slot) }
       return handle
     } catch {
-      // Half a file would only hold the space that somebody else needs.
+      // Delete the incomplete file, which would only waste space.
       if (try? LogFileList.forget([slot], disk, lane: lane)) != nil { try? disk.remove(path) }
       throw error
     }
@@ -202,7 +200,7 @@ extension LaneLog {
       File(slot: slot, path: path, handle: handle, state: .free, isEmergency: isEmergency))
   }
 
-  /// Where the next group goes.
+  /// The address of the next group.
   var end: WALAddress {
     active.map { WALAddress(generation: files[$0].generation, position: files[$0].position) }
       ?? WALAddress(generation: nextGeneration, position: 0)

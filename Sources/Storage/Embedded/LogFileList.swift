@@ -2,14 +2,14 @@
 import NIOCore
 import Wire
 
-/// A file is listed before it is written to, and no more before it is removed. Stores of version 0.1 have no list until
-/// they are opened by a later one.
+/// A file is added to the list before it is written to, and removed from the list before it is deleted. A store of
+/// version 0.1 has no list until a later version opens it.
 enum LogFileList {
   private static let title = "millrace log files 1"
 
   private static func path(_ lane: Int) -> String { "\(LaneFiles.directory(lane))/log-files" }
 
-  /// The slots; nil if there is no list that can be read.
+  /// Returns the listed slots, or nil if the list is missing or invalid.
   static func read(_ disk: any Disk, lane: Int) throws(DiskError) -> Set<Int>? {
     guard try disk.exists(path(lane)) else { return nil }
     let file = try disk.open(path(lane), create: false)
@@ -22,7 +22,7 @@ enum LogFileList {
     return text(slots) == lines.joined(separator: "\n") ? slots : nil
   }
 
-  /// Replaces the list; durable when it returns, and never half of it.
+  /// Replaces the list atomically and durably.
   static func write(_ slots: Set<Int>, _ disk: any Disk, lane: Int) throws(DiskError) {
     let draft = path(lane) + ".new"
     do {
@@ -36,7 +36,7 @@ enum LogFileList {
     try disk.syncDirectory(LaneFiles.directory(lane))
   }
 
-  /// Where there is a list, changes it.
+  /// Does nothing if there is no valid list.
   static func change(
     _ disk: any Disk, lane: Int, _ body: (inout Set<Int>) -> Void
   ) throws(DiskError) {
@@ -46,8 +46,7 @@ enum LogFileList {
     if slots != before { try write(slots, disk, lane: lane) }
   }
 
-  /// Before files are removed. Where the list cannot be written, as on a disk that is full to the last byte, there is
-  /// none from then on, as in version 0.1.
+  /// Unlists files before their deletion. If the list cannot be written, as on a full disk, it is deleted instead.
   static func forget(_ slots: [Int], _ disk: any Disk, lane: Int) throws(DiskError) {
     if (try? change(disk, lane: lane) { $0.subtract(slots) }) != nil { return }
     try disk.remove(path(lane))

@@ -1,4 +1,4 @@
-// The file system below one data directory, by POSIX calls, with a lock that keeps a second process out.
+// The POSIX implementation of `Disk`, with a lock that keeps other processes out of the data directory.
 import CPlatform
 import Glibc
 import NIOCore
@@ -6,31 +6,31 @@ import Wire
 
 public final class PosixDisk: Disk {
   public enum Access: Sendable {
-    /// Makes the directory if need be and takes its lock for as long as this object lives.
+    /// Creates the directory if needed, and holds its lock for the lifetime of this object.
     case exclusive
-    /// For a look from outside: nothing is written. Beside a running server everything may change at any time; if
-    /// there is none, none can start while this object lives.
+    /// For inspection. If a server is running, files may change at any time. Otherwise, no server can start during the
+    /// lifetime of this object.
     case readOnly
   }
 
-  /// Who has the directory's lock.
+  /// The process that holds the directory's lock.
   public struct Holder: Sendable, Equatable {
-    /// nil if it cannot be told.
+    /// Nil if the process ID is unknown.
     public var process: Int32?
   }
 
   private static let lockName = "lock"
-  /// Nobody else's: beside records the directory holds the secrets that webhooks are signed with.
+  /// Only the owner has access, because the directory contains records and webhook signing secrets.
   private static let directoryMode: mode_t = 0o700
   static let fileMode: mode_t = 0o600
   private let root: CInt
-  /// -1 if a directory that is only read has no lock file, or a server holds it.
+  /// -1 in read-only mode if there is no lock file or a server holds the lock.
   private let lock: CInt
   private let access: Access
-  /// The server beside which this directory is only read.
+  /// In read-only mode, the server that is using the directory, if any.
   public let server: Holder?
 
-  /// - Throws: `.locked` when another process has the directory, `.disk` when it cannot be made or opened.
+  /// - Throws: `.locked` if another process holds the lock, or `.disk` if the directory cannot be created or opened.
   public init(_ directory: String, access: Access) throws(StoreOpenError) {
     self.access = access
     var root: CInt = -1
@@ -64,7 +64,7 @@ public final class PosixDisk: Disk {
     _ = Glibc.close(root)
   }
 
-  /// Lets another process have the directory, before this object is gone. Nothing may be written from then on.
+  /// Releases the lock early. Nothing may be written afterwards.
   public func unlock() {
     if lock >= 0 { _ = flock(lock, LOCK_UN) }
   }
@@ -86,13 +86,13 @@ public final class PosixDisk: Disk {
       let count = max(0, pread(descriptor, &text, text.count, 0))
       _ = Glibc.close(descriptor)
       let digits = text[..<count].prefix { (UInt8(ascii: "0")...UInt8(ascii: "9")).contains($0) }
-      // What a killed server left in it names nobody: the lock is held by one who only looks.
+      // If that process no longer exists, the ID is left over from a crash and a read-only user holds the lock.
       let process = Int32(String(decoding: digits, as: UTF8.self))
       throw .locked(by: process.flatMap { kill($0, 0) == 0 || errno == EPERM ? $0 : nil })
     }
     if access == .exclusive {
       let text = Array("\(getpid())\n".utf8)
-      // Only a hint for whoever finds the lock taken: what keeps others out is the lock itself.
+      // The process ID is only for error messages. The lock itself provides the exclusion.
       if ftruncate(descriptor, 0) == 0 { _ = pwrite(descriptor, text, text.count, 0) }
     }
     return descriptor
@@ -148,7 +148,7 @@ public final class PosixDisk: Disk {
     try Self.makeDirectories(path, below: root, syncing: false)
   }
 
-  /// - Parameter syncing: makes the names durable in the directories above, too.
+  /// - Parameter syncing: whether to sync the parent directories, so that the new entries are durable.
   private static func makeDirectories(_ path: String, below root: CInt, syncing: Bool)
     throws(DiskError)
   {
@@ -194,7 +194,7 @@ public final class PosixDisk: Disk {
   private static func syncDirectory(_ path: String, below root: CInt) throws(DiskError) {
     let descriptor = try openDirectory(path, below: root)
     defer { _ = Glibc.close(descriptor) }
-    // Not tried again on EINTR, like every sync.
+    // Like every sync, this is not retried on EINTR.
     guard fsync(descriptor) == 0 else { throw DiskError("fsync", path, errno) }
   }
 
@@ -218,7 +218,7 @@ public final class PosixDisk: Disk {
   }
 }
 
-/// May be used from several threads at once: the kernel sees to that.
+/// Thread-safe, because it uses only positional system calls.
 private final class PosixFile: DiskFile {
   private let descriptor: CInt
   private let path: String
@@ -261,7 +261,7 @@ private final class PosixFile: DiskFile {
           if put > 0 {
             done += put
           } else if put == 0 || errno != EINTR {
-            // Nothing written and nothing said: not to be tried for ever.
+            // A write that makes no progress counts as an I/O error, which prevents an endless loop.
             failure = put == 0 ? EIO : errno
             break
           }
@@ -272,7 +272,7 @@ private final class PosixFile: DiskFile {
     }
   }
 
-  /// The kernel would keep it all until the sync, and then give the disk megabytes at once.
+  /// Without pacing, the kernel would buffer everything until the sync and then write megabytes at once.
   private static let pacedBytes = 256 << 10
 
   func writePaced(_ buffer: ByteBuffer, at position: Int) throws(DiskError) {
@@ -285,10 +285,10 @@ private final class PosixFile: DiskFile {
     }
   }
 
-  /// Sends a piece on its way, and waits until the one before it has arrived: so the disk has one to do, or two.
+  /// Starts writeback of a chunk and waits for the previous one, so that at most two are in flight.
   private func pace(_ count: Int, at start: Int) throws(DiskError) {
     let descriptor = descriptor
-    // Once it has told of a failed write, no sync of this file will: so this one counts.
+    // Errors must be propagated, because a write error that is reported here is not reported by a later sync.
     _ = try call("sync_file_range", path) { millrace_start_writing(descriptor, start, count) }
     _ = try call("sync_file_range", path) {
       millrace_await_written(descriptor, max(0, start - Self.pacedBytes), Self.pacedBytes)
@@ -302,7 +302,7 @@ private final class PosixFile: DiskFile {
 
   func sync() throws(DiskError) {
     let descriptor = descriptor
-    // Not tried again on EINTR: after a failed sync nobody knows what the kernel dropped.
+    // Not retried on EINTR, because the kernel may have dropped dirty pages after a failed sync.
     guard fdatasync(descriptor) == 0 else { throw DiskError("fdatasync", path, errno) }
   }
 
@@ -318,8 +318,8 @@ private final class PosixFile: DiskFile {
     _ = try call("ftruncate", path) { ftruncate(descriptor, size) }
   }
 
-  /// The page cache keeps a file in folios as large as the writes that made them, and each commit walks over every
-  /// block of those that it touches: 60 µs for 36 KiB in folios of 256 KiB, 35 µs in these.
+  /// The page cache uses folios as large as the writes that created them, and a commit visits every block of the folios
+  /// that it touches. A commit of 36 KiB takes 60 µs with folios of 256 KiB, and 35 µs with this size.
   private static let folioBytes = 16 << 10
 
   func prewrite(to size: Int) throws(DiskError) {
@@ -342,8 +342,8 @@ private final class PosixFile: DiskFile {
   func close() { _ = Glibc.close(descriptor) }
 }
 
-/// A descriptor of its own: Linux tells each open file once of every write that failed since it was opened (errseq_t,
-/// for `syncfs` since 5.8), so one that several lanes share would tell only the first.
+/// Has its own descriptor, because Linux reports a write error once per open file (errseq_t, for `syncfs` since 5.8).
+/// With a shared descriptor, only the first lane would see the error.
 private final class PosixWitness: DiskWitness {
   private let descriptor: CInt
 
@@ -356,7 +356,7 @@ private final class PosixWitness: DiskWitness {
   }
 }
 
-/// Makes a system call, again as long as a signal interrupts it.
+/// Makes a system call, and retries it on EINTR.
 private func call(_ operation: String, _ path: String, _ body: () -> CInt) throws(DiskError) -> CInt
 {
   while true {

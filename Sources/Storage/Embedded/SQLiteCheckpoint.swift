@@ -1,14 +1,13 @@
-// A lane's checkpoints in a SQLite database: where records lie, and the stamps of requests that may be repeated.
+// The SQLite implementation of `CheckpointStore`.
 import Wire
 
 public final class SQLiteCheckpoint: CheckpointStore {
-  /// How many of a producer's stamps a shard keeps: API.md §3.
+  /// The number of batches per producer and shard that can be deduplicated.
   private static let producerStampsKept = 5
   private let database: SQLiteDatabase
 
-  /// Opens or makes the database file. The first commit makes the tables: a file without them was put in the place of
-  /// one that is lost.
-  /// - Parameter readOnly: for a look from outside: the file must be there, and `commit` fails.
+  /// Opens or creates the database. The first commit creates the tables, so a file without them reveals that the
+  /// original was lost. With `readOnly`, the file must exist and `commit` fails.
   public init(path: String, readOnly: Bool = false) throws(MetaError) {
     database = try SQLiteDatabase(path: path, readOnly: readOnly)
   }
@@ -36,12 +35,11 @@ public final class SQLiteCheckpoint: CheckpointStore {
 
   public func close() { database.close() }
 
-  /// What is wrong with the file, in SQLite's words.
   func faults() throws(MetaError) -> [String] { try database.faults() }
 
   public func load() throws(MetaError) -> CheckpointState {
     var state = CheckpointState()
-    // The last thing that the schema makes: version 0.1.0 made one after another, and may have been killed in between.
+    // This index is created last. Version 0.1.0 did not create the schema atomically and could crash partway.
     let made = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'keys_by_time'")
     guard try made.step() else {
       state.isNew = true
@@ -76,7 +74,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
     return state
   }
 
-  /// Jumps from shard to shard by the primary keys, so that a million stamps of a shard cost one step.
+  /// Skips from shard to shard through the primary keys, so the cost does not depend on a shard's number of rows.
   private func stampedShards() throws(MetaError) -> [ShardID] {
     var found: Set<ShardID> = []
     for table in ["producers", "keys"] {
@@ -95,7 +93,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
   }
 
   public func stamps(of shard: ShardID) throws(MetaError) -> [StampedRange] {
-    // A frame may carry both a producer's stamp and a key; the two rows become one stamp again.
+    // A frame with both a producer sequence and an idempotency key has two rows, which are merged here.
     let rows = try database.prepare(
       """
       SELECT start, end, timestamp, digest_high, digest_low,
@@ -216,8 +214,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
     }
   }
 
-  /// Leaves out stamps that later ones of the same change would push out: a busy producer costs five rows, not
-  /// one for each request.
+  /// Omits entries that later ones in the same change would evict, so that a busy producer costs only five rows.
   private func lastOfEachProducer(
     _ stamps: [(shard: ShardID, stamp: StampedRange)]
   ) -> [(shard: ShardID, stamp: StampedRange)] {

@@ -1,15 +1,13 @@
-// A connection to a SQLite database, and its prepared statements: the little of SQLite that the stores need.
+// A minimal wrapper for SQLite connections and prepared statements.
 import CSQLite
 import Glibc
 
-/// One connection; used by one thread at a time.
-///
-/// `@unchecked`: owns the connection's pointer; its owner keeps calls in order.
+/// `@unchecked` because it owns a C pointer. Its owner must use it from one thread at a time.
 package final class SQLiteDatabase: @unchecked Sendable {
   fileprivate let handle: OpaquePointer
   private var isClosed = false
 
-  /// Opens or makes the file, with a write-ahead log that is synced at each commit.
+  /// Opens or creates the file in WAL mode, with a sync at each commit.
   package init(path: String, readOnly: Bool = false) throws(MetaError) {
     if !readOnly { try Self.keepPrivate(path) }
     var handle: OpaquePointer?
@@ -31,11 +29,11 @@ package final class SQLiteDatabase: @unchecked Sendable {
     }
   }
 
-  /// SQLite makes a file that everybody may read; those beside it get the rights of the first.
+  /// SQLite would create a world-readable file. Its auxiliary files inherit the mode that is set here.
   private static func keepPrivate(_ path: String) throws(MetaError) {
     let descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, PosixDisk.fileMode)
     guard descriptor >= 0 else { throw .failed("\(path): \(String(cString: strerror(errno)))") }
-    // Whoever has read it so far has; it may be another's file that we are let into.
+    // A failure is ignored, because the file may belong to another user who has granted access to it.
     _ = fchmod(descriptor, PosixDisk.fileMode)
     _ = Glibc.close(descriptor)
   }
@@ -58,7 +56,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
     sqlite3_close_v2(handle)
   }
 
-  /// Makes a file of what this connection sees. Not durable when it returns.
+  /// Copies this connection's view of the database to a new file, without syncing it.
   func copy(to path: String) throws(MetaError) {
     try Self.keepPrivate(path)
     var target: OpaquePointer?
@@ -85,7 +83,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
     try SQLiteStatement(sql, in: self)
   }
 
-  /// What SQLite finds wrong with the file: its pages, its indices, their order. Empty if it is whole.
+  /// Returns the errors from SQLite's integrity check, which are empty if the file is intact.
   package func faults() throws(MetaError) -> [String] {
     let rows = try prepare("PRAGMA integrity_check")
     var faults: [String] = []
@@ -93,8 +91,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
     return faults == ["ok"] ? [] : faults
   }
 
-  /// Runs `body` between BEGIN and COMMIT; nothing of it stays if it throws.
-  /// - Throws: what `body` threw, or `.undecided` when the commit itself went wrong.
+  /// Runs `body` in a transaction, and rolls back if it throws. Throws `.undecided` if the commit's outcome is unknown.
   func transaction(_ body: () throws(MetaError) -> Void) throws(MetaError) {
     try run("BEGIN IMMEDIATE")
     do {
@@ -107,7 +104,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
       let code = sqlite3_errcode(handle)
       let reason = String(cString: sqlite3_errmsg(handle))
       rollBack()
-      // A full disk cuts the log before the commit's last page, so nobody will ever read this commit.
+      // On a full disk the commit's last page was not written, so the transaction certainly had no effect.
       throw code & 0xff == SQLITE_FULL ? .failed(reason) : .undecided(reason)
     }
   }
@@ -119,7 +116,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
   fileprivate func failure() -> MetaError { .failed(String(cString: sqlite3_errmsg(handle))) }
 }
 
-/// A prepared statement, used again and again; finalized with its last owner.
+/// A reusable prepared statement.
 final class SQLiteStatement {
   private let database: SQLiteDatabase
   private let handle: OpaquePointer
@@ -136,7 +133,6 @@ final class SQLiteStatement {
 
   deinit { sqlite3_finalize(handle) }
 
-  /// Binds the parameters in order, from the first.
   func bind(_ values: SQLiteValue...) throws(MetaError) {
     for (index, value) in values.enumerated() {
       let place = Int32(index + 1)
@@ -146,7 +142,7 @@ final class SQLiteStatement {
         case .integer(let number): sqlite3_bind_int64(handle, place, number)
         case .text(let text): sqlite3_bind_text(handle, place, text, -1, transient)
         case .bytes(let bytes):
-          // A zero-length array may have no address, which SQLite would take for NULL.
+          // An empty array may have no address, which SQLite would bind as NULL.
           bytes.isEmpty
             ? sqlite3_bind_zeroblob(handle, place, 0)
             : sqlite3_bind_blob(handle, place, bytes, Int32(bytes.count), transient)
@@ -155,12 +151,12 @@ final class SQLiteStatement {
     }
   }
 
-  /// Runs it to its end and makes it ready for the next use.
+  /// Runs the statement to completion and resets it.
   func run() throws(MetaError) {
     while try step() {}
   }
 
-  /// Moves to the next row; false, and ready for the next use, when there is none.
+  /// Advances to the next row. If there is none, it resets the statement and returns false.
   func step() throws(MetaError) -> Bool {
     let code = sqlite3_step(handle)
     if code == SQLITE_ROW { return true }
@@ -173,7 +169,6 @@ final class SQLiteStatement {
 
   func isNull(_ column: Int32) -> Bool { sqlite3_column_type(handle, column) == SQLITE_NULL }
   func integer(_ column: Int32) -> Int64 { sqlite3_column_int64(handle, column) }
-  /// The 64 bits as they were bound from `bitPattern:`.
   func unsigned(_ column: Int32) -> UInt64 { UInt64(bitPattern: integer(column)) }
   func text(_ column: Int32) -> String { String(decoding: bytes(column), as: UTF8.self) }
   func bytes(_ column: Int32) -> [UInt8] {
@@ -188,9 +183,9 @@ enum SQLiteValue {
   case text(String)
   case bytes([UInt8])
 
-  /// All 64 bits; comparisons in SQL are right below 2⁶³.
+  /// Stores the bit pattern. SQL comparisons are correct for values below 2⁶³.
   static func unsigned(_ value: UInt64) -> SQLiteValue { .integer(Int64(bitPattern: value)) }
 }
 
-/// Tells SQLite to copy what it is given: `SQLITE_TRANSIENT`, a cast that Swift cannot import.
+/// `SQLITE_TRANSIENT`, which makes SQLite copy a bound value. Swift cannot import that macro.
 private let transient = unsafeBitCast(-1, to: sqlite3_destructor_type.self)

@@ -1,4 +1,4 @@
-// The catalog's documents in a SQLite database; changes that wait together share one transaction and one sync.
+// The SQLite implementation of `MetaStore`. Queued changes share one transaction and one sync.
 import Wire
 
 public final class SQLiteMeta: MetaStore {
@@ -17,7 +17,7 @@ public final class SQLiteMeta: MetaStore {
     var finish: Finish
   }
 
-  /// What waits for the next transaction; touched on the store's executor only.
+  /// The changes for the next transaction. Confined to the store's executor.
   private final class Queue {
     var requests: [Request] = []
     var isClosed = false
@@ -30,7 +30,7 @@ public final class SQLiteMeta: MetaStore {
   private let queue: Confined<Queue>
   private let reserve: DiskReserve?
 
-  /// Opens or makes the database file. Every change is made on `executor`, which may block.
+  /// Opens or creates the database. All changes run on `executor`, which must be allowed to block.
   public convenience init(path: String, on executor: any Executor) throws(MetaError) {
     try self.init(path: path, on: executor, reserve: nil)
   }
@@ -72,12 +72,12 @@ public final class SQLiteMeta: MetaStore {
     }
   }
 
-  /// Reads by a connection of its own, so that it may be called anywhere.
+  /// Uses its own connection, so any thread may call it.
   public func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
     try Self.list(bucket, at: path)
   }
 
-  /// What the database file at `path` holds, also for one who only looks.
+  /// Reads the database at `path` without modifying it.
   package static func list(_ bucket: String, at path: String) throws(MetaError) -> [MetaRecord] {
     let reader = try SQLiteDatabase(path: path, readOnly: true)
     defer { reader.close() }
@@ -102,7 +102,7 @@ public final class SQLiteMeta: MetaStore {
         guard !queue.value.isClosed else { throw .failed("the store is closed") }
         var record: MetaRecord?
         try transaction(usesReserve: true) { () throws(MetaError) in
-          // A commit whose sync failed may lie in the log and be believed after a crash: this one is written over it.
+          // A commit whose sync failed could still take effect after a crash. This write overwrites it in SQLite's log.
           _ = try nextRevision()
           record = try find(bucket, key)
         }
@@ -148,7 +148,7 @@ public final class SQLiteMeta: MetaStore {
       let queue = queue.value
       guard !queue.isClosed else { return request.finish(.failure(.failed("the store is closed"))) }
       queue.requests.append(request)
-      // The job runs after all that were queued before it: those join this transaction.
+      // Requests that are already queued on the executor run first, and so join this transaction.
       if queue.requests.count == 1 { executor.execute { self.makeChanges() } }
     }
   }
@@ -171,7 +171,7 @@ public final class SQLiteMeta: MetaStore {
     for (request, result) in zip(requests, results) { request.finish(result) }
   }
 
-  /// A condition that fails is a result; anything else that fails undoes the whole transaction.
+  /// A failed condition is returned as a result. Any other error is thrown and aborts the whole transaction.
   private func make(_ request: Request) throws(MetaError) -> Result<Revision, MetaError> {
     let current = try revision(request.bucket, request.key)
     let holds =
@@ -214,7 +214,7 @@ public final class SQLiteMeta: MetaStore {
     return Revision(row.unsigned(0))
   }
 
-  /// One counter for all keys: a key that was deleted and made again never repeats a revision.
+  /// All keys share one counter, so a key that is deleted and recreated never repeats a revision.
   private func nextRevision() throws(MetaError) -> Revision {
     let row = try database.prepare("UPDATE counter SET revision = revision + 1 RETURNING revision")
     guard try row.step() else { throw .failed("the revision counter is missing") }

@@ -4,7 +4,7 @@ import NIOCore
 import Wire
 
 package struct SegmentCheck {
-  /// A gap in what can be read.
+  /// A corrupt range of the segment.
   package struct Damage {
     package var position: Int
     package var reason: String
@@ -12,7 +12,7 @@ package struct SegmentCheck {
     package var bytes: Int
   }
 
-  /// Read at a time; more when a frame is larger.
+  /// The size of each read, unless a frame is larger.
   private static let pieceBytes = 1 << 20
 
   let segment: SegmentCheckpoint
@@ -23,13 +23,13 @@ package struct SegmentCheck {
   package private(set) var frames = 0
   package private(set) var records = 0
   private var position = 0
-  /// Where the segment ends, or its file does.
+  /// The end of the segment, or of its file if that is shorter.
   private var end = 0
-  /// The file ends within a frame.
+  /// The file ends in the middle of a frame.
   private var isOver = false
-  /// The offset that comes next.
+  /// The expected offset of the next frame.
   private var next: Offset
-  /// Behind a head that cannot be read, looking for the next one.
+  /// True while the scan searches for the next valid header after a corrupt frame.
   private var isSkipping = false
 
   package init(_ segment: SegmentCheckpoint, in file: any DiskFile) {
@@ -38,7 +38,7 @@ package struct SegmentCheck {
     next = segment.baseOffset
   }
 
-  /// - Parameter progress: called with the bytes that were read since the last call.
+  /// - Parameter progress: called with the number of bytes checked since the previous call.
   package mutating func run(_ progress: (Int) -> Void) throws(DiskError) {
     let size = try file.size()
     end = min(size, segment.bytes)
@@ -67,8 +67,7 @@ package struct SegmentCheck {
     next = max(next, end)
   }
 
-  /// Moves on through `bytes`, which begin at `start`, as far as whole frames go.
-  /// - Returns: how much to read next.
+  /// Checks the complete frames in `bytes`, which begin at position `start`. Returns the size of the next read.
   private mutating func walk(_ bytes: UnsafeRawBufferPointer, from start: Int) -> Int {
     while position - start < bytes.count {
       let rest = UnsafeRawBufferPointer(rebasing: bytes[(position - start)...])
@@ -102,7 +101,7 @@ package struct SegmentCheck {
       do {
         try header.checkPayload(rest)
       } catch {
-        // The length is not under the head's checksum: it is not believed either.
+        // The header checksum does not cover the length, so the length cannot be used to skip the frame.
         guard skip(rest, "\(error)") else { return Self.pieceBytes }
         continue
       }
@@ -112,7 +111,7 @@ package struct SegmentCheck {
     return Self.pieceBytes
   }
 
-  /// A whole frame: it should be the next one.
+  /// Counts an intact frame, and checks that it has the expected shard and offset.
   private mutating func count(_ header: FrameHeader) {
     defer {
       position += header.frameBytes
@@ -133,8 +132,7 @@ package struct SegmentCheck {
     records += header.count
   }
 
-  /// Looks in `bytes` for the next frame of this shard, behind one whose head cannot be read.
-  /// - Returns: false if there is none yet: all of `bytes` was skipped.
+  /// Searches `bytes` for the shard's next valid header. Returns false if the search must continue in the next chunk.
   private mutating func skip(_ bytes: UnsafeRawBufferPointer, _ reason: String) -> Bool {
     var place = isSkipping ? 0 : 1
     let from = position
@@ -150,7 +148,7 @@ package struct SegmentCheck {
         found(header, at: from + place)
         return true
       }
-      // A head may be cut off by the piece's end.
+      // A header may continue in the next chunk.
       let isCutOff = rest.count < FrameLayout.headerBytes + Int(UInt16.max)
       if isCutOff, from + bytes.count < end { break }
       place += 1
@@ -161,7 +159,7 @@ package struct SegmentCheck {
     return false
   }
 
-  /// Skipping has come to its end: at a frame, or at the segment's end.
+  /// Ends the search at a valid header, or at the end of the segment if `header` is nil.
   private mutating func found(_ header: FrameHeader?, at place: Int) {
     isSkipping = false
     let end = header?.baseOffset ?? segment.endOffset
@@ -174,7 +172,7 @@ package struct SegmentCheck {
 }
 
 extension UnsafeRawBufferPointer {
-  /// The first place of `byte` from `start` on, or the end.
+  /// Returns the index of the first `byte` at or after `start`, or `count` if there is none.
   fileprivate func firstIndex(of byte: UInt8, from start: Int) -> Int {
     guard start < count, let base = baseAddress,
       let found = memchr(base + start, CInt(byte), count - start)

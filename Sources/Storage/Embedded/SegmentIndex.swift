@@ -22,7 +22,7 @@ package enum SegmentFiles {
   static func holdsRecords(_ name: String) -> Bool { name.hasSuffix(".seg") }
   static func indexName(of base: Offset) -> String { padded(base) + ".idx" }
   static func keysName(of base: Offset) -> String { padded(base) + ".keys" }
-  /// Names sort like the offsets.
+  /// Pads with zeros, so that file names sort by offset.
   private static func padded(_ base: Offset) -> String {
     let digits = base.description
     return String(repeating: "0", count: 20 - digits.utf8.count) + digits
@@ -30,11 +30,11 @@ package enum SegmentFiles {
 }
 
 struct SegmentIndexEntry: Equatable {
-  /// In its file.
+  /// The encoded size of an entry.
   static let bytes = 32
 
   var offset: Offset
-  /// Where the frame begins in the segment.
+  /// The frame's byte position in the segment.
   var position: Int
   var timestamp: Timestamp
 
@@ -47,7 +47,7 @@ struct SegmentIndexEntry: Equatable {
     buffer.writeInteger(UInt32(0))
   }
 
-  /// The entry that begins at `index` of `buffer`, or nil if it is not one.
+  /// Decodes the entry at `index`, or returns nil if it is invalid.
   init?(in buffer: ByteBuffer, at index: Int) {
     guard let offset = buffer.getInteger(at: index, endianness: .little, as: UInt64.self),
       let position = buffer.getInteger(at: index + 8, endianness: .little, as: UInt64.self),
@@ -65,7 +65,7 @@ struct SegmentIndexEntry: Equatable {
     self.timestamp = timestamp
   }
 
-  /// Of zeros it is not zero: a hole in the file is not an entry.
+  /// The seed makes the checksum of zeros nonzero, so that a hole in the file is not a valid entry.
   private static func checksum(in buffer: ByteBuffer, at index: Int) -> UInt32? {
     buffer.viewBytes(at: index, length: 24)?.withUnsafeBytes {
       CRC32C.checksum($0, continuing: 0x4d52_4958)
@@ -73,14 +73,14 @@ struct SegmentIndexEntry: Equatable {
   }
 }
 
-/// Says which index entries a frame gives rise to.
+/// Maps byte positions in a segment to index entries.
 struct SegmentIndexer {
   let every: Int
 
-  /// How many entries a segment of this size has.
+  /// The number of entries for a segment of this size.
   func count(bytes: Int) -> Int { max(0, (bytes - 1) / every) }
 
-  /// The indices of the entries that describe the frame at this place.
+  /// The indices of the entries that point to the frame at `position`.
   func entries(position: Int, frameBytes: Int) -> Range<Int> {
     count(bytes: position)..<count(bytes: position + frameBytes)
   }

@@ -1,19 +1,18 @@
-// Which keys lie where in a segment: a filter (Bloom, 1970) for each run of frames, so that a reader of one key passes
-// over what cannot hold it.
+// Bloom filters of the keys in each run of a segment's frames, which let a read by key skip the other runs.
 //
-// Like indexes the files are never synced and never believed. Runs that none of their blocks describe may hold any key.
+// Filter files are never synced, so readers verify them. A run without a valid filter may contain any key.
 import NIOCore
 import Wire
 
-/// What is looked for in filters.
+/// The hash of a record key, for lookups in key filters.
 public struct KeyDigest: Sendable, Equatable {
   fileprivate let hash: UInt64
   public init(_ key: UnsafeRawBufferPointer) { hash = KeyHash.xxh64(key) }
   public init(_ key: [UInt8]) { self = key.withUnsafeBytes { KeyDigest($0) } }
 
-  /// Of a filter of so many bits, those that stand for this key.
+  /// Calls `body` with each of this key's bits in a filter of `count` bits. Stops and returns false if `body` does.
   fileprivate func forEachBit(of count: Int, _ body: (Int) -> Bool) -> Bool {
-    // Two halves of one hash do as well as ten hashes (Kirsch and Mitzenmacher, 2006).
+    // Double hashing is as effective as ten independent hashes (Kirsch and Mitzenmacher, 2006).
     let (first, step) = (UInt32(truncatingIfNeeded: hash), UInt32(hash >> 32) | 1)
     for turn in 0..<KeyFilter.bitsOfKey {
       let place = first &+ UInt32(turn) &* step
@@ -23,13 +22,13 @@ public struct KeyDigest: Sendable, Equatable {
   }
 }
 
-/// Where records of a key may be.
+/// A range of offsets that may contain records with a given key.
 public struct KeyRun: Sendable, Equatable {
-  /// Nothing before them has the key; empty if that is all that is known.
+  /// No record between the start of the search and this range has the key. If it is empty, search again from there.
   public var offsets: Range<Offset>
-  /// Of the frames in it; `.max` if that is not known.
+  /// The size of the frames in the range, or `.max` if it is unknown.
   public var bytes: Int
-  /// What it cost to find out, in bytes of frames that take as long to read.
+  /// The cost of the search, as the number of frame bytes that would take as long to read.
   public var scannedBytes: Int
   public init(offsets: Range<Offset>, bytes: Int = .max, scannedBytes: Int = 0) {
     self.offsets = offsets
@@ -38,14 +37,14 @@ public struct KeyRun: Sendable, Equatable {
   }
 }
 
-/// One block of a filter file: what a run of frames holds.
+/// The format of a filter file, which has one block for each run of frames.
 enum KeyFilter {
   static let headerBytes = 32
-  /// With twenty bits for each key and ten of them set, one run in eleven thousand is looked at in vain.
+  /// Twenty bits per key and ten hash functions give one false positive in about 11,000 runs.
   static let bitsForKey = 20
   static let bitsOfKey = 10
 
-  /// Gathers the keys of frames that follow one another.
+  /// Builds the filter blocks for consecutive frames.
   struct Writer {
     /// A run ends with the frame that reaches this size.
     private let runBytes: Int
@@ -101,7 +100,7 @@ enum KeyFilter {
     var mayHold: Bool
   }
 
-  /// Calls `body` for each block of a file until it returns false or one is damaged.
+  /// Calls `body` for each block of the file, until it returns false or a block is corrupt.
   static func forEachBlock(
     of file: ByteBuffer, _ key: KeyDigest, _ body: (Block) -> Bool
   ) {
@@ -133,7 +132,7 @@ enum KeyFilter {
     }
   }
 
-  /// Of zeros it is not zero: a hole in the file is not a block.
+  /// The seed makes the checksum of zeros nonzero, so that a hole in the file is not a valid block.
   private static func checksum(_ bytes: some Sequence<UInt8>) -> UInt32 {
     bytes.withContiguousStorageIfAvailable {
       CRC32C.checksum(UnsafeRawBufferPointer($0), continuing: 0x4d52_4b46)
@@ -142,13 +141,13 @@ enum KeyFilter {
 }
 
 extension SegmentReader {
-  /// The first run of `segment` from `from` on that may hold `key`; empty, at the segment's end, if none does.
-  /// - Parameter isClosed: nothing is added to it any more, so a filter that is missing is made.
+  /// Returns the first run at or after `from` that may contain `key`, or an empty run at the end of the segment.
+  /// - Parameter isClosed: whether the segment is complete, in which case a missing filter file is rebuilt.
   func seek(
     _ key: KeyDigest, in segment: SegmentCheckpoint, from: Offset, isClosed: Bool
   ) throws(SegmentReadError) -> KeyRun {
     var file = filterFile(of: segment)
-    // Of a run mostly its head and two bits are looked at.
+    // A lookup usually reads only a block's header and two of its bits.
     var scanned = file.readableBytes / 8
     if file.readableBytes == 0, isClosed {
       file = try makeFilterFile(of: segment)
@@ -160,7 +159,7 @@ extension SegmentReader {
     KeyFilter.forEachBlock(of: file, key) { block in
       guard block.offsets.upperBound > next else { return true }
       if block.offsets.lowerBound > next {
-        // Nobody knows what lies between: a checkpoint without keys, or one whose block was lost.
+        // No block covers this gap, because its checkpoint had no keys or its block was lost.
         run = run ?? KeyRun(offsets: next..<next)
         run!.bytes = .max
         run!.offsets = run!.offsets.lowerBound..<block.offsets.lowerBound
@@ -195,7 +194,7 @@ extension SegmentReader {
     return bytes
   }
 
-  /// For a segment of before there were filters, or whose last part was written before a restart.
+  /// Rebuilds the filters of a segment that predates them or lost them in a crash.
   private func makeFilterFile(of segment: SegmentCheckpoint) throws(SegmentReadError) -> ByteBuffer
   {
     var writer = KeyFilter.Writer(runBytes: options.indexEveryBytes)
@@ -207,7 +206,7 @@ extension SegmentReader {
     }
     writer.endRun()
     let path = SegmentFiles.keys(segment.shard, segment.baseOffset)
-    // For the next one who looks; if it fails, he makes it again.
+    // A failure is harmless, because the next reader rebuilds the file again.
     if let file = try? disk.open(path, create: true) {
       try? file.write([writer.blocks], at: 0)
       file.close()

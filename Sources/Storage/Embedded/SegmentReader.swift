@@ -1,16 +1,15 @@
-// Reads records back from segments by offset or time, through a bounded number of open files. Blocks.
+// Reads segments by offset or time, with a bounded cache of open files. Blocks.
 import NIOCore
 import Synchronization
 import Wire
 
-/// Why a segment could not be read.
 package enum SegmentReadError: Error {
-  /// Its file is not there: trimmed away while the reader was on its way.
+  /// The file does not exist, usually because the segment was trimmed during the read.
   case gone
   case failed(LogError)
 }
 
-/// Used from several executors at once; the mutex is never held while something blocks.
+/// Thread-safe. The mutex is never held during I/O.
 package final class SegmentReader: Sendable {
   private struct Key: Hashable {
     var shard: ShardID
@@ -23,9 +22,9 @@ package final class SegmentReader: Sendable {
   private struct State {
     var open: [Key: Open] = [:]
     var uses: UInt64 = 0
-    /// Files that were let go of for good, counted.
+    /// The number of calls to `forget`, which detects a deletion that races with opening a file.
     var forgotten: UInt64 = 0
-    /// Reads still under way keep their files to themselves.
+    /// Once set, reads that are still in progress do not cache their files.
     var isClosed = false
   }
 
@@ -40,7 +39,7 @@ package final class SegmentReader: Sendable {
 
   var openFiles: Int { state.withLock { $0.open.count } }
 
-  /// Frames of `segment` from the one that holds `from` on; one large read as a rule.
+  /// Reads frames starting with the one that contains `from`, usually with a single large read.
   package func read(_ segment: SegmentCheckpoint, from: Offset, bytesMax: Int)
     throws(SegmentReadError)
     -> FrameChunk
@@ -55,17 +54,17 @@ package final class SegmentReader: Sendable {
     try file(of: segment).find(time, in: segment)
   }
 
-  /// The heads of frames of more than `bytesMax` bytes, which is many times what an index entry covers.
+  /// Returns the headers of the frames larger than `bytesMax`, which must be many times `indexEveryBytes`.
   package func frames(above bytesMax: Int, in segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [FrameHeader]
   {
     try file(of: segment).frames(above: bytesMax, in: segment)
   }
 
-  /// Lets go of a segment whose file was removed, so that its space comes free.
+  /// Closes the file of a deleted segment, so that its space is freed.
   func forget(_ segment: SegmentCheckpoint) {
     let key = Key(shard: segment.shard, base: segment.baseOffset)
-    // Closed here, outside the lock, unless somebody is reading.
+    // The file closes outside the lock, or later when its last reader finishes.
     _ = state.withLock { state in
       state.forgotten += 1
       return state.open.removeValue(forKey: key)
@@ -96,7 +95,7 @@ package final class SegmentReader: Sendable {
     }
     let (kept, dropped) = state.withLock { state -> (OpenSegment, OpenSegment?) in
       if let other = state.open[key] { return (other.segment, nil) }
-      // It may have been removed since it was opened, and nobody would let go of it then.
+      // The segment may have been deleted since it was opened, in which case a cached file would never be closed.
       if state.isClosed || state.forgotten != forgotten { return (opened, nil) }
       var dropped: OpenSegment?
       if state.open.count >= options.openFilesMax,
@@ -104,7 +103,7 @@ package final class SegmentReader: Sendable {
       {
         dropped = state.open.removeValue(forKey: oldest.key)?.segment
       }
-      // Others may have come and gone meanwhile: no two have the same last use, so which is oldest is never open.
+      // Take a new number, so that no two entries have the same `lastUse` and eviction is deterministic.
       state.uses += 1
       state.open[key] = Open(segment: opened, lastUse: state.uses)
       return (opened, dropped)
@@ -114,20 +113,20 @@ package final class SegmentReader: Sendable {
   }
 }
 
-/// A segment file held open, with what is known of the places in it.
+/// An open segment file with its cached index and read positions.
 private final class OpenSegment: Sendable {
   private struct Place {
     var offset: Offset
     var position: Int
   }
   private struct Known {
-    /// Entry k of the index file; holes never.
+    /// A prefix of the index, without gaps.
     var index: [SegmentIndexEntry] = []
-    /// Where the last readers stopped: a reader that goes on needs no search.
+    /// Where recent reads ended, so that sequential reads need no index lookup.
     var stops: [Place] = []
   }
   private static let stopsMax = 16
-  /// How much is read at a time when only headers are wanted.
+  /// The size of each read when only headers are needed.
   private static let walkBytes = 64 << 10
 
   private let handle: SharedFile
@@ -143,13 +142,11 @@ private final class OpenSegment: Sendable {
     indexer = SegmentIndexer(every: options.indexEveryBytes)
   }
 
-  // MARK: By offset
-
   func read(_ segment: SegmentCheckpoint, from: Offset, bytesMax: Int) throws(SegmentReadError)
     -> FrameChunk
   {
     var place = try start(of: from, in: segment)
-    // The frame sought may begin anywhere in the stretch that an index entry covers.
+    // The frame may start anywhere in the range that an index entry covers.
     var count = bytesMax + (place.offset == from ? 0 : indexer.every)
     // Less than `segment.bytes` if the file is truncated. The frames before that point are still readable.
     var end = segment.bytes
@@ -170,7 +167,7 @@ private final class OpenSegment: Sendable {
       let frameBytes = found ?? FrameLayout.headerBytes + Int(UInt16.max)
       guard found != nil, skipped + frameBytes <= count else {
         guard count < end - place.position else { break }
-        // Cut off: read again, from the frame sought on, as much as it takes.
+        // The frame is incomplete in this buffer, so read again from its start.
         place = next
         count = max(bytesMax, frameBytes)
         continue
@@ -191,7 +188,7 @@ private final class OpenSegment: Sendable {
     throw damage(at: place.position, "offset \(from) is missing")
   }
 
-  /// A frame's place at or before `offset`: exact where a reader stopped, else from the index.
+  /// Returns the location of a frame at or before `offset`, from a recent read or from the index.
   private func start(of offset: Offset, in segment: SegmentCheckpoint) throws(SegmentReadError)
     -> Place
   {
@@ -213,8 +210,6 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  // MARK: By time
-
   func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> (
     offset: Offset, timestamp: Timestamp
   ) {
@@ -232,9 +227,7 @@ private final class OpenSegment: Sendable {
     return (place.offset, found)
   }
 
-  // MARK: By size
-
-  /// So many entries in a row point at a frame of that size, so that none of the others is read.
+  /// Several consecutive index entries point to a large frame, so the headers of other frames need not be read.
   func frames(above bytesMax: Int, in segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [FrameHeader]
   {
@@ -256,10 +249,7 @@ private final class OpenSegment: Sendable {
     return found
   }
 
-  // MARK: Headers
-
-  /// Moves `place` from frame to frame through `bytes`, which begin there, until `stop` says so or a header is cut
-  /// off.
+  /// Advances `location` through the frames in `bytes`, until `stop` returns true or a header is incomplete.
   private func walk(
     _ bytes: ByteBuffer, _ segment: SegmentCheckpoint, _ place: inout Place,
     until stop: (FrameHeader, Int) -> Bool
@@ -288,7 +278,7 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  /// The same through the whole file.
+  /// Advances `location` through the file's frames, until `stop` returns true or the segment ends.
   private func walkFile(
     _ segment: SegmentCheckpoint, _ place: inout Place,
     until stop: (FrameHeader, Int) -> Bool
@@ -330,8 +320,6 @@ private final class OpenSegment: Sendable {
     .failed(.damaged(file: path, position: position, reason))
   }
 
-  // MARK: Index
-
   /// The complete index or, if corruption prevents building it, the entries of the index file. One corrupt frame must
   /// not make the rest of the segment unreadable, and readers check the frame that an entry points to.
   private func usableIndex(of segment: SegmentCheckpoint) throws(SegmentReadError)
@@ -347,7 +335,7 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  /// The index up to the segment's size as given; what the file lacks or has wrong is found by walking.
+  /// Returns the complete index. Entries that are missing or wrong in the index file are rebuilt from the segment.
   private func index(of segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [SegmentIndexEntry]
   {
@@ -369,7 +357,7 @@ private final class OpenSegment: Sendable {
     return whole
   }
 
-  /// Takes entries over as long as they are plausible; nothing here may fail a read.
+  /// Appends entries from the index file while they are plausible. Errors are ignored, because it is only a cache.
   private func readIndexFile(_ segment: SegmentCheckpoint, into index: inout [SegmentIndexEntry]) {
     let path = SegmentFiles.index(segment.shard, segment.baseOffset)
     guard let file = try? disk.open(path, create: false) else { return }
@@ -390,7 +378,7 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  /// Whether the last entry points at the frame that it names: an index of another life of the file does not.
+  /// Whether the last entry matches its frame. It does not if the index belongs to an earlier version of the file.
   private func endIsTrue(of index: [SegmentIndexEntry], _ segment: SegmentCheckpoint)
     throws(SegmentReadError) -> Bool
   {
@@ -422,7 +410,7 @@ private final class OpenSegment: Sendable {
     index = found
   }
 
-  /// For the next one who opens this segment; if it fails, he walks again.
+  /// A failure is harmless, because the next reader rebuilds the entries again.
   private func writeIndexFile(
     _ segment: SegmentCheckpoint, _ index: [SegmentIndexEntry], from first: Int
   ) {
@@ -436,7 +424,7 @@ private final class OpenSegment: Sendable {
 }
 
 extension RandomAccessCollection where Index == Int {
-  /// The first index whose element fits, or the end; those that fit come last.
+  /// Binary search for the first element that satisfies the predicate, or `endIndex`. Such elements must come last.
   package func partitionIndex(where fits: (Element) -> Bool) -> Int {
     var (low, high) = (startIndex, endIndex)
     while low < high {

@@ -1,15 +1,14 @@
-// Copies frames from a lane's log to the ends of their segments, with index and key filter. Blocks.
+// Appends frames from a lane's log to their segments, and writes the index and key filter files. Blocks.
 import NIOCore
 import Wire
 
-/// What one checkpoint adds to one segment.
+/// Writes one checkpoint's additions to one segment.
 final class SegmentWriter {
-  /// Read from the log, and written to a segment, at a time.
+  /// The size of each read from the log and each write to a segment.
   private static let pieceBytes = 256 << 10
-  /// Copying so much costs as much as another read: the widest gap that is read along, and the longest frame.
+  /// Copying this much costs as much as one read call, so it limits the gaps and frames that a combined read includes.
   private static let readCostBytes = 8 << 10
 
-  /// Grows with each frame that is taken.
   private(set) var segment: SegmentCheckpoint
   private(set) var stamps: [StampedRange] = []
   private let entries: ArraySlice<FrameEntry>
@@ -19,7 +18,7 @@ final class SegmentWriter {
   private let firstIndexEntry: Int
   private var index = ByteBuffer()
   private var keys: KeyFilter.Writer
-  /// The segment's last bytes, which are not in its file yet.
+  /// The end of the segment that has not been written to its file yet.
   private var unwritten = ByteBuffer()
 
   init(
@@ -37,7 +36,7 @@ final class SegmentWriter {
 
   var path: String { SegmentFiles.records(segment.shard, segment.baseOffset) }
 
-  /// A frame in the log, and which of the writers wants it.
+  /// A frame in the log, and the index of the writer that needs it.
   private struct Wanted {
     var address: WALAddress
     var byteCount: UInt32
@@ -45,8 +44,8 @@ final class SegmentWriter {
     var end: Int { address.position + Int(byteCount) }
   }
 
-  /// Has each writer fill its file; nothing is synced. Their frames lie mixed in the log, so it is read once for all of
-  /// them, in its own order: a read for each frame would be half of a checkpoint's work.
+  /// Writes each writer's file, without syncing. The shards' frames are interleaved in the log, so it is read once in
+  /// log order. One read per frame would account for half of a checkpoint's work.
   static func copy(
     _ writers: [SegmentWriter], from log: WALReader, to files: [any DiskFile], on disk: any Disk
   ) throws {
@@ -80,11 +79,11 @@ final class SegmentWriter {
           try log.read(Int(frame.byteCount), at: frame.address, into: &writer.unwritten)
         }
         try writer.takeLastFrame()
-        // Up to a border of pieces: the page cache takes a whole one as one folio, and no page is written twice.
+        // Write up to a chunk boundary, so that the page cache uses one folio per chunk and no page is written twice.
         let count = writer.unwritten.readableBytes - writer.segment.bytes % pieceBytes
         guard count > 0 else { continue }
         try writer.write(count, to: files[place])
-        // Pieces of many segments are full at about the same time, and commits would wait behind all of them.
+        // Many segments fill a chunk at about the same time. Waiting keeps commits from queueing behind all of them.
         if let lastWritten, lastWritten != place { try files[lastWritten].awaitPaced() }
         lastWritten = place
       }
@@ -92,7 +91,7 @@ final class SegmentWriter {
     for (writer, file) in zip(writers, files) { try writer.finish(file, on: disk) }
   }
 
-  /// The first frame, and those behind it that are better read along with it.
+  /// Returns the first frame and the following ones that are cheaper to fetch in the same read.
   private static func neighbours(in frames: ArraySlice<Wanted>) -> ArraySlice<Wanted> {
     let first = frames.first!
     guard first.byteCount <= readCostBytes else { return frames.prefix(1) }
@@ -105,7 +104,7 @@ final class SegmentWriter {
     }
   }
 
-  /// Moves the segment's end behind the frame that `unwritten` ends with.
+  /// Verifies and indexes the last frame in `unwritten`, and extends the segment by it.
   private func takeLastFrame() throws {
     let entry = entries[next]
     next += 1
@@ -130,7 +129,7 @@ final class SegmentWriter {
     }
   }
 
-  /// Bytes that come back from a log file are not believed, not even to be written elsewhere.
+  /// Verifies the frame, so that corruption in the log is not copied into a segment.
   private func check(
     _ frame: UnsafeRawBufferPointer, _ entry: FrameEntry
   ) throws(LogError) -> FrameHeader {
@@ -149,7 +148,7 @@ final class SegmentWriter {
   private func write(_ count: Int, to file: any DiskFile) throws(DiskError) {
     let position = segment.bytes - unwritten.readableBytes
     try file.writePaced(unwritten.readSlice(length: count)!, at: position)
-    // Room that a large frame has made is not kept, by each of many writers.
+    // Shrink the buffer after a large frame, because many writers exist at once.
     if unwritten.capacity > 2 * Self.pieceBytes {
       unwritten = ByteBuffer(bytes: unwritten.readableBytesView)
     } else {

@@ -1,8 +1,8 @@
-// One shard as its lane knows it: what is durable, what is queued, and where each record lies.
+// A lane's state for one shard: its durable records, their locations and its queued frames.
 import NIOCore
 import Wire
 
-/// A committed frame that is not in a segment yet.
+/// The location in the log of a committed frame that is not in a segment yet.
 package struct FrameEntry {
   struct Marks: OptionSet {
     let rawValue: UInt32
@@ -31,53 +31,53 @@ package struct FrameEntry {
   var addressEnd: WALAddress { address + Int(byteCount) }
 }
 
-/// Belongs to its lane's executor. Thousands of these lie idle: empty arrays cost nothing.
+/// Confined to its lane's executor. An idle shard is cheap, because empty arrays allocate nothing.
 package final class ShardLog {
   package let id: ShardID
   var epoch: Epoch
   var client: (any LogClient)?
 
-  // Durable.
+  // These three values describe only durable frames.
   package var earliest: Offset
   package var tail: Offset
   package var lastTimestamp: Timestamp
-  /// By base offset, without holes; the last may still grow.
+  /// Contiguous and sorted by base offset. The last segment may still grow.
   package var segments: [SegmentCheckpoint]
-  /// Trimmed away, but their files and rows are still there.
+  /// Trimmed segments whose files and rows have yet to be deleted.
   var doomed: [SegmentCheckpoint] = []
-  /// Frames that a checkpoint is laying into segments just now; they follow the segments.
+  /// The frames that the running checkpoint is writing. They follow `segments`.
   var flushing: [FrameEntry] = []
-  /// Frames for the next checkpoint; they follow the flushing ones.
+  /// The frames for the next checkpoint. They follow `flushing`.
   package var recent: [FrameEntry] = []
-  /// Stamped frames that were trimmed before a checkpoint: their records are gone, yet a repetition must be told. Those
-  /// of the running checkpoint lie before the flushing frames, the others before the recent ones.
+  /// Frames that were trimmed before a checkpoint, but whose deduplication metadata must still be stored.
+  /// `trimmedFlushing` precedes `flushing`, and `trimmed` precedes `recent`.
   private var trimmedFlushing: [FrameEntry] = []
   private var trimmed: [FrameEntry] = []
   private(set) var segmentBytes: Int
-  /// Of those that are not trimmed.
+  /// Excludes frames that have been trimmed.
   private(set) var flushingBytes = 0
   private var trimmedOfFlushing = 0
   package private(set) var recentBytes = 0
 
-  // Queued.
+  // These two values include frames that are not durable yet.
   var stagedTail: Offset
   var stagedTimestamp: Timestamp
-  /// Frames staged or on their way to disk, trims included.
+  /// The number of staged and in-flight frames, including trims.
   var queued = 0
-  /// Why frames were dropped; the client hears of it when what was queued before them is settled.
+  /// Why frames were dropped. The client is notified after the outcome of all earlier frames.
   var refusal: LogError?
-  /// Runs once nothing is queued and no refusal is left to tell.
+  /// Jobs to run once no frame is queued and no rejection is pending.
   var whenSettled: [() -> Void] = []
-  /// What the group at hand committed, for one call to the client.
+  /// The frames of the group that was just committed, collected for a single call to the client.
   var delivery: [Frame] = []
   var isTrimmedNow = false
   var isTouched = false
 
   var isDirty = false
   var isRemoved = false
-  /// The checkpoint store has stamps of it.
+  /// Whether the checkpoint store has deduplication metadata for this shard.
   package var hasStoredStamps: Bool
-  /// As last asked about by `expired`: decides how finely segments are cut.
+  /// The policy from the last call to `expired`, which determines the segment limits.
   var retention = Retention(age: nil, bytes: nil)
 
   init(_ row: ShardCheckpoint, segments: [SegmentCheckpoint], hasStoredStamps: Bool) {
@@ -94,7 +94,7 @@ package final class ShardLog {
     doomTrimmedSegments()
   }
 
-  /// A shard never seen before.
+  /// Creates an empty shard.
   convenience init(new id: ShardID) {
     let row = ShardCheckpoint(
       shard: id, earliest: .zero, tail: .zero, lastTimestamp: Timestamp(milliseconds: .min),
@@ -102,10 +102,10 @@ package final class ShardLog {
     self.init(row, segments: [], hasStoredStamps: false)
   }
 
-  /// Bytes of frames kept.
+  /// The size of the retained frames.
   package var bytes: Int { segmentBytes + flushingBytes + recentBytes }
 
-  /// Frames with a stamp that no checkpoint has stored, in offset order.
+  /// The frames whose deduplication metadata is not in the checkpoint store yet, in offset order.
   package var stamped: [FrameEntry] {
     (trimmedFlushing + flushing + trimmed + recent).filter { $0.marks.contains(.stamped) }
   }
@@ -116,8 +116,6 @@ package final class ShardLog {
     ShardCheckpoint(
       shard: id, earliest: earliest, tail: tail, lastTimestamp: lastTimestamp, epoch: epoch)
   }
-
-  // MARK: What a committed frame changes
 
   func commitRecords(_ entry: FrameEntry, end: Offset) {
     precondition(entry.base == tail, "shard \(id): frame at \(entry.base), tail \(tail)")
@@ -135,7 +133,7 @@ package final class ShardLog {
     dropTrimmedEntries()
   }
 
-  /// The checkpoint still has to lay them down, but a full shard has room again at once.
+  /// The running checkpoint still writes these frames, but they stop counting towards the shard's size at once.
   private func discountTrimmedFlushing() {
     while trimmedOfFlushing < flushing.count {
       let next = trimmedOfFlushing + 1
@@ -146,16 +144,14 @@ package final class ShardLog {
     }
   }
 
-  /// Forgets what was queued behind the durable tail.
+  /// Resets the staged state to the durable tail.
   func unwind() {
     queued = 0
     stagedTail = tail
     stagedTimestamp = lastTimestamp
   }
 
-  // MARK: Checkpoints
-
-  /// What a checkpoint has to do for this shard.
+  /// Moves the recent frames to `flushing`, and returns the shard's part of the checkpoint plan.
   func beginFlush(_ options: StoreOptions) -> CheckpointPlan.Shard {
     precondition(flushing.isEmpty, "shard \(id): one checkpoint at a time")
     swap(&flushing, &recent)
@@ -169,14 +165,14 @@ package final class ShardLog {
       segmentBytesMax: limits.bytes, segmentMillisecondsMax: limits.milliseconds)
   }
 
-  /// The frames lie in these segments now; the doomed ones named are gone.
+  /// Applies a successful checkpoint, which wrote the segments `written` and deleted the segments `removed`.
   func endFlush(written: [SegmentCheckpoint], removed: [SegmentCheckpoint]) {
     flushing = []
     flushingBytes = 0
     trimmedFlushing = []
     doomed.removeAll { old in removed.contains { $0.baseOffset == old.baseOffset } }
     for segment in written {
-      // A trim may have doomed the segment that this checkpoint was adding live records to.
+      // A trim may have marked a segment for deletion while this checkpoint was adding live records to it.
       doomed.removeAll { $0.baseOffset == segment.baseOffset }
       if let last = segments.last, last.baseOffset == segment.baseOffset {
         segmentBytes -= last.bytes
@@ -208,8 +204,7 @@ package final class ShardLog {
     segments.removeFirst(count)
   }
 
-  /// An entry ends where the next begins.
-  /// Drops the recent frames below `earliest`, all but what a repetition is told by.
+  /// Drops the recent frames that end at or before `earliest`, and keeps those with deduplication metadata aside.
   private func dropTrimmedEntries() {
     var count = 0
     while count < recent.count {
@@ -222,9 +217,7 @@ package final class ShardLog {
     if count > 0 { recent.removeFirst(count) }
   }
 
-  // MARK: Retention
-
-  /// The offset below which `policy` lets whole segments go, or nil.
+  /// The offset below which `policy` has expired whole segments, or nil.
   func expired(_ policy: Retention, now: Timestamp) -> Offset? {
     retention = policy
     var cut = earliest
@@ -245,7 +238,7 @@ package final class ShardLog {
     return cut > earliest ? cut : nil
   }
 
-  /// How a checkpoint cuts this shard's segments: fine enough that retention keeps little more than it is told.
+  /// Keeps segments small enough that retention, which deletes whole segments, exceeds its limits only slightly.
   func segmentLimits(_ options: StoreOptions) -> (bytes: Int, milliseconds: Int64) {
     let bytes = retention.bytes.map { max($0 / 4, options.indexEveryBytes) } ?? .max
     let age = retention.age.map { max($0.milliseconds / 8, 1) } ?? .max

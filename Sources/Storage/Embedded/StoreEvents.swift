@@ -1,43 +1,40 @@
 // The failures and recoveries that the embedded store reports to the operator, and their rate limits.
 import Wire
 
-/// What a store tells those who run it.
+/// An event that the store reports to the operator.
 public enum StoreNews: Sendable, Equatable {
   case checkpoints(CheckpointNews)
-  /// Records could not be written or synced, and their senders were told. At most once a minute.
+  /// A write or sync failed, and the affected appends were notified. Reported at most once a minute.
   case commitFailed(lane: Int, LogError)
-  /// The disk is full: the lane refuses appends until there is room.
+  /// The disk is full. The lane rejects appends until it reports `room`.
   case full(lane: Int)
   case room(lane: Int)
 }
 
-/// What it tells about the checkpoints of one of its lanes.
+/// Reports that a lane's checkpoints are failing or have recovered.
 public struct CheckpointNews: Sendable, Equatable {
   /// The number in `lanes/N`.
   public var lane: Int
-  /// Why the last one failed; nil: they succeed again.
+  /// Why the last checkpoint failed, or nil if checkpoints succeed again.
   public var failure: LogError?
-  /// How many failed one after another, and for how long.
+  /// The number of consecutive failures. `lasting` is the time since the first one.
   public var failures: Int
   public var lasting: Duration
 }
 
 struct CheckpointTrouble {
-  /// Between two lines about trouble that goes on. The lane tries again every second; so whoever looks at the last
-  /// quarter of an hour of a log finds a line, and a week's log has a thousand of them, not 600,000.
+  /// The interval between reports of one ongoing failure. Retries run every second, which would flood the log.
   static let repeatedAfter = Duration.seconds(600)
-  /// Between a line and the next about trouble that began anew: checkpoints that fail and succeed by turns are two
-  /// lines a minute at most.
+  /// The minimum interval before a new failure is reported, so that flapping logs at most two lines a minute.
   static let toldAnewAfter = Duration.seconds(60)
-  /// What has lasted this long does not pass by itself: it was tried about ten times, or twice if each attempt waited
-  /// the five seconds that SQLite has for somebody else's lock.
+  /// This covers about ten retries, or two if each one waits for SQLite's five-second lock timeout.
   static let goesOnAfter = Duration.seconds(10)
 
   let lane: Int
-  /// One after another; 0 while checkpoints succeed.
+  /// Consecutive failures; 0 while checkpoints succeed.
   private var failures = 0
   private var began = Duration.zero
-  /// The last line, whichever trouble it was about.
+  /// The time of the last report, which may have been about an earlier series of failures.
   private var toldAt: Duration?
   private var isTold = false
 
@@ -45,10 +42,9 @@ struct CheckpointTrouble {
 
   var isThere: Bool { failures > 0 }
 
-  /// Whether it has lasted so long that it is no passing one.
   func goesOn(at now: Duration) -> Bool { isThere && now - began >= Self.goesOnAfter }
 
-  /// A checkpoint failed. Returns what is to be said about it now, if anything.
+  /// Records a failure, and returns an event if it is time to report one.
   mutating func failed(_ error: LogError, at now: Duration) -> CheckpointNews? {
     if !isThere {
       began = now
@@ -62,7 +58,7 @@ struct CheckpointTrouble {
     return CheckpointNews(lane: lane, failure: error, failures: failures, lasting: now - began)
   }
 
-  /// A checkpoint succeeded. Whoever heard of the trouble hears that it is over.
+  /// Records a success, and returns a recovery event if the failures were reported.
   mutating func succeeded(at now: Duration) -> CheckpointNews? {
     defer { failures = 0 }
     guard isThere, isTold else { return nil }

@@ -10,12 +10,12 @@ package struct StoreManifest: Equatable {
   package var salt: UInt64
   var firstLane: Int
   var laneCount: Int
-  /// The lanes' files were made; from then on a missing one is a loss, not a beginning.
+  /// Whether the lanes' files have been created. From then on, a missing file means that data was lost.
   var isReady: Bool
 
   var lanes: Range<Int> { firstLane..<(firstLane + laneCount) }
 
-  /// nil when there is none: the directory is new, or holds something else.
+  /// Returns nil if the directory has no manifest.
   package static func read(_ disk: any Disk) throws(StoreOpenError) -> StoreManifest? {
     var bytes = ByteBuffer()
     do {
@@ -55,7 +55,7 @@ package struct StoreManifest: Equatable {
     return manifest
   }
 
-  /// Replaces the manifest; durable when it returns, and never half of it.
+  /// Replaces the manifest atomically and durably.
   func write(_ disk: any Disk) throws(DiskError) {
     try writeDraft(disk)
     try disk.rename(Self.draftPath, to: Self.path)

@@ -1,13 +1,13 @@
-// How a store comes up: the manifest, each lane's log and checkpoints, and the move to another number of lanes.
+// Recovers the embedded store at startup, and migrates its shards if the number of lanes has changed.
 import NIOCore
 import Wire
 
-/// A lane as it stands after recovery, before it runs.
+/// The state of a lane after recovery, before it runs.
 package struct RecoveredLane {
   package let number: Int
   package let checkpointer: Checkpointer
   package var shards: [ShardID: ShardLog] = [:]
-  /// In the order of their rows and of the log: nothing depends on a dictionary's.
+  /// The shards in a deterministic order: by checkpoint row, then by first appearance in the log.
   package var order: [ShardLog] = []
   var dirty: [ShardLog] = []
   var removed: [ShardLog] = []
@@ -16,7 +16,7 @@ package struct RecoveredLane {
   var isWithoutCheckpoints = false
   /// The last group of the log, which may never have been synced.
   var last: WALRecovery.LastGroup?
-  /// Where the log is damaged: nothing behind it counts.
+  /// The first corruption in the log. Nothing after it was replayed.
   package var damage: LogDamage?
 }
 
@@ -37,7 +37,7 @@ package struct StoreOpening {
     self.liveShards = liveShards
   }
 
-  /// - Returns: the lanes in order, ready to run.
+  /// Recovers all lanes and returns them in order, ready to run.
   mutating func run(
     laneCount: Int, _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [RecoveredLane] {
@@ -49,7 +49,7 @@ package struct StoreOpening {
     }
     let damages = lanes.compactMap(\.damage)
     guard damages.isEmpty || options.truncatesDamaged else { throw .damaged(damages) }
-    // Up to here nothing was changed.
+    // Everything above only reads an existing store.
     let lanesThatHold = manifest.lanes
     try onDisk { () throws(DiskError) in try settleNames(lanesThatHold) }
     for index in lanes.indices where lanes[index].damage != nil { try cut(&lanes[index]) }
@@ -80,8 +80,8 @@ package struct StoreOpening {
     return lanes
   }
 
-  /// Reads what there is and changes nothing: each lane as it would come up, or why it would not.
-  /// - Parameter readsLogs: false beside a running server, whose logs change while they are read.
+  /// Recovers each lane in memory only, for inspection.
+  /// - Parameter readsLogs: pass false while a server is running, because its logs would change during the read.
   package mutating func look(
     readsLogs: Bool, _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [(number: Int, lane: Result<RecoveredLane, StoreOpenError>)] {
@@ -106,13 +106,13 @@ package struct StoreOpening {
     return lanes
   }
 
-  /// Names that a killed process left may not be durable yet, and what comes next relies on them.
+  /// Syncs the directory entries that a crashed process created, because the following steps rely on them.
   private func settleNames(_ lanes: Range<Int>) throws(DiskError) {
     for number in lanes { try disk.syncDirectory(LaneFiles.directory(number)) }
     try disk.remove(BackupFiles.root)
     try disk.syncDirectory(LaneFiles.root)
     try disk.syncDirectory("")
-    // What an interrupted move to another number of lanes left behind.
+    // Delete the lanes that an interrupted change of the lane count left behind.
     for name in try disk.list(LaneFiles.root) {
       if let number = Int(name), !lanes.contains(number) {
         try disk.remove(LaneFiles.directory(number))
@@ -139,8 +139,6 @@ package struct StoreOpening {
     try onDisk { () throws(DiskError) in try manifest.write(disk) }
     return manifest
   }
-
-  // MARK: A lane
 
   private mutating func recover(
     _ number: Int, of manifest: StoreManifest,
@@ -194,7 +192,7 @@ package struct StoreOpening {
 
   private func isLive(_ shard: ShardID) -> Bool { liveShards?.contains(shard) ?? true }
 
-  /// Why this shard's records cannot be this catalog's, or nil.
+  /// Returns an error if the catalog cannot have allocated `shard`.
   private func strange(_ shard: ShardID) -> StoreOpenError? {
     guard let bound = options.shardsBelow, shard >= bound else { return nil }
     return .mismatched(
@@ -203,12 +201,12 @@ package struct StoreOpening {
         + "records in this directory")
   }
 
-  /// What goes with the damage, shard by shard; `tails` are what will be left.
+  /// Describes the records that truncation would drop from each shard. `tails` are the tails after truncation.
   private func tell(_ damage: WALRecovery.Damage, _ tails: [ShardID: Offset]) -> LogDamage {
     var losses: [ShardID: RecordLoss] = [:]
     for frame in damage.lost where frame.kind == .records && isLive(frame.shard) {
       let tail = tails[frame.shard] ?? .zero
-      // Of a former life of the file.
+      // Skip stale frames from an earlier generation of the file.
       guard frame.endOffset > tail else { continue }
       var loss =
         losses[frame.shard] ?? RecordLoss(shard: frame.shard, offsets: tail..<tail, bytes: 0)
@@ -257,7 +255,7 @@ package struct StoreOpening {
     return lane
   }
 
-  /// The frame continues its shard: recovery was told to refuse those that do not.
+  /// The frame is known to continue its shard, because `recover` validates each group first.
   private mutating func replay(_ frame: ReplayedFrame, into lane: inout RecoveredLane) {
     let header = frame.header
     guard isLive(header.shard) else { return }
@@ -280,7 +278,7 @@ package struct StoreOpening {
     lane.markDirty(shard)
   }
 
-  /// Opens the log's files: those with groups wait for a checkpoint, the others are free.
+  /// Opens the log files. Those with groups after the checkpoint are sealed, and the others are free.
   private func openFiles(_ outcome: WALRecovery.Outcome, of lane: inout RecoveredLane)
     throws(StoreOpenError)
   {
@@ -314,30 +312,28 @@ package struct StoreOpening {
     report.removedShards.sort()
   }
 
-  // MARK: The last group
-
   private mutating func replayLast(_ lane: inout RecoveredLane) {
     guard let last = lane.last else { return }
     lane.last = nil
     for frame in last.frames { replay(frame, into: &lane) }
   }
 
-  /// The last group may be no more than a page in the kernel's memory that never reached the disk, and that a failed
-  /// sync marked clean. Readers will see it, so it is written anew, to another file, and synced.
+  /// Rewrites the last group to another file and syncs it before readers can see it. The group may exist only in the
+  /// page cache, in pages that a failed sync marked clean.
   private mutating func secureLast(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     let options = options
     let size = GroupHeader.groupBytes(
       payloadBytes: lane.last?.payload.readableBytes ?? 0, block: options.walBlockBytes)
     if lane.log.free == nil, lane.log.files.count > options.walFilesPerLane, hasSpaceToFlush(lane) {
-      // Killed again before its log lay in segments: the log does not grow with every kill.
+      // The previous startup already added a file. Checkpoint now, so that the log does not grow with every crash.
       try flush(&lane)
     }
     if lane.log.free == nil {
-      // One file beyond the limit makes it ready at once, not once a full log lies in segments.
+      // Exceeding the file limit by one avoids waiting for a checkpoint of the full log.
       do throws(StoreOpenError) {
         try addFile(to: &lane, bytes: max(options.walFileBytes, size))
       } catch {
-        // No room for one more file: what the others hold goes into segments first.
+        // There is no space for another file, so free the existing ones with a checkpoint.
         guard case .disk(let cause) = error, cause.kind == .full else { throw error }
         if hasSpaceToFlush(lane) { try flush(&lane) }
         if lane.log.free == nil { try addEmergencyFile(to: &lane) }
@@ -396,14 +392,11 @@ package struct StoreOpening {
     return ((try? disk.freeBytes()) ?? .max) >= needed
   }
 
-  // MARK: Damage
-
-  /// Gives up what lies behind the damage: all that is whole goes into segments, and a checkpoint says that the log's
-  /// numbers count no more.
+  /// Truncates the log at the corruption: checkpoints the intact frames, and marks all sequence numbers as covered.
   private mutating func cut(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     guard let damage = lane.damage else { return }
     let shards = lane.order
-    // Before the cut counts: whoever is killed in between finds the damage again, and comes here again.
+    // Do this before the checkpoint, so that after a crash the next startup finds the corruption and repeats it.
     try onDisk { () throws(DiskError) in
       for shard in shards where !shard.isRemoved { try removeStrays(of: shard) }
     }
@@ -411,8 +404,8 @@ package struct StoreOpening {
     report.dropped.append(damage)
   }
 
-  /// A checkpoint may have laid down what was cut just now: its files would be taken for those of the records that get
-  /// the same offsets next. An index that is gone is made anew.
+  /// Deletes files that an unrecorded checkpoint wrote for the truncated records. They would otherwise be mistaken for
+  /// the files of new records with the same offsets. Deleted indexes are rebuilt.
   private func removeStrays(of shard: ShardLog) throws(DiskError) {
     var kept = Set(shard.segments.map { SegmentFiles.name(of: $0.baseOffset) })
     for segment in shard.segments.dropLast() {
@@ -426,9 +419,7 @@ package struct StoreOpening {
     try disk.syncDirectory(directory)
   }
 
-  // MARK: Checkpoints at start
-
-  /// Lays all that the lane's log holds into segments.
+  /// Runs a checkpoint of the whole log.
   private mutating func flush(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     replayLast(&lane)
     var plan = CheckpointPlan(logSequence: lane.log.durable, log: lane.log.reader, now: time.now)
@@ -463,10 +454,8 @@ package struct StoreOpening {
     lane.log.checkpointed(upTo: plan.logSequence)
   }
 
-  // MARK: Another number of lanes
-
-  /// All records are in segments; only what the checkpoint stores say has to move. The manifest's change is the
-  /// moment when it counts: before it, the next start begins the move anew.
+  /// Redistributes the checkpoint rows to new lanes. All records must be in segments. Writing the manifest commits the
+  /// change, and after an earlier crash the next startup starts over.
   private mutating func move(
     _ old: [RecoveredLane], to laneCount: Int, _ manifest: inout StoreManifest,
     _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
@@ -482,7 +471,7 @@ package struct StoreOpening {
     do {
       for index in lanes.indices {
         var change = CheckpointChange()
-        // A checkpoint store that is not below the lane's directory may remember an interrupted move.
+        // A checkpoint store outside the lane's directory may still have rows from an interrupted attempt.
         change.removedShards = lanes[index].order.map(\.id)
         lanes[index].order = []
         lanes[index].shards = [:]

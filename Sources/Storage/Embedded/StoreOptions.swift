@@ -2,91 +2,89 @@
 import NIOCore
 import Wire
 
-/// Sizes in bytes unless the name says otherwise. The defaults suit a server; a simulator makes them tiny.
+/// The defaults suit a server. Tests and the simulator use tiny sizes.
 public struct StoreOptions: Sendable {
-  /// Each write-ahead log file; written full of zeros once and then recycled. No frame may be larger than
-  /// `frameBytesMax`.
+  /// The size of a write-ahead log file, which is filled with zeros once and then reused. It limits `frameBytesMax`.
   public var walFileBytes = 32 << 20
-  /// Files a lane may hold; a checkpoint begins when half of them wait for one. While all of them do, appends queue.
+  /// The maximum number of log files per lane. Commits stall while all of them wait for a checkpoint.
   public var walFilesPerLane = 8
-  /// Commit groups start at multiples of this and are padded with zeros: no sector that holds committed bytes is
-  /// ever written again, and the kernel never has to read a page in order to write it.
+  /// Commit groups are aligned and padded to this size, so that a sector with committed data is never rewritten and the
+  /// kernel never has to read a page in order to write it.
   public var walBlockBytes = 4096
-  /// One commit takes at most about this much of what is staged.
+  /// The maximum payload of a commit group, unless a single frame is larger.
   public var groupBytesMax = 4 << 20
-  /// Staged and not yet durable, a lane: `room(for:)` counts down from here.
+  /// The limit per lane on frames that are not yet durable, which `room(for:)` is based on.
   public var stagedBytesMax = 16 << 20
-  /// Frames in memory, a lane, so that readers near the tail need no disk.
+  /// The size of each lane's cache of recent commit groups.
   public var cacheBytes = 16 << 20
-  /// A segment is closed when it holds this much or a quarter of what its shard's retention keeps, or spans an eighth
-  /// of the time that retention keeps.
+  /// The maximum size of a segment. A segment also ends at a quarter of its shard's retention size, or an eighth of its
+  /// retention age.
   public var segmentBytes = 64 << 20
-  /// One entry of a segment's sparse index covers about this much, and one filter of its keys.
+  /// The approximate amount of a segment that one index entry or key filter covers.
   public var indexEveryBytes = 64 << 10
-  /// Segment files held open for reading, all lanes together.
+  /// The maximum number of segment files that all lanes together keep open for reading.
   public var openFilesMax = 256
-  /// Segment files that one lane's checkpoint holds open.
+  /// The maximum number of segment files that one checkpoint keeps open.
   public var checkpointFilesMax = 96
-  /// Blocking executors that read segments.
+  /// The number of blocking executors for reads.
   public var readers = 2
-  /// A lane with records outside segments makes a checkpoint after this long.
+  /// The time from a lane's first change to the checkpoint that includes it.
   public var checkpointDelay = Duration.seconds(10)
-  /// After a failure: how long until the next attempt at a checkpoint, or the next look for free space.
+  /// The delay before a failed checkpoint is retried, and between polls for free disk space.
   public var retryDelay = Duration.seconds(1)
-  /// A checkpoint that wrote more files than this syncs the whole file system once instead.
+  /// A checkpoint that changes more shards than this syncs the whole file system once instead of each file.
   public var syncsEachMax = 64
-  /// Appends are refused while less than this is free for each lane, so that checkpoints and trims can still go on:
-  /// what the lanes' logs hold, up to all of their files, is still to be written to segments.
+  /// Appends are rejected while less than this is free per lane, because checkpoints still need space to copy the logs
+  /// into segments.
   public var reserveBytes = 256 << 20
   /// Provides the space to open the store, trim shards and record checkpoints on a completely full disk.
   public var emergencyReserve: DiskReserve?
   /// How long after a shard's removal, or the store's opening, a lane starts to overwrite the old records in its log
   /// files. nil leaves them until the files are reused.
   public var erasureDelay: Duration?
-  /// How long idempotency keys are kept, at least.
+  /// The minimum time for which idempotency keys are kept.
   public var keysKept = Duration.seconds(660)
-  /// How long an idle producer's last sequences are kept, at least.
+  /// The minimum time for which an idle producer's last sequence numbers are kept.
   public var producersKept = Duration.seconds(7 * 86_400)
-  /// The catalog never gave out this shard or one above it: records of such a one mean that the catalog is older
-  /// than the log, or another store's. nil believes whatever is there.
+  /// The lowest shard ID that the catalog has not allocated. Records at or above it prove that the catalog is outdated
+  /// or belongs to another store. Nil disables the check.
   public var shardsBelow: ShardID?
-  /// Drop what follows damage in a write-ahead log instead of refusing to start.
+  /// Truncates a write-ahead log at the first corruption instead of failing to start.
   public var truncatesDamaged = false
-  /// A random number drawn by the caller; used only when the directory is new. It goes into every log header's
-  /// checksum, so that no record's content can pass for a header.
+  /// A random number, used only for a new directory. Group header checksums include it, so that record data cannot be
+  /// mistaken for a header.
   public var salt: UInt64
 
   public init(salt: UInt64) { self.salt = salt }
 
-  /// The largest frame that `append` takes.
+  /// The size of the largest frame that `append` accepts.
   public var frameBytesMax: Int { walFileBytes - walBlockBytes }
 }
 
-/// Why the store did not open. Unless the cause is the disk, nothing was changed.
+/// Why the store did not open. Unless the cause is a disk error, nothing was changed.
 public enum StoreOpenError: Error, Sendable, Equatable {
-  /// Another process has the directory; its id if it could be read.
+  /// Another process has locked the directory. Carries its process ID, if that is known.
   case locked(by: Int32?)
   case disk(DiskError)
   case checkpoint(lane: Int, MetaError)
-  /// The directory holds something else, or a store of a version that this one does not know.
+  /// The directory is not a Millrace store, or has an unknown format version.
   case foreign(file: String, String)
-  /// Files are missing, or are not of one time: parts of different copies. There is nothing to cut.
+  /// Files are missing or come from different copies of the directory. Truncation cannot repair this.
   case mismatched(file: String, String)
-  /// Records that were acknowledged cannot be read: the first such place of each lane that has one.
-  /// `truncatesDamaged` drops them and what follows them.
+  /// Acknowledged records are corrupt. Lists the first corruption in each affected lane.
   case damaged([LogDamage])
 }
 
-/// A place in a lane's write-ahead log behind which nothing counts, and what goes if the log is cut there.
+/// The first corruption in a lane's write-ahead log, and the records that truncating the log there would drop.
 public struct LogDamage: Sendable, Equatable {
   public var file: String
   public var position: Int
   public var reason: String
-  /// By shard.
+  /// Sorted by shard.
   public var losses: [RecordLoss]
-  /// Bytes behind the place that belong to no frame that can be told: what they held is not among the losses.
+  /// Bytes after the corruption that belong to no recognizable frame. Their records are missing from `losses`.
   public var unknownBytes: Int
-  /// More groups behind it that are not whole.
+  /// Other corrupt groups after this one.
   public var further: [Place]
 
   public struct Place: Sendable, Equatable {
@@ -96,12 +94,12 @@ public struct LogDamage: Sendable, Equatable {
   }
 }
 
-/// Records of one shard that go when a damaged log is cut, or that something else is to be said of.
+/// A range of one shard's records that is lost to corruption or, in `RecoveryReport.mended`, was repaired.
 public struct RecordLoss: Sendable, Equatable {
   public var shard: ShardID
-  /// From what will be the shard's tail to the last record that can be told.
+  /// For a loss, from the shard's tail after truncation to the last recognizable record.
   public var offsets: Range<Offset>
-  /// Of the frames that can be told.
+  /// The size of the recognizable frames.
   public var bytes: Int
 
   package init(shard: ShardID, offsets: Range<Offset>, bytes: Int) {
@@ -112,7 +110,7 @@ public struct RecordLoss: Sendable, Equatable {
 }
 
 extension [RecordLoss] {
-  /// Adds the records of a frame: to the last entry, if they follow it.
+  /// Adds a frame's records, and merges them into the last entry if they follow it.
   package mutating func note(_ frame: FrameHeader) {
     if let last = self.last, last.shard == frame.shard, last.offsets.upperBound == frame.baseOffset
     {
@@ -126,18 +124,17 @@ extension [RecordLoss] {
   }
 }
 
-/// What opening a store found and did.
+/// The actions that recovery took when the store was opened.
 public struct RecoveryReport: Sendable, Equatable {
-  /// Frames and bytes taken over from write-ahead logs.
   public var replayedFrames = 0
   public var replayedBytes = 0
-  /// Records that version 0.1.0 gave out broken, because it noted their lengths wrong; they read as they were sent.
+  /// Records that version 0.1.0 stored with wrong lengths. Reads now return them as they were sent.
   public var mended: [RecordLoss] = []
-  /// Where `truncatesDamaged` cut logs, and what went.
+  /// The truncations that `truncatesDamaged` caused.
   public var dropped: [LogDamage] = []
-  /// Shards on disk that were not named as alive.
+  /// Shards that were on disk but not among `liveShards`.
   public var removedShards: [ShardID] = []
-  /// The number of lanes before, if it changed.
+  /// The previous number of lanes, if it changed.
   public var lanesBefore: Int?
   public init() {}
 }

@@ -3,7 +3,7 @@ import Glibc
 import NIOCore
 import Wire
 
-/// Whose the files are: where there is a user of this name, `tar x` by root gives them to him.
+/// The owner of the archived files. When root extracts them, `tar` assigns them to the user with this name.
 struct TarOwner {
   var user = getuid()
   var group = getgid()
@@ -29,7 +29,7 @@ struct TarHeader {
   static let blockBytes = 512
   enum Kind: UInt8 {
     case file = 48
-    /// Says more about the next member.
+    /// A pax header with attributes of the next member.
     case extended = 120
   }
 
@@ -76,7 +76,7 @@ struct TarHeader {
     buffer.writeBytes(block)
   }
 
-  /// nil if the block is none of ours.
+  /// Returns nil if the block is not a header that a backup would contain.
   init?(_ block: [UInt8]) {
     func text(_ place: Int, _ bytesMax: Int) -> String {
       String(decoding: block[place..<(place + bytesMax)].prefix { $0 != 0 }, as: UTF8.self)
@@ -108,7 +108,7 @@ struct TarHeader {
     self.owner = owner
   }
 
-  /// The sum of all bytes, its own field taken for spaces.
+  /// The sum of all bytes, with the checksum field counted as spaces.
   private static func checksum(_ block: [UInt8]) -> Int {
     block.enumerated().reduce(0) { $0 + ((148..<156).contains($1.offset) ? 32 : Int($1.element)) }
   }

@@ -1,9 +1,9 @@
-// A thread of its own that runs jobs in order, with timers: where blocking calls are made.
+// An executor with a dedicated thread for blocking work, and the system clocks.
 import CPlatform
 import Glibc
 import Wire
 
-/// `@unchecked`: owns a pthread mutex and condition; everything that changes is guarded by that mutex.
+/// `@unchecked` because a pthread mutex guards all mutable state.
 public final class ThreadExecutor: Executor, @unchecked Sendable {
   private typealias Job = @Sendable () -> Void
   private struct Timer {
@@ -17,13 +17,13 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
   private let name: String
   private var thread = pthread_t()
   private var jobs: [Job] = []
-  /// By due time, latest first: few, and mostly cancelled or added at the end.
+  /// Sorted with the latest due time first. An array suffices, because there are few timers.
   private var timers: [Timer] = []
   private var timersMade: UInt64 = 0
   private var isWaiting = false
   private var isStopping = false
 
-  /// Starts the thread, which keeps this object alive until `stop`. The kernel cuts `name` to 15 bytes.
+  /// Starts the thread, which keeps this object alive until `stop`. The kernel truncates `name` to 15 bytes.
   public init(name: String) {
     self.name = name
     pthread_mutex_init(mutex, nil)
@@ -32,7 +32,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     pthread_condattr_setclock(&attributes, CLOCK_MONOTONIC)
     pthread_cond_init(wakeUp, &attributes)
     pthread_condattr_destroy(&attributes)
-    pthread_mutex_lock(mutex)  // held until `thread` is set, so that the thread knows itself
+    pthread_mutex_lock(mutex)  // The new thread must not run jobs until `thread` is set.
     let failure = pthread_create(
       &thread, nil,
       { context in
@@ -57,7 +57,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     jobs.append(job)
     let isWaiting = self.isWaiting
     pthread_mutex_unlock(mutex)
-    // Behind the lock: the woken thread would only wait for it, at the price of two more switches.
+    // Signal after unlocking, because the woken thread would otherwise block on the mutex immediately.
     if isWaiting { pthread_cond_signal(wakeUp) }
   }
 
@@ -69,7 +69,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     pthread_mutex_lock(mutex)
     timersMade += 1
     let id = timersMade
-    // Of equal times the earlier made is nearer the end, where the next one due is taken from.
+    // Timers are taken from the end, so among equal due times the older timer stays closer to the end.
     let place = timers.firstIndex { $0.due <= due } ?? timers.endIndex
     timers.insert(Timer(due: due, id: id, job: job), at: place)
     if place == timers.endIndex - 1 { wakeIfWaiting() }
@@ -77,7 +77,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     return ScheduledJob { [weak self] in self?.cancelTimer(id) }
   }
 
-  /// Runs what is queued, drops timers, ends the thread and waits for that. Not to be called on the thread itself.
+  /// Runs the queued jobs, drops the timers and joins the thread. Must not be called on that thread.
   public func stop() {
     precondition(!isCurrent, "a thread cannot wait for its own end")
     pthread_mutex_lock(mutex)
@@ -88,7 +88,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     pthread_join(thread, nil)
   }
 
-  /// On a thread of its own, which this one waits for: a priority that was lowered may not be raised again.
+  /// Runs the job on a temporary thread and waits for it, because a thread cannot raise its priority again.
   public func executeGivingWay(_ job: @escaping @Sendable () -> Void) {
     execute {
       withUnsafePointer(to: job) { pointer in
@@ -96,7 +96,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
         let failure = pthread_create(
           &helper, nil,
           { job in
-            // Linux has a priority for each thread; 0 is the one that asks.
+            // On Linux the priority is per thread, and 0 selects the calling thread.
             _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, 10)
             job!.assumingMemoryBound(to: Job.self).pointee()
             return nil
@@ -125,7 +125,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
     }
   }
 
-  /// Waits for jobs and takes them all; false when there are none and none will come.
+  /// Waits for jobs and moves all of them to `batch`. Returns false once the executor is stopping and has none.
   private func drainJobs(into batch: inout [Job]) -> Bool {
     pthread_mutex_lock(mutex)
     defer { pthread_mutex_unlock(mutex) }
@@ -149,7 +149,6 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
   }
 }
 
-/// The machine's clocks.
 public struct SystemTime: TimeSource {
   public init() {}
 

@@ -1,16 +1,12 @@
-// The bytes of a lane's write-ahead log: files of commit groups, each a header, frames, padding and a trailer.
+// The format of a lane's write-ahead log. A file is a sequence of commit groups, each a whole number of blocks:
 //
-//   ┌──────────────┬─────────┬───┬─────────┬─────────┬───────────────┐
-//   │ header, 64 B │ frame … │ 0 │ trailer │ padded to a whole block │  next group …
-//   └──────────────┴─────────┴───┴─────────┴─────────┴───────────────┘
+//     header (64 bytes) | frames | zero padding | trailer (16 bytes)
 //
-// The trailer is the group's last 16 bytes: a write that was cut short anywhere never left a whole group behind.
+// The trailer is the group's last 16 bytes, so a write that stops early never leaves a valid group.
 import NIOCore
 import Wire
 
-/// The numbers at the head of a commit group. Integers are little-endian.
-///
-/// `package`, because the simulator plants a bug with it: groups of a file's former use that pass for new ones.
+/// The header of a commit group. Integers are little-endian. The simulator uses it to plant a bug with stale groups.
 package struct GroupHeader: Equatable {
   /// "MRWALG1\0" read as a little-endian integer.
   static let magic: UInt64 = 0x0031_474c_4157_524d
@@ -18,7 +14,7 @@ package struct GroupHeader: Equatable {
   static let trailerBytes = 16
 
   private static let atChecksum = 8
-  /// The checksum covers the salt and everything from here on.
+  /// The header checksum covers the salt and all fields from this one on.
   private static let atPayloadChecksum = 12
   private static let atGeneration = 16
   private static let atSequence = 24
@@ -26,11 +22,11 @@ package struct GroupHeader: Equatable {
   private static let atPayloadBytes = 40
   private static let atFrameCount = 48
   private static let atLane = 52
-  // 56..<64 are zero.
+  // Bytes 56..<64 are zero.
 
-  /// Counts the uses of a lane's files: a recycled file's old groups have a lower one.
+  /// Increases each time that the lane starts a file, so the stale groups in a reused file have a lower value.
   package var generation: UInt64
-  /// Counts the lane's groups from 1. A group written anew after a failure has the number of the one that failed.
+  /// Numbers the lane's groups from 1. After a failed commit, the next group reuses its number.
   package var sequence: UInt64
   /// The last group that was known to be durable when this one was written.
   var durable: UInt64
@@ -39,12 +35,12 @@ package struct GroupHeader: Equatable {
   var lane: Int
   var payloadChecksum: UInt32 = 0
 
-  /// Bytes that a group takes in its file.
+  /// The size of a group on disk.
   package static func groupBytes(payloadBytes: Int, block: Int) -> Int {
     (bytes + payloadBytes + trailerBytes + block - 1) / block * block
   }
 
-  /// Reads the header at `position`; nil unless it is one of this store and lane, and whole.
+  /// Decodes the header at `position`. Returns nil unless it is intact and belongs to this store and lane.
   package init?(in file: ByteBuffer, at position: Int, lane: Int, salt: UInt64) {
     func integer<T: FixedWidthInteger>(_ place: Int, _: T.Type) -> T? {
       file.getInteger(at: position + place, endianness: .little)
@@ -74,14 +70,14 @@ package struct GroupHeader: Equatable {
   {
     self.generation = generation
     self.sequence = sequence
-    // Groups are written one after another, each when the one before is durable.
+    // A group is written only after the previous one is durable.
     self.durable = sequence - 1
     self.payloadBytes = payloadBytes
     self.frameCount = frameCount
     self.lane = lane
   }
 
-  /// A whole group, ready to be written; its frames begin at `bytes`.
+  /// Encodes a complete group with this header.
   package func group(of frames: some Sequence<ByteBuffer>, block: Int, salt: UInt64) -> ByteBuffer {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
     var group = ByteBufferAllocator().buffer(capacity: size)
@@ -107,7 +103,7 @@ package struct GroupHeader: Equatable {
     return group
   }
 
-  /// Why the group that this header begins is not whole, or nil if it is.
+  /// Returns why this header's group is incomplete or corrupt, or nil if it is intact.
   package func flaw(in file: ByteBuffer, at position: Int, block: Int) -> String? {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
     guard position + size <= file.writerIndex else { return "the commit group is truncated" }
@@ -130,7 +126,7 @@ package struct GroupHeader: Equatable {
   }
 }
 
-/// Where a frame lies in a lane's log: places grow in the order of commits.
+/// A location in a lane's log. Addresses increase in commit order.
 struct WALAddress: Comparable {
   private var value: UInt64
   init(generation: UInt64, position: Int) {
@@ -145,12 +141,12 @@ struct WALAddress: Comparable {
   }
 }
 
-/// The files of a lane.
+/// The paths of a lane's files.
 package enum LaneFiles {
   package static let root = "lanes"
   package static func directory(_ lane: Int) -> String { "\(root)/\(lane)" }
   package static func log(_ lane: Int, slot: Int) -> String { "\(directory(lane))/wal-\(slot).log" }
-  /// The slot in a log file's name, or nil if it is another file.
+  /// Returns the slot in a log file's name, or nil for other names.
   package static func slot(_ name: String) -> Int? {
     guard name.hasPrefix("wal-"), name.hasSuffix(".log") else { return nil }
     return Int(name.dropFirst(4).dropLast(4))

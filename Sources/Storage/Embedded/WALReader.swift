@@ -2,15 +2,14 @@
 import NIOCore
 import Wire
 
-/// An open file that is closed when the last one who uses it lets go, even if it was removed meanwhile.
+/// An open file that is closed when its last reference is released, so readers can outlive its deletion.
 final class SharedFile: Sendable {
   let file: any DiskFile
   init(_ file: any DiskFile) { self.file = file }
   deinit { file.close() }
 }
 
-/// The log files as they were when it was made. Whoever holds one keeps them from being recycled, or waits for
-/// nothing that comes after.
+/// A snapshot of the log files in use. The holder must keep them from being reused, usually with `LaneLog.pin`.
 package struct WALReader: Sendable {
   struct File: Sendable {
     var generation: UInt64
@@ -19,7 +18,7 @@ package struct WALReader: Sendable {
   }
   var files: [File] = []
 
-  /// The next frames that lie one behind another in one file; nil if there is none.
+  /// Returns the leading entries that are adjacent in one file, or nil if `entries` is empty.
   private func nextRun(of entries: ArraySlice<FrameEntry>) -> ArraySlice<FrameEntry>? {
     guard var end = entries.first?.address else { return nil }
     return entries.prefix { entry in
@@ -33,7 +32,7 @@ package struct WALReader: Sendable {
     try read(run.last!.addressEnd.position - start.position, at: start, into: &buffer)
   }
 
-  /// Reads so many bytes, unchecked, into the end of `buffer`.
+  /// Appends `count` bytes to `buffer` without verifying them.
   func read(_ count: Int, at start: WALAddress, into buffer: inout ByteBuffer) throws(LogError) {
     guard let file = files.first(where: { $0.generation == start.generation }) else {
       preconditionFailure("log file of generation \(start.generation) was recycled too early")
@@ -49,7 +48,7 @@ package struct WALReader: Sendable {
     }
   }
 
-  /// The frames of `entries`, checked: for readers that are behind the frames in memory.
+  /// Reads and verifies the frames of `entries`.
   package func chunk(_ entries: ArraySlice<FrameEntry>) throws(LogError) -> FrameChunk {
     var chunk = FrameChunk(emptyAt: entries.first!.base)
     var rest = entries
@@ -69,7 +68,7 @@ package struct WALReader: Sendable {
     return chunk
   }
 
-  /// The stamps of frames that carry one.
+  /// Reads the deduplication metadata of the frames of `entries`.
   package func stamps(_ entries: [FrameEntry]) throws(LogError) -> [StampedRange] {
     var stamps: [StampedRange] = []
     for index in entries.indices {
@@ -88,7 +87,7 @@ package struct WALReader: Sendable {
     return stamps
   }
 
-  /// The frame of `entry` did not come back as it was written.
+  /// The error for a frame that is corrupt in the log.
   func damage(of entry: FrameEntry, _ reason: String) -> LogError {
     let path = files.first { $0.generation == entry.address.generation }?.path ?? ""
     return .damaged(file: path, position: entry.address.position, reason)

@@ -1,13 +1,11 @@
-// Reads a lane's write-ahead log after a stop or a crash and decides what of it holds.
+// Scans a lane's write-ahead log at startup and determines which commit groups are valid.
 //
-// The rules: groups follow one another without gaps in their sequence. A file's groups end where a file of a higher
-// generation begins anew. A group that is not whole ends the log if nothing says that it was once durable: no
-// header of its file or of a later one was written after it. Otherwise it is damage. So is a group that is as it was
-// written, by its checksums, and whose frames cannot be read: a write that was cut short does not look like that.
+// Sequence numbers have no gaps, and a file's groups end where a file of a higher generation takes over. An incomplete
+// group is a torn write that ends the log, unless a later header proves that it was durable. It is then corruption. A
+// group with valid checksums but invalid frames is also corruption, because a torn write cannot cause that.
 import NIOCore
 import Wire
 
-/// A frame found in the log, and where.
 struct ReplayedFrame {
   var header: FrameHeader
   var address: WALAddress
@@ -20,57 +18,55 @@ struct WALRecovery {
   let lane: Int
   let salt: UInt64
   let block: Int
-  /// Groups up to this one are in segments and need not be read.
+  /// Groups up to this sequence number are in segments and need not be read.
   let checkpointed: UInt64
 
   struct File {
     var slot: Int
     var generation: UInt64
-    /// Its first group's sequence number.
+    /// The sequence number of the file's first group.
     var first: UInt64
   }
 
-  /// A place where acknowledged records cannot be read.
+  /// A location where acknowledged records cannot be read.
   struct Damage {
     var file: String
     var position: Int
     var reason: String
-    /// Frames from there on, as far as they can be told: what goes if the log is cut there.
+    /// The recognizable frames from this location on, which truncation would drop.
     var lost: [FrameHeader] = []
-    /// Bytes from there on that belong to no frame that can be told.
+    /// The number of bytes from this location on that belong to no recognizable frame.
     var unknownBytes = 0
-    /// Groups behind it that are not whole either.
+    /// Other corrupt groups after this one.
     var further: [LogDamage.Place] = []
   }
 
-  /// The group that was written last; maybe never synced.
+  /// The most recently written group, which may never have been synced.
   struct LastGroup {
     var sequence: UInt64
     var frames: [ReplayedFrame]
-    /// The frames' bytes, one after another.
     var payload: ByteBuffer
   }
 
   struct Outcome {
-    /// Files with groups, by generation.
+    /// The files that contain groups, sorted by generation.
     var files: [File] = []
-    /// Files without any.
+    /// The files that contain no needed groups.
     var blankSlots: [Int] = []
-    /// A file that is listed and not there.
+    /// A file that `LogFileList` names but that does not exist.
     var missingSlot: Int?
-    /// The last whole group beyond the checkpoint. Its frames were not handed over.
+    /// The last intact group after the checkpoint. Its frames were not passed to `replay`.
     var last: LastGroup?
-    /// One past the last whole group.
+    /// The sequence number after the last intact group.
     var nextSequence: UInt64
-    /// Above every number that any header bears.
+    /// Greater than the sequence number of every header that was found.
     var sequenceCeiling: UInt64
     var nextGeneration: UInt64 = 1
     var damage: Damage?
   }
 
-  /// Calls `replay` with every frame beyond the checkpoint, in order, but for those of the last group; stops at
-  /// damage, which the outcome then tells.
-  /// - Parameter refuse: asked about each whole group in order: why it cannot follow what came before, or nil.
+  /// Calls `replay` for each frame after the checkpoint, in order, except for the last group. Stops at corruption.
+  /// - Parameter validate: returns why an intact group cannot follow the previous ones, or nil if it can.
   func run(
     refuse: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
   ) throws(StoreOpenError) -> Outcome {
@@ -79,11 +75,11 @@ struct WALRecovery {
     let files = outcome.files
     var walk = Walk(expected: nil, last: nil)
     for (index, file) in files.enumerated() {
-      // Later files say anew what this one has from `limit` on.
+      // Later files supersede this file's groups from `limit` on.
       let limit = files[(index + 1)...].map(\.first).min() ?? .max
       if limit <= checkpointed + 1 || limit <= file.first { continue }
       if walk.expected == nil, file.first > checkpointed + 1 {
-        // Nothing here is damaged, so nothing here may be cut: the checkpoints are an older copy.
+        // The log is intact and must not be truncated. The checkpoint store comes from an older copy.
         throw .mismatched(
           file: path(file),
           "the file starts at log entry \(file.first), but the lane's checkpoints end at entry "
@@ -107,9 +103,7 @@ struct WALRecovery {
     return outcome
   }
 
-  // MARK: What files there are
-
-  /// Finds each file's generation and first group; a file without a good first header is looked through.
+  /// Finds each file's generation and first group. A file whose first header is invalid is searched for others.
   private func survey(_ outcome: inout Outcome) throws(StoreOpenError) {
     var headless: [(slot: Int, headers: [GroupHeader])] = []
     var torn: [(file: File, beneath: [GroupHeader])] = []
@@ -133,7 +127,7 @@ struct WALRecovery {
       throw .disk(error)
     }
     for (file, beneath) in torn {
-      // Whoever began a later file with a later group knew this one to be durable: then it is damaged, not torn.
+      // If a later file starts with a later group, this group was durable, so it is corrupt rather than torn.
       let wasDurable = outcome.files.contains {
         $0.generation > file.generation && $0.first > file.first
       }
@@ -141,7 +135,7 @@ struct WALRecovery {
     }
     for (slot, headers) in headless {
       for header in headers { outcome.note(header) }
-      // Whoever recycles a file has a checkpoint of all its groups, or a later file says them anew.
+      // A file is reused only after all of its groups are checkpointed or superseded by a later file.
       let first = headers.max { $0.generation < $1.generation }.flatMap { newest in
         headers.first { $0.generation == newest.generation }
       }
@@ -152,7 +146,7 @@ struct WALRecovery {
           }
       }
       if isNeeded, let first {
-        // Its beginning is damaged: what is before its first good header was durable when that was written.
+        // The start of the file is corrupt. The groups before its first valid header were durable.
         outcome.files.append(
           File(slot: slot, generation: first.generation, first: first.durable))
       } else {
@@ -176,9 +170,9 @@ struct WALRecovery {
     return GroupHeader(in: bytes, at: 0, lane: lane, salt: salt)
   }
 
-  /// The headers of a file's former use, if its first group was being written when power went: nothing of it was ever
-  /// durable, and an earlier file may hold the same group whole, as when the last start was cut off while writing the
-  /// last group anew. nil if the file counts.
+  /// If the file's first group is torn, returns the headers of its earlier generations, and otherwise nil. Such a file
+  /// is ignored: the group was never durable here, and an earlier file may have an intact copy, for example if the
+  /// previous startup crashed while it rewrote the last group.
   private func headersBeneath(_ first: GroupHeader, _ slot: Int) throws(DiskError)
     -> [GroupHeader]?
   {
@@ -202,7 +196,7 @@ struct WALRecovery {
     return bytes
   }
 
-  /// Every good header from `position` on, of whatever generation.
+  /// Returns all valid headers from `position` on, of any generation.
   private func headers(in bytes: ByteBuffer, from position: Int) -> [(
     position: Int, header: GroupHeader
   )] {
@@ -211,10 +205,8 @@ struct WALRecovery {
     }
   }
 
-  // MARK: Group by group
-
   private struct Walk {
-    /// The next group's sequence number; nil before the first file.
+    /// The next group's sequence number, or nil before the first file.
     var expected: UInt64?
     var last: LastGroup?
   }
@@ -255,7 +247,7 @@ struct WALRecovery {
         case .torn(let reason): flaw = reason
         }
       }
-      // Not whole. Was anything of this file written after it?
+      // The group is invalid. A later header in this file would prove that it was durable.
       let later = headers(in: bytes, from: position + block).first {
         $0.header.generation == file.generation && $0.header.durable >= expected
           && $0.header.sequence < limit
@@ -278,9 +270,9 @@ struct WALRecovery {
 
   private enum ReadGroup {
     case whole(LastGroup)
-    /// Not all of it is as it was written.
+    /// The group does not match its checksum or trailer.
     case torn(String)
-    /// All of it is as it was written, but no frames of this version.
+    /// The group matches its checksum, but its frames are invalid.
     case unreadable(String)
   }
 
@@ -313,9 +305,7 @@ struct WALRecovery {
     return .whole(group)
   }
 
-  // MARK: What is lost
-
-  /// Finds the frames that lie behind the damage, so that it can be said what cutting the log there drops.
+  /// Finds the frames after the corruption, in order to report what truncation would drop.
   private func tellLoss(_ outcome: inout Outcome, from index: Int) throws(StoreOpenError) {
     guard var damage = outcome.damage else { return }
     for (place, file) in outcome.files.enumerated().dropFirst(index) {
@@ -329,8 +319,7 @@ struct WALRecovery {
     outcome.damage = damage
   }
 
-  /// Takes stock of one file's groups from `position` on: of whole ones, of broken ones, and of what lies where a
-  /// header should be.
+  /// Searches one file from `position` on for frames, in intact groups, corrupt groups and areas without a header.
   private func salvage(
     _ bytes: ByteBuffer, from position: Int, of file: File, limit: UInt64,
     into damage: inout Damage
@@ -340,7 +329,7 @@ struct WALRecovery {
       var end = bytes.writerIndex
       var frames = position..<end
       if let header = GroupHeader(in: bytes, at: position, lane: lane, salt: salt) {
-        // A former life of the file begins here, or what a later file says anew.
+        // Stop at groups of an earlier generation, and at groups that a later file supersedes.
         guard header.generation == file.generation, header.sequence < limit else { return }
         let isFirst = path(file) == damage.file && position == damage.position
         if !isFirst, let flaw = header.flaw(in: bytes, at: position, block: block) {
@@ -361,7 +350,7 @@ struct WALRecovery {
     }
   }
 
-  /// Every frame whose head can be read, wherever it begins. Zeros and a group's own header and trailer are nothing.
+  /// Finds valid frame headers at any position. Zeros and a group's header and trailer do not count as unknown bytes.
   private static func salvage(_ bytes: UnsafeRawBufferPointer, into damage: inout Damage) {
     var position = 0
     var unknown = 0
@@ -373,7 +362,7 @@ struct WALRecovery {
       {
         damage.lost.append(header)
         knownEnd = position + header.frameBytes
-        // The length is under the payload's checksum alone.
+        // Only the payload checksum covers the length.
         let isWhole = (try? header.checkPayload(rest)) != nil
         position += isWhole ? header.frameBytes : 1
       } else {
@@ -386,7 +375,7 @@ struct WALRecovery {
 }
 
 extension WALRecovery.Outcome {
-  /// No later group or file may bear a number that was borne before.
+  /// Ensures that new groups and files do not reuse this header's numbers.
   fileprivate mutating func note(_ header: GroupHeader) {
     nextGeneration = max(nextGeneration, header.generation + 1)
     sequenceCeiling = max(sequenceCeiling, header.sequence + 1)

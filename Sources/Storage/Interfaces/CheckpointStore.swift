@@ -1,22 +1,22 @@
-// The seam for what a lane remembers beside its logs: where each shard's records lie, and which stamps may be repeated.
+// The interface to a lane's checkpoints: the location of each shard's records, and its deduplication metadata.
 import Wire
 
-/// One atomic, durable step: everything a checkpoint changes, or nothing of it.
+/// Everything that one checkpoint changes. It is committed atomically.
 public struct CheckpointChange: Sendable {
-  /// Shards whose row is new or different.
+  /// Shards whose row is new or has changed.
   public var shards: [ShardCheckpoint] = []
-  /// Segments that are new or grew.
+  /// Segments that are new or have grown.
   public var segments: [SegmentCheckpoint] = []
   public var removedSegments: [(shard: ShardID, baseOffset: Offset)] = []
   public var removedShards: [ShardID] = []
-  /// Stamps of frames that the segments now hold, in offset order within a shard. The store keeps the last five of
-  /// each producer of a shard, and every idempotency key.
+  /// Deduplication metadata of the frames that are now in segments, in offset order within each shard. The store keeps
+  /// the last five entries per producer and shard, and all idempotency keys.
   public var stamps: [(shard: ShardID, stamp: StampedRange)] = []
-  /// Everything in the lane's log up to this sequence number is in segments.
+  /// All commit groups up to this sequence number are in segments.
   public var logSequence: UInt64 = 0
-  /// Idempotency keys of frames older than this are forgotten.
+  /// Idempotency keys older than this are deleted.
   public var keysSince = Timestamp(milliseconds: .min)
-  /// Stamps of producers in frames older than this are forgotten.
+  /// Producer entries older than this are deleted.
   public var producersSince = Timestamp(milliseconds: .min)
   public init() {}
 }
@@ -41,7 +41,7 @@ public struct ShardCheckpoint: Sendable, Equatable {
 public struct SegmentCheckpoint: Sendable, Equatable {
   public var shard: ShardID
   public var baseOffset: Offset
-  /// One past its last record.
+  /// The offset after the last record.
   public var endOffset: Offset
   public var bytes: Int
   public var firstTimestamp: Timestamp
@@ -59,26 +59,26 @@ public struct SegmentCheckpoint: Sendable, Equatable {
   }
 }
 
-/// What the last checkpoint held; without the stamps, of which there may be millions.
+/// The contents of a checkpoint store, except for the deduplication metadata, which can have millions of entries.
 public struct CheckpointState: Sendable {
-  /// Ascending.
+  /// Sorted by shard.
   public var shards: [ShardCheckpoint] = []
-  /// By shard, then base offset.
+  /// Sorted by shard, then by base offset.
   public var segments: [SegmentCheckpoint] = []
-  /// Shards for which `stamps(of:)` has something to say, ascending.
+  /// The shards that have deduplication metadata, in ascending order.
   public var stampedShards: [ShardID] = []
   public var logSequence: UInt64 = 0
-  /// Nothing was ever committed, not even a change without contents. Once a lane is in use that is a loss.
+  /// True if nothing was ever committed, not even an empty change. For a lane in use, this means that data was lost.
   public var isNew = false
   public init() {}
 }
 
-/// One lane's checkpoints. Calls block; one caller at a time.
+/// Stores one lane's checkpoints. Calls block and must not overlap.
 public protocol CheckpointStore: AnyObject, Sendable {
   func load() throws(MetaError) -> CheckpointState
-  /// The stamps that were kept of `shard`, in offset order.
+  /// Returns the shard's deduplication metadata in offset order.
   func stamps(of shard: ShardID) throws(MetaError) -> [StampedRange]
-  /// Durable when it returns. Removed shards go first: one may be removed and appear again in the same change.
+  /// Durable on return. Removals are applied first, so one change may remove a shard and add it again.
   func commit(_ change: CheckpointChange) throws(MetaError)
   func close()
 }

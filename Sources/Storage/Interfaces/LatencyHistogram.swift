@@ -1,7 +1,7 @@
-// Durations counted in fixed buckets, for `/metrics`.
+// A histogram of durations with fixed buckets, for `/metrics`.
 
 public struct LatencyHistogram: Sendable {
-  /// Upper bounds in microseconds; one more bucket has none.
+  /// The buckets' upper bounds in microseconds. An additional last bucket is unbounded.
   public static let bounds = [
     100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 5_000_000,

@@ -1,45 +1,43 @@
-// The seam below the Engine: a durable log for each shard, written by one fenced owner.
+// The Engine's storage interface: a durable log for each shard, written by one fenced owner.
 //
-// Two stores stand behind it: the embedded one (Storage/Embedded), and NATS JetStream's for a cluster. So nothing here
-// may rely on a local file: frames of a shard are appended in order, the store may pack several into one write, answers
-// come later, and the writer is told only that everything up to a frame is durable, or that what was open is undecided.
+// `EmbeddedStore` and `JetStreamStore` implement it, so nothing here may assume local files. A store appends a shard's
+// frames in order and may batch them. It later reports that they are durable, or that their outcome is unknown.
 import Wire
 
 public protocol LogStore: AnyObject, Sendable {
-  /// The place where everything about `shard` happens: calls marked *(shard's executor)* must be made there, and its
-  /// client is called there. Stable for the life of the store.
+  /// The executor on which calls marked *(shard's executor)* must be made and the shard's client is called. It never
+  /// changes.
   func executor(of shard: ShardID) -> any Executor
 
-  /// What the store held of each shard when it was opened.
+  /// The state of each shard when the store was opened.
   var recovered: [ShardID: ShardSummary] { get }
 
-  /// Takes the right to write `shard` for `epoch` and hands over what an owner must know. *(shard's executor; replies
-  /// there)* A shard never seen before is empty. From then on frames of lower epochs are refused.
-  /// - Throws in the reply: `.fenced` if a higher epoch owns it.
+  /// Acquires `shard` for `epoch`, fences lower epochs and replies with the state that an owner needs. An unknown shard
+  /// is empty. Fails with `.fenced` if a higher epoch owns it. *(shard's executor; replies there)*
   func open(
     _ shard: ShardID, epoch: Epoch, client: any LogClient,
     reply: @escaping @Sendable (Result<ShardRecovery, LogError>) -> Void)
 
-  /// The largest frame that it takes.
+  /// The size of the largest frame that `append` accepts.
   var frameBytesMax: Int { get }
 
-  /// Queues a records frame that continues the last one appended. *(shard's executor)*
-  /// Its fate comes to the client: `committed`, or `undecided`.
+  /// Queues a records frame, which must start where the previous one ended. The client is later notified with
+  /// `committed` or `undecided`. *(shard's executor)*
   func append(_ frame: Frame)
 
-  /// Bytes that may still be queued before appends should be refused for now; may be negative. *(shard's executor)*
-  /// While the disk is full it stays positive, so that an append goes in and hears `undecided(.full)`: the true reason.
+  /// The bytes that may still be queued before the caller should apply backpressure; may be negative. It stays positive
+  /// on a full disk, so that appends fail with the real cause, `.full`. *(shard's executor)*
   func room(for shard: ShardID) -> Int
 
-  /// Moves the shard's earliest offset up to `before`, durably, in order with appends. *(shard's executor)*
-  /// The client hears `trimmed` when it holds; space follows later. `before` above the durable tail is a bug.
+  /// Durably raises the shard's earliest offset to `before`, which must not exceed the durable tail. Ordered with
+  /// appends. The client is notified with `trimmed`, and space is freed later. *(shard's executor)*
   func trim(_ shard: ShardID, before: Offset, epoch: Epoch)
 
-  /// The offset below which `policy` says records may go now, or nil; whole segments only. *(shard's executor)*
+  /// The offset below which `policy` has expired whole segments, or nil. *(shard's executor)*
   func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset?
 
-  /// Durable records from `from` on: at least one whole frame, about `bytesMax` bytes at most.
-  /// *(shard's executor; replies on `executor`)*
+  /// Reads durable records starting at `from`: at least one complete frame, and otherwise about `bytesMax` bytes at
+  /// most. *(shard's executor; replies on `executor`)*
   func read(
     _ shard: ShardID, from: Offset, bytesMax: Int, on executor: any Executor,
     reply: @escaping @Sendable (ReadOutcome) -> Void)
@@ -53,55 +51,55 @@ public protocol LogStore: AnyObject, Sendable {
     _ time: Timestamp, in shard: ShardID, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void)
 
-  /// Lets another node have the shard: finishes what is queued, leaves what the next owner must know where it finds it
-  /// quickly, and calls the client no more. *(shard's executor; replies there)*
+  /// Hands the shard over to another node: writes the queued frames and a state snapshot for the next owner, and stops
+  /// calling the client. *(shard's executor; replies there)*
   func release(_ shard: ShardID, reply: @escaping @Sendable () -> Void)
 
-  /// Forgets the shard; its space follows. Its client is called no more. *(shard's executor)*
+  /// Deletes the shard and stops calling its client. Space is freed later. *(shard's executor)*
   func remove(_ shard: ShardID)
 
-  /// Finishes what is queued, makes a checkpoint and lets go of everything. Replies on any executor.
+  /// Writes the queued frames and a checkpoint, and releases all resources. Replies on any executor.
   func close(reply: @escaping @Sendable () -> Void)
 
-  /// Why an append could not be taken now (a full disk, a lane that is reopening), or nil; from any thread.
+  /// Why appends cannot be accepted now, for example a full disk, or nil if they can. Thread-safe.
   var unready: String? { get }
 
-  /// What is wrong although appends are taken, and will not pass by itself; for people, from any thread.
+  /// Messages about persistent problems that do not stop appends yet. Thread-safe.
   var warnings: [String] { get }
 
-  /// What is worth knowing and not wrong; for people, from any thread.
+  /// Informational notices for the operator. Thread-safe.
   var remarks: [String] { get }
 
   /// Replies with whether a log was ever created for `shard`, without opening it, or with nil if that cannot be
   /// determined now. Only a cluster's store is asked. *(shard's executor; replies there)*
   func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void)
 
-  /// Tells a shared store how many nodes write to it. From any thread.
+  /// Sets the number of nodes that write to a shared store. Thread-safe.
   func setNodeCount(_ count: Int)
 
   /// Describes the limit behind `LogError.full` and how to make room. Nil if that limit is the local disk.
   var storageLimit: String? { get }
 
-  /// The servers that keep the logs; nil: this machine does. From any thread.
+  /// The servers that store the logs, or nil for local storage. Thread-safe.
   var servers: LogServers? { get }
 
-  /// Counters and gauges for `/metrics`; from any thread.
+  /// Counters and gauges for `/metrics`. Thread-safe.
   var metrics: [MetricSample] { get }
 }
 
-/// What is known of the servers that keep a cluster's logs.
+/// The status of the servers that store a cluster's logs.
 public struct LogServers: Sendable, Equatable {
-  /// How many there are; nil: they have not said so.
+  /// The number of servers, or nil if they have not reported it.
   public var total: Int?
-  /// How many of them keep each log.
+  /// The replication factor.
   public var copies: Int
-  /// Those that are away, by name. Where there are more servers than copies, others may be.
+  /// The names of unreachable servers. The list may be incomplete if there are more servers than replicas.
   public var absent: [String]
 }
 
 extension LogStore {
-  /// Where records with a key may be, from `from` on. *(shard's executor; replies on `executor`)* A store that does not
-  /// know says everywhere.
+  /// Finds the next range at or after `from` that may contain `key`. A store without key filters returns all remaining
+  /// offsets. *(shard's executor; replies on `executor`)*
   public func seek(
     _ key: KeyDigest, in shard: ShardID, from: Offset, on executor: any Executor,
     reply: @escaping @Sendable (KeyRun) -> Void
@@ -109,7 +107,7 @@ extension LogStore {
     executor.execute { reply(KeyRun(offsets: from..<Offset(.max))) }
   }
 
-  /// A store that no other node has a share in.
+  /// A store that is not shared has nothing to hand over.
   public func release(_ shard: ShardID, reply: @escaping @Sendable () -> Void) {
     executor(of: shard).execute(reply)
   }
@@ -125,17 +123,17 @@ extension LogStore {
   public var remarks: [String] { [] }
 }
 
-/// The owner of shards, as the store sees it. Called on the shard's executor only.
+/// The owner of a shard, which the store notifies on the shard's executor.
 public protocol LogClient: AnyObject {
-  /// These frames are durable and may be read: the next ones in order, none left out.
+  /// Reports that `frames` are durable and readable. Frames are reported in order and without gaps.
   func log(_ shard: ShardID, committed frames: [Frame])
-  /// Nothing is known of the frames and trims queued after the last that was answered; the store has dropped them, and
-  /// goes on from the last committed one. With `.full`, `.fenced` and `.gone` they certainly had no effect.
+  /// Reports that the store dropped all unacknowledged frames and trims, and continues after the last committed frame.
+  /// With `.full`, `.fenced` and `.gone` they had no effect. Otherwise their outcome is unknown.
   func log(_ shard: ShardID, undecided error: LogError)
-  /// Records below `earliest` are gone; `bytes` are left.
+  /// Reports a durable trim. `bytes` is the remaining size of the shard.
   func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int)
-  /// The log was found to hold records that version 0.1.0 gave out broken; these two are the first that were met. Told
-  /// once, by a store that does not read its logs at start.
+  /// Reports the first two records found that version 0.1.0 stored with wrong lengths, which reads now repair. Called
+  /// at most once, and only by stores that do not scan their logs at startup.
   func log(_ shard: ShardID, mended offsets: Range<Offset>)
 }
 
@@ -143,11 +141,11 @@ extension LogClient {
   public func log(_ shard: ShardID, mended offsets: Range<Offset>) {}
 }
 
-/// A shard at a glance.
+/// The offset range and size of a shard.
 public struct ShardSummary: Sendable, Equatable {
   public var earliest: Offset
   public var tail: Offset
-  /// Bytes of frames kept.
+  /// The size of the retained frames.
   public var bytes: Int
   public init(earliest: Offset, tail: Offset, bytes: Int) {
     self.earliest = earliest
@@ -156,14 +154,14 @@ public struct ShardSummary: Sendable, Equatable {
   }
 }
 
-/// What a new owner must know of a shard.
+/// The state that a new owner needs in order to continue a shard.
 public struct ShardRecovery: Sendable {
   public var summary: ShardSummary
-  /// The last frame's time: the next one's is not below it.
+  /// The timestamp of the last frame.
   public var lastTimestamp: Timestamp
-  /// Stamps of frames that may be repeated, in offset order.
+  /// Deduplication metadata of recent frames, in offset order.
   public var stamps: [StampedRange]
-  /// Another node owned the shard and may not know yet that it does no more.
+  /// Another node owned the shard and may not have noticed yet that it is fenced.
   public var hasFormerOwner: Bool
   public init(
     summary: ShardSummary, lastTimestamp: Timestamp, stamps: [StampedRange],
@@ -176,7 +174,7 @@ public struct ShardRecovery: Sendable {
   }
 }
 
-/// A frame that carried a producer's stamp or an idempotency key, and where its records lie.
+/// The deduplication metadata (producer sequence or idempotency key) of a frame, and the offsets of its records.
 public struct StampedRange: Sendable, Equatable {
   public var extras: FrameExtras
   public var offsets: Range<Offset>
@@ -188,7 +186,7 @@ public struct StampedRange: Sendable, Equatable {
   }
 }
 
-/// How long records are kept; whichever ends first. nil is for ever.
+/// Records expire when either limit is exceeded. A nil limit does not apply.
 public struct Retention: Sendable, Equatable {
   public var age: Duration?
   public var bytes: Int?
@@ -199,9 +197,9 @@ public struct Retention: Sendable, Equatable {
 }
 
 public enum ReadOutcome: Sendable {
-  /// Frames that begin at or before the offset asked for.
+  /// The first frame contains the requested offset and may start before it.
   case frames(FrameChunk)
-  /// The offset asked for is the durable tail.
+  /// The requested offset is the durable tail.
   case atTail
   case trimmed(earliest: Offset)
   case beyondTail(Offset)
@@ -211,20 +209,19 @@ public enum ReadOutcome: Sendable {
 public enum LogError: Error, Sendable, Equatable {
   /// Another epoch owns the shard.
   case fenced(by: Epoch)
-  /// The disk is full. What was queued had no effect.
+  /// The disk is full. The queued frames had no effect.
   case full
   /// The device failed to write or sync; the frames may or may not survive.
   case device(String)
-  /// A frame on disk does not match its checksum.
+  /// Stored data is corrupt.
   case damaged(file: String, position: Int, String)
-  /// The servers behind the store did not answer in time. What was queued may have taken effect or not: the shard has
-  /// to be opened again, which finds out.
+  /// The NATS servers did not respond in time. Reopening the shard shows whether the queued frames were stored.
   case lost(String)
   /// The shard was removed, or the store is closed.
   case gone
 }
 
-/// One line of `/metrics`: a counter or gauge with its labels.
+/// One metric with its labels, for `/metrics`.
 public struct MetricSample: Sendable {
   public enum Kind: String, Sendable { case counter, gauge, histogram }
   public var name: String
@@ -232,7 +229,7 @@ public struct MetricSample: Sendable {
   public var kind: Kind
   public var labels: [(name: String, value: String)]
   public var value: Double
-  /// Of a histogram, in place of a value.
+  /// Replaces `value` if the kind is `.histogram`.
   public var histogram: LatencyHistogram?
 
   public init(_ name: String, _ help: String, _ histogram: LatencyHistogram) {

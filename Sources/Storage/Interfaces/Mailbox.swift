@@ -1,24 +1,24 @@
-// Carries jobs to another executor in batches: many posts in a burst, one wake-up.
+// Utilities for passing work between executors: batched posting, joining of results and replaceable callbacks.
 import NIOCore
 import Synchronization
 
-/// Measured on NIO: waking a loop costs 5 µs, the lock here 16 ns; so jobs ride together.
+/// Posts jobs to an executor in batches, because waking an event loop takes 5 µs and the lock here takes 16 ns.
 package final class Mailbox: Sendable {
   package typealias Job = @Sendable () -> Void
-  /// Others on the executor have their turn after so many; what fewer ask for shares a sync.
+  /// Limits how long one batch delays the executor's other work. The appends of one batch share a sync.
   private static let jobsAtOnce = 256
   private let executor: any Executor
   private let waiting = Mutex<CircularBuffer<Job>>([])
 
   init(_ executor: any Executor) { self.executor = executor }
 
-  /// Runs `job` on the executor, after those posted before it; at once when already there and none waits.
+  /// Runs `job` after earlier posts, or immediately if the executor is current and no job is waiting.
   func post(_ job: @escaping Job) {
     if executor.isCurrent, waiting.withLock({ $0.isEmpty }) { return job() }
     postLater(job)
   }
 
-  /// Runs `job` on the executor, after those posted before it; never within this call.
+  /// Runs `job` after earlier posts, and never within this call.
   func postLater(_ job: @escaping Job) {
     let isFirst = waiting.withLock { jobs in
       jobs.append(job)
@@ -38,7 +38,7 @@ package final class Mailbox: Sendable {
   }
 }
 
-/// The mailboxes of the executors that the Engine knows: its lanes. Others are posted to one by one.
+/// One mailbox for each of the Engine's event loops. Jobs for other executors are not batched.
 package struct Mailboxes: Sendable {
   private let boxes: [ObjectIdentifier: Mailbox]
 
@@ -48,23 +48,19 @@ package struct Mailboxes: Sendable {
     self.boxes = boxes
   }
 
-  /// Runs `job` there; at once when that is here, before what others have posted.
+  /// Runs `job` on `executor`. If that is current, the job runs immediately, ahead of earlier posts.
   package func post(to executor: any Executor, _ job: @escaping Mailbox.Job) {
     if executor.isCurrent { return job() }
     queue(to: executor, job)
   }
 
-  /// Runs `job` there, after what others have posted.
+  /// Runs `job` on `executor` after earlier posts.
   package func queue(to executor: any Executor, _ job: @escaping Mailbox.Job) {
     if let box = boxes[ObjectIdentifier(executor)] { box.post(job) } else { executor.execute(job) }
   }
 }
 
-// MARK: - Joining
-//
-// Waits for several that are done in any order, on any thread.
-
-/// Calls `then` with what became of all of them, in the order of their places, once the last is done; there and then.
+/// Collects results from any threads. The last call to `finish` calls `then` with all of them, ordered by index.
 public final class JoinAll<Outcome: Sendable>: Sendable {
   private struct State {
     var outcomes: [Outcome?]
@@ -73,7 +69,7 @@ public final class JoinAll<Outcome: Sendable>: Sendable {
   private let state: Mutex<State>
   private let then: @Sendable ([Outcome]) -> Void
 
-  /// - Parameter count: at least one.
+  /// - Parameter count: must be at least one.
   public init(_ count: Int, then: @escaping @Sendable ([Outcome]) -> Void) {
     state = Mutex(State(outcomes: Array(repeating: nil, count: count), missing: count))
     self.then = then
@@ -94,12 +90,8 @@ extension JoinAll where Outcome == Void {
   package func finish(_ place: Int) { finish(place, ()) }
 }
 
-// MARK: - Watchers
-//
-// A closure that another one can take the place of, from any thread.
-
-/// Holds a closure in a struct: `Mutex.withLock` is generic, so a bare closure is wrapped on the way into it and once
-/// more on the way back. Each look at it would leave one wrapper more, until calling it needs more stack than there is.
+/// A callback that any thread can replace. It is stored in a struct because the generic `Mutex.withLock` would wrap a
+/// bare closure in another thunk on every access, until calling it overflowed the stack.
 package final class WatcherBox<Watcher: Sendable>: Sendable {
   private struct Held { let watcher: Watcher }
   private let held = Mutex<Held?>(nil)

@@ -1,10 +1,9 @@
-// The other seam below the Engine: a small, durable map of documents changed by compare-and-set.
+// The catalog's storage interface: a small, durable key-value store with compare-and-set.
 //
-// Streams and subscriptions, later tokens and connectors, are documents in it. Embedded it is SQLite; in a cluster a
-// JetStream key-value bucket. So it promises no more than the weaker: one key changes at a time, against its revision.
+// SQLite and a JetStream stream implement it, so it offers only what both can: atomic changes of a single key.
 import Wire
 
-/// Counts the changes of one key; grows with each.
+/// The version of a key, which increases with each change.
 public struct Revision: Hashable, Comparable, Sendable, CustomStringConvertible {
   public let rawValue: UInt64
   public init(_ rawValue: UInt64) { self.rawValue = rawValue }
@@ -23,7 +22,7 @@ public struct MetaRecord: Sendable, Equatable {
   }
 }
 
-/// What must hold for a change to be made.
+/// The precondition of a change.
 public enum MetaCondition: Sendable, Equatable {
   case absent
   case at(Revision)
@@ -31,16 +30,15 @@ public enum MetaCondition: Sendable, Equatable {
 }
 
 public enum MetaError: Error, Sendable, Equatable {
-  /// The condition did not hold; nothing changed. The revision there is, or nil if the key is absent.
+  /// The condition failed and nothing changed. Carries the current revision, or nil if the key is absent.
   case conflict(Revision?)
-  /// Nothing changed.
+  /// The operation had no effect.
   case failed(String)
-  /// Nobody knows whether it changed.
+  /// The outcome is unknown.
   case undecided(String)
 }
 
 extension MetaError: CustomStringConvertible {
-  /// For people.
   public var description: String {
     switch self {
     case .conflict: "the entry was modified concurrently"
@@ -49,12 +47,12 @@ extension MetaError: CustomStringConvertible {
   }
 }
 
-/// A key that has another value than before, or none.
+/// An update or deletion of a key.
 public struct MetaChange: Sendable, Equatable {
   public var key: String
-  /// nil: it was removed.
+  /// Nil for a deletion.
   public var value: [UInt8]?
-  /// Of the change; above those of all earlier ones of the key.
+  /// Greater than all earlier revisions of the key.
   public var revision: Revision
   public init(key: String, value: [UInt8]?, revision: Revision) {
     self.key = key
@@ -64,35 +62,35 @@ public struct MetaChange: Sendable, Equatable {
 }
 
 public protocol MetaStore: AnyObject, Sendable {
-  /// Every entry of `bucket`, by key. Blocks; for use at start.
+  /// Returns all entries of `bucket`, sorted by key. Blocks, so it is meant for startup.
   func list(_ bucket: String) throws(MetaError) -> [MetaRecord]
 
-  /// What `key` holds, or nil; durable when it replies, on `executor`: changes of it that were undecided before are
-  /// decided from then on, and `watch` has told of all changes that were made before this call.
+  /// Replies on `executor` with the key's durable value, or nil. By then, earlier changes of the key with an unknown
+  /// outcome are resolved, and `watch` has reported all changes that were made before this call.
   func get(
     _ bucket: String, _ key: String, on executor: any Executor,
     reply: @escaping @Sendable (Result<MetaRecord?, MetaError>) -> Void)
 
-  /// Sets `key` if `condition` holds; durable when it replies, on `executor`. Many calls in flight share a sync.
+  /// Sets `key` if `condition` holds, and replies on `executor` once that is durable. Concurrent calls share a sync.
   func put(
     _ bucket: String, _ key: String, _ value: [UInt8], if condition: MetaCondition,
     on executor: any Executor,
     reply: @escaping @Sendable (Result<Revision, MetaError>) -> Void)
 
-  /// Removes `key` if `condition` holds; durable when it replies, on `executor`.
+  /// Removes `key` if `condition` holds, and replies on `executor` once that is durable.
   func delete(
     _ bucket: String, _ key: String, if condition: MetaCondition, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, MetaError>) -> Void)
 
-  /// Calls `changed`, on one thread after another, with what others change in `bucket` from the start of this store on,
-  /// the changes of one key in order; some may come that are known already. To be called once a bucket.
+  /// Calls `changed` serially with the changes that other nodes have made to `bucket` since this store was opened, in
+  /// order for each key. Changes that are already known may be included. Call this at most once per bucket.
   func watch(_ bucket: String, changed: @escaping @Sendable (MetaChange) -> Void)
 
-  /// Finishes what is queued. Replies on any executor.
+  /// Completes the queued changes. Replies on any executor.
   func close(reply: @escaping @Sendable () -> Void)
 }
 
 extension MetaStore {
-  /// A store that nobody else uses has nothing to tell.
+  /// A store that is not shared has no changes to report.
   public func watch(_ bucket: String, changed: @escaping @Sendable (MetaChange) -> Void) {}
 }

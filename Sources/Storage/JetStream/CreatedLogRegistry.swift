@@ -28,7 +28,7 @@ package struct MadeLogs {
     }
   }
 
-  /// Succeeds also if the shard's log was noted before.
+  /// Idempotent.
   package func add(
     _ shard: ShardID, reply: @escaping @Sendable (Result<Void, ReplicatedLogError>) -> Void
   ) {
@@ -44,7 +44,7 @@ package struct MadeLogs {
   private func append(
     _ shard: ShardID, _ reply: @escaping @Sendable (Result<Void, ReplicatedLogError>) -> Void
   ) {
-    // The same name from every node: there is one such note.
+    // All nodes use the same message ID, so there is only one entry.
     let subject = Self.subject(shard)
     logs.append(
       [], to: subject, of: Self.log, if: .lastOfSubject(0), messageID: subject, isRemoval: false,
@@ -57,7 +57,7 @@ package struct MadeLogs {
     }
   }
 
-  /// If that fails a note is left that nobody asks for.
+  /// A failure leaves an unused entry, which is harmless.
   func remove(_ shard: ShardID) {
     logs.purge(Self.log, subject: Self.subject(shard), below: UInt64(Int64.max), on: executor) {
       _ in

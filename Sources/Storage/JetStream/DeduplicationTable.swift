@@ -2,23 +2,23 @@
 import DequeModule
 import Wire
 
-/// It follows the log alone: whoever reads the same frames remembers the same.
+/// Depends only on the log, so all nodes that read the same frames build the same table.
 package struct StampTable: Sendable {
-  /// Of each producer; as many as owners ask for.
+  /// The number of batches per producer that can be deduplicated.
   static let batchesKept = 5
-  /// How long idempotency keys are kept, at least.
+  /// The minimum time for which idempotency keys are kept.
   static let keysKept = Duration.seconds(660)
-  /// How long an idle producer's last batches are kept, at least.
+  /// The minimum time for which an idle producer's batches are kept.
   static let producersKept = Duration.seconds(7 * 86_400)
 
-  /// Without keys, in offset order.
+  /// In offset order, with the idempotency key removed from each entry.
   private var producers: [String: [StampedRange]] = [:]
   /// In offset order, with the producer removed from each entry.
   private var keys: Deque<StampedRange> = []
 
   package init() {}
 
-  /// - Parameter stamps: in offset order.
+  /// - Parameter stamps: must be in offset order.
   package init(_ stamps: [StampedRange]) {
     for stamp in stamps { remember(stamp) }
   }
@@ -46,14 +46,14 @@ package struct StampTable: Sendable {
     while keys[0].timestamp < horizon { keys.removeFirst() }
   }
 
-  /// Forgets producers that were silent for long by the time `now`.
+  /// Drops the producers that have been idle for longer than `producersKept`.
   mutating func forgetIdle(now: Timestamp) {
     let horizon = now.earlier(by: Self.producersKept)
     guard producers.contains(where: { $0.value.last!.timestamp < horizon }) else { return }
     producers = producers.filter { $0.value.last!.timestamp >= horizon }
   }
 
-  /// In offset order; a frame that carried both is one stamp again.
+  /// All entries in offset order. The producer and key of the same frame are merged into one entry.
   var all: [StampedRange] {
     var all = Array(producers.values.joined())
     all += keys

@@ -3,11 +3,11 @@ import NIOCore
 import Wire
 
 struct FrameCache {
-  /// Messages of one shard without a hole between their records.
+  /// Consecutive messages of one shard, with contiguous offsets.
   struct Run: Sendable {
-    /// The records of each; none is empty.
+    /// The records of each message. No element is empty.
     var messages: [FrameChunk]
-    /// The number of the message behind them.
+    /// The sequence number of the message after the run.
     var next: UInt64
     fileprivate var bytes: Int
     fileprivate var lastUse: UInt64 = 0
@@ -23,15 +23,13 @@ struct FrameCache {
   }
 
   let bytesMax: Int
-  /// A run that grows by single messages is followed by another at this size, so that it goes in pieces.
+  /// `append` starts a new run at this size, so that the cache can evict in small units.
   private static let growingBytesMax = 1 << 20
   private var runs: [ShardID: [Run]] = [:]
   private var uses: UInt64 = 0
   private(set) var byteCount = 0
 
   init(bytesMax: Int) { self.bytesMax = bytesMax }
-
-  // MARK: Filling
 
   mutating func insert(_ run: Run, of shard: ShardID) {
     uses += 1
@@ -42,7 +40,7 @@ struct FrameCache {
     makeRoom()
   }
 
-  /// Takes the next message behind the last one of the shard.
+  /// Adds a newly written message, and extends the shard's last run if it is contiguous.
   mutating func append(_ message: FrameChunk, at sequence: UInt64, of shard: ShardID) {
     guard let last = runs[shard]?.indices.last, runs[shard]![last].end == message.start,
       runs[shard]![last].bytes + message.byteCount <= Self.growingBytesMax
@@ -60,7 +58,7 @@ struct FrameCache {
     byteCount -= runs.removeValue(forKey: shard)?.reduce(0) { $0 + $1.bytes } ?? 0
   }
 
-  /// The newest stays, however long it is: somebody waits for it.
+  /// Never evicts the newest run, however large it is, because a reader is waiting for it.
   private mutating func makeRoom() {
     while byteCount > bytesMax {
       var oldest: (shard: ShardID, index: Int, use: UInt64)?
@@ -75,9 +73,7 @@ struct FrameCache {
     }
   }
 
-  // MARK: Reading
-
-  /// Frames from the one that holds `offset` on, and where the run ends that they are from; nil if it is not here.
+  /// Returns frames starting with the one that contains `offset`, and the range of their run, or nil on a miss.
   mutating func chunk(
     _ shard: ShardID, from offset: Offset, bytesMax: Int
   ) -> (chunk: FrameChunk, run: Range<Offset>, next: UInt64)? {
@@ -98,7 +94,7 @@ struct FrameCache {
 
   func has(_ offset: Offset, of shard: ShardID) -> Bool { place(of: offset, in: shard) != nil }
 
-  /// The nearest place at or before `offset` where a run ends, and the message to go on with there.
+  /// The closest end of a run at or before `offset`, and the sequence number at which a fetch continues from there.
   func end(before offset: Offset, of shard: ShardID) -> (offset: Offset, next: UInt64)? {
     let runs = (runs[shard] ?? []).filter { $0.end <= offset }
     return runs.max { $0.end < $1.end }.map { ($0.end, $0.next) }

@@ -6,10 +6,10 @@ final class JetStreamHealth: Sendable {
   private struct State {
     var complaint: String?
     var samples: UInt64 = 0
-    /// Servers that were silent when they were last looked for, and the time before, too.
+    /// The servers that were silent at the last check. They become `absent` if they are silent at the next one too.
     var silent: [String] = []
     var absent: [String] = []
-    /// How many servers there are, and how many keep the log of samples.
+    /// The number of servers, and the number of replicas of the health log.
     var servers: Int?
     var copies: Int?
     var neighbours: String?
@@ -36,7 +36,7 @@ final class JetStreamHealth: Sendable {
   var otherClustersNotice: String? { state.withLock { $0.neighbours } }
   var servers: LogServers? {
     state.withLock { health in
-      // Logs that were made under another setting have as many as before.
+      // A log that was created under another setting keeps its number of replicas.
       LogServers(
         total: health.servers, copies: min(replicas, health.copies ?? replicas),
         absent: health.absent)
@@ -68,7 +68,7 @@ final class JetStreamHealth: Sendable {
     }
   }
 
-  /// Appends a sample every few seconds.
+  /// Appends a probe message now and then every few seconds, for as long as `logs` exists.
   func probe(_ logs: JetStreamLogs, asNode node: String) {
     let sample = state.withLock { health in
       health.samples += 1
@@ -85,7 +85,7 @@ final class JetStreamHealth: Sendable {
       case .failure(let error): state.withLock { $0.complaint = "\(error)" }
       }
       lookForServers()
-      // Each server answers, and looks at all its logs for it.
+      // Counting is infrequent, because it makes every server scan all of its streams.
       if sample % 12 == 1 { countServers() }
       let isWell = unready == nil
       clock.schedule(after: .seconds(isWell ? 5 : 1)) { [weak logs] in
@@ -94,10 +94,10 @@ final class JetStreamHealth: Sendable {
     }
   }
 
-  /// Replicas say something every second; those that are taken to be offline have been silent for a minute.
+  /// Replicas send a heartbeat every second. NATS itself marks them offline only after a minute.
   private static let silence = Duration.seconds(5)
 
-  /// The leader of a log knows which of its replicas it does not hear.
+  /// Asks the health log's leader which replicas it is not hearing from.
   private func lookForServers() {
     exchange.call(
       "STREAM.INFO.\(names.stream(JetStreamLogs.healthLog))", [:], maxWait: JetStreamLogs.maxWait
@@ -105,7 +105,7 @@ final class JetStreamHealth: Sendable {
       guard let self, case .success(let answer) = result else { return }
       let others = answer["cluster"]?["replicas"]?.asArray ?? []
       let silent = others.compactMap { server in
-        // 0: this leader has never heard it.
+        // The value is 0 if this leader has never heard from the replica.
         let silence = server["active"]?.asInteger ?? 0
         let isSilent =
           server["current"]?.asBool == false
@@ -115,7 +115,7 @@ final class JetStreamHealth: Sendable {
       let copies = answer["config"]?["num_replicas"]?.asInteger
       let changed = state.withLock { health in
         health.copies = copies.map { Int($0) }
-        // Twice in a row: a new leader has not heard anybody at first.
+        // Require two consecutive checks, because a new leader has not heard from any replica at first.
         let absent = silent.filter { health.silent.contains($0) }
         defer { (health.silent, health.absent) = (silent, absent) }
         return health.absent == absent ? nil : health.changed

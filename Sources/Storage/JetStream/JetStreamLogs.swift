@@ -1,17 +1,17 @@
-// Replicated logs in NATS JetStream: each a stream, by its JSON API, over a connection for writing and one for reading.
+// Implements `ReplicatedLogs` with one JetStream stream per log, through JetStream's JSON API.
 import NIOCore
 import Synchronization
 import Wire
 
 public final class JetStreamLogs: ReplicatedLogs {
-  /// The servers need 4 to 7 seconds to replace a dead leader; who hears nothing for so long sends the same again.
+  /// The servers need 4 to 7 seconds to replace a failed leader. Callers retry after this timeout.
   static let maxWait = Duration.seconds(5)
   /// The log that health probes are appended to. It keeps only the latest probe.
   public static let healthLog = ReplicatedLogName("health")
 
-  /// What the operator should know of these servers: sentences, for the log.
+  /// Notices about these servers, for the server's log.
   public let remarks: [String]
-  /// The largest message that the servers take, in bytes with its headers.
+  /// The servers' maximum message size, including headers.
   public var messageBytesMax: Int { writing.connection.messageBytesMax }
 
   /// The largest frame that fits into one message. Calls between nodes carry at most 64 MiB, which also limits it.
@@ -20,12 +20,12 @@ public final class JetStreamLogs: ReplicatedLogs {
 
   let replicas: Int
   private let names: JetStreamNames
-  /// Where time is kept.
+  /// Runs timers.
   private let clock: ThreadExecutor
   let writing: NatsExchange
-  /// Of its own, so that an acknowledgement does not wait behind megabytes.
+  /// A separate connection, so that acknowledgements do not wait behind large reads.
   private let reading: NatsExchange
-  /// One for each executor that was ever replied to: a few.
+  /// One for each executor that has received a reply.
   private let mailboxes = Mutex<[ObjectIdentifier: Mailbox]>([:])
   let health: JetStreamHealth
 
@@ -144,7 +144,7 @@ public final class JetStreamLogs: ReplicatedLogs {
     reply: @escaping Reply<Void>
   ) {
     let reply = carried(to: executor, reply)
-    // To JetStream 0 means everything.
+    // JetStream would interpret 0 as a request to purge everything.
     guard sequence > 0 else { return reply(.success(())) }
     var body: JSONObject = ["seq": .integer(Int64(sequence))]
     if let subject { body["filter"] = .string(names.subject(subject)) }
@@ -181,7 +181,7 @@ public final class JetStreamLogs: ReplicatedLogs {
     }.begin()
   }
 
-  /// The servers' own word on their health is worth little: what counts is whether an append goes through.
+  /// Based on a probe append, which is more reliable than the health that the servers report.
   public var unready: String? { health.unready }
 
   public var absentServers: [String] { health.absentServers }
@@ -189,15 +189,15 @@ public final class JetStreamLogs: ReplicatedLogs {
   public var servers: LogServers? { health.servers }
   public var neighbourRemark: String? { health.otherClustersNotice }
 
-  /// This cluster has no logs yet: looks which others the servers have. Replies on `executor` with a sentence about
-  /// them, which is kept; nil if there are none.
+  /// Called for a new cluster. Replies on `executor` with a notice that names the other clusters on these servers, or
+  /// nil if there are none. `neighbourRemark` keeps the notice.
   public func lookForNeighbours(
     on executor: any Executor, reply: @escaping @Sendable (String?) -> Void
   ) {
     health.findOtherClusters { remark in executor.execute { reply(remark) } }
   }
 
-  /// Calls `changed` with the names of the servers that are away, whenever others are; on a thread of its own.
+  /// Calls `changed` on a background thread whenever the list of unreachable servers changes.
   public func whenServersChange(_ changed: @escaping @Sendable ([String]) -> Void) {
     health.whenServersChange(changed)
   }
@@ -208,7 +208,7 @@ public final class JetStreamLogs: ReplicatedLogs {
     clock.stop()
   }
 
-  /// A message to append, and how long it may be sent again.
+  /// A message to append, and the deadline for its retries.
   private struct Letter: Sendable {
     var payload: [ByteBuffer]
     var subject: String
@@ -236,7 +236,7 @@ public final class JetStreamLogs: ReplicatedLogs {
       }, fail: { reply(.failure(.undecided($0))) })
   }
 
-  /// After an answer that says for certain that this attempt had no effect, and that another may.
+  /// Retries after a response that proves that the attempt had no effect.
   private func sendAgain(
     _ letter: Letter, _ failure: JetStreamFailure, _ reply: @escaping Reply<UInt64>
   ) {
@@ -249,16 +249,15 @@ public final class JetStreamLogs: ReplicatedLogs {
 
   typealias APIReply = @Sendable (Result<JSONValue, JetStreamFailure>) -> Void
 
-  /// Asks JetStream's API.
   private func call(_ operation: String, _ body: JSONValue, reply: @escaping APIReply) {
     writing.call(operation, body, maxWait: Self.maxWait, reply: reply)
   }
 
-  /// Nobody took a message for `log`: it has no leader now, or it is not there.
+  /// After a "no responders" status, determines whether `log` is missing or only has no leader.
   private func explainNobody(
     at log: ReplicatedLogName, then: @escaping @Sendable (JetStreamFailure) -> Void
   ) {
-    // Without a leader there may be no answer; the sooner the same is sent again, the better.
+    // The timeout is short, because a log without a leader may not respond and the append should be retried soon.
     writing.call("STREAM.INFO.\(names.stream(log))", [:], maxWait: .seconds(1)) { result in
       if case .failure(let failure) = result, failure.meaning == .noLog { return then(failure) }
       then(.silence("the log currently has no leader"))
@@ -288,7 +287,7 @@ public final class JetStreamLogs: ReplicatedLogs {
     }
   }
 
-  /// Replies there, together with others that come at the same time.
+  /// Returns a callback that delivers `reply` to `executor`, batched with other replies.
   private func carried<Value: Sendable>(to executor: any Executor, _ reply: @escaping Reply<Value>)
     -> Reply<Value>
   {

@@ -1,16 +1,16 @@
-// The catalog's documents in a replicated log that keeps the last message of each key; every node follows all of it.
+// The cluster's `MetaStore`: a replicated log that is compacted by key, and that every node mirrors in memory.
 //
-// No answer of a replica proves that nothing newer exists, only an acknowledged append does. So a read appends a mark,
-// and answers from memory as soon as that mark has come back with everything before it.
+// Only an acknowledged append proves that a node is up to date. A read therefore appends a marker, and is served from
+// memory once the watch has delivered that marker.
 import NIOCore
 import Synchronization
 import Wire
 
 public final class JetStreamMeta: MetaStore {
   package static let log = ReplicatedLogName("meta")
-  /// Of marks; no entry's.
+  /// The subject of markers, which no entry can have.
   package static let markSubject = "meta.mark"
-  /// A change, or a read, whose fate is not known after this long is given up.
+  /// The timeout for reads and changes.
   static let maxWait = Duration.seconds(15)
 
   let place: any Executor
@@ -23,8 +23,8 @@ public final class JetStreamMeta: MetaStore {
     client = Confined(MetaClient(logs, contents, on: place, random: random), to: place)
   }
 
-  /// Makes the log unless it is there, and learns all that it holds. Replies on `place`, where all work is done.
-  /// - Parameter random: names this store's messages; no two stores of a cluster may have the same seed.
+  /// Creates the log if needed and loads its contents. All work, including the reply, runs on the given executor.
+  /// - Parameter random: generates message IDs, so each store in a cluster needs a different seed.
   public static func open(
     _ logs: any ReplicatedLogs, on place: any Executor, random: Random,
     reply: @escaping @Sendable (Result<JetStreamMeta, MetaError>) -> Void
@@ -33,7 +33,7 @@ public final class JetStreamMeta: MetaStore {
     place.execute { store.client.value.open { reply($0.map { store }) } }
   }
 
-  /// Answers from memory: what the log held when the store was opened, and what has come since.
+  /// Served from memory, so it may miss the latest changes by other nodes.
   public func list(_ bucket: String) throws(MetaError) -> [MetaRecord] {
     contents.entries(of: bucket).compactMap { key, entry in
       entry.value.map {
@@ -89,18 +89,18 @@ public final class JetStreamMeta: MetaStore {
     place.execute { [client] in client.value.watch(bucket, changed) }
   }
 
-  /// The logs are not closed: they belong to whoever made them.
+  /// Does not close the logs, which belong to the caller.
   public func close(reply: @escaping @Sendable () -> Void) {
     place.execute { [client] in client.value.close(reply) }
   }
 }
 
-/// What the log holds, as far as it has come here.
+/// This node's in-memory copy of the catalog.
 final class MetaContents: Sendable {
   struct Entry: Sendable {
-    /// Of the message that made it so.
+    /// The sequence number of the message that last changed the entry.
     var sequence: UInt64
-    /// nil: removed.
+    /// Nil if the entry was deleted.
     var value: [UInt8]?
   }
   private let buckets = Mutex<[String: [String: Entry]]>([:])
@@ -111,7 +111,7 @@ final class MetaContents: Sendable {
     buckets.withLock { $0[subject.bucket]?[subject.key] }
   }
 
-  /// Takes over an entry unless a newer one is known.
+  /// Stores the entry unless a newer version is known.
   func learn(_ subject: MetaSubject, _ entry: Entry) {
     buckets.withLock { buckets in
       let known = buckets[subject.bucket]?[subject.key]?.sequence ?? 0

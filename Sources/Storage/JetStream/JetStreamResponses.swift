@@ -7,11 +7,11 @@ final class JetStreamBatch: Sendable {
   enum Progress {
     case unfinished
     case finished([LoggedMessage])
-    /// No replica of the log is there.
+    /// No replica of the log responded.
     case nobody
     case refused(String)
   }
-  /// In one answer; the limit in bytes comes first with all but tiny messages.
+  /// The limit for one response. The byte limit is reached first unless the messages are tiny.
   private static let messagesMax: Int64 = 20_000
 
   private let names: JetStreamNames
@@ -27,13 +27,13 @@ final class JetStreamBatch: Sendable {
     return JSONValue.object(body).bytes
   }
 
-  /// What has come so far: in order, and without a hole.
+  /// The messages received so far, in order and without gaps.
   var received: [LoggedMessage] { messages.withLock { $0 } }
 
   func receive(_ answer: borrowing NatsMessage) -> Progress {
     switch answer.status {
     case nil: break
-    // The end; nothing from there on.
+    // The batch has ended, or the log has no messages from this sequence number on.
     case 204, 404: return .finished(received)
     case 503: return .nobody
     case let status?: return .refused("\(status) \(answer.header("Description") ?? "")")
@@ -44,7 +44,7 @@ final class JetStreamBatch: Sendable {
     let before = answer.header("Nats-Last-Sequence").flatMap { UInt64($0) } ?? 0
     let message = LoggedMessage(answer, sequence: sequence, subject: names.ownSubject(subject))
     return messages.withLock { messages in
-      // A broken connection between two servers may have swallowed some.
+      // A broken connection between two servers may have dropped messages.
       guard before == messages.last?.sequence ?? 0 else { return .finished(messages) }
       messages.append(message)
       return .unfinished
@@ -52,15 +52,11 @@ final class JetStreamBatch: Sendable {
   }
 }
 
-// MARK: - Answers
-//
-// What JetStream's answers mean: its errors, acknowledgements, and messages that come as JSON.
-
-/// An error that JetStream answered with, or the lack of an answer.
+/// An error response from JetStream, or a missing response.
 struct JetStreamFailure: Error {
-  /// As in the server's errors.json; 0 without an answer.
+  /// The code from the NATS server's errors.json, or 0 if there was no response.
   var code: Int64
-  /// As in HTTP.
+  /// An HTTP-style status code.
   var status: Int64
   var text: String
 
@@ -68,25 +64,25 @@ struct JetStreamFailure: Error {
     JetStreamFailure(code: 0, status: 503, text: reason)
   }
 
-  /// There is a stream of that name, kept in another way.
+  /// A stream with this name exists with a different configuration.
   static let exists: Int64 = 10058
   static let noMessage: Int64 = 10037
-  /// Fewer servers than replicas: some may still be starting.
+  /// There are fewer servers than replicas. Some may still be starting.
   static let noPeers: Int64 = 10005
 
-  /// The message had no effect, because the same one (10158) or another for that place (10164) is on its way to the
-  /// other servers, and may yet fail.
+  /// The message had no effect, because a duplicate (10158) or another message with the same expected sequence number
+  /// (10164) is being replicated and may still fail.
   var isPassing: Bool { code == 10158 || code == 10164 }
 
   var meaning: ReplicatedLogError {
     switch code {
-    // Wrong last sequence, of the stream or the subject.
+    // The expected last sequence number of the stream or subject was wrong.
     case 10071: .sequenceMoved
     case _ where isPassing: .undecided(text)
     case 10059: .noLog
-    // One is starting, or away: it passes.
+    // A server is starting or unreachable, which is temporary.
     case Self.noPeers: .undecided(text)
-    // Limits of the account, the server or the stream, held against a message before the other servers get it.
+    // A limit of the account, server or stream was reached. NATS checks these before it replicates a message.
     case 10002, 10023, 10028, 10047: .full(limitReached ?? text)
     case 10077 where text.hasPrefix("maximum"): .full(text)
     default: status >= 500 ? .undecided(text) : .refused(limitReached ?? text)
@@ -99,15 +95,15 @@ enum JetStreamHeader {
   static let expectedStream = "Nats-Expected-Stream"
   static let expectedLast = "Nats-Expected-Last-Sequence"
   static let expectedLastOfSubject = "Nats-Expected-Last-Subject-Sequence"
-  /// As NATS' own key-value buckets say it, so that its tools show what is gone.
+  /// The header that NATS key-value buckets use, so that NATS tools display deletions correctly.
   static let operation = "KV-Operation"
   static let removal = "DEL"
-  /// More than all of them together.
+  /// An upper bound on the total size of these headers.
   static let bytesMax = 4096
 }
 
 enum JetStreamAnswer {
-  /// What an answer says, or the error in it.
+  /// Returns the response's document, or the error that it contains.
   static func parse(_ payload: ByteBuffer) -> Result<JSONValue, JetStreamFailure> {
     guard let document = try? JSONValue.parse(payload) else {
       return .failure(.silence("the JetStream response is not valid JSON"))
@@ -120,7 +116,7 @@ enum JetStreamAnswer {
     )
   }
 
-  /// The number that an acknowledged message got in `stream`.
+  /// Returns the sequence number from an acknowledgement by `stream`.
   static func acknowledged(_ payload: ByteBuffer, by stream: String)
     -> Result<UInt64, JetStreamFailure>
   {
@@ -131,7 +127,7 @@ enum JetStreamAnswer {
     }
   }
 
-  /// The message in an answer to `STREAM.MSG.GET`; nil if it has another form than expected.
+  /// Decodes a response to `STREAM.MSG.GET`. Returns nil if its format is unexpected.
   static func message(in answer: JSONValue, _ names: JetStreamNames) -> LoggedMessage? {
     guard let message = answer["message"], let number = message["seq"]?.asInteger,
       let subject = message["subject"]?.asString,
@@ -152,7 +148,6 @@ enum JetStreamAnswer {
 }
 
 extension LoggedMessage {
-  /// A message as a server sends it.
   init(_ message: borrowing NatsMessage, sequence: UInt64, subject: String) {
     self.init(
       sequence: sequence, subject: subject, messageID: message.header(JetStreamHeader.messageID),
@@ -162,7 +157,7 @@ extension LoggedMessage {
 }
 
 extension NatsExchange {
-  /// Asks JetStream's API: a JSON document for another.
+  /// Sends a request to JetStream's JSON API.
   func call(
     _ operation: String, _ body: JSONValue, maxWait: Duration,
     reply: @escaping @Sendable (Result<JSONValue, JetStreamFailure>) -> Void

@@ -4,20 +4,18 @@ import Wire
 public struct JetStreamSettings: Sendable {
   public var address: NatsAddress
   public static let nameBytesMax = 64
-  /// The cluster's; see `isName`. Clusters of different names share NATS without meeting.
+  /// The cluster's name; see `isName`. Clusters with different names can share the NATS servers.
   public var name: String
-  /// How many servers hold each log, 1 to 5. What most of them have synced is acknowledged.
+  /// The replication factor, from 1 to 5. A write is acknowledged once a majority of the replicas has synced it.
   public var replicas = 3
-  /// Runs also with servers that acknowledge before they sync, or do not say: a loss of power may then cost
-  /// acknowledged records.
+  /// Accepts servers that do not confirm that they sync each write. A power failure may then lose acknowledged records.
   public var allowsUnsynced = false
   public init(address: NatsAddress, name: String) {
     self.address = address
     self.name = name
   }
 
-  /// Whether a cluster may have this name, which is part of those of JetStream's streams and subjects: 1 to 64 of a-z,
-  /// 0-9 and -.
+  /// Whether `text` is a valid cluster name: 1 to 64 characters from a-z, 0-9 and `-`.
   public static func isName(_ text: some StringProtocol) -> Bool {
     1...nameBytesMax ~= text.utf8.count
       && text.utf8.allSatisfy { byte in
@@ -29,9 +27,9 @@ public struct JetStreamSettings: Sendable {
   }
 }
 
-/// Names of ours as NATS knows them: everything of a cluster begins with its name.
+/// Maps log names and subjects to NATS names, which are prefixed with the cluster's name.
 struct JetStreamNames: Sendable {
-  /// Of streams; a cluster's name holds no _, so that none is the beginning of another.
+  /// A cluster name cannot contain `_`, so one cluster's prefix never matches another cluster's streams.
   let streamPrefix: String
   let subjectPrefix: String
 
@@ -44,7 +42,7 @@ struct JetStreamNames: Sendable {
     subjectPrefix = "millrace.\(cluster)."
   }
 
-  /// Whose a stream is; nil if it is no cluster's.
+  /// Returns the cluster that owns `stream`, or nil if it is not a Millrace stream.
   static func cluster(ofStream stream: String) -> String? {
     let parts = stream.split(separator: "_", maxSplits: 2)
     guard parts.count == 3, parts[0] == "millrace", JetStreamSettings.isName(parts[1]) else {
@@ -63,7 +61,7 @@ struct JetStreamNames: Sendable {
 
   func ownSubject(_ subject: String) -> String { String(subject.dropFirst(subjectPrefix.count)) }
 
-  /// A stream's, for the servers.
+  /// The JetStream stream configuration for `log`.
   func configuration(
     of log: ReplicatedLogName, _ settings: ReplicatedLogSettings, replicas: Int
   ) -> JSONValue {
@@ -76,23 +74,21 @@ struct JetStreamNames: Sendable {
   }
 }
 
-// MARK: - Where NATS is
-//
-// Where NATS is, and who we are there.
+// The addresses of the NATS servers, and the credentials for them.
 
 public struct NatsAddress: Sendable {
-  /// URLs: `nats://host:4222`, or `tls://…`. One that answers is enough: it tells of the others.
+  /// URLs such as `nats://host:4222` or `tls://…`. One reachable server is enough to discover the others.
   public var servers: [String]
   public var user: (name: String, password: String)?
-  /// A file with a token and a key, as `nsc` makes it.
+  /// A credentials file with a JWT and a key, as created by `nsc`.
   public var credentialsFile: String?
-  /// Certificates in PEM that are trusted in place of the system's.
+  /// A PEM file with CA certificates that replace the system's.
   public var authorityFile: String?
-  /// Our certificate and its key, in PEM.
+  /// The PEM files of the client certificate and its key.
   public var certificateFiles: (chain: String, key: String)?
   public init(servers: [String]) { self.servers = servers }
 
-  /// TLS is used if anything here asks for it.
+  /// Whether any setting requires TLS.
   var isSecure: Bool {
     authorityFile != nil || certificateFiles != nil || servers.contains { $0.hasPrefix("tls://") }
   }

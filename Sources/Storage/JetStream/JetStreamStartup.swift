@@ -3,10 +3,10 @@ import Glibc
 import NIOCore
 import Wire
 
-/// Why a node cannot start on these servers, and what to do about it: sentences for the operator.
+/// Why a node cannot start on these servers, with a suggested fix for the operator.
 public struct JetStreamStartError: Error, Sendable, CustomStringConvertible {
   public var description: String
-  /// It may pass by itself, as when the servers start at the same time as we.
+  /// Whether retrying may help, for example if the servers are still starting.
   var mayPass = false
 }
 
@@ -18,7 +18,7 @@ extension JetStreamLogs {
     try connect(settings, maxWait: patience)
   }
 
-  /// Connects to the servers and checks them, again and again for up to `maxWait` if they are not ready. Blocks.
+  /// Connects to the servers and checks them, and retries for up to `maxWait` while they are not ready. Blocks.
   public static func connect(_ settings: JetStreamSettings, maxWait: Duration = .seconds(20))
     throws(JetStreamStartError) -> JetStreamLogs
   {
@@ -51,7 +51,7 @@ extension JetStreamLogs {
 }
 
 private enum JetStreamStartup {
-  /// 4 MiB for the records of one request, what a frame says of them, and room to grow.
+  /// Allows for 4 MiB of records per request, the frame's overhead and future growth.
   static let messageBytesNeeded = 8 << 20
 
   static func connect(
@@ -88,7 +88,7 @@ private enum JetStreamStartup {
     }
   }
 
-  /// Returns what the operator should know all the same.
+  /// Returns notices about problems that do not prevent startup.
   private static func check(_ connection: NatsConnection, _ settings: JetStreamSettings)
     throws(JetStreamStartError) -> [String]
   {
@@ -111,7 +111,7 @@ private enum JetStreamStartup {
           account.
           """)
     case .success(let answer):
-      // Level 1 came with 2.11, whose batched reads we need.
+      // API level 1 is NATS 2.11, which added batched reads.
       guard answer["api"]?["level"]?.asInteger ?? 0 >= 1 else {
         throw JetStreamStartError(
           description:
@@ -144,7 +144,7 @@ private enum JetStreamStartup {
     )
   }
 
-  /// Makes sure that a log can be kept on as many servers as asked for.
+  /// Creating the health log also proves that the servers support the configured number of replicas.
   private static func makeHealthLog(
     by connection: NatsConnection, _ settings: JetStreamSettings, _ names: JetStreamNames
   ) throws(JetStreamStartError) {
@@ -185,28 +185,28 @@ private enum JetStreamStartup {
   }
 }
 
-/// Whether the servers sync what they acknowledge, as far as they say so.
+/// The servers' responses about whether they sync writes before acknowledging them.
 struct JetStreamSync {
   static let question = "$SYS.REQ.SERVER.PING.JSZ"
 
-  /// How many servers with JetStream the cluster has; 0: none has said so.
+  /// The number of servers with JetStream, or 0 if none has reported it.
   private(set) var servers = 0
-  /// Nobody answered in time, not even that the question is not for this account: busy servers, and others come.
+  /// True if not even an error was received in time, which suggests that the servers are busy.
   private var isSilent = true
   private var syncing: [String] = []
-  /// These acknowledge first and sync within two minutes.
+  /// Servers that acknowledge first and sync within two minutes.
   private var unsynced: [String] = []
-  /// JetStream is off there, so that they keep and acknowledge nothing.
+  /// Servers on which JetStream is disabled.
   private var off: [String] = []
 
-  /// Asks all servers for their configuration. It belongs to the system's account, which has to lend us the question.
+  /// Requests the configuration of all servers. The system account must export that service to this account.
   init(of connection: NatsConnection) throws(NatsFault) {
     let maxWait = Duration.seconds(2)
     var found = Self()
     try connection.ask(Self.question, Self.options, within: maxWait) { answer in
       found.add(answer)
       if answer.status != nil || found.isAlone { return .zero }
-      // Those where JetStream is off are not among the servers that the others count.
+      // Wait briefly for servers without JetStream, which the reported count does not include.
       return found.hasHeardAll ? .milliseconds(250) : maxWait
     }
     self = found
@@ -219,7 +219,7 @@ struct JetStreamSync {
   private var isAlone = false
   private var hasHeardAll: Bool { servers > 0 && syncing.count + unsynced.count >= servers }
 
-  /// How many servers with JetStream one of them counts; nil if it is off there.
+  /// The number of JetStream servers that one server reports, or nil if JetStream is disabled on it.
   static func count(in data: JSONValue) -> Int? {
     guard data["config"] != nil, data["disabled"]?.asBool != true else { return nil }
     return Int(data["meta_cluster"]?["cluster_size"]?.asInteger ?? 1)
@@ -231,7 +231,7 @@ struct JetStreamSync {
       let data = document["data"], let config = data["config"]
     else { return }
     let name = document["server"]?["name"]?.asString ?? "?"
-    // Where JetStream is off the configuration is empty, whatever the file says.
+    // A server on which JetStream is disabled reports an empty configuration, regardless of its file.
     guard let count = Self.count(in: data) else { return off.append(name) }
     isAlone = data["meta_cluster"] == nil
     servers = max(servers, count)
@@ -242,10 +242,10 @@ struct JetStreamSync {
     }
   }
 
-  /// Others may answer at another time.
+  /// Whether a retry may receive other responses.
   var mayPass: Bool { isSilent || servers == 0 && !off.isEmpty }
 
-  /// What is wrong with them, or nil.
+  /// Why the servers cannot be relied on to sync, or nil.
   var complaint: String? {
     if !unsynced.isEmpty {
       return """
@@ -270,7 +270,6 @@ struct JetStreamSync {
     return nil
   }
 
-  /// Servers that keep nothing.
   var remarksOnOff: [String] {
     off.isEmpty
       ? []
@@ -283,7 +282,7 @@ struct JetStreamSync {
       ]
   }
 
-  /// Servers that were away and must be believed.
+  /// A notice if some servers did not respond, so that their setting is unknown.
   var remarks: [String] {
     syncing.count >= servers
       ? []
@@ -291,20 +290,16 @@ struct JetStreamSync {
   }
 }
 
-// MARK: - Jet stream room
-//
-// How much more the servers can keep, as far as they say so.
-
-/// Bytes are those of files, so that a log counts once for each server that keeps it.
+/// The free capacity that the servers report. Sizes are bytes on disk, so a log counts once per replica.
 public struct JetStreamRoom: Sendable, Equatable {
-  /// Left on each server that said so.
+  /// The free bytes of each server that responded.
   public var servers: [Int] = []
-  /// Left to our account; nil: as much as the servers have.
+  /// The free bytes of the account, or nil if it has no limit.
   public var account: Int?
-  /// How many logs more the account may have; nil: any number.
+  /// The number of logs that the account can still create, or nil if it has no limit.
   public var logs: Int?
 
-  /// What speaks against keeping `bytes` more, in `logs` logs, each on `replicas` servers; nil: nothing that is known.
+  /// Returns why `logs` more logs with `bytes` in total do not fit on `replicas` servers, or nil if no limit is known.
   public func complaint(bytes: Int, logs: Int, replicas: Int) -> String? {
     if let left = self.logs, logs > left {
       return "\(logs) logs are needed, but this NATS account can create only \(left) more"
@@ -323,7 +318,7 @@ public struct JetStreamRoom: Sendable, Equatable {
 }
 
 extension JetStreamLogs {
-  /// Asks the servers; what none tells is left out. Blocks for some seconds at most.
+  /// Measures the free capacity, omitting limits that are not reported. Blocks for a few seconds at most.
   public func room() -> JetStreamRoom {
     var room = JetStreamRoom()
     let connection = writing.connection

@@ -1,17 +1,18 @@
-// The log store of a cluster: each shard is a replicated log that its one owner writes.
+// The log store of a cluster, in which each shard is a replicated log with a single writer.
 import Synchronization
 import Wire
 
-/// What a shard holds is known once it is opened here, so `recovered` is empty, and only an owner may read.
+/// A shard's state is known only after it is opened here, so `recovered` is empty and only the owner can read.
 public final class JetStreamStore: LogStore {
   private let logs: any ReplicatedLogs
   private let options: JetStreamOptions
   private let loops: [Confined<StoreLoop>]
   private let counters = JetStreamCounters()
 
-  /// - Parameter loops: one or more; shard `s` lives on `loops[s % loops.count]`.
-  /// - Parameter readers: where history is checked, one for each loop; the loops themselves will do.
-  /// - Parameter random: for names of messages, which no other node or run may use: seed it from the system.
+  /// - Parameter loops: at least one. Shard `s` belongs to `loops[s % loops.count]`.
+  /// - Parameter readers: one executor per loop that verifies fetched frames. The loops themselves may be used.
+  /// - Parameter random: generates message IDs, which must be unique across nodes and restarts. Seed it from the
+  ///   system.
   public init(
     _ logs: any ReplicatedLogs, options: JetStreamOptions, loops: [any Executor],
     readers: [any Executor], time: any TimeSource, random: Random
@@ -68,8 +69,8 @@ public final class JetStreamStore: LogStore {
     open.trim(before: before, epoch: epoch)
   }
 
-  /// Whole stretches of messages, of about 256 KiB each; of a quarter of the policy's bytes or an eighth of its age if
-  /// that is less. A log of many GiB has longer ones: a four-thousandth of it.
+  /// Records expire in whole index ranges of about 256 KiB, or a quarter of the size limit or an eighth of the age
+  /// limit if that is less. In a log of many GiB, a range is about 1/4000 of the log.
   public func expired(_ shard: ShardID, policy: Retention, now: Timestamp) -> Offset? {
     loop(of: shard).value.shards[shard]?.expired(policy, now: now)
   }
@@ -98,7 +99,7 @@ public final class JetStreamStore: LogStore {
     let loop = loop(of: shard)
     guard let open = loop.value.shards[shard] else { return loop.executor.execute(reply) }
     open.release {
-      // Later: somebody may wait to open it again, and comes first.
+      // Deferred, so that a caller that is waiting to reopen the shard runs first.
       loop.executor.execute {
         loop.value.forget(shard)
         reply()
@@ -157,11 +158,11 @@ public final class JetStreamStore: LogStore {
 }
 
 extension LogError {
-  /// It was let go of; under which epoch another node has it now is not known here.
+  /// The shard is not open on this node, and the epoch of its current owner is unknown.
   static let notOpen = LogError.fenced(by: Epoch(0))
 }
 
-/// The shards of one event loop, and what they share.
+/// The shards of one event loop, and the state that they share.
 final class StoreLoop {
   let logs: any ReplicatedLogs
   let options: JetStreamOptions
@@ -172,9 +173,9 @@ final class StoreLoop {
   var random: Random
   private(set) var shards: [ShardID: ReplicatedShard] = [:]
   private(set) var isClosing = false
-  /// What this node wrote last.
+  /// The frames that this node wrote most recently.
   var recent: FrameCache
-  /// What was read from the servers last.
+  /// The frames that were most recently fetched from the servers.
   var history: FrameCache
 
   init(
@@ -203,7 +204,7 @@ final class StoreLoop {
     return shard
   }
 
-  /// Lets go of a shard that was released, unless it was opened again meanwhile.
+  /// Discards a released shard, unless it has been reopened.
   func forget(_ id: ShardID) {
     guard let shard = shards[id], shard.isAtRest else { return }
     shard.reader.failReaders(.notOpen)
@@ -223,7 +224,7 @@ final class StoreLoop {
     removeLog(of: id, pace: RetryPace(seed: random.next()), triesLeft: 30)
   }
 
-  /// What is left after a long outage is for whoever compares the logs with the catalog.
+  /// A log that remains after a long outage is found later, when the logs are compared with the catalog.
   private func removeLog(of shard: ShardID, pace: RetryPace, triesLeft: Int) {
     let loop = Confined(self, to: executor)
     logs.remove(ShardLogNames(shard).log, on: executor) { result in
@@ -237,7 +238,7 @@ final class StoreLoop {
     }
   }
 
-  /// Releases every shard, in the order of their ids.
+  /// Releases all shards in the order of their IDs.
   func close(_ done: @escaping () -> Void) {
     precondition(!isClosing, "a store is closed once")
     isClosing = true
@@ -254,32 +255,30 @@ final class StoreLoop {
   }
 }
 
-// MARK: - Options
-//
-// Sizes and times of the store over replicated logs.
+// The size limits and timeouts of `JetStreamStore`.
 
 public struct JetStreamOptions: Sendable {
-  /// The largest frame; a message of the servers' must hold it.
+  /// The size of the largest frame, which must fit into one NATS message.
   public var frameBytesMax = 4 << 20
-  /// A message takes no further frame above this. Measured: 256 KiB bring three quarters of what 1 MiB does, and an
-  /// answer in a quarter of the time.
+  /// The limit for batching frames into one message. In measurements, 256 KiB gave three quarters of the throughput of
+  /// 1 MiB at a quarter of the latency.
   public var messageBytes = 256 << 10
-  /// Bytes that may be queued for one shard, and for all together.
+  /// The limits on queued bytes, per shard and in total.
   public var shardQueueBytesMax = 16 << 20
   public var queueBytesMax = 256 << 20
-  /// What an owner must know is written down whenever so much of the log would have to be read without it.
+  /// A state snapshot is written after this many bytes, which limits how much the next owner must replay.
   public var stateEveryBytes = 64 << 20
-  /// Or whenever so much was trimmed that waits for it before the servers may let go of it.
+  /// A snapshot is also written once this many trimmed bytes cannot be purged without one.
   public var stateAfterTrimBytes = 4 << 20
-  /// Recent frames and history in memory, each, over all shards.
+  /// The total sizes of the caches of written frames and of fetched frames.
   public var recentBytesMax = 64 << 20
   public var historyBytesMax = 64 << 20
-  /// History is read in pieces of this size.
+  /// The size of each fetch from the servers.
   public var fetchBytes = 4 << 20
-  /// When it is unknown for so long whether a message was appended, the shard is given up until it is opened again.
-  /// JetStream itself needs up to 9 s to replace a leader.
+  /// If an append's outcome is unknown for this long, the shard fails until it is reopened. JetStream needs up to 9
+  /// seconds to replace a leader.
   public var lostAfter = Duration.seconds(20)
-  /// An owner that writes nothing looks so often whether another one has taken its log.
+  /// The interval at which an idle owner checks whether it has been fenced.
   public var lookEvery = Duration.seconds(2)
   public init() {}
 }

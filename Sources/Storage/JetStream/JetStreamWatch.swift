@@ -1,29 +1,28 @@
-// Everything that comes to a log, in order: a consumer in the servers' memory, made anew where the last one broke off.
+// Delivers a log's messages in order through an ephemeral consumer, which it recreates after any failure.
 import NIOCore
 import Synchronization
 import Wire
 
 final class JetStreamWatch: Sendable {
-  /// One consumer's life.
+  /// The state of one consumer.
   private struct Run {
     var id: UInt64
     var subscription: NatsSubscription?
     var inbox = ""
     var consumer = ""
-    /// Messages that it has sent.
+    /// The number of messages that the consumer has delivered.
     var delivered: UInt64 = 0
-    /// Of those it was asked for.
+    /// The number of messages that remain of the current pull request.
     var expected = 0
     var heard: Duration
   }
   private struct State {
-    /// Number of the last message that was handed over.
+    /// The sequence number of the last message that was passed to `receive`.
     var last: UInt64 = 0
     var run: Run
   }
-  /// Asked for at a time; more are asked for when these have come.
+  /// The number of messages per pull request. The next request is sent once all of them have arrived.
   private static let batch = 1000
-  /// The consumer says so often that it is there.
   private static let heartbeat = Duration.seconds(1)
   private static let maxWait = Duration.seconds(3)
 
@@ -34,7 +33,7 @@ final class JetStreamWatch: Sendable {
   private let receive: @Sendable (LoggedMessage) -> Void
   private let state = Mutex(State(run: Run(id: 0, heard: .zero)))
 
-  /// `receive` is called on threads of the library's, one after another.
+  /// `receive` is called serially on the threads of libnats.
   init(
     of stream: String, _ names: JetStreamNames, by exchange: NatsExchange, clock: any Executor,
     receive: @escaping @Sendable (LoggedMessage) -> Void
@@ -46,7 +45,7 @@ final class JetStreamWatch: Sendable {
     self.receive = receive
   }
 
-  /// Goes on until the exchange is closed.
+  /// Runs until the exchange is closed.
   func begin() {
     exchange.whenConnectedAgain { [self] in restart(nil) }
     restart(nil)
@@ -62,7 +61,7 @@ final class JetStreamWatch: Sendable {
     }
   }
 
-  /// Makes a consumer that goes on behind the last message, in place of `old`; nil: of whatever there is.
+  /// Replaces the consumer `old`, or any current one if that is nil, with one that resumes after the last message.
   private func restart(_ old: UInt64?) {
     let now = SystemTime().monotonic
     let begun = state.withLock { state -> (id: UInt64, last: UInt64)? in
@@ -109,7 +108,6 @@ final class JetStreamWatch: Sendable {
     }
   }
 
-  /// Asks for the next messages.
   private func pull(_ id: UInt64) {
     let run = state.withLock { state -> Run? in
       guard state.run.id == id else { return nil }
@@ -138,7 +136,7 @@ final class JetStreamWatch: Sendable {
       state.withLock { if $0.run.id == id { $0.run.heard = now } }
       switch status {
       case 100: step = .wait
-      // The time of the last question is over.
+      // The pull request has expired.
       case 408: step = .pull
       default: step = .restart
       }
@@ -153,7 +151,7 @@ final class JetStreamWatch: Sendable {
         state.run.delivered += 1
         state.run.expected -= 1
         state.last = place.ofStream
-        // Within the lock: the next run's messages come on another thread.
+        // Called under the lock to preserve order, because the next consumer delivers on another thread.
         receive(logged)
         return state.run.expected == 0 ? .pull : .wait
       }
@@ -167,7 +165,7 @@ final class JetStreamWatch: Sendable {
     }
   }
 
-  /// Where a message stands, as the subject for its acknowledgement says (ADR-15 of NATS, in both its forms).
+  /// Parses a message's sequence numbers from its acknowledgement subject, in either format of NATS ADR-15.
   static func place(
     in reply: String?
   ) -> (ofStream: UInt64, ofConsumer: UInt64, behind: UInt64)? {

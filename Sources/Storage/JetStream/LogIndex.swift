@@ -3,37 +3,37 @@ import NIOCore
 import Wire
 
 package struct LogIndex: Equatable, Sendable {
-  /// Where a stretch of messages begins; it ends where the next one does.
+  /// The start of a range of messages, which ends where the next one starts.
   package struct Entry: Equatable, Sendable {
-    /// Of its first message.
+    /// The sequence number of the range's first message.
     var sequence: UInt64
-    /// Of its first record.
+    /// The offset of the range's first record.
     var offset: Offset
-    /// The timestamp of the last frame before the stretch. A message in which time steps back always starts a stretch,
-    /// and contributes its own newest timestamp. No frame is therefore newer than both ends of its stretch.
+    /// The timestamp of the last frame before the range. A message in which time steps back always starts a range, and
+    /// contributes its own newest timestamp. No frame is therefore newer than both ends of its range.
     var timeBefore: Timestamp
-    /// Bytes of all frames that were ever written before it.
+    /// The total size of all frames written before the range.
     var position: Int
   }
 
   static let entriesMax = 4096
-  /// A stretch has about this many bytes, and more once there are too many of them.
+  /// The initial size of a range in bytes. It doubles whenever the index exceeds `entriesMax`.
   static let strideMin = 256 << 10
 
   private(set) var entries: [Entry] = []
   private(set) var stride = strideMin
-  /// As last asked about: decides how finely stretches are cut.
+  /// The policy from the last call to `expired`, which can make ranges smaller.
   private var retention = Retention(age: nil, bytes: nil)
 
   package init() {}
 
-  /// - Parameter entries: in order.
+  /// - Parameter entries: must be sorted.
   package init(_ entries: [Entry], stride: Int) {
     self.entries = entries
     self.stride = stride
   }
 
-  /// Says that a message with records follows. It begins a stretch if the last one is long enough.
+  /// Records a message with records, which starts a new range if the last one is large or old enough.
   mutating func note(_ next: Entry, stepsBack: Bool = false) {
     if let last = entries.last, !stepsBack, next.timeBefore >= last.timeBefore {
       let bytes = next.position - last.position
@@ -54,27 +54,26 @@ package struct LogIndex: Equatable, Sendable {
     stride *= 2
   }
 
-  /// Lets go of the stretches that lie wholly below `earliest`.
+  /// Drops the ranges that are entirely below `earliest`.
   mutating func trim(before earliest: Offset, tail: Offset) {
     guard earliest < tail else { return entries = [] }
     let kept = entries.partitionIndex { $0.offset > earliest } - 1
     if kept > 0 { entries.removeFirst(kept) }
   }
 
-  /// The stretch that holds `offset`, which must not be below the first.
+  /// Returns the range that contains `offset`, which must not precede the first range.
   func stretch(holding offset: Offset) -> Entry {
     entries[entries.partitionIndex { $0.offset > offset } - 1]
   }
 
-  /// Where the stretch that holds `offset` ends; nil for the last one.
+  /// Returns the end of the range that contains `offset`, or nil for the last range.
   func end(ofStretchHolding offset: Offset) -> Offset? {
     let next = entries.partitionIndex { $0.offset > offset }
     return next < entries.count ? entries[next].offset : nil
   }
 
-  /// Advances `search` from `offset` over the stretches that need not be read: those that are entirely before its time
-  /// or entirely beyond its horizon.
-  /// - Returns: where reading continues, or nil at the end of the log.
+  /// Advances `search` from `offset` over the ranges that are entirely before its time or entirely beyond its horizon.
+  /// Returns the offset at which reading continues, or nil at the end of the log.
   func advance(_ search: inout TimeSearch, from offset: Offset, lastTimestamp: Timestamp) -> Offset?
   {
     for index in entries.indices.dropFirst(
@@ -89,14 +88,13 @@ package struct LogIndex: Equatable, Sendable {
     return nil
   }
 
-  /// The offset below which `policy` lets whole stretches go, or nil.
-  /// - Parameter end: where the last stretch ends.
+  /// The offset below which `policy` has expired whole ranges, or nil. `end` is the end of the last range.
   mutating func expired(_ policy: Retention, now: Timestamp, end: Entry) -> Offset? {
     retention = policy
     var cut: Offset?
     for index in entries.indices {
       let next = index + 1 < entries.count ? entries[index + 1] : end
-      // A stretch that was stamped in the future expires together with the next one.
+      // A range with future timestamps expires together with the next one.
       let start = entries[index].timeBefore
       let newest = start.isFarAhead(of: now) ? next.timeBefore : max(start, next.timeBefore)
       let isOld = policy.age.map { newest < now.earlier(by: $0) } ?? false

@@ -2,13 +2,13 @@
 import NIOCore
 import Wire
 
-/// One shard's log and the two subjects in it.
+/// The names of a shard's log and its two subjects.
 package struct ShardLogNames: Sendable {
   package static let prefix = "shard_"
   package var log: ReplicatedLogName
-  /// Of messages of frames.
+  /// The subject of messages with frames.
   package var frames: String
-  /// Of what a new owner must know.
+  /// The subject of state snapshots.
   package var states: String
 
   package init(_ shard: ShardID) {
@@ -18,7 +18,7 @@ package struct ShardLogNames: Sendable {
   }
 }
 
-/// Gives messages names that no other has: a run's random number, then a count.
+/// Generates unique message IDs from a random prefix and a counter.
 package struct MessageNames: Sendable {
   private static let mark = "mr1."
   private let run: String
@@ -35,15 +35,14 @@ package struct MessageNames: Sendable {
 }
 
 enum LogRequest: Sendable {
-  /// Whether the log was ever made.
+  /// Looks the log up in the `CreatedLogRegistry`.
   case wasMade
   case create
-  /// Notes that the log was made.
+  /// Adds the log to the `CreatedLogRegistry`.
   case noteMade
   case append(LogAppend)
-  /// The last message of the states' subject.
+  /// Reads the last message of the snapshot subject.
   case lastState
-  /// Messages from a number on, of states only if that is said.
   case read(from: UInt64, statesOnly: Bool)
   case wait(Duration)
 }
@@ -66,7 +65,7 @@ struct LogAppend: Sendable {
   var purpose = Purpose.upkeep
 }
 
-/// The answer to the request of the same kind.
+/// The reply to the corresponding `LogRequest`.
 enum LogReply: Sendable {
   case wasMade(Result<Bool, ReplicatedLogError>)
   case created(Result<Void, ReplicatedLogError>)
@@ -77,7 +76,7 @@ enum LogReply: Sendable {
   case waited
 }
 
-/// How long to wait before the same request again: longer each time, and never quite as long as others do.
+/// Exponential backoff in which each delay is randomized to between half and all of its nominal value.
 struct RetryPace: Sendable {
   private static let backoff = Backoff(from: .milliseconds(1), upTo: .seconds(1))
   private var random: Random

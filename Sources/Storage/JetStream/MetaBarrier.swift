@@ -1,17 +1,17 @@
 // A read barrier for the replicated catalog, which appends a marker and waits until the watch delivers it.
 import Wire
 
-/// Lives on one executor.
+/// Confined to one executor.
 final class MetaMarks {
   typealias Reply = @Sendable (Result<Void, MetaError>) -> Void
   private struct Waiter {
     var reply: Reply
-    /// This is its second mark.
+    /// Whether this waiter has already waited for one marker.
     var isAgain = false
   }
   private struct Mark {
     var waiters: [Waiter]
-    /// Once it is acknowledged.
+    /// Set once the marker is acknowledged.
     var sequence: UInt64?
   }
 
@@ -20,28 +20,28 @@ final class MetaMarks {
   private let name: String
   private var marks: [UInt64: Mark] = [:]
   private var numbered: UInt64 = 0
-  /// The one that is not acknowledged yet; who comes meanwhile shares the next.
+  /// The marker that is not acknowledged yet. Callers that arrive in the meantime share the next one.
   private var underWay: UInt64?
   private var waiting: [Waiter] = []
-  /// Number of the last message that came.
+  /// The sequence number of the last message from the watch.
   private(set) var heard: UInt64 = 0
-  /// How many there were behind it.
+  /// The number of messages that followed it in the log at that time.
   private var behind: UInt64 = 0
 
-  /// - Parameter name: differs from that of all others who append marks.
+  /// - Parameter name: a prefix for message IDs that is unique in the cluster.
   init(_ logs: any ReplicatedLogs, on place: any Executor, name: String) {
     self.logs = logs
     self.place = place
     self.name = name
   }
 
-  /// Replies when all that was appended before this call has come, or fails when that takes too long.
+  /// Replies once the watch has delivered everything that was appended before this call, or fails after a timeout.
   func catchUp(_ reply: @escaping Reply) {
     waiting.append(Waiter(reply: reply))
     if underWay == nil { next() }
   }
 
-  /// To be called with each message of the log, after it was taken in.
+  /// Must be called after each message from the watch has been applied.
   func heard(_ sequence: UInt64, behind: UInt64) {
     heard = max(heard, sequence)
     self.behind = behind
@@ -52,8 +52,8 @@ final class MetaMarks {
     let reached = marks.filter { $0.value.sequence.map { $0 <= heard } ?? false }.keys.sorted()
     for number in reached {
       if behind > 0, let waiters = marks[number]?.waiters {
-        // The log keeps the last change of each entry. One from before the mark that was replaced before it came here
-        // is seen by what replaced it, which is among those behind the mark: before the next mark, that is.
+        // Compaction may have replaced a change from before the marker with one after it. The replacement is then among
+        // the messages that followed the marker, so waiting for a second marker is sufficient.
         waiting += waiters.filter { !$0.isAgain }.map { Waiter(reply: $0.reply, isAgain: true) }
         marks[number]?.waiters = waiters.filter(\.isAgain)
       }
@@ -92,7 +92,7 @@ final class MetaMarks {
       if underWay == number { underWay = nil }
       reach()
       if underWay == nil { next() }
-    // One that was made a moment ago is not known to all servers.
+    // A log that was just created is not yet known to all servers.
     case .failure(.undecided), .failure(.noLog):
       let marks = Confined(self, to: place)
       place.schedule(after: .milliseconds(50)) { marks.value.send(number) }

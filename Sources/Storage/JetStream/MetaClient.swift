@@ -8,17 +8,17 @@ final class MetaClient {
 
   private struct Change {
     var subject: MetaSubject
-    /// nil removes it.
+    /// Nil for a deletion.
     var value: [UInt8]?
     var condition: MetaCondition
-    /// Appends also what changes nothing.
+    /// Whether to append the message even if it changes nothing.
     var isTouch = false
     var finish: Finish
     var deadline: ScheduledJob?
-    /// Of the message that may be under way; nil: there is none.
+    /// The ID of the message that may be in flight, if any.
     var messageID: String?
     var expected: UInt64 = 0
-    /// That message may have been appended without our hearing so.
+    /// Whether that message may have been appended without an acknowledgement.
     var isDoubtful = false
   }
 
@@ -26,16 +26,16 @@ final class MetaClient {
   private let contents: MetaContents
   private let place: any Executor
   private var random: Random
-  /// What the names of this one's messages begin with.
+  /// The prefix of this client's message IDs.
   private let name: String
   private let marks: MetaMarks
   private var changes: [UInt64: Change] = [:]
   private var numbered: UInt64 = 0
   private var messages: UInt64 = 0
-  /// Keys with a change of ours that was given up and may yet come.
+  /// Keys with a change that timed out here but may still be appended.
   private var doubtful: Set<MetaSubject> = []
   private var watchers: [String: @Sendable (MetaChange) -> Void] = [:]
-  /// What has come after this message is news.
+  /// Watchers are notified of the changes after this sequence number.
   private var openedAt: UInt64 = 0
   private var closing: (@Sendable () -> Void)?
 
@@ -68,8 +68,7 @@ final class MetaClient {
     }
   }
 
-  /// Servers that were started a moment ago, all of them, may take longer to find their leaders than anybody else has
-  /// to wait for them: a minute in all.
+  /// Retries for a minute in total, because servers that have all just started need longer to elect their leaders.
   private func catchUp(
     triesLeft: Int = 4, _ reply: @escaping @Sendable (Result<Void, MetaError>) -> Void
   ) {
@@ -82,7 +81,7 @@ final class MetaClient {
     }
   }
 
-  /// Finishes what has begun, and takes nothing more.
+  /// Completes the pending changes and rejects new requests.
   func close(_ reply: @escaping @Sendable () -> Void) {
     closing = reply
     watchers = [:]
@@ -95,8 +94,6 @@ final class MetaClient {
     reply()
   }
 }
-
-// MARK: Reading
 
 extension MetaClient {
   func watch(_ bucket: String, _ changed: @escaping @Sendable (MetaChange) -> Void) {
@@ -116,7 +113,7 @@ extension MetaClient {
       if case .failure(let error) = result { return reply(.failure(error)) }
       let entry = client.contents[subject]
       guard client.doubtful.contains(subject) else { return reply(.success(entry)) }
-      // The same once more, under a new number: what expects the old one cannot be appended from then on.
+      // Rewrite the current value. Its new revision makes the precondition of the delayed change fail.
       let condition = entry?.value == nil ? .absent : MetaCondition.at(Revision(entry!.sequence))
       client.change(subject, to: entry?.value, if: condition, isTouch: true) { result in
         switch result {
@@ -130,13 +127,13 @@ extension MetaClient {
     }
   }
 
-  /// Takes in a message of the log.
+  /// Applies a message from the watch.
   private func hear(_ message: LoggedMessage) {
     defer { marks.heard(message.sequence, behind: message.behind) }
     guard let subject = MetaSubject(parsing: message.subject) else { return }
     let value = message.isRemoval ? nil : Array(message.payload.readableBytesView)
     contents.learn(subject, Entry(sequence: message.sequence, value: value))
-    // Else a change of our own that came after it was acknowledged first.
+    // Skip the notification if a later change by this node has already been acknowledged.
     if contents[subject]?.sequence == message.sequence {
       let revision = Revision(message.sequence)
       watchers[subject.bucket]?(MetaChange(key: subject.key, value: value, revision: revision))
@@ -147,8 +144,6 @@ extension MetaClient {
     }
   }
 }
-
-// MARK: Changing
 
 extension MetaClient {
   func change(
@@ -167,7 +162,7 @@ extension MetaClient {
     decide(number, isCaughtUp: false)
   }
 
-  /// Holds a change against what is known; what speaks against it must be the newest.
+  /// Checks a change against the local copy. The copy must be up to date before a change is rejected or skipped.
   private func decide(_ number: UInt64, isCaughtUp: Bool) {
     guard var change = changes[number] else { return }
     let entry = contents[change.subject]
@@ -230,11 +225,11 @@ extension MetaClient {
     }
   }
 
-  /// Something was appended to the key since an attempt without an answer: that attempt, or another's change.
+  /// The key changed after an unacknowledged attempt, either through that attempt or through another node.
   private func resolve(_ number: UInt64) {
     marks.catchUp { [own] result in
-      // Had ours come, it would have ended the change. It may have come and been replaced before we saw it; either way
-      // it cannot come any more.
+      // If the watch had delivered our message, the change would have ended. The message may have been compacted away
+      // before delivery, so the outcome is unknown, but it can no longer be appended.
       let reason: MetaError = .undecided("the entry was modified concurrently")
       switch result {
       case .success: own.value.end(number, .failure(reason))
@@ -259,15 +254,13 @@ extension MetaClient {
   }
 }
 
-// MARK: - Subjects
-//
-// Where an entry of the metadata store stands in its log: a subject for each key.
+// The NATS subject of a catalog entry.
 
 struct MetaSubject: Hashable {
   var bucket: String
   var key: String
 
-  /// `meta.<bucket>.<key>`; whatever would mean something in a subject is written as % and two hex digits.
+  /// `meta.<bucket>.<key>`, with the special characters of both parts percent-encoded.
   var text: String { "meta.\(Self.escape(bucket)).\(Self.escape(key))" }
 
   init(_ bucket: String, _ key: String) {
@@ -276,7 +269,7 @@ struct MetaSubject: Hashable {
     self.key = key
   }
 
-  /// nil for subjects that are no entry's.
+  /// Returns nil if the subject does not belong to an entry.
   init?(parsing text: String) {
     let tokens = text.split(separator: ".", omittingEmptySubsequences: false)
     guard tokens.count == 3, tokens[0] == "meta", let bucket = Self.unescape(tokens[1]),

@@ -1,6 +1,4 @@
-// The client library of NATS behind one small door: publish, hear what comes to one inbox, know when it is cut off.
-//
-// Nothing else of libnats is used, and nobody else calls it, so that a client of another make can take its place.
+// A minimal wrapper for libnats. No other file calls the library, so that it can be replaced.
 import CNats
 import Glibc
 import NIOCore
@@ -9,20 +7,20 @@ import Wire
 
 struct NatsFault: Error, Sendable {
   var reason: String
-  /// The same again will not do: who logs in is refused, or a file is not what it should be.
+  /// Whether retrying cannot help, for example after a rejected login or with an invalid certificate file.
   var isFinal = false
 }
 
-/// Hears of a connection; called on the library's threads.
+/// Receives connection events on the threads of libnats.
 protocol NatsConnectionDelegate: AnyObject, Sendable {
-  /// What was on its way is lost, or its answer is.
+  /// Requests in flight, or their responses, are lost.
   func disconnected()
   func connectedAgain()
-  /// The library has given it up, or was told to.
+  /// The connection is closed permanently, by libnats or by `close`.
   func closed()
 }
 
-/// A message that came; it goes when the one who hears of it returns.
+/// A received message, which is valid only during the callback that receives it.
 struct NatsMessage: ~Copyable {
   private let pointer: OpaquePointer
   fileprivate init(_ pointer: OpaquePointer) { self.pointer = pointer }
@@ -37,10 +35,10 @@ struct NatsMessage: ~Copyable {
     return String(cString: value)
   }
 
-  /// A code as in HTTP, which a message of the servers' own may carry in place of content.
+  /// The HTTP-style status code of a control message from the servers.
   var status: Int? { header("Status").flatMap { Int($0) } }
 
-  /// A copy.
+  /// A copy of the payload.
   var payload: ByteBuffer {
     let count = Int(natsMsg_GetDataLength(pointer))
     guard count > 0, let bytes = natsMsg_GetData(pointer) else { return ByteBuffer() }
@@ -48,22 +46,22 @@ struct NatsMessage: ~Copyable {
   }
 }
 
-/// One connection to some server of a cluster, made anew as often as it breaks.
+/// A connection to any server of a NATS cluster, which reconnects automatically.
 ///
-/// `@unchecked`: owns a connection's pointer, which libnats guards by locks of its own.
+/// `@unchecked` because it owns a pointer that libnats protects with its own locks.
 final class NatsConnection: @unchecked Sendable {
-  /// Called on a thread of the library's: it may only copy and hand over.
+  /// Called on a libnats thread, so it should only copy the message and pass it on.
   typealias Receive = @Sendable (borrowing NatsMessage) -> Void
 
-  /// Before 3.6 (Debian 12 has 3.4) libnats crashes when a subscription's memory goes in the moment in which its reader
-  /// has a message for it in hand (nats.c #637). So it stays until so many others have ended.
+  /// Before 3.6 (Debian 12 has 3.4), libnats crashes if a subscription is freed while its reader holds a message for it
+  /// (nats.c #637). A subscription is therefore freed only after this many others have ended.
   private static let endedMax = 64
 
   private let connection: OpaquePointer
   private let link: NatsLink
   private let ended = Mutex<[NatsSubscription.Pointer]>([])
 
-  /// Connects; blocks for some seconds at most. The delegate is kept until `close`.
+  /// Blocks for a few seconds at most. The delegate is retained until `close`.
   init(_ address: NatsAddress, name: String, _ delegate: any NatsConnectionDelegate)
     throws(NatsFault)
   {
@@ -72,13 +70,12 @@ final class NatsConnection: @unchecked Sendable {
   }
 
   deinit {
-    // Its reader has ended behind this.
+    // Closing stops the reader thread, which makes it safe to free the subscriptions.
     natsConnection_Close(connection)
     for subscription in ended.withLock({ $0 }) { natsSubscription_Destroy(subscription.value) }
     natsConnection_Destroy(connection)
   }
 
-  /// Nothing more comes to it.
   fileprivate func end(_ subscription: NatsSubscription.Pointer) {
     natsSubscription_Unsubscribe(subscription.value)
     let oldest = ended.withLock { ended in
@@ -88,30 +85,28 @@ final class NatsConnection: @unchecked Sendable {
     if let oldest { natsSubscription_Destroy(oldest.value) }
   }
 
-  /// Nothing is heard any more, soon.
+  /// Callbacks stop shortly afterwards.
   func close() { natsConnection_Close(connection) }
 
-  /// As far as was heard. The library would say so itself, but holds its lock for seconds while it looks for a server,
-  /// and event loops ask.
+  /// Tracked here because libnats holds its lock for seconds while it reconnects, which would block event loops.
   var isConnected: Bool { link.isUp.load(ordering: .relaxed) }
 
-  /// The largest message that the server takes, in bytes with its headers.
+  /// The server's maximum message size, including headers.
   var messageBytesMax: Int { Int(natsConnection_GetMaxPayload(connection)) }
 
-  /// Hands a message to the connection. That it was sent, or arrived, is not said.
-  /// - Parameter payload: the parts of it, one behind another; copied once here.
+  /// Publishes the concatenated buffers, which are copied once. Success does not mean that the message was sent.
   func publish(
     _ payload: [ByteBuffer], to subject: String, replyTo reply: String?,
     headers: [(name: String, value: String)] = []
   ) throws(NatsFault) {
-    // The library would keep it, and send it when nobody expects it any more.
+    // While disconnected, libnats would buffer the message and send it after the caller has timed out.
     guard isConnected else { throw NatsFault(reason: "there is no connection to NATS") }
     let count = payload.reduce(0) { $0 + $1.readableBytes }
     guard let length = CInt(exactly: count) else {
       throw NatsFault(reason: "a message of \(count) bytes is too large")
     }
     var created: OpaquePointer?
-    // Without data the library leaves room for it.
+    // With a nil data pointer, libnats allocates the payload without filling it.
     try check(natsMsg_Create(&created, subject, reply, nil, length))
     guard let message = created else { throw NatsFault(reason: "out of memory") }
     defer { natsMsg_Destroy(message) }
@@ -129,13 +124,13 @@ final class NatsConnection: @unchecked Sendable {
 }
 
 extension NatsConnection {
-  /// To be called before anything else here: the library is not linked.
+  /// Must be called before any other use, because libnats is loaded at run time.
   static func loadLibrary() throws(NatsFault) {
     guard let complaint = millrace_load_nats() else { return }
     throw NatsFault(reason: String(cString: complaint), isFinal: true)
   }
 
-  /// A subject that nobody else uses, for answers.
+  /// Returns a unique subject for responses.
   static func makeInbox() throws(NatsFault) -> String {
     var text: UnsafeMutablePointer<natsInbox>?
     try check(natsInbox_Create(&text))
@@ -143,7 +138,7 @@ extension NatsConnection {
     return String(cString: text!)
   }
 
-  /// Hears what comes to `subject`, in order, also after the connection was made anew.
+  /// Calls `receive` in order for each message on `subject`. The subscription survives reconnections.
   func subscribe(to subject: String, _ receive: @escaping Receive) throws(NatsFault)
     -> NatsSubscription
   {
@@ -164,12 +159,12 @@ extension NatsConnection {
     try check(
       natsSubscription_SetOnCompleteCB(
         subscription, { NatsListener<Receive>.release($0) }, listener))
-    // What comes was asked for, with its size; dropping some would only make us ask again.
+    // Requests limit the size of their responses, and dropping messages would only cause retries.
     try check(natsSubscription_SetPendingLimits(subscription, -1, -1))
     return made
   }
 
-  /// Asks and waits for the answers: `answersMax` of them, or as many as come within `time`. Blocks.
+  /// Sends a request, and blocks until it has `responsesMax` responses or `time` has passed.
   func ask(
     _ subject: String, _ payload: ByteBuffer = ByteBuffer(), answersMax: Int = 1,
     within time: Duration
@@ -184,8 +179,8 @@ extension NatsConnection {
 
   typealias Answer = (status: Int?, payload: ByteBuffer)
 
-  /// Asks many, and waits within `time` for their answers. Blocks.
-  /// - Parameter receive: takes an answer, and says how much longer others are waited for at most.
+  /// Sends a request that several servers may respond to, and blocks for up to `time`.
+  /// - Parameter receive: handles a response, and returns how much longer to wait for others.
   func ask(
     _ subject: String, _ payload: ByteBuffer, within time: Duration,
     receive: (Answer) -> Duration
@@ -214,7 +209,7 @@ extension NatsConnection {
   }
 }
 
-/// Whether a connection is up, as far as was heard.
+/// Tracks whether the connection is up, and forwards its events to the delegate.
 private final class NatsLink: NatsConnectionDelegate {
   let isUp = Atomic<Bool>(true)
   private let delegate: any NatsConnectionDelegate
@@ -234,9 +229,9 @@ private final class NatsLink: NatsConnectionDelegate {
   }
 }
 
-/// Ends when it is let go of.
+/// Unsubscribes when it is deallocated.
 final class NatsSubscription: Sendable {
-  /// `@unchecked`: libnats guards what is there by locks of its own.
+  /// `@unchecked` because libnats protects the subscription with its own locks.
   fileprivate struct Pointer: @unchecked Sendable { var value: OpaquePointer }
 
   private let pointer: Pointer
@@ -249,13 +244,13 @@ final class NatsSubscription: Sendable {
 
   deinit { connection.end(pointer) }
 
-  /// Waits for `milliseconds` at most; only where nobody is called with what comes.
+  /// Waits for the next message of a synchronous subscription.
   fileprivate func next(_ message: inout OpaquePointer?, within milliseconds: Int64) -> natsStatus {
     natsSubscription_NextMsg(&message, pointer.value, milliseconds)
   }
 }
 
-/// What libnats holds of one who listens, until it says that it needs it no more.
+/// A callback context that is retained until libnats reports that it is no longer needed.
 private final class NatsListener<Listener> {
   let listener: Listener
   init(_ listener: Listener) { self.listener = listener }
@@ -296,7 +291,7 @@ extension NatsConnection {
             DelegateListener.release($1)
           }, listener))
       var status = natsConnection_Connect(&connection, options)
-      // libnats 3.4 signs one in some hundred logins so that the server refuses it, though the key is right.
+      // libnats 3.4 signs about one in several hundred logins incorrectly, so the server rejects a valid key.
       for _ in 0..<2 where status == NATS_CONNECTION_AUTH_FAILED && address.credentialsFile != nil {
         status = natsConnection_Connect(&connection, options)
       }
@@ -313,13 +308,13 @@ extension NatsConnection {
   {
     try check(natsOptions_SetName(options, name))
     try setServers(options, address.servers)
-    // Without it each message waits for a millisecond, in case that another one comes.
+    // Without this, libnats delays each message by a millisecond in order to batch it.
     try check(natsOptions_SetSendAsap(options, true))
     try check(natsOptions_SetTimeout(options, 3000))
     try check(natsOptions_SetMaxReconnect(options, -1))
     try check(natsOptions_SetReconnectWait(options, 200))
     try check(natsOptions_SetReconnectJitter(options, 100, 300))
-    // A server that hangs, or a cut cable, is found out in 6 seconds.
+    // These settings detect a hung server or a network partition within 6 seconds.
     try check(natsOptions_SetPingInterval(options, 2000))
     try check(natsOptions_SetMaxPingsOut(options, 2))
     try check(natsOptions_SetWriteDeadline(options, 5000))
@@ -350,7 +345,7 @@ extension NatsConnection {
 private func check(_ status: natsStatus) throws(NatsFault) {
   guard status != NATS_OK else { return }
   let general = String(cString: natsStatus_GetText(status))
-  // The library keeps the last error of each thread, with what the server said.
+  // libnats keeps the last error per thread, including the server's message.
   var last = NATS_OK
   let detail = nats_GetLastError(&last).map { String(cString: $0) } ?? ""
   let final = [NATS_CONNECTION_AUTH_FAILED, NATS_NOT_PERMITTED, NATS_SSL_ERROR, NATS_INVALID_ARG]

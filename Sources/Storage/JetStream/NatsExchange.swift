@@ -3,17 +3,16 @@ import NIOCore
 import Synchronization
 import Wire
 
-/// A connection, and those who wait for an answer by it.
 final class NatsExchange: Sendable {
-  /// Called on the library's thread with each answer; true when none follows.
+  /// Called on a libnats thread with each response. Returns true if it is the last one.
   typealias Receive = @Sendable (borrowing NatsMessage) -> Bool
-  /// Called once if the last answer does not come; never within `ask`.
+  /// Called once if the last response does not arrive, and never within `request`.
   typealias Fail = @Sendable (_ reason: String) -> Void
 
-  /// How long whoever sent something in vain waits before hearing so: he will try again.
+  /// The delay before a failure to send is reported, which limits the rate of retries.
   static let pause = Duration.milliseconds(200)
 
-  /// A connection, and the inbox where answers come to it.
+  /// A connection and the inbox for its responses.
   private struct Line {
     var connection: NatsConnection
     var inbox: String
@@ -29,14 +28,14 @@ final class NatsExchange: Sendable {
   private let address: NatsAddress
   private let name: String
   private let line: Mutex<Line>
-  /// Why there is no connection, while none can be made.
+  /// The error of the last attempt to reconnect, while there is no connection.
   private let fault = Mutex<String?>(nil)
   private let waiters: NatsWaiters
   private let place: any Executor
 
   var connection: NatsConnection { line.withLock { $0.connection } }
 
-  /// Blocks until it is connected. `place` is where time is kept.
+  /// Blocks until it is connected. The executor runs the timers.
   init(_ address: NatsAddress, name: String, on place: any Executor) throws(NatsFault) {
     let waiters = NatsWaiters(on: place)
     self.waiters = waiters
@@ -47,12 +46,11 @@ final class NatsExchange: Sendable {
     waiters.whenGivenUp { [weak self] in self?.connectAnew() }
   }
 
-  /// The library gives a connection up for good once a server has refused its login twice: but passwords are changed,
-  /// and put right again, while nodes run.
+  /// libnats closes a connection permanently after two rejected logins, but a wrong password may be corrected later.
   private func connectAnew() {
     place.schedule(after: .seconds(1)) { [weak self] in
       guard let self, !waiters.isClosed, !connection.isConnected else { return }
-      // It blocks for up to three seconds, and others keep their time here.
+      // Connecting blocks for up to three seconds, which would delay the other timers.
       BackgroundThread.run { [self] in logIn() }
     }
   }
@@ -74,7 +72,7 @@ final class NatsExchange: Sendable {
     }
   }
 
-  /// Sends a message and waits for answers, each no later than `maxWait` after the last.
+  /// Sends a request. It fails if the wait for any one response exceeds `maxWait`.
   func ask(
     _ subject: String, _ payload: [ByteBuffer], headers: [(name: String, value: String)] = [],
     maxWait: Duration, receive: @escaping Receive, fail: @escaping Fail
@@ -91,10 +89,10 @@ final class NatsExchange: Sendable {
     }
   }
 
-  /// Calls `job` on a thread of the library's each time that a broken connection was made anew.
+  /// Calls `job` on a background thread after each reconnection.
   func whenConnectedAgain(_ job: @escaping @Sendable () -> Void) { waiters.whenConnectedAgain(job) }
 
-  /// Those who wait hear nothing.
+  /// Pending requests receive no callback.
   func close() {
     waiters.close()
     connection.close()
@@ -116,7 +114,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
     var hopeful: [@Sendable () -> Void] = []
     var givenUp: (@Sendable () -> Void)?
   }
-  /// How often the clock is looked at while anybody waits.
+  /// The interval between timeout checks while requests are pending.
   private static let interval = Duration.milliseconds(250)
 
   private let state = Mutex(State())

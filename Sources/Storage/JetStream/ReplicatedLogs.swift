@@ -4,9 +4,9 @@
 import NIOCore
 import Wire
 
-/// A log of messages, each under a subject, numbered from 1 on across its subjects.
+/// Names a log. Each message in a log has a subject, and sequence numbers count from 1 across all subjects.
 public struct ReplicatedLogName: Hashable, Sendable {
-  /// Of the log: letters, digits, - and _.
+  /// May contain letters, digits, `-` and `_`.
   public var text: String
   public init(_ text: String) { self.text = text }
 }
@@ -14,12 +14,12 @@ public struct ReplicatedLogName: Hashable, Sendable {
 public struct LoggedMessage: Sendable {
   public var sequence: UInt64
   public var subject: String
-  /// What its writer called it.
+  /// The deduplication ID that the writer chose.
   public var messageID: String?
-  /// It says that its subject holds nothing any more.
+  /// Whether the message is a tombstone for its subject.
   public var isRemoval: Bool
   public var payload: ByteBuffer
-  /// How many newer ones the log had when it gave out this one to somebody who watches it.
+  /// For a message from `watch`, the number of newer messages that the log had at delivery.
   public var behind: UInt64
   public init(
     sequence: UInt64, subject: String, messageID: String? = nil, isRemoval: Bool = false,
@@ -34,26 +34,24 @@ public struct LoggedMessage: Sendable {
   }
 }
 
-/// What must hold for a message to be appended.
+/// The precondition of an append.
 public enum AppendExpectation: Sendable, Equatable {
   case anything
-  /// The log's last message has this number; 0: it has none.
+  /// The log's last message has this sequence number, or the log is empty if it is 0.
   case last(UInt64)
-  /// The last message of the same subject has this number; 0: there is none.
+  /// The subject's last message has this sequence number, or the subject has no messages if it is 0.
   case lastOfSubject(UInt64)
 }
 
 public enum ReplicatedLogError: Error, Sendable, Equatable {
-  /// What was expected does not hold. Nothing was appended *by this attempt*: an earlier one with the same id may have
-  /// been, and is found by reading.
+  /// The precondition failed, so this attempt appended nothing. Reading shows whether an earlier attempt did.
   case sequenceMoved
-  /// No answer, or one that says to try again: nobody knows. The same message under the same id may be sent again.
+  /// The outcome is unknown. The message may be retried with the same ID.
   case undecided(String)
-  /// No room; nothing was appended.
+  /// The servers are out of space. Nothing was appended.
   case full(String)
-  /// There is no such log.
   case noLog
-  /// Nothing happened, and trying again does not help.
+  /// The request was rejected and had no effect. Retrying does not help.
   case refused(String)
 }
 
@@ -68,11 +66,10 @@ extension ReplicatedLogError: CustomStringConvertible {
   }
 }
 
-/// How a log is kept.
 public struct ReplicatedLogSettings: Sendable, Equatable {
-  /// Patterns of the subjects that belong to it.
+  /// The subject patterns that belong to the log.
   public var subjects: [String]
-  /// Of each subject only the last message is kept.
+  /// Whether the log is compacted to the last message of each subject.
   public var keepsLastOnly: Bool
   public init(subjects: [String], keepsLastOnly: Bool = false) {
     self.subjects = subjects
@@ -80,70 +77,68 @@ public struct ReplicatedLogSettings: Sendable, Equatable {
   }
 }
 
-/// Replies come on `executor`, never within the call, once, and within some seconds whatever the servers do.
+/// Each call replies exactly once on `executor`, never within the call, and within seconds even if the servers fail.
 public protocol ReplicatedLogs: AnyObject, Sendable {
   typealias Reply<Value> = @Sendable (Result<Value, ReplicatedLogError>) -> Void
 
-  /// Makes the log unless it is there.
+  /// Creates the log if it does not exist.
   func create(
     _ log: ReplicatedLogName, _ settings: ReplicatedLogSettings, on executor: any Executor,
     reply: @escaping Reply<Void>)
 
-  /// Appends one message, the buffers one behind another, and replies with its number once most replicas synced it.
-  /// - Parameters:
-  ///   - messageID: differs from that of every other message; the same one again is appended once.
-  ///   - isRemoval: says that the subject holds nothing any more.
+  /// Appends the concatenated buffers as one message, and replies with its sequence number once a quorum has synced it.
+  /// - Parameter messageID: a unique ID. Retries with the same ID are deduplicated.
+  /// - Parameter isRemoval: marks the message as a tombstone for its subject.
   func append(
     _ payload: [ByteBuffer], to subject: String, of log: ReplicatedLogName,
     if expectation: AppendExpectation, messageID: String, isRemoval: Bool,
     on executor: any Executor, reply: @escaping Reply<UInt64>)
 
-  /// Messages from the number `sequence` on, in order, of `subject` only if that is given: one at least if there is
-  /// one, about `bytesMax` bytes at most. Any replica may answer, so what was just appended may be missing still: none
-  /// proves nothing.
+  /// Reads messages in order from `sequence` on, optionally only those of `subject`: at least one, and otherwise about
+  /// `bytesMax` bytes at most. Any replica may respond, so an empty result does not prove that there are none.
   func read(
     _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
     on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>)
 
-  /// The last message of `subject`, or nil, as the log's present leader has it.
+  /// Reads the last message of `subject` from the log's leader.
   func last(
     _ log: ReplicatedLogName, subject: String, on executor: any Executor,
     reply: @escaping Reply<LoggedMessage?>)
 
-  /// Drops the messages below the number `sequence`, of `subject` only if that is given.
+  /// Deletes the messages below `sequence`, optionally only those of `subject`.
   func purge(
     _ log: ReplicatedLogName, subject: String?, below sequence: UInt64, on executor: any Executor,
     reply: @escaping Reply<Void>)
 
-  /// Removes the log with all it holds; not there is fine.
+  /// Deletes the log. Succeeds if it does not exist.
   func remove(_ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>)
 
-  /// The logs whose names begin with `prefix`.
+  /// Lists the logs whose names begin with `prefix`.
   func names(
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>)
 
-  /// Calls `receive` on `executor` with the last message of each subject, then with every message that follows, in
-  /// order and without a hole, whatever happens to connections and servers meanwhile.
+  /// Calls `receive` on `executor` with the last message of each subject and then with every new message, in order and
+  /// without gaps, across reconnections and server failures.
   func watch(
     _ log: ReplicatedLogName, on executor: any Executor,
     receive: @escaping @Sendable (LoggedMessage) -> Void)
 
-  /// Why no append could be taken now, or nil; from any thread.
+  /// Why appends cannot be accepted now, or nil if they can. Thread-safe.
   var unready: String? { get }
 
-  /// Servers that are away, by their names, as far as that is known; from any thread.
+  /// The names of the servers that are known to be unreachable. Thread-safe.
   var absentServers: [String] { get }
 
-  /// The servers that keep the logs, as far as that is known; from any thread.
+  /// The last known status of the servers. Thread-safe.
   var servers: LogServers? { get }
 
-  /// Of a cluster that was new at this start, on servers that have others: its name may have been misspelt.
+  /// A notice that this startup created a new cluster although others exist, which suggests a misspelled name.
   var neighbourRemark: String? { get }
 
   /// Admits records against the servers' storage limits. Nil if the servers have no limits to measure.
   var capacity: JetStreamCapacity? { get }
 
-  /// Lets go of the servers. Nothing replies afterwards.
+  /// Disconnects from the servers. No replies are delivered afterwards.
   func close()
 }
 

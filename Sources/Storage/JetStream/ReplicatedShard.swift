@@ -1,4 +1,4 @@
-// One shard over its replicated log: does what the takeover and the writer say, and tells the client.
+// One shard of the cluster's store: performs the I/O for its takeover and its writer, and notifies its owner.
 import NIOCore
 import Wire
 
@@ -17,15 +17,15 @@ final class ReplicatedShard {
 
   let id: ShardID
   let names: ShardLogNames
-  /// Requests under way keep it.
+  /// Requests in flight keep the loop alive.
   unowned let loop: StoreLoop
-  /// The highest that it was opened for here.
+  /// The highest epoch for which the shard was opened on this node.
   private(set) var epoch = Epoch(0)
   private(set) var client: (any LogClient)?
   private var opening: Opening?
-  /// Stays when it has ended, for readers and for the next takeover.
+  /// Kept after it has ended, for reads and to speed up the next takeover.
   private(set) var writer: ShardWriter?
-  /// Answers to former requests count for nothing.
+  /// Identifies the current request. Replies to earlier ones are ignored.
   private var lastRequest: UInt64 = 0
   private var requestStart = Duration.zero
   /// The last message that was sent. Its retries bypass admission, because it may already be stored.
@@ -35,7 +35,7 @@ final class ReplicatedShard {
   private var isObeying = false
   private var isFlushQueued = false
   private var isReleasing = false
-  /// Run once the writer has settled, or the takeover is over.
+  /// Jobs to run once the current release or takeover has completed.
   private var whenSettled: [() -> Void] = []
   private(set) var isRemoved = false
   private var hasToldOfRepeatedLengths = false
@@ -48,13 +48,11 @@ final class ReplicatedShard {
   }
 
   var confined: Confined<ReplicatedShard> { Confined(self, to: loop.executor) }
-  /// Nothing is written, opened or waited for.
+  /// True if the shard has no active writer, no takeover and no waiting jobs.
   var isAtRest: Bool {
     opening == nil && !isReleasing && whenSettled.isEmpty && (writer == nil || writer!.end != nil)
   }
   var queuedBytes: Int { writer?.queuedBytes ?? 0 }
-
-  // MARK: Owners
 
   func open(
     epoch: Epoch, client: any LogClient,
@@ -71,7 +69,7 @@ final class ReplicatedShard {
       }
     }
     guard writer == nil || writer!.end != nil else {
-      // The former owner's frames are settled first; it can queue no more.
+      // Release the previous owner first, so that its frames have an outcome. It cannot queue more.
       let former = self.client
       return release { [unowned self] in
         if let former, former !== client { former.log(id, undecided: .fenced(by: epoch)) }
@@ -93,7 +91,7 @@ final class ReplicatedShard {
       loop.counters.failedTakeovers.add(1)
       opened(.failure(error))
     case .done(let account):
-      // Made by a version that did not note it, or by a node that died over it.
+      // The log was created by a version without the registry, or by a node that crashed before registering it.
       if !opening!.core.isNoted { loop.madeLogs.add(id) { _ in } }
       writer = ShardWriter(
         account, epoch: opening!.core.epoch, names: names, limits: loop.options.writerLimits,
@@ -123,7 +121,7 @@ final class ReplicatedShard {
     for next in waiting { next() }
   }
 
-  /// Writes what is queued and leaves a state behind; nothing is written afterwards.
+  /// Writes the queued frames and a state snapshot, and then stops writing.
   func release(then: @escaping () -> Void) {
     guard opening == nil, !isReleasing else {
       return whenSettled.append { [unowned self] in release(then: then) }
@@ -134,7 +132,7 @@ final class ReplicatedShard {
     change { writer, now in writer.release(now: now) }
   }
 
-  /// Its log is going, and nobody hears of it any more.
+  /// Stops all activity and notifications, because the shard's log is being deleted.
   func remove() {
     isRemoved = true
     client = nil
@@ -149,10 +147,8 @@ final class ReplicatedShard {
     proceed()
   }
 
-  // MARK: Writing
-
   func append(_ frame: Frame) {
-    // Frames of a former owner, who was told, go nowhere.
+    // Drop the frames of a fenced owner, which has already been notified.
     guard writer != nil, frame.epoch >= epoch else { return }
     let before = writer!.queuedBytes
     writer!.queue(frame)
@@ -172,7 +168,7 @@ final class ReplicatedShard {
     writer?.expired(policy, now: now)
   }
 
-  /// Once a turn: whatever comes in the same turn shares a message.
+  /// Defers the write, so that all frames queued in the same event-loop iteration share a message.
   private func queueFlush() {
     guard !isFlushQueued else { return }
     isFlushQueued = true
@@ -193,7 +189,7 @@ final class ReplicatedShard {
     }
   }
 
-  /// Lets the writer decide, and obeys.
+  /// Applies `decide` to the writer and performs the steps that it returns.
   private func change(_ decide: (inout ShardWriter, Duration) -> [ShardWriter.Step]) {
     guard writer != nil else { return }
     let before = (writer!.queuedBytes, writer!.retries, writer!.foreignMessages)
@@ -207,7 +203,7 @@ final class ReplicatedShard {
       if case .lost = end { loop.counters.lostShards.add(1) }
     }
     steps.append(contentsOf: next)
-    // A client that is told something may append at once: what follows from that comes after what it follows.
+    // A notified client may append reentrantly. The resulting steps must run after those already queued.
     guard !isObeying else { return }
     isObeying = true
     while let step = steps.popFirst() { obey(step) }
@@ -236,7 +232,7 @@ final class ReplicatedShard {
       client?.log(id, trimmed: summary.earliest, bytes: summary.bytes)
     case .undecided(let error): client?.log(id, undecided: error)
     case .purge(let frames, let states):
-      // If it fails, the next one takes more.
+      // Failures are ignored, because the next purge covers the same messages.
       loop.logs.purge(names.log, subject: names.frames, below: frames, on: loop.executor) { _ in }
       loop.logs.purge(names.log, subject: names.states, below: states, on: loop.executor) { _ in }
     case .settled:
@@ -246,15 +242,15 @@ final class ReplicatedShard {
     }
   }
 
-  /// Once: what is read again would be told again.
+  /// Notifies the client only once, although the same records may be read many times.
   func tellOfRepeatedLengths(at offset: Offset?) {
     guard let offset, let client, !hasToldOfRepeatedLengths else { return }
     hasToldOfRepeatedLengths = true
     client.log(id, mended: offset..<(offset + 2))
   }
 
-  /// A node that stood still may own the shard again without ever having heard that another one had it meanwhile; and
-  /// who writes nothing is refused nothing. So whoever was quiet since the message `last` looks what came behind it.
+  /// An idle owner has no append that could fail, so after a pause it could miss a takeover. If nothing was written
+  /// since the message `last`, it therefore polls the log for messages from other owners.
   private func keepLooking(_ last: UInt64) {
     let (shard, owner, epoch) = (confined, loop.confined, epoch)
     loop.executor.schedule(after: loop.options.lookEvery) {
@@ -281,8 +277,6 @@ final class ReplicatedShard {
       }
     }
   }
-
-  // MARK: The servers
 
   private func ask(_ request: LogRequest) {
     lastRequest += 1
@@ -354,7 +348,7 @@ final class ReplicatedShard {
 
   private func hear(_ reply: LogReply, to number: UInt64) {
     guard number == lastRequest, !isRemoved else { return }
-    // An answer counts once, though the connection may break while it comes.
+    // Accept only one reply, because a connection that breaks during a response can also report a failure.
     lastRequest += 1
     if case .appended(.success) = reply {
       let spent = loop.time.monotonic - requestStart

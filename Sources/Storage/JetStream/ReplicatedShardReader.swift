@@ -12,15 +12,15 @@ final class ReplicatedShardReader {
   }
   private struct Fetch {
     var number: UInt64
-    /// What it will bring at least, or about that.
+    /// The offsets that the fetch is expected to return.
     var offsets: Range<Offset>
     var pace: RetryPace
     var since: Duration
-    /// Something that was read could not be believed; another replica may have it right.
+    /// The last corruption seen. Another replica may have intact data.
     var damage: LogError?
-    /// The message that it begins with, whoever is asked.
+    /// The sequence number at which every attempt starts.
     var first: UInt64
-    /// Since when a replica says that its first records are gone.
+    /// When a replica first reported that the first records are missing.
     var goneSince: Duration?
   }
   private unowned let shard: ReplicatedShard
@@ -32,9 +32,9 @@ final class ReplicatedShardReader {
 
   private var loop: StoreLoop { shard.loop }
 
-  /// Replicas that are behind are asked again for this long.
+  /// The time for which lagging replicas are retried.
   private static let maxWait = Duration.seconds(10)
-  /// So long another replica may show that it has what one has not: it is a hole in that one, and no trim.
+  /// Missing records count as trimmed only after this time, in which another replica may still return them.
   private static let holePatience = Duration.seconds(1)
 
   func read(
@@ -59,7 +59,7 @@ final class ReplicatedShardReader {
     if let found = loop.history.chunk(shard.id, from: from, bytesMax: waiter.bytesMax) {
       loop.counters.readsFromMemory.add(1)
       waiter.executor.execute { reply(.frames(found.chunk)) }
-      // Whoever has come half the way through a piece will want the next.
+      // Prefetch the next range once a reader is halfway through this one.
       let half = found.run.upperBound.distance(from: found.run.lowerBound) / 2
       if found.chunk.end >= found.run.lowerBound + half { fetchAhead(found.run.upperBound) }
       return
@@ -73,7 +73,7 @@ final class ReplicatedShardReader {
     let account = writer.account
     if from < account.earliest { return .trimmed(earliest: account.earliest) }
     if from < account.tail { return nil }
-    // A former owner knows what was; only the present one knows where it ends.
+    // A fenced owner can serve old records, but does not know the current tail.
     if case .fenced(let epoch) = writer.end { return .failed(.fenced(by: epoch)) }
     return from == account.tail ? .atTail : .beyondTail(account.tail)
   }
@@ -84,8 +84,6 @@ final class ReplicatedShardReader {
       waiter.executor.execute { [reply = waiter.reply] in reply(.failed(error)) }
     }
   }
-
-  // MARK: Fetching
 
   private func fetchAhead(_ offset: Offset) {
     guard let tail = shard.writer?.account.tail, offset < tail,
@@ -102,7 +100,7 @@ final class ReplicatedShardReader {
     let stretch = account.index.stretch(holding: offset)
     let end = account.index.end(ofStretchHolding: offset) ?? account.tail
     var start = (offset: stretch.offset, next: stretch.sequence)
-    // Behind a piece that was read the way is shorter, if there is any.
+    // Start at the end of a cached range if that is closer.
     if let known = loop.history.end(before: offset, of: shard.id), known.offset > start.offset {
       start = known
     }
@@ -169,12 +167,12 @@ final class ReplicatedShardReader {
     }
   }
 
-  /// From the first message on: what was passed over since may have had a hole, too.
+  /// Restarts at the first message, because the messages skipped since then may also have had a gap.
   private func askAgain(_ index: Int) {
     let (shard, owner) = (shard.confined, loop.confined)
     let (number, first) = (fetches[index].number, fetches[index].first)
     let delay = fetches[index].pace.next()
-    // The store may have been closed and let go of by then.
+    // The timer retains the loop, because the store may be closed and released before it fires.
     owner.executor.schedule(after: delay) {
       withExtendedLifetime(owner) { shard.value.reader.ask(number, from: first) }
     }
@@ -192,13 +190,11 @@ final class ReplicatedShardReader {
         read(waiter)
         continue
       }
-      // It may have been trimmed meanwhile.
+      // The records may have been trimmed in the meantime.
       let outcome = outcomeWithoutRecords(waiter.from) ?? .failed(error)
       waiter.executor.execute { [reply = waiter.reply] in reply(outcome) }
     }
   }
-
-  // MARK: Times
 
   func find(
     _ time: Timestamp, on executor: any Executor,
@@ -237,7 +233,7 @@ final class ReplicatedShardReader {
         }
         executor.execute { reply(.success(found)) }
       case .atTail: executor.execute { reply(.success(search.candidate ?? from)) }
-      // Trimmed meanwhile: what is left is younger.
+      // Records were trimmed during the search, so continue with the remaining ones.
       case .trimmed(let earliest):
         shard.value.reader.find(search, from: earliest, on: executor, reply: reply)
       case .beyondTail(let tail): executor.execute { reply(.success(tail)) }
@@ -247,32 +243,32 @@ final class ReplicatedShardReader {
   }
 }
 
-/// A piece of history that is asked of the servers, and what of the answer counts.
+/// Validates the response to one fetch from the servers.
 struct HistoryPiece: Sendable {
   enum Found: Sendable {
-    /// With the first record whose frame has its first length twice, if there is one.
+    /// `repeatsLengthAt` is the first record that version 0.1.0 stored with a duplicated length, if any.
     case run(FrameCache.Run, repeatsLengthAt: Offset?)
-    /// Messages without records: the next one may have some.
+    /// The messages contained no records, so the fetch continues at `next`.
     case onlyOthers(next: UInt64)
-    /// The messages with these records were removed, though no trim says so.
+    /// The messages below this offset were purged, although no trim covers them.
     case gone(below: Offset)
-    /// To be asked again; with an error if what came was wrong.
+    /// The fetch must be retried. Carries an error if the response was corrupt.
     case missing(LogError?)
   }
 
   var shard: ShardID
   var names: ShardLogNames
-  /// The first record's offset.
+  /// The offset of the first record.
   var start: Offset
-  /// The message with it, or one before.
+  /// The sequence number of the message with that record, or of an earlier one.
   var first: UInt64
-  /// The last message that was acknowledged: what is behind it may not be read yet.
+  /// The last acknowledged message. Later ones must not be visible to readers yet.
   var last: UInt64
-  /// The offset behind that one's records.
+  /// The offset after the records of `last`.
   var tail: Offset
   var void: [UInt64]
 
-  /// Runs where history is checked.
+  /// Runs on the loop's reader executor.
   func check(_ result: Result<[LoggedMessage], ReplicatedLogError>) -> Found {
     guard case .success(let messages) = result else { return .missing(nil) }
     var chunks: [FrameChunk] = []
@@ -301,13 +297,13 @@ struct HistoryPiece: Sendable {
             }
           }
         } catch {
-          // What is whole before it can be read; the rest is asked again.
+          // Return the intact prefix. The rest is fetched again.
           if !chunks.isEmpty { break }
           return .missing(
             .damaged(file: names.log.text, position: Int(message.sequence), "\(error)"))
         }
       }
-      // Behind a gap only records that go on where the last ones end show that no others were in it.
+      // After a gap in the sequence numbers, only contiguous offsets prove that the gap contained no records.
       if hasRecords || chunks.isEmpty || message.sequence == next { next = message.sequence + 1 }
     }
     if !chunks.isEmpty {

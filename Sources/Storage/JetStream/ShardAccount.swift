@@ -1,43 +1,43 @@
-// What a shard's log says, message by message: its records' bounds, its stamps, and where to find things again.
+// The state of a replicated shard as derived from its log: offsets, deduplication metadata and an index.
 //
-// The owner keeps it while it writes; the next one makes the same from the log. So everything in it follows from the
-// messages alone, and whether a message counts is decided here and nowhere else.
+// The owner updates it while it writes, and the next owner rebuilds it from the log. It must therefore depend only on
+// the messages, and only this type decides whether a message is valid.
 import NIOCore
 import Wire
 
 package struct ShardAccount: Sendable {
-  /// The last whole state that an owner left in the log.
+  /// The location of the last complete state snapshot in the log.
   struct LeftState: Sendable, Equatable {
-    /// Its last message; 0: there is none.
+    /// The sequence number of its last part, or 0 if there is no snapshot.
     var last: UInt64 = 0
     var first: UInt64 = 0
-    /// Bytes of frames that were written before it.
+    /// The total size of the frames that were written before it.
     var position = 0
-    /// How long it is.
+    /// The size of the snapshot.
     var bytes = 0
   }
 
   package let shard: ShardID
-  /// The number of the last message that was taken in.
+  /// The sequence number of the last message that was applied.
   private(set) var sequence: UInt64
-  /// The highest epoch that was heard of.
+  /// The highest epoch in the log.
   package private(set) var epoch: Epoch
   private(set) var earliest: Offset
   package private(set) var tail: Offset
   private(set) var lastTimestamp: Timestamp
-  /// Bytes of all frames that were ever written.
+  /// The total size of all frames ever written.
   private(set) var position: Int
   private(set) var index: LogIndex
   private(set) var stamps: StampTable
-  /// Messages of owners whose time was over. Readers pass them over.
+  /// The sequence numbers of messages from fenced owners, which readers skip.
   private(set) var void: [UInt64]
   var state = LeftState()
-  /// Whoever wrote last may not know yet that it is the owner no more.
+  /// Whether the last writer may not have noticed yet that it is fenced.
   var hasFormerOwner = false
-  /// The first record whose frame has its first length twice, if there was one.
+  /// The first record that version 0.1.0 stored with a duplicated length, if any.
   private(set) var repeatsLengthAt: Offset?
 
-  /// Of a log without messages.
+  /// The state of an empty log.
   package init(_ shard: ShardID) {
     self.init(
       shard, sequence: 0, epoch: Epoch(0), earliest: .zero, tail: .zero,
@@ -61,9 +61,9 @@ package struct ShardAccount: Sendable {
     self.void = void
   }
 
-  /// Where the kept frames begin, in bytes of all that were ever written.
+  /// The `position` of the first retained frame.
   var keptFrom: Int { index.entries.first?.position ?? position }
-  /// The first message that holds anything kept, or the one that will.
+  /// The sequence number of the first message with retained records, or of the next message if there is none.
   var keptSequence: UInt64 { index.entries.first?.sequence ?? sequence + 1 }
 
   var summary: ShardSummary {
@@ -76,9 +76,7 @@ package struct ShardAccount: Sendable {
       hasFormerOwner: hasFormerOwner)
   }
 
-  // MARK: Messages
-
-  /// Why a message cannot be believed.
+  /// A corrupt message.
   struct Damage: Error, Equatable {
     var sequence: UInt64
     var what: String
@@ -86,16 +84,16 @@ package struct ShardAccount: Sendable {
 
   enum Verdict: Equatable {
     case taken
-    /// No frames of this log's owners, or those of an owner whose time was over: it changes nothing.
+    /// The message is not from Millrace or is from a fenced owner, so it is ignored.
     case foreign
   }
 
-  /// Takes in the next message as it was read back.
+  /// Applies the next message that was read from the log.
   mutating func apply(_ message: LoggedMessage, names: ShardLogNames) throws(Damage) -> Verdict {
     precondition(message.sequence == sequence + 1, "message \(message.sequence) after \(sequence)")
     if message.subject == names.states {
       sequence = message.sequence
-      // Another owner's: the next one that is written here comes after it.
+      // Another owner wrote this snapshot part, and this owner's next snapshot must refer to it.
       let part = try? StatePart(reading: message.payload)
       hasFormerOwner = part?.isFarewell != true
       if let part, part.isLast {
@@ -117,16 +115,16 @@ package struct ShardAccount: Sendable {
     }
   }
 
-  /// Passes over a message of the writer's own that holds no frames.
+  /// Skips one of the writer's own messages that contains no frames.
   mutating func pass(_ sequence: UInt64) { self.sequence = sequence }
 
-  /// Takes in the next message, which is known to be an epoch frame alone.
+  /// Applies the next message, which is known to contain only an epoch frame.
   mutating func enter(_ epoch: Epoch, at sequence: UInt64) {
     self.epoch = epoch
     self.sequence = sequence
   }
 
-  /// Takes in the frames of the next message: all of them or none.
+  /// Applies the frames of the next message atomically.
   mutating func apply(_ frames: [Frame], at sequence: UInt64) throws(FrameDamage) -> Verdict {
     var next = tail
     var (previous, newest, stepsBack) = (lastTimestamp, lastTimestamp, false)
@@ -134,7 +132,7 @@ package struct ShardAccount: Sendable {
       guard frame.shard == shard else { throw .field("shard") }
       guard frame.epoch >= epoch else {
         self.sequence = sequence
-        // An owner that came too late and was shut out at once has done nothing wrong.
+        // A late takeover attempt with a lower epoch is normal, so it does not count as foreign.
         if frame.kind == .epoch { return .taken }
         void.append(sequence)
         return .foreign
@@ -183,7 +181,7 @@ package struct ShardAccount: Sendable {
     }
   }
 
-  /// The frames of a message, each checked.
+  /// Decodes and verifies the frames of a message.
   static func frames(in payload: ByteBuffer) throws(FrameDamage) -> [Frame] {
     var frames: [Frame] = []
     var rest = payload
@@ -199,9 +197,7 @@ package struct ShardAccount: Sendable {
     return frames
   }
 
-  // MARK: Upkeep
-
-  /// The offset below which `policy` lets whole stretches of messages go, or nil.
+  /// The offset below which `policy` has expired whole index ranges, or nil.
   mutating func expired(_ policy: Retention, now: Timestamp) -> Offset? {
     let end = LogIndex.Entry(
       sequence: sequence + 1, offset: tail, timeBefore: lastTimestamp, position: position)

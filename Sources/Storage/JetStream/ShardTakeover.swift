@@ -1,7 +1,7 @@
-// Takes a shard's log over: an epoch frame that shuts out former owners, then everything that they left.
+// The state machine that takes over a shard: it appends an epoch frame to fence earlier owners, then replays the log.
 //
-// A value that says what to ask next. No read proves that there is nothing more, so it goes on until it has read the
-// epoch frame itself; and since messages are numbered without gaps, a missing one shows that a state was out of date.
+// A read from a replica cannot prove that the log has ended, so the replay continues until it reaches the epoch frame.
+// Sequence numbers have no gaps, so a missing message shows that the snapshot was outdated.
 import NIOCore
 import Wire
 
@@ -12,19 +12,19 @@ struct ShardTakeover {
     case failed(LogError)
   }
 
-  /// Sooner than clients give up, who are to hear what is wrong.
+  /// Shorter than the clients' timeouts, so that they receive the real error.
   private static let missingAfter = Duration.seconds(5)
-  /// How often it may begin anew before what is missing counts as lost.
+  /// After this many restarts, missing messages count as corruption.
   private static let restartsMax = 12
 
   private enum Stage {
     case claiming
-    /// Asks whether the log was ever made.
+    /// Checking whether the log was ever created.
     case lookingUp
     case creating
     case noting
     case seekingState
-    /// Gathers the parts up to the message `last`.
+    /// Reading the parts of a snapshot, up to the message `last`.
     case gathering(first: UInt64, last: UInt64, next: UInt64, bytes: ByteBuffer, parts: Int)
     case replaying
   }
@@ -35,26 +35,26 @@ struct ShardTakeover {
   private var account: ShardAccount
   private var stage = Stage.claiming
   private let claim: LogAppend
-  /// The epoch frame's message.
+  /// The sequence number of the epoch frame.
   private var end: UInt64 = 0
   private var deadline: Duration
   private var pace: RetryPace
-  /// The state that is taken up was its owner's farewell.
+  /// Whether the snapshot was written by an owner that released the shard.
   private var isLeft = false
-  /// What is asked again after a while.
+  /// The request to retry after the backoff.
   private var pending: LogRequest?
   private var restarts = 0
   private var hasTriedCreating = false
-  /// When the servers first said that there is no such log, though there was.
+  /// When the servers first reported that a log that once existed is missing.
   private var missingSince: Duration?
-  /// That the log was made is noted where every node finds it.
+  /// Whether the log is known to be in the `CreatedLogRegistry`.
   private(set) var isNoted: Bool
   private(set) var foreignMessages = 0
   private(set) var retries = 0
 
-  /// - Parameter known: what was known of the log the last time that it was open here.
-  /// - Parameter run: a random number that no other run has.
-  /// - Parameter now: for people who read the log; nothing depends on it.
+  /// - Parameter known: the log's state when it was last open on this node.
+  /// - Parameter run: a unique random number, from which message IDs are derived.
+  /// - Parameter now: the timestamp of the epoch frame, which is only informational.
   init(
     _ shard: ShardID, epoch: Epoch, names: ShardLogNames, known: ShardAccount?, run: UInt64,
     lostAfter: Duration, now: Timestamp, monotonic: Duration
@@ -73,10 +73,10 @@ struct ShardTakeover {
     pace = RetryPace(seed: run)
   }
 
-  /// What to ask first.
+  /// The first request.
   var start: LogRequest { .append(claim) }
 
-  /// - Parameter now: monotonic.
+  /// - Parameter now: the monotonic time.
   mutating func receive(_ reply: LogReply, now: Duration) -> Step {
     switch (reply, stage) {
     case (.waited, _):
@@ -94,7 +94,7 @@ struct ShardTakeover {
     }
   }
 
-  /// Asks again what failed, unless that is no use.
+  /// Retries a failed request, unless the error is permanent.
   private mutating func again(
     _ request: LogRequest, after error: ReplicatedLogError, _ reason: String, _ now: Duration
   ) -> Step {
@@ -112,8 +112,6 @@ struct ShardTakeover {
     return .ask(.wait(pace.next()))
   }
 
-  // MARK: The claim
-
   private mutating func claimNow() -> Step {
     stage = .claiming
     return .ask(.append(claim))
@@ -128,13 +126,13 @@ struct ShardTakeover {
       end = sequence
       deadline = now + lostAfter
       pace.rest()
-      // A log that was removed and made again counts anew: nothing of the old one fits.
+      // The log was deleted and recreated, so the known state does not apply to it.
       if account.sequence >= end { account = ShardAccount(account.shard) }
       return account.sequence > 0 || end == 1 ? proceed() : seek()
-    // It was there once. Made anew it would be empty, and what was acknowledged gone unheard.
+    // The log existed before. Recreating it would silently lose acknowledged records.
     case .failure(.noLog) where isNoted: return lookAgain(now)
     case .failure(.noLog): return lookUp()
-    // Nobody answers for a log that is not there, or that has no leader: that cannot be told apart.
+    // A missing log cannot be distinguished from one without a leader, because neither responds.
     case .failure(.undecided) where !hasTriedCreating && !isNoted: return lookUp()
     case .failure(.undecided(let reason)): return again(.append(claim), reason, now)
     case .failure(let error):
@@ -144,7 +142,7 @@ struct ShardTakeover {
     }
   }
 
-  /// Servers that were started a moment ago may not know all their logs yet.
+  /// Retries briefly, because servers that have just started may not know all of their logs yet.
   private mutating func lookAgain(_ now: Duration) -> Step {
     let since = missingSince ?? now
     missingSince = since
@@ -182,7 +180,7 @@ struct ShardTakeover {
       stage = .noting
       return .ask(.noteMade)
     case .failure(let error):
-      // It may be there all the same.
+      // The log may have been created despite the error.
       stage = .claiming
       return again(.append(claim), after: error, "cannot create the log: \(error)", now)
     }
@@ -198,14 +196,12 @@ struct ShardTakeover {
     }
   }
 
-  // MARK: The state
-
   private mutating func seek() -> Step {
     stage = .seekingState
     return .ask(.lastState)
   }
 
-  /// What was read does not go together: the state was not the last one, or a replica is behind.
+  /// Starts over after inconsistent reads, which an outdated snapshot or a lagging replica can cause.
   private mutating func restart(_ reason: String, _ now: Duration) -> Step {
     restarts += 1
     guard restarts <= Self.restartsMax else {
@@ -227,7 +223,7 @@ struct ShardTakeover {
     }
   }
 
-  /// Takes a state from its last part on, or the one before if its owner did not finish it.
+  /// Loads the snapshot that `message` belongs to, or the previous one if its writer did not complete it.
   private mutating func begin(with message: LoggedMessage, _ now: Duration) -> Step {
     let part: StatePart
     do throws(FormatFault) {
@@ -250,7 +246,7 @@ struct ShardTakeover {
       return seekParts(from: part.first, last: message.sequence)
     }
     guard part.previous > 0 else { return proceed() }
-    // Its own first part is not known yet: the message says.
+    // The previous snapshot's first part is unknown until its last part has been read.
     return seekParts(from: part.previous, last: 0)
   }
 
@@ -304,9 +300,7 @@ struct ShardTakeover {
     return proceed()
   }
 
-  // MARK: What follows the state
-
-  /// Reads on, unless the epoch frame is the next message: then there is nothing to read.
+  /// Replays the log, unless the next message is this takeover's epoch frame.
   private mutating func proceed() -> Step {
     stage = .replaying
     guard account.epoch <= epoch else { return .failed(.fenced(by: account.epoch)) }
@@ -339,7 +333,7 @@ struct ShardTakeover {
       }
       guard account.epoch <= epoch else { return .failed(.fenced(by: account.epoch)) }
       if account.sequence == end {
-        // The frame that was just read is our own.
+        // The last message is this takeover's own epoch frame, which does not indicate a former owner.
         account.hasFormerOwner = hasFormerOwner
         return .done(account)
       }

@@ -1,8 +1,7 @@
-// Writes a shard's log: one message at a time, each with all the frames that were queued meanwhile.
+// The state machine that writes a shard's log, one message at a time, each with the frames queued in the meantime.
 //
-// A value that says what to ask next and what to tell. A message is expected at one place, right behind the last one,
-// so what stands there decides whether it was appended; until that is known no other message is sent. With several on
-// their way a former owner's late ones would fit again (docs/decisions/012-jetstream.md).
+// Each append is conditional on the last sequence number, so the message at the next number shows whether it succeeded.
+// Pipelining would let a fenced owner's late messages match again (docs/decisions/012-jetstream.md).
 import NIOCore
 import Wire
 
@@ -12,29 +11,29 @@ import Wire
 /// - Until the writer has ended, the log's epoch is `epoch`. Afterwards, nothing is pending or in flight.
 struct ShardWriter {
   struct Limits: Sendable {
-    /// A message takes no further frame above this.
+    /// The limit for batching frames into one message.
     var messageBytes = 256 << 10
-    /// The largest frame, and the largest part of a state.
+    /// The maximum size of a frame or snapshot part.
     var frameBytesMax = 4 << 20
-    /// A state is left behind whenever so much was written since the last.
+    /// A snapshot is written after this many bytes.
     var stateEveryBytes = 64 << 20
-    /// Or so much was trimmed that a state must go before its space can be freed.
+    /// A snapshot is also written once this many trimmed bytes cannot be purged without one.
     var stateAfterTrimBytes = 4 << 20
-    /// When a message's fate is still unknown after this long, the shard is given up.
+    /// The writer fails if an append's outcome is unknown for this long.
     var lostAfter = Duration.seconds(20)
     init() {}
   }
 
   enum Step {
     case ask(LogRequest)
-    /// Records frames, the next ones in order; they are in the message `sequence`.
+    /// These records frames are durable in the message `sequence`.
     case committed([Frame], sequence: UInt64)
-    /// `account.summary` says up to where.
+    /// A trim is durable. `state.summary` has the new earliest offset.
     case trimmed
     case undecided(LogError)
-    /// Messages of frames below the one, and states below the other, are needed no more.
+    /// Frame messages and snapshot messages below these sequence numbers can be deleted.
     case purge(frames: UInt64, states: UInt64)
-    /// Nothing is queued any more, and nothing will be.
+    /// The release has completed.
     case settled
   }
 
@@ -45,14 +44,14 @@ struct ShardWriter {
   private struct Flight {
     var content: Content
     var append: LogAppend
-    /// Sent first at this time.
+    /// The time of the first attempt.
     var since: Duration
-    /// An attempt was not answered, so it may have been appended.
+    /// An attempt had no response, so the message may have been appended.
     var isInDoubt = false
-    /// What its trims let go of was removed already.
+    /// Whether the records that its trims cover have been purged in advance.
     var hasMadeRoom = false
   }
-  /// A state on its way, part by part.
+  /// A snapshot that is being written, one part per message.
   private struct Leaving {
     var parts: [ByteBuffer]
     var next = 0
@@ -73,16 +72,16 @@ struct ShardWriter {
   private var queue = CircularBuffer<Frame>()
   private(set) var queuedBytes = 0
   private var queuedTail: Offset
-  /// Frames came after the end: their owner has to hear why they are gone.
+  /// Frames were dropped after the release began or the writer ended, and their owner has yet to be notified.
   private var hasRefused = false
-  /// Why nothing can be written any more.
+  /// Why the writer has ended, or nil while it is active.
   private(set) var end: LogError?
   private var isReleasing = false
 
   private var leaving: Leaving?
-  /// No state is tried before more was written than this.
+  /// The log's `position` when a snapshot was last rejected, or -1. The next attempt waits for more writes.
   private var refusedStateAt = -1
-  /// `account.keptFrom` when a snapshot was last rejected. A later trim justifies another attempt.
+  /// `state.keptFrom` when a snapshot was last rejected. A later trim justifies another attempt.
   private var refusedStateKeptFrom = 0
   private var purgedBelow: UInt64 = 0
   /// While storage is low, trims do not share a message with records, and trimmed records are purged without delay.
@@ -91,8 +90,8 @@ struct ShardWriter {
   private(set) var retries = 0
   private(set) var foreignMessages = 0
 
-  /// - Parameter account: as the takeover found it, up to its epoch frame.
-  /// - Parameter run: a random number that no other run has.
+  /// - Parameter state: the result of the takeover, including its epoch frame.
+  /// - Parameter run: a unique random number, from which message IDs are derived.
   init(
     _ account: ShardAccount, epoch: Epoch, names: ShardLogNames, limits: Limits, run: UInt64
   ) {
@@ -127,7 +126,7 @@ struct ShardWriter {
     }
   }
 
-  /// Takes a frame; `flush` sends it.
+  /// Queues a frame for the next `flush`.
   mutating func queue(_ frame: Frame) {
     guard end == nil, !isReleasing else { return hasRefused = true }
     precondition(frame.epoch == epoch, "the owner of \(epoch) wrote \(frame.epoch)")
@@ -147,8 +146,7 @@ struct ShardWriter {
     queuedBytes += frame.byteCount
   }
 
-  /// Sends what is queued, unless a message is under way.
-  /// - Parameter now: monotonic.
+  /// Sends the next message unless one is in flight. `now` is the monotonic time.
   mutating func flush(now: Duration) -> [Step] {
     if let end { return tellRefused(end) }
     guard flight == nil else { return [] }
@@ -166,7 +164,7 @@ struct ShardWriter {
     return [send(.frames(frames, bytes: bytes), frames.map(\.bytes), now)]
   }
 
-  /// Writes what is queued, leaves a state behind, and takes nothing more.
+  /// Writes the queued frames and a snapshot, and rejects further frames.
   mutating func release(now: Duration) -> [Step] {
     precondition(!isReleasing, "a shard is released once")
     isReleasing = true
@@ -201,7 +199,7 @@ struct ShardWriter {
     return .ask(.append(append))
   }
 
-  /// One frame at least, and as many more as fit.
+  /// Removes the frames that fit into one message from the queue, and always at least one.
   private mutating func dequeue() -> [Frame] {
     var bytes = queue.first!.byteCount
     let onlyKind = isStorageLow ? queue.first!.kind : nil
@@ -215,8 +213,6 @@ struct ShardWriter {
     return Array(queue.prefix(count))
   }
 
-  // MARK: States
-
   private var isStateDue: Bool {
     let state = account.state
     let written = account.position - state.position
@@ -226,7 +222,7 @@ struct ShardWriter {
     if refusedStateAt >= 0, account.position - refusedStateAt < limits.stateAfterTrimBytes {
       return false
     }
-    // A state that is long itself comes more seldom.
+    // Large snapshots are written less often.
     return written >= max(limits.stateEveryBytes, 8 * state.bytes)
       || account.keptFrom - state.position >= limits.stateAfterTrimBytes
   }
@@ -250,7 +246,7 @@ struct ShardWriter {
     return purge()
   }
 
-  /// What a state does not cover must stay: the next owner reads it.
+  /// Purges only messages that a snapshot covers, because the next owner must replay the others.
   private mutating func purge() -> [Step] {
     let below = min(account.keptSequence, account.state.first)
     guard below > purgedBelow else { return [] }
@@ -258,9 +254,7 @@ struct ShardWriter {
     return [.purge(frames: below, states: account.state.first)]
   }
 
-  // MARK: Answers
-
-  /// - Parameter now: monotonic.
+  /// - Parameter now: the monotonic time.
   mutating func receive(_ reply: LogReply, now: Duration) -> [Step] {
     guard let flight else { preconditionFailure("nothing was asked") }
     switch reply {
@@ -306,7 +300,7 @@ struct ShardWriter {
     }
   }
 
-  /// The next message is on its way while clients answer for the last one; the end comes behind everything.
+  /// Orders the next append before the notifications, so that they overlap. `.settled` always comes last.
   private mutating func proceed(_ told: [Step], _ now: Duration) -> [Step] {
     let next = flush(now: now)
     if case .ask = next.first { return next + told }
@@ -323,7 +317,7 @@ struct ShardWriter {
       self.flight!.isInDoubt = true
       return tryAgain(reason, now)
     case .noLog: return give(up: .gone)
-    // What an earlier attempt did is as open as before.
+    // An earlier attempt may still have succeeded, so the outcome remains unknown.
     case .full where flight.isInDoubt, .refused where flight.isInDoubt:
       return tryAgain("\(error)", now)
     case .full: return makeRoom(for: flight) ?? refused(.full, flight, now)
@@ -334,7 +328,7 @@ struct ShardWriter {
   private mutating func tryAgain(_ reason: String, _ now: Duration) -> [Step] {
     guard let flight else { preconditionFailure("nothing was sent") }
     if isReleasing, queue.isEmpty, case .state = flight.content {
-      // The next owner does without it.
+      // The final snapshot is only an optimization, so the release does not wait for it.
       self.flight = nil
       return settle()
     }
@@ -344,8 +338,8 @@ struct ShardWriter {
     return [.ask(.wait(pace.next()))]
   }
 
-  /// A trim is the way out of a full log and needs room itself, so what it lets go of is removed first. Should the
-  /// trim not be written after all, readers find those messages missing, and are told that they were trimmed.
+  /// A trim needs space itself, so on full servers its records are purged first. If the trim then fails, readers find
+  /// the messages missing and report them as trimmed.
   private mutating func makeRoom(for flight: Flight) -> [Step]? {
     guard case .frames(let frames, _) = flight.content, !flight.hasMadeRoom,
       let trim = frames.filter({ $0.kind == .trim }).map(\.baseOffset).max(),
@@ -365,7 +359,7 @@ struct ShardWriter {
     ]
   }
 
-  /// The message was not taken and had no effect, but the log goes on.
+  /// Handles a message that was rejected without effect. The writer stays active.
   private mutating func refused(
     _ error: LogError, _ flight: Flight, _ now: Duration
   ) -> [Step] {
@@ -395,14 +389,12 @@ struct ShardWriter {
     return [.undecided(error)] + (isReleasing ? [.settled] : [])
   }
 
-  // MARK: Looking back
-
-  /// Takes in what others have appended while nothing was written here. A message under way finds that out by itself.
+  /// Applies messages that others appended while this writer was idle. An append in flight detects them by failing.
   mutating func notice(_ messages: [LoggedMessage]) -> [Step] {
     guard flight == nil, end == nil else { return [] }
     let tail = account.tail
     for message in messages where message.sequence == account.sequence + 1 {
-      // What cannot be believed is for the next append, which reads it again until it can.
+      // Leave a corrupt message to the next append, which rereads it until a replica returns it intact.
       guard let verdict = try? account.apply(message, names: names) else { return [] }
       if verdict == .foreign { foreignMessages += 1 }
       if account.epoch > epoch || account.tail > tail {
@@ -412,7 +404,7 @@ struct ShardWriter {
     return []
   }
 
-  /// Somebody else appended, or an earlier attempt of ours took effect: the message right behind the last one tells.
+  /// Resolves a sequence conflict. The next messages show whether an earlier attempt or another writer caused it.
   private mutating func look(
     back messages: [LoggedMessage], _ flight: Flight, _ now: Duration
   ) -> [Step] {
@@ -437,7 +429,7 @@ struct ShardWriter {
     guard account.sequence > last else {
       return lookAgain("the end of the log cannot be read", now)
     }
-    // Its place is taken by another one, so this message never was appended and never will be.
+    // Another message has the expected sequence number, so this one was not appended and never can be.
     return [resend(flight)]
   }
 

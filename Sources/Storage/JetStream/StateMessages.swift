@@ -1,25 +1,23 @@
-// What an owner leaves for the next one: the account of a shard as bytes, in as many messages as it takes.
-//
-// docs/formats.md describes every byte, under "The cluster's log".
+// The encoding of the state snapshots that a shard's owner writes for its successor (docs/formats.md).
 import NIOCore
 import Wire
 
-/// One message of the states' subject.
+/// One message of a state snapshot.
 package struct StatePart: Sendable {
   /// "MRS1" read as a little-endian integer.
   static let magic: UInt32 = 0x3153_524d
   package static let headerBytes = 48
 
   var shard: ShardID
-  /// Of the writer.
+  /// The epoch of the writer.
   var epoch: Epoch
-  /// The last message of the state before this one; 0: there was none.
+  /// The sequence number of the previous snapshot's last part, or 0 if there is none.
   var previous: UInt64
-  /// The message with this state's first part; 0 in that one itself.
+  /// The sequence number of this snapshot's first part, or 0 in that part itself.
   var first: UInt64
   var number: Int
   var count: Int
-  /// Its writer is done with the shard, and writes nothing behind it.
+  /// Whether the writer is releasing the shard and writes nothing after this snapshot.
   var isFarewell = false
   var bytes: ByteBuffer
 
@@ -80,7 +78,7 @@ package struct StatePart: Sendable {
 }
 
 extension ShardAccount {
-  /// The state in parts of `bytesMax` at most, one at least.
+  /// Encodes the state as one or more parts of at most `bytesMax` bytes.
   package func parts(bytesMax: Int) -> [ByteBuffer] {
     var whole = bytes
     let count = max(1, (whole.readableBytes + bytesMax - 1) / bytesMax)
@@ -118,8 +116,7 @@ extension ShardAccount {
     return buffer
   }
 
-  /// Reads what `parts` wrote, all in a row.
-  /// - Parameter sequence: of the message with the last part.
+  /// Decodes the concatenated result of `parts`. `sequence` is the sequence number of the last part.
   package init(_ shard: ShardID, state: ByteBuffer, sequence: UInt64) throws(FormatFault) {
     let read: Result<ShardAccount, FormatFault> = state.withUnsafeReadableBytes { raw in
       var reader = StateReader(bytes: raw)
@@ -139,7 +136,7 @@ extension LogIndex.Entry {
 }
 
 extension ByteBuffer {
-  /// Zigzag: small numbers of either sign are short.
+  /// Uses zigzag encoding, so that small numbers of either sign are short.
   fileprivate mutating func write(_ time: Timestamp) {
     let value = time.milliseconds
     Varint.write(UInt64(bitPattern: value << 1 ^ value >> 63), into: &self)
@@ -168,7 +165,7 @@ extension ByteBuffer {
   }
 }
 
-/// Reads strictly, and never traps, whatever the bytes are.
+/// Decodes strictly, and throws instead of trapping on any invalid input.
 private struct StateReader: FormatReader {
   let bytes: UnsafeRawBufferPointer
   var position = 0
@@ -235,8 +232,6 @@ private struct StateReader: FormatReader {
     }
     return stamps
   }
-
-  // MARK: Words
 
   private func sum(_ left: UInt64, _ right: UInt64) throws(FormatFault) -> UInt64 {
     let (sum, overflow) = left.addingReportingOverflow(right)

@@ -1,4 +1,4 @@
-// What every log store promises, whatever stands behind it.
+// The contract tests that every `LogStore` must pass.
 import Engine
 import Samples
 import Testing
@@ -47,7 +47,7 @@ import Wire
     }
   }
 
-  /// The kinds differ in where that is: in memory, in logs, in segments, on servers.
+  /// Depending on the kind of store, the reads are served from memory, log files, segments or NATS.
   @Test(arguments: LogStoreKind.all, seeds(1))
   func `frames come back byte for byte, wherever they are read from`(
     kind: LogStoreKind, seed: UInt64
@@ -283,7 +283,7 @@ import Wire
       #expect(await expired(Retention(age: nil, bytes: nil), 1 << 50) == nil)
       #expect(await expired(Retention(age: .seconds(100), bytes: nil), 60_000) == nil)
       #expect(await expired(Retention(age: nil, bytes: 1 << 40), 60_000) == nil)
-      // What may go is older than the age: the store says how much of it lies in whole segments.
+      // Only records older than the age limit may expire, and only in whole segments.
       if let cut = await expired(Retention(age: .seconds(20), bytes: nil), 60_000) {
         #expect(cut <= Offset(40))
         #expect(await shard.trim(before: cut.rawValue) == nil)

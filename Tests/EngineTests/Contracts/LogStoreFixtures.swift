@@ -1,4 +1,4 @@
-// The log stores that the contract is held against, and how a test talks with one.
+// The log stores that the contract tests run against, and an async wrapper for using them.
 import Engine
 import Glibc
 import Simulator
@@ -6,16 +6,16 @@ import Synchronization
 import Testing
 import Wire
 
-/// One store's place: opened, closed and opened again, it is the same store.
+/// The backing storage of one store, which persists when the store is closed and reopened.
 protocol LogStoreFixture: Sendable {
   func open() async throws -> any LogStore
   func close(_ store: any LogStore) async
 }
 
-/// A kind of store. To hold another one to the contract, add it to `all`.
+/// To run the contract tests against another kind of store, add it to `all`.
 struct LogStoreKind: Sendable, CustomTestStringConvertible {
   let testDescription: String
-  /// It knows its shards before they are opened: nobody else writes them.
+  /// Whether the store is unshared, and therefore knows its shards before they are opened.
   var isAlone = true
   let make: @Sendable () async throws -> any LogStoreFixture
 
@@ -59,14 +59,14 @@ struct LogStoreKind: Sendable, CustomTestStringConvertible {
     },
     LogStoreKind(testDescription: "replicated logs, much goes wrong", isAlone: false) {
       var faults = SimLogFaults.rough
-      // The contract's clients do not try again.
+      // The contract tests do not retry.
       faults.full = 0
       return ReplicatedFixture(faults)
     },
   ]
 }
 
-/// The embedded store in a directory of its own, on real threads.
+/// The embedded store in a temporary directory, on real threads.
 final class EmbeddedFixture: LogStoreFixture {
   private let directory = TemporaryDirectory()
   private let options: @Sendable () -> StoreOptions
@@ -103,7 +103,7 @@ final class EmbeddedFixture: LogStoreFixture {
   }
 }
 
-/// The store over replicated logs, whose servers are simulated on a thread of their own and outlive it.
+/// `JetStreamStore` on simulated servers, which run on their own thread and outlive the store.
 final class ReplicatedFixture: LogStoreFixture {
   private let place = ThreadExecutor(name: "servers")
   private let servers: Confined<SimLogServers>
@@ -140,7 +140,7 @@ final class ReplicatedFixture: LogStoreFixture {
   }
 }
 
-/// The same store over real servers.
+/// `JetStreamStore` on real NATS servers.
 final class JetStreamFixture: LogStoreFixture {
   private static let count = Atomic<Int>(0)
   private let cluster: NatsCluster
@@ -170,7 +170,7 @@ final class JetStreamFixture: LogStoreFixture {
   }
 }
 
-/// A directory that goes with its last owner.
+/// A directory that is deleted when this object is deallocated.
 final class TemporaryDirectory: Sendable {
   let path: String
 
@@ -188,7 +188,7 @@ final class TemporaryDirectory: Sendable {
   }
 }
 
-/// A shard and its owner: calls are made on the shard's executor, answers are awaited.
+/// An open shard and its owner. Each method runs on the shard's executor and awaits the result.
 struct Session: Sendable {
   let store: any LogStore
   let shard: ShardID
@@ -223,7 +223,7 @@ struct Session: Sendable {
     }
   }
 
-  /// Returns when the records are durable, or with why not.
+  /// Returns nil once the records are durable, or the error.
   @discardableResult
   func append(_ values: [String], extras: FrameExtras = .none, at time: Int64? = nil) async
     -> LogError?
@@ -237,7 +237,7 @@ struct Session: Sendable {
     }
   }
 
-  /// Appends frames that were sealed for their places; returns when all are durable.
+  /// Appends frames that already have their offsets, and returns once all are durable.
   func append(_ frames: [Frame]) async {
     await withCheckedContinuation { (answer: CheckedContinuation<Void, Never>) in
       owner.executor.execute {
@@ -247,7 +247,7 @@ struct Session: Sendable {
     }
   }
 
-  /// Appends one frame a value at once; returns when all are durable.
+  /// Appends one frame per value without waiting in between, and returns once all are durable.
   func appendEach(_ values: [String]) async {
     await withCheckedContinuation { (answer: CheckedContinuation<Void, Never>) in
       owner.executor.execute {
@@ -287,7 +287,7 @@ struct Session: Sendable {
     }
   }
 
-  /// Everything from `from` to the tail, as many reads as it takes.
+  /// Reads all values from `from` to the tail.
   func values(from: UInt64, bytesMax: Int = 1 << 20) async throws -> [String] {
     var values: [String] = []
     var next = Offset(from)

@@ -1,10 +1,10 @@
-// What every metadata store promises, whatever stands behind it.
+// The contract tests that every `MetaStore` must pass.
 import Engine
 import Synchronization
 import Testing
 import Wire
 
-/// One store's place: opened, closed and opened again, it is the same store.
+/// The backing storage of one store, which persists when the store is closed and reopened.
 protocol MetaStoreFixture: Sendable {
   func open() async throws -> any MetaStore
   func close(_ store: any MetaStore) async
@@ -39,8 +39,7 @@ final class SQLiteMetaFixture: MetaStoreFixture {
 extension MetaStore {
   typealias Answer<Value> = Result<Value, MetaError>
 
-  /// Asks the same again while nothing comes of it, for a minute: servers may be without a leader for a while, on a
-  /// busy machine even if none has failed.
+  /// Retries failures without effect for a minute, because on a busy machine even healthy servers can lack a leader.
   private func answer<Value: Sendable>(
     _ ask: (@escaping @Sendable (Answer<Value>) -> Void) -> Void
   ) async -> Answer<Value> {
@@ -142,7 +141,7 @@ extension MetaStore {
 }
 
 extension MetaStore {
-  /// Reads a number and writes the next, until nobody else came between.
+  /// Increments a number with compare-and-set, and retries on conflicts.
   func addOne(to key: String) async throws {
     while true {
       let record = try #require(try await get("b", key).get())

@@ -1,4 +1,4 @@
-// Checkpoints and segments: whatever fails in them, records stay; what is spoiled is named; space comes back.
+// Tests that checkpoints survive failures, report corruption and free disk space.
 import Engine
 import Samples
 import Testing
@@ -9,7 +9,7 @@ import Wire
     "\"\(number) " + String(repeating: "v", count: 60 + number % 4 * 70) + "\""
   }
 
-  /// `count` records of one shard, the first `flushed` of them in segments.
+  /// Creates a shard with `count` records, of which the first `flushed` are in segments.
   private func filled(_ count: Int, flushed: Int) throws -> (StoreBench, Owner, [String]) {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
@@ -128,7 +128,7 @@ import Wire
       told += bench.news
       #expect(bench.store.warnings.isEmpty)
     }
-    // 30 times in 390 seconds; each that is told is told to be over.
+    // There were 30 failures in 390 seconds. Each reported failure is followed by a reported recovery.
     #expect(told.count >= 8 && told.count <= 14, "\(told.count)")
     #expect(told.enumerated().allSatisfy { ($1.failure == nil) == ($0 % 2 == 1) })
   }
@@ -157,7 +157,7 @@ import Wire
     let (bench, owner, written) = try filled(30, flushed: 30)
     let other = try bench.owner(2)
     bench.append(other, ["\"other\""])
-    // Nothing can be written to segments until something is removed there.
+    // Writes to segments fail until a segment has been deleted.
     let removals = Countdown(0)
     bench.disk.setFreeBytes(0)
     bench.disk.setFault { operation, path in
@@ -245,7 +245,7 @@ import Wire
     }
     let files = bench.disk.paths(below: "shards/").filter { $0.hasSuffix(".seg") }.count
     let cut = try #require(expired(policy))
-    // 1,200 s have passed; what is older than 800 s may go, and a segment spans an eighth of that.
+    // After 1,200 s, records older than 800 s have expired. A segment spans an eighth of that age.
     #expect(cut.rawValue <= 14 && cut.rawValue >= 8)
     #expect(bench.trim(owner, before: cut.rawValue) == nil)
     #expect(expired(policy) == nil)
@@ -274,8 +274,6 @@ import Wire
     #expect(crashed.read(1, from: 14).name == "trimmed up to 15")
     #expect(crashed.values(1, from: 15) == Array(written[15...]))
   }
-
-  // MARK: Spoiled segments
 
   @Test func `a flipped bit in a segment is named when it is read; the rest goes on`() throws {
     let (bench, _, written) = try filled(40, flushed: 40)

@@ -1,10 +1,10 @@
-// Group commit: nobody hears of a record before its sync, what waits shares the next one, and failures are told truly.
+// Tests group commit: visibility only after the sync, sharing of syncs, and the reporting of failures.
 import Engine
 import Testing
 import Wire
 
 @Suite struct `Commits` {
-  /// Groups that were written and synced; files that are made ready meanwhile do not count.
+  /// Counts the groups that were written and synced, and ignores the syncs of newly created files.
   private func syncs(_ bench: StoreBench) -> Int {
     let operations = bench.disk.operations
     return zip(operations, operations.dropFirst()).count { one, next in
@@ -31,7 +31,7 @@ import Wire
     let (one, other) = (try bench.owner(1), try bench.owner(2))
     let before = syncs(bench)
     bench.turns.asCurrent(bench.executor(of: 1)) { one.append(["1"]) }
-    bench.turns.run(jobsMax: 1)  // the flush: the first group is on its way
+    bench.turns.run(jobsMax: 1)  // Runs the flush, which starts the first commit.
     bench.turns.asCurrent(bench.executor(of: 1)) {
       for value in 2...10 { one.append(["\(value)"]) }
       other.append(["\"other\""])
@@ -128,7 +128,7 @@ import Wire
     let answers = Countdown(3)
     let next = Confined((one, other), to: bench.executor(of: 1))
     bench.turns.on(bench.executor(of: 1)) {
-      // As on a connection that sends its next request as soon as this one is answered.
+      // This imitates a connection that sends its next request as soon as it has a response.
       one.append(["1"]) { _ in next.value.1.append(["\"after 1\""]) { _ in _ = answers.isOver() } }
       other.append(["2"]) { _ in
         _ = answers.isOver()

@@ -1,4 +1,4 @@
-// Damage in a write-ahead log: refused, told beforehand in full, and cut exactly as it was told.
+// Tests that a corrupt write-ahead log is rejected with a full report, and is truncated exactly as reported.
 import Engine
 import Samples
 import Testing
@@ -9,7 +9,7 @@ import Wire
     "\"\(shard) \(number) " + String(repeating: "z", count: 100 + number % 3 * 90) + "\""
   }
 
-  /// Two shards that took turns, nothing of it in segments yet but for the first few.
+  /// Creates two shards with interleaved appends, of which only the first few are in segments.
   private func filled() throws -> (StoreBench, [UInt64: [String]]) {
     let bench = try StoreBench.opened()
     var written: [UInt64: [String]] = [1: [], 2: []]
@@ -62,7 +62,7 @@ import Wire
           #expect(left == Array(all.prefix(left.count)), "\(path) \(position)")
           let tail = loss.map { Int($0.offsets.lowerBound.rawValue) } ?? all.count
           let end = loss.map { Int($0.offsets.upperBound.rawValue) } ?? all.count
-          // A head that cannot be read hides a batch of two; everything else is told to the last record.
+          // A corrupt header hides one batch of two records. All other losses are reported exactly.
           let hidden = damage.unknownBytes > 0 ? 2 : 0
           #expect(left.count == tail || loss == nil && left.count == all.count - hidden)
           #expect(end == all.count || end == all.count - hidden)
@@ -73,7 +73,7 @@ import Wire
     #expect(cuts > (isLong ? 40 : 10))
   }
 
-  /// After a cut: new records take the place of the lost ones, and those never come back.
+  /// Checks that after a truncation, new records reuse the lost offsets and the lost records never reappear.
   private func goesOn(_ bench: StoreBench, _ told: [LogDamage]) throws {
     let before = [bench.values(1), bench.values(2)]
     let (one, other) = (try bench.owner(1, epoch: 2), try bench.owner(2, epoch: 2))
@@ -111,7 +111,7 @@ import Wire
 
   @Test func `segments that held what was cut do not spoil what takes its place`() throws {
     let (bench, _) = try filled()
-    // A checkpoint lays everything down and is killed before it is recorded.
+    // A checkpoint writes all segments, and the process crashes before it is recorded.
     bench.checkpoint(of: 0).setFailure(.failed("killed"))
     bench.makeCheckpoint()
     let crashed = bench.crashed()
@@ -125,7 +125,7 @@ import Wire
     let owner = try cut.owner(1, epoch: 2)
     var expected = cut.values(1)
     for number in 0..<30 {
-      // Of other sizes than before, so that frames begin elsewhere.
+      // The sizes differ from the earlier records, so that frames start at other positions.
       expected.append("\"\(number)" + String(repeating: "w", count: 37 * (number % 4)) + "\"")
       #expect(cut.append(owner, [expected.last!]) == nil)
       if number % 10 == 9 { cut.makeCheckpoint() }

@@ -1,4 +1,4 @@
-// The formats on disk, version 1, held still: bytes made from docs/formats.md alone by an encoder in another language.
+// Golden tests of the version 1 disk formats. An independent encoder produced the bytes from docs/formats.md.
 import NIOCore
 import Testing
 import Wire

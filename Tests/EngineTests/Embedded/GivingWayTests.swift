@@ -1,4 +1,4 @@
-// Checkpoints leave the processors to appends only while they can afford to.
+// Tests that checkpoints run at low CPU priority only when they can afford to.
 import Engine
 import Glibc
 import Synchronization

@@ -1,4 +1,4 @@
-// Starting with another number of lanes: everything moves, whole, whenever it is interrupted.
+// Tests that a change of the lane count preserves all data, even if it is interrupted.
 import Engine
 import Testing
 import Wire

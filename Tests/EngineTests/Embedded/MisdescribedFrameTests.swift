@@ -1,5 +1,4 @@
-// Frames that say wrong lengths of their records: refused before they have a place, damage where they have one, and
-// read as they were sent where version 0.1.0 left them.
+// Tests frames with wrong record lengths: rejected on append, corruption when stored, and repaired if from 0.1.0.
 import Engine
 import Samples
 import Simulator
@@ -8,13 +7,13 @@ import Testing
 import Wire
 
 @Suite struct `Misdescribed frames` {
-  /// As version 0.1.0 wrote two lines without a last line end.
+  /// Duplicates the first length, as version 0.1.0 did for two lines without a final newline.
   private static func repeated(_ frame: Frame) -> Frame {
     let lengths = MisdescribedFrame.lengths(of: frame)
     return MisdescribedFrame.make(frame, lengths: [lengths[0]] + lengths)
   }
 
-  /// The owner's next frame.
+  /// Builds the owner's next frame.
   private func frame(_ values: [String], _ owner: Owner, _ bench: StoreBench) -> Frame {
     var builder = FrameBuilder(valuesBytesHint: 0)
     for value in values { Array(value.utf8).withUnsafeBytes { builder.appendPlain($0) } }
@@ -42,7 +41,7 @@ import Wire
         bench.engine.append(draft, to: shard, if: .none, on: bench.client, reply: $0)
       }
     }
-    // Too many, too few, a wrong sum, a line end where none is, beyond the frame, and what version 0.1.0 wrote.
+    // Too many lengths, too few, a wrong sum, a wrong boundary, a length beyond the frame, and the bug of 0.1.0.
     for lengths in [[1, 2, 0], [1], [1, 3], [2, 1], [1, 1 << 40], [1, 1, 2]] {
       guard
         case .failure(.device(let reason, applied: .no)) = try append(draft(["1", "22"], lengths))
@@ -89,7 +88,7 @@ import Wire
     for number in 0..<(1 + Int(random.next() % 12)) {
       let owner = owners[Int(random.next() % 2)]
       let shard = owner.shard.rawValue
-      // Lengths of one and of two bytes, the same and others.
+      // The lengths encode to one or two bytes, and may be equal or different.
       let values = (0..<(1 + Int(random.next() % 3))).map { _ in
         "\"\(number)" + String(repeating: "x", count: Int(random.next() % 3) * 70) + "\""
       }

@@ -1,4 +1,4 @@
-// The file system beneath a data directory: one writer, readers beside it, and readers that change nothing.
+// Tests the locking, read-only access and permissions of `PosixDisk`.
 import Engine
 import Glibc
 import NIOCore

@@ -1,4 +1,4 @@
-// Reads from memory, from the write-ahead log and from segments: three ways to the same frames.
+// Tests that reads from memory, the write-ahead log and segments return the same frames.
 import Engine
 import Samples
 import Testing
@@ -9,7 +9,7 @@ import Wire
     let bench = StoreBench()
     try bench.open { options in
       options.cacheBytes = cacheBytes
-      // Room for all of them: no checkpoint before the test makes one.
+      // All frames fit into one file, so no checkpoint runs until the test starts one.
       options.walFileBytes = 256 << 10
     }
     let owner = try bench.owner(1)
@@ -17,7 +17,7 @@ import Wire
     return bench
   }
 
-  /// Reads here and there, which must all be answered from `place`.
+  /// Reads at random offsets, and checks that `source` served every read.
   private func check(
     _ bench: StoreBench, _ frames: [SampleFrame], from place: String, _ random: inout Random
   ) throws {

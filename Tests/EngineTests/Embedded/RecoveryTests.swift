@@ -1,16 +1,16 @@
-// Coming up after a crash: torn writes, recycled files, flipped bits, and names that were not durable.
+// Tests crash recovery with torn writes, reused files, flipped bits and unsynced directory entries.
 import Engine
 import Samples
 import Testing
 import Wire
 
 @Suite struct `Recovery` {
-  /// Frames of a few hundred bytes, so that the tiny log files go round quickly.
+  /// Values of a few hundred bytes, so that the tiny log files are reused quickly.
   private func value(_ number: Int) -> String {
     "\"\(number) " + String(repeating: "x", count: 150 + number % 5 * 130) + "\""
   }
 
-  /// A store whose log files were recycled several times; its owner, and all that it appended.
+  /// Returns a store whose log files have been reused several times, its owner and the appended values.
   private func wornBench(_ frames: Int = 60) throws -> (StoreBench, Owner, [String]) {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
@@ -28,7 +28,7 @@ import Wire
     )
   }
 
-  /// The one log file that differs, and the stretch that was written.
+  /// Returns the log file that changed, and the range that was written.
   private func difference(_ before: [String: [UInt8]], _ after: [String: [UInt8]]) throws -> (
     path: String, range: Range<Int>
   ) {
@@ -124,7 +124,7 @@ import Wire
         do throws(StoreOpenError) {
           try crashed.open()
           let found = crashed.values(1)
-          // The last group may never have been synced: a flaw there cannot be told from a torn write.
+          // The last group may never have been synced, so corruption there cannot be distinguished from a torn write.
           #expect(found == written || found == written.dropLast(), "\(path) \(position)")
           if found != written { shortened += 1 }
         } catch {
@@ -157,7 +157,7 @@ import Wire
     #expect(crashed.values(1) == written)
   }
 
-  /// A store killed with a log that no checkpoint could empty, and what was acknowledged.
+  /// Returns a store that crashed with a full log because its checkpoints failed, and the acknowledged values.
   private func stuckBench() throws -> (StoreBench, [String]) {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)

@@ -1,4 +1,4 @@
-// Databases of checkpoints as a killed server leaves them.
+// Tests checkpoint databases that a crashed server left behind.
 import Testing
 import Wire
 

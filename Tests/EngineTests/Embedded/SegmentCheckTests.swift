@@ -1,4 +1,4 @@
-// What verify says of a spoiled segment: each damage once, in its place, with the records that are lost and no others.
+// Tests that `SegmentCheck` reports each corruption once, with its position and exactly the lost records.
 import Samples
 import Testing
 import Wire
@@ -7,7 +7,7 @@ import Wire
 @testable import Storage
 
 @Suite struct `Checking segments` {
-  /// A segment of batches of three, its file, and where each batch begins.
+  /// Creates a segment with three records per batch, and returns the position of each batch.
   private func filled() throws -> (StoreBench, SegmentCheckpoint, starts: [Int]) {
     let bench = StoreBench()
     try bench.open { $0.segmentBytes = 1 << 20 }
@@ -68,7 +68,7 @@ import Wire
   @Test func `several damages are each told`() throws {
     let (bench, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
-    // A head, a payload, and two heads behind one another.
+    // Corrupt one header, one payload and two consecutive headers.
     for start in [starts[2] + 10, starts[7] + 80, starts[11] + 1, starts[12] + 1] {
       bench.disk.spoil(path, at: start)
     }

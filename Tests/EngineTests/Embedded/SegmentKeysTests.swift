@@ -1,4 +1,4 @@
-// Reading by key: whatever is passed over does not hold the key, after crashes and with files that are spoiled.
+// Tests that key filters never skip a matching record, even after crashes and with corrupt filter files.
 import NIOCore
 import Samples
 import Testing
@@ -10,7 +10,7 @@ import Wire
 @Suite struct `Seeking a key` {
   private static let keys = (0..<12).map { "key \($0)" }
 
-  /// Appends a batch whose records have keys or none; returns the keys by offset.
+  /// Appends a batch of records with random keys or none, and returns the keys in offset order.
   private func append(
     _ bench: StoreBench, _ owner: Confined<Owner>, _ random: inout Random
   ) -> [String?] {
@@ -34,7 +34,7 @@ import Wire
     return keys
   }
 
-  /// Walks the shard as a reader of one key does; returns the offsets that it finds, and how many records it read.
+  /// Reads the shard by key. Returns the matching offsets and the number of records that were read.
   private func find(
     _ key: String, _ bench: StoreBench, tail: Offset
   ) throws -> (found: [Offset], read: Int) {

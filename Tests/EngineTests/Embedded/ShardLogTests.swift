@@ -1,4 +1,4 @@
-// What a lane knows of one shard: what counts as kept while a checkpoint is at it.
+// Tests a shard's size accounting during a checkpoint.
 import Testing
 import Wire
 

@@ -1,16 +1,16 @@
-// Nodes that take one shard from each other while requests and answers get lost, and a model of what must hold.
+// A random simulation in which nodes take one shard from each other over a lossy network, checked against a model.
 import Engine
 import NIOCore
 import Simulator
 import Wire
 
-/// What became of a record, as its owner heard it.
+/// The outcome of a record, as reported to its owner.
 private enum Fate {
   case open
   case acknowledged(Offset)
-  /// `undecided`, and it may be there.
+  /// The append failed, but the record may be stored.
   case maybe
-  /// `undecided`, and it certainly is not there.
+  /// The append failed, and the record is certainly not stored.
   case none
 }
 
@@ -23,9 +23,9 @@ final class ClusterPlay {
   private var players: [Player] = []
   private var fates: [Int: Fate] = [:]
   private var acknowledged: [Offset: Int] = [:]
-  /// By the epoch of the owner that heard it last: how far its trims and its records went.
+  /// The last earliest offset and tail that were reported to each epoch's owner.
   private var heard: [Epoch: (earliest: Offset, tail: Offset)] = [:]
-  /// The furthest that an unanswered trim may have gone.
+  /// The highest offset that an unacknowledged trim may have reached.
   private var maybeTrimmed = Offset.zero
   private(set) var violation: String?
   private(set) var takeovers = 0
@@ -40,7 +40,7 @@ final class ClusterPlay {
     servers = Confined(SimLogServers(seed: seed ^ 0xfeed), to: place)
   }
 
-  /// One node's store with the owner that plays on it. It may go on as a zombie for long.
+  /// A node's store and its shard owner, which may keep running long after it is fenced.
   final class Player: LogClient {
     unowned let play: ClusterPlay
     let store: JetStreamStore
@@ -53,7 +53,7 @@ final class ClusterPlay {
     var time = Timestamp(milliseconds: 0)
     var pending: [(number: Int, offset: Offset)] = []
     var isTrimming = false
-    /// Why it could not open the shard.
+    /// Why the owner could not open the shard.
     var refusal = "no answer"
 
     init(_ play: ClusterPlay, _ store: JetStreamStore, _ loop: TurnExecutor, epoch: Epoch) {
@@ -96,7 +96,7 @@ final class ClusterPlay {
     }
   }
 
-  // MARK: What happens
+  // MARK: Actions
 
   private func pass(_ time: Duration) {
     turns.run()
@@ -124,7 +124,7 @@ final class ClusterPlay {
     finish()
   }
 
-  /// Mostly the newest: former ones are zombies that come up now and then.
+  /// Usually the newest owner, and occasionally a fenced one.
   private var anyPlayer: Player? {
     guard !players.isEmpty else { return nil }
     return random.oneIn(4) ? players[random.below(players.count)] : players.last
@@ -144,7 +144,7 @@ final class ClusterPlay {
       time: turns.time, random: Random(seed: random.next()))
   }
 
-  /// - Parameter former: whose store is to be used again; nil makes a new node.
+  /// - Parameter former: the owner whose store is reused, or nil to create a new node.
   private func takeOver(on former: Player?) {
     lastEpoch += 1
     takeovers += 1
@@ -198,7 +198,7 @@ final class ClusterPlay {
   }
 
   private func release(_ player: Player) {
-    // Not for a later owner on the same node.
+    // Do not release a shard that a later owner on the same node has opened.
     guard players.last(where: { $0.store === player.store }) === player else { return }
     player.isOpen = false
     turns.asCurrent(player.loop) { player.store.release(Self.shard) {} }
@@ -219,7 +219,7 @@ final class ClusterPlay {
     }
   }
 
-  // MARK: What must hold
+  // MARK: Checks
 
   fileprivate func check(_ holds: Bool, _ what: @autoclosure () -> String) {
     if !holds, violation == nil { violation = what() }
@@ -232,7 +232,7 @@ final class ClusterPlay {
     fates[number] = .acknowledged(offset)
   }
 
-  /// Whoever takes over has what all owners before heard; later ones may have gone on meanwhile.
+  /// A new owner must see everything that was acknowledged to earlier epochs.
   private func compare(_ found: ShardSummary, foundBy epoch: Epoch) {
     for (former, known) in heard where former < epoch {
       check(found.earliest >= known.earliest, "\(epoch) does not know a trim of \(former)")
@@ -251,7 +251,7 @@ final class ClusterPlay {
     }
   }
 
-  /// Fair weather, one last owner, and everything is read, though a replica has holes.
+  /// Opens the shard without faults, and then reads all records from replicas that have gaps.
   private func finish() {
     guard violation == nil else { return }
     lastEpoch += 1
@@ -273,7 +273,7 @@ final class ClusterPlay {
         player.store.read(Self.shard, from: next, bytesMax: 700, on: loop) { answer.set($0) }
       }
       pass(.seconds(3))
-      // An owner that trimmed a full log may have ended before it could say so.
+      // An owner may have purged a full log and then stopped before it wrote the trim.
       if case .trimmed(let earliest)? = answer.value, next == player.earliest {
         check(earliest <= maybeTrimmed, "gone up to \(earliest)")
         player.earliest = earliest

@@ -1,4 +1,4 @@
-// What replicated logs promise, asked of real servers.
+// Tests the `ReplicatedLogs` contract against real NATS servers.
 import Engine
 
 import NIOCore
@@ -32,8 +32,7 @@ extension ReplicatedLogs {
     }
   }
 
-  /// Asks the same again while nobody knows, for a minute: servers may be without a leader for a while, on a busy
-  /// machine even if none has failed.
+  /// Retries unknown outcomes for a minute, because on a busy machine even healthy servers can lack a leader.
   private func answer<Value: Sendable>(
     _ ask: (any Executor, @escaping Reply<Value>) -> Void
   ) async -> Answer<Value> {
@@ -62,7 +61,7 @@ extension ReplicatedLogs {
   }
 }
 
-/// A thread for all tests whose answers may come anywhere.
+/// A shared executor for tests whose replies may arrive on any thread.
 enum AnyPlace {
   static let one = ThreadExecutor(name: "answers")
 }
@@ -96,7 +95,7 @@ enum AnyPlace {
     }
   }
 
-  /// Reads until a replica that has everything answers.
+  /// Reads until an up-to-date replica responds.
   private func complete(_ logs: JetStreamLogs, from first: UInt64 = 1, count: Int) async throws
     -> [LoggedMessage]
   {
@@ -119,7 +118,7 @@ enum AnyPlace {
           == .failure(.sequenceMoved))
       #expect(
         await logs.append("b", to: "log.b", of: log, if: .lastOfSubject(2), id: "5") == .success(3))
-      // The same again is not appended twice, whatever holds now.
+      // A retry is deduplicated, even if its precondition no longer holds.
       #expect(await logs.append("a", to: "log.a", of: log, if: .last(0), id: "1") == .success(1))
       let all = try await complete(logs, count: 3)
       #expect(all.count == 3)

@@ -1,11 +1,11 @@
-// The replicated catalog on real servers: seen by several nodes, and while servers die.
+// Tests the replicated catalog on real NATS servers, with several nodes and with server failures.
 import Engine
 import Glibc
 import Synchronization
 import Testing
 import Wire
 
-/// A catalog on the suite's cluster, under a name of its own.
+/// A catalog with a unique name on the suite's NATS cluster.
 final class JetStreamMetaFixture: MetaStoreFixture {
   private static let made = Atomic<UInt64>(0)
   private let cluster: NatsCluster
@@ -87,8 +87,8 @@ final class JetStreamMetaFixture: MetaStoreFixture {
     let store = try await fixture.open()
     _ = try await store.put("b", "sum", "0", if: .absent).get()
     var undecided = 0
-    // One after another each server fails, among them the leader, and comes back; on a busy machine the next one fails
-    // before that, and for a while most are away.
+    // Each server, including the leader, fails and recovers in turn. On a busy machine the failures can overlap, so
+    // that there is no quorum for a while.
     for place in 0..<3 {
       undecided += try await Self.addTwenty(in: store)
       cluster.signal(place, signal)
@@ -103,7 +103,7 @@ final class JetStreamMetaFixture: MetaStoreFixture {
     await fixture.close(store)
   }
 
-  /// Adds until twenty were acknowledged; returns how many others nobody knows of.
+  /// Increments until twenty increments are acknowledged. Returns the number of others with an unknown outcome.
   private static func addTwenty(in store: any MetaStore) async throws -> Int {
     var undecided = 0
     for _ in 0..<20 {
@@ -119,7 +119,7 @@ final class JetStreamMetaFixture: MetaStoreFixture {
     return undecided
   }
 
-  /// Asks again while the store answers nothing: for a while after a failure there is no leader who could.
+  /// Retries for a minute, because there is no leader for a while after a failure.
   private static func patiently<Value>(_ ask: () async throws -> Value) async throws -> Value {
     let start = ContinuousClock.now
     while true {

@@ -1,4 +1,4 @@
-// What a node says when it cannot rely on these servers, and what becomes of appends while servers die.
+// Tests the startup checks of the NATS servers, and appends during server failures.
 import Engine
 import Glibc
 import Testing
@@ -13,7 +13,7 @@ import Wire
     var settings = JetStreamSettings(address: cluster.address, name: "start")
     settings.replicas = 1
     change(&settings)
-    // What may pass: the server has not started yet, or has no time for us.
+    // These errors are transient, because the server may be starting or busy.
     var passing = ["Cannot connect", "not ready", "lost during startup", "no response"]
     if options.lendsQuestion { passing.append("import it into this account") }
     for _ in 0..<20 {

@@ -1,4 +1,4 @@
-// The replicated catalog from seeds: several nodes change the same keys while answers are lost and messages come late.
+// Seeded tests in which several nodes change the same catalog keys while responses are lost and messages are delayed.
 import Engine
 import Samples
 import Synchronization
@@ -6,11 +6,11 @@ import Testing
 import Wire
 
 @Suite struct MetaClientTests {
-  /// What a node did, and what it was told.
+  /// A change that a node attempted, and its result.
   private struct Deed: Sendable {
     var node: Int
     var key: String
-    /// nil: it removed the key.
+    /// Nil for a deletion.
     var text: String?
     var result: Result<Revision, MetaError>
   }
@@ -37,7 +37,7 @@ import Wire
 
     func below(_ bound: Int) -> Int { random.withLock { $0.below(bound) } }
 
-    /// One node reads a key and changes what it has read; `then` when it has its answer.
+    /// Reads a key on one node and changes it conditionally. Calls `then` once the result is known.
     func act(_ node: Int, _ round: Int, then: @escaping @Sendable () -> Void) {
       let key = "k\(below(2))"
       let text = below(4) == 0 ? nil : "\(node) \(round)"
@@ -49,7 +49,7 @@ import Wire
         guard case .success(let record) = got else { return then() }
         let seen = record?.revision.rawValue ?? log.last("meta.b.\(key)")?.sequence ?? 0
         #expect(seen >= before, "an older value than one that was acknowledged")
-        // What was undecided when the read began is decided now.
+        // The read has resolved all changes whose outcome was unknown when it began.
         let landed = Set(log.history.map(\.text))
         let lost = givenUp.filter { !landed.contains($0) }
         hopeless.withLock { $0.formUnion(lost) }
@@ -69,7 +69,7 @@ import Wire
       }
     }
 
-    /// Texts that must never appear any more.
+    /// Values that must never be appended from now on.
     let hopeless = Mutex<Set<String>>([])
 
     private func givenUpChanges(of node: Int, _ key: String) -> [String] {
@@ -115,7 +115,7 @@ import Wire
       }
     }
     #expect(play.hopeless.withLock { $0 }.isDisjoint(with: landed))
-    // In the end all nodes know the same.
+    // All nodes must converge on the same contents.
     let known = try play.stores.withLock { stores in try (0..<3).map { try stores[$0]!.list("b") } }
     #expect(known[0] == known[1] && known[1] == known[2])
     for key in ["k0", "k1"] {

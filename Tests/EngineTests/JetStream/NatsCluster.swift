@@ -1,4 +1,4 @@
-// Real nats-servers on this machine's loopback, to be killed, stopped and started again by a test.
+// Real NATS servers on the loopback interface, which a test can kill, suspend and restart.
 import CPlatform
 import Glibc
 import Samples
@@ -9,7 +9,7 @@ import Testing
 @testable import Storage
 
 final class NatsCluster: Sendable {
-  /// The program, if there is one: NATS_SERVER says where, else the PATH and the usual places are looked through.
+  /// The path of nats-server, from NATS_SERVER, the PATH or .venv/bin.
   static let program: String? = {
     if let named = getenv("NATS_SERVER") { return String(cString: named) }
     let path = getenv("PATH").map { String(cString: $0) } ?? ""
@@ -33,7 +33,7 @@ final class NatsCluster: Sendable {
   let ports: [UInt16]
   private let directory = TemporaryDirectory()
   private let servers: Mutex<[Server]>
-  /// The kernel kills the servers with the thread that started them, so it must last as long as they.
+  /// The kernel kills the servers when the thread that started them exits, so this thread must outlive them.
   private let thread = ThreadExecutor(name: "nats-server")
 
   init(_ options: Options = Options()) async {
@@ -79,7 +79,7 @@ final class NatsCluster: Sendable {
     return address
   }
 
-  /// Logs of a cluster of ours that nobody has used before.
+  /// Connects as the Millrace cluster `name`, which should be unique to the test.
   func logs(_ name: String, replicas: Int = 3) async throws -> JetStreamLogs {
     var settings = JetStreamSettings(address: address, name: name)
     settings.replicas = replicas
@@ -107,7 +107,7 @@ final class NatsCluster: Sendable {
     servers.withLock { $0[place].process = process }
   }
 
-  /// SIGKILL ends it for good, SIGSTOP until SIGCONT.
+  /// Sends a signal to one server, and reaps the process after SIGKILL.
   func signal(_ place: Int, _ number: CInt) {
     servers.withLock { servers in
       guard let process = servers[place].process else { return }
@@ -131,7 +131,7 @@ final class NatsCluster: Sendable {
     var arguments: [UnsafeMutablePointer<CChar>?] = words.map { strdup($0) }
     defer { for argument in arguments { free(argument) } }
     arguments.append(nil)
-    // A connection that a server of another suite has accepted would not end before this program does.
+    // The child must not inherit other suites' sockets, because it would keep their connections open.
     var actions = posix_spawn_file_actions_t()
     posix_spawn_file_actions_init(&actions)
     defer { posix_spawn_file_actions_destroy(&actions) }
@@ -150,7 +150,7 @@ final class NatsCluster: Sendable {
   }
 }
 
-/// Gives a suite one cluster for all its tests, started when the first asks for it.
+/// Provides one NATS cluster for all tests of a suite, which starts on first use.
 struct NatsTrait: SuiteTrait, TestScoping {
   func provideScope(
     for test: Test, testCase: Test.Case?, performing function: @Sendable () async throws -> Void
@@ -190,7 +190,7 @@ final class NatsPlace: Sendable {
   private let starting = Mutex<Task<NatsCluster, Never>?>(nil)
   private let started = Mutex<NatsCluster?>(nil)
 
-  /// The suite's cluster.
+  /// Returns the current suite's cluster.
   static func cluster() async throws -> NatsCluster {
     try MissingNatsServer.check()
     let place = try #require(current)

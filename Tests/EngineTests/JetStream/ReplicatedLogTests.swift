@@ -1,4 +1,4 @@
-// The store over replicated logs against servers that lose requests, and owners that do not know their time is up.
+// Tests `JetStreamStore` with lost requests and with owners that do not know that they are fenced.
 import Engine
 import Samples
 import Simulator

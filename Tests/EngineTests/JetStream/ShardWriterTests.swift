@@ -1,4 +1,4 @@
-// What the writer of a shard's log decides, answer by answer, and what it leaves for the next owner.
+// Tests the decisions of `ShardWriter` and `ShardTakeover`, and the snapshot format.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import Engine
 @testable import Storage
 
-/// A writer whose requests are answered by the test.
+/// A writer whose requests the test responds to.
 private struct LoneWriter {
   static let shard = ShardID(7)
   static let names = ShardLogNames(shard)
@@ -43,7 +43,7 @@ private struct LoneWriter {
       shard: shard, baseOffset: .zero, epoch: Epoch(epoch), timestamp: Timestamp(milliseconds: 0))
   }
 
-  /// In words.
+  /// Queues and flushes the values, and returns descriptions of the resulting steps.
   mutating func queue(_ values: String...) -> [String] {
     for value in values {
       writer.queue(Self.frame(value, at: tail))
@@ -91,7 +91,7 @@ private struct LoneWriter {
     #expect(lone.hear(.appended(.failure(.undecided("?")))) == ["wait"])
     #expect(lone.queue("2") == [])
     #expect(lone.hear(.waited) == first)
-    // It had been appended at once.
+    // The first attempt had succeeded.
     #expect(lone.hear(.appended(.failure(.sequenceMoved))) == ["read from 2"])
     #expect(lone.hear(.messages(.success([]))) == ["wait"], "no read proves that nothing is there")
     #expect(lone.hear(.waited) == ["read from 2"])
@@ -150,7 +150,7 @@ private struct LoneWriter {
     #expect(lone.hear(.appended(.failure(.full("")))) == ["undecided the disk is full"])
     lone.tail = .zero
     #expect(lone.queue("3") == ["append mr1.9.2 1 if last(1)"])
-    // After an attempt without an answer "full" says nothing of that one.
+    // After an attempt without a response, `.full` does not prove that the message was not appended.
     #expect(lone.hear(.appended(.failure(.undecided("?")))) == ["wait"])
     _ = lone.hear(.waited)
     #expect(lone.hear(.appended(.failure(.full("")))) == ["wait"])
@@ -204,7 +204,7 @@ private struct LoneWriter {
         var new = takeover(knowing: account)
         guard case .ask(.wasMade) = new.receive(.appended(.failure(error)), now: .zero),
           case .ask(.create) = new.receive(.wasMade(.success(false)), now: .zero),
-          // Before anything in it can be acknowledged.
+          // The log is registered before any record in it can be acknowledged.
           case .ask(.noteMade) = new.receive(.created(.success(())), now: .zero),
           case .ask(.append) = new.receive(.notedMade(.success(())), now: .zero),
           case .done = new.receive(.appended(.success(1)), now: .zero)
@@ -257,7 +257,7 @@ private struct LoneWriter {
   }
 
   @Test func `a state is what it was`() throws {
-    // Made from docs/formats.md alone.
+    // These bytes were produced independently from docs/formats.md.
     let golden = """
       4d525331155c3372070000000000000005000000000000000c00000000000000\
       0000000000000000000000000100000003ac020580a0d5edee66f0a204808010\

@@ -1,4 +1,4 @@
-// A replicated log in memory, over which answers are lost and messages come late: one subject's last message is kept.
+// An in-memory compacted log that loses responses and delays messages.
 import Engine
 import NIOCore
 import Synchronization
@@ -12,14 +12,14 @@ final class UnreliableLog: ReplicatedLogs {
   }
   private struct State {
     var random: Random
-    /// Everything that was ever appended.
+    /// Every message that was ever appended.
     var history: [LoggedMessage] = []
     var watchers: [Watcher] = []
-    /// Of ten appends so many go wrong.
+    /// The number of appends out of ten that fail.
     var faults = 0
   }
   private let state: Mutex<State>
-  /// Where the server lives.
+  /// The executor of the simulated server.
   private let place: any Executor
 
   init(seed: UInt64, on place: any Executor) {
@@ -54,7 +54,7 @@ final class UnreliableLog: ReplicatedLogs {
       }
       return
     }
-    // Never there; there without an answer; there long after anybody expects it.
+    // The message is lost, or is appended without a response, or is appended long after the timeout.
     if kind > 0 {
       place.schedule(after: some(kind == 1 ? 5 : 40_000)) { [self] in
         _ = take(message, if: expectation)
@@ -83,7 +83,7 @@ final class UnreliableLog: ReplicatedLogs {
     return result
   }
 
-  /// What was replaced meanwhile is not told.
+  /// Delivers new messages to a watcher, except those that have been compacted away.
   private func tell(_ watcher: Int) {
     place.schedule(after: some(20)) { [self] in
       state.withLock { state in
@@ -117,7 +117,7 @@ final class UnreliableLog: ReplicatedLogs {
     executor.execute { reply(.success(())) }
   }
 
-  // The catalog asks for nothing else.
+  // The catalog does not use the remaining methods.
   func read(
     _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
     on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>

@@ -1,4 +1,4 @@
-// Checkpoints in memory: whole steps, which a test can copy together with the disk they belong to, or make fail.
+// An in-memory `CheckpointStore` that a test can copy together with its disk, or make fail.
 import Engine
 import Synchronization
 import Wire
@@ -11,7 +11,7 @@ final class MemoryCheckpoint: CheckpointStore {
   }
   private let held = Mutex(Held())
 
-  /// What the next commits throw.
+  /// Sets the error that commits throw from now on.
   func setFailure(_ failure: MetaError?) { held.withLock { $0.failure = failure } }
 
   func copy() -> MemoryCheckpoint {

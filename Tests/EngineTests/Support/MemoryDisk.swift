@@ -1,4 +1,4 @@
-// A disk in memory whose operations a test can make fail, and whose bytes it can spoil.
+// An in-memory `Disk` in which a test can inject failures and corrupt bytes.
 import Engine
 import NIOCore
 import Synchronization
@@ -16,14 +16,14 @@ final class MemoryDisk: Disk {
   }
   fileprivate let state = Mutex(State())
 
-  /// Asked before each operation: what should go wrong?
+  /// Sets a function that is called before each operation and returns the error to inject, if any.
   func setFault(_ fault: Fault?) { state.withLock { $0.fault = fault } }
   func setFreeBytes(_ bytes: Int) { state.withLock { $0.freeBytes = bytes } }
-  /// "operation path" of everything done so far.
+  /// All operations so far, each as "operation path".
   var operations: [String] { state.withLock { $0.log } }
   func forgetOperations() { state.withLock { $0.log = [] } }
 
-  /// All files with their bytes: what a machine that lost its power after a full sync would find.
+  /// Copies all files, as they would be after a complete sync and a power failure.
   func copy() -> MemoryDisk {
     let copy = MemoryDisk()
     let (files, directories) = state.withLock { ($0.files, $0.directories) }
@@ -42,7 +42,7 @@ final class MemoryDisk: Disk {
     state.withLock { $0.files.keys.filter { $0.hasPrefix(prefix) }.sorted() }
   }
 
-  /// The write-ahead logs, of one lane or of all.
+  /// The paths of the write-ahead log files of one lane or of all lanes.
   func logs(of lane: Int? = nil) -> [String] {
     paths(below: "lanes/" + (lane.map { "\($0)/" } ?? "")).filter { $0.contains("/wal-") }
   }
@@ -51,12 +51,12 @@ final class MemoryDisk: Disk {
     state.withLock { $0.files[path] }?.contents ?? []
   }
 
-  /// Changes one byte behind everybody's back.
+  /// Flips bits of one byte without recording an operation.
   func spoil(_ path: String, at position: Int, by bits: UInt8 = 0x5a) {
     state.withLock { $0.files[path] }?.bytes.withLock { $0[position] ^= bits }
   }
 
-  /// Puts other bytes there, behind everybody's back.
+  /// Replaces a file's contents without recording an operation.
   func replace(_ path: String, with bytes: [UInt8]) {
     state.withLock { $0.files[path] }?.bytes.withLock { $0 = bytes }
   }

@@ -1,20 +1,20 @@
-// A metadata store in memory whose next changes a test can hold back, make fail, or leave undecided.
+// An in-memory `MetaStore` in which a test can delay changes, fail them or make their outcome unknown.
 import Engine
 import Synchronization
 import Wire
 
 final class MemoryMeta: MetaStore {
-  /// What becomes of a change.
+  /// The planned outcome of a change.
   enum Fate: Sendable {
     case fails
     case isUndecided(kept: Bool)
-    /// Made at `release`.
+    /// The change is applied when `release` is called.
     case isHeld
   }
   private struct State {
     var buckets: [String: [String: MetaRecord]] = [:]
     var revision: UInt64 = 0
-    /// Of changes in a bucket, first come first.
+    /// The planned outcomes of each bucket's next changes, in order.
     var fates: [String: [Fate]] = [:]
     var isUnreadable = false
     var held: [@Sendable () -> Void] = []

@@ -1,4 +1,4 @@
-// An embedded store on a disk in memory, everything tiny, run by the test turn by turn: crashed, copied, opened again.
+// A tiny embedded store on an in-memory disk, which a test runs step by step and can crash and reopen.
 import Engine
 import NIOCore
 import Synchronization
@@ -29,7 +29,7 @@ final class StoreBench {
   private var laneExecutors: [TurnExecutor] = []
   private(set) var store: EmbeddedStore!
   private let told = Told()
-  /// What the store said of its checkpoints since this was read last.
+  /// The checkpoint events that the store has reported since this property was last read.
   var news: [CheckpointNews] { told.take() }
 
   private final class Told: Sendable {
@@ -43,7 +43,7 @@ final class StoreBench {
     }
   }
 
-  /// Of every lane, by its number; made when first asked for.
+  /// The checkpoint store of each lane, created on first use.
   final class Checkpoints: Sendable {
     private let lanes = Mutex<[Int: MemoryCheckpoint]>([:])
 
@@ -74,7 +74,7 @@ final class StoreBench {
     return bench
   }
 
-  /// What a kill -9 leaves at this moment, not opened yet.
+  /// Returns an unopened copy of the state that `kill -9` would leave now.
   func crashed() -> StoreBench { StoreBench(disk: disk.copy(), checkpoints: checkpoints.copy()) }
 
   func checkpoint(of lane: Int) -> MemoryCheckpoint { checkpoints.of(lane) }
@@ -95,10 +95,10 @@ final class StoreBench {
     turns.run()
   }
 
-  /// Stops in order: with a last checkpoint.
+  /// Closes the store cleanly, with a final checkpoint.
   func close() { turns.on(laneExecutors[0]) { store.close {} } }
 
-  /// Lets the checkpoint's time come.
+  /// Advances the clock past the checkpoint delay.
   func makeCheckpoint() { turns.advance(by: .seconds(11)) }
 
   func executor(of shard: UInt64) -> TurnExecutor {
@@ -112,9 +112,7 @@ final class StoreBench {
     turns.on(executor(of: shard)) { store.room(for: ShardID(shard)) }
   }
 
-  // MARK: Shards
-
-  /// The shard's owner, opened.
+  /// Opens the shard and returns its owner.
   func owner(_ shard: UInt64, epoch: UInt64 = 1) throws -> Owner {
     let executor = executor(of: shard)
     let owner = Owner(
@@ -131,7 +129,7 @@ final class StoreBench {
     return owner
   }
 
-  /// Appends one frame and runs until its fate is known; the error, or nil.
+  /// Appends one frame and runs until its outcome is known. Returns the error, or nil on success.
   @discardableResult
   func append(_ owner: Owner, _ values: [String], extras: FrameExtras = .none) -> LogError? {
     let answer = Box<LogError?>()
@@ -142,7 +140,7 @@ final class StoreBench {
     return fate
   }
 
-  /// Appends one frame that was sealed for its place.
+  /// Appends a frame that already has its offsets.
   @discardableResult
   func append(_ owner: Owner, _ frame: Frame) -> LogError? {
     let answer = Box<LogError?>()
@@ -172,7 +170,7 @@ final class StoreBench {
     return answer.value ?? .failed(.device("it was not answered"))
   }
 
-  /// Everything from `from` to the tail; or the outcome that is neither frames nor the tail, in words.
+  /// Reads all values from `from` to the tail. If a read fails, the last element describes the failure.
   func values(_ shard: UInt64, from: UInt64 = 0) -> [String] {
     var values: [String] = []
     var next = Offset(from)
@@ -188,18 +186,18 @@ final class StoreBench {
   }
 }
 
-/// What a reply brought.
+/// Holds the value that a callback received.
 final class Box<Value: Sendable>: Sendable {
   private let held = Mutex<Value?>(nil)
   var value: Value? { held.withLock { $0 } }
   func set(_ value: Value) { held.withLock { $0 = value } }
 }
 
-/// Says when the n-th of something comes.
+/// Detects the n-th occurrence of an event.
 final class Countdown: Sendable {
   private let held: Mutex<Int>
   init(_ count: Int) { held = Mutex(count) }
-  /// Counts; true for the n-th and everything after it.
+  /// Counts an occurrence. Returns true once more than `count` have been counted.
   func isOver() -> Bool {
     held.withLock { left in
       left -= 1
