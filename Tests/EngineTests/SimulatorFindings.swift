@@ -13,7 +13,7 @@ import Wire
     var log = LaneLog(fileBytes: 8192)
     for slot in 0..<3 {
       log.addFile(
-        lane: 0, slot: slot, try LaneLog.makeFile(disk, lane: 0, slot: slot, bytes: 8192))
+        lane: 0, slot: slot, try LaneLog.createFile(disk, lane: 0, slot: slot, bytes: 8192))
     }
     let first = log.file(forGroupOf: 8192)!
     log.committed(bytes: 8192, slot: log.files[first].slot)
@@ -120,11 +120,11 @@ import Wire
     let disk = MemoryDisk()
     let torn = try #require(group(generation: 2).getSlice(at: 0, length: 512))
     for (slot, bytes) in [group(generation: 1), torn].enumerated() {
-      let file = try LaneLog.makeFile(disk, lane: 0, slot: slot, bytes: 8192)
+      let file = try LaneLog.createFile(disk, lane: 0, slot: slot, bytes: 8192)
       try file.file.write([bytes], at: 0)
     }
     let recovery = WALRecovery(disk: disk, lane: 0, salt: 7, block: 4096, checkpointed: 0)
-    let outcome = try recovery.run(refuse: { _ in nil }) { _ in }
+    let outcome = try recovery.run(validate: { _ in nil }) { _ in }
     #expect(outcome.damage?.reason == nil)
     #expect(outcome.last?.sequence == 1)
     #expect(outcome.last?.frames.count == 1)

@@ -153,11 +153,11 @@ public final class StoreInspector {
   func loadLanes(_ catalog: CatalogContents?, _ findings: inout [StoreFinding]) -> [RecoveredLane] {
     var options = options
     options.shardsBelow = catalog?.shardsBelow
-    var opening = StoreOpening(
+    var opening = StoreRecovery(
       options: options, disk: disk, time: FrozenTime(), liveShards: nil)
     var lanes: [RecoveredLane] = []
     do throws(StoreOpenError) {
-      let looked = try opening.look(readsLogs: server == nil) { number throws(MetaError) in
+      let looked = try opening.inspect(readsLogs: server == nil) { number throws(MetaError) in
         try SQLiteCheckpoint(
           path: try databasePath(DatabaseCopies.checkpoint(number)), readOnly: true)
       }

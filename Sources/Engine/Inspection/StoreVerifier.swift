@@ -47,7 +47,7 @@ extension StoreInspector {
     do throws(MetaError) {
       let database = try SQLiteDatabase(path: try databasePath(name), readOnly: true)
       defer { database.close() }
-      findings += try database.faults().map { .damage(name, $0) }
+      findings += try database.integrityErrors().map { .damage(name, $0) }
     } catch {
       findings.append(.damage(name, "the database cannot be checked: \(error)"))
     }

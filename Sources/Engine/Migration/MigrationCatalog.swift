@@ -112,7 +112,7 @@ extension Migration {
   private func mark(_ id: String) async -> UInt64? {
     let result = await withCheckedContinuation { continuation in
       logs.append(
-        [], to: JetStreamMeta.markSubject, of: JetStreamMeta.log, if: .anything, messageID: id,
+        [], to: JetStreamMeta.markerSubject, of: JetStreamMeta.log, if: .anything, messageID: id,
         isRemoval: false, on: executor
       ) { continuation.resume(returning: $0) }
     }

@@ -189,7 +189,7 @@ public final class MigrationSource {
   /// Where the copy of a shard begins: with the first frame that is kept. What it must know of those before is in the
   /// account: the stamps of batches that may be repeated.
   func beginning(of shard: MigrationPlan.Shard, _ epoch: Epoch) throws(MigrationFailure)
-    -> ShardAccount
+    -> ShardLogState
   {
     var start = shard.tail
     if shard.earliest < shard.tail {
@@ -197,12 +197,13 @@ public final class MigrationSource {
     }
     let isEmpty = start == shard.tail
     let stamps = start == .zero ? [] : try stamps(of: shard.id)
-    return ShardAccount(
+    return ShardLogState(
       shard.id, sequence: 0, epoch: epoch, earliest: start, tail: start,
       // Frames that follow may be as old as the first of them.
       lastTimestamp: isEmpty ? shard.lastTimestamp : Timestamp(milliseconds: .min), position: 0,
       index: LogIndex(),
-      stamps: StampTable(stamps.filter { $0.offsets.lowerBound < start }), void: [])
+      stamps: DeduplicationTable(stamps.filter { $0.offsets.lowerBound < start }),
+      fencedSequences: [])
   }
 
   private func stamps(of shard: ShardID) throws(MigrationFailure) -> [StampedRange] {
@@ -232,23 +233,23 @@ struct ShardSeed: Sendable {
   /// Makes the log of `account`'s shard, beginning as it says. Where there is one already nothing changes: whoever
   /// opens it sees what it holds.
   /// - Parameter run: a random number that no other run has.
-  func plant(_ account: ShardAccount, run: UInt64) async throws(LogError) {
+  func plant(_ account: ShardLogState, run: UInt64) async throws(LogError) {
     let names = ShardLogNames(account.shard)
-    let settings = ReplicatedLogSettings(subjects: [names.frames, names.states])
+    let settings = ReplicatedLogSettings(subjects: [names.frames, names.snapshots])
     try await persist { logs.create(names.log, settings, on: executor, reply: $0) }
-    let made = MadeLogs(logs: logs, executor: executor)
+    let made = CreatedLogRegistry(logs: logs, executor: executor)
     try await persist { made.add(account.shard, reply: $0) }
-    var ids = MessageNames(run: run)
+    var ids = MessageIDGenerator(run: run)
     var (first, last) = (UInt64(0), UInt64(0))
-    let parts = account.parts(bytesMax: partBytesMax - StatePart.headerBytes)
+    let parts = account.parts(bytesMax: partBytesMax - SnapshotPart.headerBytes)
     for (number, bytes) in parts.enumerated() {
-      let part = StatePart(
+      let part = SnapshotPart(
         shard: account.shard, epoch: account.epoch, previous: 0, first: first, number: number,
-        count: parts.count, isFarewell: true, bytes: bytes)
+        count: parts.count, isFinal: true, bytes: bytes)
       let (id, expected) = (ids.next(), last)
       let sequence = try await persist { reply in
         logs.append(
-          [part.message], to: names.states, of: names.log, if: .last(expected), messageID: id,
+          [part.message], to: names.snapshots, of: names.log, if: .last(expected), messageID: id,
           isRemoval: false, on: executor, reply: reply)
       }
       guard let sequence else { return }

@@ -31,9 +31,9 @@ enum BackupFiles {
 /// Takes backups of one store, one at a time.
 public final class Backups: Sendable {
   /// The longest time that one attempt pauses appends while it waits for the commits in flight.
-  private static let quietMax = Duration.milliseconds(200)
+  private static let pauseMax = Duration.milliseconds(200)
   private static let attemptsMax = 40
-  private static let pause = Duration.milliseconds(100)
+  private static let retryDelay = Duration.milliseconds(100)
 
   private let lanes: [Confined<Lane>]
   private let catalog: SQLiteMeta
@@ -64,18 +64,18 @@ public final class Backups: Sendable {
   {
     guard !isRunning.exchange(true, ordering: .acquiring) else { throw .isRunning }
     do throws(BackupFailure) {
-      return try await take(lost)
+      return try await start(lost)
     } catch {
       await withCheckedContinuation { continuation in end { continuation.resume() } }
       throw error
     }
   }
 
-  private func take(_ lost: @escaping @Sendable (BackupFailure) -> Void)
+  private func start(_ lost: @escaping @Sendable (BackupFailure) -> Void)
     async throws(BackupFailure) -> Backup
   {
     let numbers: [Int] = await withCheckedContinuation { continuation in
-      ask {
+      onAllLanes {
         $1($0.context.number)
       } then: {
         continuation.resume(returning: $0)
@@ -91,7 +91,7 @@ public final class Backups: Sendable {
     }
     // A checkpoint first reduces the amount of log data to copy.
     await withCheckedContinuation { continuation in
-      ask {
+      onAllLanes {
         $0.backup.checkpoint(then: $1)
       } then: { (_: [Void]) in
         continuation.resume()
@@ -100,36 +100,36 @@ public final class Backups: Sendable {
     var attempts = 1
     while true {
       do throws(BackupFailure) {
-        let moment = try await seize(lost)
-        return try await onExecutor { [self] () throws(BackupFailure) in try copy(moment) }
+        let snapshot = try await takeSnapshot(lost)
+        return try await onExecutor { [self] () throws(BackupFailure) in try copy(snapshot) }
       } catch .noQuiet where attempts < Self.attemptsMax {
         attempts += 1
         await withCheckedContinuation { continuation in
-          executor.schedule(after: Self.pause) { continuation.resume() }
+          executor.schedule(after: Self.retryDelay) { continuation.resume() }
         }
       }
     }
   }
 
   /// A consistent view of the store, which stays readable until the backup ends.
-  private struct Moment: Sendable {
+  private struct Snapshot: Sendable {
     var time: Timestamp
     var catalog: SQLiteDatabase
-    var lanes: [LaneMoment]
+    var lanes: [LaneSnapshot]
   }
 
   /// Appends are paused during these steps, so they are chained with callbacks instead of `await`.
-  private func seize(_ lost: @escaping @Sendable (BackupFailure) -> Void)
-    async throws(BackupFailure) -> Moment
+  private func takeSnapshot(_ lost: @escaping @Sendable (BackupFailure) -> Void)
+    async throws(BackupFailure) -> Snapshot
   {
     try await withCheckedContinuation {
-      (continuation: CheckedContinuation<Result<Moment, BackupFailure>, Never>) in
-      ask {
-        $0.backup.pauseCommits(within: Self.quietMax, then: $1)
-      } then: { [self] (areQuiet: [Bool?]) in
-        guard areQuiet.allSatisfy({ $0 == true }) else {
-          let isClosed = areQuiet.contains(nil)
-          return ask {
+      (continuation: CheckedContinuation<Result<Snapshot, BackupFailure>, Never>) in
+      onAllLanes {
+        $0.backup.pauseCommits(within: Self.pauseMax, then: $1)
+      } then: { [self] (areDrained: [Bool?]) in
+        guard areDrained.allSatisfy({ $0 == true }) else {
+          let isClosed = areDrained.contains(nil)
+          return onAllLanes {
             $1($0.backup.resumeCommits())
           } then: { (_: [Void]) in
             continuation.resume(returning: .failure(isClosed ? .stopping : .noQuiet))
@@ -137,15 +137,15 @@ public final class Backups: Sendable {
         }
         catalog.view { [self] view in
           let now = time.now
-          ask {
+          onAllLanes {
             $1($0.backup.snapshot(lost))
-          } then: { (lanes: [LaneMoment?]) in
+          } then: { (lanes: [LaneSnapshot?]) in
             let known = lanes.compactMap(\.self)
             guard known.count == lanes.count else {
               return continuation.resume(returning: .failure(.stopping))
             }
             continuation.resume(
-              returning: view.map { Moment(time: now, catalog: $0, lanes: known) }
+              returning: view.map { Snapshot(time: now, catalog: $0, lanes: known) }
                 .mapError { .failed("catalog.db: \($0)") })
           }
         }
@@ -153,20 +153,20 @@ public final class Backups: Sendable {
     }.get()
   }
 
-  private func copy(_ moment: Moment) throws(BackupFailure) -> Backup {
-    defer { moment.catalog.close() }
+  private func copy(_ snapshot: Snapshot) throws(BackupFailure) -> Backup {
+    defer { snapshot.catalog.close() }
     var views: [SQLiteDatabase] = []
     defer { for view in views { view.close() } }
     do {
-      for lane in moment.lanes {
+      for lane in snapshot.lanes {
         views.append(
           try SQLiteDatabase.view(
             of: "\(directory)/\(LaneFiles.directory(lane.number))/checkpoint.db"))
       }
       // The open read transactions keep their view, so checkpoints can resume.
       for lane in lanes { lane.executor.execute { lane.value.backup.resumeCheckpoints() } }
-      try moment.catalog.copy(to: "\(directory)/\(BackupFiles.catalog)")
-      for (lane, view) in zip(moment.lanes, views) {
+      try snapshot.catalog.copy(to: "\(directory)/\(BackupFiles.catalog)")
+      for (lane, view) in zip(snapshot.lanes, views) {
         let path = "\(directory)/\(BackupFiles.checkpoint(lane.number))"
         try view.copy(to: path)
         try SQLiteCheckpoint.forget(lane.trimmed, of: lane.removed, in: path)
@@ -177,12 +177,13 @@ public final class Backups: Sendable {
     var found = BackupChecks.checkManifest(on: disk)
     found += BackupChecks.check(
       database: "\(directory)/\(BackupFiles.catalog)", copyOf: "catalog.db")
-    var copies: [ArchiveMaker.Lane] = []
+    var copies: [ArchiveWriter.Lane] = []
     do throws(DiskError) {
-      for (lane, view) in zip(moment.lanes, views) {
+      for (lane, view) in zip(snapshot.lanes, views) {
         let checkpointed = try Self.logSequence(view)
         copies.append(
-          ArchiveMaker.Lane(number: lane.number, slots: try copyLogs(of: lane, after: checkpointed))
+          ArchiveWriter.Lane(
+            number: lane.number, slots: try copyLogs(of: lane, after: checkpointed))
         )
         found += try BackupChecks.checkLogs(of: lane, after: checkpointed, on: disk)
         found += BackupChecks.check(
@@ -193,13 +194,13 @@ public final class Backups: Sendable {
       throw BackupFailure(error)
     }
     for lane in lanes { lane.executor.execute { lane.value.backup.unpinLog() } }
-    let maker = ArchiveMaker(copies, at: moment.time, disk: disk, directory: directory) {
+    let writer = ArchiveWriter(copies, at: snapshot.time, disk: disk, directory: directory) {
       [lanes] corruption in
       let lane = lanes[Int((corruption.shard?.rawValue ?? 0) % UInt64(lanes.count))]
       lane.executor.execute { lane.value.reader.report(corruption) }
     }
-    maker.note(found)
-    return Backup(maker, on: executor) { [self] in end($0) }
+    writer.recordCorruption(found)
+    return Backup(writer, on: executor) { [self] in end($0) }
   }
 
   private static func logSequence(_ view: SQLiteDatabase) throws(DiskError) -> UInt64 {
@@ -213,7 +214,8 @@ public final class Backups: Sendable {
   }
 
   /// Copies the log files that have groups after `checkpointed`, up to their length at the snapshot.
-  private func copyLogs(of lane: LaneMoment, after checkpointed: UInt64) throws(DiskError) -> [Int]
+  private func copyLogs(of lane: LaneSnapshot, after checkpointed: UInt64) throws(DiskError)
+    -> [Int]
   {
     var slots: [Int] = []
     for log in lane.logs where log.last > checkpointed {
@@ -222,11 +224,11 @@ public final class Backups: Sendable {
       let bytes = if let known = log.bytes { known } else { try log.handle.file.size() }
       var position = 0
       while position < bytes {
-        var piece = ByteBuffer()
+        var chunk = ByteBuffer()
         let count = try log.handle.file.read(
-          at: position, count: min(bytes - position, 1 << 20), into: &piece)
+          at: position, count: min(bytes - position, 1 << 20), into: &chunk)
         guard count > 0 else { break }
-        try target.writePaced(piece, at: position)
+        try target.writePaced(chunk, at: position)
         position += count
       }
       slots.append(log.slot)
@@ -236,7 +238,7 @@ public final class Backups: Sendable {
 
   /// Releases everything that was kept for the backup.
   private func end(_ reply: @escaping @Sendable () -> Void) {
-    ask {
+    onAllLanes {
       $0.backup.end(then: $1)
     } then: { [self] (_: [Void]) in
       executor.execute { [self] in
@@ -249,13 +251,13 @@ public final class Backups: Sendable {
   }
 
   /// Runs `operation` on all lanes. The last lane to finish calls `proceed` with the results in lane order.
-  private func ask<Value: Sendable>(
-    _ question: @escaping @Sendable (Lane, @escaping @Sendable (Value) -> Void) -> Void,
+  private func onAllLanes<Value: Sendable>(
+    _ operation: @escaping @Sendable (Lane, @escaping @Sendable (Value) -> Void) -> Void,
     then proceed: @escaping @Sendable ([Value]) -> Void
   ) {
     let results = JoinAll(lanes.count, then: proceed)
     for (index, lane) in lanes.enumerated() {
-      lane.executor.execute { question(lane.value) { results.finish(index, $0) } }
+      lane.executor.execute { operation(lane.value) { results.finish(index, $0) } }
     }
   }
 
@@ -275,37 +277,37 @@ public final class Backups: Sendable {
 public final class Backup: Sendable {
   /// The executor on which `read`, which blocks, must be called.
   public let executor: any Executor
-  private let maker: Confined<ArchiveMaker>
-  private let isOver = Atomic<Bool>(false)
+  private let writer: Confined<ArchiveWriter>
+  private let hasEnded = Atomic<Bool>(false)
   private let release: @Sendable (@escaping @Sendable () -> Void) -> Void
 
   init(
-    _ maker: ArchiveMaker, on executor: any Executor,
+    _ writer: ArchiveWriter, on executor: any Executor,
     release: @escaping @Sendable (@escaping @Sendable () -> Void) -> Void
   ) {
     self.executor = executor
-    self.maker = Confined(maker, to: executor)
+    self.writer = Confined(writer, to: executor)
     self.release = release
   }
 
   /// Appends about `bytesMax` bytes to `buffer`, or nothing at the end of the archive.
   public func read(into buffer: inout ByteBuffer, bytesMax: Int) throws(BackupFailure) {
-    try maker.value.write(into: &buffer, bytesMax: bytesMax)
+    try writer.value.write(into: &buffer, bytesMax: bytesMax)
   }
 
   /// The corrupt files found so far, which are also corrupt in the archive. Must be read on `executor`.
-  public var damaged: [String] { maker.value.damaged }
+  public var damaged: [String] { writer.value.damaged }
 
   /// The first corruption in the data that has been read so far. On `executor`.
-  public var firstCorruption: Corruption? { maker.value.firstCorruption }
+  public var firstCorruption: Corruption? { writer.value.firstCorruption }
 
   /// Releases the backup's resources. Must be called after reading, from any thread. Later calls do nothing.
   /// - Parameter reply: called on any thread once another backup may begin.
   public func end(then reply: @escaping @Sendable () -> Void = {}) {
-    guard !isOver.exchange(true, ordering: .relaxed) else { return }
-    let (maker, release) = (maker, release)
+    guard !hasEnded.exchange(true, ordering: .relaxed) else { return }
+    let (writer, release) = (writer, release)
     executor.execute {
-      maker.value.close()
+      writer.value.close()
       release(reply)
     }
   }
@@ -321,7 +323,7 @@ extension SQLiteDatabase {
 }
 
 extension SQLiteMeta {
-  /// Opens a view of the catalog. `reply` runs on the store's executor, so no change is made until it returns.
+  /// Opens a view of the catalog. `reply` runs on the store's executor, so the catalog cannot change until it returns.
   func view(reply: @escaping @Sendable (Result<SQLiteDatabase, MetaError>) -> Void) {
     executor.execute { [self] in
       reply(Result { () throws(MetaError) in try SQLiteDatabase.view(of: path) })

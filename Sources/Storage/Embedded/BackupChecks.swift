@@ -38,7 +38,7 @@ enum BackupChecks {
     do throws(MetaError) {
       let database = try SQLiteDatabase(path: path, readOnly: true)
       defer { database.close() }
-      reason = try database.faults().first
+      reason = try database.integrityErrors().first
     } catch {
       reason = "\(error)"
     }
@@ -57,7 +57,7 @@ enum BackupChecks {
   }
 
   /// Checks that the copies of a lane's log files contain every commit group after `checkpointed`.
-  static func checkLogs(of lane: LaneMoment, after checkpointed: UInt64, on disk: any Disk)
+  static func checkLogs(of lane: LaneSnapshot, after checkpointed: UInt64, on disk: any Disk)
     throws(DiskError) -> [Corruption]
   {
     var expected = checkpointed + 1
@@ -72,8 +72,8 @@ enum BackupChecks {
           let header = GroupHeader(in: bytes, at: position, lane: lane.number, salt: lane.salt)
         else { continue }
         if header.sequence == expected {
-          if let flaw = header.flaw(in: bytes, at: position, block: lane.blockBytes) {
-            failure = (position, flaw)
+          if let defect = header.defect(in: bytes, at: position, block: lane.blockBytes) {
+            failure = (position, defect)
             break
           }
           expected += 1

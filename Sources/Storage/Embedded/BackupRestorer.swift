@@ -18,12 +18,12 @@ public enum RestoreFailure: Error, Sendable, Equatable {
 
 public struct BackupRestorer {
   /// Marks an incomplete restore, which the next attempt may overwrite.
-  private static let mark = "\(LaneFiles.root)/restoring"
+  private static let incompleteMarker = "\(LaneFiles.root)/restoring"
   /// A directory that contains only these entries counts as empty.
   private static let ignored = ["lock", "lost+found"]
   /// An empty file that tells the next server on this directory that it was restored. That server removes it.
   public static let restoredMarker = "restored"
-  private static let pieceBytes = 1 << 20
+  private static let chunkBytes = 1 << 20
 
   private let archive: CInt
   private let disk: PosixDisk
@@ -51,20 +51,20 @@ public struct BackupRestorer {
   public mutating func run() throws(RestoreFailure) {
     do {
       let found = try disk.list("").filter { !Self.ignored.contains($0) }
-      let isUnfinished = try disk.exists(Self.mark) && !disk.exists(StoreManifest.path)
+      let isUnfinished = try disk.exists(Self.incompleteMarker) && !disk.exists(StoreManifest.path)
       guard found.isEmpty || isUnfinished else { throw RestoreFailure.notEmpty }
       try clear()
       do {
         try disk.createDirectory(LaneFiles.root)
-        try disk.open(Self.mark, create: true).close()
-        let witness = try disk.witness()
+        try disk.open(Self.incompleteMarker, create: true).close()
+        let barrier = try disk.witness()
         let manifest = try unpack()
         try write(manifest, to: StoreManifest.path + ".new")
         try disk.open(Self.restoredMarker, create: true).close()
-        try witness.syncAll()
+        try barrier.syncAll()
         try disk.rename(StoreManifest.path + ".new", to: StoreManifest.path)
         try disk.syncDirectory("")
-        try disk.remove(Self.mark)
+        try disk.remove(Self.incompleteMarker)
       } catch {
         try? clear()
         throw error
@@ -108,7 +108,7 @@ public struct BackupRestorer {
         }
         return manifest
       } else {
-        guard header.kind == .file, Self.isOurs(header.name) else {
+        guard header.kind == .file, Self.isAllowedPath(header.name) else {
           throw RestoreFailure.foreign(byte: start)
         }
         try unpack(header)
@@ -117,7 +117,7 @@ public struct BackupRestorer {
   }
 
   /// Whether a backup can contain this path. This keeps an archive from writing anywhere else.
-  private static func isOurs(_ name: String) -> Bool {
+  private static func isAllowedPath(_ name: String) -> Bool {
     let parts = name.split(separator: "/", omittingEmptySubsequences: false)
     func isNumber(_ text: Substring) -> Bool {
       !text.isEmpty && text.utf8.allSatisfy { $0 &- 48 < 10 }
@@ -144,9 +144,9 @@ public struct BackupRestorer {
     defer { file.close() }
     var position = 0
     while position < header.bytes {
-      let piece = try read(min(header.bytes - position, Self.pieceBytes))
-      try file.write([piece], at: position)
-      position += piece.readableBytes
+      let chunk = try read(min(header.bytes - position, Self.chunkBytes))
+      try file.write([chunk], at: position)
+      position += chunk.readableBytes
     }
     _ = try read(TarHeader.padding(of: header.bytes))
   }
@@ -169,10 +169,10 @@ public struct BackupRestorer {
     while buffer.readableBytes < count {
       let missing = count - buffer.readableBytes
       let archive = archive
-      let got = buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: missing) { room in
-        max(0, Glibc.read(archive, room.baseAddress, missing))
+      let received = buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: missing) { space in
+        max(0, Glibc.read(archive, space.baseAddress, missing))
       }
-      if got == 0 { throw .cutOff(bytes: bytes + buffer.readableBytes) }
+      if received == 0 { throw .cutOff(bytes: bytes + buffer.readableBytes) }
     }
     bytes += count
     checksum = buffer.readableBytesView.withUnsafeBytes {

@@ -12,9 +12,9 @@ final class CheckpointScheduler {
     var removedShards: [ShardLog]
     /// The segments that the checkpoint deletes, for each of `shards`.
     var removedSegments: [[SegmentCheckpoint]]
-    /// The end of the log when the plan was made.
+    /// The end of the log at the time of planning.
     var logEnd: WALAddress
-    /// The segments are written, but recording them failed. That must be retried before a new plan is made.
+    /// The segments are written, but recording them failed. That must be retried before the next checkpoint.
     var unrecorded: CheckpointOutcome?
   }
 
@@ -31,22 +31,22 @@ final class CheckpointScheduler {
   /// A checkpoint was requested while another was running or a backup had paused them.
   private var isRequested = false
   private var timer: ScheduledJob?
-  private var failures: CheckpointTrouble
+  private var failures: CheckpointFailureTracker
   private(set) var isRunning = false
 
   init(_ lane: Lane) {
     self.lane = lane
     counters = lane.counters
-    failures = CheckpointTrouble(lane: lane.context.number)
+    failures = CheckpointFailureTracker(lane: lane.context.number)
   }
 
-  var isFailing: Bool { failures.isThere }
+  var isFailing: Bool { failures.isFailing }
   var hasWork: Bool { !dirty.isEmpty || !removed.isEmpty }
   var hasQueuedFramesOfRemovedShards: Bool { removed.contains { $0.queued > 0 } }
 
   /// The trimmed segments and removed shards that the checkpoint store still lists. Their files may be gone already.
   var pendingDeletions: (segments: [SegmentCheckpoint], shards: [ShardID]) {
-    let segments = (dirty + (attempt?.shards ?? [])).flatMap(\.doomed)
+    let segments = (dirty + (attempt?.shards ?? [])).flatMap(\.trimmedSegments)
     return (segments, (removed + (attempt?.removedShards ?? [])).map(\.id))
   }
 
@@ -54,7 +54,7 @@ final class CheckpointScheduler {
   func restore(_ recovered: RecoveredLane) {
     dirty = recovered.dirty
     removed = recovered.removed
-    for shard in recovered.order where !shard.doomed.isEmpty { addDirty(shard) }
+    for shard in recovered.order where !shard.trimmedSegments.isEmpty { addDirty(shard) }
   }
 
   func markDirty(_ shard: ShardLog) {
@@ -166,7 +166,7 @@ final class CheckpointScheduler {
     let log = lane.log
     guard !shards.isEmpty || !removing.isEmpty || log.durable > log.checkpointed else { return nil }
     var plan = CheckpointPlan(logSequence: log.durable, log: log.reader, now: lane.context.time.now)
-    plan.spared = lane.backup.retained
+    plan.retained = lane.backup.retained
     plan.removedShards = removing.map(\.id)
     for shard in shards {
       shard.isDirty = false
@@ -187,8 +187,8 @@ final class CheckpointScheduler {
     switch result {
     case .success(let outcome):
       let event = failures.succeeded(at: lane.context.time.monotonic)
-      counters.checkpointsFail.set(0)
-      counters.checkpointsGoOnFailing.set(0)
+      counters.checkpointsFailing.set(0)
+      counters.checkpointFailuresPersist.set(0)
       if let event { lane.context.notify(.checkpoints(event)) }
       apply(outcome, of: attempt)
       lane.space.checkpointMeasured(freeBytes: outcome.freeBytes)
@@ -225,9 +225,9 @@ final class CheckpointScheduler {
     let event = failures.failed(error, at: now)
     let reason = error.reason
     counters.failedCheckpoints.add(1)
-    counters.checkpointsFail.set(1)
+    counters.checkpointsFailing.set(1)
     counters.lastCheckpointFailure.withLock { $0 = reason }
-    if failures.goesOn(at: now) { counters.checkpointsGoOnFailing.set(1) }
+    if failures.isPersistent(at: now) { counters.checkpointFailuresPersist.set(1) }
     if let event { lane.context.notify(.checkpoints(event)) }
     if isFull { lane.space.markFull() }
     // Frames that wait for log space would wait indefinitely. None of them was written, so they can be rejected.
@@ -242,13 +242,13 @@ final class CheckpointScheduler {
   private func apply(_ outcome: CheckpointOutcome, of attempt: Attempt) {
     counters.checkpoints.add(1)
     counters.checkpointBytes.add(outcome.bytesWritten)
-    lane.backup.exclude(newSegments: outcome.begun)
+    lane.backup.exclude(newSegments: outcome.createdPaths)
     for (index, shard) in attempt.shards.enumerated() {
       let removed = attempt.removedSegments[index]
       shard.endFlush(written: outcome.written[index], removed: removed)
       if outcome.stamped[index] { shard.hasStoredStamps = true }
-      for segment in removed + shard.doomed { lane.context.segmentReader.forget(segment) }
-      if !shard.doomed.isEmpty { markDirty(shard) }
+      for segment in removed + shard.trimmedSegments { lane.context.segmentReader.forget(segment) }
+      if !shard.trimmedSegments.isEmpty { markDirty(shard) }
     }
     self.attempt = nil
     lane.log.checkpointed(upTo: outcome.change.logSequence)

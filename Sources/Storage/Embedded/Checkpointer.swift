@@ -18,7 +18,7 @@ struct CheckpointPlan: Sendable {
   var shards: [Shard] = []
   var removedShards: [ShardID] = []
   /// Set while a backup needs the segments that the checkpoint deletes.
-  var spared: SparedSegments?
+  var retained: RetainedSegments?
   var logSequence: UInt64
   var log: WALReader
   var now: Timestamp
@@ -30,7 +30,7 @@ struct CheckpointOutcome: Sendable {
   var written: [[SegmentCheckpoint]]
   var stamped: [Bool]
   /// The paths of the segments that were created while a backup is running.
-  var begun: [String] = []
+  var createdPaths: [String] = []
   var bytesWritten = 0
   var freeBytes: Int
 }
@@ -98,7 +98,7 @@ package final class Checkpointer: Sendable {
     /// Nil if there are so many files that the whole file system is synced instead.
     var files: [any DiskFile]?
     var directories: [String] = []
-    mutating func note(_ directory: String) {
+    mutating func add(_ directory: String) {
       if files != nil, !directories.contains(directory) { directories.append(directory) }
     }
   }
@@ -108,28 +108,28 @@ package final class Checkpointer: Sendable {
       change: CheckpointChange(), written: [], stamped: [], freeBytes: .max)
     let touched = plan.shards.count { !$0.entries.isEmpty || !$0.removed.isEmpty }
     let syncsAll = touched + plan.removedShards.count > options.syncsEachMax
-    var witness: (any DiskWitness)?
+    var barrier: (any DiskWitness)?
     var unsynced = Unsynced(files: syncsAll ? nil : [])
     defer { for file in unsynced.files ?? [] { file.close() } }
     do {
-      if syncsAll { witness = try disk.witness() }
+      if syncsAll { barrier = try disk.witness() }
       // Delete first, because on a completely full disk that frees the space for the writes.
       for shard in plan.shards {
-        for segment in shard.removed { try remove(segment, plan.spared, &unsynced) }
+        for segment in shard.removed { try remove(segment, plan.retained, &unsynced) }
       }
       for shard in plan.removedShards {
         let directory = SegmentFiles.directory(shard)
-        if let spared = plan.spared {
+        if let retained = plan.retained {
           for name in try disk.list(directory) where SegmentFiles.holdsRecords(name) {
-            spared.spare("\(directory)/\(name)", disk)
+            retained.retain("\(directory)/\(name)", disk)
           }
         }
         try disk.remove(directory)
-        unsynced.note(SegmentFiles.group(shard))
+        unsynced.add(SegmentFiles.group(shard))
       }
       try writeFrames(plan, &outcome, &unsynced)
       if syncsAll {
-        try witness!.syncAll()
+        try barrier!.syncAll()
       } else {
         for file in unsynced.files ?? [] { try file.sync() }
         for directory in unsynced.directories { try syncDirectory(directory) }
@@ -155,15 +155,15 @@ package final class Checkpointer: Sendable {
   }
 
   private func remove(
-    _ segment: SegmentCheckpoint, _ spared: SparedSegments?, _ unsynced: inout Unsynced
+    _ segment: SegmentCheckpoint, _ retained: RetainedSegments?, _ unsynced: inout Unsynced
   ) throws(DiskError) {
     let records = SegmentFiles.records(segment.shard, segment.baseOffset)
-    spared?.spare(records, disk)
+    retained?.retain(records, disk)
     // The files may be missing already if a crash happened before their removal was recorded.
     try disk.remove(records)
     try disk.remove(SegmentFiles.index(segment.shard, segment.baseOffset))
     try disk.remove(SegmentFiles.keys(segment.shard, segment.baseOffset))
-    unsynced.note(SegmentFiles.directory(segment.shard))
+    unsynced.add(SegmentFiles.directory(segment.shard))
   }
 
   private func writeFrames(
@@ -202,26 +202,26 @@ package final class Checkpointer: Sendable {
   ) throws -> [SegmentWriter] {
     var writers: [SegmentWriter] = []
     var open = shard.open
-    var rest = shard.entries[...]
-    while let first = rest.first {
+    var remaining = shard.entries[...]
+    while let first = remaining.first {
       var segment = SegmentCheckpoint(
         shard: shard.row.shard, baseOffset: first.base, endOffset: first.base, bytes: 0,
         firstTimestamp: first.timestamp, lastTimestamp: first.timestamp)
-      if let last = open, takes(first, in: last, shard) { segment = last }
-      if segment.bytes == 0, plan.spared != nil {
-        outcome.begun.append(SegmentFiles.records(segment.shard, segment.baseOffset))
+      if let last = open, fits(first, in: last, shard) { segment = last }
+      if segment.bytes == 0, plan.retained != nil {
+        outcome.createdPaths.append(SegmentFiles.records(segment.shard, segment.baseOffset))
       }
       open = nil
       var bytes = segment.bytes
       var lastTimestamp = segment.lastTimestamp
-      let run = rest.prefix { entry in
+      let run = remaining.prefix { entry in
         defer { (bytes, lastTimestamp) = (bytes + Int(entry.byteCount), entry.timestamp) }
         var soFar = segment
         (soFar.bytes, soFar.lastTimestamp) = (bytes, lastTimestamp)
-        return bytes == 0 || takes(entry, in: soFar, shard)
+        return bytes == 0 || fits(entry, in: soFar, shard)
       }
-      rest = rest[run.endIndex...]
-      try makeDirectory(for: segment, isFirst: shard.open == nil && writers.isEmpty, &unsynced)
+      remaining = remaining[run.endIndex...]
+      try createDirectory(for: segment, isFirst: shard.open == nil && writers.isEmpty, &unsynced)
       outcome.bytesWritten += run.reduce(0) { $0 + Int($1.byteCount) }
       writers.append(
         SegmentWriter(run, from: plan.log, to: segment, indexEveryBytes: options.indexEveryBytes))
@@ -230,7 +230,7 @@ package final class Checkpointer: Sendable {
   }
 
   /// Depends only on the frames, so that a checkpoint repeated after a crash chooses the same segment boundaries.
-  private func takes(
+  private func fits(
     _ entry: FrameEntry, in segment: SegmentCheckpoint, _ shard: CheckpointPlan.Shard
   ) -> Bool {
     segment.bytes + Int(entry.byteCount) <= shard.segmentBytesMax
@@ -240,16 +240,16 @@ package final class Checkpointer: Sendable {
         <= shard.segmentMillisecondsMax
   }
 
-  private func makeDirectory(
+  private func createDirectory(
     for segment: SegmentCheckpoint, isFirst: Bool, _ unsynced: inout Unsynced
   ) throws(DiskError) {
     guard segment.bytes == 0 else { return }
-    unsynced.note(SegmentFiles.directory(segment.shard))
+    unsynced.add(SegmentFiles.directory(segment.shard))
     guard isFirst else { return }
     try disk.createDirectory(SegmentFiles.directory(segment.shard))
-    unsynced.note(SegmentFiles.group(segment.shard))
-    unsynced.note(SegmentFiles.root)
-    unsynced.note("")
+    unsynced.add(SegmentFiles.group(segment.shard))
+    unsynced.add(SegmentFiles.root)
+    unsynced.add("")
   }
 }
 

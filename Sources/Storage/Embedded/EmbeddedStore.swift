@@ -29,8 +29,8 @@ public final class EmbeddedStore: LogStore {
   ) throws(StoreOpenError) -> EmbeddedStore {
     precondition(!lanes.isEmpty, "a store has a lane")
     options.check()
-    var opening = StoreOpening(options: options, disk: disk, time: time, liveShards: liveShards)
-    let opened = try opening.run(laneCount: lanes.count, checkpoints)
+    var recovery = StoreRecovery(options: options, disk: disk, time: time, liveShards: liveShards)
+    let opened = try recovery.run(laneCount: lanes.count, checkpoints)
     let reader = SegmentReader(disk: disk, options: options)
     let readers = (0..<options.readers).map { blocking("read-\($0)") }
     let corruption = CorruptionLog()
@@ -39,7 +39,7 @@ public final class EmbeddedStore: LogStore {
     for (index, lane) in opened.enumerated() {
       let checkpointExecutor = blocking("checkpoint-\(index)")
       let context = Lane.Context(
-        number: lane.number, salt: opening.salt, options: options, disk: disk, time: time,
+        number: lane.number, salt: recovery.salt, options: options, disk: disk, time: time,
         executor: lanes[index], commitExecutor: blocking("commit-\(index)"),
         checkpointExecutor: checkpointExecutor, checkpointer: lane.checkpointer,
         segmentReader: reader, readExecutors: readers,
@@ -48,7 +48,7 @@ public final class EmbeddedStore: LogStore {
       store.append(Lane(context, recovered: lane))
     }
     return EmbeddedStore(
-      report: opening.report, lanes: store, reader: reader, frameBytesMax: options.frameBytesMax)
+      report: recovery.report, lanes: store, reader: reader, frameBytesMax: options.frameBytesMax)
   }
 
   private init(
@@ -143,7 +143,7 @@ public final class EmbeddedStore: LogStore {
 
   public var warnings: [String] {
     counters.compactMap { lane in
-      guard lane.checkpointsGoOnFailing.load(ordering: .relaxed) != 0 else { return nil }
+      guard lane.checkpointFailuresPersist.load(ordering: .relaxed) != 0 else { return nil }
       return
         "checkpoints are failing, and appends will be rejected when the write-ahead log is full: "
         + lane.lastCheckpointFailure.withLock { $0 }

@@ -95,7 +95,7 @@ final class Lane {
       shard.epoch = epoch
       checkpoints.markDirty(shard)
     }
-    guard shard.queued == 0, shard.refusal == nil else {
+    guard shard.queued == 0, shard.rejection == nil else {
       // Wait for the outcome of the previous owner's frames. The new epoch keeps it from queueing more.
       shard.whenSettled.append { [unowned self] in
         open(id, epoch: epoch, client: client, reply: reply)
@@ -114,8 +114,8 @@ final class Lane {
     counters.shards.set(shards.count)
     shard.isRemoved = true
     shard.client = nil
-    shard.refusal = nil
-    for segment in shard.segments + shard.doomed { context.segmentReader.forget(segment) }
+    shard.rejection = nil
+    for segment in shard.segments + shard.trimmedSegments { context.segmentReader.forget(segment) }
     checkpoints.markRemoved(shard)
     space.checkpointIfLow()
     eraser.schedule()
@@ -127,7 +127,7 @@ final class Lane {
       preconditionFailure("shard \(frame.shard) was not opened")
     }
     // Drop frames that follow a rejected frame or belong to a fenced owner. One notification covers all of them.
-    guard shard.refusal == nil, frame.epoch >= shard.epoch else { return }
+    guard shard.rejection == nil, frame.epoch >= shard.epoch else { return }
     precondition(frame.epoch == shard.epoch, "the owner of \(shard.epoch) wrote \(frame.epoch)")
     precondition(frame.kind == .records && frame.byteCount <= options.frameBytesMax)
     precondition(
@@ -144,7 +144,7 @@ final class Lane {
   func trim(_ id: ShardID, before: Offset, epoch: Epoch) {
     guard let shard = shards[id] else { preconditionFailure("shard \(id) was not opened") }
     precondition(before <= shard.tail, "shard \(id): trim to \(before), tail \(shard.tail)")
-    guard shard.refusal == nil, epoch >= shard.epoch else { return }
+    guard shard.rejection == nil, epoch >= shard.epoch else { return }
     if isClosing { return committer.reject(shard, .gone) }
     let time = max(shard.stagedTimestamp, Timestamp(milliseconds: 0))
     committer.stage(
@@ -154,11 +154,11 @@ final class Lane {
 
   /// Applies a committed trim, and schedules the removal of the trimmed records from disk.
   func applyTrim(to shard: ShardLog, before offset: Offset) {
-    let (before, earliest) = (shard.doomed.count, shard.earliest)
+    let (before, earliest) = (shard.trimmedSegments.count, shard.earliest)
     shard.commitTrim(before: offset)
     guard shard.earliest > earliest else { return }
-    for segment in shard.doomed[before...] { context.segmentReader.forget(segment) }
-    if shard.doomed.count > before { space.checkpointIfLow() }
+    for segment in shard.trimmedSegments[before...] { context.segmentReader.forget(segment) }
+    if shard.trimmedSegments.count > before { space.checkpointIfLow() }
     eraser.schedule(delayFactor: WALEraser.trimDelayFactor)
     context.corruption.forget { $0.shard == shard.id && $0.offset < shard.earliest }
   }

@@ -3,7 +3,7 @@ import Synchronization
 import Wire
 
 /// The state of a lane at a backup's snapshot.
-struct LaneMoment: Sendable {
+struct LaneSnapshot: Sendable {
   struct Log: Sendable {
     var slot: Int
     var handle: SharedFile
@@ -22,20 +22,20 @@ struct LaneMoment: Sendable {
 }
 
 /// Keeps the files of segments that are trimmed or deleted before a backup has read them.
-struct SparedSegments: Sendable {
+struct RetainedSegments: Sendable {
   /// Tracks whether the backup holds such files, so that it can be aborted when disk space runs low.
-  final class Use: Sendable {
-    private let isThere = Atomic<Bool>(false)
-    private let lost: @Sendable (BackupFailure) -> Void
-    init(_ lost: @escaping @Sendable (BackupFailure) -> Void) { self.lost = lost }
-    func note() { isThere.store(true, ordering: .relaxed) }
-    func giveUp() { if isThere.exchange(false, ordering: .relaxed) { lost(.noSpace) } }
+  final class Usage: Sendable {
+    private let isInUse = Atomic<Bool>(false)
+    private let abort: @Sendable (BackupFailure) -> Void
+    init(_ abort: @escaping @Sendable (BackupFailure) -> Void) { self.abort = abort }
+    func markInUse() { isInUse.store(true, ordering: .relaxed) }
+    func abortIfInUse() { if isInUse.exchange(false, ordering: .relaxed) { abort(.noSpace) } }
   }
 
   let lane: Int
-  let use: Use
+  let usage: Usage
   /// Segments created after the snapshot, which the backup does not need.
-  var younger: Set<String> = []
+  var newSegments: Set<String> = []
 
   static func path(_ lane: Int, _ records: String) -> String {
     let names = records.split(separator: "/").suffix(2)
@@ -43,9 +43,9 @@ struct SparedSegments: Sendable {
   }
 
   /// Moves the file into the backup's directory. If the backup has ended, that fails and the file is deleted.
-  func spare(_ records: String, _ disk: any Disk) {
-    guard !younger.contains(records) else { return }
-    if (try? disk.rename(records, to: Self.path(lane, records))) != nil { use.note() }
+  func retain(_ records: String, _ disk: any Disk) {
+    guard !newSegments.contains(records) else { return }
+    if (try? disk.rename(records, to: Self.path(lane, records))) != nil { usage.markInUse() }
   }
 }
 
@@ -58,7 +58,7 @@ final class LaneBackup {
   private(set) var pausesCommits = false
   private(set) var pausesCheckpoints = false
   /// Set from the snapshot until the end of the backup.
-  private(set) var retained: SparedSegments?
+  private(set) var retained: RetainedSegments?
 
   init(_ lane: Lane) { self.lane = lane }
 
@@ -101,13 +101,13 @@ final class LaneBackup {
   }
 
   /// Captures the paused lane, resumes its commits and pauses its checkpoints. Returns nil if the lane is closing.
-  func snapshot(_ abort: @escaping @Sendable (BackupFailure) -> Void) -> LaneMoment? {
+  func snapshot(_ abort: @escaping @Sendable (BackupFailure) -> Void) -> LaneSnapshot? {
     guard pausesCommits, !lane.isClosing else { return nil }
     pausesCheckpoints = true
     pinned = lane.log.pin()
-    retained = SparedSegments(lane: lane.context.number, use: SparedSegments.Use(abort))
+    retained = RetainedSegments(lane: lane.context.number, usage: RetainedSegments.Usage(abort))
     let deletions = lane.checkpoints.pendingDeletions
-    var snapshot = LaneMoment(
+    var snapshot = LaneSnapshot(
       number: lane.context.number, salt: lane.context.salt, blockBytes: lane.options.walBlockBytes,
       logs: [], trimmed: deletions.segments, removed: deletions.shards)
     for file in lane.log.files {
@@ -121,15 +121,15 @@ final class LaneBackup {
       let bytes = file.commits > 0 || file.state == .active ? file.position : nil
       guard bytes != 0 else { continue }
       snapshot.logs.append(
-        LaneMoment.Log(slot: file.slot, handle: file.handle, bytes: bytes, last: last))
+        LaneSnapshot.Log(slot: file.slot, handle: file.handle, bytes: bytes, last: last))
     }
     resumeCommits()
     return snapshot
   }
 
-  func exclude(newSegments paths: [String]) { retained?.younger.formUnion(paths) }
+  func exclude(newSegments paths: [String]) { retained?.newSegments.formUnion(paths) }
 
-  func abortIfHoldingSpace() { retained?.use.giveUp() }
+  func abortIfHoldingSpace() { retained?.usage.abortIfInUse() }
 
   func resumeCheckpoints() {
     guard pausesCheckpoints else { return }

@@ -87,7 +87,7 @@ final class LaneCommitter {
   /// Rejects a frame and all later frames of its shard, until the owner has been notified. The notification follows
   /// the outcome of the shard's earlier frames.
   func reject(_ shard: ShardLog, _ error: LogError) {
-    shard.refusal = error
+    shard.rejection = error
     guard shard.queued == 0 else { return }
     rejected.append(shard)
     queueFlush()
@@ -96,12 +96,12 @@ final class LaneCommitter {
   /// Once the shard has no queued frames, reports a pending rejection and runs the jobs that waited for that.
   private func settle(_ shard: ShardLog) {
     guard shard.queued == 0 else { return }
-    if let error = shard.refusal {
-      shard.refusal = nil
-      shard.unwind()
+    if let error = shard.rejection {
+      shard.rejection = nil
+      shard.resetStaged()
       shard.client?.log(shard.id, undecided: error)
     }
-    guard !shard.whenSettled.isEmpty, shard.queued == 0, shard.refusal == nil else { return }
+    guard !shard.whenSettled.isEmpty, shard.queued == 0, shard.rejection == nil else { return }
     let waiting = shard.whenSettled
     shard.whenSettled = []
     for job in waiting { job() }
@@ -237,7 +237,7 @@ final class LaneCommitter {
     for (frame, shard) in zip(group.frames, group.shards) {
       if !shard.isTouched {
         shard.isTouched = true
-        shard.delivery.reserveCapacity(min(shard.queued, group.frames.count))
+        shard.justCommitted.reserveCapacity(min(shard.queued, group.frames.count))
         touched.append(shard)
       }
       apply(frame, to: shard, at: address)
@@ -258,10 +258,10 @@ final class LaneCommitter {
         FrameEntry(
           base: frame.baseOffset, timestamp: frame.timestamp, flags: frame.flags,
           address: address, byteCount: frame.byteCount), end: frame.endOffset)
-      shard.delivery.append(frame)
+      shard.justCommitted.append(frame)
     case .trim:
       lane.applyTrim(to: shard, before: frame.baseOffset)
-      shard.isTrimmedNow = true
+      shard.wasJustTrimmed = true
     case .epoch:
       preconditionFailure("this store writes no epoch frames")
     }
@@ -270,10 +270,10 @@ final class LaneCommitter {
 
   private func deliver(_ shard: ShardLog) {
     shard.isTouched = false
-    let frames = shard.delivery
-    shard.delivery = []
-    let isTrimmed = shard.isTrimmedNow
-    shard.isTrimmedNow = false
+    let frames = shard.justCommitted
+    shard.justCommitted = []
+    let isTrimmed = shard.wasJustTrimmed
+    shard.wasJustTrimmed = false
     if !frames.isEmpty { shard.client?.log(shard.id, committed: frames) }
     if isTrimmed {
       shard.client?.log(shard.id, trimmed: shard.earliest, bytes: shard.bytes)
@@ -285,7 +285,9 @@ final class LaneCommitter {
   private func failed(_ group: Group, _ error: LogError, isFull: Bool) {
     counters.failedCommits.add(1)
     let now = lane.context.time.monotonic
-    if !isFull, failureReportedAt.map({ now - $0 >= CheckpointTrouble.toldAnewAfter }) ?? true {
+    if !isFull,
+      failureReportedAt.map({ now - $0 >= CheckpointFailureTracker.newFailureInterval }) ?? true
+    {
       failureReportedAt = now
       lane.context.notify(.commitFailed(lane: lane.context.number, error))
     }
@@ -312,13 +314,13 @@ final class LaneCommitter {
     counters.stagedBytes.set(0)
     for shard in touched {
       shard.isTouched = false
-      shard.unwind()
+      shard.resetStaged()
       // This error replaces any pending rejection. A notified owner may immediately append to a shard whose owner has
       // not been notified yet. Such a frame would follow dropped frames, so it must be dropped too.
-      shard.refusal = error
+      shard.rejection = error
     }
     for shard in touched {
-      shard.refusal = nil
+      shard.rejection = nil
       shard.client?.log(shard.id, undecided: error)
       settle(shard)
     }

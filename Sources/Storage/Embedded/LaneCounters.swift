@@ -17,8 +17,8 @@ final class LaneCounters: Sendable {
   let checkpointBytes = Atomic<Int>(0)
   let failedCheckpoints = Atomic<Int>(0)
   /// 1 while the last checkpoint failed, and 1 once the failures have become persistent.
-  let checkpointsFail = Atomic<Int>(0)
-  let checkpointsGoOnFailing = Atomic<Int>(0)
+  let checkpointsFailing = Atomic<Int>(0)
+  let checkpointFailuresPersist = Atomic<Int>(0)
   let readsFromMemory = Atomic<Int>(0)
   let readsFromLog = Atomic<Int>(0)
   let readsFromSegments = Atomic<Int>(0)
@@ -62,7 +62,7 @@ final class LaneCounters: Sendable {
       gauge(
         "checkpoints_failing",
         "1 if the last checkpoint failed, so write-ahead log space is not being reclaimed.",
-        read(checkpointsFail)),
+        read(checkpointsFailing)),
       counter("reads_from_memory_total", "Reads served from memory.", read(readsFromMemory)),
       counter(
         "reads_from_log_total", "Reads served from write-ahead log files.", read(readsFromLog)),

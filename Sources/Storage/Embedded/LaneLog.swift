@@ -27,7 +27,7 @@ package struct LaneLog {
     /// The number of reads and erasures in progress. A pinned file is not reused.
     var pins = 0
     /// The file does not have the configured size, so it is deleted instead of being reused.
-    var isOdd = false
+    var isIrregular = false
     /// Created on a full disk without preallocation, so it grows with each commit. It is used only once.
     var isEmergency = false
     /// May contain records of deleted or trimmed shards.
@@ -47,10 +47,10 @@ package struct LaneLog {
   var durable: UInt64 { nextSequence - 1 }
 
   var active: Int? { files.firstIndex { $0.state == .active } }
-  var free: Int? { files.firstIndex { $0.state == .free && $0.pins == 0 && !$0.isOdd } }
+  var free: Int? { files.firstIndex { $0.state == .free && $0.pins == 0 && !$0.isIrregular } }
   /// The space that deleting all spare files except one would free.
   var spareBytes: Int {
-    max(0, files.count { $0.state == .free && $0.pins == 0 && !$0.isOdd } - 1) * fileBytes
+    max(0, files.count { $0.state == .free && $0.pins == 0 && !$0.isIrregular } - 1) * fileBytes
   }
   var bytesInUse: Int {
     files.reduce(0) { sum, file in
@@ -92,7 +92,7 @@ package struct LaneLog {
     files[index].generation = nextGeneration
     files[index].position = 0
     files[index].commits = 0
-    if files[index].isEmergency { files[index].isOdd = true }
+    if files[index].isEmergency { files[index].isIrregular = true }
     nextGeneration += 1
   }
 
@@ -163,7 +163,7 @@ package struct LaneLog {
 
 extension LaneLog {
   /// Creates a durable file that is filled with zeros.
-  static func makeFile(_ disk: any Disk, lane: Int, slot: Int, bytes: Int) throws(DiskError)
+  static func createFile(_ disk: any Disk, lane: Int, slot: Int, bytes: Int) throws(DiskError)
     -> SharedFile
   {
     let path = LaneFiles.log(lane, slot: slot)
@@ -182,12 +182,12 @@ extension LaneLog {
     }
   }
 
-  /// A file of one block, for a disk that has no room for a full-size file.
-  static func makeEmergencyFile(_ disk: any Disk, lane: Int, slot: Int, _ options: StoreOptions)
+  /// A file of one block, for a disk that has no space for a full-size file.
+  static func createEmergencyFile(_ disk: any Disk, lane: Int, slot: Int, _ options: StoreOptions)
     throws(DiskError) -> SharedFile
   {
     try options.emergencyReserve.writeFile { () throws(DiskError) in
-      try makeFile(disk, lane: lane, slot: slot, bytes: options.walBlockBytes)
+      try createFile(disk, lane: lane, slot: slot, bytes: options.walBlockBytes)
     }
   }
 

@@ -144,7 +144,7 @@ public final class PosixDisk: Disk {
   }
 
   public func createDirectory(_ path: String) throws(DiskError) {
-    try mayChange("mkdir", path)
+    try requireWritable("mkdir", path)
     try Self.makeDirectories(path, below: root, syncing: false)
   }
 
@@ -153,22 +153,22 @@ public final class PosixDisk: Disk {
     throws(DiskError)
   {
     let slash = path.lastIndex(of: "/")
-    let above = slash.map { $0 == path.startIndex ? "/" : String(path[..<$0]) } ?? "."
+    let parent = slash.map { $0 == path.startIndex ? "/" : String(path[..<$0]) } ?? "."
     if mkdirat(root, path, directoryMode) != 0 {
       if errno == EEXIST { return }
-      guard errno == ENOENT, above != "/", above != "." else {
+      guard errno == ENOENT, parent != "/", parent != "." else {
         throw DiskError("mkdir", path, errno)
       }
-      try makeDirectories(above, below: root, syncing: syncing)
+      try makeDirectories(parent, below: root, syncing: syncing)
       if mkdirat(root, path, directoryMode) != 0, errno != EEXIST {
         throw DiskError("mkdir", path, errno)
       }
     }
-    if syncing { try syncDirectory(above, below: root) }
+    if syncing { try syncDirectory(parent, below: root) }
   }
 
   public func remove(_ path: String) throws(DiskError) {
-    try mayChange("unlink", path)
+    try requireWritable("unlink", path)
     if unlinkat(root, path, 0) == 0 || errno == ENOENT { return }
     guard errno == EISDIR || errno == EPERM else { throw DiskError("unlink", path, errno) }
     for name in try list(path) { try remove("\(path)/\(name)") }
@@ -178,12 +178,12 @@ public final class PosixDisk: Disk {
   }
 
   public func rename(_ from: String, to: String) throws(DiskError) {
-    try mayChange("rename", from)
+    try requireWritable("rename", from)
     let root = root
     _ = try call("rename", from) { renameat(root, from, root, to) }
   }
 
-  private func mayChange(_ operation: String, _ path: String) throws(DiskError) {
+  private func requireWritable(_ operation: String, _ path: String) throws(DiskError) {
     guard access == .exclusive else { throw DiskError(operation, path, EROFS) }
   }
 
@@ -199,7 +199,7 @@ public final class PosixDisk: Disk {
   }
 
   public func witness() throws(DiskError) -> any DiskWitness {
-    PosixWitness(descriptor: try Self.openDirectory("", below: root))
+    PosixSyncBarrier(descriptor: try Self.openDirectory("", below: root))
   }
 
   public func freeBytes() throws(DiskError) -> Int {
@@ -276,12 +276,12 @@ private final class PosixFile: DiskFile {
   private static let pacedBytes = 256 << 10
 
   func writePaced(_ buffer: ByteBuffer, at position: Int) throws(DiskError) {
-    var (rest, position) = (buffer, position)
-    while rest.readableBytes > 0 {
-      let piece = rest.readSlice(length: min(rest.readableBytes, Self.pacedBytes))!
-      try write([piece], at: position)
-      try pace(piece.readableBytes, at: position)
-      position += piece.readableBytes
+    var (remaining, position) = (buffer, position)
+    while remaining.readableBytes > 0 {
+      let chunk = remaining.readSlice(length: min(remaining.readableBytes, Self.pacedBytes))!
+      try write([chunk], at: position)
+      try pace(chunk.readableBytes, at: position)
+      position += chunk.readableBytes
     }
   }
 
@@ -344,7 +344,7 @@ private final class PosixFile: DiskFile {
 
 /// Has its own descriptor, because Linux reports a write error once per open file (errseq_t, for `syncfs` since 5.8).
 /// With a shared descriptor, only the first lane would see the error.
-private final class PosixWitness: DiskWitness {
+private final class PosixSyncBarrier: DiskWitness {
   private let descriptor: CInt
 
   init(descriptor: CInt) { self.descriptor = descriptor }

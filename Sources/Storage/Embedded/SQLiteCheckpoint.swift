@@ -35,13 +35,11 @@ public final class SQLiteCheckpoint: CheckpointStore {
 
   public func close() { database.close() }
 
-  func faults() throws(MetaError) -> [String] { try database.faults() }
-
   public func load() throws(MetaError) -> CheckpointState {
     var state = CheckpointState()
     // This index is created last. Version 0.1.0 did not create the schema atomically and could crash partway.
-    let made = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'keys_by_time'")
-    guard try made.step() else {
+    let lastIndex = try database.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'keys_by_time'")
+    guard try lastIndex.step() else {
       state.isNew = true
       return state
     }
@@ -134,7 +132,7 @@ public final class SQLiteCheckpoint: CheckpointStore {
       try write(change.shards)
       try write(change.segments)
       try write(change.stamps)
-      try forget(change)
+      try deleteExpired(change)
       let lane = try database.prepare("INSERT OR REPLACE INTO lane VALUES (1, ?)")
       try lane.bind(.unsigned(change.logSequence))
       try lane.run()
@@ -218,23 +216,23 @@ public final class SQLiteCheckpoint: CheckpointStore {
   private func lastOfEachProducer(
     _ stamps: [(shard: ShardID, stamp: StampedRange)]
   ) -> [(shard: ShardID, stamp: StampedRange)] {
-    struct Sender: Hashable {
+    struct ShardProducer: Hashable {
       var shard: ShardID
       var producer: String
     }
-    var later: [Sender: Int] = [:]
+    var later: [ShardProducer: Int] = [:]
     var kept: [(shard: ShardID, stamp: StampedRange)] = []
     for (shard, stamp) in stamps.reversed() {
       guard let producer = stamp.extras.producer?.id else { continue }
-      let count = later[Sender(shard: shard, producer: producer), default: 0]
+      let count = later[ShardProducer(shard: shard, producer: producer), default: 0]
       guard count < Self.producerStampsKept else { continue }
-      later[Sender(shard: shard, producer: producer)] = count + 1
+      later[ShardProducer(shard: shard, producer: producer)] = count + 1
       kept.append((shard, stamp))
     }
     return kept.reversed()
   }
 
-  private func forget(_ change: CheckpointChange) throws(MetaError) {
+  private func deleteExpired(_ change: CheckpointChange) throws(MetaError) {
     let keys = try database.prepare("DELETE FROM keys WHERE timestamp < ?")
     try keys.bind(.integer(change.keysSince.milliseconds))
     try keys.run()

@@ -9,7 +9,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
 
   /// Opens or creates the file in WAL mode, with a sync at each commit.
   package init(path: String, readOnly: Bool = false) throws(MetaError) {
-    if !readOnly { try Self.keepPrivate(path) }
+    if !readOnly { try Self.restrictPermissions(path) }
     var handle: OpaquePointer?
     let flags =
       SQLITE_OPEN_NOMUTEX
@@ -30,7 +30,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
   }
 
   /// SQLite would create a world-readable file. Its auxiliary files inherit the mode that is set here.
-  private static func keepPrivate(_ path: String) throws(MetaError) {
+  private static func restrictPermissions(_ path: String) throws(MetaError) {
     let descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, PosixDisk.fileMode)
     guard descriptor >= 0 else { throw .failed("\(path): \(String(cString: strerror(errno)))") }
     // A failure is ignored, because the file may belong to another user who has granted access to it.
@@ -58,7 +58,7 @@ package final class SQLiteDatabase: @unchecked Sendable {
 
   /// Copies this connection's view of the database to a new file, without syncing it.
   func copy(to path: String) throws(MetaError) {
-    try Self.keepPrivate(path)
+    try Self.restrictPermissions(path)
     var target: OpaquePointer?
     let flags = SQLITE_OPEN_NOMUTEX | SQLITE_OPEN_READWRITE
     defer { sqlite3_close_v2(target) }
@@ -84,11 +84,11 @@ package final class SQLiteDatabase: @unchecked Sendable {
   }
 
   /// Returns the errors from SQLite's integrity check, which are empty if the file is intact.
-  package func faults() throws(MetaError) -> [String] {
+  package func integrityErrors() throws(MetaError) -> [String] {
     let rows = try prepare("PRAGMA integrity_check")
-    var faults: [String] = []
-    while try rows.step() { faults.append(rows.text(0)) }
-    return faults == ["ok"] ? [] : faults
+    var integrityErrors: [String] = []
+    while try rows.step() { integrityErrors.append(rows.text(0)) }
+    return integrityErrors == ["ok"] ? [] : integrityErrors
   }
 
   /// Runs `body` in a transaction, and rolls back if it throws. Throws `.undecided` if the commit's outcome is unknown.
@@ -135,17 +135,17 @@ final class SQLiteStatement {
 
   func bind(_ values: SQLiteValue...) throws(MetaError) {
     for (index, value) in values.enumerated() {
-      let place = Int32(index + 1)
+      let parameter = Int32(index + 1)
       let code =
         switch value {
-        case .null: sqlite3_bind_null(handle, place)
-        case .integer(let number): sqlite3_bind_int64(handle, place, number)
-        case .text(let text): sqlite3_bind_text(handle, place, text, -1, transient)
+        case .null: sqlite3_bind_null(handle, parameter)
+        case .integer(let number): sqlite3_bind_int64(handle, parameter, number)
+        case .text(let text): sqlite3_bind_text(handle, parameter, text, -1, transient)
         case .bytes(let bytes):
           // An empty array may have no address, which SQLite would bind as NULL.
           bytes.isEmpty
-            ? sqlite3_bind_zeroblob(handle, place, 0)
-            : sqlite3_bind_blob(handle, place, bytes, Int32(bytes.count), transient)
+            ? sqlite3_bind_zeroblob(handle, parameter, 0)
+            : sqlite3_bind_blob(handle, parameter, bytes, Int32(bytes.count), transient)
         }
       guard code == SQLITE_OK else { throw database.failure() }
     }

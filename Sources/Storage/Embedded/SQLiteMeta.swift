@@ -136,7 +136,7 @@ public final class SQLiteMeta: MetaStore {
 
   public func close(reply: @escaping @Sendable () -> Void) {
     executor.execute { [self] in
-      makeChanges()
+      commitQueued()
       queue.value.isClosed = true
       database.close()
       reply()
@@ -149,11 +149,11 @@ public final class SQLiteMeta: MetaStore {
       guard !queue.isClosed else { return request.finish(.failure(.failed("the store is closed"))) }
       queue.requests.append(request)
       // Requests that are already queued on the executor run first, and so join this transaction.
-      if queue.requests.count == 1 { executor.execute { self.makeChanges() } }
+      if queue.requests.count == 1 { executor.execute { self.commitQueued() } }
     }
   }
 
-  private func makeChanges() {
+  private func commitQueued() {
     let requests = queue.value.requests
     queue.value.requests = []
     guard !requests.isEmpty else { return }
@@ -163,7 +163,7 @@ public final class SQLiteMeta: MetaStore {
       let usesReserve = requests.contains { $0.condition != .absent }
       try transaction(usesReserve: usesReserve) { () throws(MetaError) in
         results = []
-        for request in requests { results.append(try make(request)) }
+        for request in requests { results.append(try apply(request)) }
       }
     } catch {
       results = requests.map { _ in .failure(error) }
@@ -172,7 +172,7 @@ public final class SQLiteMeta: MetaStore {
   }
 
   /// A failed condition is returned as a result. Any other error is thrown and aborts the whole transaction.
-  private func make(_ request: Request) throws(MetaError) -> Result<Revision, MetaError> {
+  private func apply(_ request: Request) throws(MetaError) -> Result<Revision, MetaError> {
     let current = try revision(request.bucket, request.key)
     let holds =
       switch request.condition {

@@ -13,7 +13,7 @@ package struct SegmentCheck {
   }
 
   /// The size of each read, unless a frame is larger.
-  private static let pieceBytes = 1 << 20
+  private static let chunkBytes = 1 << 20
 
   let segment: SegmentCheckpoint
   let file: any DiskFile
@@ -26,7 +26,7 @@ package struct SegmentCheck {
   /// The end of the segment, or of its file if that is shorter.
   private var end = 0
   /// The file ends in the middle of a frame.
-  private var isOver = false
+  private var endsMidFrame = false
   /// The expected offset of the next frame.
   private var next: Offset
   /// True while the scan searches for the next valid header after a corrupt frame.
@@ -42,73 +42,76 @@ package struct SegmentCheck {
   package mutating func run(_ progress: (Int) -> Void) throws(DiskError) {
     let size = try file.size()
     end = min(size, segment.bytes)
-    var wanted = Self.pieceBytes
-    while position < end, !isOver {
+    var wanted = Self.chunkBytes
+    while position < end, !endsMidFrame {
       let count = min(wanted, end - position)
-      var piece = ByteBufferAllocator().buffer(capacity: count)
+      var chunk = ByteBufferAllocator().buffer(capacity: count)
       let start = position
-      let got = try file.read(at: start, count: count, into: &piece)
+      let got = try file.read(at: start, count: count, into: &chunk)
       end = got < count ? start + got : end
-      wanted = piece.withUnsafeReadableBytes { walk($0, from: start) }
+      wanted = chunk.withUnsafeReadableBytes { scan($0, from: start) }
       progress(position - start)
     }
     if end < segment.bytes {
-      note(
+      recordCorruption(
         "the file is truncated at byte \(end); its expected size is \(segment.bytes) bytes",
         upTo: segment.endOffset)
     } else if next != segment.endOffset {
-      note("the segment ends unexpectedly at offset \(next)", upTo: max(next, segment.endOffset))
+      recordCorruption(
+        "the segment ends unexpectedly at offset \(next)", upTo: max(next, segment.endOffset))
     }
   }
 
-  private mutating func note(_ reason: String, upTo end: Offset) {
+  private mutating func recordCorruption(_ reason: String, upTo end: Offset) {
     damages.append(
       Damage(position: position, reason: reason, lost: min(next, end)..<end, bytes: 0))
     next = max(next, end)
   }
 
   /// Checks the complete frames in `bytes`, which begin at position `start`. Returns the size of the next read.
-  private mutating func walk(_ bytes: UnsafeRawBufferPointer, from start: Int) -> Int {
+  private mutating func scan(_ bytes: UnsafeRawBufferPointer, from start: Int) -> Int {
     while position - start < bytes.count {
-      let rest = UnsafeRawBufferPointer(rebasing: bytes[(position - start)...])
+      let remaining = UnsafeRawBufferPointer(rebasing: bytes[(position - start)...])
       if isSkipping {
-        guard skip(rest, "") else { return Self.pieceBytes }
+        guard skip(remaining, "") else { return Self.chunkBytes }
         continue
       }
       let header: FrameHeader
       do {
-        header = try FrameHeader(checking: rest)
-      } catch .cutOff where position + rest.count < end {
-        return Self.pieceBytes
+        header = try FrameHeader(checking: remaining)
+      } catch .cutOff where position + remaining.count < end {
+        return Self.chunkBytes
       } catch .cutOff where end < segment.bytes {
-        isOver = true
+        endsMidFrame = true
         return 0
       } catch {
-        guard skip(rest, "\(error)") else { return Self.pieceBytes }
+        guard skip(remaining, "\(error)") else { return Self.chunkBytes }
         continue
       }
       guard position + header.frameBytes <= segment.bytes else {
-        guard skip(rest, "a frame extends past the end of the segment") else {
-          return Self.pieceBytes
+        guard skip(remaining, "a frame extends past the end of the segment") else {
+          return Self.chunkBytes
         }
         continue
       }
       guard position + header.frameBytes <= end else {
-        isOver = true
+        endsMidFrame = true
         return 0
       }
-      guard header.frameBytes <= rest.count else { return max(header.frameBytes, Self.pieceBytes) }
+      guard header.frameBytes <= remaining.count else {
+        return max(header.frameBytes, Self.chunkBytes)
+      }
       do {
-        try header.checkPayload(rest)
+        try header.checkPayload(remaining)
       } catch {
         // The header checksum does not cover the length, so the length cannot be used to skip the frame.
-        guard skip(rest, "\(error)") else { return Self.pieceBytes }
+        guard skip(remaining, "\(error)") else { return Self.chunkBytes }
         continue
       }
       count(header)
-      if header.repeatsLength(in: rest) { mended.note(header) }
+      if header.repeatsLength(in: remaining) { mended.note(header) }
     }
-    return Self.pieceBytes
+    return Self.chunkBytes
   }
 
   /// Counts an intact frame, and checks that it has the expected shard and offset.
@@ -118,13 +121,13 @@ package struct SegmentCheck {
       next = max(next, header.endOffset)
     }
     guard header.kind == .records, header.shard == segment.shard, header.baseOffset >= next else {
-      return note(
+      return recordCorruption(
         "expected offset \(next), but found a frame of shard \(header.shard) with offset "
           + "\(header.baseOffset)",
         upTo: next)
     }
     if header.baseOffset > next {
-      note(
+      recordCorruption(
         "records are missing before this frame, which starts at offset \(header.baseOffset)",
         upTo: header.baseOffset)
     }
@@ -134,40 +137,40 @@ package struct SegmentCheck {
 
   /// Searches `bytes` for the shard's next valid header. Returns false if the search must continue in the next chunk.
   private mutating func skip(_ bytes: UnsafeRawBufferPointer, _ reason: String) -> Bool {
-    var place = isSkipping ? 0 : 1
+    var index = isSkipping ? 0 : 1
     let from = position
     if !isSkipping {
       isSkipping = true
-      note(reason, upTo: next)
+      recordCorruption(reason, upTo: next)
     }
-    while place < bytes.count {
-      let rest = UnsafeRawBufferPointer(rebasing: bytes[place...])
-      if let header = try? FrameHeader(checking: rest), header.shard == segment.shard,
+    while index < bytes.count {
+      let remaining = UnsafeRawBufferPointer(rebasing: bytes[index...])
+      if let header = try? FrameHeader(checking: remaining), header.shard == segment.shard,
         header.baseOffset >= next, header.endOffset <= segment.endOffset
       {
-        found(header, at: from + place)
+        endSkipping(header, at: from + index)
         return true
       }
       // A header may continue in the next chunk.
-      let isCutOff = rest.count < FrameLayout.headerBytes + Int(UInt16.max)
+      let isCutOff = remaining.count < FrameLayout.headerBytes + Int(UInt16.max)
       if isCutOff, from + bytes.count < end { break }
-      place += 1
-      place = bytes.firstIndex(of: UInt8(truncatingIfNeeded: FrameLayout.magic), from: place)
+      index += 1
+      index = bytes.firstIndex(of: UInt8(truncatingIfNeeded: FrameLayout.magic), from: index)
     }
-    position = from + place
-    if position >= end { found(nil, at: end) }
+    position = from + index
+    if position >= end { endSkipping(nil, at: end) }
     return false
   }
 
   /// Ends the search at a valid header, or at the end of the segment if `header` is nil.
-  private mutating func found(_ header: FrameHeader?, at place: Int) {
+  private mutating func endSkipping(_ header: FrameHeader?, at index: Int) {
     isSkipping = false
     let end = header?.baseOffset ?? segment.endOffset
     let last = damages.count - 1
     damages[last].lost = damages[last].lost.lowerBound..<max(end, damages[last].lost.lowerBound)
-    damages[last].bytes = place - damages[last].position
+    damages[last].bytes = index - damages[last].position
     next = max(next, end)
-    position = place
+    position = index
   }
 }
 

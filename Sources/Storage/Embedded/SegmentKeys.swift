@@ -14,9 +14,9 @@ public struct KeyDigest: Sendable, Equatable {
   fileprivate func forEachBit(of count: Int, _ body: (Int) -> Bool) -> Bool {
     // Double hashing is as effective as ten independent hashes (Kirsch and Mitzenmacher, 2006).
     let (first, step) = (UInt32(truncatingIfNeeded: hash), UInt32(hash >> 32) | 1)
-    for turn in 0..<KeyFilter.bitsOfKey {
-      let place = first &+ UInt32(turn) &* step
-      guard body(Int((UInt64(place) * UInt64(count)) >> 32)) else { return false }
+    for probe in 0..<KeyFilter.hashCount {
+      let bitHash = first &+ UInt32(probe) &* step
+      guard body(Int((UInt64(bitHash) * UInt64(count)) >> 32)) else { return false }
     }
     return true
   }
@@ -41,8 +41,8 @@ public struct KeyRun: Sendable, Equatable {
 enum KeyFilter {
   static let headerBytes = 32
   /// Twenty bits per key and ten hash functions give one false positive in about 11,000 runs.
-  static let bitsForKey = 20
-  static let bitsOfKey = 10
+  static let bitsPerKey = 20
+  static let hashCount = 10
 
   /// Builds the filter blocks for consecutive frames.
   struct Writer {
@@ -73,7 +73,7 @@ enum KeyFilter {
     mutating func endRun() {
       guard let start else { return }
       hasKeys = hasKeys || !keys.isEmpty
-      let words = (keys.count * KeyFilter.bitsForKey + 63) / 64
+      let words = (keys.count * KeyFilter.bitsPerKey + 63) / 64
       var filter = [UInt64](repeating: 0, count: words)
       for key in keys {
         _ = key.forEachBit(of: 64 * words) { bit in
@@ -81,14 +81,14 @@ enum KeyFilter {
           return true
         }
       }
-      var rest = ByteBuffer()
-      rest.writeInteger(UInt32(8 * words), endianness: .little)
-      rest.writeInteger(start.rawValue, endianness: .little)
-      rest.writeInteger(end.rawValue, endianness: .little)
-      rest.writeInteger(UInt64(frameBytes), endianness: .little)
-      for word in filter { rest.writeInteger(word, endianness: .little) }
-      blocks.writeInteger(KeyFilter.checksum(rest.readableBytesView), endianness: .little)
-      blocks.writeBuffer(&rest)
+      var body = ByteBuffer()
+      body.writeInteger(UInt32(8 * words), endianness: .little)
+      body.writeInteger(start.rawValue, endianness: .little)
+      body.writeInteger(end.rawValue, endianness: .little)
+      body.writeInteger(UInt64(frameBytes), endianness: .little)
+      for word in filter { body.writeInteger(word, endianness: .little) }
+      blocks.writeInteger(KeyFilter.checksum(body.readableBytesView), endianness: .little)
+      blocks.writeBuffer(&body)
       (self.start, frameBytes) = (nil, 0)
       keys.removeAll(keepingCapacity: true)
     }
@@ -97,7 +97,7 @@ enum KeyFilter {
   struct Block {
     var offsets: Range<Offset>
     var frameBytes: Int
-    var mayHold: Bool
+    var mayContain: Bool
   }
 
   /// Calls `body` for each block of the file, until it returns false or a block is corrupt.
@@ -119,12 +119,13 @@ enum KeyFilter {
         let (first, last) = (Offset(number(8, UInt64.self)), Offset(number(16, UInt64.self)))
         let frameBytes = Int(truncatingIfNeeded: number(24, UInt64.self))
         guard first < last, frameBytes > 0 else { return }
-        let mayHold =
+        let mayContain =
           filterBytes > 0
           && key.forEachBit(of: 8 * filterBytes) { bit in
             file[position + headerBytes + bit / 8] & (1 << UInt8(bit % 8)) != 0
           }
-        guard body(Block(offsets: first..<last, frameBytes: frameBytes, mayHold: mayHold)) else {
+        guard body(Block(offsets: first..<last, frameBytes: frameBytes, mayContain: mayContain))
+        else {
           return
         }
         position = end
@@ -150,12 +151,12 @@ extension SegmentReader {
     // A lookup usually reads only a block's header and two of its bits.
     var scanned = file.readableBytes / 8
     if file.readableBytes == 0, isClosed {
-      file = try makeFilterFile(of: segment)
+      file = try rebuildFilterFile(of: segment)
       scanned += segment.bytes
     }
     var next = from
     var run: KeyRun?
-    var isOver = false
+    var hasRunEnded = false
     KeyFilter.forEachBlock(of: file, key) { block in
       guard block.offsets.upperBound > next else { return true }
       if block.offsets.lowerBound > next {
@@ -164,10 +165,10 @@ extension SegmentReader {
         run!.bytes = .max
         run!.offsets = run!.offsets.lowerBound..<block.offsets.lowerBound
       }
-      guard block.mayHold else {
-        isOver = run != nil
+      guard block.mayContain else {
+        hasRunEnded = run != nil
         next = block.offsets.upperBound
-        return !isOver
+        return !hasRunEnded
       }
       let bytes = run?.bytes ?? 0
       run = KeyRun(
@@ -176,7 +177,7 @@ extension SegmentReader {
       next = block.offsets.upperBound
       return true
     }
-    if !isOver, next < segment.endOffset {
+    if !hasRunEnded, next < segment.endOffset {
       run = KeyRun(offsets: (run?.offsets.lowerBound ?? next)..<segment.endOffset)
     }
     var found = run ?? KeyRun(offsets: segment.endOffset..<segment.endOffset)
@@ -195,7 +196,8 @@ extension SegmentReader {
   }
 
   /// Rebuilds the filters of a segment that predates them or lost them in a crash.
-  private func makeFilterFile(of segment: SegmentCheckpoint) throws(SegmentReadError) -> ByteBuffer
+  private func rebuildFilterFile(of segment: SegmentCheckpoint) throws(SegmentReadError)
+    -> ByteBuffer
   {
     var writer = KeyFilter.Writer(runBytes: options.indexEveryBytes)
     var next = segment.baseOffset

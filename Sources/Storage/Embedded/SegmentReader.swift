@@ -81,12 +81,12 @@ package final class SegmentReader: Sendable {
 
   private func file(of segment: SegmentCheckpoint) throws(SegmentReadError) -> OpenSegment {
     let key = Key(shard: segment.shard, base: segment.baseOffset)
-    let (known, forgotten) = state.withLock { state -> (OpenSegment?, UInt64) in
+    let (cached, forgotten) = state.withLock { state -> (OpenSegment?, UInt64) in
       state.uses += 1
       state.open[key]?.lastUse = state.uses
       return (state.open[key]?.segment, state.forgotten)
     }
-    if let known { return known }
+    if let cached { return cached }
     let opened: OpenSegment
     do {
       opened = try OpenSegment(segment, disk: disk, options: options)
@@ -115,25 +115,25 @@ package final class SegmentReader: Sendable {
 
 /// An open segment file with its cached index and read positions.
 private final class OpenSegment: Sendable {
-  private struct Place {
+  private struct Location {
     var offset: Offset
     var position: Int
   }
-  private struct Known {
+  private struct Cache {
     /// A prefix of the index, without gaps.
     var index: [SegmentIndexEntry] = []
     /// Where recent reads ended, so that sequential reads need no index lookup.
-    var stops: [Place] = []
+    var readEnds: [Location] = []
   }
-  private static let stopsMax = 16
+  private static let readEndsMax = 16
   /// The size of each read when only headers are needed.
-  private static let walkBytes = 64 << 10
+  private static let scanBytes = 64 << 10
 
   private let handle: SharedFile
   private let path: String
   private let disk: any Disk
   private let indexer: SegmentIndexer
-  private let known = Mutex(Known())
+  private let cached = Mutex(Cache())
 
   init(_ segment: SegmentCheckpoint, disk: any Disk, options: StoreOptions) throws(DiskError) {
     path = SegmentFiles.records(segment.shard, segment.baseOffset)
@@ -145,68 +145,70 @@ private final class OpenSegment: Sendable {
   func read(_ segment: SegmentCheckpoint, from: Offset, bytesMax: Int) throws(SegmentReadError)
     -> FrameChunk
   {
-    var place = try start(of: from, in: segment)
+    var location = try start(of: from, in: segment)
     // The frame may start anywhere in the range that an index entry covers.
-    var count = bytesMax + (place.offset == from ? 0 : indexer.every)
+    var count = bytesMax + (location.offset == from ? 0 : indexer.every)
     // Less than `segment.bytes` if the file is truncated. The frames before that point are still readable.
     var end = segment.bytes
-    while place.position < end {
-      count = min(max(count, FrameLayout.headerBytes), end - place.position)
+    while location.position < end {
+      count = min(max(count, FrameLayout.headerBytes), end - location.position)
       var bytes = ByteBufferAllocator().buffer(capacity: count)
-      if try read(into: &bytes, at: place.position, count: count) < count {
+      if try read(into: &bytes, at: location.position, count: count) < count {
         count = bytes.readableBytes
-        end = place.position + count
+        end = location.position + count
       }
-      var next = place
+      var next = location
       var found: Int?
-      try walk(bytes, segment, &next) { header, _ in
+      try scan(bytes, segment, &next) { header, _ in
         found = header.endOffset > from ? header.frameBytes : nil
         return found != nil
       }
-      let skipped = next.position - place.position
+      let skipped = next.position - location.position
       let frameBytes = found ?? FrameLayout.headerBytes + Int(UInt16.max)
       guard found != nil, skipped + frameBytes <= count else {
-        guard count < end - place.position else { break }
+        guard count < end - location.position else { break }
         // The frame is incomplete in this buffer, so read again from its start.
-        place = next
+        location = next
         count = max(bytesMax, frameBytes)
         continue
       }
-      place = next
+      location = next
       bytes.moveReaderIndex(forwardBy: skipped)
       let slice = bytes.readSlice(length: min(bytes.readableBytes, max(bytesMax, frameBytes)))!
-      var chunk = FrameChunk(emptyAt: place.offset)
+      var chunk = FrameChunk(emptyAt: location.offset)
       do {
         let taken = try chunk.append(checking: slice)
-        remember(Place(offset: chunk.end, position: place.position + taken))
+        remember(Location(offset: chunk.end, position: location.position + taken))
         return chunk
       } catch {
-        throw damage(at: place.position, "\(error)")
+        throw corruption(at: location.position, "\(error)")
       }
     }
-    if end < segment.bytes { throw damage(at: end, "\(segment.bytes - end) bytes are missing") }
-    throw damage(at: place.position, "offset \(from) is missing")
+    if end < segment.bytes { throw corruption(at: end, "\(segment.bytes - end) bytes are missing") }
+    throw corruption(at: location.position, "offset \(from) is missing")
   }
 
   /// Returns the location of a frame at or before `offset`, from a recent read or from the index.
   private func start(of offset: Offset, in segment: SegmentCheckpoint) throws(SegmentReadError)
-    -> Place
+    -> Location
   {
-    let stop = known.withLock { known -> Place? in
-      guard let index = known.stops.lastIndex(where: { $0.offset == offset }) else { return nil }
-      return known.stops.remove(at: index)
+    let stop = cached.withLock { cached -> Location? in
+      guard let index = cached.readEnds.lastIndex(where: { $0.offset == offset }) else {
+        return nil
+      }
+      return cached.readEnds.remove(at: index)
     }
     if let stop { return stop }
     let index = try usableIndex(of: segment)
     let after = index.partitionIndex { $0.offset > offset }
-    guard after > 0 else { return Place(offset: segment.baseOffset, position: 0) }
-    return Place(offset: index[after - 1].offset, position: index[after - 1].position)
+    guard after > 0 else { return Location(offset: segment.baseOffset, position: 0) }
+    return Location(offset: index[after - 1].offset, position: index[after - 1].position)
   }
 
-  private func remember(_ stop: Place) {
-    known.withLock { known in
-      if known.stops.count == Self.stopsMax { known.stops.removeFirst() }
-      known.stops.append(stop)
+  private func remember(_ stop: Location) {
+    cached.withLock { cached in
+      if cached.readEnds.count == Self.readEndsMax { cached.readEnds.removeFirst() }
+      cached.readEnds.append(stop)
     }
   }
 
@@ -215,16 +217,16 @@ private final class OpenSegment: Sendable {
   ) {
     let index = try usableIndex(of: segment)
     let after = index.partitionIndex { $0.timestamp >= time }
-    var place = Place(offset: segment.baseOffset, position: 0)
+    var location = Location(offset: segment.baseOffset, position: 0)
     if after > 0 {
-      place = Place(offset: index[after - 1].offset, position: index[after - 1].position)
+      location = Location(offset: index[after - 1].offset, position: index[after - 1].position)
     }
     var found = time
-    try walkFile(segment, &place) { header, _ in
+    try scanFile(segment, &location) { header, _ in
       found = max(time, header.timestamp)
       return header.timestamp >= time
     }
-    return (place.offset, found)
+    return (location.offset, found)
   }
 
   /// Several consecutive index entries point to a large frame, so the headers of other frames need not be read.
@@ -239,8 +241,8 @@ private final class OpenSegment: Sendable {
       let entry = index[next]
       next += 1
       guard index[next - 1 + row].position == entry.position else { continue }
-      var place = Place(offset: entry.offset, position: entry.position)
-      try walkFile(segment, &place) { header, _ in
+      var location = Location(offset: entry.offset, position: entry.position)
+      try scanFile(segment, &location) { header, _ in
         if header.frameBytes > bytesMax { found.append(header) }
         return true
       }
@@ -250,51 +252,51 @@ private final class OpenSegment: Sendable {
   }
 
   /// Advances `location` through the frames in `bytes`, until `stop` returns true or a header is incomplete.
-  private func walk(
-    _ bytes: ByteBuffer, _ segment: SegmentCheckpoint, _ place: inout Place,
+  private func scan(
+    _ bytes: ByteBuffer, _ segment: SegmentCheckpoint, _ location: inout Location,
     until stop: (FrameHeader, Int) -> Bool
   ) throws(SegmentReadError) {
-    let start = place.position
-    while place.position - start < bytes.readableBytes {
+    let start = location.position
+    while location.position - start < bytes.readableBytes {
       let header: FrameHeader
       do {
         header = try bytes.withUnsafeReadableBytes { raw throws(FrameDamage) in
           try FrameHeader(
-            checking: UnsafeRawBufferPointer(rebasing: raw[(place.position - start)...]))
+            checking: UnsafeRawBufferPointer(rebasing: raw[(location.position - start)...]))
         }
       } catch .cutOff {
         return
       } catch {
-        throw damage(at: place.position, "\(error)")
+        throw corruption(at: location.position, "\(error)")
       }
-      guard header.shard == segment.shard, header.baseOffset == place.offset else {
-        throw damage(
-          at: place.position,
+      guard header.shard == segment.shard, header.baseOffset == location.offset else {
+        throw corruption(
+          at: location.position,
           "unexpected frame of shard \(header.shard) with offset \(header.baseOffset)")
       }
-      if stop(header, place.position) { return }
-      place.position += header.frameBytes
-      place.offset = header.endOffset
+      if stop(header, location.position) { return }
+      location.position += header.frameBytes
+      location.offset = header.endOffset
     }
   }
 
   /// Advances `location` through the file's frames, until `stop` returns true or the segment ends.
-  private func walkFile(
-    _ segment: SegmentCheckpoint, _ place: inout Place,
+  private func scanFile(
+    _ segment: SegmentCheckpoint, _ location: inout Location,
     until stop: (FrameHeader, Int) -> Bool
   ) throws(SegmentReadError) {
     var hasStopped = false
-    while !hasStopped, place.position < segment.bytes {
-      let start = place.position
-      let count = min(Self.walkBytes, segment.bytes - start)
+    while !hasStopped, location.position < segment.bytes {
+      let start = location.position
+      let count = min(Self.scanBytes, segment.bytes - start)
       var bytes = ByteBufferAllocator().buffer(capacity: count)
       try fill(&bytes, at: start, count: count)
-      try walk(bytes, segment, &place) { header, position in
+      try scan(bytes, segment, &location) { header, position in
         hasStopped = stop(header, position)
         return hasStopped
       }
-      if place.position == start, !hasStopped {
-        throw damage(at: start, "a frame header extends past the end of the segment")
+      if location.position == start, !hasStopped {
+        throw corruption(at: start, "a frame header extends past the end of the segment")
       }
     }
   }
@@ -303,7 +305,9 @@ private final class OpenSegment: Sendable {
     throws(SegmentReadError)
   {
     let got = try read(into: &bytes, at: position, count: count)
-    guard got == count else { throw damage(at: position + got, "\(count - got) bytes are missing") }
+    guard got == count else {
+      throw corruption(at: position + got, "\(count - got) bytes are missing")
+    }
   }
 
   private func read(into bytes: inout ByteBuffer, at position: Int, count: Int)
@@ -316,7 +320,7 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  private func damage(at position: Int, _ reason: String) -> SegmentReadError {
+  private func corruption(at position: Int, _ reason: String) -> SegmentReadError {
     .failed(.damaged(file: path, position: position, reason))
   }
 
@@ -339,22 +343,22 @@ private final class OpenSegment: Sendable {
   private func index(of segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [SegmentIndexEntry]
   {
-    var index = known.withLock { $0.index }
+    var index = cached.withLock { $0.index }
     let count = indexer.count(bytes: segment.bytes)
     guard index.count < count else { return index }
     readIndexFile(segment, into: &index)
     if index.count > count { index.removeLast(index.count - count) }
-    if try !endIsTrue(of: index, segment) { index = [] }
+    if try !lastEntryMatches(of: index, segment) { index = [] }
     if index.count < count {
       let found = index.count
-      try walkIndex(segment, into: &index)
+      try rebuildIndex(segment, into: &index)
       writeIndexFile(segment, index, from: found)
     }
-    let whole = index
-    known.withLock { known in
-      if known.index.count < whole.count { known.index = whole }
+    let complete = index
+    cached.withLock { cached in
+      if cached.index.count < complete.count { cached.index = complete }
     }
-    return whole
+    return complete
   }
 
   /// Appends entries from the index file while they are plausible. Errors are ignored, because it is only a cache.
@@ -367,8 +371,8 @@ private final class OpenSegment: Sendable {
     _ = try? file.read(
       at: index.count * SegmentIndexEntry.bytes, count: missing * SegmentIndexEntry.bytes,
       into: &bytes)
-    for place in stride(from: 0, to: bytes.readableBytes, by: SegmentIndexEntry.bytes) {
-      guard let entry = SegmentIndexEntry(in: bytes, at: place),
+    for location in stride(from: 0, to: bytes.readableBytes, by: SegmentIndexEntry.bytes) {
+      guard let entry = SegmentIndexEntry(in: bytes, at: location),
         entry.position <= (index.count + 1) * indexer.every,
         entry.position >= index.last?.position ?? 0,
         entry.offset >= index.last?.offset ?? segment.baseOffset,
@@ -379,7 +383,7 @@ private final class OpenSegment: Sendable {
   }
 
   /// Whether the last entry matches its frame. It does not if the index belongs to an earlier version of the file.
-  private func endIsTrue(of index: [SegmentIndexEntry], _ segment: SegmentCheckpoint)
+  private func lastEntryMatches(of index: [SegmentIndexEntry], _ segment: SegmentCheckpoint)
     throws(SegmentReadError) -> Bool
   {
     guard let last = index.last else { return true }
@@ -392,13 +396,13 @@ private final class OpenSegment: Sendable {
       && header?.timestamp == last.timestamp
   }
 
-  private func walkIndex(_ segment: SegmentCheckpoint, into index: inout [SegmentIndexEntry])
+  private func rebuildIndex(_ segment: SegmentCheckpoint, into index: inout [SegmentIndexEntry])
     throws(SegmentReadError)
   {
-    var place = Place(offset: segment.baseOffset, position: 0)
-    if let last = index.last { place = Place(offset: last.offset, position: last.position) }
+    var location = Location(offset: segment.baseOffset, position: 0)
+    if let last = index.last { location = Location(offset: last.offset, position: last.position) }
     var found = index
-    try walkFile(segment, &place) { header, position in
+    try scanFile(segment, &location) { header, position in
       for entry in indexer.entries(position: position, frameBytes: header.frameBytes)
       where entry == found.count {
         found.append(
@@ -425,11 +429,11 @@ private final class OpenSegment: Sendable {
 
 extension RandomAccessCollection where Index == Int {
   /// Binary search for the first element that satisfies the predicate, or `endIndex`. Such elements must come last.
-  package func partitionIndex(where fits: (Element) -> Bool) -> Int {
+  package func partitionIndex(where predicate: (Element) -> Bool) -> Int {
     var (low, high) = (startIndex, endIndex)
     while low < high {
       let middle = (low + high) / 2
-      if fits(self[middle]) { high = middle } else { low = middle + 1 }
+      if predicate(self[middle]) { high = middle } else { low = middle + 1 }
     }
     return low
   }

@@ -5,7 +5,7 @@ import Wire
 /// Writes one checkpoint's additions to one segment.
 final class SegmentWriter {
   /// The size of each read from the log and each write to a segment.
-  private static let pieceBytes = 256 << 10
+  private static let chunkBytes = 256 << 10
   /// Copying this much costs as much as one read call, so it limits the gaps and frames that a combined read includes.
   private static let readCostBytes = 8 << 10
 
@@ -37,7 +37,7 @@ final class SegmentWriter {
   var path: String { SegmentFiles.records(segment.shard, segment.baseOffset) }
 
   /// A frame in the log, and the index of the writer that needs it.
-  private struct Wanted {
+  private struct PendingFrame {
     var address: WALAddress
     var byteCount: UInt32
     var writer: Int32
@@ -49,50 +49,51 @@ final class SegmentWriter {
   static func copy(
     _ writers: [SegmentWriter], from log: WALReader, to files: [any DiskFile], on disk: any Disk
   ) throws {
-    var wanted: [Wanted] = []
-    for (place, writer) in writers.enumerated() {
-      wanted += writer.entries.lazy.map {
-        Wanted(address: $0.address, byteCount: $0.byteCount, writer: Int32(place))
+    var pending: [PendingFrame] = []
+    for (writerIndex, writer) in writers.enumerated() {
+      pending += writer.entries.lazy.map {
+        PendingFrame(address: $0.address, byteCount: $0.byteCount, writer: Int32(writerIndex))
       }
     }
-    wanted.sort { $0.address < $1.address }
-    var piece = ByteBuffer()
+    pending.sort { $0.address < $1.address }
+    var chunk = ByteBuffer()
     var lastWritten: Int?
-    var rest = wanted[...]
-    while let first = rest.first {
-      let frames = neighbours(in: rest)
-      rest = rest[frames.endIndex...]
+    var remaining = pending[...]
+    while let first = remaining.first {
+      let frames = combinedRead(in: remaining)
+      remaining = remaining[frames.endIndex...]
       let start = first.address.position
       if frames.count > 1 {
-        piece.clear()
-        try log.read(frames.last!.end - start, at: first.address, into: &piece)
+        chunk.clear()
+        try log.read(frames.last!.end - start, at: first.address, into: &chunk)
       }
       for frame in frames {
-        let place = Int(frame.writer)
-        let writer = writers[place]
+        let writerIndex = Int(frame.writer)
+        let writer = writers[writerIndex]
         if frames.count > 1 {
-          piece.withUnsafeReadableBytes {
+          chunk.withUnsafeReadableBytes {
             let bytes = $0[(frame.address.position - start)..<(frame.end - start)]
             _ = writer.unwritten.writeBytes(UnsafeRawBufferPointer(rebasing: bytes))
           }
         } else {
           try log.read(Int(frame.byteCount), at: frame.address, into: &writer.unwritten)
         }
-        try writer.takeLastFrame()
+        try writer.acceptLastFrame()
         // Write up to a chunk boundary, so that the page cache uses one folio per chunk and no page is written twice.
-        let count = writer.unwritten.readableBytes - writer.segment.bytes % pieceBytes
+        let count = writer.unwritten.readableBytes - writer.segment.bytes % chunkBytes
         guard count > 0 else { continue }
-        try writer.write(count, to: files[place])
+        try writer.write(count, to: files[writerIndex])
         // Many segments fill a chunk at about the same time. Waiting keeps commits from queueing behind all of them.
-        if let lastWritten, lastWritten != place { try files[lastWritten].awaitPaced() }
-        lastWritten = place
+        if let lastWritten, lastWritten != writerIndex { try files[lastWritten].awaitPaced() }
+        lastWritten = writerIndex
       }
     }
     for (writer, file) in zip(writers, files) { try writer.finish(file, on: disk) }
   }
 
   /// Returns the first frame and the following ones that are cheaper to fetch in the same read.
-  private static func neighbours(in frames: ArraySlice<Wanted>) -> ArraySlice<Wanted> {
+  private static func combinedRead(in frames: ArraySlice<PendingFrame>) -> ArraySlice<PendingFrame>
+  {
     let first = frames.first!
     guard first.byteCount <= readCostBytes else { return frames.prefix(1) }
     var end = first.end
@@ -100,12 +101,12 @@ final class SegmentWriter {
       defer { end = frame.end }
       return frame.address.generation == first.address.generation
         && frame.byteCount <= readCostBytes && frame.address.position - end <= readCostBytes
-        && frame.end - first.address.position <= pieceBytes
+        && frame.end - first.address.position <= chunkBytes
     }
   }
 
   /// Verifies and indexes the last frame in `unwritten`, and extends the segment by it.
-  private func takeLastFrame() throws {
+  private func acceptLastFrame() throws {
     let entry = entries[next]
     next += 1
     try unwritten.withUnsafeReadableBytes { bytes in
@@ -141,7 +142,8 @@ final class SegmentWriter {
       else { throw FrameDamage.field("shard, offset or length") }
       return header
     } catch {
-      throw log.damage(of: entry, "shard \(segment.shard), offset \(segment.endOffset): \(error)")
+      throw log.corruption(
+        of: entry, "shard \(segment.shard), offset \(segment.endOffset): \(error)")
     }
   }
 
@@ -149,7 +151,7 @@ final class SegmentWriter {
     let position = segment.bytes - unwritten.readableBytes
     try file.writePaced(unwritten.readSlice(length: count)!, at: position)
     // Shrink the buffer after a large frame, because many writers exist at once.
-    if unwritten.capacity > 2 * Self.pieceBytes {
+    if unwritten.capacity > 2 * Self.chunkBytes {
       unwritten = ByteBuffer(bytes: unwritten.readableBytesView)
     } else {
       unwritten.discardReadBytes()

@@ -44,7 +44,7 @@ package final class ShardLog {
   /// Contiguous and sorted by base offset. The last segment may still grow.
   package var segments: [SegmentCheckpoint]
   /// Trimmed segments whose files and rows have yet to be deleted.
-  var doomed: [SegmentCheckpoint] = []
+  var trimmedSegments: [SegmentCheckpoint] = []
   /// The frames that the running checkpoint is writing. They follow `segments`.
   var flushing: [FrameEntry] = []
   /// The frames for the next checkpoint. They follow `flushing`.
@@ -65,12 +65,12 @@ package final class ShardLog {
   /// The number of staged and in-flight frames, including trims.
   var queued = 0
   /// Why frames were dropped. The client is notified after the outcome of all earlier frames.
-  var refusal: LogError?
+  var rejection: LogError?
   /// Jobs to run once no frame is queued and no rejection is pending.
   var whenSettled: [() -> Void] = []
   /// The frames of the group that was just committed, collected for a single call to the client.
-  var delivery: [Frame] = []
-  var isTrimmedNow = false
+  var justCommitted: [Frame] = []
+  var wasJustTrimmed = false
   var isTouched = false
 
   var isDirty = false
@@ -91,7 +91,7 @@ package final class ShardLog {
     self.segments = segments
     segmentBytes = segments.reduce(0) { $0 + $1.bytes }
     self.hasStoredStamps = hasStoredStamps
-    doomTrimmedSegments()
+    retireTrimmedSegments()
   }
 
   /// Creates an empty shard.
@@ -128,7 +128,7 @@ package final class ShardLog {
   func commitTrim(before: Offset) {
     guard before > earliest else { return }
     earliest = before
-    doomTrimmedSegments()
+    retireTrimmedSegments()
     discountTrimmedFlushing()
     dropTrimmedEntries()
   }
@@ -145,7 +145,7 @@ package final class ShardLog {
   }
 
   /// Resets the staged state to the durable tail.
-  func unwind() {
+  func resetStaged() {
     queued = 0
     stagedTail = tail
     stagedTimestamp = lastTimestamp
@@ -161,7 +161,7 @@ package final class ShardLog {
     let limits = segmentLimits(options)
     return CheckpointPlan.Shard(
       row: row, open: segments.last, trimmed: trimmedFlushing, entries: flushing,
-      removed: doomed,
+      removed: trimmedSegments,
       segmentBytesMax: limits.bytes, segmentMillisecondsMax: limits.milliseconds)
   }
 
@@ -170,10 +170,10 @@ package final class ShardLog {
     flushing = []
     flushingBytes = 0
     trimmedFlushing = []
-    doomed.removeAll { old in removed.contains { $0.baseOffset == old.baseOffset } }
+    trimmedSegments.removeAll { old in removed.contains { $0.baseOffset == old.baseOffset } }
     for segment in written {
       // A trim may have marked a segment for deletion while this checkpoint was adding live records to it.
-      doomed.removeAll { $0.baseOffset == segment.baseOffset }
+      trimmedSegments.removeAll { $0.baseOffset == segment.baseOffset }
       if let last = segments.last, last.baseOffset == segment.baseOffset {
         segmentBytes -= last.bytes
         segments.removeLast()
@@ -181,7 +181,7 @@ package final class ShardLog {
       segments.append(segment)
       segmentBytes += segment.bytes
     }
-    doomTrimmedSegments()
+    retireTrimmedSegments()
   }
 
   func undoFlush() {
@@ -196,10 +196,10 @@ package final class ShardLog {
     trimmed += later
   }
 
-  private func doomTrimmedSegments() {
+  private func retireTrimmedSegments() {
     let count = segments.prefix { $0.endOffset <= earliest }.count
     guard count > 0 else { return }
-    doomed += segments[..<count]
+    trimmedSegments += segments[..<count]
     segmentBytes -= segments[..<count].reduce(0) { $0 + $1.bytes }
     segments.removeFirst(count)
   }
@@ -231,7 +231,7 @@ package final class ShardLog {
       if isOld || isSurplus {
         cut = segment.endOffset
       } else if !segment.lastTimestamp.isFarAhead(of: now) {
-        // A segment that was stamped in the future expires together with the next one.
+        // A segment with future timestamps expires together with the next one.
         break
       }
     }

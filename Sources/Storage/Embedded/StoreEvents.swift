@@ -22,46 +22,46 @@ public struct CheckpointNews: Sendable, Equatable {
   public var lasting: Duration
 }
 
-struct CheckpointTrouble {
+struct CheckpointFailureTracker {
   /// The interval between reports of one ongoing failure. Retries run every second, which would flood the log.
-  static let repeatedAfter = Duration.seconds(600)
+  static let repeatInterval = Duration.seconds(600)
   /// The minimum interval before a new failure is reported, so that flapping logs at most two lines a minute.
-  static let toldAnewAfter = Duration.seconds(60)
+  static let newFailureInterval = Duration.seconds(60)
   /// This covers about ten retries, or two if each one waits for SQLite's five-second lock timeout.
-  static let goesOnAfter = Duration.seconds(10)
+  static let persistentAfter = Duration.seconds(10)
 
   let lane: Int
   /// Consecutive failures; 0 while checkpoints succeed.
   private var failures = 0
   private var began = Duration.zero
   /// The time of the last report, which may have been about an earlier series of failures.
-  private var toldAt: Duration?
-  private var isTold = false
+  private var reportedAt: Duration?
+  private var isReported = false
 
   init(lane: Int) { self.lane = lane }
 
-  var isThere: Bool { failures > 0 }
+  var isFailing: Bool { failures > 0 }
 
-  func goesOn(at now: Duration) -> Bool { isThere && now - began >= Self.goesOnAfter }
+  func isPersistent(at now: Duration) -> Bool { isFailing && now - began >= Self.persistentAfter }
 
   /// Records a failure, and returns an event if it is time to report one.
   mutating func failed(_ error: LogError, at now: Duration) -> CheckpointNews? {
-    if !isThere {
+    if !isFailing {
       began = now
-      isTold = false
+      isReported = false
     }
     failures += 1
-    let pause = isTold ? Self.repeatedAfter : Self.toldAnewAfter
-    if let toldAt, now - toldAt < pause { return nil }
-    toldAt = now
-    isTold = true
+    let pause = isReported ? Self.repeatInterval : Self.newFailureInterval
+    if let reportedAt, now - reportedAt < pause { return nil }
+    reportedAt = now
+    isReported = true
     return CheckpointNews(lane: lane, failure: error, failures: failures, lasting: now - began)
   }
 
   /// Records a success, and returns a recovery event if the failures were reported.
   mutating func succeeded(at now: Duration) -> CheckpointNews? {
     defer { failures = 0 }
-    guard isThere, isTold else { return nil }
+    guard isFailing, isReported else { return nil }
     return CheckpointNews(lane: lane, failure: nil, failures: failures, lasting: now - began)
   }
 }

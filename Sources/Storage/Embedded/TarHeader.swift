@@ -11,15 +11,16 @@ struct TarOwner {
   var groupName = ""
 
   init() {
-    var room = [CChar](repeating: 0, count: 16 << 10)
+    var scratch = [CChar](repeating: 0, count: 16 << 10)
     var entry = passwd()
     var found: UnsafeMutablePointer<passwd>?
-    if getpwuid_r(user, &entry, &room, room.count, &found) == 0, found != nil {
+    if getpwuid_r(user, &entry, &scratch, scratch.count, &found) == 0, found != nil {
       userName = String(cString: entry.pw_name)
     }
     var group = Glibc.group()
     var foundGroup: UnsafeMutablePointer<Glibc.group>?
-    if getgrgid_r(self.group, &group, &room, room.count, &foundGroup) == 0, foundGroup != nil {
+    if getgrgid_r(self.group, &group, &scratch, scratch.count, &foundGroup) == 0, foundGroup != nil
+    {
       groupName = String(cString: group.gr_name)
     }
   }
@@ -43,20 +44,20 @@ struct TarHeader {
 
   func write(into buffer: inout ByteBuffer) {
     var block = [UInt8](repeating: 0, count: Self.blockBytes)
-    func put(_ text: String, at place: Int, bytesMax: Int) {
+    func put(_ text: String, at position: Int, bytesMax: Int) {
       precondition(text.utf8.count <= bytesMax, "\(text) is too long for an archive")
-      for (index, byte) in text.utf8.enumerated() { block[place + index] = byte }
+      for (index, byte) in text.utf8.enumerated() { block[position + index] = byte }
     }
-    func put(_ number: Int, at place: Int, digits: Int) {
+    func put(_ number: Int, at position: Int, digits: Int) {
       let text = String(number, radix: 8)
       if text.utf8.count <= digits {
         put(
-          String(repeating: "0", count: digits - text.utf8.count) + text, at: place,
+          String(repeating: "0", count: digits - text.utf8.count) + text, at: position,
           bytesMax: digits)
       } else {
-        block[place] = 0x80
+        block[position] = 0x80
         for index in 0..<8 {
-          block[place + digits - index] = UInt8(truncatingIfNeeded: number >> (8 * index))
+          block[position + digits - index] = UInt8(truncatingIfNeeded: number >> (8 * index))
         }
       }
     }
@@ -78,14 +79,14 @@ struct TarHeader {
 
   /// Returns nil if the block is not a header that a backup would contain.
   init?(_ block: [UInt8]) {
-    func text(_ place: Int, _ bytesMax: Int) -> String {
-      String(decoding: block[place..<(place + bytesMax)].prefix { $0 != 0 }, as: UTF8.self)
+    func text(_ position: Int, _ bytesMax: Int) -> String {
+      String(decoding: block[position..<(position + bytesMax)].prefix { $0 != 0 }, as: UTF8.self)
     }
-    func number(_ place: Int, _ bytesMax: Int) -> Int? {
-      guard block[place] == 0x80 else {
-        return Int(text(place, bytesMax).filter { $0 != " " }, radix: 8)
+    func number(_ position: Int, _ bytesMax: Int) -> Int? {
+      guard block[position] == 0x80 else {
+        return Int(text(position, bytesMax).filter { $0 != " " }, radix: 8)
       }
-      let value = block[(place + bytesMax - 8)..<(place + bytesMax)].reduce(UInt64(0)) {
+      let value = block[(position + bytesMax - 8)..<(position + bytesMax)].reduce(UInt64(0)) {
         $0 << 8 | UInt64($1)
       }
       return Int(exactly: value)

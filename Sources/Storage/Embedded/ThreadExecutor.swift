@@ -19,7 +19,7 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
   private var jobs: [Job] = []
   /// Sorted with the latest due time first. An array suffices, because there are few timers.
   private var timers: [Timer] = []
-  private var timersMade: UInt64 = 0
+  private var timerCount: UInt64 = 0
   private var isWaiting = false
   private var isStopping = false
 
@@ -67,12 +67,12 @@ public final class ThreadExecutor: Executor, @unchecked Sendable {
   {
     let due = SystemTime().monotonic + delay
     pthread_mutex_lock(mutex)
-    timersMade += 1
-    let id = timersMade
-    // Timers are taken from the end, so among equal due times the older timer stays closer to the end.
-    let place = timers.firstIndex { $0.due <= due } ?? timers.endIndex
-    timers.insert(Timer(due: due, id: id, job: job), at: place)
-    if place == timers.endIndex - 1 { wakeIfWaiting() }
+    timerCount += 1
+    let id = timerCount
+    // The last timer runs first, so among equal due times the older timer stays closer to the end.
+    let index = timers.firstIndex { $0.due <= due } ?? timers.endIndex
+    timers.insert(Timer(due: due, id: id, job: job), at: index)
+    if index == timers.endIndex - 1 { wakeIfWaiting() }
     pthread_mutex_unlock(mutex)
     return ScheduledJob { [weak self] in self?.cancelTimer(id) }
   }

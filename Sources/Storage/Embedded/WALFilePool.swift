@@ -25,8 +25,8 @@ final class WALFilePool {
     lane.checkpoints.runInBackground { [lane = lane.confined] in
       let result = Result { () throws(DiskError) in
         isEmergency
-          ? try LaneLog.makeEmergencyFile(disk, lane: number, slot: slot, options)
-          : try LaneLog.makeFile(disk, lane: number, slot: slot, bytes: bytes)
+          ? try LaneLog.createEmergencyFile(disk, lane: number, slot: slot, options)
+          : try LaneLog.createFile(disk, lane: number, slot: slot, bytes: bytes)
       }
       lane.executor.execute { lane.value.filePool.created(slot, result, isEmergency: isEmergency) }
     }
@@ -53,8 +53,8 @@ final class WALFilePool {
   /// If the disk is full or `isSpaceLow`, only one free file is kept.
   func removeSpareFiles(isSpaceLow: Bool = false) {
     let idle = lane.log.files.filter { $0.state == .free && $0.pins == 0 }
-    let irregular = idle.filter(\.isOdd)
-    let regular = idle.filter { !$0.isOdd }
+    let irregular = idle.filter(\.isIrregular)
+    let regular = idle.filter { !$0.isIrregular }
     let surplus = lane.log.files.count - irregular.count - lane.options.walFilesPerLane
     let count = lane.space.isFull || isSpaceLow ? regular.count - 1 : surplus
     let files = irregular + regular.prefix(max(0, count))

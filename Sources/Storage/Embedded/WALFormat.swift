@@ -42,8 +42,8 @@ package struct GroupHeader: Equatable {
 
   /// Decodes the header at `position`. Returns nil unless it is intact and belongs to this store and lane.
   package init?(in file: ByteBuffer, at position: Int, lane: Int, salt: UInt64) {
-    func integer<T: FixedWidthInteger>(_ place: Int, _: T.Type) -> T? {
-      file.getInteger(at: position + place, endianness: .little)
+    func integer<T: FixedWidthInteger>(_ field: Int, _: T.Type) -> T? {
+      file.getInteger(at: position + field, endianness: .little)
     }
     guard integer(0, UInt64.self) == Self.magic,
       let checksum = integer(Self.atChecksum, UInt32.self),
@@ -104,7 +104,7 @@ package struct GroupHeader: Equatable {
   }
 
   /// Returns why this header's group is incomplete or corrupt, or nil if it is intact.
-  package func flaw(in file: ByteBuffer, at position: Int, block: Int) -> String? {
+  package func defect(in file: ByteBuffer, at position: Int, block: Int) -> String? {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
     guard position + size <= file.writerIndex else { return "the commit group is truncated" }
     let trailer = position + size - Self.trailerBytes

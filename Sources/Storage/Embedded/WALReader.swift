@@ -51,9 +51,9 @@ package struct WALReader: Sendable {
   /// Reads and verifies the frames of `entries`.
   package func chunk(_ entries: ArraySlice<FrameEntry>) throws(LogError) -> FrameChunk {
     var chunk = FrameChunk(emptyAt: entries.first!.base)
-    var rest = entries
-    while let run = nextRun(of: rest) {
-      rest = rest[run.endIndex...]
+    var remaining = entries
+    while let run = nextRun(of: remaining) {
+      remaining = remaining[run.endIndex...]
       var buffer = ByteBuffer()
       try read(run, into: &buffer)
       do {
@@ -62,7 +62,7 @@ package struct WALReader: Sendable {
           throw FrameDamage.field("length or offset")
         }
       } catch {
-        throw damage(of: run.first!, "\(error)")
+        throw corruption(of: run.first!, "\(error)")
       }
     }
     return chunk
@@ -81,14 +81,14 @@ package struct WALReader: Sendable {
             extras: frame.extras, offsets: frame.baseOffset..<frame.endOffset,
             timestamp: frame.timestamp))
       } catch {
-        throw damage(of: entries[index], "\(error)")
+        throw corruption(of: entries[index], "\(error)")
       }
     }
     return stamps
   }
 
   /// The error for a frame that is corrupt in the log.
-  func damage(of entry: FrameEntry, _ reason: String) -> LogError {
+  func corruption(of entry: FrameEntry, _ reason: String) -> LogError {
     let path = files.first { $0.generation == entry.address.generation }?.path ?? ""
     return .damaged(file: path, position: entry.address.position, reason)
   }

@@ -29,7 +29,7 @@ struct WALRecovery {
   }
 
   /// A location where acknowledged records cannot be read.
-  struct Damage {
+  struct CorruptLocation {
     var file: String
     var position: Int
     var reason: String
@@ -62,51 +62,51 @@ struct WALRecovery {
     /// Greater than the sequence number of every header that was found.
     var sequenceCeiling: UInt64
     var nextGeneration: UInt64 = 1
-    var damage: Damage?
+    var damage: CorruptLocation?
   }
 
   /// Calls `replay` for each frame after the checkpoint, in order, except for the last group. Stops at corruption.
   /// - Parameter validate: returns why an intact group cannot follow the previous ones, or nil if it can.
   func run(
-    refuse: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
+    validate: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
   ) throws(StoreOpenError) -> Outcome {
     var outcome = Outcome(nextSequence: checkpointed + 1, sequenceCeiling: checkpointed + 1)
-    try survey(&outcome)
+    try discoverFiles(&outcome)
     let files = outcome.files
-    var walk = Walk(expected: nil, last: nil)
+    var scan = Scan(expected: nil, last: nil)
     for (index, file) in files.enumerated() {
       // Later files supersede this file's groups from `limit` on.
       let limit = files[(index + 1)...].map(\.first).min() ?? .max
       if limit <= checkpointed + 1 || limit <= file.first { continue }
-      if walk.expected == nil, file.first > checkpointed + 1 {
+      if scan.expected == nil, file.first > checkpointed + 1 {
         // The log is intact and must not be truncated. The checkpoint store comes from an older copy.
         throw .mismatched(
           file: path(file),
           "the file starts at log entry \(file.first), but the lane's checkpoints end at entry "
             + "\(checkpointed)")
       }
-      outcome.damage = try read(file, limit: limit, &walk, &outcome, refuse, replay)
+      outcome.damage = try read(file, limit: limit, &scan, &outcome, validate, replay)
       if outcome.damage != nil {
-        try tellLoss(&outcome, from: index)
+        try findLosses(&outcome, from: index)
         break
       }
     }
     if outcome.damage == nil, let slot = outcome.missingSlot {
-      outcome.damage = Damage(
+      outcome.damage = CorruptLocation(
         file: LaneFiles.log(lane, slot: slot), position: 0,
         reason:
           "the file is missing and may have contained the most recent records. If version 0.1 was "
           + "the last to use this directory, delete the file log-files in the same directory")
     }
-    outcome.nextSequence = max(walk.expected ?? 0, checkpointed + 1)
-    outcome.last = walk.last
+    outcome.nextSequence = max(scan.expected ?? 0, checkpointed + 1)
+    outcome.last = scan.last
     return outcome
   }
 
   /// Finds each file's generation and first group. A file whose first header is invalid is searched for others.
-  private func survey(_ outcome: inout Outcome) throws(StoreOpenError) {
+  private func discoverFiles(_ outcome: inout Outcome) throws(StoreOpenError) {
     var headless: [(slot: Int, headers: [GroupHeader])] = []
-    var torn: [(file: File, beneath: [GroupHeader])] = []
+    var torn: [(file: File, stale: [GroupHeader])] = []
     do {
       let slots = try disk.list(LaneFiles.directory(lane)).compactMap(LaneFiles.slot).sorted()
       outcome.missingSlot = try LogFileList.read(disk, lane: lane)?.subtracting(slots).min()
@@ -115,10 +115,10 @@ struct WALRecovery {
           headless.append((slot, try headers(in: contents(slot), from: 0).map(\.header)))
           continue
         }
-        outcome.note(first)
+        outcome.observe(first)
         let file = File(slot: slot, generation: first.generation, first: first.sequence)
-        if first.sequence > checkpointed, let beneath = try headersBeneath(first, slot) {
-          torn.append((file, beneath))
+        if first.sequence > checkpointed, let stale = try staleHeadersIfTorn(first, slot) {
+          torn.append((file, stale))
         } else {
           outcome.files.append(file)
         }
@@ -126,15 +126,15 @@ struct WALRecovery {
     } catch {
       throw .disk(error)
     }
-    for (file, beneath) in torn {
+    for (file, stale) in torn {
       // If a later file starts with a later group, this group was durable, so it is corrupt rather than torn.
       let wasDurable = outcome.files.contains {
         $0.generation > file.generation && $0.first > file.first
       }
-      if wasDurable { outcome.files.append(file) } else { headless.append((file.slot, beneath)) }
+      if wasDurable { outcome.files.append(file) } else { headless.append((file.slot, stale)) }
     }
     for (slot, headers) in headless {
-      for header in headers { outcome.note(header) }
+      for header in headers { outcome.observe(header) }
       // A file is reused only after all of its groups are checkpointed or superseded by a later file.
       let first = headers.max { $0.generation < $1.generation }.flatMap { newest in
         headers.first { $0.generation == newest.generation }
@@ -173,19 +173,19 @@ struct WALRecovery {
   /// If the file's first group is torn, returns the headers of its earlier generations, and otherwise nil. Such a file
   /// is ignored: the group was never durable here, and an earlier file may have an intact copy, for example if the
   /// previous startup crashed while it rewrote the last group.
-  private func headersBeneath(_ first: GroupHeader, _ slot: Int) throws(DiskError)
+  private func staleHeadersIfTorn(_ first: GroupHeader, _ slot: Int) throws(DiskError)
     -> [GroupHeader]?
   {
     let size = GroupHeader.groupBytes(payloadBytes: first.payloadBytes, block: block)
-    guard first.flaw(in: try contents(slot, bytesMax: size), at: 0, block: block) != nil else {
+    guard first.defect(in: try contents(slot, bytesMax: size), at: 0, block: block) != nil else {
       return nil
     }
     let bytes = try contents(slot)
     let others = headers(in: bytes, from: block).map(\.header)
-    let goesOn = others.contains {
+    let continues = others.contains {
       $0.generation == first.generation && $0.durable >= first.sequence
     }
-    return goesOn ? nil : others.filter { $0.generation != first.generation }
+    return continues ? nil : others.filter { $0.generation != first.generation }
   }
 
   private func contents(_ slot: Int, bytesMax: Int = .max) throws(DiskError) -> ByteBuffer {
@@ -205,27 +205,27 @@ struct WALRecovery {
     }
   }
 
-  private struct Walk {
+  private struct Scan {
     /// The next group's sequence number, or nil before the first file.
     var expected: UInt64?
     var last: LastGroup?
   }
 
   private func read(
-    _ file: File, limit: UInt64, _ walk: inout Walk, _ outcome: inout Outcome,
-    _ refuse: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
-  ) throws(StoreOpenError) -> Damage? {
+    _ file: File, limit: UInt64, _ scan: inout Scan, _ outcome: inout Outcome,
+    _ validate: ([ReplayedFrame]) -> String?, _ replay: (ReplayedFrame) -> Void
+  ) throws(StoreOpenError) -> CorruptLocation? {
     let bytes: ByteBuffer
     do { bytes = try contents(file.slot) } catch { throw .disk(error) }
     var position = 0
     var expected = file.first
-    defer { walk.expected = max(walk.expected ?? 0, expected) }
+    defer { scan.expected = max(scan.expected ?? 0, expected) }
     while expected < limit {
-      var flaw = "no commit group starts at this position"
+      var defect = "no commit group starts at this position"
       if let header = GroupHeader(in: bytes, at: position, lane: lane, salt: salt),
         header.generation == file.generation, header.sequence == expected
       {
-        outcome.note(header)
+        outcome.observe(header)
         let size = GroupHeader.groupBytes(payloadBytes: header.payloadBytes, block: block)
         if expected <= checkpointed, position + size <= bytes.writerIndex {
           position += size
@@ -233,18 +233,18 @@ struct WALRecovery {
           continue
         }
         switch group(header, in: bytes, at: position, of: file) {
-        case .whole(let group):
-          if let reason = refuse(group.frames) {
-            return Damage(file: path(file), position: position, reason: reason)
+        case .intact(let group):
+          if let reason = validate(group.frames) {
+            return CorruptLocation(file: path(file), position: position, reason: reason)
           }
-          if let before = walk.last { for frame in before.frames { replay(frame) } }
-          walk.last = group
+          if let before = scan.last { for frame in before.frames { replay(frame) } }
+          scan.last = group
           position += size
           expected += 1
           continue
         case .unreadable(let reason):
-          return Damage(file: path(file), position: position, reason: reason)
-        case .torn(let reason): flaw = reason
+          return CorruptLocation(file: path(file), position: position, reason: reason)
+        case .torn(let reason): defect = reason
         }
       }
       // The group is invalid. A later header in this file would prove that it was durable.
@@ -253,23 +253,23 @@ struct WALRecovery {
           && $0.header.sequence < limit
       }
       if let later {
-        outcome.note(later.header)
+        outcome.observe(later.header)
         guard later.header.durable <= checkpointed else {
-          return Damage(file: path(file), position: position, reason: flaw)
+          return CorruptLocation(file: path(file), position: position, reason: defect)
         }
         position = later.position
         expected = later.header.sequence
         continue
       }
-      let goesOnElsewhere = limit < .max
-      return goesOnElsewhere
-        ? Damage(file: path(file), position: position, reason: flaw) : nil
+      let continuesInLaterFile = limit < .max
+      return continuesInLaterFile
+        ? CorruptLocation(file: path(file), position: position, reason: defect) : nil
     }
     return nil
   }
 
   private enum ReadGroup {
-    case whole(LastGroup)
+    case intact(LastGroup)
     /// The group does not match its checksum or trailer.
     case torn(String)
     /// The group matches its checksum, but its frames are invalid.
@@ -279,7 +279,7 @@ struct WALRecovery {
   private func group(
     _ header: GroupHeader, in bytes: ByteBuffer, at position: Int, of file: File
   ) -> ReadGroup {
-    if let flaw = header.flaw(in: bytes, at: position, block: block) { return .torn(flaw) }
+    if let defect = header.defect(in: bytes, at: position, block: block) { return .torn(defect) }
     let start = position + GroupHeader.bytes
     var group = LastGroup(
       sequence: header.sequence, frames: [],
@@ -288,13 +288,13 @@ struct WALRecovery {
     while done < header.payloadBytes {
       do {
         let frame = try group.payload.withUnsafeReadableBytes { raw throws(FrameDamage) in
-          let rest = UnsafeRawBufferPointer(rebasing: raw[done...])
-          let header = try FrameHeader(checking: rest)
-          try header.checkPayload(rest)
+          let remaining = UnsafeRawBufferPointer(rebasing: raw[done...])
+          let header = try FrameHeader(checking: remaining)
+          try header.checkPayload(remaining)
           return ReplayedFrame(
             header: header,
             address: WALAddress(generation: file.generation, position: start + done),
-            repeatsLength: header.repeatsLength(in: rest))
+            repeatsLength: header.repeatsLength(in: remaining))
         }
         group.frames.append(frame)
         done += frame.header.frameBytes
@@ -302,19 +302,20 @@ struct WALRecovery {
         return .unreadable("invalid frame at byte \(start + done): \(error)")
       }
     }
-    return .whole(group)
+    return .intact(group)
   }
 
   /// Finds the frames after the corruption, in order to report what truncation would drop.
-  private func tellLoss(_ outcome: inout Outcome, from index: Int) throws(StoreOpenError) {
+  private func findLosses(_ outcome: inout Outcome, from index: Int) throws(StoreOpenError) {
     guard var damage = outcome.damage else { return }
-    for (place, file) in outcome.files.enumerated().dropFirst(index) {
+    for (fileIndex, file) in outcome.files.enumerated().dropFirst(index) {
       let bytes: ByteBuffer
       do { bytes = try contents(file.slot) } catch { throw .disk(error) }
-      for (_, header) in headers(in: bytes, from: 0) { outcome.note(header) }
-      let limit = outcome.files[(place + 1)...].map(\.first).min() ?? .max
+      for (_, header) in headers(in: bytes, from: 0) { outcome.observe(header) }
+      let limit = outcome.files[(fileIndex + 1)...].map(\.first).min() ?? .max
       salvage(
-        bytes, from: place == index ? damage.position : 0, of: file, limit: limit, into: &damage)
+        bytes, from: fileIndex == index ? damage.position : 0, of: file, limit: limit, into: &damage
+      )
     }
     outcome.damage = damage
   }
@@ -322,7 +323,7 @@ struct WALRecovery {
   /// Searches one file from `position` on for frames, in intact groups, corrupt groups and areas without a header.
   private func salvage(
     _ bytes: ByteBuffer, from position: Int, of file: File, limit: UInt64,
-    into damage: inout Damage
+    into damage: inout CorruptLocation
   ) {
     var position = position
     while position < bytes.writerIndex {
@@ -332,9 +333,9 @@ struct WALRecovery {
         // Stop at groups of an earlier generation, and at groups that a later file supersedes.
         guard header.generation == file.generation, header.sequence < limit else { return }
         let isFirst = path(file) == damage.file && position == damage.position
-        if !isFirst, let flaw = header.flaw(in: bytes, at: position, block: block) {
+        if !isFirst, let defect = header.defect(in: bytes, at: position, block: block) {
           damage.further.append(
-            LogDamage.Place(file: path(file), position: position, reason: flaw))
+            LogDamage.Place(file: path(file), position: position, reason: defect))
         }
         end = position + GroupHeader.groupBytes(payloadBytes: header.payloadBytes, block: block)
         let start = position + GroupHeader.bytes
@@ -351,22 +352,22 @@ struct WALRecovery {
   }
 
   /// Finds valid frame headers at any position. Zeros and a group's header and trailer do not count as unknown bytes.
-  private static func salvage(_ bytes: UnsafeRawBufferPointer, into damage: inout Damage) {
+  private static func salvage(_ bytes: UnsafeRawBufferPointer, into damage: inout CorruptLocation) {
     var position = 0
     var unknown = 0
     var knownEnd = 0
     while position < bytes.count {
-      let rest = UnsafeRawBufferPointer(rebasing: bytes[position...])
-      if rest[0] == UInt8(truncatingIfNeeded: FrameLayout.magic),
-        let header = try? FrameHeader(checking: rest), header.frameBytes <= rest.count
+      let remaining = UnsafeRawBufferPointer(rebasing: bytes[position...])
+      if remaining[0] == UInt8(truncatingIfNeeded: FrameLayout.magic),
+        let header = try? FrameHeader(checking: remaining), header.frameBytes <= remaining.count
       {
         damage.lost.append(header)
         knownEnd = position + header.frameBytes
         // Only the payload checksum covers the length.
-        let isWhole = (try? header.checkPayload(rest)) != nil
-        position += isWhole ? header.frameBytes : 1
+        let isIntact = (try? header.checkPayload(remaining)) != nil
+        position += isIntact ? header.frameBytes : 1
       } else {
-        if rest[0] != 0, position >= knownEnd { unknown += 1 }
+        if remaining[0] != 0, position >= knownEnd { unknown += 1 }
         position += 1
       }
     }
@@ -376,7 +377,7 @@ struct WALRecovery {
 
 extension WALRecovery.Outcome {
   /// Ensures that new groups and files do not reuse this header's numbers.
-  fileprivate mutating func note(_ header: GroupHeader) {
+  fileprivate mutating func observe(_ header: GroupHeader) {
     nextGeneration = max(nextGeneration, header.generation + 1)
     sequenceCeiling = max(sequenceCeiling, header.sequence + 1)
   }

@@ -5,7 +5,7 @@
 import Wire
 
 public protocol LogStore: AnyObject, Sendable {
-  /// The executor on which calls marked *(shard's executor)* must be made and the shard's client is called. It never
+  /// The executor on which calls marked *(shard's executor)* must run and the shard's client is called. It never
   /// changes.
   func executor(of shard: ShardID) -> any Executor
 
@@ -77,7 +77,7 @@ public protocol LogStore: AnyObject, Sendable {
   /// Sets the number of nodes that write to a shared store. Thread-safe.
   func setNodeCount(_ count: Int)
 
-  /// Describes the limit behind `LogError.full` and how to make room. Nil if that limit is the local disk.
+  /// Describes the limit behind `LogError.full` and how to free space. Nil if that limit is the local disk.
   var storageLimit: String? { get }
 
   /// The servers that store the logs, or nil for local storage. Thread-safe.

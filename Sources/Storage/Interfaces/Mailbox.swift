@@ -75,10 +75,10 @@ public final class JoinAll<Outcome: Sendable>: Sendable {
     self.then = then
   }
 
-  public func finish(_ place: Int, _ outcome: Outcome) {
+  public func finish(_ index: Int, _ outcome: Outcome) {
     let all: [Outcome]? = state.withLock { state in
-      precondition(state.outcomes[place] == nil, "\(place) is done twice")
-      state.outcomes[place] = .some(outcome)
+      precondition(state.outcomes[index] == nil, "\(index) is done twice")
+      state.outcomes[index] = .some(outcome)
       state.missing -= 1
       return state.missing == 0 ? state.outcomes.map { $0! } : nil
     }
@@ -87,7 +87,7 @@ public final class JoinAll<Outcome: Sendable>: Sendable {
 }
 
 extension JoinAll where Outcome == Void {
-  package func finish(_ place: Int) { finish(place, ()) }
+  package func finish(_ index: Int) { finish(index, ()) }
 }
 
 /// A callback that any thread can replace. It is stored in a struct because the generic `Mutex.withLock` would wrap a

@@ -3,7 +3,7 @@
 // An entry is written before the log's first record is acknowledged, and removed with the log. IDs are never reused.
 import Wire
 
-package struct MadeLogs {
+package struct CreatedLogRegistry {
   static let log = ReplicatedLogName("made")
   private static let settings = ReplicatedLogSettings(subjects: ["made.>"], keepsLastOnly: true)
   let logs: any ReplicatedLogs
@@ -21,7 +21,7 @@ package struct MadeLogs {
   ) {
     logs.last(Self.log, subject: Self.subject(shard), on: executor) { result in
       switch result {
-      case .success(let note): reply(.success(note != nil))
+      case .success(let entry): reply(.success(entry != nil))
       case .failure(.noLog): reply(.success(false))
       case .failure(let error): reply(.failure(error))
       }

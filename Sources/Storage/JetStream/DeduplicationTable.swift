@@ -3,7 +3,7 @@ import DequeModule
 import Wire
 
 /// Depends only on the log, so all nodes that read the same frames build the same table.
-package struct StampTable: Sendable {
+package struct DeduplicationTable: Sendable {
   /// The number of batches per producer that can be deduplicated.
   static let batchesKept = 5
   /// The minimum time for which idempotency keys are kept.
@@ -36,7 +36,7 @@ package struct StampTable: Sendable {
     var key = stamp
     key.extras.producer = nil
     if keys.last?.timestamp.isFarAhead(of: key.timestamp) == true {
-      // The clock was set back. A key from the future would keep all later keys from expiring.
+      // The clock was set back. A key with a future timestamp would keep all later keys from expiring.
       for index in keys.indices {
         keys[index].timestamp = min(keys[index].timestamp, key.timestamp)
       }

@@ -37,7 +37,7 @@ struct FrameCache {
     run.lastUse = uses
     byteCount += run.bytes
     runs[shard, default: []].append(run)
-    makeRoom()
+    evict()
   }
 
   /// Adds a newly written message, and extends the shard's last run if it is contiguous.
@@ -51,7 +51,7 @@ struct FrameCache {
     runs[shard]![last].bytes += message.byteCount
     runs[shard]![last].lastUse = uses
     byteCount += message.byteCount
-    makeRoom()
+    evict()
   }
 
   mutating func drop(_ shard: ShardID) {
@@ -59,7 +59,7 @@ struct FrameCache {
   }
 
   /// Never evicts the newest run, however large it is, because a reader is waiting for it.
-  private mutating func makeRoom() {
+  private mutating func evict() {
     while byteCount > bytesMax {
       var oldest: (shard: ShardID, index: Int, use: UInt64)?
       for (shard, runs) in runs {
@@ -77,10 +77,10 @@ struct FrameCache {
   mutating func chunk(
     _ shard: ShardID, from offset: Offset, bytesMax: Int
   ) -> (chunk: FrameChunk, run: Range<Offset>, next: UInt64)? {
-    guard let place = place(of: offset, in: shard) else { return nil }
+    guard let runIndex = indexOfRun(containing: offset, in: shard) else { return nil }
     uses += 1
-    runs[shard]![place].lastUse = uses
-    let run = runs[shard]![place]
+    runs[shard]![runIndex].lastUse = uses
+    let run = runs[shard]![runIndex]
     var index = run.messages.partitionIndex { $0.end > offset }
     var chunk = run.messages[index].part(from: offset, bytesMax: bytesMax)
     while chunk.end == run.messages[index].end, index + 1 < run.messages.count,
@@ -92,7 +92,9 @@ struct FrameCache {
     return (chunk, run.start..<run.end, run.next)
   }
 
-  func has(_ offset: Offset, of shard: ShardID) -> Bool { place(of: offset, in: shard) != nil }
+  func has(_ offset: Offset, of shard: ShardID) -> Bool {
+    indexOfRun(containing: offset, in: shard) != nil
+  }
 
   /// The closest end of a run at or before `offset`, and the sequence number at which a fetch continues from there.
   func end(before offset: Offset, of shard: ShardID) -> (offset: Offset, next: UInt64)? {
@@ -100,7 +102,7 @@ struct FrameCache {
     return runs.max { $0.end < $1.end }.map { ($0.end, $0.next) }
   }
 
-  private func place(of offset: Offset, in shard: ShardID) -> Int? {
+  private func indexOfRun(containing offset: Offset, in shard: ShardID) -> Int? {
     runs[shard]?.lastIndex { $0.start <= offset && offset < $0.end }
   }
 }

@@ -180,14 +180,14 @@ public final class JetStreamCapacity: Sendable {
         measurement?.hasServers = true
       }
     }
-    exchange.ask(
-      JetStreamSync.question, [JetStreamSync.options], maxWait: Self.maxWait,
-      receive: { [weak self] answer in
-        guard let self, answer.status == nil else {
+    exchange.request(
+      JetStreamSync.subject, [JetStreamSync.options], maxWait: Self.maxWait,
+      receive: { [weak self] response in
+        guard let self, response.status == nil else {
           finish()
           return true
         }
-        guard let document = try? JSONValue.parse(answer.payload), let data = document["data"],
+        guard let document = try? JSONValue.parse(response.payload), let data = document["data"],
           let total = JetStreamSync.count(in: data)
         else { return false }
         let (count, now) = (responses.value.add(1, ordering: .relaxed).newValue, now)

@@ -47,17 +47,17 @@ public final class JetStreamLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, _ settings: ReplicatedLogSettings, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
-    let reply = carried(to: executor, reply)
+    let reply = batched(to: executor, reply)
     let body = names.configuration(of: log, settings, replicas: replicas)
     call("STREAM.CREATE.\(names.stream(log))", body) { [self] result in
       switch result {
       // NATS checks its limits first. An existing stream must stay usable after a limit was lowered.
       case .failure(let failure) where failure.limitReached != nil:
         call("STREAM.INFO.\(names.stream(log))", [:]) { info in
-          reply(info.map { _ in }.mapError { $0.code == 0 ? $0.meaning : failure.meaning })
+          reply(info.map { _ in }.mapError { $0.code == 0 ? $0.logError : failure.logError })
         }
       case .failure(let failure) where failure.code != JetStreamFailure.exists:
-        reply(.failure(failure.meaning))
+        reply(.failure(failure.logError))
       default: reply(.success(()))
       }
     }
@@ -68,7 +68,7 @@ public final class JetStreamLogs: ReplicatedLogs {
     if expectation: AppendExpectation, messageID: String, isRemoval: Bool,
     on executor: any Executor, reply: @escaping Reply<UInt64>
   ) {
-    let reply = carried(to: executor, reply)
+    let reply = batched(to: executor, reply)
     let bytes = payload.reduce(0) { $0 + $1.readableBytes }
     guard bytes + JetStreamHeader.bytesMax <= messageBytesMax else {
       return reply(
@@ -88,27 +88,27 @@ public final class JetStreamLogs: ReplicatedLogs {
       headers.append((JetStreamHeader.expectedLastOfSubject, "\(number)"))
     }
     if isRemoval { headers.append((JetStreamHeader.operation, JetStreamHeader.removal)) }
-    let letter = Letter(
+    let message = PendingAppend(
       payload: payload, subject: names.subject(subject), log: log, headers: headers,
-      until: SystemTime().monotonic + Self.maxWait)
-    send(letter, reply)
+      deadline: SystemTime().monotonic + Self.maxWait)
+    send(message, reply)
   }
 
   public func read(
     _ log: ReplicatedLogName, subject: String?, from sequence: UInt64, bytesMax: Int,
     on executor: any Executor, reply: @escaping Reply<[LoggedMessage]>
   ) {
-    let reply = carried(to: executor, reply)
+    let reply = batched(to: executor, reply)
     let batch = JetStreamBatch(names)
-    reading.ask(
+    reading.request(
       "$JS.API.DIRECT.GET.\(names.stream(log))",
       [batch.request(subject: subject, from: sequence, bytesMax: bytesMax)],
       maxWait: Self.maxWait,
-      receive: { [self] answer in
-        switch batch.receive(answer) {
+      receive: { [self] response in
+        switch batch.receive(response) {
         case .unfinished: return false
         case .finished(let messages): reply(.success(messages))
-        case .nobody: explainNobody(at: log) { reply(.failure($0.meaning)) }
+        case .noResponders: diagnoseNoResponders(at: log) { reply(.failure($0.logError)) }
         case .refused(let reason): reply(.failure(.refused(reason)))
         }
         return true
@@ -123,18 +123,18 @@ public final class JetStreamLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, subject: String, on executor: any Executor,
     reply: @escaping Reply<LoggedMessage?>
   ) {
-    let reply = carried(to: executor, reply)
+    let reply = batched(to: executor, reply)
     let body = JSONValue.members(["last_by_subj": .string(names.subject(subject))])
     call("STREAM.MSG.GET.\(names.stream(log))", body) { [names] result in
       switch result {
-      case .success(let answer):
-        guard let message = JetStreamAnswer.message(in: answer, names) else {
+      case .success(let response):
+        guard let message = JetStreamResponse.message(in: response, names) else {
           return reply(.failure(.undecided("JetStream returned a message in an unknown format")))
         }
         reply(.success(message))
       case .failure(let failure) where failure.code == JetStreamFailure.noMessage:
         reply(.success(nil))
-      case .failure(let failure): reply(.failure(failure.meaning))
+      case .failure(let failure): reply(.failure(failure.logError))
       }
     }
   }
@@ -143,23 +143,23 @@ public final class JetStreamLogs: ReplicatedLogs {
     _ log: ReplicatedLogName, subject: String?, below sequence: UInt64, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
-    let reply = carried(to: executor, reply)
+    let reply = batched(to: executor, reply)
     // JetStream would interpret 0 as a request to purge everything.
     guard sequence > 0 else { return reply(.success(())) }
     var body: JSONObject = ["seq": .integer(Int64(sequence))]
     if let subject { body["filter"] = .string(names.subject(subject)) }
     call("STREAM.PURGE.\(names.stream(log))", .object(body)) {
-      reply($0.map { _ in }.mapError(\.meaning))
+      reply($0.map { _ in }.mapError(\.logError))
     }
   }
 
   public func remove(
     _ log: ReplicatedLogName, on executor: any Executor, reply: @escaping Reply<Void>
   ) {
-    let reply = carried(to: executor, reply)
+    let reply = batched(to: executor, reply)
     call("STREAM.DELETE.\(names.stream(log))", [:]) { result in
       switch result {
-      case .failure(let failure) where failure.meaning != .noLog: reply(.failure(failure.meaning))
+      case .failure(let failure) where failure.logError != .noLog: reply(.failure(failure.logError))
       default: reply(.success(()))
       }
     }
@@ -168,7 +168,7 @@ public final class JetStreamLogs: ReplicatedLogs {
   public func names(
     prefix: String, on executor: any Executor, reply: @escaping Reply<[ReplicatedLogName]>
   ) {
-    collectNames(prefix: prefix, found: [], offset: 0, carried(to: executor, reply))
+    collectNames(prefix: prefix, found: [], offset: 0, batched(to: executor, reply))
   }
 
   public func watch(
@@ -209,42 +209,42 @@ public final class JetStreamLogs: ReplicatedLogs {
   }
 
   /// A message to append, and the deadline for its retries.
-  private struct Letter: Sendable {
+  private struct PendingAppend: Sendable {
     var payload: [ByteBuffer]
     var subject: String
     var log: ReplicatedLogName
     var headers: [(name: String, value: String)]
-    var until: Duration
+    var deadline: Duration
   }
 
-  private func send(_ letter: Letter, _ reply: @escaping Reply<UInt64>) {
-    let stream = names.stream(letter.log)
-    let left = max(letter.until - SystemTime().monotonic, .seconds(2))
-    writing.ask(
-      letter.subject, letter.payload, headers: letter.headers, maxWait: left,
-      receive: { [self] answer in
-        guard answer.status == nil else {
-          explainNobody(at: letter.log) { [self] in sendAgain(letter, $0, reply) }
+  private func send(_ message: PendingAppend, _ reply: @escaping Reply<UInt64>) {
+    let stream = names.stream(message.log)
+    let left = max(message.deadline - SystemTime().monotonic, .seconds(2))
+    writing.request(
+      message.subject, message.payload, headers: message.headers, maxWait: left,
+      receive: { [self] response in
+        guard response.status == nil else {
+          diagnoseNoResponders(at: message.log) { [self] in retry(message, $0, reply) }
           return true
         }
-        switch JetStreamAnswer.acknowledged(answer.payload, by: stream) {
+        switch JetStreamResponse.acknowledged(response.payload, by: stream) {
         case .success(let number): reply(.success(number))
-        case .failure(let failure) where failure.isPassing: sendAgain(letter, failure, reply)
-        case .failure(let failure): reply(.failure(failure.meaning))
+        case .failure(let failure) where failure.isReplicating: retry(message, failure, reply)
+        case .failure(let failure): reply(.failure(failure.logError))
         }
         return true
       }, fail: { reply(.failure(.undecided($0))) })
   }
 
   /// Retries after a response that proves that the attempt had no effect.
-  private func sendAgain(
-    _ letter: Letter, _ failure: JetStreamFailure, _ reply: @escaping Reply<UInt64>
+  private func retry(
+    _ message: PendingAppend, _ failure: JetStreamFailure, _ reply: @escaping Reply<UInt64>
   ) {
-    guard failure.meaning != .noLog, SystemTime().monotonic < letter.until else {
-      return reply(.failure(failure.meaning))
+    guard failure.logError != .noLog, SystemTime().monotonic < message.deadline else {
+      return reply(.failure(failure.logError))
     }
-    let pause = failure.code == 0 ? NatsExchange.pause : .milliseconds(10)
-    clock.schedule(after: pause) { [self] in send(letter, reply) }
+    let delay = failure.code == 0 ? NatsExchange.retryDelay : .milliseconds(10)
+    clock.schedule(after: delay) { [self] in send(message, reply) }
   }
 
   typealias APIReply = @Sendable (Result<JSONValue, JetStreamFailure>) -> Void
@@ -254,12 +254,12 @@ public final class JetStreamLogs: ReplicatedLogs {
   }
 
   /// After a "no responders" status, determines whether `log` is missing or only has no leader.
-  private func explainNobody(
+  private func diagnoseNoResponders(
     at log: ReplicatedLogName, then: @escaping @Sendable (JetStreamFailure) -> Void
   ) {
     // The timeout is short, because a log without a leader may not respond and the append should be retried soon.
     writing.call("STREAM.INFO.\(names.stream(log))", [:], maxWait: .seconds(1)) { result in
-      if case .failure(let failure) = result, failure.meaning == .noLog { return then(failure) }
+      if case .failure(let failure) = result, failure.logError == .noLog { return then(failure) }
       then(.silence("the log currently has no leader"))
     }
   }
@@ -273,13 +273,13 @@ public final class JetStreamLogs: ReplicatedLogs {
     ])
     call("STREAM.NAMES", body) { [self] result in
       switch result {
-      case .failure(let failure): reply(.failure(failure.meaning))
-      case .success(let answer):
-        let streams = answer["streams"]?.asArray ?? []
+      case .failure(let failure): reply(.failure(failure.logError))
+      case .success(let response):
+        let streams = response["streams"]?.asArray ?? []
         let logs = streams.compactMap { names.log(ofStream: $0.asString ?? "") }
         let found = found + logs.filter { $0.text.hasPrefix(prefix) }
         let next = offset + Int64(streams.count)
-        if streams.isEmpty || next >= answer["total"]?.asInteger ?? 0 {
+        if streams.isEmpty || next >= response["total"]?.asInteger ?? 0 {
           return reply(.success(found))
         }
         collectNames(prefix: prefix, found: found, offset: next, reply)
@@ -288,7 +288,7 @@ public final class JetStreamLogs: ReplicatedLogs {
   }
 
   /// Returns a callback that delivers `reply` to `executor`, batched with other replies.
-  private func carried<Value: Sendable>(to executor: any Executor, _ reply: @escaping Reply<Value>)
+  private func batched<Value: Sendable>(to executor: any Executor, _ reply: @escaping Reply<Value>)
     -> Reply<Value>
   {
     let mailbox = mailbox(of: executor)

@@ -9,28 +9,29 @@ import Wire
 public final class JetStreamMeta: MetaStore {
   package static let log = ReplicatedLogName("meta")
   /// The subject of markers, which no entry can have.
-  package static let markSubject = "meta.mark"
+  package static let markerSubject = "meta.mark"
   /// The timeout for reads and changes.
   static let maxWait = Duration.seconds(15)
 
-  let place: any Executor
+  let storeExecutor: any Executor
   private let client: Confined<MetaClient>
   private let contents: MetaContents
 
-  private init(_ logs: any ReplicatedLogs, on place: any Executor, random: Random) {
-    self.place = place
+  private init(_ logs: any ReplicatedLogs, on storeExecutor: any Executor, random: Random) {
+    self.storeExecutor = storeExecutor
     contents = MetaContents()
-    client = Confined(MetaClient(logs, contents, on: place, random: random), to: place)
+    client = Confined(
+      MetaClient(logs, contents, on: storeExecutor, random: random), to: storeExecutor)
   }
 
   /// Creates the log if needed and loads its contents. All work, including the reply, runs on the given executor.
   /// - Parameter random: generates message IDs, so each store in a cluster needs a different seed.
   public static func open(
-    _ logs: any ReplicatedLogs, on place: any Executor, random: Random,
+    _ logs: any ReplicatedLogs, on storeExecutor: any Executor, random: Random,
     reply: @escaping @Sendable (Result<JetStreamMeta, MetaError>) -> Void
   ) {
-    let store = JetStreamMeta(logs, on: place, random: random)
-    place.execute { store.client.value.open { reply($0.map { store }) } }
+    let store = JetStreamMeta(logs, on: storeExecutor, random: random)
+    storeExecutor.execute { store.client.value.open { reply($0.map { store }) } }
   }
 
   /// Served from memory, so it may miss the latest changes by other nodes.
@@ -47,7 +48,7 @@ public final class JetStreamMeta: MetaStore {
     reply: @escaping @Sendable (Result<MetaRecord?, MetaError>) -> Void
   ) {
     let subject = MetaSubject(bucket, key)
-    place.execute { [client] in
+    storeExecutor.execute { [client] in
       client.value.read(subject) { result in
         executor.execute {
           reply(
@@ -82,16 +83,18 @@ public final class JetStreamMeta: MetaStore {
     _ subject: MetaSubject, _ value: [UInt8]?, _ condition: MetaCondition,
     finish: @escaping @Sendable (Result<Revision, MetaError>) -> Void
   ) {
-    place.execute { [client] in client.value.change(subject, to: value, if: condition, finish) }
+    storeExecutor.execute { [client] in
+      client.value.change(subject, to: value, if: condition, finish)
+    }
   }
 
   public func watch(_ bucket: String, changed: @escaping @Sendable (MetaChange) -> Void) {
-    place.execute { [client] in client.value.watch(bucket, changed) }
+    storeExecutor.execute { [client] in client.value.watch(bucket, changed) }
   }
 
   /// Does not close the logs, which belong to the caller.
   public func close(reply: @escaping @Sendable () -> Void) {
-    place.execute { [client] in client.value.close(reply) }
+    storeExecutor.execute { [client] in client.value.close(reply) }
   }
 }
 
@@ -112,7 +115,7 @@ final class MetaContents: Sendable {
   }
 
   /// Stores the entry unless a newer version is known.
-  func learn(_ subject: MetaSubject, _ entry: Entry) {
+  func update(_ subject: MetaSubject, _ entry: Entry) {
     buckets.withLock { buckets in
       let known = buckets[subject.bucket]?[subject.key]?.sequence ?? 0
       guard entry.sequence > known else { return }

@@ -8,7 +8,7 @@ final class JetStreamBatch: Sendable {
     case unfinished
     case finished([LoggedMessage])
     /// No replica of the log responded.
-    case nobody
+    case noResponders
     case refused(String)
   }
   /// The limit for one response. The byte limit is reached first unless the messages are tiny.
@@ -30,19 +30,19 @@ final class JetStreamBatch: Sendable {
   /// The messages received so far, in order and without gaps.
   var received: [LoggedMessage] { messages.withLock { $0 } }
 
-  func receive(_ answer: borrowing NatsMessage) -> Progress {
-    switch answer.status {
+  func receive(_ response: borrowing NatsMessage) -> Progress {
+    switch response.status {
     case nil: break
     // The batch has ended, or the log has no messages from this sequence number on.
     case 204, 404: return .finished(received)
-    case 503: return .nobody
-    case let status?: return .refused("\(status) \(answer.header("Description") ?? "")")
+    case 503: return .noResponders
+    case let status?: return .refused("\(status) \(response.header("Description") ?? "")")
     }
-    guard let sequence = answer.header("Nats-Sequence").flatMap({ UInt64($0) }),
-      let subject = answer.header("Nats-Subject")
+    guard let sequence = response.header("Nats-Sequence").flatMap({ UInt64($0) }),
+      let subject = response.header("Nats-Subject")
     else { return .refused("a message has no sequence number") }
-    let before = answer.header("Nats-Last-Sequence").flatMap { UInt64($0) } ?? 0
-    let message = LoggedMessage(answer, sequence: sequence, subject: names.ownSubject(subject))
+    let before = response.header("Nats-Last-Sequence").flatMap { UInt64($0) } ?? 0
+    let message = LoggedMessage(response, sequence: sequence, subject: names.ownSubject(subject))
     return messages.withLock { messages in
       // A broken connection between two servers may have dropped messages.
       guard before == messages.last?.sequence ?? 0 else { return .finished(messages) }
@@ -72,13 +72,13 @@ struct JetStreamFailure: Error {
 
   /// The message had no effect, because a duplicate (10158) or another message with the same expected sequence number
   /// (10164) is being replicated and may still fail.
-  var isPassing: Bool { code == 10158 || code == 10164 }
+  var isReplicating: Bool { code == 10158 || code == 10164 }
 
-  var meaning: ReplicatedLogError {
+  var logError: ReplicatedLogError {
     switch code {
     // The expected last sequence number of the stream or subject was wrong.
     case 10071: .sequenceMoved
-    case _ where isPassing: .undecided(text)
+    case _ where isReplicating: .undecided(text)
     case 10059: .noLog
     // A server is starting or unreachable, which is temporary.
     case Self.noPeers: .undecided(text)
@@ -102,7 +102,7 @@ enum JetStreamHeader {
   static let bytesMax = 4096
 }
 
-enum JetStreamAnswer {
+enum JetStreamResponse {
   /// Returns the response's document, or the error that it contains.
   static func parse(_ payload: ByteBuffer) -> Result<JSONValue, JetStreamFailure> {
     guard let document = try? JSONValue.parse(payload) else {
@@ -120,16 +120,17 @@ enum JetStreamAnswer {
   static func acknowledged(_ payload: ByteBuffer, by stream: String)
     -> Result<UInt64, JetStreamFailure>
   {
-    parse(payload).flatMap { answer in
-      guard answer["stream"]?.asString == stream, let number = answer["seq"]?.asInteger, number > 0
-      else { return .failure(.silence("unexpected acknowledgement: \(answer.text())")) }
+    parse(payload).flatMap { response in
+      guard response["stream"]?.asString == stream, let number = response["seq"]?.asInteger,
+        number > 0
+      else { return .failure(.silence("unexpected acknowledgement: \(response.text())")) }
       return .success(UInt64(number))
     }
   }
 
   /// Decodes a response to `STREAM.MSG.GET`. Returns nil if its format is unexpected.
-  static func message(in answer: JSONValue, _ names: JetStreamNames) -> LoggedMessage? {
-    guard let message = answer["message"], let number = message["seq"]?.asInteger,
+  static func message(in response: JSONValue, _ names: JetStreamNames) -> LoggedMessage? {
+    guard let message = response["message"], let number = message["seq"]?.asInteger,
       let subject = message["subject"]?.asString,
       let data = Base64.decode(message["data"]?.asString ?? ""),
       let headers = Base64.decode(message["hdrs"]?.asString ?? "")
@@ -162,12 +163,12 @@ extension NatsExchange {
     _ operation: String, _ body: JSONValue, maxWait: Duration,
     reply: @escaping @Sendable (Result<JSONValue, JetStreamFailure>) -> Void
   ) {
-    ask(
+    request(
       "$JS.API.\(operation)", [body.bytes], maxWait: maxWait,
-      receive: { answer in
+      receive: { response in
         reply(
-          answer.status == nil
-            ? JetStreamAnswer.parse(answer.payload)
+          response.status == nil
+            ? JetStreamResponse.parse(response.payload)
             : .failure(.silence("JetStream currently has no leader")))
         return true
       }, fail: { reply(.failure(.silence($0))) })

@@ -7,7 +7,7 @@ import Wire
 public struct JetStreamStartError: Error, Sendable, CustomStringConvertible {
   public var description: String
   /// Whether retrying may help, for example if the servers are still starting.
-  var mayPass = false
+  var isTransient = false
 }
 
 extension JetStreamLogs {
@@ -29,7 +29,7 @@ extension JetStreamLogs {
           + "and -.")
     }
     precondition((1...5).contains(settings.replicas), "\(settings.replicas) replicas")
-    do throws(NatsFault) {
+    do throws(NatsError) {
       try NatsConnection.loadLibrary()
     } catch {
       throw JetStreamStartError(description: error.reason)
@@ -40,7 +40,7 @@ extension JetStreamLogs {
       do throws(JetStreamStartError) {
         return try JetStreamStartup.connect(settings, names, clock)
       } catch {
-        guard error.mayPass, SystemTime().monotonic < end else {
+        guard error.isTransient, SystemTime().monotonic < end else {
           clock.stop()
           throw error
         }
@@ -61,7 +61,7 @@ private enum JetStreamStartup {
     let writing = try open(settings.address, name: name, on: clock)
     do throws(JetStreamStartError) {
       let remarks = try check(writing.connection, settings)
-      try makeHealthLog(by: writing.connection, settings, names)
+      try createHealthLog(by: writing.connection, settings, names)
       let reading = try open(settings.address, name: name + " reads", on: clock)
       let logs = JetStreamLogs(
         settings, names, remarks: remarks, clock: clock, writing: writing, reading: reading)
@@ -76,7 +76,7 @@ private enum JetStreamStartup {
   private static func open(_ address: NatsAddress, name: String, on clock: ThreadExecutor)
     throws(JetStreamStartError) -> NatsExchange
   {
-    do throws(NatsFault) {
+    do throws(NatsError) {
       return try NatsExchange(address, name: name, on: clock)
     } catch {
       throw JetStreamStartError(
@@ -84,7 +84,7 @@ private enum JetStreamStartup {
           Cannot connect to NATS at \(address.servers.joined(separator: ", ")): \(error.reason). \
           Check that NATS is running at this address and that the user and password or the \
           credentials are correct.
-          """, mayPass: !error.isFinal)
+          """, isTransient: !error.isFinal)
     }
   }
 
@@ -99,10 +99,10 @@ private enum JetStreamStartup {
           small. Set max_payload: 8MB in the configuration of each NATS server.
           """)
     }
-    switch try ask(connection, "INFO") {
+    switch try request(connection, "INFO") {
     case .failure(let failure) where failure.status >= 500 && failure.code != 10039:
       throw JetStreamStartError(
-        description: "JetStream is not ready: \(failure.text).", mayPass: true)
+        description: "JetStream is not ready: \(failure.text).", isTransient: true)
     case .failure(let failure):
       throw JetStreamStartError(
         description: """
@@ -110,9 +110,9 @@ private enum JetStreamStartup {
           each NATS server, add jetstream { … } at the top level and jetstream: enabled in the \
           account.
           """)
-    case .success(let answer):
+    case .success(let response):
       // API level 1 is NATS 2.11, which added batched reads.
-      guard answer["api"]?["level"]?.asInteger ?? 0 >= 1 else {
+      guard response["api"]?["level"]?.asInteger ?? 0 >= 1 else {
         throw JetStreamStartError(
           description:
             "The NATS servers are too old. Version 2.11 or later is required, and 2.15 is "
@@ -126,68 +126,69 @@ private enum JetStreamStartup {
     throws(JetStreamStartError) -> [String]
   {
     let sync: JetStreamSync
-    do throws(NatsFault) {
+    do throws(NatsError) {
       sync = try JetStreamSync(of: connection)
     } catch {
-      throw broken(error)
+      throw connectionLost(error)
     }
-    guard let complaint = sync.complaint else { return sync.remarks + sync.remarksOnOff }
+    guard let problem = sync.problem else { return sync.remarks + sync.disabledServerNotices }
     guard settings.allowsUnsynced else {
-      throw JetStreamStartError(description: complaint, mayPass: sync.mayPass)
+      throw JetStreamStartError(description: problem, isTransient: sync.isTransient)
     }
-    return [complaint] + sync.remarksOnOff
+    return [problem] + sync.disabledServerNotices
   }
 
-  private static func broken(_ fault: NatsFault) -> JetStreamStartError {
+  private static func connectionLost(_ error: NatsError) -> JetStreamStartError {
     JetStreamStartError(
-      description: "The connection to NATS was lost during startup: \(fault.reason).", mayPass: true
+      description: "The connection to NATS was lost during startup: \(error.reason).",
+      isTransient: true
     )
   }
 
   /// Creating the health log also proves that the servers support the configured number of replicas.
-  private static func makeHealthLog(
+  private static func createHealthLog(
     by connection: NatsConnection, _ settings: JetStreamSettings, _ names: JetStreamNames
   ) throws(JetStreamStartError) {
     let stream = names.stream(JetStreamLogs.healthLog)
     let body = names.configuration(
-      of: JetStreamLogs.healthLog, JetStreamHealth.healthSettings, replicas: settings.replicas)
-    let answer = try ask(connection, "STREAM.CREATE.\(stream)", body)
-    guard case .failure(let failure) = answer, failure.code != JetStreamFailure.exists else {
+      of: JetStreamLogs.healthLog, JetStreamHealth.logSettings, replicas: settings.replicas)
+    let response = try request(connection, "STREAM.CREATE.\(stream)", body)
+    guard case .failure(let failure) = response, failure.code != JetStreamFailure.exists else {
       return
     }
     if let limit = failure.limitReached {
-      if case .success = try ask(connection, "STREAM.INFO.\(stream)") { return }
+      if case .success = try request(connection, "STREAM.INFO.\(stream)") { return }
       throw JetStreamStartError(description: "NATS cannot create a log: \(limit).")
     }
     throw JetStreamStartError(
       description: """
         NATS cannot create a log with \(settings.replicas) replicas: \(failure.text). Check that \
         the NATS cluster has that many servers with JetStream enabled, or configure fewer replicas.
-        """, mayPass: failure.status >= 500 || failure.code == JetStreamFailure.noPeers)
+        """, isTransient: failure.status >= 500 || failure.code == JetStreamFailure.noPeers)
   }
 
-  private static func ask(
+  private static func request(
     _ connection: NatsConnection, _ operation: String, _ body: JSONValue? = nil
   ) throws(JetStreamStartError) -> Result<JSONValue, JetStreamFailure> {
-    do throws(NatsFault) {
-      let answers = try connection.ask(
+    do throws(NatsError) {
+      let responses = try connection.request(
         "$JS.API.\(operation)", body?.bytes ?? ByteBuffer(), within: .seconds(5))
-      guard let answer = answers.first else {
+      guard let response = responses.first else {
         return .failure(.silence("no response within 5 seconds"))
       }
-      guard answer.status == nil else {
+      guard response.status == nil else {
         return .failure(JetStreamFailure(code: 0, status: 404, text: "no responders"))
       }
-      return JetStreamAnswer.parse(answer.payload)
+      return JetStreamResponse.parse(response.payload)
     } catch {
-      throw broken(error)
+      throw connectionLost(error)
     }
   }
 }
 
 /// The servers' responses about whether they sync writes before acknowledging them.
 struct JetStreamSync {
-  static let question = "$SYS.REQ.SERVER.PING.JSZ"
+  static let subject = "$SYS.REQ.SERVER.PING.JSZ"
 
   /// The number of servers with JetStream, or 0 if none has reported it.
   private(set) var servers = 0
@@ -197,17 +198,17 @@ struct JetStreamSync {
   /// Servers that acknowledge first and sync within two minutes.
   private var unsynced: [String] = []
   /// Servers on which JetStream is disabled.
-  private var off: [String] = []
+  private var disabled: [String] = []
 
   /// Requests the configuration of all servers. The system account must export that service to this account.
-  init(of connection: NatsConnection) throws(NatsFault) {
+  init(of connection: NatsConnection) throws(NatsError) {
     let maxWait = Duration.seconds(2)
     var found = Self()
-    try connection.ask(Self.question, Self.options, within: maxWait) { answer in
-      found.add(answer)
-      if answer.status != nil || found.isAlone { return .zero }
+    try connection.request(Self.subject, Self.options, within: maxWait) { response in
+      found.add(response)
+      if response.status != nil || found.isStandalone { return .zero }
       // Wait briefly for servers without JetStream, which the reported count does not include.
-      return found.hasHeardAll ? .milliseconds(250) : maxWait
+      return found.haveAllResponded ? .milliseconds(250) : maxWait
     }
     self = found
   }
@@ -216,8 +217,8 @@ struct JetStreamSync {
 
   static let options = JSONValue.members(["config": true]).bytes
 
-  private var isAlone = false
-  private var hasHeardAll: Bool { servers > 0 && syncing.count + unsynced.count >= servers }
+  private var isStandalone = false
+  private var haveAllResponded: Bool { servers > 0 && syncing.count + unsynced.count >= servers }
 
   /// The number of JetStream servers that one server reports, or nil if JetStream is disabled on it.
   static func count(in data: JSONValue) -> Int? {
@@ -225,15 +226,15 @@ struct JetStreamSync {
     return Int(data["meta_cluster"]?["cluster_size"]?.asInteger ?? 1)
   }
 
-  private mutating func add(_ answer: NatsConnection.Answer) {
+  private mutating func add(_ response: NatsConnection.Response) {
     isSilent = false
-    guard answer.status == nil, let document = try? JSONValue.parse(answer.payload),
+    guard response.status == nil, let document = try? JSONValue.parse(response.payload),
       let data = document["data"], let config = data["config"]
     else { return }
     let name = document["server"]?["name"]?.asString ?? "?"
     // A server on which JetStream is disabled reports an empty configuration, regardless of its file.
-    guard let count = Self.count(in: data) else { return off.append(name) }
-    isAlone = data["meta_cluster"] == nil
+    guard let count = Self.count(in: data) else { return disabled.append(name) }
+    isStandalone = data["meta_cluster"] == nil
     servers = max(servers, count)
     if config["sync_always"]?.asBool == true {
       syncing.append(name)
@@ -243,10 +244,10 @@ struct JetStreamSync {
   }
 
   /// Whether a retry may receive other responses.
-  var mayPass: Bool { isSilent || servers == 0 && !off.isEmpty }
+  var isTransient: Bool { isSilent || servers == 0 && !disabled.isEmpty }
 
   /// Why the servers cannot be relied on to sync, or nil.
-  var complaint: String? {
+  var problem: String? {
     if !unsynced.isEmpty {
       return """
         NATS acknowledges writes before syncing them on \
@@ -256,28 +257,28 @@ struct JetStreamSync {
         """
     }
     if isSilent { return "The NATS servers did not respond to the request for their sync setting." }
-    if servers == 0, !off.isEmpty {
+    if servers == 0, !disabled.isEmpty {
       return "The sync setting cannot be checked, because no NATS server with JetStream enabled "
         + "responded."
     }
     if servers == 0 {
       return """
         This account cannot check whether NATS syncs writes before acknowledging them. Export the \
-        service \(Self.question) (response_type: stream) from the system account and import it \
+        service \(Self.subject) (response_type: stream) from the system account and import it \
         into this account.
         """
     }
     return nil
   }
 
-  var remarksOnOff: [String] {
-    off.isEmpty
+  var disabledServerNotices: [String] {
+    disabled.isEmpty
       ? []
       : [
         """
-        JetStream is disabled on \(off.sorted().joined(separator: ", ")), so no records are being \
-        stored there. See the NATS server log for the cause. If the disk was full, free some space \
-        and restart that server.
+        JetStream is disabled on \(disabled.sorted().joined(separator: ", ")), so no records are \
+        being stored there. See the NATS server log for the cause. If the disk was full, free some \
+        space and restart that server.
         """
       ]
   }
@@ -322,18 +323,18 @@ extension JetStreamLogs {
   public func room() -> JetStreamRoom {
     var room = JetStreamRoom()
     let connection = writing.connection
-    if let answer = try? connection.ask("$JS.API.INFO", within: .seconds(3)).first,
-      case .success(let account) = JetStreamAnswer.parse(answer.payload)
+    if let response = try? connection.request("$JS.API.INFO", within: .seconds(3)).first,
+      case .success(let account) = JetStreamResponse.parse(response.payload)
     {
       let usage = AccountUsage(account, replicas)
       room.account = usage.storage.map { max(0, $0.headroom * $0.copies) }
       room.logs = usage.streamsLeft
     }
-    let answers =
-      (try? connection.ask(
-        JetStreamSync.question, JetStreamSync.options, answersMax: 64, within: .seconds(1))) ?? []
-    for answer in answers {
-      guard let response = try? JSONValue.parse(answer.payload),
+    let responses =
+      (try? connection.request(
+        JetStreamSync.subject, JetStreamSync.options, responsesMax: 64, within: .seconds(1))) ?? []
+    for response in responses {
+      guard let response = try? JSONValue.parse(response.payload),
         let limit = StorageLimit(server: response)
       else { continue }
       room.servers.append(max(0, limit.headroom))

@@ -22,10 +22,10 @@ public final class JetStreamStore: LogStore {
     self.options = options
     var random = random
     self.loops = zip(loops, readers).map { [counters] loop, reader in
-      let place = StoreLoop(
+      let storeLoop = StoreLoop(
         logs: logs, options: options, executor: loop, reader: reader, loopCount: loops.count,
         time: time, random: Random(seed: random.next()), counters: counters)
-      return Confined(place, to: loop)
+      return Confined(storeLoop, to: loop)
     }
   }
 
@@ -111,14 +111,14 @@ public final class JetStreamStore: LogStore {
 
   public func close(reply: @escaping @Sendable () -> Void) {
     let all = JoinAll<Void>(loops.count) { _ in reply() }
-    for (place, loop) in loops.enumerated() {
-      loop.executor.execute { loop.value.close { all.finish(place) } }
+    for (index, loop) in loops.enumerated() {
+      loop.executor.execute { loop.value.close { all.finish(index) } }
     }
   }
 
   public func hasLog(_ shard: ShardID, reply: @escaping @Sendable (Bool?) -> Void) {
     let names = ShardLogNames(shard)
-    logs.last(names.log, subject: names.states, on: executor(of: shard)) { result in
+    logs.last(names.log, subject: names.snapshots, on: executor(of: shard)) { result in
       switch result {
       case .success: reply(true)
       case .failure(.noLog): reply(false)
@@ -195,7 +195,7 @@ final class StoreLoop {
   }
 
   var confined: Confined<StoreLoop> { Confined(self, to: executor) }
-  var madeLogs: MadeLogs { MadeLogs(logs: logs, executor: executor) }
+  var createdLogs: CreatedLogRegistry { CreatedLogRegistry(logs: logs, executor: executor) }
 
   func shard(_ id: ShardID) -> ReplicatedShard {
     if let known = shards[id] { return known }
@@ -206,7 +206,7 @@ final class StoreLoop {
 
   /// Discards a released shard, unless it has been reopened.
   func forget(_ id: ShardID) {
-    guard let shard = shards[id], shard.isAtRest else { return }
+    guard let shard = shards[id], shard.isInactive else { return }
     shard.reader.failReaders(.notOpen)
     drop(id)
   }
@@ -221,19 +221,19 @@ final class StoreLoop {
     let shard = shards[id]
     drop(id)
     shard?.remove()
-    removeLog(of: id, pace: RetryPace(seed: random.next()), triesLeft: 30)
+    removeLog(of: id, backoff: JitteredBackoff(seed: random.next()), triesLeft: 30)
   }
 
   /// A log that remains after a long outage is found later, when the logs are compared with the catalog.
-  private func removeLog(of shard: ShardID, pace: RetryPace, triesLeft: Int) {
+  private func removeLog(of shard: ShardID, backoff: JitteredBackoff, triesLeft: Int) {
     let loop = Confined(self, to: executor)
     logs.remove(ShardLogNames(shard).log, on: executor) { result in
-      if case .success = result { return loop.value.madeLogs.remove(shard) }
+      if case .success = result { return loop.value.createdLogs.remove(shard) }
       guard case .failure(.undecided) = result, triesLeft > 0 else { return }
-      var pace = pace
-      let delay = pace.next()
-      loop.executor.schedule(after: delay) { [pace] in
-        loop.value.removeLog(of: shard, pace: pace, triesLeft: triesLeft - 1)
+      var backoff = backoff
+      let delay = backoff.next()
+      loop.executor.schedule(after: delay) { [backoff] in
+        loop.value.removeLog(of: shard, backoff: backoff, triesLeft: triesLeft - 1)
       }
     }
   }

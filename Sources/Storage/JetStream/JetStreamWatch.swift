@@ -14,7 +14,7 @@ final class JetStreamWatch: Sendable {
     var delivered: UInt64 = 0
     /// The number of messages that remain of the current pull request.
     var expected = 0
-    var heard: Duration
+    var lastActivity: Duration
   }
   private struct State {
     /// The sequence number of the last message that was passed to `receive`.
@@ -31,7 +31,7 @@ final class JetStreamWatch: Sendable {
   private let exchange: NatsExchange
   private let clock: any Executor
   private let receive: @Sendable (LoggedMessage) -> Void
-  private let state = Mutex(State(run: Run(id: 0, heard: .zero)))
+  private let state = Mutex(State(run: Run(id: 0, lastActivity: .zero)))
 
   /// `receive` is called serially on the threads of libnats.
   init(
@@ -47,29 +47,29 @@ final class JetStreamWatch: Sendable {
 
   /// Runs until the exchange is closed.
   func begin() {
-    exchange.whenConnectedAgain { [self] in restart(nil) }
+    exchange.whenReconnected { [self] in restart(nil) }
     restart(nil)
-    lookAfter()
+    scheduleLivenessCheck()
   }
 
-  private func lookAfter() {
+  private func scheduleLivenessCheck() {
     clock.schedule(after: Self.heartbeat) { [self] in
       let now = SystemTime().monotonic
-      let late = state.withLock { now - $0.run.heard > Self.maxWait ? $0.run.id : nil }
+      let late = state.withLock { now - $0.run.lastActivity > Self.maxWait ? $0.run.id : nil }
       if let late { restart(late) }
-      lookAfter()
+      scheduleLivenessCheck()
     }
   }
 
   /// Replaces the consumer `old`, or any current one if that is nil, with one that resumes after the last message.
   private func restart(_ old: UInt64?) {
     let now = SystemTime().monotonic
-    let begun = state.withLock { state -> (id: UInt64, last: UInt64)? in
+    let started = state.withLock { state -> (id: UInt64, last: UInt64)? in
       guard old == nil || old == state.run.id else { return nil }
-      state.run = Run(id: state.run.id + 1, heard: now)
+      state.run = Run(id: state.run.id + 1, lastActivity: now)
       return (state.run.id, state.last)
     }
-    guard let (id, last) = begun else { return }
+    guard let (id, last) = started else { return }
     var config: JSONObject = [
       "ack_policy": "none", "filter_subject": ">", "mem_storage": true, "num_replicas": 1,
       "inactive_threshold": 30_000_000_000, "deliver_policy": "last_per_subject",
@@ -83,8 +83,8 @@ final class JetStreamWatch: Sendable {
       .members(["stream_name": .string(stream), "config": .object(config)]),
       maxWait: Self.maxWait
     ) { [self] result in
-      guard case .success(let answer) = result, let consumer = answer["name"]?.asString else {
-        clock.schedule(after: NatsExchange.pause) { self.restart(id) }
+      guard case .success(let response) = result, let consumer = response["name"]?.asString else {
+        clock.schedule(after: NatsExchange.retryDelay) { self.restart(id) }
         return
       }
       pull(from: consumer, id)
@@ -92,9 +92,9 @@ final class JetStreamWatch: Sendable {
   }
 
   private func pull(from consumer: String, _ id: UInt64) {
-    do throws(NatsFault) {
+    do throws(NatsError) {
       let inbox = try NatsConnection.makeInbox()
-      let subscription = try exchange.connection.subscribe(to: inbox) { [self] in hear($0, id) }
+      let subscription = try exchange.connection.subscribe(to: inbox) { [self] in handle($0, id) }
       let isWanted = state.withLock { state in
         guard state.run.id == id else { return false }
         state.run.subscription = subscription
@@ -104,7 +104,7 @@ final class JetStreamWatch: Sendable {
       }
       if isWanted { pull(id) }
     } catch {
-      clock.schedule(after: NatsExchange.pause) { [self] in restart(id) }
+      clock.schedule(after: NatsExchange.retryDelay) { [self] in restart(id) }
     }
   }
 
@@ -119,38 +119,38 @@ final class JetStreamWatch: Sendable {
       "batch": .integer(Int64(Self.batch)), "expires": 30_000_000_000,
       "idle_heartbeat": .integer(Int64(Self.heartbeat / .nanoseconds(1))),
     ])
-    do throws(NatsFault) {
+    do throws(NatsError) {
       try exchange.connection.publish(
         [body.bytes], to: "$JS.API.CONSUMER.MSG.NEXT.\(stream).\(run.consumer)", replyTo: run.inbox)
     } catch {
-      clock.schedule(after: NatsExchange.pause) { [self] in restart(id) }
+      clock.schedule(after: NatsExchange.retryDelay) { [self] in restart(id) }
     }
   }
 
   private enum Step { case wait, pull, restart }
 
-  private func hear(_ message: borrowing NatsMessage, _ id: UInt64) {
+  private func handle(_ message: borrowing NatsMessage, _ id: UInt64) {
     let now = SystemTime().monotonic
     let step: Step
     if let status = message.status {
-      state.withLock { if $0.run.id == id { $0.run.heard = now } }
+      state.withLock { if $0.run.id == id { $0.run.lastActivity = now } }
       switch status {
       case 100: step = .wait
       // The pull request has expired.
       case 408: step = .pull
       default: step = .restart
       }
-    } else if let place = Self.place(in: message.reply) {
+    } else if let sequences = Self.parseSequences(in: message.reply) {
       var logged = LoggedMessage(
-        message, sequence: place.ofStream, subject: names.ownSubject(message.subject))
-      logged.behind = place.behind
+        message, sequence: sequences.ofStream, subject: names.ownSubject(message.subject))
+      logged.behind = sequences.behind
       step = state.withLock { state in
         guard state.run.id == id else { return .wait }
-        guard place.ofConsumer == state.run.delivered + 1 else { return .restart }
-        state.run.heard = now
+        guard sequences.ofConsumer == state.run.delivered + 1 else { return .restart }
+        state.run.lastActivity = now
         state.run.delivered += 1
         state.run.expected -= 1
-        state.last = place.ofStream
+        state.last = sequences.ofStream
         // Called under the lock to preserve order, because the next consumer delivers on another thread.
         receive(logged)
         return state.run.expected == 0 ? .pull : .wait
@@ -161,18 +161,18 @@ final class JetStreamWatch: Sendable {
     switch step {
     case .wait: break
     case .pull: pull(id)
-    case .restart: clock.schedule(after: NatsExchange.pause) { [self] in restart(id) }
+    case .restart: clock.schedule(after: NatsExchange.retryDelay) { [self] in restart(id) }
     }
   }
 
   /// Parses a message's sequence numbers from its acknowledgement subject, in either format of NATS ADR-15.
-  static func place(
+  static func parseSequences(
     in reply: String?
   ) -> (ofStream: UInt64, ofConsumer: UInt64, behind: UInt64)? {
-    guard let words = reply?.split(separator: "."), words.count >= 9 else { return nil }
-    let first = words.count == 9 ? 5 : 7
-    guard let ofStream = UInt64(words[first]), let ofConsumer = UInt64(words[first + 1]),
-      let behind = UInt64(words[first + 3])
+    guard let tokens = reply?.split(separator: "."), tokens.count >= 9 else { return nil }
+    let first = tokens.count == 9 ? 5 : 7
+    guard let ofStream = UInt64(tokens[first]), let ofConsumer = UInt64(tokens[first + 1]),
+      let behind = UInt64(tokens[first + 3])
     else { return nil }
     return (ofStream, ofConsumer, behind)
   }

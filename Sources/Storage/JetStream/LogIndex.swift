@@ -34,7 +34,7 @@ package struct LogIndex: Equatable, Sendable {
   }
 
   /// Records a message with records, which starts a new range if the last one is large or old enough.
-  mutating func note(_ next: Entry, stepsBack: Bool = false) {
+  mutating func add(_ next: Entry, stepsBack: Bool = false) {
     if let last = entries.last, !stepsBack, next.timeBefore >= last.timeBefore {
       let bytes = next.position - last.position
       let isLong = bytes >= min(stride, retention.bytes.map { max($0 / 4, 4096) } ?? .max)
@@ -62,12 +62,12 @@ package struct LogIndex: Equatable, Sendable {
   }
 
   /// Returns the range that contains `offset`, which must not precede the first range.
-  func stretch(holding offset: Offset) -> Entry {
+  func range(containing offset: Offset) -> Entry {
     entries[entries.partitionIndex { $0.offset > offset } - 1]
   }
 
   /// Returns the end of the range that contains `offset`, or nil for the last range.
-  func end(ofStretchHolding offset: Offset) -> Offset? {
+  func end(ofRangeContaining offset: Offset) -> Offset? {
     let next = entries.partitionIndex { $0.offset > offset }
     return next < entries.count ? entries[next].offset : nil
   }

@@ -19,49 +19,49 @@ final class MetaClient {
     var messageID: String?
     var expected: UInt64 = 0
     /// Whether that message may have been appended without an acknowledgement.
-    var isDoubtful = false
+    var isOutcomeUnknown = false
   }
 
   private let logs: any ReplicatedLogs
   private let contents: MetaContents
-  private let place: any Executor
+  private let executor: any Executor
   private var random: Random
   /// The prefix of this client's message IDs.
   private let name: String
-  private let marks: MetaMarks
+  private let barrier: MetaBarrier
   private var changes: [UInt64: Change] = [:]
-  private var numbered: UInt64 = 0
+  private var lastNumber: UInt64 = 0
   private var messages: UInt64 = 0
   /// Keys with a change that timed out here but may still be appended.
-  private var doubtful: Set<MetaSubject> = []
+  private var unresolved: Set<MetaSubject> = []
   private var watchers: [String: @Sendable (MetaChange) -> Void] = [:]
   /// Watchers are notified of the changes after this sequence number.
   private var openedAt: UInt64 = 0
   private var closing: (@Sendable () -> Void)?
 
   init(
-    _ logs: any ReplicatedLogs, _ contents: MetaContents, on place: any Executor, random: Random
+    _ logs: any ReplicatedLogs, _ contents: MetaContents, on executor: any Executor, random: Random
   ) {
     self.logs = logs
     self.contents = contents
-    self.place = place
+    self.executor = executor
     self.random = random
     name = String(self.random.next(), radix: 36)
-    marks = MetaMarks(logs, on: place, name: name)
+    barrier = MetaBarrier(logs, on: executor, name: name)
   }
 
-  private var own: Confined<MetaClient> { Confined(self, to: place) }
+  private var confined: Confined<MetaClient> { Confined(self, to: executor) }
 
   func open(triesLeft: Int = 100, _ reply: @escaping @Sendable (Result<Void, MetaError>) -> Void) {
     let settings = ReplicatedLogSettings(subjects: ["meta.>"], keepsLastOnly: true)
-    logs.create(JetStreamMeta.log, settings, on: place) { [own, logs, place] result in
+    logs.create(JetStreamMeta.log, settings, on: executor) { [confined, logs, executor] result in
       switch result {
       case .success:
-        logs.watch(JetStreamMeta.log, on: place) { own.value.hear($0) }
-        own.value.catchUp(reply)
+        logs.watch(JetStreamMeta.log, on: executor) { confined.value.receive($0) }
+        confined.value.catchUp(reply)
       case .failure(.undecided) where triesLeft > 1:
-        place.schedule(after: .milliseconds(200)) {
-          own.value.open(triesLeft: triesLeft - 1, reply)
+        executor.schedule(after: .milliseconds(200)) {
+          confined.value.open(triesLeft: triesLeft - 1, reply)
         }
       case .failure(let error): reply(.failure(.failed("the cluster catalog failed: \(error)")))
       }
@@ -72,11 +72,11 @@ final class MetaClient {
   private func catchUp(
     triesLeft: Int = 4, _ reply: @escaping @Sendable (Result<Void, MetaError>) -> Void
   ) {
-    marks.catchUp { [own] result in
+    barrier.catchUp { [confined] result in
       if case .failure = result, triesLeft > 1 {
-        return own.value.catchUp(triesLeft: triesLeft - 1, reply)
+        return confined.value.catchUp(triesLeft: triesLeft - 1, reply)
       }
-      own.value.openedAt = own.value.marks.heard
+      confined.value.openedAt = confined.value.barrier.lastReceived
       reply(result)
     }
   }
@@ -98,8 +98,8 @@ final class MetaClient {
 extension MetaClient {
   func watch(_ bucket: String, _ changed: @escaping @Sendable (MetaChange) -> Void) {
     watchers[bucket] = changed
-    let news = contents.entries(of: bucket).filter { $0.value.sequence > openedAt }
-    for (key, entry) in news.sorted(by: { $0.value.sequence < $1.value.sequence }) {
+    let newer = contents.entries(of: bucket).filter { $0.value.sequence > openedAt }
+    for (key, entry) in newer.sorted(by: { $0.value.sequence < $1.value.sequence }) {
       changed(MetaChange(key: key, value: entry.value, revision: Revision(entry.sequence)))
     }
   }
@@ -108,19 +108,19 @@ extension MetaClient {
     _ subject: MetaSubject, reply: @escaping @Sendable (Result<Entry?, MetaError>) -> Void
   ) {
     guard closing == nil else { return reply(.failure(.failed("the store is closed"))) }
-    marks.catchUp { [own] result in
-      let client = own.value
+    barrier.catchUp { [confined] result in
+      let client = confined.value
       if case .failure(let error) = result { return reply(.failure(error)) }
       let entry = client.contents[subject]
-      guard client.doubtful.contains(subject) else { return reply(.success(entry)) }
+      guard client.unresolved.contains(subject) else { return reply(.success(entry)) }
       // Rewrite the current value. Its new revision makes the precondition of the delayed change fail.
       let condition = entry?.value == nil ? .absent : MetaCondition.at(Revision(entry!.sequence))
       client.change(subject, to: entry?.value, if: condition, isTouch: true) { result in
         switch result {
         case .success:
-          own.value.doubtful.remove(subject)
-          reply(.success(own.value.contents[subject]))
-        case .failure(.conflict): own.value.read(subject, reply: reply)
+          confined.value.unresolved.remove(subject)
+          reply(.success(confined.value.contents[subject]))
+        case .failure(.conflict): confined.value.read(subject, reply: reply)
         case .failure(let error): reply(.failure(.failed(error.description)))
         }
       }
@@ -128,11 +128,11 @@ extension MetaClient {
   }
 
   /// Applies a message from the watch.
-  private func hear(_ message: LoggedMessage) {
-    defer { marks.heard(message.sequence, behind: message.behind) }
+  private func receive(_ message: LoggedMessage) {
+    defer { barrier.received(message.sequence, behind: message.behind) }
     guard let subject = MetaSubject(parsing: message.subject) else { return }
     let value = message.isRemoval ? nil : Array(message.payload.readableBytesView)
-    contents.learn(subject, Entry(sequence: message.sequence, value: value))
+    contents.update(subject, Entry(sequence: message.sequence, value: value))
     // Skip the notification if a later change by this node has already been acknowledged.
     if contents[subject]?.sequence == message.sequence {
       let revision = Revision(message.sequence)
@@ -151,12 +151,12 @@ extension MetaClient {
     _ finish: @escaping Finish
   ) {
     guard closing == nil else { return finish(.failure(.failed("the store is closed"))) }
-    numbered += 1
-    let number = numbered
+    lastNumber += 1
+    let number = lastNumber
     var change = Change(
       subject: subject, value: value, condition: condition, isTouch: isTouch, finish: finish)
-    change.deadline = place.schedule(after: JetStreamMeta.maxWait) { [own] in
-      own.value.giveUp(number)
+    change.deadline = executor.schedule(after: JetStreamMeta.maxWait) { [confined] in
+      confined.value.timeOut(number)
     }
     changes[number] = change
     decide(number, isCaughtUp: false)
@@ -187,10 +187,10 @@ extension MetaClient {
   }
 
   private func catchUp(_ number: UInt64) {
-    marks.catchUp { [own] result in
+    barrier.catchUp { [confined] result in
       switch result {
-      case .success: own.value.decide(number, isCaughtUp: true)
-      case .failure(let error): own.value.end(number, .failure(error))
+      case .success: confined.value.decide(number, isCaughtUp: true)
+      case .failure(let error): confined.value.end(number, .failure(error))
       }
     }
   }
@@ -200,49 +200,50 @@ extension MetaClient {
     logs.append(
       change.value.map { [ByteBuffer(bytes: $0)] } ?? [], to: change.subject.text,
       of: JetStreamMeta.log, if: .lastOfSubject(change.expected), messageID: id,
-      isRemoval: change.value == nil, on: place
-    ) { [own] in own.value.answered(number, id, $0) }
+      isRemoval: change.value == nil, on: executor
+    ) { [confined] in confined.value.appendCompleted(number, id, $0) }
   }
 
-  private func answered(
+  private func appendCompleted(
     _ number: UInt64, _ id: String, _ result: Result<UInt64, ReplicatedLogError>
   ) {
     guard let change = changes[number], change.messageID == id else { return }
     switch result {
     case .success(let sequence):
-      contents.learn(change.subject, Entry(sequence: sequence, value: change.value))
+      contents.update(change.subject, Entry(sequence: sequence, value: change.value))
       end(number, .success(Revision(sequence)))
     case .failure(.undecided), .failure(.noLog):
-      changes[number]?.isDoubtful = true
-      place.schedule(after: .milliseconds(20 + random.below(60))) { [own] in own.value.send(number)
+      changes[number]?.isOutcomeUnknown = true
+      executor.schedule(after: .milliseconds(20 + random.below(60))) { [confined] in
+        confined.value.send(number)
       }
-    case .failure(.sequenceMoved) where change.isDoubtful: resolve(number)
+    case .failure(.sequenceMoved) where change.isOutcomeUnknown: resolve(number)
     case .failure(.sequenceMoved):
       changes[number]?.messageID = nil
       catchUp(number)
     case .failure(let error):
-      end(number, .failure(change.isDoubtful ? .undecided("\(error)") : .failed("\(error)")))
+      end(number, .failure(change.isOutcomeUnknown ? .undecided("\(error)") : .failed("\(error)")))
     }
   }
 
   /// The key changed after an unacknowledged attempt, either through that attempt or through another node.
   private func resolve(_ number: UInt64) {
-    marks.catchUp { [own] result in
+    barrier.catchUp { [confined] result in
       // If the watch had delivered our message, the change would have ended. The message may have been compacted away
       // before delivery, so the outcome is unknown, but it can no longer be appended.
       let reason: MetaError = .undecided("the entry was modified concurrently")
       switch result {
-      case .success: own.value.end(number, .failure(reason))
-      case .failure: own.value.giveUp(number)
+      case .success: confined.value.end(number, .failure(reason))
+      case .failure: confined.value.timeOut(number)
       }
     }
   }
 
-  private func giveUp(_ number: UInt64) {
+  private func timeOut(_ number: UInt64) {
     guard let change = changes[number] else { return }
     let reason = "the cluster store is not responding"
     guard change.messageID != nil else { return end(number, .failure(.failed(reason))) }
-    doubtful.insert(change.subject)
+    unresolved.insert(change.subject)
     end(number, .failure(.undecided(reason)))
   }
 
@@ -295,16 +296,16 @@ struct MetaSubject: Hashable {
 
   private static func unescape(_ token: Substring) -> String? {
     var bytes: [UInt8] = []
-    var rest = token.utf8
-    while let byte = rest.popFirst() {
+    var remaining = token.utf8
+    while let byte = remaining.popFirst() {
       guard byte == UInt8(ascii: "%") else {
         bytes.append(byte)
         continue
       }
-      let digits = Substring(rest.prefix(2))
+      let digits = Substring(remaining.prefix(2))
       guard digits.utf8.count == 2, let value = UInt8(digits, radix: 16) else { return nil }
       bytes.append(value)
-      rest = rest.dropFirst(2)
+      remaining = remaining.dropFirst(2)
     }
     return String(validating: bytes, as: UTF8.self)
   }

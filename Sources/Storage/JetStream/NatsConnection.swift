@@ -5,7 +5,7 @@ import NIOCore
 import Synchronization
 import Wire
 
-struct NatsFault: Error, Sendable {
+struct NatsError: Error, Sendable {
   var reason: String
   /// Whether retrying cannot help, for example after a rejected login or with an invalid certificate file.
   var isFinal = false
@@ -15,7 +15,7 @@ struct NatsFault: Error, Sendable {
 protocol NatsConnectionDelegate: AnyObject, Sendable {
   /// Requests in flight, or their responses, are lost.
   func disconnected()
-  func connectedAgain()
+  func reconnected()
   /// The connection is closed permanently, by libnats or by `close`.
   func closed()
 }
@@ -58,15 +58,15 @@ final class NatsConnection: @unchecked Sendable {
   private static let endedMax = 64
 
   private let connection: OpaquePointer
-  private let link: NatsLink
+  private let connectionStatus: NatsConnectionStatus
   private let ended = Mutex<[NatsSubscription.Pointer]>([])
 
   /// Blocks for a few seconds at most. The delegate is retained until `close`.
   init(_ address: NatsAddress, name: String, _ delegate: any NatsConnectionDelegate)
-    throws(NatsFault)
+    throws(NatsError)
   {
-    link = NatsLink(delegate)
-    connection = try Self.connect(address, name: name, link)
+    connectionStatus = NatsConnectionStatus(delegate)
+    connection = try Self.connect(address, name: name, connectionStatus)
   }
 
   deinit {
@@ -89,7 +89,7 @@ final class NatsConnection: @unchecked Sendable {
   func close() { natsConnection_Close(connection) }
 
   /// Tracked here because libnats holds its lock for seconds while it reconnects, which would block event loops.
-  var isConnected: Bool { link.isUp.load(ordering: .relaxed) }
+  var isConnected: Bool { connectionStatus.isUp.load(ordering: .relaxed) }
 
   /// The server's maximum message size, including headers.
   var messageBytesMax: Int { Int(natsConnection_GetMaxPayload(connection)) }
@@ -98,17 +98,17 @@ final class NatsConnection: @unchecked Sendable {
   func publish(
     _ payload: [ByteBuffer], to subject: String, replyTo reply: String?,
     headers: [(name: String, value: String)] = []
-  ) throws(NatsFault) {
+  ) throws(NatsError) {
     // While disconnected, libnats would buffer the message and send it after the caller has timed out.
-    guard isConnected else { throw NatsFault(reason: "there is no connection to NATS") }
+    guard isConnected else { throw NatsError(reason: "there is no connection to NATS") }
     let count = payload.reduce(0) { $0 + $1.readableBytes }
     guard let length = CInt(exactly: count) else {
-      throw NatsFault(reason: "a message of \(count) bytes is too large")
+      throw NatsError(reason: "a message of \(count) bytes is too large")
     }
     var created: OpaquePointer?
     // With a nil data pointer, libnats allocates the payload without filling it.
     try check(natsMsg_Create(&created, subject, reply, nil, length))
-    guard let message = created else { throw NatsFault(reason: "out of memory") }
+    guard let message = created else { throw NatsError(reason: "out of memory") }
     defer { natsMsg_Destroy(message) }
     var target = UnsafeMutableRawPointer(mutating: natsMsg_GetData(message))!
     for part in payload {
@@ -125,13 +125,13 @@ final class NatsConnection: @unchecked Sendable {
 
 extension NatsConnection {
   /// Must be called before any other use, because libnats is loaded at run time.
-  static func loadLibrary() throws(NatsFault) {
-    guard let complaint = millrace_load_nats() else { return }
-    throw NatsFault(reason: String(cString: complaint), isFinal: true)
+  static func loadLibrary() throws(NatsError) {
+    guard let message = millrace_load_nats() else { return }
+    throw NatsError(reason: String(cString: message), isFinal: true)
   }
 
   /// Returns a unique subject for responses.
-  static func makeInbox() throws(NatsFault) -> String {
+  static func makeInbox() throws(NatsError) -> String {
     var text: UnsafeMutablePointer<natsInbox>?
     try check(natsInbox_Create(&text))
     defer { natsInbox_Destroy(text) }
@@ -139,12 +139,12 @@ extension NatsConnection {
   }
 
   /// Calls `receive` in order for each message on `subject`. The subscription survives reconnections.
-  func subscribe(to subject: String, _ receive: @escaping Receive) throws(NatsFault)
+  func subscribe(to subject: String, _ receive: @escaping Receive) throws(NatsError)
     -> NatsSubscription
   {
     let listener = NatsListener(receive).retained
     var subscription: OpaquePointer?
-    do throws(NatsFault) {
+    do throws(NatsError) {
       try check(
         natsConnection_Subscribe(
           &subscription, connection, subject,
@@ -155,36 +155,36 @@ extension NatsConnection {
       NatsListener<Receive>.release(listener)
       throw error
     }
-    let made = NatsSubscription(subscription!, of: self)
+    let created = NatsSubscription(subscription!, of: self)
     try check(
       natsSubscription_SetOnCompleteCB(
         subscription, { NatsListener<Receive>.release($0) }, listener))
     // Requests limit the size of their responses, and dropping messages would only cause retries.
     try check(natsSubscription_SetPendingLimits(subscription, -1, -1))
-    return made
+    return created
   }
 
   /// Sends a request, and blocks until it has `responsesMax` responses or `time` has passed.
-  func ask(
-    _ subject: String, _ payload: ByteBuffer = ByteBuffer(), answersMax: Int = 1,
+  func request(
+    _ subject: String, _ payload: ByteBuffer = ByteBuffer(), responsesMax: Int = 1,
     within time: Duration
-  ) throws(NatsFault) -> [Answer] {
-    var answers: [Answer] = []
-    try ask(subject, payload, within: time) { answer in
-      answers.append(answer)
-      return answers.count < answersMax ? time : .zero
+  ) throws(NatsError) -> [Response] {
+    var responses: [Response] = []
+    try request(subject, payload, within: time) { response in
+      responses.append(response)
+      return responses.count < responsesMax ? time : .zero
     }
-    return answers
+    return responses
   }
 
-  typealias Answer = (status: Int?, payload: ByteBuffer)
+  typealias Response = (status: Int?, payload: ByteBuffer)
 
   /// Sends a request that several servers may respond to, and blocks for up to `time`.
   /// - Parameter receive: handles a response, and returns how much longer to wait for others.
-  func ask(
+  func request(
     _ subject: String, _ payload: ByteBuffer, within time: Duration,
-    receive: (Answer) -> Duration
-  ) throws(NatsFault) {
+    receive: (Response) -> Duration
+  ) throws(NatsError) {
     let inbox = try Self.makeInbox()
     var subscription: OpaquePointer?
     try check(natsConnection_SubscribeSync(&subscription, connection, inbox))
@@ -210,7 +210,7 @@ extension NatsConnection {
 }
 
 /// Tracks whether the connection is up, and forwards its events to the delegate.
-private final class NatsLink: NatsConnectionDelegate {
+private final class NatsConnectionStatus: NatsConnectionDelegate {
   let isUp = Atomic<Bool>(true)
   private let delegate: any NatsConnectionDelegate
   init(_ delegate: any NatsConnectionDelegate) { self.delegate = delegate }
@@ -219,9 +219,9 @@ private final class NatsLink: NatsConnectionDelegate {
     isUp.store(false, ordering: .relaxed)
     delegate.disconnected()
   }
-  func connectedAgain() {
+  func reconnected() {
     isUp.store(true, ordering: .relaxed)
-    delegate.connectedAgain()
+    delegate.reconnected()
   }
   func closed() {
     isUp.store(false, ordering: .relaxed)
@@ -268,21 +268,21 @@ extension NatsConnection {
 
   private static func connect(
     _ address: NatsAddress, name: String, _ delegate: any NatsConnectionDelegate
-  ) throws(NatsFault) -> OpaquePointer {
-    var made: OpaquePointer?
-    try check(natsOptions_Create(&made))
-    let options = made!
+  ) throws(NatsError) -> OpaquePointer {
+    var created: OpaquePointer?
+    try check(natsOptions_Create(&created))
+    let options = created!
     defer { natsOptions_Destroy(options) }
     try set(options, address, name: name)
     let listener = DelegateListener(delegate).retained
     var connection: OpaquePointer?
-    do throws(NatsFault) {
+    do throws(NatsError) {
       try check(
         natsOptions_SetDisconnectedCB(
           options, { DelegateListener.at($1).listener.disconnected() }, listener))
       try check(
         natsOptions_SetReconnectedCB(
-          options, { DelegateListener.at($1).listener.connectedAgain() }, listener))
+          options, { DelegateListener.at($1).listener.reconnected() }, listener))
       try check(
         natsOptions_SetClosedCB(
           options,
@@ -304,7 +304,7 @@ extension NatsConnection {
   }
 
   private static func set(_ options: OpaquePointer, _ address: NatsAddress, name: String)
-    throws(NatsFault)
+    throws(NatsError)
   {
     try check(natsOptions_SetName(options, name))
     try setServers(options, address.servers)
@@ -334,7 +334,7 @@ extension NatsConnection {
     }
   }
 
-  private static func setServers(_ options: OpaquePointer, _ servers: [String]) throws(NatsFault) {
+  private static func setServers(_ options: OpaquePointer, _ servers: [String]) throws(NatsError) {
     let texts = servers.map { strdup($0) }
     defer { for text in texts { free(text) } }
     var pointers = texts.map { UnsafePointer($0) }
@@ -342,14 +342,14 @@ extension NatsConnection {
   }
 }
 
-private func check(_ status: natsStatus) throws(NatsFault) {
+private func check(_ status: natsStatus) throws(NatsError) {
   guard status != NATS_OK else { return }
   let general = String(cString: natsStatus_GetText(status))
   // libnats keeps the last error per thread, including the server's message.
   var last = NATS_OK
   let detail = nats_GetLastError(&last).map { String(cString: $0) } ?? ""
   let final = [NATS_CONNECTION_AUTH_FAILED, NATS_NOT_PERMITTED, NATS_SSL_ERROR, NATS_INVALID_ARG]
-  throw NatsFault(
+  throw NatsError(
     reason: last == status && !detail.isEmpty ? "\(general): \(detail)" : general,
     isFinal: final.contains(status))
 }

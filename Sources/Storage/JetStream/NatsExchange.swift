@@ -10,45 +10,45 @@ final class NatsExchange: Sendable {
   typealias Fail = @Sendable (_ reason: String) -> Void
 
   /// The delay before a failure to send is reported, which limits the rate of retries.
-  static let pause = Duration.milliseconds(200)
+  static let retryDelay = Duration.milliseconds(200)
 
   /// A connection and the inbox for its responses.
-  private struct Line {
+  private struct Session {
     var connection: NatsConnection
     var inbox: String
-    var answers: NatsSubscription
+    var responses: NatsSubscription
 
-    init(_ address: NatsAddress, name: String, _ waiters: NatsWaiters) throws(NatsFault) {
+    init(_ address: NatsAddress, name: String, _ waiters: NatsWaiters) throws(NatsError) {
       connection = try NatsConnection(address, name: name, waiters)
       inbox = try NatsConnection.makeInbox()
-      answers = try connection.subscribe(to: inbox + ".*") { waiters.received($0) }
+      responses = try connection.subscribe(to: inbox + ".*") { waiters.received($0) }
     }
   }
 
   private let address: NatsAddress
   private let name: String
-  private let line: Mutex<Line>
+  private let session: Mutex<Session>
   /// The error of the last attempt to reconnect, while there is no connection.
-  private let fault = Mutex<String?>(nil)
+  private let connectError = Mutex<String?>(nil)
   private let waiters: NatsWaiters
-  private let place: any Executor
+  private let clock: any Executor
 
-  var connection: NatsConnection { line.withLock { $0.connection } }
+  var connection: NatsConnection { session.withLock { $0.connection } }
 
   /// Blocks until it is connected. The executor runs the timers.
-  init(_ address: NatsAddress, name: String, on place: any Executor) throws(NatsFault) {
-    let waiters = NatsWaiters(on: place)
+  init(_ address: NatsAddress, name: String, on clock: any Executor) throws(NatsError) {
+    let waiters = NatsWaiters(on: clock)
     self.waiters = waiters
-    self.place = place
+    self.clock = clock
     self.address = address
     self.name = name
-    line = Mutex(try Line(address, name: name, waiters))
-    waiters.whenGivenUp { [weak self] in self?.connectAnew() }
+    session = Mutex(try Session(address, name: name, waiters))
+    waiters.whenClosedByLibrary { [weak self] in self?.reconnect() }
   }
 
   /// libnats closes a connection permanently after two rejected logins, but a wrong password may be corrected later.
-  private func connectAnew() {
-    place.schedule(after: .seconds(1)) { [weak self] in
+  private func reconnect() {
+    clock.schedule(after: .seconds(1)) { [weak self] in
       guard let self, !waiters.isClosed, !connection.isConnected else { return }
       // Connecting blocks for up to three seconds, which would delay the other timers.
       BackgroundThread.run { [self] in logIn() }
@@ -56,41 +56,41 @@ final class NatsExchange: Sendable {
   }
 
   private func logIn() {
-    do throws(NatsFault) {
-      let made = try Line(address, name: name, waiters)
+    do throws(NatsError) {
+      let connected = try Session(address, name: name, waiters)
       guard !waiters.isClosed else { return }
-      let former = line.withLock { line in
-        defer { line = made }
-        return line
+      let former = session.withLock { session in
+        defer { session = connected }
+        return session
       }
-      fault.withLock { $0 = nil }
+      connectError.withLock { $0 = nil }
       withExtendedLifetime(former) {}
-      waiters.connectedAgain()
+      waiters.reconnected()
     } catch {
-      fault.withLock { $0 = "NATS rejected the connection from this node: \(error.reason)" }
-      connectAnew()
+      connectError.withLock { $0 = "NATS rejected the connection from this node: \(error.reason)" }
+      reconnect()
     }
   }
 
   /// Sends a request. It fails if the wait for any one response exceeds `maxWait`.
-  func ask(
+  func request(
     _ subject: String, _ payload: [ByteBuffer], headers: [(name: String, value: String)] = [],
     maxWait: Duration, receive: @escaping Receive, fail: @escaping Fail
   ) {
     let number = waiters.add(maxWait: maxWait, receive, fail)
-    let (connection, inbox) = line.withLock { ($0.connection, $0.inbox) }
-    do throws(NatsFault) {
+    let (connection, inbox) = session.withLock { ($0.connection, $0.inbox) }
+    do throws(NatsError) {
       try connection.publish(
         payload, to: subject, replyTo: "\(inbox).\(number)", headers: headers)
     } catch {
       guard waiters.remove(number) else { return }
-      let reason = fault.withLock { $0 } ?? error.reason
-      place.schedule(after: Self.pause) { fail(reason) }
+      let reason = connectError.withLock { $0 } ?? error.reason
+      clock.schedule(after: Self.retryDelay) { fail(reason) }
     }
   }
 
   /// Calls `job` on a background thread after each reconnection.
-  func whenConnectedAgain(_ job: @escaping @Sendable () -> Void) { waiters.whenConnectedAgain(job) }
+  func whenReconnected(_ job: @escaping @Sendable () -> Void) { waiters.whenReconnected(job) }
 
   /// Pending requests receive no callback.
   func close() {
@@ -102,7 +102,7 @@ final class NatsExchange: Sendable {
 private final class NatsWaiters: NatsConnectionDelegate {
   private struct Waiter {
     var maxWait: Duration
-    var until: Duration
+    var deadline: Duration
     var receive: NatsExchange.Receive
     var fail: NatsExchange.Fail
   }
@@ -111,32 +111,32 @@ private final class NatsWaiters: NatsConnectionDelegate {
     var added: UInt64 = 0
     var isWatched = false
     var isClosed = false
-    var hopeful: [@Sendable () -> Void] = []
-    var givenUp: (@Sendable () -> Void)?
+    var reconnectJobs: [@Sendable () -> Void] = []
+    var closedJob: (@Sendable () -> Void)?
   }
   /// The interval between timeout checks while requests are pending.
   private static let interval = Duration.milliseconds(250)
 
   private let state = Mutex(State())
-  private let place: any Executor
+  private let clock: any Executor
   private let time = SystemTime()
 
-  init(on place: any Executor) { self.place = place }
+  init(on clock: any Executor) { self.clock = clock }
 
   func add(
     maxWait: Duration, _ receive: @escaping NatsExchange.Receive,
     _ fail: @escaping NatsExchange.Fail
   ) -> UInt64 {
-    let until = time.monotonic + maxWait
+    let deadline = time.monotonic + maxWait
     let (number, isFirst) = state.withLock { state in
       state.added += 1
       guard !state.isClosed else { return (state.added, false) }
       state.waiters[state.added] = Waiter(
-        maxWait: maxWait, until: until, receive: receive, fail: fail)
+        maxWait: maxWait, deadline: deadline, receive: receive, fail: fail)
       defer { state.isWatched = true }
       return (state.added, !state.isWatched)
     }
-    if isFirst { place.schedule(after: Self.interval) { [self] in dismissLate() } }
+    if isFirst { clock.schedule(after: Self.interval) { [self] in failTimedOut() } }
     return number
   }
 
@@ -150,11 +150,11 @@ private final class NatsWaiters: NatsConnectionDelegate {
     }
     let now = time.monotonic
     let receive = state.withLock { state in
-      guard let place = state.waiters.index(forKey: number) else {
+      guard let index = state.waiters.index(forKey: number) else {
         return nil as NatsExchange.Receive?
       }
-      state.waiters.values[place].until = now + state.waiters.values[place].maxWait
-      return state.waiters.values[place].receive
+      state.waiters.values[index].deadline = now + state.waiters.values[index].maxWait
+      return state.waiters.values[index].receive
     }
     if let receive, receive(message) { _ = remove(number) }
   }
@@ -165,37 +165,39 @@ private final class NatsWaiters: NatsConnectionDelegate {
       return state.waiters
     }
     guard !waiters.isEmpty else { return }
-    place.schedule(after: NatsExchange.pause) {
+    clock.schedule(after: NatsExchange.retryDelay) {
       for (_, waiter) in waiters.sorted(by: { $0.key < $1.key }) {
         waiter.fail("the connection to NATS was lost")
       }
     }
   }
 
-  func whenConnectedAgain(_ job: @escaping @Sendable () -> Void) {
-    state.withLock { $0.hopeful.append(job) }
+  func whenReconnected(_ job: @escaping @Sendable () -> Void) {
+    state.withLock { $0.reconnectJobs.append(job) }
   }
 
   var isClosed: Bool { state.withLock { $0.isClosed } }
 
-  func whenGivenUp(_ job: @escaping @Sendable () -> Void) { state.withLock { $0.givenUp = job } }
+  func whenClosedByLibrary(_ job: @escaping @Sendable () -> Void) {
+    state.withLock { $0.closedJob = job }
+  }
 
   func closed() {
-    let givenUp = state.withLock { $0.isClosed ? nil : $0.givenUp }
-    givenUp?()
+    let closedJob = state.withLock { $0.isClosed ? nil : $0.closedJob }
+    closedJob?()
   }
 
-  func connectedAgain() {
-    for job in state.withLock({ $0.hopeful }) { job() }
+  func reconnected() {
+    for job in state.withLock({ $0.reconnectJobs }) { job() }
   }
 
-  private func dismissLate() {
+  private func failTimedOut() {
     let now = time.monotonic
     let late = state.withLock { state in
-      let late = state.waiters.filter { $0.value.until <= now }
+      let late = state.waiters.filter { $0.value.deadline <= now }
       for number in late.keys { state.waiters[number] = nil }
       state.isWatched = !state.waiters.isEmpty
-      if state.isWatched { place.schedule(after: Self.interval) { [self] in dismissLate() } }
+      if state.isWatched { clock.schedule(after: Self.interval) { [self] in failTimedOut() } }
       return late
     }
     for (_, waiter) in late.sorted(by: { $0.key < $1.key }) {
@@ -207,7 +209,7 @@ private final class NatsWaiters: NatsConnectionDelegate {
     state.withLock { state in
       state.isClosed = true
       state.waiters = [:]
-      state.hopeful = []
+      state.reconnectJobs = []
     }
   }
 }

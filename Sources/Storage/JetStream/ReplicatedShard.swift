@@ -8,7 +8,7 @@ import Wire
 /// - A takeover runs only while the shard has no active writer and is not being released.
 /// - No writer has an epoch above `epoch`, and a removed shard has no writer.
 final class ReplicatedShard {
-  private struct Opening {
+  private struct Takeover {
     var core: ShardTakeover
     var client: any LogClient
     var start: Duration
@@ -22,7 +22,7 @@ final class ReplicatedShard {
   /// The highest epoch for which the shard was opened on this node.
   private(set) var epoch = Epoch(0)
   private(set) var client: (any LogClient)?
-  private var opening: Opening?
+  private var takeover: Takeover?
   /// Kept after it has ended, for reads and to speed up the next takeover.
   private(set) var writer: ShardWriter?
   /// Identifies the current request. Replies to earlier ones are ignored.
@@ -32,13 +32,13 @@ final class ReplicatedShard {
   private var sentMessageID: String?
 
   private var steps = CircularBuffer<ShardWriter.Step>()
-  private var isObeying = false
+  private var isPerformingSteps = false
   private var isFlushQueued = false
   private var isReleasing = false
   /// Jobs to run once the current release or takeover has completed.
   private var whenSettled: [() -> Void] = []
   private(set) var isRemoved = false
-  private var hasToldOfRepeatedLengths = false
+  private var hasReportedRepair = false
   private(set) lazy var reader = ReplicatedShardReader(self)
 
   init(_ id: ShardID, loop: StoreLoop) {
@@ -49,8 +49,8 @@ final class ReplicatedShard {
 
   var confined: Confined<ReplicatedShard> { Confined(self, to: loop.executor) }
   /// True if the shard has no active writer, no takeover and no waiting jobs.
-  var isAtRest: Bool {
-    opening == nil && !isReleasing && whenSettled.isEmpty && (writer == nil || writer!.end != nil)
+  var isInactive: Bool {
+    takeover == nil && !isReleasing && whenSettled.isEmpty && (writer == nil || writer!.end != nil)
   }
   var queuedBytes: Int { writer?.queuedBytes ?? 0 }
 
@@ -63,7 +63,7 @@ final class ReplicatedShard {
       return loop.executor.execute { reply(.failure(.fenced(by: owner))) }
     }
     self.epoch = epoch
-    guard opening == nil, !isReleasing else {
+    guard takeover == nil, !isReleasing else {
       return whenSettled.append { [unowned self] in
         open(epoch: epoch, client: client, reply: reply)
       }
@@ -77,41 +77,41 @@ final class ReplicatedShard {
       }
     }
     let core = ShardTakeover(
-      id, epoch: epoch, names: names, known: writer?.account, run: loop.random.next(),
+      id, epoch: epoch, names: names, known: writer?.state, run: loop.random.next(),
       lostAfter: loop.options.lostAfter, now: loop.time.now, monotonic: loop.time.monotonic)
-    opening = Opening(core: core, client: client, start: loop.time.monotonic, reply: reply)
-    ask(core.start)
+    takeover = Takeover(core: core, client: client, start: loop.time.monotonic, reply: reply)
+    issue(core.start)
     checkInvariants()
   }
 
-  private func heardOpening(_ reply: LogReply) {
-    switch opening!.core.receive(reply, now: loop.time.monotonic) {
-    case .ask(let request): ask(request)
+  private func advanceTakeover(_ reply: LogReply) {
+    switch takeover!.core.receive(reply, now: loop.time.monotonic) {
+    case .request(let request): issue(request)
     case .failed(let error):
       loop.counters.failedTakeovers.add(1)
       opened(.failure(error))
-    case .done(let account):
+    case .done(let state):
       // The log was created by a version without the registry, or by a node that crashed before registering it.
-      if !opening!.core.isNoted { loop.madeLogs.add(id) { _ in } }
+      if !takeover!.core.isRegistered { loop.createdLogs.add(id) { _ in } }
       writer = ShardWriter(
-        account, epoch: opening!.core.epoch, names: names, limits: loop.options.writerLimits,
+        state, epoch: takeover!.core.epoch, names: names, limits: loop.options.writerLimits,
         run: loop.random.next())
-      client = opening!.client
+      client = takeover!.client
       loop.counters.openShards.add(1)
-      let spent = loop.time.monotonic - opening!.start
+      let spent = loop.time.monotonic - takeover!.start
       loop.counters.takeoverLatency.withLock { $0.record(spent) }
-      keepLooking(account.sequence)
-      opened(.success(account.recovery))
-      tellOfRepeatedLengths(at: account.repeatsLengthAt)
+      scheduleFenceCheck(state.sequence)
+      opened(.success(state.recovery))
+      reportRepair(at: state.repeatsLengthAt)
     }
   }
 
   private func opened(_ result: Result<ShardRecovery, LogError>) {
-    let opening = opening!
-    self.opening = nil
-    loop.counters.retries.add(opening.core.retries)
-    loop.counters.foreignMessages.add(opening.core.foreignMessages)
-    opening.reply(result)
+    let takeover = takeover!
+    self.takeover = nil
+    loop.counters.retries.add(takeover.core.retries)
+    loop.counters.foreignMessages.add(takeover.core.foreignMessages)
+    takeover.reply(result)
     proceed()
   }
 
@@ -123,7 +123,7 @@ final class ReplicatedShard {
 
   /// Writes the queued frames and a state snapshot, and then stops writing.
   func release(then: @escaping () -> Void) {
-    guard opening == nil, !isReleasing else {
+    guard takeover == nil, !isReleasing else {
       return whenSettled.append { [unowned self] in release(then: then) }
     }
     guard writer != nil, writer!.end == nil else { return then() }
@@ -140,9 +140,9 @@ final class ReplicatedShard {
     if writer != nil, writer!.end == nil { loop.counters.openShards.add(-1) }
     writer = nil
     reader.failReaders(.gone)
-    if let opening {
-      self.opening = nil
-      loop.executor.execute { [reply = opening.reply] in reply(.failure(.gone)) }
+    if let takeover {
+      self.takeover = nil
+      loop.executor.execute { [reply = takeover.reply] in reply(.failure(.gone)) }
     }
     proceed()
   }
@@ -157,8 +157,8 @@ final class ReplicatedShard {
   }
 
   func trim(before: Offset, epoch: Epoch) {
-    guard let account = writer?.account else { return }
-    let time = max(account.lastTimestamp, Timestamp(milliseconds: 0))
+    guard let state = writer?.state else { return }
+    let time = max(state.lastTimestamp, Timestamp(milliseconds: 0))
     append(
       FrameDraft.control(.trim).seal(
         shard: id, baseOffset: before, epoch: epoch, timestamp: time))
@@ -204,23 +204,23 @@ final class ReplicatedShard {
     }
     steps.append(contentsOf: next)
     // A notified client may append reentrantly. The resulting steps must run after those already queued.
-    guard !isObeying else { return }
-    isObeying = true
-    while let step = steps.popFirst() { obey(step) }
-    isObeying = false
+    guard !isPerformingSteps else { return }
+    isPerformingSteps = true
+    while let step = steps.popFirst() { perform(step) }
+    isPerformingSteps = false
     checkInvariants()
   }
 
   private func checkInvariants() {
     guard Invariants.isEnabled, let writer else { return }
     writer.checkInvariants()
-    precondition(opening == nil || writer.end != nil && !isReleasing, "a takeover overlaps writes")
+    precondition(takeover == nil || writer.end != nil && !isReleasing, "a takeover overlaps writes")
     precondition(writer.epoch <= epoch && !isRemoved, "shard \(id) has an invalid writer")
   }
 
-  private func obey(_ step: ShardWriter.Step) {
+  private func perform(_ step: ShardWriter.Step) {
     switch step {
-    case .ask(let request): ask(request)
+    case .request(let request): issue(request)
     case .committed(let frames, let sequence):
       loop.counters.messages.add(1)
       loop.counters.frames.add(frames.count)
@@ -228,13 +228,15 @@ final class ReplicatedShard {
       loop.recent.append(FrameChunk(frames), at: sequence, of: id)
       client?.log(id, committed: frames)
     case .trimmed:
-      guard let summary = writer?.account.summary else { return }
+      guard let summary = writer?.state.summary else { return }
       client?.log(id, trimmed: summary.earliest, bytes: summary.bytes)
     case .undecided(let error): client?.log(id, undecided: error)
-    case .purge(let frames, let states):
+    case .purge(let frames, let snapshots):
       // Failures are ignored, because the next purge covers the same messages.
       loop.logs.purge(names.log, subject: names.frames, below: frames, on: loop.executor) { _ in }
-      loop.logs.purge(names.log, subject: names.states, below: states, on: loop.executor) { _ in }
+      loop.logs.purge(names.log, subject: names.snapshots, below: snapshots, on: loop.executor) {
+        _ in
+      }
     case .settled:
       isReleasing = false
       client = nil
@@ -243,25 +245,25 @@ final class ReplicatedShard {
   }
 
   /// Notifies the client only once, although the same records may be read many times.
-  func tellOfRepeatedLengths(at offset: Offset?) {
-    guard let offset, let client, !hasToldOfRepeatedLengths else { return }
-    hasToldOfRepeatedLengths = true
+  func reportRepair(at offset: Offset?) {
+    guard let offset, let client, !hasReportedRepair else { return }
+    hasReportedRepair = true
     client.log(id, mended: offset..<(offset + 2))
   }
 
   /// An idle owner has no append that could fail, so after a pause it could miss a takeover. If nothing was written
   /// since the message `last`, it therefore polls the log for messages from other owners.
-  private func keepLooking(_ last: UInt64) {
+  private func scheduleFenceCheck(_ last: UInt64) {
     let (shard, owner, epoch) = (confined, loop.confined, epoch)
     loop.executor.schedule(after: loop.options.lookEvery) {
-      withExtendedLifetime(owner) { shard.value.look(behind: last, epoch) }
+      withExtendedLifetime(owner) { shard.value.checkIfFenced(after: last, epoch) }
     }
   }
 
-  private func look(behind last: UInt64, _ epoch: Epoch) {
-    guard let writer, writer.end == nil, writer.epoch == epoch, opening == nil else { return }
-    let now = writer.account.sequence
-    keepLooking(now)
+  private func checkIfFenced(after last: UInt64, _ epoch: Epoch) {
+    guard let writer, writer.end == nil, writer.epoch == epoch, takeover == nil else { return }
+    let now = writer.state.sequence
+    scheduleFenceCheck(now)
     guard now == last, writer.isIdle, !isReleasing else { return }
     // Purges records that were trimmed before storage became low.
     if loop.logs.capacity?.isLow == true { queueFlush() }
@@ -272,34 +274,36 @@ final class ReplicatedShard {
       guard case .success(let messages) = result, !messages.isEmpty else { return }
       withExtendedLifetime(owner) {
         let shard = shard.value
-        guard shard.opening == nil, shard.writer?.epoch == epoch else { return }
-        shard.change { writer, _ in writer.notice(messages) }
+        guard shard.takeover == nil, shard.writer?.epoch == epoch else { return }
+        shard.change { writer, _ in writer.observe(messages) }
       }
     }
   }
 
-  private func ask(_ request: LogRequest) {
+  private func issue(_ request: LogRequest) {
     lastRequest += 1
     requestStart = loop.time.monotonic
     let (number, shard, owner, executor) = (lastRequest, confined, loop.confined, loop.executor)
-    let hear: @Sendable (LogReply) -> Void = { reply in
-      withExtendedLifetime(owner) { shard.value.hear(reply, to: number) }
+    let deliver: @Sendable (LogReply) -> Void = { reply in
+      withExtendedLifetime(owner) { shard.value.receive(reply, to: number) }
     }
     switch request {
-    case .wasMade: loop.madeLogs.contains(id) { hear(.wasMade($0)) }
-    case .noteMade: loop.madeLogs.add(id) { hear(.notedMade($0)) }
+    case .wasCreated: loop.createdLogs.contains(id) { deliver(.wasCreated($0)) }
+    case .register: loop.createdLogs.add(id) { deliver(.registered($0)) }
     case .create:
-      let settings = ReplicatedLogSettings(subjects: [names.frames, names.states])
-      loop.logs.create(names.log, settings, on: executor) { hear(.created($0)) }
-    case .append(let append): admit(append) { hear(.appended($0)) }
-    case .lastState:
-      loop.logs.last(names.log, subject: names.states, on: executor) { hear(.lastState($0)) }
-    case .read(let first, let statesOnly):
+      let settings = ReplicatedLogSettings(subjects: [names.frames, names.snapshots])
+      loop.logs.create(names.log, settings, on: executor) { deliver(.created($0)) }
+    case .append(let append): admit(append) { deliver(.appended($0)) }
+    case .lastSnapshot:
+      loop.logs.last(names.log, subject: names.snapshots, on: executor) {
+        deliver(.lastSnapshot($0))
+      }
+    case .read(let first, let snapshotsOnly):
       loop.logs.read(
-        names.log, subject: statesOnly ? names.states : nil, from: first,
+        names.log, subject: snapshotsOnly ? names.snapshots : nil, from: first,
         bytesMax: loop.options.fetchBytes, on: executor
-      ) { hear(.messages($0)) }
-    case .wait(let delay): executor.schedule(after: delay) { hear(.waited) }
+      ) { deliver(.messages($0)) }
+    case .wait(let delay): executor.schedule(after: delay) { deliver(.waited) }
     }
   }
 
@@ -315,7 +319,7 @@ final class ReplicatedShard {
     case .proof where capacity.isReserveLow:
       // Reads continue after `.refused`. They cannot be stale, because no node admits records now.
       owner.executor.execute { reply(.failure(.refused(capacity.explanation))) }
-    case .proof, .upkeep: send(append, reply: reply)
+    case .proof, .maintenance: send(append, reply: reply)
     case .records:
       let bytes = append.payload.reduce(Self.messageOverheadBytes) { $0 + $1.readableBytes }
       let sendAdmitted: @Sendable () -> Void = {
@@ -341,12 +345,12 @@ final class ReplicatedShard {
   private func send(_ append: LogAppend, reply: @escaping AppendReply) {
     sentMessageID = append.id
     loop.logs.append(
-      append.payload, to: append.isState ? names.states : names.frames, of: names.log,
+      append.payload, to: append.isSnapshot ? names.snapshots : names.frames, of: names.log,
       if: append.expectation, messageID: append.id, isRemoval: false, on: loop.executor,
       reply: reply)
   }
 
-  private func hear(_ reply: LogReply, to number: UInt64) {
+  private func receive(_ reply: LogReply, to number: UInt64) {
     guard number == lastRequest, !isRemoved else { return }
     // Accept only one reply, because a connection that breaks during a response can also report a failure.
     lastRequest += 1
@@ -354,7 +358,7 @@ final class ReplicatedShard {
       let spent = loop.time.monotonic - requestStart
       loop.counters.appendLatency.withLock { $0.record(spent) }
     }
-    if opening != nil { return heardOpening(reply) }
+    if takeover != nil { return advanceTakeover(reply) }
     change { writer, now in writer.receive(reply, now: now) }
   }
 }

@@ -14,14 +14,14 @@ final class ReplicatedShardReader {
     var number: UInt64
     /// The offsets that the fetch is expected to return.
     var offsets: Range<Offset>
-    var pace: RetryPace
+    var backoff: JitteredBackoff
     var since: Duration
     /// The last corruption seen. Another replica may have intact data.
-    var damage: LogError?
+    var corruption: LogError?
     /// The sequence number at which every attempt starts.
     var first: UInt64
     /// When a replica first reported that the first records are missing.
-    var goneSince: Duration?
+    var missingSince: Duration?
   }
   private unowned let shard: ReplicatedShard
   private var waiters: [Waiter] = []
@@ -35,7 +35,7 @@ final class ReplicatedShardReader {
   /// The time for which lagging replicas are retried.
   private static let maxWait = Duration.seconds(10)
   /// Missing records count as trimmed only after this time, in which another replica may still return them.
-  private static let holePatience = Duration.seconds(1)
+  private static let gapTimeout = Duration.seconds(1)
 
   func read(
     from: Offset, bytesMax: Int, on executor: any Executor,
@@ -70,12 +70,12 @@ final class ReplicatedShardReader {
 
   private func outcomeWithoutRecords(_ from: Offset) -> ReadOutcome? {
     guard let writer = shard.writer else { return .failed(.notOpen) }
-    let account = writer.account
-    if from < account.earliest { return .trimmed(earliest: account.earliest) }
-    if from < account.tail { return nil }
+    let state = writer.state
+    if from < state.earliest { return .trimmed(earliest: state.earliest) }
+    if from < state.tail { return nil }
     // A fenced owner can serve old records, but does not know the current tail.
     if case .fenced(let epoch) = writer.end { return .failed(.fenced(by: epoch)) }
-    return from == account.tail ? .atTail : .beyondTail(account.tail)
+    return from == state.tail ? .atTail : .beyondTail(state.tail)
   }
 
   func failReaders(_ error: LogError) {
@@ -86,7 +86,7 @@ final class ReplicatedShardReader {
   }
 
   private func fetchAhead(_ offset: Offset) {
-    guard let tail = shard.writer?.account.tail, offset < tail,
+    guard let tail = shard.writer?.state.tail, offset < tail,
       !loop.recent.has(offset, of: shard.id),
       !loop.history.has(offset, of: shard.id)
     else { return }
@@ -94,12 +94,12 @@ final class ReplicatedShardReader {
   }
 
   private func fetch(for offset: Offset) {
-    guard let account = shard.writer?.account,
+    guard let state = shard.writer?.state,
       !fetches.contains(where: { $0.offsets.contains(offset) })
     else { return }
-    let stretch = account.index.stretch(holding: offset)
-    let end = account.index.end(ofStretchHolding: offset) ?? account.tail
-    var start = (offset: stretch.offset, next: stretch.sequence)
+    let range = state.index.range(containing: offset)
+    let end = state.index.end(ofRangeContaining: offset) ?? state.tail
+    var start = (offset: range.offset, next: range.sequence)
     // Start at the end of a cached range if that is closer.
     if let known = loop.history.end(before: offset, of: shard.id), known.offset > start.offset {
       start = known
@@ -108,44 +108,45 @@ final class ReplicatedShardReader {
     fetches.append(
       Fetch(
         number: fetchCount, offsets: start.offset..<end,
-        pace: RetryPace(seed: loop.random.next()), since: loop.time.monotonic, first: start.next))
-    ask(fetchCount, from: start.next)
+        backoff: JitteredBackoff(seed: loop.random.next()), since: loop.time.monotonic,
+        first: start.next))
+    sendFetch(fetchCount, from: start.next)
   }
 
-  private func ask(_ number: UInt64, from sequence: UInt64) {
-    guard let account = shard.writer?.account,
+  private func sendFetch(_ number: UInt64, from sequence: UInt64) {
+    guard let state = shard.writer?.state,
       let fetch = fetches.first(where: { $0.number == number })
     else { return }
     loop.counters.readsFromLog.add(1)
-    let piece = HistoryPiece(
+    let validator = FetchValidator(
       shard: shard.id, names: shard.names, start: fetch.offsets.lowerBound, first: sequence,
-      last: account.sequence, tail: account.tail, void: account.void)
+      last: state.sequence, tail: state.tail, fencedSequences: state.fencedSequences)
     let (log, shard, owner) = (shard.names.log, shard.confined, loop.confined)
     loop.logs.read(
       log, subject: nil, from: sequence, bytesMax: loop.options.fetchBytes, on: loop.reader
     ) { result in
-      let found = piece.check(result)
+      let found = validator.check(result)
       owner.executor.execute {
         withExtendedLifetime(owner) { shard.value.reader.fetched(number, found) }
       }
     }
   }
 
-  private func fetched(_ number: UInt64, _ found: HistoryPiece.Found) {
+  private func fetched(_ number: UInt64, _ found: FetchValidator.Outcome) {
     guard let index = fetches.firstIndex(where: { $0.number == number }) else { return }
     switch found {
     case .run(let run, let repeatsLengthAt):
       fetches.remove(at: index)
-      shard.tellOfRepeatedLengths(at: repeatsLengthAt)
+      shard.reportRepair(at: repeatsLengthAt)
       loop.history.insert(run, of: shard.id)
       for waiter in takeWaiters() { read(waiter) }
-    case .onlyOthers(let next): ask(number, from: next)
+    case .noRecords(let next): sendFetch(number, from: next)
     case .gone(let below):
       let now = loop.time.monotonic
-      let since = fetches[index].goneSince ?? now
-      guard now - since >= Self.holePatience else {
-        fetches[index].goneSince = since
-        return askAgain(index)
+      let since = fetches[index].missingSince ?? now
+      guard now - since >= Self.gapTimeout else {
+        fetches[index].missingSince = since
+        return retryFetch(index)
       }
       fetches.remove(at: index)
       for waiter in takeWaiters() {
@@ -157,24 +158,24 @@ final class ReplicatedShardReader {
       }
     case .missing(let error):
       let fetch = fetches[index]
-      fetches[index].damage = error ?? fetch.damage
+      fetches[index].corruption = error ?? fetch.corruption
       guard loop.time.monotonic - fetch.since < Self.maxWait else {
         fetches.remove(at: index)
         return failWaiters(
-          fetch, error ?? fetch.damage ?? .lost("no replica has the appended records"))
+          fetch, error ?? fetch.corruption ?? .lost("no replica has the appended records"))
       }
-      askAgain(index)
+      retryFetch(index)
     }
   }
 
   /// Restarts at the first message, because the messages skipped since then may also have had a gap.
-  private func askAgain(_ index: Int) {
+  private func retryFetch(_ index: Int) {
     let (shard, owner) = (shard.confined, loop.confined)
     let (number, first) = (fetches[index].number, fetches[index].first)
-    let delay = fetches[index].pace.next()
+    let delay = fetches[index].backoff.next()
     // The timer retains the loop, because the store may be closed and released before it fires.
     owner.executor.schedule(after: delay) {
-      withExtendedLifetime(owner) { shard.value.reader.ask(number, from: first) }
+      withExtendedLifetime(owner) { shard.value.reader.sendFetch(number, from: first) }
     }
   }
 
@@ -207,15 +208,15 @@ final class ReplicatedShardReader {
     _ search: TimeSearch, from offset: Offset, on executor: any Executor,
     reply: @escaping @Sendable (Result<Offset, LogError>) -> Void
   ) {
-    guard let account = shard.writer?.account else {
+    guard let state = shard.writer?.state else {
       return executor.execute { reply(.failure(.notOpen)) }
     }
     var search = search
     guard
-      let from = account.index.advance(
-        &search, from: max(offset, account.earliest), lastTimestamp: account.lastTimestamp)
+      let from = state.index.advance(
+        &search, from: max(offset, state.earliest), lastTimestamp: state.lastTimestamp)
     else {
-      let found = max(search.candidate ?? account.tail, account.earliest)
+      let found = max(search.candidate ?? state.tail, state.earliest)
       return executor.execute { reply(.success(found)) }
     }
     let shard = shard.confined
@@ -244,12 +245,12 @@ final class ReplicatedShardReader {
 }
 
 /// Validates the response to one fetch from the servers.
-struct HistoryPiece: Sendable {
-  enum Found: Sendable {
+struct FetchValidator: Sendable {
+  enum Outcome: Sendable {
     /// `repeatsLengthAt` is the first record that version 0.1.0 stored with a duplicated length, if any.
     case run(FrameCache.Run, repeatsLengthAt: Offset?)
     /// The messages contained no records, so the fetch continues at `next`.
-    case onlyOthers(next: UInt64)
+    case noRecords(next: UInt64)
     /// The messages below this offset were purged, although no trim covers them.
     case gone(below: Offset)
     /// The fetch must be retried. Carries an error if the response was corrupt.
@@ -266,10 +267,10 @@ struct HistoryPiece: Sendable {
   var last: UInt64
   /// The offset after the records of `last`.
   var tail: Offset
-  var void: [UInt64]
+  var fencedSequences: [UInt64]
 
   /// Runs on the loop's reader executor.
-  func check(_ result: Result<[LoggedMessage], ReplicatedLogError>) -> Found {
+  func check(_ result: Result<[LoggedMessage], ReplicatedLogError>) -> Outcome {
     guard case .success(let messages) = result else { return .missing(nil) }
     var chunks: [FrameChunk] = []
     var end = start
@@ -278,8 +279,8 @@ struct HistoryPiece: Sendable {
     for message in messages where message.sequence <= last {
       guard message.sequence >= next else { continue }
       var hasRecords = false
-      if message.subject == names.frames, MessageNames.isOurs(message.messageID),
-        !void.contains(message.sequence)
+      if message.subject == names.frames, MessageIDGenerator.isFromMillrace(message.messageID),
+        !fencedSequences.contains(message.sequence)
       {
         do throws(FrameDamage) {
           let chunk = try records(of: message)
@@ -310,7 +311,7 @@ struct HistoryPiece: Sendable {
       return .run(FrameCache.Run(chunks, next: next), repeatsLengthAt: repeatsLengthAt)
     }
     if next > last { return .gone(below: tail) }
-    return next > first ? .onlyOthers(next: next) : .missing(nil)
+    return next > first ? .noRecords(next: next) : .missing(nil)
   }
 
   private func records(of message: LoggedMessage) throws(FrameDamage) -> FrameChunk? {

@@ -25,34 +25,34 @@ struct ShardWriter {
   }
 
   enum Step {
-    case ask(LogRequest)
+    case request(LogRequest)
     /// These records frames are durable in the message `sequence`.
     case committed([Frame], sequence: UInt64)
     /// A trim is durable. `state.summary` has the new earliest offset.
     case trimmed
     case undecided(LogError)
     /// Frame messages and snapshot messages below these sequence numbers can be deleted.
-    case purge(frames: UInt64, states: UInt64)
+    case purge(frames: UInt64, snapshots: UInt64)
     /// The release has completed.
     case settled
   }
 
   private enum Content {
     case frames([Frame], bytes: Int)
-    case state
+    case snapshot
   }
-  private struct Flight {
+  private struct InFlightMessage {
     var content: Content
     var append: LogAppend
     /// The time of the first attempt.
     var since: Duration
     /// An attempt had no response, so the message may have been appended.
-    var isInDoubt = false
+    var isOutcomeUnknown = false
     /// Whether the records that its trims cover have been purged in advance.
-    var hasMadeRoom = false
+    var hasPurgedEarly = false
   }
   /// A snapshot that is being written, one part per message.
-  private struct Leaving {
+  private struct PendingSnapshot {
     var parts: [ByteBuffer]
     var next = 0
     var first: UInt64 = 0
@@ -63,26 +63,26 @@ struct ShardWriter {
   let epoch: Epoch
   private let names: ShardLogNames
   private let limits: Limits
-  private var ids: MessageNames
-  private var pace: RetryPace
-  private(set) var account: ShardAccount
-  private var flight: Flight?
+  private var ids: MessageIDGenerator
+  private var backoff: JitteredBackoff
+  private(set) var state: ShardLogState
+  private var inFlight: InFlightMessage?
   private var pending: LogRequest?
 
   private var queue = CircularBuffer<Frame>()
   private(set) var queuedBytes = 0
   private var queuedTail: Offset
   /// Frames were dropped after the release began or the writer ended, and their owner has yet to be notified.
-  private var hasRefused = false
+  private var hasRejected = false
   /// Why the writer has ended, or nil while it is active.
   private(set) var end: LogError?
   private var isReleasing = false
 
-  private var leaving: Leaving?
+  private var pendingSnapshot: PendingSnapshot?
   /// The log's `position` when a snapshot was last rejected, or -1. The next attempt waits for more writes.
-  private var refusedStateAt = -1
+  private var snapshotRejectedAt = -1
   /// `state.keptFrom` when a snapshot was last rejected. A later trim justifies another attempt.
-  private var refusedStateKeptFrom = 0
+  private var snapshotRejectedKeptFrom = 0
   private var purgedBelow: UInt64 = 0
   /// While storage is low, trims do not share a message with records, and trimmed records are purged without delay.
   var isStorageLow = false
@@ -93,42 +93,42 @@ struct ShardWriter {
   /// - Parameter state: the result of the takeover, including its epoch frame.
   /// - Parameter run: a unique random number, from which message IDs are derived.
   init(
-    _ account: ShardAccount, epoch: Epoch, names: ShardLogNames, limits: Limits, run: UInt64
+    _ state: ShardLogState, epoch: Epoch, names: ShardLogNames, limits: Limits, run: UInt64
   ) {
-    precondition(account.epoch == epoch, "a writer has taken the log over")
-    self.account = account
-    self.account.hasFormerOwner = false
+    precondition(state.epoch == epoch, "a writer has taken the log over")
+    self.state = state
+    self.state.hasFormerOwner = false
     self.epoch = epoch
     self.names = names
     self.limits = limits
-    ids = MessageNames(run: run)
-    pace = RetryPace(seed: run)
-    queuedTail = account.tail
+    ids = MessageIDGenerator(run: run)
+    backoff = JitteredBackoff(seed: run)
+    queuedTail = state.tail
   }
 
-  var isIdle: Bool { flight == nil && queue.isEmpty }
+  var isIdle: Bool { inFlight == nil && queue.isEmpty }
 
   mutating func expired(_ policy: Retention, now: Timestamp) -> Offset? {
-    account.expired(policy, now: now)
+    state.expired(policy, now: now)
   }
 
   func checkInvariants() {
     guard Invariants.isEnabled else { return }
     var frames = Array(queue)
-    if case .frames(let sent, _) = flight?.content { frames = sent + frames }
+    if case .frames(let sent, _) = inFlight?.content { frames = sent + frames }
     precondition(queuedBytes == frames.reduce(0) { $0 + $1.byteCount }, "queuedBytes is wrong")
-    precondition(frames.endOfContiguousRecords(from: account.tail) == queuedTail, "a gap is queued")
-    precondition(account.earliest <= account.tail, "the log is trimmed beyond its tail")
-    precondition(end == nil ? account.epoch == epoch : isIdle, "a fenced writer is still writing")
-    guard let append = flight?.append else { return }
-    guard case .last(let expected) = append.expectation, expected <= account.sequence else {
+    precondition(frames.endOfContiguousRecords(from: state.tail) == queuedTail, "a gap is queued")
+    precondition(state.earliest <= state.tail, "the log is trimmed beyond its tail")
+    precondition(end == nil ? state.epoch == epoch : isIdle, "a fenced writer is still writing")
+    guard let append = inFlight?.append else { return }
+    guard case .last(let expected) = append.expectation, expected <= state.sequence else {
       preconditionFailure("an append is not conditional on a known sequence number")
     }
   }
 
   /// Queues a frame for the next `flush`.
   mutating func queue(_ frame: Frame) {
-    guard end == nil, !isReleasing else { return hasRefused = true }
+    guard end == nil, !isReleasing else { return hasRejected = true }
     precondition(frame.epoch == epoch, "the owner of \(epoch) wrote \(frame.epoch)")
     precondition(frame.byteCount <= limits.frameBytesMax, "a frame of \(frame.byteCount) bytes")
     switch frame.kind {
@@ -139,7 +139,7 @@ struct ShardWriter {
       queuedTail = frame.endOffset
     case .trim:
       precondition(
-        frame.baseOffset <= account.tail, "trim to \(frame.baseOffset), tail \(account.tail)")
+        frame.baseOffset <= state.tail, "trim to \(frame.baseOffset), tail \(state.tail)")
     case .epoch: preconditionFailure("only a takeover writes epoch frames")
     }
     queue.append(frame)
@@ -148,15 +148,16 @@ struct ShardWriter {
 
   /// Sends the next message unless one is in flight. `now` is the monotonic time.
   mutating func flush(now: Duration) -> [Step] {
-    if let end { return tellRefused(end) }
-    guard flight == nil else { return [] }
-    if leaving == nil, isStateDue { beginState() }
-    if let leaving {
-      let part = StatePart(
-        shard: account.shard, epoch: epoch, previous: account.state.last, first: leaving.first,
-        number: leaving.next, count: leaving.parts.count,
-        isFarewell: isReleasing && queue.isEmpty, bytes: leaving.parts[leaving.next])
-      return [send(.state, [part.message], now)]
+    if let end { return reportRejected(end) }
+    guard inFlight == nil else { return [] }
+    if pendingSnapshot == nil, isSnapshotDue { beginSnapshot() }
+    if let pendingSnapshot {
+      let part = SnapshotPart(
+        shard: state.shard, epoch: epoch, previous: state.snapshot.last,
+        first: pendingSnapshot.first,
+        number: pendingSnapshot.next, count: pendingSnapshot.parts.count,
+        isFinal: isReleasing && queue.isEmpty, bytes: pendingSnapshot.parts[pendingSnapshot.next])
+      return [send(.snapshot, [part.message], now)]
     }
     guard !queue.isEmpty else { return isReleasing ? settle() : [] }
     let frames = dequeue()
@@ -174,29 +175,29 @@ struct ShardWriter {
 
   private mutating func settle() -> [Step] {
     end = .gone
-    return tellRefused(.gone) + [.settled]
+    return reportRejected(.gone) + [.settled]
   }
 
-  private mutating func tellRefused(_ error: LogError) -> [Step] {
-    defer { hasRefused = false }
-    return hasRefused ? [.undecided(error)] : []
+  private mutating func reportRejected(_ error: LogError) -> [Step] {
+    defer { hasRejected = false }
+    return hasRejected ? [.undecided(error)] : []
   }
 
   private mutating func send(_ content: Content, _ payload: [ByteBuffer], _ now: Duration) -> Step {
     var append = LogAppend(
-      isState: false, payload: payload, expectation: .last(account.sequence), id: ids.next())
+      isSnapshot: false, payload: payload, expectation: .last(state.sequence), id: ids.next())
     switch content {
-    case .state: append.isState = true
+    case .snapshot: append.isSnapshot = true
     case .frames(let frames, _):
       if frames.contains(where: { $0.kind == .records }) {
         append.purpose = .records
-      } else if frames.allSatisfy({ $0.baseOffset <= account.earliest }) {
+      } else if frames.allSatisfy({ $0.baseOffset <= state.earliest }) {
         append.purpose = .proof
       }
     }
-    flight = Flight(content: content, append: append, since: now)
-    pace.rest()
-    return .ask(.append(append))
+    inFlight = InFlightMessage(content: content, append: append, since: now)
+    backoff.reset()
+    return .request(.append(append))
   }
 
   /// Removes the frames that fit into one message from the queue, and always at least one.
@@ -213,240 +214,243 @@ struct ShardWriter {
     return Array(queue.prefix(count))
   }
 
-  private var isStateDue: Bool {
-    let state = account.state
-    let written = account.position - state.position
-    if isReleasing { return queue.isEmpty && written > 0 && refusedStateAt < account.position }
+  private var isSnapshotDue: Bool {
+    let snapshot = state.snapshot
+    let written = state.position - snapshot.position
+    if isReleasing { return queue.isEmpty && written > 0 && snapshotRejectedAt < state.position }
     // Trimmed records can be purged only after a snapshot covers them.
-    if isStorageLow, account.keptFrom > max(state.position, refusedStateKeptFrom) { return true }
-    if refusedStateAt >= 0, account.position - refusedStateAt < limits.stateAfterTrimBytes {
+    if isStorageLow, state.keptFrom > max(snapshot.position, snapshotRejectedKeptFrom) {
+      return true
+    }
+    if snapshotRejectedAt >= 0, state.position - snapshotRejectedAt < limits.stateAfterTrimBytes {
       return false
     }
     // Large snapshots are written less often.
-    return written >= max(limits.stateEveryBytes, 8 * state.bytes)
-      || account.keptFrom - state.position >= limits.stateAfterTrimBytes
+    return written >= max(limits.stateEveryBytes, 8 * snapshot.bytes)
+      || state.keptFrom - snapshot.position >= limits.stateAfterTrimBytes
   }
 
-  private mutating func beginState() {
-    account.forgetIdleProducers()
-    let parts = account.parts(bytesMax: limits.frameBytesMax - StatePart.headerBytes)
-    leaving = Leaving(
-      parts: parts, position: account.position, bytes: parts.reduce(0) { $0 + $1.readableBytes })
+  private mutating func beginSnapshot() {
+    state.forgetIdleProducers()
+    let parts = state.parts(bytesMax: limits.frameBytesMax - SnapshotPart.headerBytes)
+    pendingSnapshot = PendingSnapshot(
+      parts: parts, position: state.position, bytes: parts.reduce(0) { $0 + $1.readableBytes })
   }
 
-  private mutating func leftPart(at sequence: UInt64) -> [Step] {
-    account.pass(sequence)
-    leaving!.next += 1
-    if leaving!.first == 0 { leaving!.first = sequence }
-    guard let left = leaving, left.next == left.parts.count else { return [] }
-    leaving = nil
-    account.state = ShardAccount.LeftState(
-      last: sequence, first: left.first, position: left.position, bytes: left.bytes)
+  private mutating func snapshotPartWritten(at sequence: UInt64) -> [Step] {
+    state.skip(sequence)
+    pendingSnapshot!.next += 1
+    if pendingSnapshot!.first == 0 { pendingSnapshot!.first = sequence }
+    guard let written = pendingSnapshot, written.next == written.parts.count else { return [] }
+    pendingSnapshot = nil
+    state.snapshot = ShardLogState.SnapshotLocation(
+      last: sequence, first: written.first, position: written.position, bytes: written.bytes)
     purgedBelow = 0
     return purge()
   }
 
   /// Purges only messages that a snapshot covers, because the next owner must replay the others.
   private mutating func purge() -> [Step] {
-    let below = min(account.keptSequence, account.state.first)
+    let below = min(state.keptSequence, state.snapshot.first)
     guard below > purgedBelow else { return [] }
     purgedBelow = below
-    return [.purge(frames: below, states: account.state.first)]
+    return [.purge(frames: below, snapshots: state.snapshot.first)]
   }
 
   /// - Parameter now: the monotonic time.
   mutating func receive(_ reply: LogReply, now: Duration) -> [Step] {
-    guard let flight else { preconditionFailure("nothing was asked") }
+    guard let inFlight else { preconditionFailure("nothing was asked") }
     switch reply {
     case .waited:
       guard let request = pending else { preconditionFailure("no request is pending") }
       pending = nil
-      return [.ask(request)]
+      return [.request(request)]
     case .appended(.success(let sequence)):
-      guard sequence == account.sequence + 1 else {
-        return give(
-          up: .lost("message \(account.sequence + 1) was stored with sequence number \(sequence)"))
+      guard sequence == state.sequence + 1 else {
+        return terminate(
+          .lost("message \(state.sequence + 1) was stored with sequence number \(sequence)"))
       }
       return acknowledged(at: sequence, now)
-    case .appended(.failure(let error)): return failed(error, flight, now)
-    case .messages(.success(let messages)): return look(back: messages, flight, now)
-    case .messages(.failure(let error)): return lookAgain("\(error)", now)
-    case .wasMade, .created, .notedMade, .lastState: preconditionFailure("that was not asked")
+    case .appended(.failure(let error)): return failed(error, inFlight, now)
+    case .messages(.success(let messages)): return resolveConflict(messages, inFlight, now)
+    case .messages(.failure(let error)): return retryRead("\(error)", now)
+    case .wasCreated, .created, .registered, .lastSnapshot:
+      preconditionFailure("that was not asked")
     }
   }
 
   private mutating func acknowledged(at sequence: UInt64, _ now: Duration) -> [Step] {
-    let content = flight!.content
-    flight = nil
+    let content = inFlight!.content
+    inFlight = nil
     switch content {
-    case .state:
-      let purge = leftPart(at: sequence)
+    case .snapshot:
+      let purge = snapshotPartWritten(at: sequence)
       return proceed(purge, now)
     case .frames(let frames, let bytes):
       queuedBytes -= bytes
-      let earliest = account.earliest
+      let earliest = state.earliest
       do throws(FrameDamage) {
-        _ = try account.apply(frames, at: sequence)
+        _ = try state.apply(frames, at: sequence)
       } catch {
         preconditionFailure("a frame that was checked when it was queued: \(error)")
       }
       let records = frames.filter { $0.kind == .records }
-      var told: [Step] = records.isEmpty ? [] : [.committed(records, sequence: sequence)]
+      var notifications: [Step] = records.isEmpty ? [] : [.committed(records, sequence: sequence)]
       if records.count < frames.count {
-        told.append(.trimmed)
-        if account.earliest > earliest { told += purge() }
+        notifications.append(.trimmed)
+        if state.earliest > earliest { notifications += purge() }
       }
-      return proceed(told, now)
+      return proceed(notifications, now)
     }
   }
 
   /// Orders the next append before the notifications, so that they overlap. `.settled` always comes last.
-  private mutating func proceed(_ told: [Step], _ now: Duration) -> [Step] {
+  private mutating func proceed(_ notifications: [Step], _ now: Duration) -> [Step] {
     let next = flush(now: now)
-    if case .ask = next.first { return next + told }
-    return told + next
+    if case .request = next.first { return next + notifications }
+    return notifications + next
   }
 
   private mutating func failed(
-    _ error: ReplicatedLogError, _ flight: Flight, _ now: Duration
+    _ error: ReplicatedLogError, _ inFlight: InFlightMessage, _ now: Duration
   ) -> [Step] {
     switch error {
     case .sequenceMoved:
-      return [.ask(.read(from: account.sequence + 1, statesOnly: false))]
+      return [.request(.read(from: state.sequence + 1, snapshotsOnly: false))]
     case .undecided(let reason):
-      self.flight!.isInDoubt = true
-      return tryAgain(reason, now)
-    case .noLog: return give(up: .gone)
+      self.inFlight!.isOutcomeUnknown = true
+      return retryAppend(reason, now)
+    case .noLog: return terminate(.gone)
     // An earlier attempt may still have succeeded, so the outcome remains unknown.
-    case .full where flight.isInDoubt, .refused where flight.isInDoubt:
-      return tryAgain("\(error)", now)
-    case .full: return makeRoom(for: flight) ?? refused(.full, flight, now)
-    case .refused(let reason): return refused(.device(reason), flight, now)
+    case .full where inFlight.isOutcomeUnknown, .refused where inFlight.isOutcomeUnknown:
+      return retryAppend("\(error)", now)
+    case .full: return purgeEarly(for: inFlight) ?? rejected(.full, inFlight, now)
+    case .refused(let reason): return rejected(.device(reason), inFlight, now)
     }
   }
 
-  private mutating func tryAgain(_ reason: String, _ now: Duration) -> [Step] {
-    guard let flight else { preconditionFailure("nothing was sent") }
-    if isReleasing, queue.isEmpty, case .state = flight.content {
+  private mutating func retryAppend(_ reason: String, _ now: Duration) -> [Step] {
+    guard let inFlight else { preconditionFailure("nothing was sent") }
+    if isReleasing, queue.isEmpty, case .snapshot = inFlight.content {
       // The final snapshot is only an optimization, so the release does not wait for it.
-      self.flight = nil
+      self.inFlight = nil
       return settle()
     }
-    guard now - flight.since < limits.lostAfter else { return give(up: .lost(reason)) }
+    guard now - inFlight.since < limits.lostAfter else { return terminate(.lost(reason)) }
     retries += 1
-    pending = .append(flight.append)
-    return [.ask(.wait(pace.next()))]
+    pending = .append(inFlight.append)
+    return [.request(.wait(backoff.next()))]
   }
 
   /// A trim needs space itself, so on full servers its records are purged first. If the trim then fails, readers find
   /// the messages missing and report them as trimmed.
-  private mutating func makeRoom(for flight: Flight) -> [Step]? {
-    guard case .frames(let frames, _) = flight.content, !flight.hasMadeRoom,
+  private mutating func purgeEarly(for inFlight: InFlightMessage) -> [Step]? {
+    guard case .frames(let frames, _) = inFlight.content, !inFlight.hasPurgedEarly,
       let trim = frames.filter({ $0.kind == .trim }).map(\.baseOffset).max(),
-      trim > account.earliest
+      trim > state.earliest
     else { return nil }
     let kept =
-      trim < account.tail
-      ? account.index.stretch(holding: trim).sequence : account.sequence + 1
-    let below = min(kept, account.state.first)
+      trim < state.tail
+      ? state.index.range(containing: trim).sequence : state.sequence + 1
+    let below = min(kept, state.snapshot.first)
     guard below > purgedBelow else { return nil }
     purgedBelow = below
-    self.flight!.hasMadeRoom = true
-    self.flight!.append.id = ids.next()
-    pending = .append(self.flight!.append)
+    self.inFlight!.hasPurgedEarly = true
+    self.inFlight!.append.id = ids.next()
+    pending = .append(self.inFlight!.append)
     return [
-      .purge(frames: below, states: account.state.first), .ask(.wait(.milliseconds(100))),
+      .purge(frames: below, snapshots: state.snapshot.first), .request(.wait(.milliseconds(100))),
     ]
   }
 
   /// Handles a message that was rejected without effect. The writer stays active.
-  private mutating func refused(
-    _ error: LogError, _ flight: Flight, _ now: Duration
+  private mutating func rejected(
+    _ error: LogError, _ inFlight: InFlightMessage, _ now: Duration
   ) -> [Step] {
-    self.flight = nil
-    guard case .state = flight.content else {
+    self.inFlight = nil
+    guard case .snapshot = inFlight.content else {
       drop()
       return [.undecided(error)] + flush(now: now)
     }
-    leaving = nil
-    refusedStateAt = account.position
-    refusedStateKeptFrom = account.keptFrom
+    pendingSnapshot = nil
+    snapshotRejectedAt = state.position
+    snapshotRejectedKeptFrom = state.keptFrom
     return flush(now: now)
   }
 
   private mutating func drop() {
-    flight = nil
-    leaving = nil
+    inFlight = nil
+    pendingSnapshot = nil
     queue = []
     queuedBytes = 0
-    queuedTail = account.tail
+    queuedTail = state.tail
   }
 
-  private mutating func give(up error: LogError) -> [Step] {
+  private mutating func terminate(_ error: LogError) -> [Step] {
     drop()
     end = error
-    hasRefused = false
+    hasRejected = false
     return [.undecided(error)] + (isReleasing ? [.settled] : [])
   }
 
   /// Applies messages that others appended while this writer was idle. An append in flight detects them by failing.
-  mutating func notice(_ messages: [LoggedMessage]) -> [Step] {
-    guard flight == nil, end == nil else { return [] }
-    let tail = account.tail
-    for message in messages where message.sequence == account.sequence + 1 {
+  mutating func observe(_ messages: [LoggedMessage]) -> [Step] {
+    guard inFlight == nil, end == nil else { return [] }
+    let tail = state.tail
+    for message in messages where message.sequence == state.sequence + 1 {
       // Leave a corrupt message to the next append, which rereads it until a replica returns it intact.
-      guard let verdict = try? account.apply(message, names: names) else { return [] }
-      if verdict == .foreign { foreignMessages += 1 }
-      if account.epoch > epoch || account.tail > tail {
-        return give(up: .fenced(by: account.epoch))
+      guard let disposition = try? state.apply(message, names: names) else { return [] }
+      if disposition == .foreign { foreignMessages += 1 }
+      if state.epoch > epoch || state.tail > tail {
+        return terminate(.fenced(by: state.epoch))
       }
     }
     return []
   }
 
   /// Resolves a sequence conflict. The next messages show whether an earlier attempt or another writer caused it.
-  private mutating func look(
-    back messages: [LoggedMessage], _ flight: Flight, _ now: Duration
+  private mutating func resolveConflict(
+    _ messages: [LoggedMessage], _ inFlight: InFlightMessage, _ now: Duration
   ) -> [Step] {
-    let tail = account.tail
-    let last = account.sequence
-    for message in messages where message.sequence > account.sequence {
-      guard message.sequence == account.sequence + 1 else {
-        return give(up: .lost("message \(account.sequence + 1) was removed by another owner"))
+    let tail = state.tail
+    let last = state.sequence
+    for message in messages where message.sequence > state.sequence {
+      guard message.sequence == state.sequence + 1 else {
+        return terminate(.lost("message \(state.sequence + 1) was removed by another owner"))
       }
-      if message.messageID == flight.append.id {
+      if message.messageID == inFlight.append.id {
         return acknowledged(at: message.sequence, now)
       }
-      do throws(ShardAccount.Damage) {
-        if try account.apply(message, names: names) == .foreign { foreignMessages += 1 }
+      do throws(ShardLogState.CorruptMessage) {
+        if try state.apply(message, names: names) == .foreign { foreignMessages += 1 }
       } catch {
-        return lookAgain("message \(error.sequence): \(error.what)", now)
+        return retryRead("message \(error.sequence): \(error.what)", now)
       }
-      if account.epoch > epoch || account.tail > tail {
-        return give(up: .fenced(by: account.epoch))
+      if state.epoch > epoch || state.tail > tail {
+        return terminate(.fenced(by: state.epoch))
       }
     }
-    guard account.sequence > last else {
-      return lookAgain("the end of the log cannot be read", now)
+    guard state.sequence > last else {
+      return retryRead("the end of the log cannot be read", now)
     }
     // Another message has the expected sequence number, so this one was not appended and never can be.
-    return [resend(flight)]
+    return [resend(inFlight)]
   }
 
-  private mutating func resend(_ flight: Flight) -> Step {
-    var next = flight
-    next.isInDoubt = false
-    next.append.expectation = .last(account.sequence)
+  private mutating func resend(_ inFlight: InFlightMessage) -> Step {
+    var next = inFlight
+    next.isOutcomeUnknown = false
+    next.append.expectation = .last(state.sequence)
     next.append.id = ids.next()
-    self.flight = next
-    pace.rest()
-    return .ask(.append(next.append))
+    self.inFlight = next
+    backoff.reset()
+    return .request(.append(next.append))
   }
 
-  private mutating func lookAgain(_ reason: String, _ now: Duration) -> [Step] {
-    guard now - flight!.since < limits.lostAfter else { return give(up: .lost(reason)) }
+  private mutating func retryRead(_ reason: String, _ now: Duration) -> [Step] {
+    guard now - inFlight!.since < limits.lostAfter else { return terminate(.lost(reason)) }
     retries += 1
-    pending = .read(from: account.sequence + 1, statesOnly: false)
-    return [.ask(.wait(pace.next()))]
+    pending = .read(from: state.sequence + 1, snapshotsOnly: false)
+    return [.request(.wait(backoff.next()))]
   }
 }

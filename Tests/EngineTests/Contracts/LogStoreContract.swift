@@ -30,7 +30,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `what was appended is read back in order`(kind: LogStoreKind) async throws {
+  func `appended records are read back in order`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (shard, recovery) = try await Session.open(store, 5)
       #expect(recovery.summary == ShardSummary(earliest: .zero, tail: .zero, bytes: 0))
@@ -49,7 +49,7 @@ import Wire
 
   /// Depending on the kind of store, the reads are served from memory, log files, segments or NATS.
   @Test(arguments: LogStoreKind.all, seeds(1))
-  func `frames come back byte for byte, wherever they are read from`(
+  func `frames are read back byte for byte from every storage tier`(
     kind: LogStoreKind, seed: UInt64
   ) async throws {
     try await withStore(kind) { store in
@@ -67,7 +67,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `the client hears of every frame once and in order`(kind: LogStoreKind) async throws {
+  func `the client is notified of every frame once and in order`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 1)
       await shard.appendEach((0..<200).map { "\($0)" })
@@ -85,7 +85,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `reads at the tail, beyond it and in unknown shards say so`(kind: LogStoreKind)
+  func `reads at and beyond the tail report the tail`(kind: LogStoreKind)
     async throws
   {
     try await withStore(kind) { store in
@@ -98,7 +98,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a read brings whole frames, one at least`(kind: LogStoreKind) async throws {
+  func `a read returns complete frames, and at least one`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 3)
       let long = String(repeating: "7", count: 3000)
@@ -112,7 +112,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a store opened again has every record and knows its shards`(kind: LogStoreKind)
+  func `a reopened store has all of its shards and records`(kind: LogStoreKind)
     async throws
   {
     try await withStore(kind) { fixture, store in
@@ -122,12 +122,12 @@ import Wire
           let (shard, recovery) = try await Session.open(store, id, epoch: UInt64(round) + 1)
           let tail = UInt64(round) * (id + 1)
           #expect(recovery.summary.tail == Offset(tail))
-          if kind.isAlone {
+          if kind.isUnshared {
             #expect(store.recovered[ShardID(id)]?.tail ?? .zero == Offset(tail))
           }
           if round > 0 { #expect(recovery.lastTimestamp.milliseconds == 1000 + Int64(round)) }
-          for place in 0...id {
-            await shard.append(["\"\(round) \(place)\""], at: 1001 + Int64(round))
+          for index in 0...id {
+            await shard.append(["\"\(round) \(index)\""], at: 1001 + Int64(round))
           }
         }
         store = try await reopened(store, fixture)
@@ -142,7 +142,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a lower epoch is fenced, also after the store was opened again`(kind: LogStoreKind)
+  func `a lower epoch is fenced, even after the store is reopened`(kind: LogStoreKind)
     async throws
   {
     try await withStore(kind) { fixture, first in
@@ -160,7 +160,9 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a new owner takes over where the former one was heard last`(kind: LogStoreKind)
+  func `a new owner continues after the last acknowledged record and fences the previous owner`(
+    kind: LogStoreKind
+  )
     async throws
   {
     try await withStore(kind) { store in
@@ -176,7 +178,9 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `trimmed records are gone at once and stay gone`(kind: LogStoreKind) async throws {
+  func `trimmed records are unreadable immediately and after reopening`(kind: LogStoreKind)
+    async throws
+  {
     try await withStore(kind) { fixture, first in
       let (shard, _) = try await Session.open(first, 6)
       await shard.appendEach((0..<100).map { "\($0)" })
@@ -184,7 +188,7 @@ import Wire
       #expect(await shard.read(from: 39).name == "trimmed up to 40")
       #expect(try await shard.values(from: 40) == (40..<100).map { "\($0)" })
       guard case .trimmed(Offset(40), let bytes) = await shard.on({ $0.heard.last }) else {
-        Issue.record("the trim was not heard")
+        Issue.record("the trim was not reported")
         return first
       }
       #expect(bytes > 0)
@@ -198,21 +202,23 @@ import Wire
       let third = try await reopened(second, fixture)
       let (_, last) = try await Session.open(third, 6, epoch: 3)
       #expect(last.summary.earliest == Offset(100) && last.summary.tail == Offset(101))
-      #expect(!kind.isAlone || third.recovered[ShardID(6)] == last.summary)
+      #expect(!kind.isUnshared || third.recovered[ShardID(6)] == last.summary)
       return third
     }
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a time is found at the first record that is not older`(kind: LogStoreKind) async throws {
+  func `a search by time finds the first record at or after that time`(kind: LogStoreKind)
+    async throws
+  {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 9)
-      for place in 0..<80 as Range<Int64> {
-        await shard.append(["\(place)"], at: 1000 + place * 10)
+      for index in 0..<80 as Range<Int64> {
+        await shard.append(["\(index)"], at: 1000 + index * 10)
       }
-      for place in [0, 1, 17, 40, 63, 79] as [Int64] {
-        #expect(await shard.find(1000 + place * 10) == .success(Offset(UInt64(place))))
-        #expect(await shard.find(1000 + place * 10 - 9) == .success(Offset(UInt64(place))))
+      for index in [0, 1, 17, 40, 63, 79] as [Int64] {
+        #expect(await shard.find(1000 + index * 10) == .success(Offset(UInt64(index))))
+        #expect(await shard.find(1000 + index * 10 - 9) == .success(Offset(UInt64(index))))
       }
       #expect(await shard.find(1791) == .success(Offset(80)))
       #expect(await shard.trim(before: 30) == nil)
@@ -221,7 +227,9 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `stamps come back in offset order, five of each producer`(kind: LogStoreKind) async throws {
+  func `deduplication metadata is recovered in offset order, with five batches per producer`(
+    kind: LogStoreKind
+  ) async throws {
     try await withStore(kind) { fixture, store in
       var store = store
       let now = SystemTime().now.milliseconds
@@ -252,7 +260,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a removed shard is forgotten and its neighbours are not`(kind: LogStoreKind) async throws {
+  func `removing a shard does not affect other shards`(kind: LogStoreKind) async throws {
     try await withStore(kind) { fixture, first in
       let (gone, _) = try await Session.open(first, 12)
       let (kept, _) = try await Session.open(first, 14)
@@ -269,12 +277,12 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `nothing young expires, and what expires leaves no more than it must`(kind: LogStoreKind)
+  func `retention never expires records that are within its limits`(kind: LogStoreKind)
     async throws
   {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 13)
-      for place in 0..<50 as Range<Int64> { await shard.append(["\(place)"], at: place * 1000) }
+      for index in 0..<50 as Range<Int64> { await shard.append(["\(index)"], at: index * 1000) }
       let expired = { (retention: Retention, now: Int64) in
         await shard.on {
           $0.store.expired($0.shard, policy: retention, now: Timestamp(milliseconds: now))
@@ -293,7 +301,8 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `many shards append at once and each keeps its own order`(kind: LogStoreKind) async throws {
+  func `concurrent appends to many shards keep each shard's order`(kind: LogStoreKind) async throws
+  {
     try await withStore(kind) { store in
       try await withThrowingTaskGroup { group in
         for id in 100..<140 as Range<UInt64> {

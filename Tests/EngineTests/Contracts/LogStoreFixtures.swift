@@ -16,13 +16,13 @@ protocol LogStoreFixture: Sendable {
 struct LogStoreKind: Sendable, CustomTestStringConvertible {
   let testDescription: String
   /// Whether the store is unshared, and therefore knows its shards before they are opened.
-  var isAlone = true
+  var isUnshared = true
   let make: @Sendable () async throws -> any LogStoreFixture
 
   static let all = inProcess + [jetStream]
 
-  private static let jetStream = LogStoreKind(testDescription: "JetStream", isAlone: false) {
-    JetStreamFixture(try await NatsPlace.cluster())
+  private static let jetStream = LogStoreKind(testDescription: "JetStream", isUnshared: false) {
+    JetStreamFixture(try await SuiteNatsCluster.cluster())
   }
 
   private static let inProcess = [
@@ -47,8 +47,8 @@ struct LogStoreKind: Sendable, CustomTestStringConvertible {
         return options
       }
     },
-    LogStoreKind(testDescription: "replicated logs", isAlone: false) { ReplicatedFixture() },
-    LogStoreKind(testDescription: "replicated logs, everything tiny", isAlone: false) {
+    LogStoreKind(testDescription: "replicated logs", isUnshared: false) { ReplicatedFixture() },
+    LogStoreKind(testDescription: "replicated logs, everything tiny", isUnshared: false) {
       ReplicatedFixture {
         $0.messageBytes = 500
         $0.stateEveryBytes = 1000
@@ -57,7 +57,7 @@ struct LogStoreKind: Sendable, CustomTestStringConvertible {
         $0.fetchBytes = 700
       }
     },
-    LogStoreKind(testDescription: "replicated logs, much goes wrong", isAlone: false) {
+    LogStoreKind(testDescription: "replicated logs, much goes wrong", isUnshared: false) {
       var faults = SimLogFaults.rough
       // The contract tests do not retry.
       faults.full = 0
@@ -105,7 +105,7 @@ final class EmbeddedFixture: LogStoreFixture {
 
 /// `JetStreamStore` on simulated servers, which run on their own thread and outlive the store.
 final class ReplicatedFixture: LogStoreFixture {
-  private let place = ThreadExecutor(name: "servers")
+  private let serverExecutor = ThreadExecutor(name: "servers")
   private let servers: Confined<SimLogServers>
   private let faults: SimLogFaults
   private let change: @Sendable (inout JetStreamOptions) -> Void
@@ -118,10 +118,10 @@ final class ReplicatedFixture: LogStoreFixture {
   ) {
     self.faults = faults
     self.change = change
-    servers = Confined(SimLogServers(seed: 1), to: place)
+    servers = Confined(SimLogServers(seed: 1), to: serverExecutor)
   }
 
-  deinit { place.stop() }
+  deinit { serverExecutor.stop() }
 
   func open() async throws -> any LogStore {
     var options = JetStreamOptions()
@@ -199,14 +199,14 @@ struct Session: Sendable {
   {
     let shard = ShardID(shard)
     let executor = store.executor(of: shard)
-    let result = await withCheckedContinuation { answer in
+    let result = await withCheckedContinuation { continuation in
       executor.execute {
         let owner = Owner(
           store, shard, epoch: Epoch(epoch), tail: .zero, time: Timestamp(milliseconds: 0))
         let session = Session(
           store: store, shard: shard, owner: Confined(owner, to: executor))
         store.open(shard, epoch: Epoch(epoch), client: owner) { result in
-          answer.resume(
+          continuation.resume(
             returning: result.map { recovery in
               session.owner.value.begin(recovery)
               return (session: session, recovery: recovery)
@@ -218,8 +218,8 @@ struct Session: Sendable {
   }
 
   func on<T: Sendable>(_ body: @escaping @Sendable (Owner) -> T) async -> T {
-    await withCheckedContinuation { answer in
-      owner.executor.execute { answer.resume(returning: body(owner.value)) }
+    await withCheckedContinuation { continuation in
+      owner.executor.execute { continuation.resume(returning: body(owner.value)) }
     }
   }
 
@@ -228,60 +228,60 @@ struct Session: Sendable {
   func append(_ values: [String], extras: FrameExtras = .none, at time: Int64? = nil) async
     -> LogError?
   {
-    await withCheckedContinuation { answer in
+    await withCheckedContinuation { continuation in
       owner.executor.execute {
         owner.value.append(
           values, extras: extras, at: time.map { Timestamp(milliseconds: $0) }
-        ) { answer.resume(returning: $0) }
+        ) { continuation.resume(returning: $0) }
       }
     }
   }
 
   /// Appends frames that already have their offsets, and returns once all are durable.
   func append(_ frames: [Frame]) async {
-    await withCheckedContinuation { (answer: CheckedContinuation<Void, Never>) in
+    await withCheckedContinuation { (continuation: CheckedContinuation<Void, Never>) in
       owner.executor.execute {
         for frame in frames.dropLast() { owner.value.append(frame) }
-        owner.value.append(frames.last!) { _ in answer.resume() }
+        owner.value.append(frames.last!) { _ in continuation.resume() }
       }
     }
   }
 
   /// Appends one frame per value without waiting in between, and returns once all are durable.
   func appendEach(_ values: [String]) async {
-    await withCheckedContinuation { (answer: CheckedContinuation<Void, Never>) in
+    await withCheckedContinuation { (continuation: CheckedContinuation<Void, Never>) in
       owner.executor.execute {
         for value in values.dropLast() { owner.value.append([value]) }
-        owner.value.append([values.last!]) { _ in answer.resume() }
+        owner.value.append([values.last!]) { _ in continuation.resume() }
       }
     }
   }
 
   func trim(before: UInt64) async -> LogError? {
-    await withCheckedContinuation { answer in
+    await withCheckedContinuation { continuation in
       owner.executor.execute {
-        owner.value.trim(before: Offset(before)) { answer.resume(returning: $0) }
+        owner.value.trim(before: Offset(before)) { continuation.resume(returning: $0) }
       }
     }
   }
 
   func read(from: UInt64, bytesMax: Int = 1 << 20) async -> ReadOutcome {
-    await withCheckedContinuation { answer in
+    await withCheckedContinuation { continuation in
       let executor = owner.executor
       executor.execute {
         store.read(shard, from: Offset(from), bytesMax: bytesMax, on: executor) {
-          answer.resume(returning: $0)
+          continuation.resume(returning: $0)
         }
       }
     }
   }
 
   func find(_ time: Int64) async -> Result<Offset, LogError> {
-    await withCheckedContinuation { answer in
+    await withCheckedContinuation { continuation in
       let executor = owner.executor
       executor.execute {
         store.find(Timestamp(milliseconds: time), in: shard, on: executor) {
-          answer.resume(returning: $0)
+          continuation.resume(returning: $0)
         }
       }
     }

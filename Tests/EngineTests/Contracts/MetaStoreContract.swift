@@ -40,30 +40,30 @@ extension MetaStore {
   typealias Answer<Value> = Result<Value, MetaError>
 
   /// Retries failures without effect for a minute, because on a busy machine even healthy servers can lack a leader.
-  private func answer<Value: Sendable>(
+  private func result<Value: Sendable>(
     _ ask: (@escaping @Sendable (Answer<Value>) -> Void) -> Void
   ) async -> Answer<Value> {
     let start = ContinuousClock.now
     while true {
-      let answer = await withCheckedContinuation { done in ask { done.resume(returning: $0) } }
-      guard case .failure(.failed) = answer, .now - start < .seconds(60) else { return answer }
+      let result = await withCheckedContinuation { done in ask { done.resume(returning: $0) } }
+      guard case .failure(.failed) = result, .now - start < .seconds(60) else { return result }
     }
   }
 
   func get(_ bucket: String, _ key: String) async -> Answer<MetaRecord?> {
-    await answer { get(bucket, key, on: AnyPlace.one, reply: $0) }
+    await result { get(bucket, key, on: SharedExecutor.one, reply: $0) }
   }
 
   func put(_ bucket: String, _ key: String, _ text: String, if condition: MetaCondition) async
     -> Answer<Revision>
   {
-    await answer {
-      put(bucket, key, Array(text.utf8), if: condition, on: AnyPlace.one, reply: $0)
+    await result {
+      put(bucket, key, Array(text.utf8), if: condition, on: SharedExecutor.one, reply: $0)
     }
   }
 
   func delete(_ bucket: String, _ key: String, if condition: MetaCondition) async -> Answer<Void> {
-    await answer { delete(bucket, key, if: condition, on: AnyPlace.one, reply: $0) }
+    await result { delete(bucket, key, if: condition, on: SharedExecutor.one, reply: $0) }
   }
 
   func text(_ bucket: String, _ key: String) async throws -> String? {
@@ -82,7 +82,7 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `a change is made only if its condition holds`(kind: MetaStoreKind) async throws {
+  func `a change is applied only if its condition holds`(kind: MetaStoreKind) async throws {
     try await withStore(kind) { store in
       #expect(try await store.get("b", "k").get() == nil)
       let first = try await store.put("b", "k", "1", if: .absent).get()
@@ -106,7 +106,7 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `names that look alike are different entries`(kind: MetaStoreKind) async throws {
+  func `similar keys are distinct entries`(kind: MetaStoreKind) async throws {
     let keys = [
       "a.b", "a~b", "a_b", "a-b", "A.b", "a", "a.b.c", "a%2Eb", String(repeating: "z.", count: 127),
     ]
@@ -126,7 +126,8 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `of changes at the same revision one is made`(kind: MetaStoreKind) async throws {
+  func `only one of several changes at the same revision succeeds`(kind: MetaStoreKind) async throws
+  {
     try await withStore(kind) { store in
       _ = try await store.put("b", "sum", "0", if: .absent).get()
       try await withThrowingTaskGroup(of: Void.self) { group in

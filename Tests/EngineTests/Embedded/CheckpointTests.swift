@@ -23,7 +23,7 @@ import Wire
     return (bench, owner, written)
   }
 
-  @Test func `any operation of a checkpoint may fail: nothing is lost, and the next one succeeds`()
+  @Test func `a failure at any step of a checkpoint loses nothing, and the next one succeeds`()
     throws
   {
     for number in 0... {
@@ -47,7 +47,7 @@ import Wire
     }
   }
 
-  @Test func `a checkpoint that may not have been recorded comes before anything else`() throws {
+  @Test func `a checkpoint whose commit has an unknown outcome is retried first`() throws {
     let (bench, owner, written) = try filled(10, flushed: 4)
     bench.checkpoint(of: 0).setFailure(.undecided("the commit went wrong"))
     bench.makeCheckpoint()
@@ -61,7 +61,7 @@ import Wire
     #expect(crashed.values(1) == written + ["\"a\""])
   }
 
-  @Test func `a log that no checkpoint empties stops appends and says why`() throws {
+  @Test func `failing checkpoints eventually stop appends and report the cause`() throws {
     let (bench, owner, _) = try filled(4, flushed: 4)
     bench.disk.setFault { operation, path in
       operation == "write" && path.hasPrefix("shards/") ? .inputOutput : nil
@@ -74,19 +74,19 @@ import Wire
     bench.turns.advance(by: .seconds(5))
     let reason = try #require(bench.store.unready)
     #expect(reason.contains("checkpoints are failing") && reason.contains("shards/"))
-    guard case .undecided(.device(let told)) = owner.heard.last else {
-      Issue.record("who waits for room must hear that there is none: \(owner.heard.suffix(2))")
+    guard case .undecided(.device(let reported)) = owner.heard.last else {
+      Issue.record("stalled appends must be rejected: \(owner.heard.suffix(2))")
       return
     }
-    #expect(told.contains("checkpoints are failing"))
-    #expect(bench.values(1).count >= accepted + 4, "reads go on")
+    #expect(reported.contains("checkpoints are failing"))
+    #expect(bench.values(1).count >= accepted + 4, "reads continue")
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(5))
     #expect(bench.store.unready == nil)
     #expect(bench.append(owner, ["\"again\""]) == nil)
   }
 
-  @Test func `checkpoints that fail are told at once, then seldom, and when they succeed again`()
+  @Test func `checkpoint failures are reported at once, then rarely, and again on recovery`()
     throws
   {
     let (bench, _, _) = try filled(4, flushed: 0)
@@ -98,7 +98,7 @@ import Wire
     let first = bench.news
     #expect(first.map(\.failures) == [1] && first.map(\.lane) == [0])
     #expect(try #require(first.first?.failure).reason.hasPrefix("write shards/0/1/"))
-    #expect(bench.store.warnings.isEmpty, "it may pass")
+    #expect(bench.store.warnings.isEmpty, "the failure may be transient")
     bench.turns.advance(by: .seconds(30))
     #expect(try #require(bench.store.warnings.first).contains("shards/0/1/"))
     #expect(bench.store.unready == nil)
@@ -114,9 +114,9 @@ import Wire
     #expect(bench.store.warnings.isEmpty)
   }
 
-  @Test func `checkpoints that fail and succeed by turns are told every minute at most`() throws {
+  @Test func `flapping checkpoints are reported at most once a minute`() throws {
     let (bench, owner, _) = try filled(1, flushed: 1)
-    var told: [CheckpointNews] = []
+    var reported: [CheckpointNews] = []
     for _ in 0..<30 {
       #expect(bench.append(owner, ["1"]) == nil)
       bench.disk.setFault { operation, path in
@@ -125,35 +125,35 @@ import Wire
       bench.makeCheckpoint()
       bench.disk.setFault(nil)
       bench.turns.advance(by: .seconds(2))
-      told += bench.news
+      reported += bench.news
       #expect(bench.store.warnings.isEmpty)
     }
     // There were 30 failures in 390 seconds. Each reported failure is followed by a reported recovery.
-    #expect(told.count >= 8 && told.count <= 14, "\(told.count)")
-    #expect(told.enumerated().allSatisfy { ($1.failure == nil) == ($0 % 2 == 1) })
+    #expect(reported.count >= 8 && reported.count <= 14, "\(reported.count)")
+    #expect(reported.enumerated().allSatisfy { ($1.failure == nil) == ($0 % 2 == 1) })
   }
 
-  @Test func `a log that is damaged under a running server is named, with the batch`() throws {
+  @Test func `log corruption in a running server is reported with its file and batch`() throws {
     let (bench, _, written) = try filled(4, flushed: 0)
     let log = "lanes/0/wal-0.log"
     let bytes = bench.disk.bytes(of: log)
-    let place = try #require(
+    let bytePosition = try #require(
       bytes.indices.first { bytes[$0...].prefix(60).allSatisfy { $0 == UInt8(ascii: "v") } })
-    bench.disk.spoil(log, at: place)
+    bench.disk.spoil(log, at: bytePosition)
     bench.makeCheckpoint()
     guard case .damaged(let file, let position, let what)? = bench.news.first?.failure else {
-      Issue.record("it was not told")
+      Issue.record("the corruption was not reported")
       return
     }
-    #expect(file == log && position < place && place - position < 200)
+    #expect(file == log && position < bytePosition && bytePosition - position < 200)
     #expect(what.hasPrefix("shard 1, offset 0: "))
-    bench.disk.spoil(log, at: place)
+    bench.disk.spoil(log, at: bytePosition)
     bench.turns.advance(by: .seconds(2))
     #expect(bench.news.map(\.failure) == [nil])
     #expect(bench.values(1) == written)
   }
 
-  @Test func `on a disk that is full to the last byte, trimming still makes room`() throws {
+  @Test func `trimming frees space on a completely full disk`() throws {
     let (bench, owner, written) = try filled(30, flushed: 30)
     let other = try bench.owner(2)
     bench.append(other, ["\"other\""])
@@ -169,7 +169,7 @@ import Wire
     #expect(bench.store.unready == "the disk is full")
     #expect(bench.append(owner, ["1"]) == .full)
     #expect(bench.values(1) == written && bench.values(2) == ["\"other\""])
-    #expect(bench.trim(owner, before: 25) == nil, "trims are the way out")
+    #expect(bench.trim(owner, before: 25) == nil, "trims free space")
     bench.makeCheckpoint()
     #expect(removals.left < 0)
     bench.disk.setFreeBytes(1 << 30)
@@ -182,7 +182,7 @@ import Wire
     #expect(crashed.values(2) == ["\"other\""])
   }
 
-  @Test func `a full disk gets back the log files that nobody needs`() throws {
+  @Test func `spare log files are deleted when the disk is full`() throws {
     let (bench, owner, written) = try filled(200, flushed: 200)
     let files = { bench.disk.logs(of: 0).count }
     #expect(files() > 2)
@@ -203,7 +203,7 @@ import Wire
   }
 
   @Test
-  func `what must stay free grows with the lanes: each log is still to be laid into segments`()
+  func `the required free space grows with the number of lanes`()
     throws
   {
     for (lanes, isFull) in [(1, false), (2, true)] {
@@ -217,7 +217,7 @@ import Wire
     }
   }
 
-  @Test func `a disk that fills while checkpoints are recorded is a full disk`() throws {
+  @Test func `a full disk is detected when a checkpoint cannot be recorded`() throws {
     let (bench, owner, _) = try filled(10, flushed: 4)
     bench.disk.setFreeBytes(0)
     bench.checkpoint(of: 0).setFailure(.failed("database or disk is full"))
@@ -229,7 +229,7 @@ import Wire
     #expect(bench.append(owner, ["1"]) == nil)
   }
 
-  @Test func `retention lets whole segments go, by age and by bytes`() throws {
+  @Test func `retention expires whole segments by age and by size`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     let expired = { (policy: Retention) in
@@ -266,7 +266,7 @@ import Wire
     #expect(crashed.values(1, from: surplus.rawValue).count == 40 - Int(surplus.rawValue))
   }
 
-  @Test func `a trim survives a crash at once, before any checkpoint`() throws {
+  @Test func `a trim survives a crash before the next checkpoint`() throws {
     let (bench, owner, written) = try filled(20, flushed: 12)
     #expect(bench.trim(owner, before: 15) == nil)
     let crashed = bench.crashed()
@@ -275,7 +275,9 @@ import Wire
     #expect(crashed.values(1, from: 15) == Array(written[15...]))
   }
 
-  @Test func `a flipped bit in a segment is named when it is read; the rest goes on`() throws {
+  @Test func `a flipped bit in a segment is reported on read and does not affect other records`()
+    throws
+  {
     let (bench, _, written) = try filled(40, flushed: 40)
     let neighbour = try bench.owner(2)
     bench.append(neighbour, ["\"fine\""])
@@ -302,12 +304,12 @@ import Wire
         #expect(failed > 0, "\(path) \(position)")
         #expect(crashed.values(2) == ["\"fine\""])
         let owner = try crashed.owner(1, epoch: 2)
-        #expect(crashed.append(owner, ["\"goes on\""]) == nil)
+        #expect(crashed.append(owner, ["\"more\""]) == nil)
       }
     }
   }
 
-  @Test func `an index is never believed: spoiled, stale or gone, reads are the same`() throws {
+  @Test func `a corrupt or missing index does not change the results of reads`() throws {
     let (bench, _, written) = try filled(40, flushed: 40)
     for path in bench.disk.paths(below: "shards/").filter({ $0.hasSuffix(".idx") }) {
       let bytes = bench.disk.bytes(of: path)
@@ -326,7 +328,7 @@ import Wire
     }
   }
 
-  @Test func `a segment that is missing or short is damage, not a trim`() throws {
+  @Test func `a missing or truncated segment is reported as corruption, not as a trim`() throws {
     let (bench, _, written) = try filled(40, flushed: 40)
     let path = try #require(bench.disk.paths(below: "shards/").first { $0.hasSuffix(".seg") })
     for size in [0, 100, nil] as [Int?] {

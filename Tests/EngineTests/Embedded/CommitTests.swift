@@ -12,7 +12,7 @@ import Wire
     }
   }
 
-  @Test func `nothing is heard or read before the sync`() throws {
+  @Test func `a record is neither acknowledged nor readable before the sync`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     let before = syncs(bench)
@@ -26,7 +26,7 @@ import Wire
     #expect(syncs(bench) == before + 1)
   }
 
-  @Test func `what is staged while a commit is on its way shares the next sync`() throws {
+  @Test func `frames staged during a commit share the next sync`() throws {
     let bench = try StoreBench.opened()
     let (one, other) = (try bench.owner(1), try bench.owner(2))
     let before = syncs(bench)
@@ -42,7 +42,7 @@ import Wire
     #expect(bench.values(2) == ["\"other\""])
   }
 
-  @Test func `a failed sync is not tried again: waiters hear maybe, the lane goes on elsewhere`()
+  @Test func `a failed sync is not retried, its outcome is unknown, and the lane continues`()
     throws
   {
     let bench = try StoreBench.opened()
@@ -66,7 +66,7 @@ import Wire
     #expect(bench.values(1) == ["1"], "what is undecided is not shown")
     let crashed = bench.crashed()
     try crashed.open()
-    #expect([["1"], ["1", "2"]].contains(crashed.values(1)), "either, but whole")
+    #expect([["1"], ["1", "2"]].contains(crashed.values(1)), "the append is atomic")
 
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(30))
@@ -77,7 +77,7 @@ import Wire
     #expect(again.values(1) == ["1", "3"] && again.values(2) == [])
   }
 
-  @Test func `syncs that fail again and again lose nothing that was acknowledged`() throws {
+  @Test func `repeated sync failures lose no acknowledged record`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     var written: [String] = []
@@ -97,7 +97,7 @@ import Wire
     #expect(written.count == 27)
   }
 
-  @Test func `a write that finds no room had no effect, and says so`() throws {
+  @Test func `a write to a full disk has no effect and reports the cause`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     bench.append(owner, ["1"])
@@ -117,7 +117,8 @@ import Wire
     #expect(bench.values(1) == ["1", "4"])
   }
 
-  @Test func `whoever hears of a failure may append at once to a shard that has not heard yet`()
+  @Test
+  func `an owner that is notified of a failure may append to a shard that is not notified yet`()
     throws
   {
     let bench = try StoreBench.opened()
@@ -135,7 +136,7 @@ import Wire
         next.value.0.append(["\"after 2\""]) { _ in _ = answers.isOver() }
       }
     }
-    #expect(answers.left == 0, "each is answered once")
+    #expect(answers.left == 0, "each append gets one result")
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(3))
     #expect(bench.append(one, ["\"3\""]) == nil && bench.append(other, ["\"4\""]) == nil)
@@ -145,7 +146,7 @@ import Wire
     #expect(crashed.values(1) == bench.values(1) && crashed.values(2) == bench.values(2))
   }
 
-  @Test func `a clock that goes back does not stop appends, and times do not fall`() throws {
+  @Test func `appends continue when the clock steps back`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     bench.turns.on(bench.executor(of: 1)) {

@@ -14,7 +14,7 @@ import Wire
     }.joined()
   }
 
-  @Test func `a commit group is what it was`() {
+  @Test func `the commit group format is unchanged`() {
     let header = GroupHeader(
       generation: 3, sequence: 9, payloadBytes: 5, frameCount: 1, lane: 2)
     let group = header.group(
@@ -28,12 +28,12 @@ import Wire
         """)
     let read = GroupHeader(in: group, at: 0, lane: 2, salt: 0x0123_4567_89ab_cdef)
     #expect(read?.sequence == 9 && read?.durable == 8 && read?.payloadBytes == 5)
-    #expect(read?.flaw(in: group, at: 0, block: 128) == nil)
+    #expect(read?.defect(in: group, at: 0, block: 128) == nil)
     #expect(GroupHeader(in: group, at: 0, lane: 1, salt: 0x0123_4567_89ab_cdef) == nil)
     #expect(GroupHeader(in: group, at: 0, lane: 2, salt: 1) == nil, "another store's")
   }
 
-  @Test func `an entry of a segment's index is what it was`() {
+  @Test func `the segment index entry format is unchanged`() {
     let entry = SegmentIndexEntry(
       offset: Offset(7), position: 65_000, timestamp: Timestamp(milliseconds: 1_767_225_600_000))
     var buffer = ByteBuffer()
@@ -43,7 +43,7 @@ import Wire
     #expect(SegmentIndexEntry(in: buffer, at: 0) == entry)
   }
 
-  @Test func `the manifest is what it was`() throws {
+  @Test func `the manifest format is unchanged`() throws {
     let disk = MemoryDisk()
     let manifest = StoreManifest(
       salt: 0x0123_4567_89ab_cdef, firstLane: 2, laneCount: 3, isReady: true)
@@ -61,13 +61,13 @@ import Wire
     #expect(try StoreManifest.read(disk) == manifest)
   }
 
-  @Test func `a manifest with any byte changed is refused`() throws {
+  @Test func `a manifest with any byte changed is rejected`() throws {
     let disk = MemoryDisk()
     try StoreManifest(salt: 5, firstLane: 0, laneCount: 2, isReady: true).write(disk)
     for position in disk.bytes(of: "millrace.store").indices {
-      let spoiled = disk.copy()
-      spoiled.spoil("millrace.store", at: position, by: 2)
-      #expect(throws: StoreOpenError.self) { try StoreManifest.read(spoiled) }
+      let corrupted = disk.copy()
+      corrupted.spoil("millrace.store", at: position, by: 2)
+      #expect(throws: StoreOpenError.self) { try StoreManifest.read(corrupted) }
     }
   }
 }

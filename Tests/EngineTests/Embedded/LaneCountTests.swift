@@ -3,7 +3,7 @@ import Engine
 import Testing
 import Wire
 
-@Suite struct `Another number of lanes` {
+@Suite struct `Changing the number of lanes` {
   private func check(_ bench: StoreBench, _ written: [UInt64: [String]]) {
     for (shard, values) in written { #expect(bench.values(shard) == values, "shard \(shard)") }
   }
@@ -25,7 +25,8 @@ import Wire
     return (bench, written)
   }
 
-  @Test func `records, epochs and stamps move along, up and down, and appends go on`() throws {
+  @Test func `records, epochs and deduplication metadata survive changes of the lane count`() throws
+  {
     var (bench, written) = try filled()
     for (round, lanes) in [3, 1, 4, 2, 2].enumerated() {
       bench = bench.crashed()
@@ -53,7 +54,7 @@ import Wire
     #expect(recovered.value?.stamps.map(\.extras) == [.producer("p", 6)])
   }
 
-  @Test func `a move that is interrupted anywhere is done again or was done`() throws {
+  @Test func `a change of the lane count can be interrupted at any step`() throws {
     let (bench, written) = try filled()
     for number in 0... {
       let crashed = bench.crashed()

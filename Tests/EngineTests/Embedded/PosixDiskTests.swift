@@ -5,7 +5,7 @@ import NIOCore
 import Testing
 
 @Suite struct `A directory on a real file system` {
-  @Test func `one process may write, and whoever comes second hears who has it`() throws {
+  @Test func `a second writer is rejected with the process ID of the first`() throws {
     let directory = TemporaryDirectory()
     let disk = try PosixDisk(directory.path, access: .exclusive)
     #expect(throws: StoreOpenError.locked(by: getpid())) {
@@ -15,7 +15,7 @@ import Testing
     #expect(throws: Never.self) { try PosixDisk(directory.path, access: .exclusive) }
   }
 
-  @Test func `readers are let in beside a writer, and keep one out when there is none`() throws {
+  @Test func `readers may join a running writer, but keep a new writer out`() throws {
     let directory = TemporaryDirectory()
     let writer = try PosixDisk(directory.path, access: .exclusive)
     #expect(try PosixDisk(directory.path, access: .readOnly).server?.process == getpid())
@@ -30,7 +30,7 @@ import Testing
     }
   }
 
-  @Test func `who only reads can change nothing`() throws {
+  @Test func `read-only access cannot change anything`() throws {
     let directory = TemporaryDirectory()
     let writer = try PosixDisk(directory.path, access: .exclusive)
     try writer.open("file", create: true).write([ByteBuffer(string: "bytes")], at: 0)
@@ -47,14 +47,14 @@ import Testing
     #expect(try reader.list("") == ["file", "lock"])
   }
 
-  @Test func `a path is made with all that is above it`() throws {
+  @Test func `missing parent directories are created`() throws {
     let directory = TemporaryDirectory()
     let deep = try PosixDisk(directory.path + "/a/b/c", access: .exclusive)
     #expect(try deep.list("") == ["lock"])
     #expect(try PosixDisk(directory.path, access: .readOnly).list("a/b") == ["c"])
   }
 
-  @Test func `what is made is nobody else's to read, databases too`() throws {
+  @Test func `files and databases are readable only by their owner`() throws {
     let directory = TemporaryDirectory()
     let disk = try PosixDisk(directory.path + "/data", access: .exclusive)
     try disk.createDirectory("lanes/0")

@@ -11,7 +11,7 @@ import Wire
   }
 
   /// Returns a store whose log files have been reused several times, its owner and the appended values.
-  private func wornBench(_ frames: Int = 60) throws -> (StoreBench, Owner, [String]) {
+  private func benchWithReusedFiles(_ frames: Int = 60) throws -> (StoreBench, Owner, [String]) {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     var written: [String] = []
@@ -41,9 +41,10 @@ import Wire
   }
 
   @Test(arguments: [0, 13, 29, 60])
-  func `a last group torn at any byte is not there, and everything before it is`(frames: Int) throws
+  func `a last group torn at any byte is dropped, and all earlier groups are kept`(frames: Int)
+    throws
   {
-    let (bench, owner, written) = try wornBench(frames)
+    let (bench, owner, written) = try benchWithReusedFiles(frames)
     let before = logs(bench)
     #expect(bench.append(owner, ["\"a\"", value(frames)]) == nil)
     let after = logs(bench)
@@ -54,13 +55,13 @@ import Wire
       try crashed.open()
       #expect(crashed.values(1) == written, "cut at \(cut)")
     }
-    let whole = bench.crashed()
-    try whole.open()
-    #expect(whole.values(1) == written + ["\"a\"", value(frames)])
+    let intact = bench.crashed()
+    try intact.open()
+    #expect(intact.values(1) == written + ["\"a\"", value(frames)])
   }
 
   @Test func `sectors of a torn group may reach the disk in any order`() throws {
-    let (bench, owner, written) = try wornBench()
+    let (bench, owner, written) = try benchWithReusedFiles()
     let before = logs(bench)
     #expect(bench.append(owner, (0..<8).map { value($0) }) == nil)
     let after = logs(bench)
@@ -79,7 +80,7 @@ import Wire
     }
   }
 
-  @Test func `a stale frame of a recycled file never comes back`() throws {
+  @Test func `a stale frame in a reused file is never recovered`() throws {
     let bench = try StoreBench.opened()
     var written: [UInt64: [String]] = [:]
     let owners = try (1...3).map { try bench.owner($0) }
@@ -100,8 +101,8 @@ import Wire
     #expect(used <= StoreBench.options.walFilesPerLane, "the files were recycled, not added to")
   }
 
-  @Test func `the same store opened again and again without a word stays the same`() throws {
-    let (bench, _, written) = try wornBench(33)
+  @Test func `reopening a store repeatedly without appends does not change its records`() throws {
+    let (bench, _, written) = try benchWithReusedFiles(33)
     var last = bench
     for _ in 0..<8 {
       last = last.crashed()
@@ -110,12 +111,12 @@ import Wire
     }
   }
 
-  @Test func `a flipped bit in the log is found, or harmless; what is read is true either way`()
+  @Test func `a flipped bit in the log is detected or harmless, and never returns wrong records`()
     throws
   {
-    let (bench, _, written) = try wornBench(9)
+    let (bench, _, written) = try benchWithReusedFiles(9)
     let log = logs(bench)
-    var refused = 0
+    var rejected = 0
     var shortened = 0
     for (path, bytes) in log.sorted(by: { $0.key < $1.key }) {
       for position in stride(from: 0, to: bytes.count, by: 5) {
@@ -128,7 +129,7 @@ import Wire
           #expect(found == written || found == written.dropLast(), "\(path) \(position)")
           if found != written { shortened += 1 }
         } catch {
-          refused += 1
+          rejected += 1
           guard case .damaged(let damages) = error, let damage = damages.first else {
             Issue.record("\(path) \(position): \(error)")
             continue
@@ -138,11 +139,13 @@ import Wire
         }
       }
     }
-    #expect(refused > 300 && shortened > 30)
+    #expect(rejected > 300 && shortened > 30)
   }
 
-  @Test func `the last group is written anew at start: the page cache is not believed`() throws {
-    let (bench, _, written) = try wornBench(5)
+  @Test func `recovery rewrites and syncs the last group instead of trusting the page cache`()
+    throws
+  {
+    let (bench, _, written) = try benchWithReusedFiles(5)
     let crashed = bench.crashed()
     crashed.disk.forgetOperations()
     let before = logs(crashed)
@@ -161,7 +164,7 @@ import Wire
   private func stuckBench() throws -> (StoreBench, [String]) {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
-    bench.disk.setFault(refusesSegments)
+    bench.disk.setFault(failSegmentWrites)
     var written: [String] = []
     while bench.room(1) > 0, bench.append(owner, [value(written.count)]) == nil {
       written.append(value(written.count))
@@ -169,15 +172,15 @@ import Wire
     return (bench.crashed(), written)
   }
 
-  private let refusesSegments: MemoryDisk.Fault = { operation, path in
+  private let failSegmentWrites: MemoryDisk.Fault = { operation, path in
     operation == "write" && path.hasPrefix("shards/") ? .inputOutput : nil
   }
 
-  @Test func `a start with a full log is ready before that lies in segments`() throws {
+  @Test func `startup with a full log does not wait for a checkpoint`() throws {
     let (bench, written) = try stuckBench()
     let files = { bench.disk.logs(of: 0).count }
     #expect(files() == StoreBench.options.walFilesPerLane)
-    bench.disk.setFault(refusesSegments)
+    bench.disk.setFault(failSegmentWrites)
     try bench.open()
     let owner = try bench.owner(1, epoch: 2)
     #expect(bench.append(owner, ["\"at once\""]) == nil)
@@ -193,7 +196,7 @@ import Wire
     #expect(files() <= StoreBench.options.walFilesPerLane, "the one beyond the limit is gone")
   }
 
-  @Test func `with a full log and a full disk a start lays the log down first`() throws {
+  @Test func `startup with a full log and a full disk runs a checkpoint first`() throws {
     let (bench, written) = try stuckBench()
     bench.disk.setFault { operation, _ in operation == "prewrite" ? .full : nil }
     try bench.open()
@@ -201,10 +204,10 @@ import Wire
     #expect(bench.store.report.replayedFrames > 0)
   }
 
-  @Test func `names that a killed process left are made durable before anything relies on them`()
+  @Test func `recovery syncs directories before it writes anything`()
     throws
   {
-    let (bench, _, _) = try wornBench(5)
+    let (bench, _, _) = try benchWithReusedFiles(5)
     let crashed = bench.crashed()
     crashed.disk.forgetOperations()
     try crashed.open()
@@ -216,8 +219,8 @@ import Wire
     }
   }
 
-  @Test func `any operation of a start may fail, and the next start has everything`() throws {
-    let (bench, _, written) = try wornBench(9)
+  @Test func `a failure at any step of startup loses nothing`() throws {
+    let (bench, _, written) = try benchWithReusedFiles(9)
     for number in 0... {
       let crashed = bench.crashed()
       let countdown = Countdown(number)
@@ -233,8 +236,8 @@ import Wire
     }
   }
 
-  @Test func `checkpoints older than the log are refused, and nothing may be cut`() throws {
-    let (bench, _, _) = try wornBench()
+  @Test func `checkpoints older than the log are rejected, even if truncation is allowed`() throws {
+    let (bench, _, _) = try benchWithReusedFiles()
     let crashed = StoreBench(disk: bench.disk.copy())
     #expect {
       try crashed.open { $0.truncatesDamaged = true }
@@ -244,8 +247,8 @@ import Wire
     }
   }
 
-  @Test func `a catalog that never heard of a shard with records is refused`() throws {
-    let (bench, _, written) = try wornBench(9)
+  @Test func `a catalog that never allocated a stored shard is rejected`() throws {
+    let (bench, _, written) = try benchWithReusedFiles(9)
     for isCheckpointed in [false, true] {
       if isCheckpointed { bench.makeCheckpoint() }
       let crashed = bench.crashed()
@@ -261,8 +264,8 @@ import Wire
     }
   }
 
-  @Test func `records that deleted streams left are removed`() throws {
-    let (bench, _, _) = try wornBench()
+  @Test func `records of deleted streams are removed at startup`() throws {
+    let (bench, _, _) = try benchWithReusedFiles()
     bench.makeCheckpoint()
     let crashed = bench.crashed()
     try crashed.open(liveShards: []) { $0.shardsBelow = ShardID(2) }

@@ -6,7 +6,7 @@ import Wire
 @testable import Storage
 
 @Suite struct `Checkpoints in SQLite` {
-  @Test func `tables that version 0.1.0 was killed over are those of a new store`() throws {
+  @Test func `an incomplete schema left by version 0.1.0 is treated as a new store`() throws {
     let directory = TemporaryDirectory()
     let path = "\(directory.path)/checkpoint.db"
     let half = try SQLiteDatabase(path: path)

@@ -22,11 +22,11 @@ import Wire
     let segment = try #require(segments.first)
     let bytes = bench.disk.bytes(of: SegmentFiles.records(segment.shard, segment.baseOffset))
     var starts: [Int] = []
-    var place = 0
-    while place < segment.bytes {
-      starts.append(place)
-      place += try bytes.withUnsafeBytes {
-        try FrameHeader(checking: UnsafeRawBufferPointer(rebasing: $0[place...])).frameBytes
+    var bytePosition = 0
+    while bytePosition < segment.bytes {
+      starts.append(bytePosition)
+      bytePosition += try bytes.withUnsafeBytes {
+        try FrameHeader(checking: UnsafeRawBufferPointer(rebasing: $0[bytePosition...])).frameBytes
       }
     }
     #expect(starts.count == 20)
@@ -43,13 +43,13 @@ import Wire
     return check
   }
 
-  @Test func `a whole segment has no damage, and everything in it is counted`() throws {
+  @Test func `an intact segment has no corruption, and all of its records are counted`() throws {
     let (bench, segment, _) = try filled()
     let check = try checked(bench.disk, segment)
     #expect(check.damages.isEmpty && check.frames == 20 && check.records == 60)
   }
 
-  @Test func `each flipped bit costs the batch that it is in, and no other`() throws {
+  @Test func `a flipped bit loses only the batch that contains it`() throws {
     let (bench, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     for position in stride(from: 0, to: segment.bytes, by: isLong ? 1 : 19) {
@@ -65,7 +65,7 @@ import Wire
     }
   }
 
-  @Test func `several damages are each told`() throws {
+  @Test func `each of several corruptions is reported`() throws {
     let (bench, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     // Corrupt one header, one payload and two consecutive headers.
@@ -78,7 +78,7 @@ import Wire
     #expect(check.damages.map { $0.lost.lowerBound.rawValue..<$0.lost.upperBound.rawValue } == lost)
   }
 
-  @Test func `a file cut off at any byte loses what is behind the cut`() throws {
+  @Test func `a file truncated at any byte loses the records after that byte`() throws {
     let (bench, segment, starts) = try filled()
     let path = SegmentFiles.records(segment.shard, segment.baseOffset)
     let bytes = bench.disk.bytes(of: path)

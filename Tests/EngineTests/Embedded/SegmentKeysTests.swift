@@ -7,7 +7,7 @@ import Wire
 @testable import Engine
 @testable import Storage
 
-@Suite struct `Seeking a key` {
+@Suite struct `Key filters` {
   private static let keys = (0..<12).map { "key \($0)" }
 
   /// Appends a batch of records with random keys or none, and returns the keys in offset order.
@@ -40,43 +40,44 @@ import Wire
   ) throws -> (found: [Offset], read: Int) {
     let executor = bench.executor(of: 1)
     let (digest, bytes) = (KeyDigest(Array(key.utf8)), Array(key.utf8))
-    var (found, read, place): ([Offset], Int, Offset) = ([], 0, .zero)
-    while place < tail {
-      let sought = Box<KeyRun>()
+    var (found, read, offset): ([Offset], Int, Offset) = ([], 0, .zero)
+    while offset < tail {
+      let reply = Box<KeyRun>()
       bench.turns.on(executor) {
-        bench.store.seek(digest, in: ShardID(1), from: place, on: executor) { sought.set($0) }
+        bench.store.seek(digest, in: ShardID(1), from: offset, on: executor) { reply.set($0) }
       }
-      let run = try #require(sought.value)
-      #expect(run.offsets.lowerBound >= place)
-      try #require(!run.offsets.isEmpty || run.offsets.lowerBound > place, "it gets nowhere")
-      place = max(place, run.offsets.lowerBound)
-      while run.offsets.contains(place), place < tail {
+      let run = try #require(reply.value)
+      #expect(run.offsets.lowerBound >= offset)
+      try #require(
+        !run.offsets.isEmpty || run.offsets.lowerBound > offset, "the search must make progress")
+      offset = max(offset, run.offsets.lowerBound)
+      while run.offsets.contains(offset), offset < tail {
         let outcome = Box<ReadOutcome>()
         bench.turns.on(executor) {
-          bench.store.read(ShardID(1), from: place, bytesMax: 1, on: executor) { outcome.set($0) }
+          bench.store.read(ShardID(1), from: offset, bytesMax: 1, on: executor) { outcome.set($0) }
         }
         guard case .frames(let chunk)? = outcome.value else {
-          Issue.record("\(String(describing: outcome.value)) at \(place)")
+          Issue.record("\(String(describing: outcome.value)) at \(offset)")
           return (found, read)
         }
-        chunk.forEachRecord(from: place) { record in
+        chunk.forEachRecord(from: offset) { record in
           read += 1
           if record.key?.elementsEqual(bytes) ?? false { found.append(record.offset) }
           return true
         }
-        place = chunk.end
+        offset = chunk.end
       }
     }
     return (found, read)
   }
 
-  @Test(arguments: seeds()) func `nothing is passed over that has it`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `a read by key skips no matching record`(seed: UInt64) throws {
     var random = Random(seed: seed)
     var bench = try StoreBench.opened()
     var keys: [String?] = []
-    for life in 1...3 {
+    for epoch in 1...3 {
       let owner = Confined(
-        try bench.owner(1, epoch: UInt64(life)), to: bench.executor(of: 1))
+        try bench.owner(1, epoch: UInt64(epoch)), to: bench.executor(of: 1))
       for _ in 0..<60 {
         keys += append(bench, owner, &random)
         if random.below(12) == 0 { bench.makeCheckpoint() }
@@ -91,21 +92,21 @@ import Wire
       for key in Self.keys {
         let wanted = keys.indices.filter { keys[$0] == key }.map { Offset(UInt64($0)) }
         let (found, _) = try find(key, bench, tail: Offset(UInt64(keys.count)))
-        #expect(found == wanted, "\(key) in life \(life)")
+        #expect(found == wanted, "\(key) in epoch \(epoch)")
       }
       bench = bench.crashed()
       try bench.open()
     }
   }
 
-  @Test func `what cannot hold it is not read`() throws {
+  @Test func `runs that cannot contain the key are not read`() throws {
     let bench = try StoreBench.opened()
     let owner = Confined(try bench.owner(1), to: bench.executor(of: 1))
     var random = Random(seed: 3)
     var count = 0
     while count < 400 { count += append(bench, owner, &random).count }
     bench.makeCheckpoint()
-    let (found, read) = try find("nobody has this key", bench, tail: Offset(UInt64(count)))
+    let (found, read) = try find("absent key", bench, tail: Offset(UInt64(count)))
     #expect(found.isEmpty && read < count / 10, "\(read) of \(count)")
   }
 }

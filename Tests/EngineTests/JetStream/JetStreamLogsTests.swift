@@ -7,17 +7,17 @@ import Testing
 import Wire
 
 extension ReplicatedLogs {
-  typealias Answer<Value> = Result<Value, ReplicatedLogError>
+  typealias Response<Value> = Result<Value, ReplicatedLogError>
 
-  func create(_ log: ReplicatedLogName, _ settings: ReplicatedLogSettings) async -> Answer<Void> {
-    await answer { self.create(log, settings, on: $0, reply: $1) }
+  func create(_ log: ReplicatedLogName, _ settings: ReplicatedLogSettings) async -> Response<Void> {
+    await response { self.create(log, settings, on: $0, reply: $1) }
   }
 
   func append(
     _ text: String, to subject: String, of log: ReplicatedLogName,
     if expectation: AppendExpectation = .anything, id: String, isRemoval: Bool = false
-  ) async -> Answer<UInt64> {
-    await answer {
+  ) async -> Response<UInt64> {
+    await response {
       self.append(
         [ByteBuffer(string: text)], to: subject, of: log, if: expectation, messageID: id,
         isRemoval: isRemoval, on: $0, reply: $1)
@@ -26,43 +26,45 @@ extension ReplicatedLogs {
 
   func read(
     _ log: ReplicatedLogName, subject: String? = nil, from sequence: UInt64, bytesMax: Int = 1 << 20
-  ) async -> Answer<[LoggedMessage]> {
-    await answer {
+  ) async -> Response<[LoggedMessage]> {
+    await response {
       self.read(log, subject: subject, from: sequence, bytesMax: bytesMax, on: $0, reply: $1)
     }
   }
 
   /// Retries unknown outcomes for a minute, because on a busy machine even healthy servers can lack a leader.
-  private func answer<Value: Sendable>(
+  private func response<Value: Sendable>(
     _ ask: (any Executor, @escaping Reply<Value>) -> Void
-  ) async -> Answer<Value> {
+  ) async -> Response<Value> {
     let start = ContinuousClock.now
     while true {
-      let answer = await withCheckedContinuation { done in
-        ask(AnyPlace.one) { done.resume(returning: $0) }
+      let response = await withCheckedContinuation { done in
+        ask(SharedExecutor.one) { done.resume(returning: $0) }
       }
-      guard case .failure(.undecided) = answer, .now - start < .seconds(60) else { return answer }
+      guard case .failure(.undecided) = response, .now - start < .seconds(60) else {
+        return response
+      }
     }
   }
 
-  func last(_ log: ReplicatedLogName, subject: String) async -> Answer<LoggedMessage?> {
-    await answer { self.last(log, subject: subject, on: $0, reply: $1) }
+  func last(_ log: ReplicatedLogName, subject: String) async -> Response<LoggedMessage?> {
+    await response { self.last(log, subject: subject, on: $0, reply: $1) }
   }
   func purge(_ log: ReplicatedLogName, subject: String? = nil, below sequence: UInt64) async
-    -> Answer<Void>
+    -> Response<Void>
   {
-    await answer { self.purge(log, subject: subject, below: sequence, on: $0, reply: $1) }
+    await response { self.purge(log, subject: subject, below: sequence, on: $0, reply: $1) }
   }
-  func remove(_ log: ReplicatedLogName) async -> Answer<Void> {
-    await answer { self.remove(log, on: $0, reply: $1) }
+  func remove(_ log: ReplicatedLogName) async -> Response<Void> {
+    await response { self.remove(log, on: $0, reply: $1) }
   }
-  func names(prefix: String) async -> Answer<[ReplicatedLogName]> {
-    await answer { self.names(prefix: prefix, on: $0, reply: $1) }
+  func names(prefix: String) async -> Response<[ReplicatedLogName]> {
+    await response { self.names(prefix: prefix, on: $0, reply: $1) }
   }
 }
 
 /// A shared executor for tests whose replies may arrive on any thread.
-enum AnyPlace {
+enum SharedExecutor {
   static let one = ThreadExecutor(name: "answers")
 }
 
@@ -70,7 +72,7 @@ enum AnyPlace {
   private let log = ReplicatedLogName("log")
 
   private func withLogs(_ name: String, _ body: (JetStreamLogs) async throws -> Void) async throws {
-    let logs = try await NatsPlace.cluster().logs(name)
+    let logs = try await SuiteNatsCluster.cluster().logs(name)
     defer { logs.close() }
     try await logs.create(log, ReplicatedLogSettings(subjects: ["log.>"])).get()
     try await body(logs)
@@ -78,10 +80,10 @@ enum AnyPlace {
 
   @Test func `messages are numbered in order and read back`() async throws {
     try await withLogs("order") { logs in
-      for place in 1...20 as ClosedRange<UInt64> {
+      for index in 1...20 as ClosedRange<UInt64> {
         let number = await logs.append(
-          "\(place)", to: "log.\(place % 3)", of: log, if: .last(place - 1), id: "\(place)")
-        #expect(number == .success(place))
+          "\(index)", to: "log.\(index % 3)", of: log, if: .last(index - 1), id: "\(index)")
+        #expect(number == .success(index))
       }
       let all = try await complete(logs, count: 20)
       #expect(all.map(\.sequence) == Array(1...20))
@@ -105,7 +107,7 @@ enum AnyPlace {
     }
   }
 
-  @Test func `what is expected is held against the log`() async throws {
+  @Test func `append preconditions are enforced`() async throws {
     try await withLogs("fence") { logs in
       #expect(await logs.append("a", to: "log.a", of: log, if: .last(0), id: "1") == .success(1))
       #expect(
@@ -125,12 +127,12 @@ enum AnyPlace {
     }
   }
 
-  @Test func `the last of a subject, removals and purges`() async throws {
+  @Test func `reading the last message of a subject, tombstones and purges`() async throws {
     try await withLogs("last") { logs in
       #expect(try await logs.last(log, subject: "log.a").get() == nil)
-      for place in 1...6 {
+      for index in 1...6 {
         _ = try await logs.append(
-          "\(place)", to: "log.\(place % 2)", of: log, id: "\(place)", isRemoval: place == 6
+          "\(index)", to: "log.\(index % 2)", of: log, id: "\(index)", isRemoval: index == 6
         ).get()
       }
       let last = try #require(try await logs.last(log, subject: "log.0").get())
@@ -144,7 +146,7 @@ enum AnyPlace {
     }
   }
 
-  @Test func `logs are made, listed and removed`() async throws {
+  @Test func `logs can be created, listed and removed`() async throws {
     try await withLogs("names") { logs in
       let other = ReplicatedLogName("other")
       #expect(await logs.append("x", to: "other", of: other, id: "1") == .failure(.noLog))
@@ -169,28 +171,30 @@ enum AnyPlace {
       guard
         case .failure(.refused) = await logs.append(large + large, to: "log.a", of: log, id: "3")
       else {
-        Issue.record("14 MiB were taken")
+        Issue.record("14 MiB were accepted")
         return
       }
     }
   }
 
-  @Test func `a watch tells the last of each subject, then everything`() async throws {
+  @Test func `a watch delivers the last message of each subject and then all new ones`()
+    async throws
+  {
     try await withLogs("watch") { logs in
-      for place in 1...5 {
-        _ = try await logs.append("\(place)", to: "log.\(place % 2)", of: log, id: "\(place)").get()
+      for index in 1...5 {
+        _ = try await logs.append("\(index)", to: "log.\(index % 2)", of: log, id: "\(index)").get()
       }
       let (messages, heard) = AsyncStream.makeStream(of: LoggedMessage.self)
-      logs.watch(log, on: AnyPlace.one) { heard.yield($0) }
+      logs.watch(log, on: SharedExecutor.one) { heard.yield($0) }
       var numbers = messages.map(\.sequence).makeAsyncIterator()
       #expect(await numbers.next() == 4)
       #expect(await numbers.next() == 5)
       await withTaskGroup { group in
-        for place in 6...2500 {
-          group.addTask { _ = await logs.append("", to: "log.0", of: log, id: "\(place)") }
+        for index in 6...2500 {
+          group.addTask { _ = await logs.append("", to: "log.0", of: log, id: "\(index)") }
         }
       }
-      for place in 6...2500 as ClosedRange<UInt64> { #expect(await numbers.next() == place) }
+      for index in 6...2500 as ClosedRange<UInt64> { #expect(await numbers.next() == index) }
     }
   }
 }

@@ -7,9 +7,9 @@ import Wire
 
 /// A catalog with a unique name on the suite's NATS cluster.
 final class JetStreamMetaFixture: MetaStoreFixture {
-  private static let made = Atomic<UInt64>(0)
+  private static let count = Atomic<UInt64>(0)
   private let cluster: NatsCluster
-  private let number = JetStreamMetaFixture.made.add(1, ordering: .relaxed).newValue
+  private let number = JetStreamMetaFixture.count.add(1, ordering: .relaxed).newValue
   private struct Opened {
     var store: any MetaStore
     var logs: JetStreamLogs
@@ -17,13 +17,13 @@ final class JetStreamMetaFixture: MetaStoreFixture {
   }
   private let opened = Mutex<[Opened]>([])
 
-  init() async throws { cluster = try await NatsPlace.cluster() }
+  init() async throws { cluster = try await SuiteNatsCluster.cluster() }
   init(_ cluster: NatsCluster) { self.cluster = cluster }
 
   func open() async throws -> any MetaStore {
     let logs = try await cluster.logs("meta-\(number)")
     let thread = ThreadExecutor(name: "catalog")
-    let seed = JetStreamMetaFixture.made.add(1, ordering: .relaxed).newValue
+    let seed = JetStreamMetaFixture.count.add(1, ordering: .relaxed).newValue
     let store = try await withCheckedContinuation { done in
       JetStreamMeta.open(logs, on: thread, random: Random(seed: seed)) {
         done.resume(returning: $0)
@@ -44,7 +44,7 @@ final class JetStreamMetaFixture: MetaStoreFixture {
 }
 
 @Suite(.needsNats, .nats) struct JetStreamMetaTests {
-  @Test func `what one node was told is done, every other sees`() async throws {
+  @Test func `a change acknowledged to one node is visible to all others`() async throws {
     let fixture = try await JetStreamMetaFixture()
     let one = try await fixture.open()
     let other = try await fixture.open()
@@ -60,7 +60,7 @@ final class JetStreamMetaFixture: MetaStoreFixture {
     await fixture.close(other)
   }
 
-  @Test func `a watch tells what others change, in order`() async throws {
+  @Test func `a watch delivers other nodes' changes in order`() async throws {
     let fixture = try await JetStreamMetaFixture()
     let one = try await fixture.open()
     let other = try await fixture.open()
@@ -89,13 +89,13 @@ final class JetStreamMetaFixture: MetaStoreFixture {
     var undecided = 0
     // Each server, including the leader, fails and recovers in turn. On a busy machine the failures can overlap, so
     // that there is no quorum for a while.
-    for place in 0..<3 {
+    for index in 0..<3 {
       undecided += try await Self.addTwenty(in: store)
-      cluster.signal(place, signal)
+      cluster.signal(index, signal)
       undecided += try await Self.addTwenty(in: store)
-      if signal == SIGKILL { await cluster.start(place) } else { cluster.signal(place, SIGCONT) }
+      if signal == SIGKILL { await cluster.start(index) } else { cluster.signal(index, SIGCONT) }
     }
-    let sum = try #require(try await Self.patiently { try await store.text("b", "sum") })
+    let sum = try #require(try await Self.retrying { try await store.text("b", "sum") })
     #expect((120...120 + undecided).contains(try #require(Int(sum))))
     let another = try await fixture.open()
     #expect(try another.list("b").map { String(decoding: $0.value, as: UTF8.self) } == [sum])
@@ -107,7 +107,7 @@ final class JetStreamMetaFixture: MetaStoreFixture {
   private static func addTwenty(in store: any MetaStore) async throws -> Int {
     var undecided = 0
     for _ in 0..<20 {
-      try await patiently {
+      try await retrying {
         do {
           try await store.addOne(to: "sum")
         } catch MetaError.undecided(let reason) {
@@ -120,7 +120,7 @@ final class JetStreamMetaFixture: MetaStoreFixture {
   }
 
   /// Retries for a minute, because there is no leader for a while after a failure.
-  private static func patiently<Value>(_ ask: () async throws -> Value) async throws -> Value {
+  private static func retrying<Value>(_ ask: () async throws -> Value) async throws -> Value {
     let start = ContinuousClock.now
     while true {
       do { return try await ask() } catch is MetaError where .now - start < .seconds(60) {}

@@ -5,7 +5,7 @@ import Testing
 import Wire
 
 @Suite(.needsNats) struct JetStreamStartTests {
-  private func refusal(
+  private func startupError(
     _ options: NatsCluster.Options, _ change: (inout JetStreamSettings) -> Void = { _ in }
   ) async -> String {
     let cluster = await NatsCluster(options)
@@ -14,44 +14,44 @@ import Wire
     settings.replicas = 1
     change(&settings)
     // These errors are transient, because the server may be starting or busy.
-    var passing = ["Cannot connect", "not ready", "lost during startup", "no response"]
-    if options.lendsQuestion { passing.append("import it into this account") }
+    var transient = ["Cannot connect", "not ready", "lost during startup", "no response"]
+    if options.exportsSyncService { transient.append("import it into this account") }
     for _ in 0..<20 {
       do {
         try await cluster.connect(settings, maxWait: .seconds(10)).close()
         return "started"
       } catch {
         let reason = "\(error)"
-        if !passing.contains(where: reason.contains) { return reason }
+        if !transient.contains(where: reason.contains) { return reason }
       }
     }
-    return "no answer"
+    return "no reply"
   }
 
-  @Test func `servers that do not sync are refused, unless that is allowed`() async {
+  @Test func `servers that do not sync are rejected unless that is allowed`() async {
     var options = NatsCluster.Options(servers: 1)
-    #expect(await refusal(options) == "started")
+    #expect(await startupError(options) == "started")
     options.jetStream = ""
-    #expect(await refusal(options).contains("sync_interval: always"))
-    #expect(await refusal(options) { $0.allowsUnsynced = true } == "started")
-    options.lendsQuestion = false
-    let reason = await refusal(options)
+    #expect(await startupError(options).contains("sync_interval: always"))
+    #expect(await startupError(options) { $0.allowsUnsynced = true } == "started")
+    options.exportsSyncService = false
+    let reason = await startupError(options)
     #expect(reason.contains("import it into this account"))
   }
 
-  @Test func `what else is wrong is said with its remedy`() async {
+  @Test func `other startup errors suggest a fix`() async {
     var small = NatsCluster.Options(servers: 1)
     small.top = ""
-    #expect(await refusal(small).contains("max_payload: 8MB"))
+    #expect(await startupError(small).contains("max_payload: 8MB"))
     var without = NatsCluster.Options(servers: 1)
     without.account = "jetstream: disabled"
-    #expect(await refusal(without).contains("JetStream is not enabled"))
+    #expect(await startupError(without).contains("JetStream is not enabled"))
     let one = NatsCluster.Options(servers: 1)
-    #expect(await refusal(one) { $0.replicas = 3 }.contains("configure fewer replicas"))
-    #expect(await refusal(one) { $0.name = "a_b" }.contains("The cluster name"))
+    #expect(await startupError(one) { $0.replicas = 3 }.contains("configure fewer replicas"))
+    #expect(await startupError(one) { $0.name = "a_b" }.contains("The cluster name"))
   }
 
-  @Test func `a log has every acknowledged message once, whichever server dies`() async throws {
+  @Test func `every acknowledged message is stored once, whichever server fails`() async throws {
     let cluster = await NatsCluster()
     defer { cluster.stop() }
     let logs = try await cluster.logs("faults")
@@ -61,17 +61,17 @@ import Wire
     var next: UInt64 = 1
     func append(_ count: Int) async throws {
       for _ in 0..<count {
-        let answer = await logs.append(
+        let response = await logs.append(
           "\(next)", to: "log", of: log, if: .last(next - 1), id: "\(next)")
-        try #require(answer == .success(next))
+        try #require(response == .success(next))
         next += 1
       }
     }
-    for place in 0..<3 {
+    for index in 0..<3 {
       try await append(30)
-      cluster.signal(place, SIGKILL)
+      cluster.signal(index, SIGKILL)
       try await append(30)
-      await cluster.start(place)
+      await cluster.start(index)
     }
     var messages: [LoggedMessage] = []
     while messages.count < 180 {

@@ -7,7 +7,7 @@ import Wire
 
 @Suite struct MetaClientTests {
   /// A change that a node attempted, and its result.
-  private struct Deed: Sendable {
+  private struct Attempt: Sendable {
     var node: Int
     var key: String
     /// Nil for a deletion.
@@ -15,21 +15,21 @@ import Wire
     var result: Result<Revision, MetaError>
   }
 
-  private final class Play: Sendable {
+  private final class Simulation: Sendable {
     let turns = Turns()
     let log: UnreliableLog
     let stores = Mutex<[Int: JetStreamMeta]>([:])
-    let deeds = Mutex<[Deed]>([])
+    let attempts = Mutex<[Attempt]>([])
     let random: Mutex<Random>
-    let places: [TurnExecutor]
+    let executors: [TurnExecutor]
 
     init(seed: UInt64) {
       let turns = turns
       log = UnreliableLog(seed: seed, on: turns.executor("server"))
       random = Mutex(Random(seed: seed &+ 1))
-      places = (0..<3).map { turns.executor("node \($0)") }
-      for (node, place) in places.enumerated() {
-        JetStreamMeta.open(log, on: place, random: Random(seed: seed &+ 100 &+ UInt64(node))) {
+      executors = (0..<3).map { turns.executor("node \($0)") }
+      for (node, executor) in executors.enumerated() {
+        JetStreamMeta.open(log, on: executor, random: Random(seed: seed &+ 100 &+ UInt64(node))) {
           if case .success(let store) = $0 { self.stores.withLock { $0[node] = store } }
         }
       }
@@ -42,27 +42,27 @@ import Wire
       let key = "k\(below(2))"
       let text = below(4) == 0 ? nil : "\(node) \(round)"
       let store = stores.withLock { $0[node]! }
-      let place = places[node]
+      let executor = executors[node]
       let before = log.last("meta.b.\(key)")?.sequence ?? 0
-      let givenUp = givenUpChanges(of: node, key)
-      store.get("b", key, on: place) { [self] got in
+      let timedOut = timedOutChanges(of: node, key)
+      store.get("b", key, on: executor) { [self] got in
         guard case .success(let record) = got else { return then() }
         let seen = record?.revision.rawValue ?? log.last("meta.b.\(key)")?.sequence ?? 0
         #expect(seen >= before, "an older value than one that was acknowledged")
         // The read has resolved all changes whose outcome was unknown when it began.
-        let landed = Set(log.history.map(\.text))
-        let lost = givenUp.filter { !landed.contains($0) }
-        hopeless.withLock { $0.formUnion(lost) }
+        let appended = Set(log.history.map(\.text))
+        let lost = timedOut.filter { !appended.contains($0) }
+        mustNotAppear.withLock { $0.formUnion(lost) }
         let condition = record.map { MetaCondition.at($0.revision) } ?? .absent
         let finish = { @Sendable (result: Result<Revision, MetaError>) in
-          let deed = Deed(node: node, key: key, text: text, result: result)
-          self.deeds.withLock { $0.append(deed) }
+          let attempt = Attempt(node: node, key: key, text: text, result: result)
+          self.attempts.withLock { $0.append(attempt) }
           then()
         }
         if let text {
-          store.put("b", key, Array(text.utf8), if: condition, on: place, reply: finish)
+          store.put("b", key, Array(text.utf8), if: condition, on: executor, reply: finish)
         } else {
-          store.delete("b", key, if: condition, on: place) {
+          store.delete("b", key, if: condition, on: executor) {
             finish($0.map { _ in Revision(0) })
           }
         }
@@ -70,56 +70,61 @@ import Wire
     }
 
     /// Values that must never be appended from now on.
-    let hopeless = Mutex<Set<String>>([])
+    let mustNotAppear = Mutex<Set<String>>([])
 
-    private func givenUpChanges(of node: Int, _ key: String) -> [String] {
-      deeds.withLock { deeds in
-        deeds.compactMap { deed in
-          guard deed.node == node, deed.key == key, case .failure(.undecided) = deed.result else {
+    private func timedOutChanges(of node: Int, _ key: String) -> [String] {
+      attempts.withLock { attempts in
+        attempts.compactMap { attempt in
+          guard attempt.node == node, attempt.key == key, case .failure(.undecided) = attempt.result
+          else {
             return nil
           }
-          return deed.text
+          return attempt.text
         }
       }
     }
 
-    func live(_ node: Int, rounds: Int) {
+    func run(_ node: Int, rounds: Int) {
       guard rounds > 0 else { return }
       act(node, rounds) { [self] in
-        _ = places[node].schedule(after: .milliseconds(below(3000))) {
-          self.live(node, rounds: rounds - 1)
+        _ = executors[node].schedule(after: .milliseconds(below(3000))) {
+          self.run(node, rounds: rounds - 1)
         }
       }
     }
   }
 
   @Test(arguments: seeds(40))
-  func `each is told the truth about its changes`(seed: UInt64) throws {
-    let play = Play(seed: seed)
-    play.turns.run()
-    play.turns.advance(by: .seconds(60))
-    try #require(play.stores.withLock { $0.count } == 3)
-    play.log.setFaults(inTen: seed % 2 == 0 ? 3 : 7)
-    for node in 0..<3 { play.turns.on(play.places[node]) { play.live(node, rounds: 30) } }
-    play.turns.advance(by: .seconds(3600))
-    let landed = Set(play.log.history.map(\.text))
-    let deeds = play.deeds.withLock { $0 }
-    #expect(deeds.count > 20)
-    for deed in deeds {
-      guard let text = deed.text else { continue }
-      switch deed.result {
+  func `every node receives the true outcome of its changes`(seed: UInt64) throws {
+    let simulation = Simulation(seed: seed)
+    simulation.turns.run()
+    simulation.turns.advance(by: .seconds(60))
+    try #require(simulation.stores.withLock { $0.count } == 3)
+    simulation.log.setFaults(inTen: seed % 2 == 0 ? 3 : 7)
+    for node in 0..<3 {
+      simulation.turns.on(simulation.executors[node]) { simulation.run(node, rounds: 30) }
+    }
+    simulation.turns.advance(by: .seconds(3600))
+    let appended = Set(simulation.log.history.map(\.text))
+    let attempts = simulation.attempts.withLock { $0 }
+    #expect(attempts.count > 20)
+    for attempt in attempts {
+      guard let text = attempt.text else { continue }
+      switch attempt.result {
       case .success(let revision):
-        #expect(play.log.history[Int(revision.rawValue) - 1].text == text)
+        #expect(simulation.log.history[Int(revision.rawValue) - 1].text == text)
       case .failure(.undecided): break
-      case .failure: #expect(!landed.contains(text), "\(deed)")
+      case .failure: #expect(!appended.contains(text), "\(attempt)")
       }
     }
-    #expect(play.hopeless.withLock { $0 }.isDisjoint(with: landed))
+    #expect(simulation.mustNotAppear.withLock { $0 }.isDisjoint(with: appended))
     // All nodes must converge on the same contents.
-    let known = try play.stores.withLock { stores in try (0..<3).map { try stores[$0]!.list("b") } }
+    let known = try simulation.stores.withLock { stores in
+      try (0..<3).map { try stores[$0]!.list("b") }
+    }
     #expect(known[0] == known[1] && known[1] == known[2])
     for key in ["k0", "k1"] {
-      let last = play.log.last("meta.b.\(key)").flatMap { $0.isRemoval ? nil : $0.sequence }
+      let last = simulation.log.last("meta.b.\(key)").flatMap { $0.isRemoval ? nil : $0.sequence }
       #expect(known[0].first { $0.key == key }?.revision.rawValue == last)
     }
   }

@@ -22,7 +22,7 @@ final class NatsCluster: Sendable {
     var jetStream = "sync_interval: always"
     var account = "jetstream: enabled"
     var top = "max_payload: 8MB"
-    var lendsQuestion = true
+    var exportsSyncService = true
   }
 
   private struct Server {
@@ -42,36 +42,37 @@ final class NatsCluster: Sendable {
     self.ports = Array(ports[..<count])
     let routes = ports[count...].map { "\"nats://127.0.0.1:\($0)\"" }.joined(separator: ", ")
     let export =
-      options.lendsQuestion ? "{service: \"\(Self.question)\", response_type: stream}" : ""
-    let lent =
-      options.lendsQuestion ? "{service: {account: SYS, subject: \"\(Self.question)\"}}" : ""
+      options.exportsSyncService ? "{service: \"\(Self.syncService)\", response_type: stream}" : ""
+    let grant =
+      options.exportsSyncService
+      ? "{service: {account: SYS, subject: \"\(Self.syncService)\"}}" : ""
     var servers: [Server] = []
-    for place in 0..<count {
+    for index in 0..<count {
       let text = """
-        server_name: n\(place)
-        listen: 127.0.0.1:\(ports[place])
+        server_name: n\(index)
+        listen: 127.0.0.1:\(ports[index])
         \(options.top)
-        jetstream { store_dir: "\(directory.path)/\(place)"
+        jetstream { store_dir: "\(directory.path)/\(index)"
         \(options.jetStream) }
         accounts {
           SYS { exports: [\(export)] }
-          M { users: [{user: millrace, password: secret}], \(options.account), imports: [\(lent)] }
+          M { users: [{user: millrace, password: secret}], \(options.account), imports: [\(grant)] }
         }
         system_account: SYS
         """
       let cluster = """
 
-        cluster { name: c, listen: 127.0.0.1:\(ports[count + place]), routes: [\(routes)] }
+        cluster { name: c, listen: 127.0.0.1:\(ports[count + index]), routes: [\(routes)] }
         """
-      let path = "\(directory.path)/\(place).conf"
+      let path = "\(directory.path)/\(index).conf"
       Self.write(count > 1 ? text + cluster : text, to: path)
       servers.append(Server(configuration: path))
     }
     self.servers = Mutex(servers)
-    for place in 0..<count { await start(place) }
+    for index in 0..<count { await start(index) }
   }
 
-  private static let question = "$SYS.REQ.SERVER.PING.JSZ"
+  private static let syncService = "$SYS.REQ.SERVER.PING.JSZ"
 
   var address: NatsAddress {
     var address = NatsAddress(servers: ports.map { "nats://127.0.0.1:\($0)" })
@@ -96,30 +97,30 @@ final class NatsCluster: Sendable {
     }.get()
   }
 
-  func start(_ place: Int) async {
-    let configuration = servers.withLock { $0[place].configuration }
+  func start(_ index: Int) async {
+    let configuration = servers.withLock { $0[index].configuration }
     let process = await onThread {
       Self.spawn([
         "/usr/bin/setpriv", "--pdeathsig", "KILL", Self.program!, "-c", configuration, "-l",
         configuration + ".log",
       ])
     }
-    servers.withLock { $0[place].process = process }
+    servers.withLock { $0[index].process = process }
   }
 
   /// Sends a signal to one server, and reaps the process after SIGKILL.
-  func signal(_ place: Int, _ number: CInt) {
+  func signal(_ index: Int, _ number: CInt) {
     servers.withLock { servers in
-      guard let process = servers[place].process else { return }
+      guard let process = servers[index].process else { return }
       kill(process, number)
       guard number == SIGKILL else { return }
       waitpid(process, nil, 0)
-      servers[place].process = nil
+      servers[index].process = nil
     }
   }
 
   func stop() {
-    for place in ports.indices { signal(place, SIGKILL) }
+    for index in ports.indices { signal(index, SIGKILL) }
     thread.stop()
   }
 
@@ -127,8 +128,8 @@ final class NatsCluster: Sendable {
     await withCheckedContinuation { done in thread.execute { done.resume(returning: body()) } }
   }
 
-  private static func spawn(_ words: [String]) -> pid_t {
-    var arguments: [UnsafeMutablePointer<CChar>?] = words.map { strdup($0) }
+  private static func spawn(_ command: [String]) -> pid_t {
+    var arguments: [UnsafeMutablePointer<CChar>?] = command.map { strdup($0) }
     defer { for argument in arguments { free(argument) } }
     arguments.append(nil)
     // The child must not inherit other suites' sockets, because it would keep their connections open.
@@ -137,8 +138,8 @@ final class NatsCluster: Sendable {
     defer { posix_spawn_file_actions_destroy(&actions) }
     millrace_close_from(&actions, 3)
     var process = pid_t()
-    let failure = posix_spawn(&process, words[0], &actions, nil, arguments, environ)
-    precondition(failure == 0, "\(words[0]): errno \(failure)")
+    let failure = posix_spawn(&process, command[0], &actions, nil, arguments, environ)
+    precondition(failure == 0, "\(command[0]): errno \(failure)")
     return process
   }
 
@@ -155,9 +156,9 @@ struct NatsTrait: SuiteTrait, TestScoping {
   func provideScope(
     for test: Test, testCase: Test.Case?, performing function: @Sendable () async throws -> Void
   ) async throws {
-    let place = NatsPlace()
-    defer { place.stop() }
-    try await NatsPlace.$current.withValue(place) { try await function() }
+    let suite = SuiteNatsCluster()
+    defer { suite.stop() }
+    try await SuiteNatsCluster.$current.withValue(suite) { try await function() }
   }
 }
 
@@ -185,20 +186,20 @@ struct MissingNatsServer: Error, CustomStringConvertible {
   }
 }
 
-final class NatsPlace: Sendable {
-  @TaskLocal static var current: NatsPlace?
+final class SuiteNatsCluster: Sendable {
+  @TaskLocal static var current: SuiteNatsCluster?
   private let starting = Mutex<Task<NatsCluster, Never>?>(nil)
   private let started = Mutex<NatsCluster?>(nil)
 
   /// Returns the current suite's cluster.
   static func cluster() async throws -> NatsCluster {
     try MissingNatsServer.check()
-    let place = try #require(current)
-    let task = place.starting.withLock { starting in
+    let suite = try #require(current)
+    let task = suite.starting.withLock { starting in
       if let starting { return starting }
       let task = Task {
         let cluster = await NatsCluster()
-        place.started.withLock { $0 = cluster }
+        suite.started.withLock { $0 = cluster }
         return cluster
       }
       starting = task

@@ -7,10 +7,10 @@ import Wire
 
 @Suite struct ReplicatedLogTests {
   @Test(arguments: seeds())
-  func `no owner loses or doubles what was acknowledged, whoever takes over`(group: UInt64) {
+  func `takeovers neither lose nor duplicate acknowledged records`(group: UInt64) {
     var acknowledged = 0
     for seed in (group * 5)..<(group * 5 + 5) {
-      let play = ClusterPlay(seed: seed)
+      let play = TakeoverSimulation(seed: seed)
       play.run(steps: 400)
       #expect(play.violation == nil, "seed \(seed)")
       acknowledged += play.acknowledgedCount
@@ -21,7 +21,7 @@ import Wire
   @Test(arguments: isLong ? LogSabotage.allCases : [.noExpectation])
   func `a planted bug is found`(sabotage: LogSabotage) {
     let found = (0..<100 as Range<UInt64>).contains { seed in
-      let play = ClusterPlay(seed: seed, sabotage: sabotage)
+      let play = TakeoverSimulation(seed: seed, sabotage: sabotage)
       play.run(steps: 400)
       return play.violation != nil
     }

@@ -20,18 +20,18 @@ final class UnreliableLog: ReplicatedLogs {
   }
   private let state: Mutex<State>
   /// The executor of the simulated server.
-  private let place: any Executor
+  private let serverExecutor: any Executor
 
-  init(seed: UInt64, on place: any Executor) {
+  init(seed: UInt64, on serverExecutor: any Executor) {
     state = Mutex(State(random: Random(seed: seed)))
-    self.place = place
+    self.serverExecutor = serverExecutor
   }
 
   var history: [LoggedMessage] { state.withLock { $0.history } }
   func last(_ subject: String) -> LoggedMessage? { history.last { $0.subject == subject } }
   func setFaults(inTen faults: Int) { state.withLock { $0.faults = faults } }
 
-  private func some(_ milliseconds: Int) -> Duration {
+  private func randomDelay(_ milliseconds: Int) -> Duration {
     .milliseconds(state.withLock { $0.random.below(milliseconds) + 1 })
   }
 
@@ -48,22 +48,22 @@ final class UnreliableLog: ReplicatedLogs {
       (state.random.below(10) < state.faults, state.random.below(3))
     }
     guard isFaulty else {
-      place.schedule(after: some(5)) { [self] in
-        let result = take(message, if: expectation)
-        executor.schedule(after: some(5)) { reply(result) }
+      serverExecutor.schedule(after: randomDelay(5)) { [self] in
+        let result = store(message, if: expectation)
+        executor.schedule(after: randomDelay(5)) { reply(result) }
       }
       return
     }
     // The message is lost, or is appended without a response, or is appended long after the timeout.
     if kind > 0 {
-      place.schedule(after: some(kind == 1 ? 5 : 40_000)) { [self] in
-        _ = take(message, if: expectation)
+      serverExecutor.schedule(after: randomDelay(kind == 1 ? 5 : 40_000)) { [self] in
+        _ = store(message, if: expectation)
       }
     }
-    executor.schedule(after: .seconds(5)) { reply(.failure(.undecided("no answer"))) }
+    executor.schedule(after: .seconds(5)) { reply(.failure(.undecided("no reply"))) }
   }
 
-  private func take(_ message: LoggedMessage, if expectation: AppendExpectation)
+  private func store(_ message: LoggedMessage, if expectation: AppendExpectation)
     -> Result<UInt64, ReplicatedLogError>
   {
     let result: Result<UInt64, ReplicatedLogError> = state.withLock { state in
@@ -79,13 +79,13 @@ final class UnreliableLog: ReplicatedLogs {
       state.history.append(message)
       return .success(message.sequence)
     }
-    for watcher in state.withLock({ $0.watchers.indices }) { tell(watcher) }
+    for watcher in state.withLock({ $0.watchers.indices }) { deliver(watcher) }
     return result
   }
 
   /// Delivers new messages to a watcher, except those that have been compacted away.
-  private func tell(_ watcher: Int) {
-    place.schedule(after: some(20)) { [self] in
+  private func deliver(_ watcher: Int) {
+    serverExecutor.schedule(after: randomDelay(20)) { [self] in
       state.withLock { state in
         let new = state.history[Int(state.watchers[watcher].next - 1)...]
         state.watchers[watcher].next = UInt64(state.history.count) + 1
@@ -107,7 +107,7 @@ final class UnreliableLog: ReplicatedLogs {
       state.watchers.append(Watcher(executor: executor, receive: receive))
       return state.watchers.count - 1
     }
-    tell(watcher)
+    deliver(watcher)
   }
 
   func create(

@@ -73,23 +73,23 @@ final class MemoryMeta: MetaStore {
     }
     switch fate {
     case nil:
-      let result = make(bucket, key, condition, value)
+      let result = apply(bucket, key, condition, value)
       executor.execute { reply(result) }
     case .fails: executor.execute { reply(.failure(.failed("planned"))) }
     case .isUndecided(let kept):
-      if kept { _ = make(bucket, key, condition, value) }
+      if kept { _ = apply(bucket, key, condition, value) }
       executor.execute { reply(.failure(.undecided("planned"))) }
     case .isHeld:
       state.withLock { state in
         state.held.append { [self] in
-          let result = make(bucket, key, condition, value)
+          let result = apply(bucket, key, condition, value)
           executor.execute { reply(result) }
         }
       }
     }
   }
 
-  private func make(
+  private func apply(
     _ bucket: String, _ key: String, _ condition: MetaCondition, _ value: [UInt8]?
   ) -> Result<Revision, MetaError> {
     state.withLock { state in

@@ -28,11 +28,11 @@ final class StoreBench {
   private let checkpoints: Checkpoints
   private var laneExecutors: [TurnExecutor] = []
   private(set) var store: EmbeddedStore!
-  private let told = Told()
+  private let events = EventLog()
   /// The checkpoint events that the store has reported since this property was last read.
-  var news: [CheckpointNews] { told.take() }
+  var news: [CheckpointNews] { events.take() }
 
-  private final class Told: Sendable {
+  private final class EventLog: Sendable {
     private let news = Mutex<[CheckpointNews]>([])
     func add(_ one: CheckpointNews) { news.withLock { $0.append(one) } }
     func take() -> [CheckpointNews] {
@@ -56,10 +56,10 @@ final class StoreBench {
     }
 
     func copy() -> Checkpoints {
-      let twin = Checkpoints()
+      let duplicate = Checkpoints()
       let copies = lanes.withLock { $0.mapValues { $0.copy() } }
-      twin.lanes.withLock { $0 = copies }
-      return twin
+      duplicate.lanes.withLock { $0 = copies }
+      return duplicate
     }
   }
 
@@ -91,7 +91,7 @@ final class StoreBench {
       time: turns.time,
       checkpoints: { [checkpoints] lane throws(MetaError) in checkpoints.of(lane) },
       liveShards: liveShards,
-      news: { [told] in if case .checkpoints(let news) = $0 { told.add(news) } })
+      news: { [events] in if case .checkpoints(let news) = $0 { events.add(news) } })
     turns.run()
   }
 
@@ -132,42 +132,42 @@ final class StoreBench {
   /// Appends one frame and runs until its outcome is known. Returns the error, or nil on success.
   @discardableResult
   func append(_ owner: Owner, _ values: [String], extras: FrameExtras = .none) -> LogError? {
-    let answer = Box<LogError?>()
+    let result = Box<LogError?>()
     turns.on(executor(of: owner.shard.rawValue)) {
-      owner.append(values, extras: extras, at: turns.time.now) { answer.set($0) }
+      owner.append(values, extras: extras, at: turns.time.now) { result.set($0) }
     }
-    guard let fate = answer.value else { return .device("it was not answered") }
-    return fate
+    guard let outcome = result.value else { return .device("no reply") }
+    return outcome
   }
 
   /// Appends a frame that already has its offsets.
   @discardableResult
   func append(_ owner: Owner, _ frame: Frame) -> LogError? {
-    let answer = Box<LogError?>()
-    turns.on(executor(of: owner.shard.rawValue)) { owner.append(frame) { answer.set($0) } }
-    guard let fate = answer.value else { return .device("it was not answered") }
-    return fate
+    let result = Box<LogError?>()
+    turns.on(executor(of: owner.shard.rawValue)) { owner.append(frame) { result.set($0) } }
+    guard let outcome = result.value else { return .device("no reply") }
+    return outcome
   }
 
   @discardableResult
   func trim(_ owner: Owner, before: UInt64) -> LogError? {
-    let answer = Box<LogError?>()
+    let result = Box<LogError?>()
     turns.on(executor(of: owner.shard.rawValue)) {
-      owner.trim(before: Offset(before)) { answer.set($0) }
+      owner.trim(before: Offset(before)) { result.set($0) }
     }
-    guard let fate = answer.value else { return .device("it was not answered") }
-    return fate
+    guard let outcome = result.value else { return .device("no reply") }
+    return outcome
   }
 
   func read(_ shard: UInt64, from: UInt64, bytesMax: Int = 1 << 20) -> ReadOutcome {
-    let answer = Box<ReadOutcome>()
+    let result = Box<ReadOutcome>()
     let executor = executor(of: shard)
     turns.on(executor) {
       store.read(ShardID(shard), from: Offset(from), bytesMax: bytesMax, on: executor) {
-        answer.set($0)
+        result.set($0)
       }
     }
-    return answer.value ?? .failed(.device("it was not answered"))
+    return result.value ?? .failed(.device("no reply"))
   }
 
   /// Reads all values from `from` to the tail. If a read fails, the last element describes the failure.

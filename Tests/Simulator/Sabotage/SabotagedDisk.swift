@@ -106,7 +106,7 @@ private final class SabotagedFile: DiskFile {
     var position = 0
     var sequence = first.sequence
     while let group = GroupHeader(in: file, at: position, lane: lane, salt: salt),
-      group.flaw(in: file, at: position, block: block) == nil
+      group.defect(in: file, at: position, block: block) == nil
     {
       if group.generation != first.generation || group.sequence != sequence {
         let payload = file.getSlice(

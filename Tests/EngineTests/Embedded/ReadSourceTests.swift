@@ -4,7 +4,7 @@ import Samples
 import Testing
 import Wire
 
-@Suite struct ReadingTwinTests {
+@Suite struct ReadSourceTests {
   private func filled(_ frames: [SampleFrame], cacheBytes: Int) throws -> StoreBench {
     let bench = StoreBench()
     try bench.open { options in
@@ -19,20 +19,20 @@ import Wire
 
   /// Reads at random offsets, and checks that `source` served every read.
   private func check(
-    _ bench: StoreBench, _ frames: [SampleFrame], from place: String, _ random: inout Random
+    _ bench: StoreBench, _ frames: [SampleFrame], from source: String, _ random: inout Random
   ) throws {
-    func answered() throws -> Double {
-      let name = "millrace_store_reads_from_\(place)_total"
+    func served() throws -> Double {
+      let name = "millrace_store_reads_from_\(source)_total"
       return try #require(bench.store.metrics.first { $0.name == name }).value
     }
-    let before = try answered()
+    let before = try served()
     for _ in 0..<20 {
       let read = SampleRead(of: frames, &random)
       read.check(bench.read(1, from: read.offset.rawValue, bytesMax: read.bytesMax))
     }
-    #expect(try answered() == before + 20, "from \(place)")
+    #expect(try served() == before + 20, "from \(source)")
     let values = frames.flatMap(\.samples).map { String(decoding: $0.value, as: UTF8.self) }
-    #expect(bench.values(1) == values, "from \(place)")
+    #expect(bench.values(1) == values, "from \(source)")
   }
 
   @Test(arguments: seeds(8)) func `frames are the same from memory, the log and segments`(

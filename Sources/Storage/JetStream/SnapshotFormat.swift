@@ -3,7 +3,7 @@ import NIOCore
 import Wire
 
 /// One message of a state snapshot.
-package struct StatePart: Sendable {
+package struct SnapshotPart: Sendable {
   /// "MRS1" read as a little-endian integer.
   static let magic: UInt32 = 0x3153_524d
   package static let headerBytes = 48
@@ -18,10 +18,10 @@ package struct StatePart: Sendable {
   var number: Int
   var count: Int
   /// Whether the writer is releasing the shard and writes nothing after this snapshot.
-  var isFarewell = false
+  var isFinal = false
   var bytes: ByteBuffer
 
-  private static let farewell: UInt32 = 1 << 31
+  private static let finalFlag: UInt32 = 1 << 31
 
   var isLast: Bool { number == count - 1 }
 
@@ -34,7 +34,7 @@ package struct StatePart: Sendable {
     buffer.writeInteger(previous, endianness: .little)
     buffer.writeInteger(first, endianness: .little)
     buffer.writeInteger(UInt32(number), endianness: .little)
-    buffer.writeInteger(UInt32(count) | (isFarewell ? Self.farewell : 0), endianness: .little)
+    buffer.writeInteger(UInt32(count) | (isFinal ? Self.finalFlag : 0), endianness: .little)
     buffer.writeImmutableBuffer(bytes)
     buffer.setInteger(Self.checksum(buffer), at: 4, endianness: .little)
     return buffer
@@ -46,7 +46,7 @@ package struct StatePart: Sendable {
 
   package init(
     shard: ShardID, epoch: Epoch, previous: UInt64, first: UInt64, number: Int, count: Int,
-    isFarewell: Bool = false, bytes: ByteBuffer
+    isFinal: Bool = false, bytes: ByteBuffer
   ) {
     self.shard = shard
     self.epoch = epoch
@@ -54,36 +54,36 @@ package struct StatePart: Sendable {
     self.first = first
     self.number = number
     self.count = count
-    self.isFarewell = isFarewell
+    self.isFinal = isFinal
     self.bytes = bytes
   }
 
   package init(reading message: ByteBuffer) throws(FormatFault) {
-    var rest = message
-    guard rest.readableBytes >= Self.headerBytes,
-      rest.readInteger(endianness: .little, as: UInt32.self) == Self.magic,
-      rest.readInteger(endianness: .little, as: UInt32.self) == Self.checksum(message),
-      let shard = rest.readInteger(endianness: .little, as: UInt64.self),
-      let epoch = rest.readInteger(endianness: .little, as: UInt64.self),
-      let previous = rest.readInteger(endianness: .little, as: UInt64.self),
-      let first = rest.readInteger(endianness: .little, as: UInt64.self),
-      let number = rest.readInteger(endianness: .little, as: UInt32.self),
-      let word = rest.readInteger(endianness: .little, as: UInt32.self),
-      case let count = word & ~Self.farewell, number < count, (number == 0) == (first == 0)
+    var remaining = message
+    guard remaining.readableBytes >= Self.headerBytes,
+      remaining.readInteger(endianness: .little, as: UInt32.self) == Self.magic,
+      remaining.readInteger(endianness: .little, as: UInt32.self) == Self.checksum(message),
+      let shard = remaining.readInteger(endianness: .little, as: UInt64.self),
+      let epoch = remaining.readInteger(endianness: .little, as: UInt64.self),
+      let previous = remaining.readInteger(endianness: .little, as: UInt64.self),
+      let first = remaining.readInteger(endianness: .little, as: UInt64.self),
+      let number = remaining.readInteger(endianness: .little, as: UInt32.self),
+      let word = remaining.readInteger(endianness: .little, as: UInt32.self),
+      case let count = word & ~Self.finalFlag, number < count, (number == 0) == (first == 0)
     else { throw FormatFault(position: 0, what: "invalid state snapshot part") }
     self.init(
       shard: ShardID(shard), epoch: Epoch(epoch), previous: previous, first: first,
-      number: Int(number), count: Int(count), isFarewell: count != word, bytes: rest)
+      number: Int(number), count: Int(count), isFinal: count != word, bytes: remaining)
   }
 }
 
-extension ShardAccount {
+extension ShardLogState {
   /// Encodes the state as one or more parts of at most `bytesMax` bytes.
   package func parts(bytesMax: Int) -> [ByteBuffer] {
-    var whole = bytes
-    let count = max(1, (whole.readableBytes + bytesMax - 1) / bytesMax)
+    var encoded = bytes
+    let count = max(1, (encoded.readableBytes + bytesMax - 1) / bytesMax)
     return (0..<count).map { _ in
-      whole.readSlice(length: min(bytesMax, whole.readableBytes))!
+      encoded.readSlice(length: min(bytesMax, encoded.readableBytes))!
     }
   }
 
@@ -104,8 +104,8 @@ extension ShardAccount {
       Varint.write(UInt64(entry.position - last.position), into: &buffer)
       last = entry
     }
-    Varint.write(UInt64(void.count), into: &buffer)
-    for sequence in void { Varint.write(sequence, into: &buffer) }
+    Varint.write(UInt64(fencedSequences.count), into: &buffer)
+    for sequence in fencedSequences { Varint.write(sequence, into: &buffer) }
     let stamps = stamps.all
     Varint.write(UInt64(stamps.count), into: &buffer)
     var offset = Offset.zero
@@ -118,10 +118,10 @@ extension ShardAccount {
 
   /// Decodes the concatenated result of `parts`. `sequence` is the sequence number of the last part.
   package init(_ shard: ShardID, state: ByteBuffer, sequence: UInt64) throws(FormatFault) {
-    let read: Result<ShardAccount, FormatFault> = state.withUnsafeReadableBytes { raw in
-      var reader = StateReader(bytes: raw)
+    let read: Result<ShardLogState, FormatFault> = state.withUnsafeReadableBytes { raw in
+      var reader = SnapshotReader(bytes: raw)
       do throws(FormatFault) {
-        return .success(try reader.account(shard, sequence))
+        return .success(try reader.decode(shard, sequence))
       } catch {
         return .failure(error)
       }
@@ -166,13 +166,13 @@ extension ByteBuffer {
 }
 
 /// Decodes strictly, and throws instead of trapping on any invalid input.
-private struct StateReader: FormatReader {
+private struct SnapshotReader: FormatReader {
   let bytes: UnsafeRawBufferPointer
   var position = 0
 
   init(bytes: UnsafeRawBufferPointer) { self.bytes = bytes }
 
-  mutating func account(_ shard: ShardID, _ sequence: UInt64) throws(FormatFault) -> ShardAccount {
+  mutating func decode(_ shard: ShardID, _ sequence: UInt64) throws(FormatFault) -> ShardLogState {
     let earliest = try offset()
     let tail = try offset()
     guard earliest <= tail else { throw fault("earliest offset beyond the tail") }
@@ -188,15 +188,16 @@ private struct StateReader: FormatReader {
     }
     guard entries.isEmpty == (earliest == tail), (entries.first?.offset ?? earliest) <= earliest
     else { throw fault("index starts after the earliest offset") }
-    var void: [UInt64] = []
-    for _ in 0..<(try count()) { void.append(try varint()) }
+    var fencedSequences: [UInt64] = []
+    for _ in 0..<(try count()) { fencedSequences.append(try varint()) }
     let stamps = try stamps()
     guard self.position == bytes.count else { throw fault("unexpected trailing bytes") }
-    return ShardAccount(
+    return ShardLogState(
       shard, sequence: sequence, epoch: epoch, earliest: earliest, tail: tail,
       lastTimestamp: lastTimestamp, position: position,
-      index: LogIndex(entries, stride: max(stride, LogIndex.strideMin)), stamps: StampTable(stamps),
-      void: void)
+      index: LogIndex(entries, stride: max(stride, LogIndex.strideMin)),
+      stamps: DeduplicationTable(stamps),
+      fencedSequences: fencedSequences)
   }
 
   private mutating func entries() throws(FormatFault) -> [LogIndex.Entry] {

@@ -5,7 +5,7 @@ import Simulator
 import Wire
 
 /// The outcome of a record, as reported to its owner.
-private enum Fate {
+private enum RecordOutcome {
   case open
   case acknowledged(Offset)
   /// The append failed, but the record may be stored.
@@ -14,14 +14,14 @@ private enum Fate {
   case none
 }
 
-final class ClusterPlay {
+final class TakeoverSimulation {
   let turns = Turns()
   private let servers: Confined<SimLogServers>
   private let sabotage: LogSabotage?
   private var random: Random
   private var lastEpoch: UInt64 = 0
-  private var players: [Player] = []
-  private var fates: [Int: Fate] = [:]
+  private var nodes: [Node] = []
+  private var outcomes: [Int: RecordOutcome] = [:]
   private var acknowledged: [Offset: Int] = [:]
   /// The last earliest offset and tail that were reported to each epoch's owner.
   private var heard: [Epoch: (earliest: Offset, tail: Offset)] = [:]
@@ -36,13 +36,13 @@ final class ClusterPlay {
   init(seed: UInt64, sabotage: LogSabotage? = nil) {
     random = Random(seed: seed)
     self.sabotage = sabotage
-    let place = turns.executor("servers")
-    servers = Confined(SimLogServers(seed: seed ^ 0xfeed), to: place)
+    let serverExecutor = turns.executor("servers")
+    servers = Confined(SimLogServers(seed: seed ^ 0xfeed), to: serverExecutor)
   }
 
   /// A node's store and its shard owner, which may keep running long after it is fenced.
-  final class Player: LogClient {
-    unowned let play: ClusterPlay
+  final class Node: LogClient {
+    unowned let simulation: TakeoverSimulation
     let store: JetStreamStore
     let loop: TurnExecutor
     let epoch: Epoch
@@ -54,10 +54,12 @@ final class ClusterPlay {
     var pending: [(number: Int, offset: Offset)] = []
     var isTrimming = false
     /// Why the owner could not open the shard.
-    var refusal = "no answer"
+    var openError = "no reply"
 
-    init(_ play: ClusterPlay, _ store: JetStreamStore, _ loop: TurnExecutor, epoch: Epoch) {
-      self.play = play
+    init(
+      _ simulation: TakeoverSimulation, _ store: JetStreamStore, _ loop: TurnExecutor, epoch: Epoch
+    ) {
+      self.simulation = simulation
       self.store = store
       self.loop = loop
       self.epoch = epoch
@@ -65,12 +67,15 @@ final class ClusterPlay {
 
     func log(_ shard: ShardID, committed frames: [Frame]) {
       for frame in frames {
-        play.check(frame.baseOffset == durable, "committed \(frame.baseOffset), not \(durable)")
+        simulation.check(
+          frame.baseOffset == durable, "committed \(frame.baseOffset), not \(durable)")
         durable = frame.endOffset
-        guard !pending.isEmpty else { return play.check(false, "committed what was given up") }
-        play.acknowledge(pending.removeFirst().number, at: frame.baseOffset)
+        guard !pending.isEmpty else {
+          return simulation.check(false, "committed what was given up")
+        }
+        simulation.acknowledge(pending.removeFirst().number, at: frame.baseOffset)
       }
-      play.heard[epoch] = (earliest, durable)
+      simulation.heard[epoch] = (earliest, durable)
     }
 
     func log(_ shard: ShardID, undecided error: LogError) {
@@ -79,7 +84,9 @@ final class ClusterPlay {
         case .full, .fenced, .gone: true
         case .lost, .device, .damaged: false
         }
-      for (number, _) in pending { play.fates[number] = isCertain ? Fate.none : .maybe }
+      for (number, _) in pending {
+        simulation.outcomes[number] = isCertain ? RecordOutcome.none : .maybe
+      }
       pending = []
       tail = durable
       isTrimming = false
@@ -92,7 +99,7 @@ final class ClusterPlay {
     func log(_ shard: ShardID, trimmed earliest: Offset, bytes: Int) {
       isTrimming = false
       self.earliest = earliest
-      play.heard[epoch] = (earliest, durable)
+      simulation.heard[epoch] = (earliest, durable)
     }
   }
 
@@ -107,15 +114,15 @@ final class ClusterPlay {
     for _ in 0..<steps where violation == nil {
       switch random.below(20) {
       case 0 where random.oneIn(3): takeOver(on: nil)
-      case 1 where random.oneIn(3): if let player = anyPlayer { takeOver(on: player) }
+      case 1 where random.oneIn(3): if let node = anyNode { takeOver(on: node) }
       case 2 where random.oneIn(4):
-        if let player = anyPlayer, player.isOpen { release(player) }
-      case 3: if let player = anyPlayer, player.isOpen { trim(player) }
+        if let node = anyNode, node.isOpen { release(node) }
+      case 3: if let node = anyNode, node.isOpen { trim(node) }
       case 4...12:
-        if let player = anyPlayer, player.isOpen {
-          for _ in 0...random.below(5) { append(player) }
+        if let node = anyNode, node.isOpen {
+          for _ in 0...random.below(5) { append(node) }
         }
-      case 13: if let player = anyPlayer, player.isOpen { read(player) }
+      case 13: if let node = anyNode, node.isOpen { read(node) }
       case 14 where random.oneIn(8): pass(.seconds(random.below(25)))
       default: pass(.microseconds(random.below(8000)))
       }
@@ -125,9 +132,9 @@ final class ClusterPlay {
   }
 
   /// Usually the newest owner, and occasionally a fenced one.
-  private var anyPlayer: Player? {
-    guard !players.isEmpty else { return nil }
-    return random.oneIn(4) ? players[random.below(players.count)] : players.last
+  private var anyNode: Node? {
+    guard !nodes.isEmpty else { return nil }
+    return random.oneIn(4) ? nodes[random.below(nodes.count)] : nodes.last
   }
 
   private func makeStore(_ loop: TurnExecutor, _ logs: SimReplicatedLogs) -> JetStreamStore {
@@ -145,75 +152,75 @@ final class ClusterPlay {
   }
 
   /// - Parameter former: the owner whose store is reused, or nil to create a new node.
-  private func takeOver(on former: Player?) {
+  private func takeOver(on former: Node?) {
     lastEpoch += 1
     takeovers += 1
     let loop = former?.loop ?? turns.executor("loop-\(lastEpoch)")
-    let player = Player(
+    let node = Node(
       self, former?.store ?? makeStore(loop, SimReplicatedLogs(servers, faults: .rough)), loop,
       epoch: Epoch(lastEpoch))
-    players.append(player)
-    if players.count > 6 { players.removeFirst() }
-    open(player)
+    nodes.append(node)
+    if nodes.count > 6 { nodes.removeFirst() }
+    open(node)
   }
 
-  private func open(_ player: Player) {
-    let held = Confined(player, to: player.loop)
-    turns.asCurrent(player.loop) {
-      player.store.open(Self.shard, epoch: player.epoch, client: player) { result in
-        let player = held.value
-        guard case .success(let recovery) = result else { return player.refusal = "\(result)" }
-        player.isOpen = true
-        player.tail = recovery.summary.tail
-        player.durable = player.tail
-        player.earliest = recovery.summary.earliest
-        player.time = max(player.time, recovery.lastTimestamp)
-        player.play.compare(recovery.summary, foundBy: player.epoch)
+  private func open(_ node: Node) {
+    let held = Confined(node, to: node.loop)
+    turns.asCurrent(node.loop) {
+      node.store.open(Self.shard, epoch: node.epoch, client: node) { result in
+        let node = held.value
+        guard case .success(let recovery) = result else { return node.openError = "\(result)" }
+        node.isOpen = true
+        node.tail = recovery.summary.tail
+        node.durable = node.tail
+        node.earliest = recovery.summary.earliest
+        node.time = max(node.time, recovery.lastTimestamp)
+        node.simulation.compare(recovery.summary, foundBy: node.epoch)
       }
     }
   }
 
-  private func append(_ player: Player) {
-    let number = fates.count
-    fates[number] = .open
+  private func append(_ node: Node) {
+    let number = outcomes.count
+    outcomes[number] = .open
     var builder = FrameBuilder(
       extras: .producer("p\(number % 3)", UInt64(number)), valuesBytesHint: 16)
     Array("\(number)".utf8).withUnsafeBytes { builder.appendPlain($0) }
     let frame = builder.finish().seal(
-      shard: Self.shard, baseOffset: player.tail, epoch: player.epoch, timestamp: player.time)
-    player.pending.append((number, player.tail))
-    player.tail = frame.endOffset
-    turns.asCurrent(player.loop) { player.store.append(frame) }
+      shard: Self.shard, baseOffset: node.tail, epoch: node.epoch, timestamp: node.time)
+    node.pending.append((number, node.tail))
+    node.tail = frame.endOffset
+    turns.asCurrent(node.loop) { node.store.append(frame) }
   }
 
-  private func trim(_ player: Player) {
-    guard !player.isTrimming, player.durable > player.earliest else { return }
-    let count = player.durable.distance(from: player.earliest)
-    let before = player.earliest + random.below(count + 1)
+  private func trim(_ node: Node) {
+    guard !node.isTrimming, node.durable > node.earliest else { return }
+    let count = node.durable.distance(from: node.earliest)
+    let before = node.earliest + random.below(count + 1)
     maybeTrimmed = max(maybeTrimmed, before)
-    player.isTrimming = true
-    turns.asCurrent(player.loop) {
-      player.store.trim(Self.shard, before: before, epoch: player.epoch)
+    node.isTrimming = true
+    turns.asCurrent(node.loop) {
+      node.store.trim(Self.shard, before: before, epoch: node.epoch)
     }
   }
 
-  private func release(_ player: Player) {
+  private func release(_ node: Node) {
     // Do not release a shard that a later owner on the same node has opened.
-    guard players.last(where: { $0.store === player.store }) === player else { return }
-    player.isOpen = false
-    turns.asCurrent(player.loop) { player.store.release(Self.shard) {} }
+    guard nodes.last(where: { $0.store === node.store }) === node else { return }
+    node.isOpen = false
+    turns.asCurrent(node.loop) { node.store.release(Self.shard) {} }
   }
 
-  private func read(_ player: Player) {
-    guard player.durable > player.earliest else { return }
-    let from = player.earliest + random.below(player.durable.distance(from: player.earliest))
-    let play = Confined(self, to: player.loop)
-    turns.asCurrent(player.loop) {
-      player.store.read(Self.shard, from: from, bytesMax: 500, on: player.loop) { outcome in
+  private func read(_ node: Node) {
+    guard node.durable > node.earliest else { return }
+    let from = node.earliest + random.below(node.durable.distance(from: node.earliest))
+    let simulation = Confined(self, to: node.loop)
+    turns.asCurrent(node.loop) {
+      node.store.read(Self.shard, from: from, bytesMax: 500, on: node.loop) { outcome in
         switch outcome {
-        case .frames(let chunk): play.value.compare(chunk)
+        case .frames(let chunk): simulation.value.compare(chunk)
         case .trimmed, .atTail, .failed(.fenced), .failed(.lost), .failed(.gone): break
-        case .failed, .beyondTail: play.value.check(false, "read from \(from): \(outcome)")
+        case .failed, .beyondTail: simulation.value.check(false, "read from \(from): \(outcome)")
         }
       }
     }
@@ -229,7 +236,7 @@ final class ClusterPlay {
     let other = acknowledged[offset]
     check(other == nil, "\(number) and \(other ?? 0) were both acknowledged at \(offset)")
     acknowledged[offset] = number
-    fates[number] = .acknowledged(offset)
+    outcomes[number] = .acknowledged(offset)
   }
 
   /// A new owner must see everything that was acknowledged to earlier epochs.
@@ -246,7 +253,7 @@ final class ClusterPlay {
       if let known = acknowledged[record.offset] {
         check(known == number, "read \(number) at \(record.offset), acknowledged was \(known)")
       }
-      if case .none? = fates[number] { check(false, "\(number) had no effect, and can be read") }
+      if case .none? = outcomes[number] { check(false, "\(number) had no effect, and can be read") }
       return violation == nil
     }
   }
@@ -257,32 +264,32 @@ final class ClusterPlay {
     lastEpoch += 1
     let loop = turns.executor("last")
     let logs = SimReplicatedLogs(servers)
-    let player = Player(self, makeStore(loop, logs), loop, epoch: Epoch(lastEpoch))
-    open(player)
+    let node = Node(self, makeStore(loop, logs), loop, epoch: Epoch(lastEpoch))
+    open(node)
     pass(.seconds(5))
-    guard player.isOpen else { return check(false, "the last owner: \(player.refusal)") }
-    check(player.earliest <= maybeTrimmed, "trimmed up to \(player.earliest)")
+    guard node.isOpen else { return check(false, "the last owner: \(node.openError)") }
+    check(node.earliest <= maybeTrimmed, "trimmed up to \(node.earliest)")
     var faults = SimLogFaults()
     faults.holedReads = 3
     logs.change(faults)
     var seen: [Int: Offset] = [:]
-    var next = player.earliest
-    while next < player.durable, violation == nil {
-      let answer = Box<ReadOutcome>()
+    var next = node.earliest
+    while next < node.durable, violation == nil {
+      let response = Box<ReadOutcome>()
       turns.on(loop) {
-        player.store.read(Self.shard, from: next, bytesMax: 700, on: loop) { answer.set($0) }
+        node.store.read(Self.shard, from: next, bytesMax: 700, on: loop) { response.set($0) }
       }
       pass(.seconds(3))
       // An owner may have purged a full log and then stopped before it wrote the trim.
-      if case .trimmed(let earliest)? = answer.value, next == player.earliest {
+      if case .trimmed(let earliest)? = response.value, next == node.earliest {
         check(earliest <= maybeTrimmed, "gone up to \(earliest)")
-        player.earliest = earliest
+        node.earliest = earliest
         next = earliest
         continue
       }
-      guard case .frames(let chunk)? = answer.value else {
+      guard case .frames(let chunk)? = response.value else {
         return check(
-          false, "the last read from \(next): \(answer.value?.name ?? "no answer")")
+          false, "the last read from \(next): \(response.value?.name ?? "no reply")")
       }
       compare(chunk)
       chunk.forEachRecord(from: next) { record in
@@ -293,7 +300,7 @@ final class ClusterPlay {
       }
       next = chunk.end
     }
-    for (offset, number) in acknowledged where offset >= player.earliest {
+    for (offset, number) in acknowledged where offset >= node.earliest {
       check(seen[number] == offset, "\(number) was acknowledged at \(offset) and is lost")
     }
   }

@@ -13,14 +13,14 @@ package struct RecoveredLane {
   var removed: [ShardLog] = []
   package var log: LaneLog
   /// See `CheckpointState.isNew`.
-  var isWithoutCheckpoints = false
+  var hasNoCheckpoints = false
   /// The last group of the log, which may never have been synced.
   var last: WALRecovery.LastGroup?
   /// The first corruption in the log. Nothing after it was replayed.
   package var damage: LogDamage?
 }
 
-package struct StoreOpening {
+package struct StoreRecovery {
   let options: StoreOptions
   let disk: any Disk
   let time: any TimeSource
@@ -50,15 +50,15 @@ package struct StoreOpening {
     let damages = lanes.compactMap(\.damage)
     guard damages.isEmpty || options.truncatesDamaged else { throw .damaged(damages) }
     // Everything above only reads an existing store.
-    let lanesThatHold = manifest.lanes
-    try onDisk { () throws(DiskError) in try settleNames(lanesThatHold) }
-    for index in lanes.indices where lanes[index].damage != nil { try cut(&lanes[index]) }
+    let currentLanes = manifest.lanes
+    try onDisk { () throws(DiskError) in try syncDirectories(currentLanes) }
+    for index in lanes.indices where lanes[index].damage != nil { try truncate(&lanes[index]) }
     if manifest.laneCount != laneCount {
       report.lanesBefore = manifest.laneCount
       for index in lanes.indices { try flush(&lanes[index]) }
-      lanes = try move(lanes, to: laneCount, &manifest, checkpoints)
+      lanes = try repartition(lanes, to: laneCount, &manifest, checkpoints)
     }
-    for index in lanes.indices { try secureLast(&lanes[index]) }
+    for index in lanes.indices { try rewriteLastGroup(&lanes[index]) }
     try onDisk { () throws(DiskError) in
       for lane in lanes {
         let slots = Set(lane.log.files.map(\.slot))
@@ -67,7 +67,7 @@ package struct StoreOpening {
       }
     }
     if !manifest.isReady {
-      for lane in lanes where lane.isWithoutCheckpoints {
+      for lane in lanes where lane.hasNoCheckpoints {
         do throws(MetaError) {
           try lane.checkpointer.store.commit(CheckpointChange())
         } catch {
@@ -82,7 +82,7 @@ package struct StoreOpening {
 
   /// Recovers each lane in memory only, for inspection.
   /// - Parameter readsLogs: pass false while a server is running, because its logs would change during the read.
-  package mutating func look(
+  package mutating func inspect(
     readsLogs: Bool, _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [(number: Int, lane: Result<RecoveredLane, StoreOpenError>)] {
     guard let manifest = try StoreManifest.read(disk) else {
@@ -107,7 +107,7 @@ package struct StoreOpening {
   }
 
   /// Syncs the directory entries that a crashed process created, because the following steps rely on them.
-  private func settleNames(_ lanes: Range<Int>) throws(DiskError) {
+  private func syncDirectories(_ lanes: Range<Int>) throws(DiskError) {
     for number in lanes { try disk.syncDirectory(LaneFiles.directory(number)) }
     try disk.remove(BackupFiles.root)
     try disk.syncDirectory(LaneFiles.root)
@@ -151,13 +151,13 @@ package struct StoreOpening {
       throw .mismatched(file: LaneFiles.directory(number), "the write-ahead log files are missing")
     }
     var lane = try load(number, checkpoints)
-    guard !manifest.isReady || !lane.isWithoutCheckpoints else {
+    guard !manifest.isReady || !lane.hasNoCheckpoints else {
       throw .mismatched(
         file: "\(LaneFiles.directory(number))/checkpoint.db",
         "the file is missing or empty, so the contents of the segments are unknown")
     }
     for shard in lane.order {
-      if let error = strange(shard.id) { throw error }
+      if let error = unallocatedShardError(shard.id) { throw error }
     }
     let recovery = WALRecovery(
       disk: disk, lane: number, salt: salt, block: options.walBlockBytes,
@@ -166,7 +166,7 @@ package struct StoreOpening {
     var unknown: StoreOpenError?
     let outcome = try recovery.run { frames in
       for frame in frames where isLive(frame.header.shard) && frame.header.kind == .records {
-        unknown = unknown ?? strange(frame.header.shard)
+        unknown = unknown ?? unallocatedShardError(frame.header.shard)
         let tail = tails[frame.header.shard] ?? .zero
         guard frame.header.baseOffset == tail else {
           return
@@ -180,7 +180,7 @@ package struct StoreOpening {
       replay(frame, into: &lane)
     }
     if let unknown { throw unknown }
-    lane.damage = outcome.damage.map { tell($0, tails) }
+    lane.damage = outcome.damage.map { describe($0, tails) }
     lane.last = outcome.last
     lane.log.nextSequence =
       outcome.damage == nil ? outcome.nextSequence : outcome.sequenceCeiling
@@ -193,7 +193,7 @@ package struct StoreOpening {
   private func isLive(_ shard: ShardID) -> Bool { liveShards?.contains(shard) ?? true }
 
   /// Returns an error if the catalog cannot have allocated `shard`.
-  private func strange(_ shard: ShardID) -> StoreOpenError? {
+  private func unallocatedShardError(_ shard: ShardID) -> StoreOpenError? {
     guard let bound = options.shardsBelow, shard >= bound else { return nil }
     return .mismatched(
       file: "catalog.db",
@@ -202,7 +202,9 @@ package struct StoreOpening {
   }
 
   /// Describes the records that truncation would drop from each shard. `tails` are the tails after truncation.
-  private func tell(_ damage: WALRecovery.Damage, _ tails: [ShardID: Offset]) -> LogDamage {
+  private func describe(_ damage: WALRecovery.CorruptLocation, _ tails: [ShardID: Offset])
+    -> LogDamage
+  {
     var losses: [ShardID: RecordLoss] = [:]
     for frame in damage.lost where frame.kind == .records && isLive(frame.shard) {
       let tail = tails[frame.shard] ?? .zero
@@ -243,7 +245,7 @@ package struct StoreOpening {
       number: number, checkpointer: Checkpointer(store: store, disk: disk, options: options),
       log: LaneLog(fileBytes: options.walFileBytes))
     lane.log.checkpointed = state.logSequence
-    lane.isWithoutCheckpoints = state.isNew
+    lane.hasNoCheckpoints = state.isNew
     let stamped = Set(state.stampedShards)
     var segments = state.segments[...]
     for row in state.shards {
@@ -274,7 +276,7 @@ package struct StoreOpening {
     case .trim: shard.commitTrim(before: header.baseOffset)
     case .epoch: break
     }
-    shard.unwind()
+    shard.resetStaged()
     lane.markDirty(shard)
   }
 
@@ -289,7 +291,7 @@ package struct StoreOpening {
         return (handle, try handle.file.size())
       }
       var file = LaneLog.File(slot: slot, path: path, handle: handle, state: .free)
-      file.isOdd = size != options.walFileBytes
+      file.isIrregular = size != options.walFileBytes
       if let index = outcome.files.firstIndex(where: { $0.slot == slot }) {
         file.generation = outcome.files[index].generation
         let next = outcome.files[(index + 1)...].map(\.first).min() ?? lane.log.nextSequence
@@ -320,7 +322,7 @@ package struct StoreOpening {
 
   /// Rewrites the last group to another file and syncs it before readers can see it. The group may exist only in the
   /// page cache, in pages that a failed sync marked clean.
-  private mutating func secureLast(_ lane: inout RecoveredLane) throws(StoreOpenError) {
+  private mutating func rewriteLastGroup(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     let options = options
     let size = GroupHeader.groupBytes(
       payloadBytes: lane.last?.payload.readableBytes ?? 0, block: options.walBlockBytes)
@@ -366,7 +368,7 @@ package struct StoreOpening {
   private func addFile(to lane: inout RecoveredLane, bytes: Int) throws(StoreOpenError) {
     let slot = lane.log.unusedSlot
     do {
-      let handle = try LaneLog.makeFile(disk, lane: lane.number, slot: slot, bytes: bytes)
+      let handle = try LaneLog.createFile(disk, lane: lane.number, slot: slot, bytes: bytes)
       lane.log.addFile(lane: lane.number, slot: slot, handle)
     } catch {
       throw .disk(error)
@@ -376,7 +378,7 @@ package struct StoreOpening {
   private func addEmergencyFile(to lane: inout RecoveredLane) throws(StoreOpenError) {
     let slot = lane.log.unusedSlot
     do {
-      let handle = try LaneLog.makeEmergencyFile(disk, lane: lane.number, slot: slot, options)
+      let handle = try LaneLog.createEmergencyFile(disk, lane: lane.number, slot: slot, options)
       lane.log.addFile(lane: lane.number, slot: slot, handle, isEmergency: true)
     } catch {
       throw .disk(error)
@@ -393,12 +395,12 @@ package struct StoreOpening {
   }
 
   /// Truncates the log at the corruption: checkpoints the intact frames, and marks all sequence numbers as covered.
-  private mutating func cut(_ lane: inout RecoveredLane) throws(StoreOpenError) {
+  private mutating func truncate(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     guard let damage = lane.damage else { return }
     let shards = lane.order
     // Do this before the checkpoint, so that after a crash the next startup finds the corruption and repeats it.
     try onDisk { () throws(DiskError) in
-      for shard in shards where !shard.isRemoved { try removeStrays(of: shard) }
+      for shard in shards where !shard.isRemoved { try removeOrphanFiles(of: shard) }
     }
     try flush(&lane)
     report.dropped.append(damage)
@@ -406,16 +408,16 @@ package struct StoreOpening {
 
   /// Deletes files that an unrecorded checkpoint wrote for the truncated records. They would otherwise be mistaken for
   /// the files of new records with the same offsets. Deleted indexes are rebuilt.
-  private func removeStrays(of shard: ShardLog) throws(DiskError) {
+  private func removeOrphanFiles(of shard: ShardLog) throws(DiskError) {
     var kept = Set(shard.segments.map { SegmentFiles.name(of: $0.baseOffset) })
     for segment in shard.segments.dropLast() {
       kept.insert(SegmentFiles.indexName(of: segment.baseOffset))
       kept.insert(SegmentFiles.keysName(of: segment.baseOffset))
     }
     let directory = SegmentFiles.directory(shard.id)
-    let strays = try disk.list(directory).filter { !kept.contains($0) }
-    guard !strays.isEmpty else { return }
-    for name in strays { try disk.remove("\(directory)/\(name)") }
+    let orphans = try disk.list(directory).filter { !kept.contains($0) }
+    guard !orphans.isEmpty else { return }
+    for name in orphans { try disk.remove("\(directory)/\(name)") }
     try disk.syncDirectory(directory)
   }
 
@@ -456,7 +458,7 @@ package struct StoreOpening {
 
   /// Redistributes the checkpoint rows to new lanes. All records must be in segments. Writing the manifest commits the
   /// change, and after an earlier crash the next startup starts over.
-  private mutating func move(
+  private mutating func repartition(
     _ old: [RecoveredLane], to laneCount: Int, _ manifest: inout StoreManifest,
     _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [RecoveredLane] {
@@ -479,7 +481,7 @@ package struct StoreOpening {
           for shard in former.order where shard.id.rawValue % UInt64(laneCount) == UInt64(index) {
             lanes[index].add(shard)
             change.shards.append(shard.row)
-            change.segments += shard.segments + shard.doomed
+            change.segments += shard.segments + shard.trimmedSegments
             if shard.hasStoredStamps {
               change.stamps += try former.checkpointer.store.stamps(of: shard.id).map {
                 (shard.id, $0)
@@ -493,7 +495,7 @@ package struct StoreOpening {
     } catch {
       throw .checkpoint(lane: manifest.firstLane, error)
     }
-    for index in lanes.indices { try secureLast(&lanes[index]) }
+    for index in lanes.indices { try rewriteLastGroup(&lanes[index]) }
     let moved = manifest
     try onDisk { () throws(DiskError) in try moved.write(disk) }
     for lane in old { lane.checkpointer.store.close() }

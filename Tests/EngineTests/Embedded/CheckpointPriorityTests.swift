@@ -4,8 +4,8 @@ import Glibc
 import Synchronization
 import Testing
 
-@Suite struct `Giving way` {
-  @Test func `a checkpoint of few shards does, one of many does not`() throws {
+@Suite struct `Checkpoint priority` {
+  @Test func `only checkpoints of few shards run at low priority`() throws {
     let bench = StoreBench()
     try bench.open { $0.walFileBytes = 1 << 20 }
     let owners = try (1...100).map { try bench.owner($0) }
@@ -17,16 +17,16 @@ import Testing
     }
   }
 
-  @Test func `the jobs behind one that does wait for it, and have their priority`() async {
-    let thread = ThreadExecutor(name: "giving way")
+  @Test func `jobs after a low-priority job wait for it and run at normal priority`() async {
+    let thread = ThreadExecutor(name: "low priority")
     defer { thread.stop() }
-    let (priorities, told) = AsyncStream.makeStream(of: Int32.self)
-    let tell: @Sendable () -> Void = {
-      told.yield(getpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0))
+    let (priorities, continuation) = AsyncStream.makeStream(of: Int32.self)
+    let reportPriority: @Sendable () -> Void = {
+      continuation.yield(getpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0))
     }
-    thread.execute(tell)
-    thread.executeGivingWay(tell)
-    thread.execute(tell)
+    thread.execute(reportPriority)
+    thread.executeGivingWay(reportPriority)
+    thread.execute(reportPriority)
     var seen: [Int32] = []
     for await priority in priorities.prefix(3) { seen.append(priority) }
     #expect(seen[1] >= 10 && seen[2] == seen[0])

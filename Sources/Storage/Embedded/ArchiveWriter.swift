@@ -8,7 +8,7 @@ import NIOCore
 import Wire
 
 /// Generates the archive incrementally from the files on disk. Blocks.
-final class ArchiveMaker {
+final class ArchiveWriter {
   struct Lane {
     var number: Int
     /// The slots of the log files that were copied.
@@ -31,7 +31,7 @@ final class ArchiveMaker {
   private var lanes: ArraySlice<Lane>
   private var segments: (database: SQLiteDatabase, rows: SQLiteStatement, lane: Int)?
   private var stage = Stage.lanes
-  private enum Stage { case lanes, rest, manifest, over }
+  private enum Stage { case lanes, catalog, manifest, finished }
 
   private var member: Member?
   private var position = 0
@@ -51,7 +51,7 @@ final class ArchiveMaker {
     self.directory = directory
   }
 
-  func note(_ found: [Corruption]) {
+  func recordCorruption(_ found: [Corruption]) {
     for corruption in found {
       if firstCorruption == nil { firstCorruption = corruption }
       if damaged.last != corruption.file { damaged.append(corruption.file) }
@@ -65,7 +65,7 @@ final class ArchiveMaker {
     member = nil
     segments?.database.close()
     segments = nil
-    stage = .over
+    stage = .finished
   }
 
   func write(into buffer: inout ByteBuffer, bytesMax: Int) throws(BackupFailure) {
@@ -86,7 +86,7 @@ final class ArchiveMaker {
           position = 0
           TarHeader(name: next.name, bytes: next.bytes, time: time, owner: owner).write(
             into: &buffer)
-        } else if stage == .rest {
+        } else if stage == .catalog {
           sum()
           stage = .manifest
           try writeManifest(into: &buffer)
@@ -116,7 +116,9 @@ final class ArchiveMaker {
       if done < count {
         if damaged.last != member.name {
           let reason = "\(count - done) bytes cannot be read"
-          note([Corruption(file: member.name, position: position + done, reason: reason)])
+          recordCorruption([
+            Corruption(file: member.name, position: position + done, reason: reason)
+          ])
         }
         buffer.writeRepeatingByte(0, count: count - done)
       }
@@ -134,7 +136,7 @@ final class ArchiveMaker {
     while waiting.isEmpty {
       if let segments {
         if try segments.rows.step() {
-          try noteSegment(segments.rows, lane: segments.lane)
+          try addSegment(segments.rows, lane: segments.lane)
         } else {
           segments.database.close()
           self.segments = nil
@@ -142,7 +144,7 @@ final class ArchiveMaker {
       } else if let lane = lanes.popFirst() {
         try begin(lane)
       } else if stage == .lanes {
-        stage = .rest
+        stage = .catalog
         waiting.append(try file(BackupFiles.catalog, as: "catalog.db"))
         if try disk.exists("connector.key") {
           waiting.append(try file("connector.key", as: "connector.key"))
@@ -170,7 +172,7 @@ final class ArchiveMaker {
   }
 
   private func begin(_ lane: Lane) throws {
-    let home = LaneFiles.directory(lane.number)
+    let laneDirectory = LaneFiles.directory(lane.number)
     var members: [Member] = []
     if lane.slots.isEmpty {
       // Recovery requires a log file in every lane, so add an empty one.
@@ -183,8 +185,9 @@ final class ArchiveMaker {
           BackupFiles.log(lane.number, slot: slot), as: LaneFiles.log(lane.number, slot: slot)))
     }
     let slots = lane.slots.isEmpty ? [0] : Set(lane.slots)
-    members.append(text(LogFileList.text(slots), as: "\(home)/log-files"))
-    members.append(try file(BackupFiles.checkpoint(lane.number), as: "\(home)/checkpoint.db"))
+    members.append(text(LogFileList.text(slots), as: "\(laneDirectory)/log-files"))
+    members.append(
+      try file(BackupFiles.checkpoint(lane.number), as: "\(laneDirectory)/checkpoint.db"))
     waiting = members.reversed()
     let database = try SQLiteDatabase(
       path: "\(directory)/\(BackupFiles.checkpoint(lane.number))", readOnly: true)
@@ -198,7 +201,7 @@ final class ArchiveMaker {
     segments = (database, rows, lane.number)
   }
 
-  private func noteSegment(_ row: SQLiteStatement, lane: Int) throws(DiskError) {
+  private func addSegment(_ row: SQLiteStatement, lane: Int) throws(DiskError) {
     let (shard, base) = (ShardID(row.unsigned(0)), Offset(row.unsigned(1)))
     let records = SegmentFiles.records(shard, base)
     if row.integer(3) != 0 {
@@ -208,13 +211,13 @@ final class ArchiveMaker {
       }
     }
     var file = try openIfPresent(records)
-    if file == nil { file = try openIfPresent(SparedSegments.path(lane, records)) }
+    if file == nil { file = try openIfPresent(RetainedSegments.path(lane, records)) }
     // The check does not use the timestamps. It leaves the file in the page cache for the copy that follows.
     let segment = SegmentCheckpoint(
       shard: shard, baseOffset: base, endOffset: Offset(row.unsigned(4)),
       bytes: Int(row.integer(2)),
       firstTimestamp: time, lastTimestamp: time)
-    note(BackupChecks.check(segment, in: file, earliest: Offset(row.unsigned(5))))
+    recordCorruption(BackupChecks.check(segment, in: file, earliest: Offset(row.unsigned(5))))
     if let file { waiting.append(Member(name: records, bytes: segment.bytes, file: file)) }
   }
 

@@ -4,7 +4,7 @@ import Samples
 import Testing
 import Wire
 
-@Suite struct `Damaged logs` {
+@Suite struct `Corrupt write-ahead logs` {
   private func value(_ shard: UInt64, _ number: Int) -> String {
     "\"\(shard) \(number) " + String(repeating: "z", count: 100 + number % 3 * 90) + "\""
   }
@@ -37,24 +37,24 @@ import Wire
     }
   }
 
-  @Test func `the log is cut exactly as it was told, and the cut holds`() throws {
+  @Test func `truncation drops exactly the reported records and is durable`() throws {
     let (bench, written) = try filled()
     var cuts = 0
     for path in bench.disk.logs() {
       for position in stride(from: 3, to: bench.disk.bytes(of: path).count, by: isLong ? 97 : 397) {
         let crashed = bench.crashed()
         crashed.disk.spoil(path, at: position)
-        let told = damages(crashed)
-        guard let damage = told.first else { continue }
+        let reported = damages(crashed)
+        guard let damage = reported.first else { continue }
         cuts += 1
         let untouched = bench.crashed()
         untouched.disk.spoil(path, at: position)
         for path in bench.disk.paths(below: "") {
           let (one, other) = (crashed.disk.bytes(of: path), untouched.disk.bytes(of: path))
-          #expect(one == other, "refused, so nothing was changed: \(path)")
+          #expect(one == other, "a failed startup changes nothing: \(path)")
         }
         try crashed.open { $0.truncatesDamaged = true }
-        #expect(crashed.store.report.dropped == told)
+        #expect(crashed.store.report.dropped == reported)
         for shard in [1, 2] as [UInt64] {
           let loss = damage.losses.first { $0.shard == ShardID(shard) }
           let all = written[shard]!
@@ -67,14 +67,14 @@ import Wire
           #expect(left.count == tail || loss == nil && left.count == all.count - hidden)
           #expect(end == all.count || end == all.count - hidden)
         }
-        try goesOn(crashed, told)
+        try checkAppendsAfterTruncation(crashed, reported)
       }
     }
     #expect(cuts > (isLong ? 40 : 10))
   }
 
   /// Checks that after a truncation, new records reuse the lost offsets and the lost records never reappear.
-  private func goesOn(_ bench: StoreBench, _ told: [LogDamage]) throws {
+  private func checkAppendsAfterTruncation(_ bench: StoreBench, _ reported: [LogDamage]) throws {
     let before = [bench.values(1), bench.values(2)]
     let (one, other) = (try bench.owner(1, epoch: 2), try bench.owner(2, epoch: 2))
     #expect(bench.append(one, ["\"new\""]) == nil)
@@ -87,7 +87,7 @@ import Wire
     #expect(crashed.values(2) == before[1] + ["0", "1", "2", "3"])
   }
 
-  @Test func `a file of the log that lost its beginning is named, and what is before it kept`()
+  @Test func `a log file with a zeroed first block is reported, and earlier records are kept`()
     throws
   {
     let (bench, written) = try filled()
@@ -109,7 +109,8 @@ import Wire
     #expect(found >= 1)
   }
 
-  @Test func `segments that held what was cut do not spoil what takes its place`() throws {
+  @Test func `segments with truncated records do not corrupt the records that replace them`() throws
+  {
     let (bench, _) = try filled()
     // A checkpoint writes all segments, and the process crashes before it is recorded.
     bench.checkpoint(of: 0).setFailure(.failed("killed"))
@@ -118,9 +119,9 @@ import Wire
     crashed.checkpoint(of: 0).setFailure(nil)
     let log = try #require(
       crashed.disk.logs().first {
-        damages(spoiled(crashed, $0, at: 600)).first?.losses.isEmpty == false
+        damages(corrupted(crashed, $0, at: 600)).first?.losses.isEmpty == false
       })
-    let cut = spoiled(crashed, log, at: 600)
+    let cut = corrupted(crashed, log, at: 600)
     try cut.open { $0.truncatesDamaged = true }
     let owner = try cut.owner(1, epoch: 2)
     var expected = cut.values(1)
@@ -136,13 +137,13 @@ import Wire
     }
   }
 
-  private func spoiled(_ bench: StoreBench, _ path: String, at position: Int) -> StoreBench {
+  private func corrupted(_ bench: StoreBench, _ path: String, at position: Int) -> StoreBench {
     let copy = bench.crashed()
     copy.disk.spoil(path, at: position)
     return copy
   }
 
-  @Test func `damage in two lanes is told and cut in both`() throws {
+  @Test func `corruption in two lanes is reported and truncated in both`() throws {
     let bench = StoreBench()
     try bench.open(lanes: 2)
     for shard in [4, 5] as [UInt64] {

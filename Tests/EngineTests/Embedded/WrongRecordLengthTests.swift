@@ -6,7 +6,7 @@ import Synchronization
 import Testing
 import Wire
 
-@Suite struct `Misdescribed frames` {
+@Suite struct `Frames with wrong record lengths` {
   /// Duplicates the first length, as version 0.1.0 did for two lines without a final newline.
   private static func repeated(_ frame: Frame) -> Frame {
     let lengths = MisdescribedFrame.lengths(of: frame)
@@ -30,10 +30,10 @@ import Wire
     return FrameDraft(reopening: MisdescribedFrame.make(frame, lengths: lengths))
   }
 
-  @Test func `a batch that does not fit its description gets no place, and this is heard`() throws {
-    let told = Mutex<[String]>([])
+  @Test func `a batch with wrong record lengths is rejected and reported`() throws {
+    let reported = Mutex<[String]>([])
     var settings = EngineSettings()
-    settings.notice = { text in told.withLock { $0.append(text) } }
+    settings.notice = { text in reported.withLock { $0.append(text) } }
     let bench = try EngineBench(settings: settings)
     let shard = try bench.stream("s").shards[0]
     func append(_ draft: FrameDraft) throws -> Result<Appended, AppendError> {
@@ -46,25 +46,27 @@ import Wire
       guard
         case .failure(.device(let reason, applied: .no)) = try append(draft(["1", "22"], lengths))
       else {
-        Issue.record("\(lengths) was taken")
+        Issue.record("\(lengths) was accepted")
         continue
       }
       #expect(reason.contains("records incorrectly"))
     }
-    #expect(told.withLock { $0.count } == 3, "the 1st, the 2nd and the 4th")
+    #expect(reported.withLock { $0.count } == 3, "the 1st, the 2nd and the 4th")
     let count = bench.engine.metrics.first { $0.name == "millrace_appends_misdescribed_total" }
     #expect(count?.value == 6)
     #expect(try append(draft(["1", "22"], [1, 2])).get().offsets == .zero..<Offset(2))
   }
 
-  @Test func `a whole group whose frames cannot be read is damage, also at the log's end`() throws {
+  @Test func `an intact group with invalid frames is corruption, even at the end of the log`()
+    throws
+  {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     #expect(bench.append(owner, ["1", "2"]) == nil)
     let wrong = bench.append(
       owner, MisdescribedFrame.make(frame(["3", "44"], owner, bench), lengths: [2, 1]))
-    #expect(wrong == nil, "the store takes frames as its owner made them")
-    #expect(bench.values(1).last?.contains("is corrupt at byte") == true, "readers hear of it")
+    #expect(wrong == nil, "the store does not validate frames")
+    #expect(bench.values(1).last?.contains("is corrupt at byte") == true, "reads report it")
     let crashed = bench.crashed()
     do throws(StoreOpenError) {
       try crashed.open()
@@ -77,7 +79,9 @@ import Wire
   }
 
   @Test(arguments: seeds())
-  func `what version 0.1.0 left reads as it was sent, in the log and in segments`(seed: UInt64)
+  func `records that version 0.1.0 stored with wrong lengths are read as they were sent`(
+    seed: UInt64
+  )
     throws
   {
     var random = Random(seed: seed)
@@ -101,8 +105,8 @@ import Wire
     let crashed = bench.crashed()
     try crashed.open()
     for shard in [1, 2] as [UInt64] {
-      let told = crashed.store.report.mended.filter { $0.shard == ShardID(shard) }
-      let count = told.reduce(0) {
+      let reported = crashed.store.report.mended.filter { $0.shard == ShardID(shard) }
+      let count = reported.reduce(0) {
         $0 + $1.offsets.upperBound.distance(from: $1.offsets.lowerBound)
       }
       #expect(count == mended[shard]!)

@@ -5,9 +5,9 @@
 import NIOCore
 import Wire
 
-package struct ShardAccount: Sendable {
+package struct ShardLogState: Sendable {
   /// The location of the last complete state snapshot in the log.
-  struct LeftState: Sendable, Equatable {
+  struct SnapshotLocation: Sendable, Equatable {
     /// The sequence number of its last part, or 0 if there is no snapshot.
     var last: UInt64 = 0
     var first: UInt64 = 0
@@ -28,10 +28,10 @@ package struct ShardAccount: Sendable {
   /// The total size of all frames ever written.
   private(set) var position: Int
   private(set) var index: LogIndex
-  private(set) var stamps: StampTable
+  private(set) var stamps: DeduplicationTable
   /// The sequence numbers of messages from fenced owners, which readers skip.
-  private(set) var void: [UInt64]
-  var state = LeftState()
+  private(set) var fencedSequences: [UInt64]
+  var snapshot = SnapshotLocation()
   /// Whether the last writer may not have noticed yet that it is fenced.
   var hasFormerOwner = false
   /// The first record that version 0.1.0 stored with a duplicated length, if any.
@@ -42,12 +42,13 @@ package struct ShardAccount: Sendable {
     self.init(
       shard, sequence: 0, epoch: Epoch(0), earliest: .zero, tail: .zero,
       lastTimestamp: Timestamp(milliseconds: .min), position: 0, index: LogIndex(),
-      stamps: StampTable(), void: [])
+      stamps: DeduplicationTable(), fencedSequences: [])
   }
 
   package init(
     _ shard: ShardID, sequence: UInt64, epoch: Epoch, earliest: Offset, tail: Offset,
-    lastTimestamp: Timestamp, position: Int, index: LogIndex, stamps: StampTable, void: [UInt64]
+    lastTimestamp: Timestamp, position: Int, index: LogIndex, stamps: DeduplicationTable,
+    fencedSequences: [UInt64]
   ) {
     self.shard = shard
     self.sequence = sequence
@@ -58,7 +59,7 @@ package struct ShardAccount: Sendable {
     self.position = position
     self.index = index
     self.stamps = stamps
-    self.void = void
+    self.fencedSequences = fencedSequences
   }
 
   /// The `position` of the first retained frame.
@@ -77,33 +78,36 @@ package struct ShardAccount: Sendable {
   }
 
   /// A corrupt message.
-  struct Damage: Error, Equatable {
+  struct CorruptMessage: Error, Equatable {
     var sequence: UInt64
     var what: String
   }
 
-  enum Verdict: Equatable {
-    case taken
+  enum Disposition: Equatable {
+    case applied
     /// The message is not from Millrace or is from a fenced owner, so it is ignored.
     case foreign
   }
 
   /// Applies the next message that was read from the log.
-  mutating func apply(_ message: LoggedMessage, names: ShardLogNames) throws(Damage) -> Verdict {
+  mutating func apply(_ message: LoggedMessage, names: ShardLogNames) throws(CorruptMessage)
+    -> Disposition
+  {
     precondition(message.sequence == sequence + 1, "message \(message.sequence) after \(sequence)")
-    if message.subject == names.states {
+    if message.subject == names.snapshots {
       sequence = message.sequence
       // Another owner wrote this snapshot part, and this owner's next snapshot must refer to it.
-      let part = try? StatePart(reading: message.payload)
-      hasFormerOwner = part?.isFarewell != true
+      let part = try? SnapshotPart(reading: message.payload)
+      hasFormerOwner = part?.isFinal != true
       if let part, part.isLast {
-        state = LeftState(
+        snapshot = SnapshotLocation(
           last: message.sequence, first: part.count == 1 ? message.sequence : part.first,
           position: position, bytes: part.bytes.readableBytes * part.count)
       }
-      return .taken
+      return .applied
     }
-    guard message.subject == names.frames, MessageNames.isOurs(message.messageID) else {
+    guard message.subject == names.frames, MessageIDGenerator.isFromMillrace(message.messageID)
+    else {
       sequence = message.sequence
       return .foreign
     }
@@ -111,21 +115,21 @@ package struct ShardAccount: Sendable {
     do throws(FrameDamage) {
       return try apply(Self.frames(in: message.payload), at: message.sequence)
     } catch {
-      throw Damage(sequence: message.sequence, what: "\(error)")
+      throw CorruptMessage(sequence: message.sequence, what: "\(error)")
     }
   }
 
   /// Skips one of the writer's own messages that contains no frames.
-  mutating func pass(_ sequence: UInt64) { self.sequence = sequence }
+  mutating func skip(_ sequence: UInt64) { self.sequence = sequence }
 
   /// Applies the next message, which is known to contain only an epoch frame.
-  mutating func enter(_ epoch: Epoch, at sequence: UInt64) {
+  mutating func applyEpoch(_ epoch: Epoch, at sequence: UInt64) {
     self.epoch = epoch
     self.sequence = sequence
   }
 
   /// Applies the frames of the next message atomically.
-  mutating func apply(_ frames: [Frame], at sequence: UInt64) throws(FrameDamage) -> Verdict {
+  mutating func apply(_ frames: [Frame], at sequence: UInt64) throws(FrameDamage) -> Disposition {
     var next = tail
     var (previous, newest, stepsBack) = (lastTimestamp, lastTimestamp, false)
     for frame in frames {
@@ -133,8 +137,8 @@ package struct ShardAccount: Sendable {
       guard frame.epoch >= epoch else {
         self.sequence = sequence
         // A late takeover attempt with a lower epoch is normal, so it does not count as foreign.
-        if frame.kind == .epoch { return .taken }
-        void.append(sequence)
+        if frame.kind == .epoch { return .applied }
+        fencedSequences.append(sequence)
         return .foreign
       }
       switch frame.kind {
@@ -149,7 +153,7 @@ package struct ShardAccount: Sendable {
     }
     self.sequence = sequence
     if next > tail {
-      index.note(
+      index.add(
         LogIndex.Entry(
           sequence: sequence, offset: tail, timeBefore: stepsBack ? newest : lastTimestamp,
           position: position), stepsBack: stepsBack)
@@ -158,9 +162,11 @@ package struct ShardAccount: Sendable {
     for frame in frames { apply(frame) }
     if earliest > before {
       index.trim(before: earliest, tail: tail)
-      if !void.isEmpty { void = void.filter { $0 >= keptSequence } }
+      if !fencedSequences.isEmpty {
+        fencedSequences = fencedSequences.filter { $0 >= keptSequence }
+      }
     }
-    return .taken
+    return .applied
   }
 
   private mutating func apply(_ frame: Frame) {
@@ -184,13 +190,13 @@ package struct ShardAccount: Sendable {
   /// Decodes and verifies the frames of a message.
   static func frames(in payload: ByteBuffer) throws(FrameDamage) -> [Frame] {
     var frames: [Frame] = []
-    var rest = payload
-    while rest.readableBytes > 0 {
-      let header = try rest.withUnsafeReadableBytes { raw throws(FrameDamage) in
+    var remaining = payload
+    while remaining.readableBytes > 0 {
+      let header = try remaining.withUnsafeReadableBytes { raw throws(FrameDamage) in
         try FrameHeader(checking: raw)
       }
-      guard let bytes = rest.readSlice(length: header.frameBytes) else {
-        throw .cutOff(have: rest.readableBytes, need: header.frameBytes)
+      guard let bytes = remaining.readSlice(length: header.frameBytes) else {
+        throw .cutOff(have: remaining.readableBytes, need: header.frameBytes)
       }
       frames.append(try Frame(checking: bytes))
     }
