@@ -85,9 +85,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `reads at and beyond the tail report the tail`(kind: LogStoreKind)
-    async throws
-  {
+  func `reads at and beyond the tail report it`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 2)
       #expect(await shard.read(from: 0).name == "at tail")
@@ -112,9 +110,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a reopened store has all of its shards and records`(kind: LogStoreKind)
-    async throws
-  {
+  func `a reopened store has all shards and records`(kind: LogStoreKind) async throws {
     try await withStore(kind) { fixture, store in
       var store = store
       for round in 0..<3 {
@@ -142,9 +138,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a lower epoch is fenced, even after the store is reopened`(kind: LogStoreKind)
-    async throws
-  {
+  func `a lower epoch is fenced, even after a restart`(kind: LogStoreKind) async throws {
     try await withStore(kind) { fixture, first in
       let (shard, _) = try await Session.open(first, 8, epoch: 7)
       await #expect(throws: LogError.fenced(by: Epoch(7))) {
@@ -160,11 +154,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a new owner continues after the last acknowledged record and fences the previous owner`(
-    kind: LogStoreKind
-  )
-    async throws
-  {
+  func `a new owner fences the old one and continues its log`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (former, _) = try await Session.open(store, 4, epoch: 1)
       await former.append(["1"])
@@ -178,9 +168,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `trimmed records are unreadable immediately and after reopening`(kind: LogStoreKind)
-    async throws
-  {
+  func `a trim takes effect immediately and is durable`(kind: LogStoreKind) async throws {
     try await withStore(kind) { fixture, first in
       let (shard, _) = try await Session.open(first, 6)
       await shard.appendEach((0..<100).map { "\($0)" })
@@ -208,9 +196,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `a search by time finds the first record at or after that time`(kind: LogStoreKind)
-    async throws
-  {
+  func `a time search finds the first record not before it`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 9)
       for index in 0..<80 as Range<Int64> {
@@ -227,9 +213,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `deduplication metadata is recovered in offset order, with five batches per producer`(
-    kind: LogStoreKind
-  ) async throws {
+  func `deduplication metadata is recovered in offset order`(kind: LogStoreKind) async throws {
     try await withStore(kind) { fixture, store in
       var store = store
       let now = SystemTime().now.milliseconds
@@ -277,9 +261,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `retention never expires records that are within its limits`(kind: LogStoreKind)
-    async throws
-  {
+  func `retention keeps all records within its limits`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       let (shard, _) = try await Session.open(store, 13)
       for index in 0..<50 as Range<Int64> { await shard.append(["\(index)"], at: index * 1000) }
@@ -301,8 +283,7 @@ import Wire
   }
 
   @Test(arguments: LogStoreKind.all)
-  func `concurrent appends to many shards keep each shard's order`(kind: LogStoreKind) async throws
-  {
+  func `concurrent appends keep each shard's order`(kind: LogStoreKind) async throws {
     try await withStore(kind) { store in
       try await withThrowingTaskGroup { group in
         for id in 100..<140 as Range<UInt64> {

@@ -126,8 +126,7 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `only one of several changes at the same revision succeeds`(kind: MetaStoreKind) async throws
-  {
+  func `only one change at the same revision succeeds`(kind: MetaStoreKind) async throws {
     try await withStore(kind) { store in
       _ = try await store.put("b", "sum", "0", if: .absent).get()
       try await withThrowingTaskGroup(of: Void.self) { group in

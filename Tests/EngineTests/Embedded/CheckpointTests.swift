@@ -23,9 +23,7 @@ import Wire
     return (bench, owner, written)
   }
 
-  @Test func `a failure at any step of a checkpoint loses nothing, and the next one succeeds`()
-    throws
-  {
+  @Test func `a failure at any checkpoint step loses nothing, and the retry succeeds`() throws {
     for number in 0... {
       let (bench, owner, written) = try filled(24, flushed: 8)
       #expect(bench.trim(owner, before: 6) == nil)
@@ -86,9 +84,7 @@ import Wire
     #expect(bench.append(owner, ["\"again\""]) == nil)
   }
 
-  @Test func `checkpoint failures are reported at once, then rarely, and again on recovery`()
-    throws
-  {
+  @Test func `checkpoint failures are reported at once, then rarely, and on recovery`() throws {
     let (bench, _, _) = try filled(4, flushed: 0)
     #expect(bench.news.isEmpty && bench.store.warnings.isEmpty)
     bench.disk.setFault { operation, path in
@@ -203,9 +199,7 @@ import Wire
   }
 
   @Test
-  func `the required free space grows with the number of lanes`()
-    throws
-  {
+  func `the required free space grows with the number of lanes`() throws {
     for (lanes, isFull) in [(1, false), (2, true)] {
       let bench = StoreBench()
       bench.disk.setFreeBytes(StoreBench.options.reserveBytes * 3 / 2)
@@ -275,9 +269,7 @@ import Wire
     #expect(crashed.values(1, from: 15) == Array(written[15...]))
   }
 
-  @Test func `a flipped bit in a segment is reported on read and does not affect other records`()
-    throws
-  {
+  @Test func `a flipped bit in a segment is reported on read and affects nothing else`() throws {
     let (bench, _, written) = try filled(40, flushed: 40)
     let neighbour = try bench.owner(2)
     bench.append(neighbour, ["\"fine\""])

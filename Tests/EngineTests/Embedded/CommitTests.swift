@@ -42,9 +42,7 @@ import Wire
     #expect(bench.values(2) == ["\"other\""])
   }
 
-  @Test func `a failed sync is not retried, its outcome is unknown, and the lane continues`()
-    throws
-  {
+  @Test func `a failed sync is reported as an unknown outcome, and the lane continues`() throws {
     let bench = try StoreBench.opened()
     let (owner, other) = (try bench.owner(1), try bench.owner(2))
     bench.append(owner, ["1"])

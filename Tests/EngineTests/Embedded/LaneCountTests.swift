@@ -25,8 +25,7 @@ import Wire
     return (bench, written)
   }
 
-  @Test func `records, epochs and deduplication metadata survive changes of the lane count`() throws
-  {
+  @Test func `records, epochs and deduplication metadata survive each change`() throws {
     var (bench, written) = try filled()
     for (round, lanes) in [3, 1, 4, 2, 2].enumerated() {
       bench = bench.crashed()

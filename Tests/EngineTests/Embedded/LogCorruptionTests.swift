@@ -87,9 +87,7 @@ import Wire
     #expect(crashed.values(2) == before[1] + ["0", "1", "2", "3"])
   }
 
-  @Test func `a log file with a zeroed first block is reported, and earlier records are kept`()
-    throws
-  {
+  @Test func `a log file with a zeroed first block is reported and can be truncated`() throws {
     let (bench, written) = try filled()
     let paths = bench.disk.logs()
     var found = 0
@@ -109,8 +107,7 @@ import Wire
     #expect(found >= 1)
   }
 
-  @Test func `segments with truncated records do not corrupt the records that replace them`() throws
-  {
+  @Test func `stale segments do not corrupt the records written after a truncation`() throws {
     let (bench, _) = try filled()
     // A checkpoint writes all segments, and the process crashes before it is recorded.
     bench.checkpoint(of: 0).setFailure(.failed("killed"))

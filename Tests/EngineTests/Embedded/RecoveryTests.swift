@@ -41,9 +41,7 @@ import Wire
   }
 
   @Test(arguments: [0, 13, 29, 60])
-  func `a last group torn at any byte is dropped, and all earlier groups are kept`(frames: Int)
-    throws
-  {
+  func `a last group torn at any byte is the only group dropped`(frames: Int) throws {
     let (bench, owner, written) = try benchWithReusedFiles(frames)
     let before = logs(bench)
     #expect(bench.append(owner, ["\"a\"", value(frames)]) == nil)
@@ -111,9 +109,7 @@ import Wire
     }
   }
 
-  @Test func `a flipped bit in the log is detected or harmless, and never returns wrong records`()
-    throws
-  {
+  @Test func `a flipped bit in the log never causes wrong records to be read`() throws {
     let (bench, _, written) = try benchWithReusedFiles(9)
     let log = logs(bench)
     var rejected = 0
@@ -142,9 +138,7 @@ import Wire
     #expect(rejected > 300 && shortened > 30)
   }
 
-  @Test func `recovery rewrites and syncs the last group instead of trusting the page cache`()
-    throws
-  {
+  @Test func `recovery rewrites the last group instead of trusting the page cache`() throws {
     let (bench, _, written) = try benchWithReusedFiles(5)
     let crashed = bench.crashed()
     crashed.disk.forgetOperations()
@@ -204,9 +198,7 @@ import Wire
     #expect(bench.store.report.replayedFrames > 0)
   }
 
-  @Test func `recovery syncs directories before it writes anything`()
-    throws
-  {
+  @Test func `recovery syncs directories before it writes anything`() throws {
     let (bench, _, _) = try benchWithReusedFiles(5)
     let crashed = bench.crashed()
     crashed.disk.forgetOperations()

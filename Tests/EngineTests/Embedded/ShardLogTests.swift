@@ -6,9 +6,7 @@ import Wire
 
 @Suite struct ShardLogTests {
   @Test(arguments: [true, false])
-  func `frames trimmed during a checkpoint no longer count towards the shard's size`(
-    isRecorded: Bool
-  ) {
+  func `frames trimmed during a checkpoint leave the shard's size`(isRecorded: Bool) {
     let log = ShardLog(new: ShardID(1))
     func append(_ offsets: Range<UInt64>) {
       for offset in offsets {

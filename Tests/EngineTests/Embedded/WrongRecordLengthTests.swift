@@ -57,9 +57,7 @@ import Wire
     #expect(try append(draft(["1", "22"], [1, 2])).get().offsets == .zero..<Offset(2))
   }
 
-  @Test func `an intact group with invalid frames is corruption, even at the end of the log`()
-    throws
-  {
+  @Test func `an intact group with invalid frames is corruption, even if it is the last`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     #expect(bench.append(owner, ["1", "2"]) == nil)
@@ -79,11 +77,7 @@ import Wire
   }
 
   @Test(arguments: seeds())
-  func `records that version 0.1.0 stored with wrong lengths are read as they were sent`(
-    seed: UInt64
-  )
-    throws
-  {
+  func `records with the length bug of 0.1.0 are read as they were sent`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let bench = try StoreBench.opened()
     let owners = [try bench.owner(1), try bench.owner(2)]

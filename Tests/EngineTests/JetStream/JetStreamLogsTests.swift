@@ -177,9 +177,7 @@ enum SharedExecutor {
     }
   }
 
-  @Test func `a watch delivers the last message of each subject and then all new ones`()
-    async throws
-  {
+  @Test func `a watch delivers the last message per subject, then all new ones`() async throws {
     try await withLogs("watch") { logs in
       for index in 1...5 {
         _ = try await logs.append("\(index)", to: "log.\(index % 2)", of: log, id: "\(index)").get()

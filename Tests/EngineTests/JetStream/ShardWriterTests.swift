@@ -74,8 +74,7 @@ private struct WriterHarness {
 }
 
 @Suite struct ShardWriterTests {
-  @Test func `frames queued while a message is in flight share the next one, up to its size limit`()
-  {
+  @Test func `frames queued while a message is in flight share the next one, up to its limit`() {
     var harness = WriterHarness()
     #expect(harness.queue("1") == ["append mr1.9.1 1 if last(1)"])
     #expect(harness.queue("2", "3", "4", "5", "6") == [])
