@@ -17,10 +17,7 @@ LINE_COLUMNS_MAX = 100  # of Swift, as `swift format` breaks them
 COLUMNS_MAX = 120  # of comments, scripts and C, which no formatter here looks after
 
 # What is longer, because it cannot be understood apart.
-LONG_FILES = {
-    "Sources/Engine/Subscriptions/Dispatch/Dispatcher.swift": "every decision of a subscription, over one state",
-    "Sources/Engine/Subscriptions/Owner/SubscriptionOwner.swift": "all that one owner does, over one state",
-}
+LONG_FILES = {}
 
 # Who may import whom among the house's own modules (docs/architecture.md).
 MODULES = {
@@ -56,9 +53,12 @@ UNCHECKED_SENDABLE = {
     "Sources/Storage/JetStream/NatsConnection.swift": "owns a natsConnection, locked by libnats",
     "Sources/Storage/Interfaces/Executor.swift": "Confined checks at run time",
     "Sources/Gateway/Webhooks/OutboundTransfer.swift": "two C strings, immutable, never freed",
-    "Sources/Wire/Cryptography.swift": "owns OpenSSL contexts, immutable once made; a Mutex guards those in use",
+    "Sources/Wire/Crypto/AES256GCM.swift": "owns an OpenSSL context, which a Mutex guards",
+    "Sources/Wire/Crypto/Digest.swift": "caches an immutable OpenSSL algorithm",
+    "Sources/Wire/Crypto/KeyDerivation.swift": "caches an immutable OpenSSL algorithm",
+    "Sources/Wire/Crypto/HMACKey.swift": "owns an immutable OpenSSL context",
     "Sources/Wire/Gzip.swift": "owns a z_stream; the one job that reads an upload calls it",
-    "Sources/Wire/Signatures.swift": "owns an EVP_PKEY, immutable once made",
+    "Sources/Wire/Crypto/Signatures.swift": "owns an EVP_PKEY, immutable once made",
     "Sources/Gateway/Transport/TLS.swift": "owns an SSL_CTX, an X509_STORE and a BIO_METHOD, immutable once made",
 }
 
