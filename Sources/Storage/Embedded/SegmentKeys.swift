@@ -1,35 +1,34 @@
-// Which keys lie where in a segment: a filter (Bloom, 1970) for each run of frames, so that a reader of one key passes
-// over what cannot hold it.
+// Bloom filters of the keys in each run of a segment's frames, which let a read by key skip the other runs.
 //
-// Like indexes the files are never synced and never believed. Runs that none of their blocks describe may hold any key.
+// Filter files are never synced, so readers verify them. A run without a valid filter may contain any key.
 import NIOCore
 import Wire
 
-/// What is looked for in filters.
+/// The hash of a record key, for lookups in key filters.
 public struct KeyDigest: Sendable, Equatable {
   fileprivate let hash: UInt64
   public init(_ key: UnsafeRawBufferPointer) { hash = KeyHash.xxh64(key) }
   public init(_ key: [UInt8]) { self = key.withUnsafeBytes { KeyDigest($0) } }
 
-  /// Of a filter of so many bits, those that stand for this key.
+  /// Calls `body` with each of this key's bits in a filter of `count` bits. Stops and returns false if `body` does.
   fileprivate func forEachBit(of count: Int, _ body: (Int) -> Bool) -> Bool {
-    // Two halves of one hash do as well as ten hashes (Kirsch and Mitzenmacher, 2006).
+    // Double hashing is as effective as ten independent hashes (Kirsch and Mitzenmacher, 2006).
     let (first, step) = (UInt32(truncatingIfNeeded: hash), UInt32(hash >> 32) | 1)
-    for turn in 0..<KeyFilter.bitsOfKey {
-      let place = first &+ UInt32(turn) &* step
-      guard body(Int((UInt64(place) * UInt64(count)) >> 32)) else { return false }
+    for probe in 0..<KeyFilter.hashCount {
+      let bitHash = first &+ UInt32(probe) &* step
+      guard body(Int((UInt64(bitHash) * UInt64(count)) >> 32)) else { return false }
     }
     return true
   }
 }
 
-/// Where records of a key may be.
+/// A range of offsets that may contain records with a given key.
 public struct KeyRun: Sendable, Equatable {
-  /// Nothing before them has the key; empty if that is all that is known.
+  /// No record between the start of the search and this range has the key. If it is empty, search again from there.
   public var offsets: Range<Offset>
-  /// Of the frames in it; `.max` if that is not known.
+  /// The size of the frames in the range, or `.max` if it is unknown.
   public var bytes: Int
-  /// What it cost to find out, in bytes of frames that take as long to read.
+  /// The cost of the search, as the number of frame bytes that would take as long to read.
   public var scannedBytes: Int
   public init(offsets: Range<Offset>, bytes: Int = .max, scannedBytes: Int = 0) {
     self.offsets = offsets
@@ -38,14 +37,14 @@ public struct KeyRun: Sendable, Equatable {
   }
 }
 
-/// One block of a filter file: what a run of frames holds.
+/// The format of a filter file, which has one block for each run of frames.
 enum KeyFilter {
   static let headerBytes = 32
-  /// With twenty bits for each key and ten of them set, one run in eleven thousand is looked at in vain.
-  static let bitsForKey = 20
-  static let bitsOfKey = 10
+  /// Twenty bits per key and ten hash functions give one false positive in about 11,000 runs.
+  static let bitsPerKey = 20
+  static let hashCount = 10
 
-  /// Gathers the keys of frames that follow one another.
+  /// Builds the filter blocks for consecutive frames.
   struct Writer {
     /// A run ends with the frame that reaches this size.
     private let runBytes: Int
@@ -74,7 +73,7 @@ enum KeyFilter {
     mutating func endRun() {
       guard let start else { return }
       hasKeys = hasKeys || !keys.isEmpty
-      let words = (keys.count * KeyFilter.bitsForKey + 63) / 64
+      let words = (keys.count * KeyFilter.bitsPerKey + 63) / 64
       var filter = [UInt64](repeating: 0, count: words)
       for key in keys {
         _ = key.forEachBit(of: 64 * words) { bit in
@@ -82,14 +81,14 @@ enum KeyFilter {
           return true
         }
       }
-      var rest = ByteBuffer()
-      rest.writeInteger(UInt32(8 * words), endianness: .little)
-      rest.writeInteger(start.rawValue, endianness: .little)
-      rest.writeInteger(end.rawValue, endianness: .little)
-      rest.writeInteger(UInt64(frameBytes), endianness: .little)
-      for word in filter { rest.writeInteger(word, endianness: .little) }
-      blocks.writeInteger(KeyFilter.checksum(rest.readableBytesView), endianness: .little)
-      blocks.writeBuffer(&rest)
+      var body = ByteBuffer()
+      body.writeInteger(UInt32(8 * words), endianness: .little)
+      body.writeInteger(start.rawValue, endianness: .little)
+      body.writeInteger(end.rawValue, endianness: .little)
+      body.writeInteger(UInt64(frameBytes), endianness: .little)
+      for word in filter { body.writeInteger(word, endianness: .little) }
+      blocks.writeInteger(KeyFilter.checksum(body.readableBytesView), endianness: .little)
+      blocks.writeBuffer(&body)
       (self.start, frameBytes) = (nil, 0)
       keys.removeAll(keepingCapacity: true)
     }
@@ -98,10 +97,10 @@ enum KeyFilter {
   struct Block {
     var offsets: Range<Offset>
     var frameBytes: Int
-    var mayHold: Bool
+    var mayContain: Bool
   }
 
-  /// Calls `body` for each block of a file until it returns false or one is damaged.
+  /// Calls `body` for each block of the file, until it returns false or a block is corrupt.
   static func forEachBlock(
     of file: ByteBuffer, _ key: KeyDigest, _ body: (Block) -> Bool
   ) {
@@ -120,12 +119,13 @@ enum KeyFilter {
         let (first, last) = (Offset(number(8, UInt64.self)), Offset(number(16, UInt64.self)))
         let frameBytes = Int(truncatingIfNeeded: number(24, UInt64.self))
         guard first < last, frameBytes > 0 else { return }
-        let mayHold =
+        let mayContain =
           filterBytes > 0
           && key.forEachBit(of: 8 * filterBytes) { bit in
             file[position + headerBytes + bit / 8] & (1 << UInt8(bit % 8)) != 0
           }
-        guard body(Block(offsets: first..<last, frameBytes: frameBytes, mayHold: mayHold)) else {
+        guard body(Block(offsets: first..<last, frameBytes: frameBytes, mayContain: mayContain))
+        else {
           return
         }
         position = end
@@ -133,7 +133,7 @@ enum KeyFilter {
     }
   }
 
-  /// Of zeros it is not zero: a hole in the file is not a block.
+  /// The seed makes the checksum of zeros nonzero, so that a hole in the file is not a valid block.
   private static func checksum(_ bytes: some Sequence<UInt8>) -> UInt32 {
     bytes.withContiguousStorageIfAvailable {
       CRC32C.checksum(UnsafeRawBufferPointer($0), continuing: 0x4d52_4b46)
@@ -142,33 +142,33 @@ enum KeyFilter {
 }
 
 extension SegmentReader {
-  /// The first run of `segment` from `from` on that may hold `key`; empty, at the segment's end, if none does.
-  /// - Parameter isClosed: nothing is added to it any more, so a filter that is missing is made.
+  /// Returns the first run at or after `from` that may contain `key`, or an empty run at the end of the segment.
+  /// - Parameter isClosed: whether the segment is complete, in which case a missing filter file is rebuilt.
   func seek(
     _ key: KeyDigest, in segment: SegmentCheckpoint, from: Offset, isClosed: Bool
   ) throws(SegmentReadError) -> KeyRun {
     var file = filterFile(of: segment)
-    // Of a run mostly its head and two bits are looked at.
+    // A lookup usually reads only a block's header and two of its bits.
     var scanned = file.readableBytes / 8
     if file.readableBytes == 0, isClosed {
-      file = try makeFilterFile(of: segment)
+      file = try rebuildFilterFile(of: segment)
       scanned += segment.bytes
     }
     var next = from
     var run: KeyRun?
-    var isOver = false
+    var hasRunEnded = false
     KeyFilter.forEachBlock(of: file, key) { block in
       guard block.offsets.upperBound > next else { return true }
       if block.offsets.lowerBound > next {
-        // Nobody knows what lies between: a checkpoint without keys, or one whose block was lost.
+        // No block covers this gap, because its checkpoint had no keys or its block was lost.
         run = run ?? KeyRun(offsets: next..<next)
         run!.bytes = .max
         run!.offsets = run!.offsets.lowerBound..<block.offsets.lowerBound
       }
-      guard block.mayHold else {
-        isOver = run != nil
+      guard block.mayContain else {
+        hasRunEnded = run != nil
         next = block.offsets.upperBound
-        return !isOver
+        return !hasRunEnded
       }
       let bytes = run?.bytes ?? 0
       run = KeyRun(
@@ -177,7 +177,7 @@ extension SegmentReader {
       next = block.offsets.upperBound
       return true
     }
-    if !isOver, next < segment.endOffset {
+    if !hasRunEnded, next < segment.endOffset {
       run = KeyRun(offsets: (run?.offsets.lowerBound ?? next)..<segment.endOffset)
     }
     var found = run ?? KeyRun(offsets: segment.endOffset..<segment.endOffset)
@@ -195,8 +195,9 @@ extension SegmentReader {
     return bytes
   }
 
-  /// For a segment of before there were filters, or whose last part was written before a restart.
-  private func makeFilterFile(of segment: SegmentCheckpoint) throws(SegmentReadError) -> ByteBuffer
+  /// Rebuilds the filters of a segment that predates them or lost them in a crash.
+  private func rebuildFilterFile(of segment: SegmentCheckpoint) throws(SegmentReadError)
+    -> ByteBuffer
   {
     var writer = KeyFilter.Writer(runBytes: options.indexEveryBytes)
     var next = segment.baseOffset
@@ -207,7 +208,7 @@ extension SegmentReader {
     }
     writer.endRun()
     let path = SegmentFiles.keys(segment.shard, segment.baseOffset)
-    // For the next one who looks; if it fails, he makes it again.
+    // A failure is harmless, because the next reader rebuilds the file again.
     if let file = try? disk.open(path, create: true) {
       try? file.write([writer.blocks], at: 0)
       file.close()

@@ -1,16 +1,15 @@
-// Reads records back from segments by offset or time, through a bounded number of open files. Blocks.
+// Reads segments by offset or time, with a bounded cache of open files. Blocks.
 import NIOCore
 import Synchronization
 import Wire
 
-/// Why a segment could not be read.
 package enum SegmentReadError: Error {
-  /// Its file is not there: trimmed away while the reader was on its way.
+  /// The file does not exist, usually because the segment was trimmed during the read.
   case gone
   case failed(LogError)
 }
 
-/// Used from several executors at once; the mutex is never held while something blocks.
+/// Thread-safe. The mutex is never held during I/O.
 package final class SegmentReader: Sendable {
   private struct Key: Hashable {
     var shard: ShardID
@@ -23,9 +22,9 @@ package final class SegmentReader: Sendable {
   private struct State {
     var open: [Key: Open] = [:]
     var uses: UInt64 = 0
-    /// Files that were let go of for good, counted.
+    /// The number of calls to `forget`, which detects a deletion that races with opening a file.
     var forgotten: UInt64 = 0
-    /// Reads still under way keep their files to themselves.
+    /// Once set, reads that are still in progress do not cache their files.
     var isClosed = false
   }
 
@@ -40,7 +39,7 @@ package final class SegmentReader: Sendable {
 
   var openFiles: Int { state.withLock { $0.open.count } }
 
-  /// Frames of `segment` from the one that holds `from` on; one large read as a rule.
+  /// Reads frames starting with the one that contains `from`, usually with a single large read.
   package func read(_ segment: SegmentCheckpoint, from: Offset, bytesMax: Int)
     throws(SegmentReadError)
     -> FrameChunk
@@ -55,17 +54,17 @@ package final class SegmentReader: Sendable {
     try file(of: segment).find(time, in: segment)
   }
 
-  /// The heads of frames of more than `bytesMax` bytes, which is many times what an index entry covers.
+  /// Returns the headers of the frames larger than `bytesMax`, which must be many times `indexEveryBytes`.
   package func frames(above bytesMax: Int, in segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [FrameHeader]
   {
     try file(of: segment).frames(above: bytesMax, in: segment)
   }
 
-  /// Lets go of a segment whose file was removed, so that its space comes free.
+  /// Closes the file of a deleted segment, so that its space is freed.
   func forget(_ segment: SegmentCheckpoint) {
     let key = Key(shard: segment.shard, base: segment.baseOffset)
-    // Closed here, outside the lock, unless somebody is reading.
+    // The file closes outside the lock, or later when its last reader finishes.
     _ = state.withLock { state in
       state.forgotten += 1
       return state.open.removeValue(forKey: key)
@@ -82,12 +81,12 @@ package final class SegmentReader: Sendable {
 
   private func file(of segment: SegmentCheckpoint) throws(SegmentReadError) -> OpenSegment {
     let key = Key(shard: segment.shard, base: segment.baseOffset)
-    let (known, forgotten) = state.withLock { state -> (OpenSegment?, UInt64) in
+    let (cached, forgotten) = state.withLock { state -> (OpenSegment?, UInt64) in
       state.uses += 1
       state.open[key]?.lastUse = state.uses
       return (state.open[key]?.segment, state.forgotten)
     }
-    if let known { return known }
+    if let cached { return cached }
     let opened: OpenSegment
     do {
       opened = try OpenSegment(segment, disk: disk, options: options)
@@ -96,7 +95,7 @@ package final class SegmentReader: Sendable {
     }
     let (kept, dropped) = state.withLock { state -> (OpenSegment, OpenSegment?) in
       if let other = state.open[key] { return (other.segment, nil) }
-      // It may have been removed since it was opened, and nobody would let go of it then.
+      // The segment may have been deleted since it was opened, in which case a cached file would never be closed.
       if state.isClosed || state.forgotten != forgotten { return (opened, nil) }
       var dropped: OpenSegment?
       if state.open.count >= options.openFilesMax,
@@ -104,7 +103,7 @@ package final class SegmentReader: Sendable {
       {
         dropped = state.open.removeValue(forKey: oldest.key)?.segment
       }
-      // Others may have come and gone meanwhile: no two have the same last use, so which is oldest is never open.
+      // Take a new number, so that no two entries have the same `lastUse` and eviction is deterministic.
       state.uses += 1
       state.open[key] = Open(segment: opened, lastUse: state.uses)
       return (opened, dropped)
@@ -114,27 +113,27 @@ package final class SegmentReader: Sendable {
   }
 }
 
-/// A segment file held open, with what is known of the places in it.
+/// An open segment file with its cached index and read positions.
 private final class OpenSegment: Sendable {
-  private struct Place {
+  private struct Location {
     var offset: Offset
     var position: Int
   }
-  private struct Known {
-    /// Entry k of the index file; holes never.
+  private struct Cache {
+    /// A prefix of the index, without gaps.
     var index: [SegmentIndexEntry] = []
-    /// Where the last readers stopped: a reader that goes on needs no search.
-    var stops: [Place] = []
+    /// Where recent reads ended, so that sequential reads need no index lookup.
+    var readEnds: [Location] = []
   }
-  private static let stopsMax = 16
-  /// How much is read at a time when only headers are wanted.
-  private static let walkBytes = 64 << 10
+  private static let readEndsMax = 16
+  /// The size of each read when only headers are needed.
+  private static let scanBytes = 64 << 10
 
   private let handle: SharedFile
   private let path: String
   private let disk: any Disk
   private let indexer: SegmentIndexer
-  private let known = Mutex(Known())
+  private let cached = Mutex(Cache())
 
   init(_ segment: SegmentCheckpoint, disk: any Disk, options: StoreOptions) throws(DiskError) {
     path = SegmentFiles.records(segment.shard, segment.baseOffset)
@@ -143,98 +142,94 @@ private final class OpenSegment: Sendable {
     indexer = SegmentIndexer(every: options.indexEveryBytes)
   }
 
-  // MARK: By offset
-
   func read(_ segment: SegmentCheckpoint, from: Offset, bytesMax: Int) throws(SegmentReadError)
     -> FrameChunk
   {
-    var place = try start(of: from, in: segment)
-    // The frame sought may begin anywhere in the stretch that an index entry covers.
-    var count = bytesMax + (place.offset == from ? 0 : indexer.every)
+    var location = try start(of: from, in: segment)
+    // The frame may start anywhere in the range that an index entry covers.
+    var count = bytesMax + (location.offset == from ? 0 : indexer.every)
     // Less than `segment.bytes` if the file is truncated. The frames before that point are still readable.
     var end = segment.bytes
-    while place.position < end {
-      count = min(max(count, FrameLayout.headerBytes), end - place.position)
+    while location.position < end {
+      count = min(max(count, FrameLayout.headerBytes), end - location.position)
       var bytes = ByteBufferAllocator().buffer(capacity: count)
-      if try read(into: &bytes, at: place.position, count: count) < count {
+      if try read(into: &bytes, at: location.position, count: count) < count {
         count = bytes.readableBytes
-        end = place.position + count
+        end = location.position + count
       }
-      var next = place
+      var next = location
       var found: Int?
-      try walk(bytes, segment, &next) { header, _ in
+      try scan(bytes, segment, &next) { header, _ in
         found = header.endOffset > from ? header.frameBytes : nil
         return found != nil
       }
-      let skipped = next.position - place.position
+      let skipped = next.position - location.position
       let frameBytes = found ?? FrameLayout.headerBytes + Int(UInt16.max)
       guard found != nil, skipped + frameBytes <= count else {
-        guard count < end - place.position else { break }
-        // Cut off: read again, from the frame sought on, as much as it takes.
-        place = next
+        guard count < end - location.position else { break }
+        // The frame is incomplete in this buffer, so read again from its start.
+        location = next
         count = max(bytesMax, frameBytes)
         continue
       }
-      place = next
+      location = next
       bytes.moveReaderIndex(forwardBy: skipped)
       let slice = bytes.readSlice(length: min(bytes.readableBytes, max(bytesMax, frameBytes)))!
-      var chunk = FrameChunk(emptyAt: place.offset)
+      var chunk = FrameChunk(emptyAt: location.offset)
       do {
         let taken = try chunk.append(checking: slice)
-        remember(Place(offset: chunk.end, position: place.position + taken))
+        remember(Location(offset: chunk.end, position: location.position + taken))
         return chunk
       } catch {
-        throw damage(at: place.position, "\(error)")
+        throw corruption(at: location.position, "\(error)")
       }
     }
-    if end < segment.bytes { throw damage(at: end, "\(segment.bytes - end) bytes are missing") }
-    throw damage(at: place.position, "offset \(from) is missing")
+    if end < segment.bytes { throw corruption(at: end, "\(segment.bytes - end) bytes are missing") }
+    throw corruption(at: location.position, "offset \(from) is missing")
   }
 
-  /// A frame's place at or before `offset`: exact where a reader stopped, else from the index.
+  /// Returns the location of a frame at or before `offset`, from a recent read or from the index.
   private func start(of offset: Offset, in segment: SegmentCheckpoint) throws(SegmentReadError)
-    -> Place
+    -> Location
   {
-    let stop = known.withLock { known -> Place? in
-      guard let index = known.stops.lastIndex(where: { $0.offset == offset }) else { return nil }
-      return known.stops.remove(at: index)
+    let stop = cached.withLock { cached -> Location? in
+      guard let index = cached.readEnds.lastIndex(where: { $0.offset == offset }) else {
+        return nil
+      }
+      return cached.readEnds.remove(at: index)
     }
     if let stop { return stop }
     let index = try usableIndex(of: segment)
     let after = index.partitionIndex { $0.offset > offset }
-    guard after > 0 else { return Place(offset: segment.baseOffset, position: 0) }
-    return Place(offset: index[after - 1].offset, position: index[after - 1].position)
+    guard after > 0 else { return Location(offset: segment.baseOffset, position: 0) }
+    return Location(offset: index[after - 1].offset, position: index[after - 1].position)
   }
 
-  private func remember(_ stop: Place) {
-    known.withLock { known in
-      if known.stops.count == Self.stopsMax { known.stops.removeFirst() }
-      known.stops.append(stop)
+  private func remember(_ stop: Location) {
+    cached.withLock { cached in
+      if cached.readEnds.count == Self.readEndsMax { cached.readEnds.removeFirst() }
+      cached.readEnds.append(stop)
     }
   }
-
-  // MARK: By time
 
   func find(_ time: Timestamp, in segment: SegmentCheckpoint) throws(SegmentReadError) -> (
     offset: Offset, timestamp: Timestamp
   ) {
     let index = try usableIndex(of: segment)
     let after = index.partitionIndex { $0.timestamp >= time }
-    var place = Place(offset: segment.baseOffset, position: 0)
+    var location = Location(offset: segment.baseOffset, position: 0)
     if after > 0 {
-      place = Place(offset: index[after - 1].offset, position: index[after - 1].position)
+      location = Location(offset: index[after - 1].offset, position: index[after - 1].position)
     }
     var found = time
-    try walkFile(segment, &place) { header, _ in
+    try scanFile(segment, &location) { header, _ in
       found = max(time, header.timestamp)
       return header.timestamp >= time
     }
-    return (place.offset, found)
+    return (location.offset, found)
   }
 
-  // MARK: By size
-
-  /// So many entries in a row point at a frame of that size, so that none of the others is read.
+  /// Several consecutive index entries point to a large frame, so the headers of other frames need not be read.
   func frames(above bytesMax: Int, in segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [FrameHeader]
   {
@@ -246,8 +241,8 @@ private final class OpenSegment: Sendable {
       let entry = index[next]
       next += 1
       guard index[next - 1 + row].position == entry.position else { continue }
-      var place = Place(offset: entry.offset, position: entry.position)
-      try walkFile(segment, &place) { header, _ in
+      var location = Location(offset: entry.offset, position: entry.position)
+      try scanFile(segment, &location) { header, _ in
         if header.frameBytes > bytesMax { found.append(header) }
         return true
       }
@@ -256,55 +251,52 @@ private final class OpenSegment: Sendable {
     return found
   }
 
-  // MARK: Headers
-
-  /// Moves `place` from frame to frame through `bytes`, which begin there, until `stop` says so or a header is cut
-  /// off.
-  private func walk(
-    _ bytes: ByteBuffer, _ segment: SegmentCheckpoint, _ place: inout Place,
+  /// Advances `location` through the frames in `bytes`, until `stop` returns true or a header is incomplete.
+  private func scan(
+    _ bytes: ByteBuffer, _ segment: SegmentCheckpoint, _ location: inout Location,
     until stop: (FrameHeader, Int) -> Bool
   ) throws(SegmentReadError) {
-    let start = place.position
-    while place.position - start < bytes.readableBytes {
+    let start = location.position
+    while location.position - start < bytes.readableBytes {
       let header: FrameHeader
       do {
         header = try bytes.withUnsafeReadableBytes { raw throws(FrameDamage) in
           try FrameHeader(
-            checking: UnsafeRawBufferPointer(rebasing: raw[(place.position - start)...]))
+            checking: UnsafeRawBufferPointer(rebasing: raw[(location.position - start)...]))
         }
       } catch .cutOff {
         return
       } catch {
-        throw damage(at: place.position, "\(error)")
+        throw corruption(at: location.position, "\(error)")
       }
-      guard header.shard == segment.shard, header.baseOffset == place.offset else {
-        throw damage(
-          at: place.position,
+      guard header.shard == segment.shard, header.baseOffset == location.offset else {
+        throw corruption(
+          at: location.position,
           "unexpected frame of shard \(header.shard) with offset \(header.baseOffset)")
       }
-      if stop(header, place.position) { return }
-      place.position += header.frameBytes
-      place.offset = header.endOffset
+      if stop(header, location.position) { return }
+      location.position += header.frameBytes
+      location.offset = header.endOffset
     }
   }
 
-  /// The same through the whole file.
-  private func walkFile(
-    _ segment: SegmentCheckpoint, _ place: inout Place,
+  /// Advances `location` through the file's frames, until `stop` returns true or the segment ends.
+  private func scanFile(
+    _ segment: SegmentCheckpoint, _ location: inout Location,
     until stop: (FrameHeader, Int) -> Bool
   ) throws(SegmentReadError) {
     var hasStopped = false
-    while !hasStopped, place.position < segment.bytes {
-      let start = place.position
-      let count = min(Self.walkBytes, segment.bytes - start)
+    while !hasStopped, location.position < segment.bytes {
+      let start = location.position
+      let count = min(Self.scanBytes, segment.bytes - start)
       var bytes = ByteBufferAllocator().buffer(capacity: count)
       try fill(&bytes, at: start, count: count)
-      try walk(bytes, segment, &place) { header, position in
+      try scan(bytes, segment, &location) { header, position in
         hasStopped = stop(header, position)
         return hasStopped
       }
-      if place.position == start, !hasStopped {
-        throw damage(at: start, "a frame header extends past the end of the segment")
+      if location.position == start, !hasStopped {
+        throw corruption(at: start, "a frame header extends past the end of the segment")
       }
     }
   }
@@ -313,7 +305,9 @@ private final class OpenSegment: Sendable {
     throws(SegmentReadError)
   {
     let got = try read(into: &bytes, at: position, count: count)
-    guard got == count else { throw damage(at: position + got, "\(count - got) bytes are missing") }
+    guard got == count else {
+      throw corruption(at: position + got, "\(count - got) bytes are missing")
+    }
   }
 
   private func read(into bytes: inout ByteBuffer, at position: Int, count: Int)
@@ -326,11 +320,9 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  private func damage(at position: Int, _ reason: String) -> SegmentReadError {
+  private func corruption(at position: Int, _ reason: String) -> SegmentReadError {
     .failed(.damaged(file: path, position: position, reason))
   }
-
-  // MARK: Index
 
   /// The complete index or, if corruption prevents building it, the entries of the index file. One corrupt frame must
   /// not make the rest of the segment unreadable, and readers check the frame that an entry points to.
@@ -347,29 +339,29 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  /// The index up to the segment's size as given; what the file lacks or has wrong is found by walking.
+  /// Returns the complete index. Entries that are missing or wrong in the index file are rebuilt from the segment.
   private func index(of segment: SegmentCheckpoint) throws(SegmentReadError)
     -> [SegmentIndexEntry]
   {
-    var index = known.withLock { $0.index }
+    var index = cached.withLock { $0.index }
     let count = indexer.count(bytes: segment.bytes)
     guard index.count < count else { return index }
     readIndexFile(segment, into: &index)
     if index.count > count { index.removeLast(index.count - count) }
-    if try !endIsTrue(of: index, segment) { index = [] }
+    if try !lastEntryMatches(of: index, segment) { index = [] }
     if index.count < count {
       let found = index.count
-      try walkIndex(segment, into: &index)
+      try rebuildIndex(segment, into: &index)
       writeIndexFile(segment, index, from: found)
     }
-    let whole = index
-    known.withLock { known in
-      if known.index.count < whole.count { known.index = whole }
+    let complete = index
+    cached.withLock { cached in
+      if cached.index.count < complete.count { cached.index = complete }
     }
-    return whole
+    return complete
   }
 
-  /// Takes entries over as long as they are plausible; nothing here may fail a read.
+  /// Appends entries from the index file while they are plausible. Errors are ignored, because it is only a cache.
   private func readIndexFile(_ segment: SegmentCheckpoint, into index: inout [SegmentIndexEntry]) {
     let path = SegmentFiles.index(segment.shard, segment.baseOffset)
     guard let file = try? disk.open(path, create: false) else { return }
@@ -379,8 +371,8 @@ private final class OpenSegment: Sendable {
     _ = try? file.read(
       at: index.count * SegmentIndexEntry.bytes, count: missing * SegmentIndexEntry.bytes,
       into: &bytes)
-    for place in stride(from: 0, to: bytes.readableBytes, by: SegmentIndexEntry.bytes) {
-      guard let entry = SegmentIndexEntry(in: bytes, at: place),
+    for location in stride(from: 0, to: bytes.readableBytes, by: SegmentIndexEntry.bytes) {
+      guard let entry = SegmentIndexEntry(in: bytes, at: location),
         entry.position <= (index.count + 1) * indexer.every,
         entry.position >= index.last?.position ?? 0,
         entry.offset >= index.last?.offset ?? segment.baseOffset,
@@ -390,8 +382,8 @@ private final class OpenSegment: Sendable {
     }
   }
 
-  /// Whether the last entry points at the frame that it names: an index of another life of the file does not.
-  private func endIsTrue(of index: [SegmentIndexEntry], _ segment: SegmentCheckpoint)
+  /// Whether the last entry matches its frame. It does not if the index belongs to an earlier version of the file.
+  private func lastEntryMatches(of index: [SegmentIndexEntry], _ segment: SegmentCheckpoint)
     throws(SegmentReadError) -> Bool
   {
     guard let last = index.last else { return true }
@@ -404,13 +396,13 @@ private final class OpenSegment: Sendable {
       && header?.timestamp == last.timestamp
   }
 
-  private func walkIndex(_ segment: SegmentCheckpoint, into index: inout [SegmentIndexEntry])
+  private func rebuildIndex(_ segment: SegmentCheckpoint, into index: inout [SegmentIndexEntry])
     throws(SegmentReadError)
   {
-    var place = Place(offset: segment.baseOffset, position: 0)
-    if let last = index.last { place = Place(offset: last.offset, position: last.position) }
+    var location = Location(offset: segment.baseOffset, position: 0)
+    if let last = index.last { location = Location(offset: last.offset, position: last.position) }
     var found = index
-    try walkFile(segment, &place) { header, position in
+    try scanFile(segment, &location) { header, position in
       for entry in indexer.entries(position: position, frameBytes: header.frameBytes)
       where entry == found.count {
         found.append(
@@ -422,7 +414,7 @@ private final class OpenSegment: Sendable {
     index = found
   }
 
-  /// For the next one who opens this segment; if it fails, he walks again.
+  /// A failure is harmless, because the next reader rebuilds the entries again.
   private func writeIndexFile(
     _ segment: SegmentCheckpoint, _ index: [SegmentIndexEntry], from first: Int
   ) {
@@ -435,104 +427,14 @@ private final class OpenSegment: Sendable {
   }
 }
 
-extension Array {
-  /// The first index whose element fits, or the end; those that fit come last.
-  package func partitionIndex(where fits: (Element) -> Bool) -> Int {
-    var low = 0
-    var high = count
+extension RandomAccessCollection where Index == Int {
+  /// Binary search for the first element that satisfies the predicate, or `endIndex`. Such elements must come last.
+  package func partitionIndex(where predicate: (Element) -> Bool) -> Int {
+    var (low, high) = (startIndex, endIndex)
     while low < high {
       let middle = (low + high) / 2
-      if fits(self[middle]) { high = middle } else { low = middle + 1 }
+      if predicate(self[middle]) { high = middle } else { low = middle + 1 }
     }
     return low
-  }
-}
-
-// MARK: - Segment index
-//
-// Where segment files are, and the sparse index beside each: a place to start looking for an offset or a time.
-//
-// Entry k of an index file describes the frame that holds byte (k + 1) · indexEveryBytes of the segment, so whoever
-// appends to a segment knows where the entry belongs without reading anything. The files are never synced and never
-// believed: each entry has a checksum, and the frame that it points to is checked again.
-
-package enum SegmentFiles {
-  package static let root = "shards"
-  static func group(_ shard: ShardID) -> String { "\(root)/\(shard.rawValue / 1000)" }
-  package static func directory(_ shard: ShardID) -> String { "\(group(shard))/\(shard)" }
-  package static func records(_ shard: ShardID, _ base: Offset) -> String {
-    "\(directory(shard))/\(name(of: base))"
-  }
-  static func index(_ shard: ShardID, _ base: Offset) -> String {
-    "\(directory(shard))/\(indexName(of: base))"
-  }
-  static func keys(_ shard: ShardID, _ base: Offset) -> String {
-    "\(directory(shard))/\(keysName(of: base))"
-  }
-  static func name(of base: Offset) -> String { padded(base) + ".seg" }
-  static func holdsRecords(_ name: String) -> Bool { name.hasSuffix(".seg") }
-  static func indexName(of base: Offset) -> String { padded(base) + ".idx" }
-  static func keysName(of base: Offset) -> String { padded(base) + ".keys" }
-  /// Names sort like the offsets.
-  private static func padded(_ base: Offset) -> String {
-    let digits = base.description
-    return String(repeating: "0", count: 20 - digits.utf8.count) + digits
-  }
-}
-
-struct SegmentIndexEntry: Equatable {
-  /// In its file.
-  static let bytes = 32
-
-  var offset: Offset
-  /// Where the frame begins in the segment.
-  var position: Int
-  var timestamp: Timestamp
-
-  func write(into buffer: inout ByteBuffer) {
-    let start = buffer.writerIndex
-    buffer.writeInteger(offset.rawValue, endianness: .little)
-    buffer.writeInteger(UInt64(position), endianness: .little)
-    buffer.writeInteger(timestamp.milliseconds, endianness: .little)
-    buffer.writeInteger(Self.checksum(in: buffer, at: start)!, endianness: .little)
-    buffer.writeInteger(UInt32(0))
-  }
-
-  /// The entry that begins at `index` of `buffer`, or nil if it is not one.
-  init?(in buffer: ByteBuffer, at index: Int) {
-    guard let offset = buffer.getInteger(at: index, endianness: .little, as: UInt64.self),
-      let position = buffer.getInteger(at: index + 8, endianness: .little, as: UInt64.self),
-      let time = buffer.getInteger(at: index + 16, endianness: .little, as: Int64.self),
-      let checksum = buffer.getInteger(at: index + 24, endianness: .little, as: UInt32.self),
-      checksum == Self.checksum(in: buffer, at: index), let position = Int(exactly: position)
-    else { return nil }
-    self.init(
-      offset: Offset(offset), position: position, timestamp: Timestamp(milliseconds: time))
-  }
-
-  init(offset: Offset, position: Int, timestamp: Timestamp) {
-    self.offset = offset
-    self.position = position
-    self.timestamp = timestamp
-  }
-
-  /// Of zeros it is not zero: a hole in the file is not an entry.
-  private static func checksum(in buffer: ByteBuffer, at index: Int) -> UInt32? {
-    buffer.viewBytes(at: index, length: 24)?.withUnsafeBytes {
-      CRC32C.checksum($0, continuing: 0x4d52_4958)
-    }
-  }
-}
-
-/// Says which index entries a frame gives rise to.
-struct SegmentIndexer {
-  let every: Int
-
-  /// How many entries a segment of this size has.
-  func count(bytes: Int) -> Int { max(0, (bytes - 1) / every) }
-
-  /// The indices of the entries that describe the frame at this place.
-  func entries(position: Int, frameBytes: Int) -> Range<Int> {
-    count(bytes: position)..<count(bytes: position + frameBytes)
   }
 }

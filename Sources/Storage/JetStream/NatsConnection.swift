@@ -1,28 +1,26 @@
-// The client library of NATS behind one small door: publish, hear what comes to one inbox, know when it is cut off.
-//
-// Nothing else of libnats is used, and nobody else calls it, so that a client of another make can take its place.
+// A minimal wrapper for libnats. No other file calls the library, so that it can be replaced.
 import CNats
 import Glibc
 import NIOCore
 import Synchronization
 import Wire
 
-struct NatsFault: Error, Sendable {
+struct NatsError: Error, Sendable {
   var reason: String
-  /// The same again will not do: who logs in is refused, or a file is not what it should be.
+  /// Whether retrying cannot help, for example after a rejected login or with an invalid certificate file.
   var isFinal = false
 }
 
-/// Hears of a connection; called on the library's threads.
+/// Receives connection events on the threads of libnats.
 protocol NatsConnectionDelegate: AnyObject, Sendable {
-  /// What was on its way is lost, or its answer is.
+  /// Requests in flight, or their responses, are lost.
   func disconnected()
-  func connectedAgain()
-  /// The library has given it up, or was told to.
+  func reconnected()
+  /// The connection is closed permanently, by libnats or by `close`.
   func closed()
 }
 
-/// A message that came; it goes when the one who hears of it returns.
+/// A received message, which is valid only during the callback that receives it.
 struct NatsMessage: ~Copyable {
   private let pointer: OpaquePointer
   fileprivate init(_ pointer: OpaquePointer) { self.pointer = pointer }
@@ -37,10 +35,10 @@ struct NatsMessage: ~Copyable {
     return String(cString: value)
   }
 
-  /// A code as in HTTP, which a message of the servers' own may carry in place of content.
+  /// The HTTP-style status code of a control message from the servers.
   var status: Int? { header("Status").flatMap { Int($0) } }
 
-  /// A copy.
+  /// A copy of the payload.
   var payload: ByteBuffer {
     let count = Int(natsMsg_GetDataLength(pointer))
     guard count > 0, let bytes = natsMsg_GetData(pointer) else { return ByteBuffer() }
@@ -48,37 +46,36 @@ struct NatsMessage: ~Copyable {
   }
 }
 
-/// One connection to some server of a cluster, made anew as often as it breaks.
+/// A connection to any server of a NATS cluster, which reconnects automatically.
 ///
-/// `@unchecked`: owns a connection's pointer, which libnats guards by locks of its own.
+/// `@unchecked` because it owns a pointer that libnats protects with its own locks.
 final class NatsConnection: @unchecked Sendable {
-  /// Called on a thread of the library's: it may only copy and hand over.
+  /// Called on a libnats thread, so it should only copy the message and pass it on.
   typealias Receive = @Sendable (borrowing NatsMessage) -> Void
 
-  /// Before 3.6 (Debian 12 has 3.4) libnats crashes when a subscription's memory goes in the moment in which its reader
-  /// has a message for it in hand (nats.c #637). So it stays until so many others have ended.
+  /// Before 3.6 (Debian 12 has 3.4), libnats crashes if a subscription is freed while its reader holds a message for it
+  /// (nats.c #637). A subscription is therefore freed only after this many others have ended.
   private static let endedMax = 64
 
   private let connection: OpaquePointer
-  private let link: NatsLink
+  private let connectionStatus: NatsConnectionStatus
   private let ended = Mutex<[NatsSubscription.Pointer]>([])
 
-  /// Connects; blocks for some seconds at most. The delegate is kept until `close`.
+  /// Blocks for a few seconds at most. The delegate is retained until `close`.
   init(_ address: NatsAddress, name: String, _ delegate: any NatsConnectionDelegate)
-    throws(NatsFault)
+    throws(NatsError)
   {
-    link = NatsLink(delegate)
-    connection = try Self.connect(address, name: name, link)
+    connectionStatus = NatsConnectionStatus(delegate)
+    connection = try Self.connect(address, name: name, connectionStatus)
   }
 
   deinit {
-    // Its reader has ended behind this.
+    // Closing stops the reader thread, which makes it safe to free the subscriptions.
     natsConnection_Close(connection)
     for subscription in ended.withLock({ $0 }) { natsSubscription_Destroy(subscription.value) }
     natsConnection_Destroy(connection)
   }
 
-  /// Nothing more comes to it.
   fileprivate func end(_ subscription: NatsSubscription.Pointer) {
     natsSubscription_Unsubscribe(subscription.value)
     let oldest = ended.withLock { ended in
@@ -88,32 +85,30 @@ final class NatsConnection: @unchecked Sendable {
     if let oldest { natsSubscription_Destroy(oldest.value) }
   }
 
-  /// Nothing is heard any more, soon.
+  /// Callbacks stop shortly afterwards.
   func close() { natsConnection_Close(connection) }
 
-  /// As far as was heard. The library would say so itself, but holds its lock for seconds while it looks for a server,
-  /// and event loops ask.
-  var isConnected: Bool { link.isUp.load(ordering: .relaxed) }
+  /// Tracked here because libnats holds its lock for seconds while it reconnects, which would block event loops.
+  var isConnected: Bool { connectionStatus.isUp.load(ordering: .relaxed) }
 
-  /// The largest message that the server takes, in bytes with its headers.
+  /// The server's maximum message size, including headers.
   var messageBytesMax: Int { Int(natsConnection_GetMaxPayload(connection)) }
 
-  /// Hands a message to the connection. That it was sent, or arrived, is not said.
-  /// - Parameter payload: the parts of it, one behind another; copied once here.
+  /// Publishes the concatenated buffers, which are copied once. Success does not mean that the message was sent.
   func publish(
     _ payload: [ByteBuffer], to subject: String, replyTo reply: String?,
     headers: [(name: String, value: String)] = []
-  ) throws(NatsFault) {
-    // The library would keep it, and send it when nobody expects it any more.
-    guard isConnected else { throw NatsFault(reason: "there is no connection to NATS") }
+  ) throws(NatsError) {
+    // While disconnected, libnats would buffer the message and send it after the caller has timed out.
+    guard isConnected else { throw NatsError(reason: "there is no connection to NATS") }
     let count = payload.reduce(0) { $0 + $1.readableBytes }
     guard let length = CInt(exactly: count) else {
-      throw NatsFault(reason: "a message of \(count) bytes is too large")
+      throw NatsError(reason: "a message of \(count) bytes is too large")
     }
     var created: OpaquePointer?
-    // Without data the library leaves room for it.
+    // With a nil data pointer, libnats allocates the payload without filling it.
     try check(natsMsg_Create(&created, subject, reply, nil, length))
-    guard let message = created else { throw NatsFault(reason: "out of memory") }
+    guard let message = created else { throw NatsError(reason: "out of memory") }
     defer { natsMsg_Destroy(message) }
     var target = UnsafeMutableRawPointer(mutating: natsMsg_GetData(message))!
     for part in payload {
@@ -129,27 +124,27 @@ final class NatsConnection: @unchecked Sendable {
 }
 
 extension NatsConnection {
-  /// To be called before anything else here: the library is not linked.
-  static func loadLibrary() throws(NatsFault) {
-    guard let complaint = millrace_load_nats() else { return }
-    throw NatsFault(reason: String(cString: complaint), isFinal: true)
+  /// Must be called before any other use, because libnats is loaded at run time.
+  static func loadLibrary() throws(NatsError) {
+    guard let message = millrace_load_nats() else { return }
+    throw NatsError(reason: String(cString: message), isFinal: true)
   }
 
-  /// A subject that nobody else uses, for answers.
-  static func makeInbox() throws(NatsFault) -> String {
+  /// Returns a unique subject for responses.
+  static func makeInbox() throws(NatsError) -> String {
     var text: UnsafeMutablePointer<natsInbox>?
     try check(natsInbox_Create(&text))
     defer { natsInbox_Destroy(text) }
     return String(cString: text!)
   }
 
-  /// Hears what comes to `subject`, in order, also after the connection was made anew.
-  func subscribe(to subject: String, _ receive: @escaping Receive) throws(NatsFault)
+  /// Calls `receive` in order for each message on `subject`. The subscription survives reconnections.
+  func subscribe(to subject: String, _ receive: @escaping Receive) throws(NatsError)
     -> NatsSubscription
   {
     let listener = NatsListener(receive).retained
     var subscription: OpaquePointer?
-    do throws(NatsFault) {
+    do throws(NatsError) {
       try check(
         natsConnection_Subscribe(
           &subscription, connection, subject,
@@ -160,36 +155,36 @@ extension NatsConnection {
       NatsListener<Receive>.release(listener)
       throw error
     }
-    let made = NatsSubscription(subscription!, of: self)
+    let created = NatsSubscription(subscription!, of: self)
     try check(
       natsSubscription_SetOnCompleteCB(
         subscription, { NatsListener<Receive>.release($0) }, listener))
-    // What comes was asked for, with its size; dropping some would only make us ask again.
+    // Requests limit the size of their responses, and dropping messages would only cause retries.
     try check(natsSubscription_SetPendingLimits(subscription, -1, -1))
-    return made
+    return created
   }
 
-  /// Asks and waits for the answers: `answersMax` of them, or as many as come within `time`. Blocks.
-  func ask(
-    _ subject: String, _ payload: ByteBuffer = ByteBuffer(), answersMax: Int = 1,
+  /// Sends a request, and blocks until it has `responsesMax` responses or `time` has passed.
+  func request(
+    _ subject: String, _ payload: ByteBuffer = ByteBuffer(), responsesMax: Int = 1,
     within time: Duration
-  ) throws(NatsFault) -> [Answer] {
-    var answers: [Answer] = []
-    try ask(subject, payload, within: time) { answer in
-      answers.append(answer)
-      return answers.count < answersMax ? time : .zero
+  ) throws(NatsError) -> [Response] {
+    var responses: [Response] = []
+    try request(subject, payload, within: time) { response in
+      responses.append(response)
+      return responses.count < responsesMax ? time : .zero
     }
-    return answers
+    return responses
   }
 
-  typealias Answer = (status: Int?, payload: ByteBuffer)
+  typealias Response = (status: Int?, payload: ByteBuffer)
 
-  /// Asks many, and waits within `time` for their answers. Blocks.
-  /// - Parameter receive: takes an answer, and says how much longer others are waited for at most.
-  func ask(
+  /// Sends a request that several servers may respond to, and blocks for up to `time`.
+  /// - Parameter receive: handles a response, and returns how much longer to wait for others.
+  func request(
     _ subject: String, _ payload: ByteBuffer, within time: Duration,
-    receive: (Answer) -> Duration
-  ) throws(NatsFault) {
+    receive: (Response) -> Duration
+  ) throws(NatsError) {
     let inbox = try Self.makeInbox()
     var subscription: OpaquePointer?
     try check(natsConnection_SubscribeSync(&subscription, connection, inbox))
@@ -214,8 +209,8 @@ extension NatsConnection {
   }
 }
 
-/// Whether a connection is up, as far as was heard.
-private final class NatsLink: NatsConnectionDelegate {
+/// Tracks whether the connection is up, and forwards its events to the delegate.
+private final class NatsConnectionStatus: NatsConnectionDelegate {
   let isUp = Atomic<Bool>(true)
   private let delegate: any NatsConnectionDelegate
   init(_ delegate: any NatsConnectionDelegate) { self.delegate = delegate }
@@ -224,9 +219,9 @@ private final class NatsLink: NatsConnectionDelegate {
     isUp.store(false, ordering: .relaxed)
     delegate.disconnected()
   }
-  func connectedAgain() {
+  func reconnected() {
     isUp.store(true, ordering: .relaxed)
-    delegate.connectedAgain()
+    delegate.reconnected()
   }
   func closed() {
     isUp.store(false, ordering: .relaxed)
@@ -234,9 +229,9 @@ private final class NatsLink: NatsConnectionDelegate {
   }
 }
 
-/// Ends when it is let go of.
+/// Unsubscribes when it is deallocated.
 final class NatsSubscription: Sendable {
-  /// `@unchecked`: libnats guards what is there by locks of its own.
+  /// `@unchecked` because libnats protects the subscription with its own locks.
   fileprivate struct Pointer: @unchecked Sendable { var value: OpaquePointer }
 
   private let pointer: Pointer
@@ -249,13 +244,13 @@ final class NatsSubscription: Sendable {
 
   deinit { connection.end(pointer) }
 
-  /// Waits for `milliseconds` at most; only where nobody is called with what comes.
+  /// Waits for the next message of a synchronous subscription.
   fileprivate func next(_ message: inout OpaquePointer?, within milliseconds: Int64) -> natsStatus {
     natsSubscription_NextMsg(&message, pointer.value, milliseconds)
   }
 }
 
-/// What libnats holds of one who listens, until it says that it needs it no more.
+/// A callback context that is retained until libnats reports that it is no longer needed.
 private final class NatsListener<Listener> {
   let listener: Listener
   init(_ listener: Listener) { self.listener = listener }
@@ -273,21 +268,21 @@ extension NatsConnection {
 
   private static func connect(
     _ address: NatsAddress, name: String, _ delegate: any NatsConnectionDelegate
-  ) throws(NatsFault) -> OpaquePointer {
-    var made: OpaquePointer?
-    try check(natsOptions_Create(&made))
-    let options = made!
+  ) throws(NatsError) -> OpaquePointer {
+    var created: OpaquePointer?
+    try check(natsOptions_Create(&created))
+    let options = created!
     defer { natsOptions_Destroy(options) }
     try set(options, address, name: name)
     let listener = DelegateListener(delegate).retained
     var connection: OpaquePointer?
-    do throws(NatsFault) {
+    do throws(NatsError) {
       try check(
         natsOptions_SetDisconnectedCB(
           options, { DelegateListener.at($1).listener.disconnected() }, listener))
       try check(
         natsOptions_SetReconnectedCB(
-          options, { DelegateListener.at($1).listener.connectedAgain() }, listener))
+          options, { DelegateListener.at($1).listener.reconnected() }, listener))
       try check(
         natsOptions_SetClosedCB(
           options,
@@ -296,7 +291,7 @@ extension NatsConnection {
             DelegateListener.release($1)
           }, listener))
       var status = natsConnection_Connect(&connection, options)
-      // libnats 3.4 signs one in some hundred logins so that the server refuses it, though the key is right.
+      // libnats 3.4 signs about one in several hundred logins incorrectly, so the server rejects a valid key.
       for _ in 0..<2 where status == NATS_CONNECTION_AUTH_FAILED && address.credentialsFile != nil {
         status = natsConnection_Connect(&connection, options)
       }
@@ -309,17 +304,17 @@ extension NatsConnection {
   }
 
   private static func set(_ options: OpaquePointer, _ address: NatsAddress, name: String)
-    throws(NatsFault)
+    throws(NatsError)
   {
     try check(natsOptions_SetName(options, name))
     try setServers(options, address.servers)
-    // Without it each message waits for a millisecond, in case that another one comes.
+    // Without this, libnats delays each message by a millisecond in order to batch it.
     try check(natsOptions_SetSendAsap(options, true))
     try check(natsOptions_SetTimeout(options, 3000))
     try check(natsOptions_SetMaxReconnect(options, -1))
     try check(natsOptions_SetReconnectWait(options, 200))
     try check(natsOptions_SetReconnectJitter(options, 100, 300))
-    // A server that hangs, or a cut cable, is found out in 6 seconds.
+    // These settings detect a hung server or a network partition within 6 seconds.
     try check(natsOptions_SetPingInterval(options, 2000))
     try check(natsOptions_SetMaxPingsOut(options, 2))
     try check(natsOptions_SetWriteDeadline(options, 5000))
@@ -339,7 +334,7 @@ extension NatsConnection {
     }
   }
 
-  private static func setServers(_ options: OpaquePointer, _ servers: [String]) throws(NatsFault) {
+  private static func setServers(_ options: OpaquePointer, _ servers: [String]) throws(NatsError) {
     let texts = servers.map { strdup($0) }
     defer { for text in texts { free(text) } }
     var pointers = texts.map { UnsafePointer($0) }
@@ -347,229 +342,14 @@ extension NatsConnection {
   }
 }
 
-private func check(_ status: natsStatus) throws(NatsFault) {
+private func check(_ status: natsStatus) throws(NatsError) {
   guard status != NATS_OK else { return }
   let general = String(cString: natsStatus_GetText(status))
-  // The library keeps the last error of each thread, with what the server said.
+  // libnats keeps the last error per thread, including the server's message.
   var last = NATS_OK
   let detail = nats_GetLastError(&last).map { String(cString: $0) } ?? ""
   let final = [NATS_CONNECTION_AUTH_FAILED, NATS_NOT_PERMITTED, NATS_SSL_ERROR, NATS_INVALID_ARG]
-  throw NatsFault(
+  throw NatsError(
     reason: last == status && !detail.isEmpty ? "\(general): \(detail)" : general,
     isFinal: final.contains(status))
-}
-
-// MARK: - Nats exchange
-//
-// Questions to NATS and their answers: who waits for which, and for how long.
-
-/// A connection, and those who wait for an answer by it.
-final class NatsExchange: Sendable {
-  /// Called on the library's thread with each answer; true when none follows.
-  typealias Receive = @Sendable (borrowing NatsMessage) -> Bool
-  /// Called once if the last answer does not come; never within `ask`.
-  typealias Fail = @Sendable (_ reason: String) -> Void
-
-  /// How long whoever sent something in vain waits before hearing so: he will try again.
-  static let pause = Duration.milliseconds(200)
-
-  /// A connection, and the inbox where answers come to it.
-  private struct Line {
-    var connection: NatsConnection
-    var inbox: String
-    var answers: NatsSubscription
-
-    init(_ address: NatsAddress, name: String, _ waiters: NatsWaiters) throws(NatsFault) {
-      connection = try NatsConnection(address, name: name, waiters)
-      inbox = try NatsConnection.makeInbox()
-      answers = try connection.subscribe(to: inbox + ".*") { waiters.received($0) }
-    }
-  }
-
-  private let address: NatsAddress
-  private let name: String
-  private let line: Mutex<Line>
-  /// Why there is no connection, while none can be made.
-  private let fault = Mutex<String?>(nil)
-  private let waiters: NatsWaiters
-  private let place: any Executor
-
-  var connection: NatsConnection { line.withLock { $0.connection } }
-
-  /// Blocks until it is connected. `place` is where time is kept.
-  init(_ address: NatsAddress, name: String, on place: any Executor) throws(NatsFault) {
-    let waiters = NatsWaiters(on: place)
-    self.waiters = waiters
-    self.place = place
-    self.address = address
-    self.name = name
-    line = Mutex(try Line(address, name: name, waiters))
-    waiters.whenGivenUp { [weak self] in self?.connectAnew() }
-  }
-
-  /// The library gives a connection up for good once a server has refused its login twice: but passwords are changed,
-  /// and put right again, while nodes run.
-  private func connectAnew() {
-    place.schedule(after: .seconds(1)) { [weak self] in
-      guard let self, !waiters.isClosed, !connection.isConnected else { return }
-      // It blocks for up to three seconds, and others keep their time here.
-      BackgroundThread.run { [self] in logIn() }
-    }
-  }
-
-  private func logIn() {
-    do throws(NatsFault) {
-      let made = try Line(address, name: name, waiters)
-      guard !waiters.isClosed else { return }
-      let former = line.withLock { line in
-        defer { line = made }
-        return line
-      }
-      fault.withLock { $0 = nil }
-      withExtendedLifetime(former) {}
-      waiters.connectedAgain()
-    } catch {
-      fault.withLock { $0 = "NATS rejected the connection from this node: \(error.reason)" }
-      connectAnew()
-    }
-  }
-
-  /// Sends a message and waits for answers, each no later than `maxWait` after the last.
-  func ask(
-    _ subject: String, _ payload: [ByteBuffer], headers: [(name: String, value: String)] = [],
-    maxWait: Duration, receive: @escaping Receive, fail: @escaping Fail
-  ) {
-    let number = waiters.add(maxWait: maxWait, receive, fail)
-    let (connection, inbox) = line.withLock { ($0.connection, $0.inbox) }
-    do throws(NatsFault) {
-      try connection.publish(
-        payload, to: subject, replyTo: "\(inbox).\(number)", headers: headers)
-    } catch {
-      guard waiters.remove(number) else { return }
-      let reason = fault.withLock { $0 } ?? error.reason
-      place.schedule(after: Self.pause) { fail(reason) }
-    }
-  }
-
-  /// Calls `job` on a thread of the library's each time that a broken connection was made anew.
-  func whenConnectedAgain(_ job: @escaping @Sendable () -> Void) { waiters.whenConnectedAgain(job) }
-
-  /// Those who wait hear nothing.
-  func close() {
-    waiters.close()
-    connection.close()
-  }
-}
-
-private final class NatsWaiters: NatsConnectionDelegate {
-  private struct Waiter {
-    var maxWait: Duration
-    var until: Duration
-    var receive: NatsExchange.Receive
-    var fail: NatsExchange.Fail
-  }
-  private struct State {
-    var waiters: [UInt64: Waiter] = [:]
-    var added: UInt64 = 0
-    var isWatched = false
-    var isClosed = false
-    var hopeful: [@Sendable () -> Void] = []
-    var givenUp: (@Sendable () -> Void)?
-  }
-  /// How often the clock is looked at while anybody waits.
-  private static let interval = Duration.milliseconds(250)
-
-  private let state = Mutex(State())
-  private let place: any Executor
-  private let time = SystemTime()
-
-  init(on place: any Executor) { self.place = place }
-
-  func add(
-    maxWait: Duration, _ receive: @escaping NatsExchange.Receive,
-    _ fail: @escaping NatsExchange.Fail
-  ) -> UInt64 {
-    let until = time.monotonic + maxWait
-    let (number, isFirst) = state.withLock { state in
-      state.added += 1
-      guard !state.isClosed else { return (state.added, false) }
-      state.waiters[state.added] = Waiter(
-        maxWait: maxWait, until: until, receive: receive, fail: fail)
-      defer { state.isWatched = true }
-      return (state.added, !state.isWatched)
-    }
-    if isFirst { place.schedule(after: Self.interval) { [self] in dismissLate() } }
-    return number
-  }
-
-  func remove(_ number: UInt64) -> Bool {
-    state.withLock { $0.waiters.removeValue(forKey: number) != nil }
-  }
-
-  func received(_ message: borrowing NatsMessage) {
-    guard let number = message.subject.split(separator: ".").last.flatMap({ UInt64($0) }) else {
-      return
-    }
-    let now = time.monotonic
-    let receive = state.withLock { state in
-      guard let place = state.waiters.index(forKey: number) else {
-        return nil as NatsExchange.Receive?
-      }
-      state.waiters.values[place].until = now + state.waiters.values[place].maxWait
-      return state.waiters.values[place].receive
-    }
-    if let receive, receive(message) { _ = remove(number) }
-  }
-
-  func disconnected() {
-    let waiters = state.withLock { state in
-      defer { state.waiters = [:] }
-      return state.waiters
-    }
-    guard !waiters.isEmpty else { return }
-    place.schedule(after: NatsExchange.pause) {
-      for (_, waiter) in waiters.sorted(by: { $0.key < $1.key }) {
-        waiter.fail("the connection to NATS was lost")
-      }
-    }
-  }
-
-  func whenConnectedAgain(_ job: @escaping @Sendable () -> Void) {
-    state.withLock { $0.hopeful.append(job) }
-  }
-
-  var isClosed: Bool { state.withLock { $0.isClosed } }
-
-  func whenGivenUp(_ job: @escaping @Sendable () -> Void) { state.withLock { $0.givenUp = job } }
-
-  func closed() {
-    let givenUp = state.withLock { $0.isClosed ? nil : $0.givenUp }
-    givenUp?()
-  }
-
-  func connectedAgain() {
-    for job in state.withLock({ $0.hopeful }) { job() }
-  }
-
-  private func dismissLate() {
-    let now = time.monotonic
-    let late = state.withLock { state in
-      let late = state.waiters.filter { $0.value.until <= now }
-      for number in late.keys { state.waiters[number] = nil }
-      state.isWatched = !state.waiters.isEmpty
-      if state.isWatched { place.schedule(after: Self.interval) { [self] in dismissLate() } }
-      return late
-    }
-    for (_, waiter) in late.sorted(by: { $0.key < $1.key }) {
-      waiter.fail("NATS did not respond within \(waiter.maxWait)")
-    }
-  }
-
-  func close() {
-    state.withLock { state in
-      state.isClosed = true
-      state.waiters = [:]
-      state.hopeful = []
-    }
-  }
 }

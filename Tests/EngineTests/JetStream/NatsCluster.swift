@@ -1,4 +1,4 @@
-// Real nats-servers on this machine's loopback, to be killed, stopped and started again by a test.
+// Real NATS servers on the loopback interface, which a test can kill, suspend and restart.
 import CPlatform
 import Glibc
 import Samples
@@ -9,7 +9,7 @@ import Testing
 @testable import Storage
 
 final class NatsCluster: Sendable {
-  /// The program, if there is one: NATS_SERVER says where, else the PATH and the usual places are looked through.
+  /// The path of nats-server, from NATS_SERVER, the PATH or .venv/bin.
   static let program: String? = {
     if let named = getenv("NATS_SERVER") { return String(cString: named) }
     let path = getenv("PATH").map { String(cString: $0) } ?? ""
@@ -22,7 +22,7 @@ final class NatsCluster: Sendable {
     var jetStream = "sync_interval: always"
     var account = "jetstream: enabled"
     var top = "max_payload: 8MB"
-    var lendsQuestion = true
+    var exportsSyncService = true
   }
 
   private struct Server {
@@ -33,7 +33,7 @@ final class NatsCluster: Sendable {
   let ports: [UInt16]
   private let directory = TemporaryDirectory()
   private let servers: Mutex<[Server]>
-  /// The kernel kills the servers with the thread that started them, so it must last as long as they.
+  /// The kernel kills the servers when the thread that started them exits, so this thread must outlive them.
   private let thread = ThreadExecutor(name: "nats-server")
 
   init(_ options: Options = Options()) async {
@@ -42,36 +42,37 @@ final class NatsCluster: Sendable {
     self.ports = Array(ports[..<count])
     let routes = ports[count...].map { "\"nats://127.0.0.1:\($0)\"" }.joined(separator: ", ")
     let export =
-      options.lendsQuestion ? "{service: \"\(Self.question)\", response_type: stream}" : ""
-    let lent =
-      options.lendsQuestion ? "{service: {account: SYS, subject: \"\(Self.question)\"}}" : ""
+      options.exportsSyncService ? "{service: \"\(Self.syncService)\", response_type: stream}" : ""
+    let grant =
+      options.exportsSyncService
+      ? "{service: {account: SYS, subject: \"\(Self.syncService)\"}}" : ""
     var servers: [Server] = []
-    for place in 0..<count {
+    for index in 0..<count {
       let text = """
-        server_name: n\(place)
-        listen: 127.0.0.1:\(ports[place])
+        server_name: n\(index)
+        listen: 127.0.0.1:\(ports[index])
         \(options.top)
-        jetstream { store_dir: "\(directory.path)/\(place)"
+        jetstream { store_dir: "\(directory.path)/\(index)"
         \(options.jetStream) }
         accounts {
           SYS { exports: [\(export)] }
-          M { users: [{user: millrace, password: secret}], \(options.account), imports: [\(lent)] }
+          M { users: [{user: millrace, password: secret}], \(options.account), imports: [\(grant)] }
         }
         system_account: SYS
         """
       let cluster = """
 
-        cluster { name: c, listen: 127.0.0.1:\(ports[count + place]), routes: [\(routes)] }
+        cluster { name: c, listen: 127.0.0.1:\(ports[count + index]), routes: [\(routes)] }
         """
-      let path = "\(directory.path)/\(place).conf"
+      let path = "\(directory.path)/\(index).conf"
       Self.write(count > 1 ? text + cluster : text, to: path)
       servers.append(Server(configuration: path))
     }
     self.servers = Mutex(servers)
-    for place in 0..<count { await start(place) }
+    for index in 0..<count { await start(index) }
   }
 
-  private static let question = "$SYS.REQ.SERVER.PING.JSZ"
+  private static let syncService = "$SYS.REQ.SERVER.PING.JSZ"
 
   var address: NatsAddress {
     var address = NatsAddress(servers: ports.map { "nats://127.0.0.1:\($0)" })
@@ -79,7 +80,7 @@ final class NatsCluster: Sendable {
     return address
   }
 
-  /// Logs of a cluster of ours that nobody has used before.
+  /// Connects as the Millrace cluster `name`, which should be unique to the test.
   func logs(_ name: String, replicas: Int = 3) async throws -> JetStreamLogs {
     var settings = JetStreamSettings(address: address, name: name)
     settings.replicas = replicas
@@ -96,30 +97,30 @@ final class NatsCluster: Sendable {
     }.get()
   }
 
-  func start(_ place: Int) async {
-    let configuration = servers.withLock { $0[place].configuration }
+  func start(_ index: Int) async {
+    let configuration = servers.withLock { $0[index].configuration }
     let process = await onThread {
       Self.spawn([
         "/usr/bin/setpriv", "--pdeathsig", "KILL", Self.program!, "-c", configuration, "-l",
         configuration + ".log",
       ])
     }
-    servers.withLock { $0[place].process = process }
+    servers.withLock { $0[index].process = process }
   }
 
-  /// SIGKILL ends it for good, SIGSTOP until SIGCONT.
-  func signal(_ place: Int, _ number: CInt) {
+  /// Sends a signal to one server, and reaps the process after SIGKILL.
+  func signal(_ index: Int, _ number: CInt) {
     servers.withLock { servers in
-      guard let process = servers[place].process else { return }
+      guard let process = servers[index].process else { return }
       kill(process, number)
       guard number == SIGKILL else { return }
       waitpid(process, nil, 0)
-      servers[place].process = nil
+      servers[index].process = nil
     }
   }
 
   func stop() {
-    for place in ports.indices { signal(place, SIGKILL) }
+    for index in ports.indices { signal(index, SIGKILL) }
     thread.stop()
   }
 
@@ -127,18 +128,18 @@ final class NatsCluster: Sendable {
     await withCheckedContinuation { done in thread.execute { done.resume(returning: body()) } }
   }
 
-  private static func spawn(_ words: [String]) -> pid_t {
-    var arguments: [UnsafeMutablePointer<CChar>?] = words.map { strdup($0) }
+  private static func spawn(_ command: [String]) -> pid_t {
+    var arguments: [UnsafeMutablePointer<CChar>?] = command.map { strdup($0) }
     defer { for argument in arguments { free(argument) } }
     arguments.append(nil)
-    // A connection that a server of another suite has accepted would not end before this program does.
+    // The child must not inherit other suites' sockets, because it would keep their connections open.
     var actions = posix_spawn_file_actions_t()
     posix_spawn_file_actions_init(&actions)
     defer { posix_spawn_file_actions_destroy(&actions) }
     millrace_close_from(&actions, 3)
     var process = pid_t()
-    let failure = posix_spawn(&process, words[0], &actions, nil, arguments, environ)
-    precondition(failure == 0, "\(words[0]): errno \(failure)")
+    let failure = posix_spawn(&process, command[0], &actions, nil, arguments, environ)
+    precondition(failure == 0, "\(command[0]): errno \(failure)")
     return process
   }
 
@@ -150,14 +151,14 @@ final class NatsCluster: Sendable {
   }
 }
 
-/// Gives a suite one cluster for all its tests, started when the first asks for it.
+/// Provides one NATS cluster for all tests of a suite, which starts on first use.
 struct NatsTrait: SuiteTrait, TestScoping {
   func provideScope(
     for test: Test, testCase: Test.Case?, performing function: @Sendable () async throws -> Void
   ) async throws {
-    let place = NatsPlace()
-    defer { place.stop() }
-    try await NatsPlace.$current.withValue(place) { try await function() }
+    let suite = SuiteNatsCluster()
+    defer { suite.stop() }
+    try await SuiteNatsCluster.$current.withValue(suite) { try await function() }
   }
 }
 
@@ -185,20 +186,20 @@ struct MissingNatsServer: Error, CustomStringConvertible {
   }
 }
 
-final class NatsPlace: Sendable {
-  @TaskLocal static var current: NatsPlace?
+final class SuiteNatsCluster: Sendable {
+  @TaskLocal static var current: SuiteNatsCluster?
   private let starting = Mutex<Task<NatsCluster, Never>?>(nil)
   private let started = Mutex<NatsCluster?>(nil)
 
-  /// The suite's cluster.
+  /// Returns the current suite's cluster.
   static func cluster() async throws -> NatsCluster {
     try MissingNatsServer.check()
-    let place = try #require(current)
-    let task = place.starting.withLock { starting in
+    let suite = try #require(current)
+    let task = suite.starting.withLock { starting in
       if let starting { return starting }
       let task = Task {
         let cluster = await NatsCluster()
-        place.started.withLock { $0 = cluster }
+        suite.started.withLock { $0 = cluster }
         return cluster
       }
       starting = task

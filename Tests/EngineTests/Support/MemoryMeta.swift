@@ -1,20 +1,20 @@
-// A metadata store in memory whose next changes a test can hold back, make fail, or leave undecided.
+// An in-memory `MetaStore` in which a test can delay changes, fail them or make their outcome unknown.
 import Engine
 import Synchronization
 import Wire
 
 final class MemoryMeta: MetaStore {
-  /// What becomes of a change.
+  /// The planned outcome of a change.
   enum Fate: Sendable {
     case fails
     case isUndecided(kept: Bool)
-    /// Made at `release`.
+    /// The change is applied when `release` is called.
     case isHeld
   }
   private struct State {
     var buckets: [String: [String: MetaRecord]] = [:]
     var revision: UInt64 = 0
-    /// Of changes in a bucket, first come first.
+    /// The planned outcomes of each bucket's next changes, in order.
     var fates: [String: [Fate]] = [:]
     var isUnreadable = false
     var held: [@Sendable () -> Void] = []
@@ -73,23 +73,23 @@ final class MemoryMeta: MetaStore {
     }
     switch fate {
     case nil:
-      let result = make(bucket, key, condition, value)
+      let result = apply(bucket, key, condition, value)
       executor.execute { reply(result) }
     case .fails: executor.execute { reply(.failure(.failed("planned"))) }
     case .isUndecided(let kept):
-      if kept { _ = make(bucket, key, condition, value) }
+      if kept { _ = apply(bucket, key, condition, value) }
       executor.execute { reply(.failure(.undecided("planned"))) }
     case .isHeld:
       state.withLock { state in
         state.held.append { [self] in
-          let result = make(bucket, key, condition, value)
+          let result = apply(bucket, key, condition, value)
           executor.execute { reply(result) }
         }
       }
     }
   }
 
-  private func make(
+  private func apply(
     _ bucket: String, _ key: String, _ condition: MetaCondition, _ value: [UInt8]?
   ) -> Result<Revision, MetaError> {
     state.withLock { state in

@@ -1,0 +1,47 @@
+// Shows the progress of an append on a terminal: percentage, records, rate and remaining time.
+import Wire
+
+final class ProgressLine {
+  private static let interval = Duration.milliseconds(200)
+
+  private let terminal = Terminal.error
+  private let totalBytes: Int?
+  private var drawnAt = Duration.zero
+  private var isShown = false
+  /// The totals of the last ten seconds, from which the current rate is calculated.
+  private var samples: [(time: Duration, records: Int, bytes: Int)] = []
+
+  /// - Parameter totalBytes: Nil if the size of the input is unknown.
+  init(totalBytes: Int?) { self.totalBytes = totalBytes }
+
+  /// - Parameter before: The number of records that interrupted runs appended.
+  func show(records: Int, bytes: Int, before: Int) {
+    let now = Clock.now
+    guard terminal.isTerminal, now - drawnAt >= Self.interval else { return }
+    drawnAt = now
+    samples.append((now, records, bytes))
+    samples.removeAll { now - $0.time > .seconds(10) }
+    guard let first = samples.first, now - first.time >= .milliseconds(400) else { return }
+    let seconds = Double((now - first.time).milliseconds) / 1000
+    let rate = Double(records - first.records) / seconds
+    var parts = [Words.count(before + records, "record"), "\(Words.number(Int(rate)))/s"]
+    if let totalBytes, totalBytes > 0 {
+      parts.insert("\(min(100, bytes * 100 / totalBytes)) %", at: 0)
+      let speed = Double(bytes - first.bytes) / seconds
+      if speed > 0 {
+        let left = Double(max(0, totalBytes - bytes)) / speed
+        parts.append("\(Words.time(.milliseconds(Int64(min(left, 1e9) * 1000)))) left")
+      }
+    }
+    let text = parts.joined(separator: ", ").prefix(max(10, (terminal.width ?? 80) - 1))
+    terminal.write("\r\u{1b}[K\(text)")
+    isShown = true
+  }
+
+  /// Erases the line, so that other output can be printed.
+  func clear() {
+    guard isShown else { return }
+    terminal.write("\r\u{1b}[K")
+    isShown = false
+  }
+}
