@@ -125,6 +125,8 @@ class Alone:
 
     def request(self, method: str, path: str, body: typing.Any = None, token: str | None = None) -> typing.Any:
         headers = {"Authorization": f"Bearer {token}"} if token else {}
+        if isinstance(body, bytes):
+            headers["Content-Type"] = "application/json"
         answer = self.server.request(method, path, body, headers)
         if answer.status >= 300:
             raise Broken(f"{method} {path}: {answer}")
@@ -263,6 +265,16 @@ class Stage:
             self.ask("POST", "/v1/streams/s/shards/0:trim", {"before": str(step["below"])})
             for part in parts.values():
                 part.acknowledged = [n for n in part.acknowledged if n >= step["below"]]
+        elif "inject" in step:
+            self.ask("POST", "/v1/streams/s/records", step["inject"].encode())
+        elif "failed" in step:
+            part, rejected = parts[step["failed"]], set(step["only"])
+            self.want(set(part.failed) == rejected, "the wrong records failed", sorted(set(part.failed) ^ rejected))
+            missing = set(range(step["records"])) - rejected - set(part.acknowledged)
+            self.want(not missing, "neither failed nor acknowledged", sorted(missing))
+        elif "result" in step:
+            end = parts[step["result"]].end or {}
+            self.want(step["has"].items() <= end.items(), "unexpected result", end)
         elif "memory" in step:
             seen = parts[step["memory"]].memory
             if len(seen) < 2 or max(seen) - seen[0] > step["grows_at_most"]:

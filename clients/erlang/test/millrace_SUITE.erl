@@ -11,7 +11,9 @@ all() ->
     [values_come_back, a_cursor_in_the_middle_of_a_page, problems_are_facts, a_producer_keeps_order,
      a_full_buffer_is_said, stop_ends_without_a_server, the_tree_outlives_the_server,
      a_later_producer_puts_the_earlier_out, verdicts, long_work_is_kept, a_handler_that_hangs,
-     settled_by_somebody_else, supervisors_drain, tls, events].
+     settled_by_somebody_else, supervisors_drain, tls, events, bad_options_are_errors,
+     a_rejected_record_fails_alone, appends_during_stop_are_stored_or_rejected, a_callback_can_append,
+     bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip].
 
 suite() -> [{timetrap, {seconds, 120}}].
 
@@ -293,6 +295,90 @@ supervisors_drain(Config) ->
     ?assertEqual(101, Count),
     {ok, #{<<"status">> := Status}} = millrace:call(here, get, ["/v1/subscriptions/", Name]),
     ?assertMatch(#{<<"in_flight">> := 0, <<"counts">> := #{<<"acked">> := <<"1">>}}, Status).
+
+%%% Mistakes
+
+bad_options_are_errors(Config) ->
+    Stream = ?config(stream, Config),
+    Client = #{urls => ["http://localhost"]},
+    Producer = #{client => here, stream => Stream},
+    Consumer = #{client => here, subscription => Stream, handler => fun(_) -> ack end},
+    Fold = fun(_, Options) ->
+        {error, Failure, none, none} = millrace:fold(here, Stream, fun(_, _) -> {stop, found} end, none, Options),
+        {error, Failure}
+    end,
+    Cases = [
+        {fun millrace:start_client/2, Client, [{urls, "http://localhost"}, {token, 7}, {timeout, 1.5}, {url, "a"}]},
+        {fun millrace:start_producer/2, Producer, [{stream, "s"}, {compression, zstd}, {drain, infinity}]},
+        {fun millrace:start_consumer/2, Consumer, [{handler, lists}, {parallel, 0}, {ordering, <<"key">>}]},
+        {Fold, #{}, [{page, 0}, {curser, <<"a">>}]}],
+    _ = [?assertMatch({error, #{code := bad_option, option := Name}}, Start(x, Valid#{Name => Value}))
+         || {Start, Valid, Changes} <- Cases, {Name, Value} <- Changes],
+    ?assertMatch({error, #{option := client}}, millrace:start_producer(p, #{stream => Stream})),
+    ?assertMatch({error, #{option := options}}, millrace:start_consumer(c, [])),
+    ok = millrace:start_producer(p, Producer),
+    ?assertMatch({error, #{option := notify}}, millrace_producer:append_async(p, #{value => 1}, self())),
+    ?assertMatch({error, #{option := timeout}}, millrace_producer:flush(p, -1)),
+    ?assertMatch({error, #{code := bad_record}}, millrace_producer:append(p, #{value => 1, header => #{}})),
+    ok = millrace_producer:append_async(p, #{value => 1}, {not_registered, tag}),
+    ?assertEqual(ok, millrace:stop(p)).
+
+values(Stream) ->
+    {ok, Values, _} = millrace:fold(here, Stream, fun(#{value := Value}, Seen) -> {ok, [Value | Seen]} end, [], #{}),
+    lists:reverse(Values).
+
+a_rejected_record_fails_alone(Config) ->
+    Stream = ?config(stream, Config),
+    ok = millrace:start_producer(p, #{client => here, stream => Stream, batch_bytes => 4000000, batch_records => 20}),
+    _ = [ok = millrace_producer:append_async(p, #{key => <<"k">>, value => case N of
+        110 -> binary:copy(<<"x">>, 1 bsl 20);
+        _ -> N
+    end}) || N <- lists:seq(1, 200)],
+    ?assertMatch({error, #{code := record_too_large, records := 1}}, millrace:stop(p)),
+    ?assertEqual(lists:seq(1, 200) -- [110], values(Stream)).
+
+appends_during_stop_are_stored_or_rejected(Config) ->
+    Stream = ?config(stream, Config),
+    ok = millrace:start_producer(p, #{client => here, stream => Stream, buffer_bytes => 100000}),
+    Test = self(),
+    Append = fun Append(Count) ->
+        _ = [Test ! running || Count =:= 500],
+        case millrace_producer:append_async(p, #{value => Count}) of
+            ok -> Append(Count + 1);
+            {error, #{code := closed}} -> Test ! {accepted, Count}
+        end
+    end,
+    Writers = [spawn_link(fun() -> Append(0) end) || _ <- [1, 2, 3]],
+    receive running -> ok end,
+    ok = millrace:stop(p),
+    ?assertEqual(lists:sum([receive {accepted, Count} -> Count end || _ <- Writers]), length(values(Stream))).
+
+a_callback_can_append(Config) ->
+    Stream = ?config(stream, Config),
+    ok = millrace:start_producer(p, #{client => here, stream => Stream}),
+    Again = fun(_) -> millrace_producer:append(p, #{key => <<"k">>, value => 2}) end,
+    ok = millrace_producer:append_async(p, #{key => <<"k">>, value => 1}, Again),
+    ok = millrace_producer:flush(p, ?WITHIN),
+    ?assertEqual([1, 2], values(Stream)).
+
+bad_verdicts_do_not_stop_the_consumer(Config) ->
+    Name = subscription(Config, #{}),
+    Test = self(),
+    ok = millrace:start_consumer(c, #{client => here, subscription => Name, handler => fun(Message) ->
+        Test ! Message,
+        later
+    end}),
+    {ok, _} = millrace:append(here, Name, #{value => 1}),
+    Message = receive #{id := _} = Received -> Received end,
+    _ = [?assertMatch({error, #{code := bad_option}}, millrace_consumer:settle(Message, Verdict))
+         || Verdict <- [ok, {nak, soon}, {nak, 1 bsl 40}, {term, 7}]],
+    ?assertEqual(ok, millrace_consumer:settle(Message, {term, binary:copy(<<255>>, 300)})).
+
+large_numbers_round_trip(Config) ->
+    Stream = ?config(stream, Config),
+    Value = [{json, <<"1e999">>}, <<"1e999">>, {json, binary:copy(<<"9">>, 500)}],
+    {ok, _} = millrace:append(here, Stream, #{value => Value}),
+    ?assertEqual([Value], values(Stream)).
 
 %%% TLS, events
 

@@ -17,7 +17,11 @@ listen() ->
                 _ -> spawn(fun() -> play(Command) end)
             end,
             listen();
-        _ -> halt(0, [{flush, true}])
+        _ ->
+            case persistent_term:get(stop_gracefully, false) of
+                true -> init:stop();
+                false -> halt(0, [{flush, true}])
+            end
     end.
 
 play(#{<<"play">> := Play, <<"as">> := As, <<"urls">> := Urls, <<"token">> := Token} = Command) ->
@@ -25,6 +29,7 @@ play(#{<<"play">> := Play, <<"as">> := As, <<"urls">> := Urls, <<"token">> := To
     Options = #{urls => Urls, timeout => ms(maps:get(<<"timeout">>, Command, 10))},
     ok = millrace:start_client(As, case Token of
         null -> Options;
+        _ when is_map_key(<<"token_function">>, Command) -> Options#{token => unreliable(Token)};
         _ -> Options#{token => Token}
     end),
     try play(Play, Command) of
@@ -35,6 +40,31 @@ play(#{<<"play">> := Play, <<"as">> := As, <<"urls">> := Urls, <<"token">> := To
             timer:sleep(200),
             halt(1)
     end.
+
+unreliable(Token) ->
+    Calls = atomics:new(1, []),
+    fun() ->
+        case atomics:add_get(Calls, 1, 1) of
+            1 -> error(identity_provider_down);
+            Call when Call rem 8 =:= 0 -> exit_through_link();
+            _ -> <<Token/binary, "\n">>
+        end
+    end.
+
+exit_through_link() ->
+    _ = spawn_link(fun() -> exit(on_purpose) end),
+    timer:sleep(infinity).
+
+bad(<<"record-size">>) -> #{value => binary:copy(<<"x">>, 2 bsl 20)};
+bad(<<"body-size">>) -> #{value => binary:copy(<<"x">>, 5 bsl 20)};
+bad(<<"header">>) -> #{headers => [{<<"attempt">>, 1}]};
+bad(<<"headers">>) -> #{headers => maps:from_list([{integer_to_binary(N), <<>>} || N <- lists:seq(0, 64)])};
+bad(<<"content-type">>) -> #{value => {bytes, <<"text/\n">>, <<>>}};
+bad(<<"key">>) -> #{key => 1};
+bad(<<"text">>) -> #{value => {json, <<"\"\\ud800\"">>}};
+bad(<<"depth">>) -> #{value => lists:foldl(fun(_, Inner) -> [Inner] end, [], lists:seq(2, 510))};
+bad(<<"names">>) -> #{value => #{1 => a, <<"1">> => b}};
+bad(none) -> #{}.
 
 ms(Seconds) -> round(Seconds * 1000).
 
@@ -62,11 +92,52 @@ play(<<"produce">>, #{<<"as">> := As, <<"stream">> := Stream, <<"batch">> := Bat
     HasFailed = atomics:new(1, []),
     Told = spawn_link(fun() -> gather(Command, [], HasFailed) end),
     produce(Name, Command, 0, Began, Told, HasFailed),
-    Result = millrace:stop(Name, 150000),
+    Result = case Command of
+        #{<<"interrupt">> := true} ->
+            ok = supervisor:terminate_child(millrace_sup, Name),
+            {error, millrace_client:failure(closed, <<"interrupted">>, 'maybe')};
+        _ -> millrace:stop(Name, 150000)
+    end,
     Told ! {'end', self()},
     receive ended -> ok end,
     say(Command, #{memory => resident()}),
     code(Result);
+play(<<"abandon">>, #{<<"as">> := As, <<"stream">> := Stream, <<"end">> := End, <<"records">> := Count} = Command) ->
+    Name = {As, producer},
+    First = maps:get(<<"first">>, Command, 0),
+    Numbers = lists:seq(First, First + Count - 1),
+    Options = #{client => As, stream => Stream, batch_records => 5},
+    Fill = fun() -> [ok = millrace_producer:append_async(Name, record(Command, N)) || N <- Numbers] end,
+    case End of
+        <<"child">> ->
+            Player = self(),
+            _ = spawn(fun() ->
+                {ok, Producer} = millrace_producer:start_link(Name, Options),
+                Player ! {producer, Producer},
+                Fill()
+            end),
+            Monitor = receive {producer, Pid} -> monitor(process, Pid) end,
+            receive {'DOWN', Monitor, process, _, _} -> ok end;
+        <<"client">> ->
+            ok = millrace:start_producer(Name, Options),
+            _ = Fill(),
+            ok = millrace:stop(As);
+        <<"exit">> ->
+            %% The client starts last, so a supervisor would stop it first.
+            ok = millrace:start_producer(Name, Options#{client := late}),
+            ok = millrace:start_client(late, #{urls => map_get(<<"urls">>, Command)}),
+            _ = Fill(),
+            persistent_term:put(stop_gracefully, true)
+    end,
+    say(Command, #{acknowledged => Numbers}),
+    #{};
+play(<<"misuse">>, #{<<"as">> := As, <<"stream">> := Stream, <<"what">> := What, <<"urls">> := Urls}) ->
+    code(case What of
+        <<"handler">> ->
+            millrace:start_consumer(misuse, #{client => As, subscription => <<"w">>, handler => fun(_, _) -> ack end});
+        <<"option">> -> millrace:start_producer(misuse, #{client => As, stream => Stream, batch_age => "100"});
+        <<"token">> -> millrace:start_client(misuse, #{urls => Urls, token => <<"two\nlines">>})
+    end);
 play(Play, #{<<"as">> := As, <<"stream">> := Stream, <<"records">> := Count} = Command)
   when Play =:= <<"read">>; Play =:= <<"tail">> ->
     Options = maps:from_list(
@@ -90,11 +161,22 @@ play(<<"consume">>, #{<<"as">> := As, <<"subscription">> := Subscription} = Comm
     Wanted = maps:get(<<"records">>, Command, infinity),
     Busy = ms(maps:get(<<"busy">>, Command, 0)),
     Fail = maps:get(<<"fail">>, Command, infinity),
+    {Running, Undecodable} = {atomics:new(1, []), atomics:new(1, [])},
+    Levels = ets:new(levels, [public, ordered_set]),
     Handle = fun
-        (#{value := #{<<"n">> := N}, delivery := 1}) when is_integer(Fail), N rem Fail =:= 0 -> nak;
+        (#{value := #{<<"big">> := {json, <<"1e999">>}}}) ->
+            ok = atomics:add(Undecodable, 1, 1),
+            ack;
+        (#{value := #{<<"n">> := N}, delivery := 1}) when is_integer(Fail), N rem Fail =:= 0 ->
+            case Command of
+                #{<<"fail_by">> := <<"cancel">>} -> exit_through_link();
+                _ -> nak
+            end;
         (#{value := #{<<"n">> := N}, delivery := Delivery} = Message) ->
             say(Command, #{begun => [[N, Delivery]]}),
+            true = ets:insert(Levels, {atomics:add_get(Running, 1, 1)}),
             _ = [timer:sleep(Busy) || Busy > 0],
+            ok = atomics:sub(Running, 1, 1),
             case millrace_consumer:settle(Message, ack) of
                 ok ->
                     say(Command, #{handled => [[N, Delivery]]}),
@@ -108,7 +190,7 @@ play(<<"consume">>, #{<<"as">> := As, <<"subscription">> := Subscription} = Comm
         parallel => maps:get(<<"parallel">>, Command, 1)}),
     until_handled(#{}, Wanted),
     ok = millrace:stop(Name),
-    #{}.
+    #{concurrent => ets:info(Levels, size), undecodable => atomics:get(Undecodable, 1)}.
 
 one_by_one(_, _, _, []) -> #{};
 one_by_one(As, Stream, Command, [N | Rest]) ->
@@ -132,10 +214,23 @@ produce(Name, #{<<"batch">> := Batch} = Command, N, Began, Told, HasFailed) ->
             timer:sleep(max(0, N * 1000 div Rate - (erlang:monotonic_time(millisecond) - Began)));
         _ -> ok
     end,
-    ok = millrace_producer:append_async(Name, record(Command, N), {Told, N}),
-    case atomics:get(HasFailed, 1) of
-        1 -> ok;
-        0 -> produce(Name, Command, N + 1, Began, Told, HasFailed)
+    Notify = case Command of
+        #{<<"callbacks_fail">> := true} ->
+            fun(Result) ->
+                Told ! {millrace, N, Result},
+                _ = [exit_through_link() || N rem 100 =:= 50],
+                _ = [error(on_purpose) || N rem 100 =:= 0]
+            end;
+        _ -> {Told, N}
+    end,
+    Bad = bad(maps:get(integer_to_binary(N), maps:get(<<"bad">>, Command, #{}), none)),
+    _ = case millrace_producer:append_async(Name, maps:merge(record(Command, N), Bad), Notify) of
+        ok -> ok;
+        Error when map_size(Bad) > 0 -> Told ! {millrace, N, Error}
+    end,
+    case atomics:get(HasFailed, 1) =:= 1 andalso not is_map_key(<<"bad">>, Command) of
+        true -> ok;
+        false -> produce(Name, Command, N + 1, Began, Told, HasFailed)
     end.
 
 %% Tells what has ended, all at once that has come.

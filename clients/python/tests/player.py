@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import itertools
 import json
 import logging
+import multiprocessing
 import pathlib
 import sys
 import threading
 import time
 from collections.abc import Coroutine
-from typing import Any, Callable
+from typing import Any, Callable, Dict
 
 import millrace
 
-Command = dict[str, Any]
+Command = Dict[str, Any]
 REPORTED_AT_ONCE = 200
+BAD_RECORDS: dict[str, dict[str, Any]] = {
+    "record-size": {"value": "x" * (2 << 20)}, "body-size": {"value": "x" * (5 << 20)},
+    "header": {"headers": {"attempt": 1}}, "headers": {"headers": {str(number): "" for number in range(65)}},
+    "content-type": {"value": b"", "content_type": "text/\n"}, "key": {"key": 1}, "text": {"value": "\ud800"},
+    "depth": {"value": json.loads("[" * 510 + "]" * 510)}, "names": {"value": {1: "a", "1": "b"}}}
 
 
 def say(command: Command, **facts: Any) -> None:
@@ -34,8 +42,20 @@ def record(command: Command, number: int) -> tuple[Any, str]:
     return {"n": number, "pad": "x" * command.get("size", 100)}, f"k{number % command['keys']}"
 
 
+def numbers(command: Command) -> range:
+    return range(command.get("first", 0), command.get("first", 0) + command["records"])
+
+
 def client(command: Command) -> millrace.AsyncClient:
-    return millrace.AsyncClient(command["urls"], token=command["token"], timeout=command.get("timeout", 10))
+    calls = itertools.count()
+
+    async def unreliable_token() -> str:
+        if next(calls) % 4 == 0:
+            raise RuntimeError("the identity provider is down")
+        return f"{command['token']}\n"
+
+    token = unreliable_token if command.get("token_function") else command["token"]
+    return millrace.AsyncClient(command["urls"], token=token, timeout=command.get("timeout", 10))
 
 
 async def append(command: Command) -> dict[str, Any]:
@@ -51,46 +71,102 @@ async def produce(command: Command) -> dict[str, Any]:
     say(command, memory=resident())
     began = time.monotonic()
     rate = command.get("rate")
-    settings = {"batch_records": command["batch"], "buffer_bytes": command.get("buffer", 32 << 20),
-                "give_up_after": command.get("give_up", 120)}
-    settings["batch_bytes"] = min(1 << 20, settings["buffer_bytes"])
-    under_way: dict[millrace.Delivery, list[int]] = {}
+    buffer = command.get("buffer", 32 << 20)
+    stored: list[int] = []
+    codes: list[str] = []
 
-    def look() -> bool:
-        """Tells what has ended; records of one request end together. Whether all is well."""
-        is_well = True
-        for delivery in [one for one in under_way if one.done()]:
-            numbers, failure = under_way.pop(delivery), delivery.exception()
-            if isinstance(failure, millrace.MillraceError):
-                say(command, failed=numbers, code=failure.code, applied=failure.applied)
-                is_well = False
-            else:
-                say(command, acknowledged=numbers)
-        return is_well
+    def report() -> None:
+        if stored:
+            say(command, acknowledged=stored)
+            stored.clear()
 
-    async with client(command) as one:
-        producer = one.new_producer(command["stream"], **settings)
-        code = None
-        try:
-            for number in range(command["records"]):
-                delivery = await producer.append(*record(command, number))
-                under_way.setdefault(delivery, []).append(number)
+    def track(number: int, delivery: millrace.Delivery) -> None:
+        failure = delivery.exception()
+        if isinstance(failure, millrace.MillraceError):
+            say(command, failed=[number], code=failure.code, applied=failure.applied)
+            codes.append(failure.code)
+        else:
+            if not stored:
+                asyncio.get_running_loop().call_soon(report)
+            stored.append(number)
+        if command.get("callbacks_fail") and number % 50 == 0:
+            raise SystemExit if number % 100 else ValueError("the callback failed")
+
+    try:
+        async with client(command) as one, one.new_producer(
+            command["stream"], batch_records=command["batch"], batch_bytes=min(1 << 20, buffer), buffer_bytes=buffer,
+            give_up_after=command.get("give_up", 120),
+        ) as producer:
+            for number in numbers(command):
+                arguments = dict(zip(("value", "key"), record(command, number)))
+                arguments.update(BAD_RECORDS.get(command.get("bad", {}).get(str(number)), {}))
+                try:
+                    delivery = await producer.append(**arguments)
+                except (TypeError, ValueError):
+                    say(command, failed=[number], code="bad_record", applied="no")
+                    continue
+                delivery.add_done_callback(functools.partial(track, number))
                 if number % command["batch"] == 0:
                     say(command, memory=resident())
-                    if not look():
+                    if codes and "bad" not in command:
                         break
-                if rate and (ahead := number / rate - (time.monotonic() - began)) > 0.01:
+                ahead = number / rate - (time.monotonic() - began) if rate else 0
+                if ahead > 0.01:
                     await asyncio.sleep(ahead)
-            closing = asyncio.ensure_future(producer.close())
-            while not closing.done():
-                await asyncio.wait({closing}, timeout=0.05)
-                look()
-            await closing
-        except millrace.MillraceError as failure:
-            code = failure.code
-        look()
+            if command.get("interrupt"):
+                raise asyncio.CancelledError  # as `asyncio.run` does after Ctrl-C
+    except millrace.MillraceError as failure:
+        codes.insert(0, failure.code)
+    except asyncio.CancelledError:
+        if not command.get("interrupt"):
+            raise
+    report()
     say(command, memory=resident())
-    return {"code": code} if code else {}
+    return {"code": codes[0]} if codes else {}
+
+
+async def fill(command: Command) -> millrace.AsyncClient:
+    one = client(command)
+    producer = one.new_producer(command["stream"], linger=60)
+    for number in numbers(command):
+        await producer.append(*record(command, number))
+    return one
+
+
+def fill_in_child(command: Command) -> None:
+    asyncio.run(fill(command))
+
+
+async def abandon(command: Command) -> dict[str, Any]:
+    if command["end"] == "child":
+        child = multiprocessing.get_context("spawn").Process(target=fill_in_child, args=(command,))
+        child.start()
+        await asyncio.get_running_loop().run_in_executor(None, child.join)
+        assert child.exitcode == 0
+    else:
+        one = await fill(command)
+        if command["end"] == "client":
+            await one.close()
+    say(command, acknowledged=list(numbers(command)))
+    return {}
+
+
+async def misuse(command: Command) -> dict[str, Any]:
+    def never_runs(message: millrace.Message) -> Any:
+        yield message
+
+    wrong: Any = "100"
+    async with client(command) as one:
+        try:
+            if command["what"] == "handler":
+                await one.new_consumer("w").run(never_runs)
+            elif command["what"] == "option":
+                one.new_producer(command["stream"], linger=wrong)
+            else:
+                millrace.AsyncClient(command["urls"], token="two\nlines")
+        except (TypeError, ValueError):
+            return {"code": "bad_option"}
+    return {}
 
 
 async def read(command: Command) -> dict[str, Any]:
@@ -122,6 +198,7 @@ consumers: dict[str, millrace.Consumer] = {}
 async def consume(command: Command) -> dict[str, Any]:
     done: set[int] = set()
     settling: set[asyncio.Task[None]] = set()
+    running = concurrent = undecodable = 0
     async with client(command) as one, one.new_consumer(command["subscription"]) as consumer:
         consumers[command["as"]] = consumer
 
@@ -134,11 +211,21 @@ async def consume(command: Command) -> dict[str, Any]:
                     consumer.stop()
 
         async def work(message: millrace.Message) -> None:
-            number = message.value["n"]
+            nonlocal running, concurrent, undecodable
+            try:
+                number = message.value["n"]
+            except millrace.DecodeError as error:
+                undecodable += b"1e999" in error.raw
+                return
             if command.get("fail") and number % command["fail"] == 0 and message.delivery == 1:
+                if command.get("fail_by") == "cancel":
+                    raise asyncio.CancelledError
                 raise ValueError(f"{number} fails the first time")
             say(command, begun=[[number, message.delivery]])
+            running += 1
+            concurrent = max(concurrent, running)
             await asyncio.sleep(command.get("busy", 0))
+            running -= 1
             task = asyncio.ensure_future(acknowledge(message))
             settling.add(task)
             task.add_done_callback(settling.discard)
@@ -146,11 +233,12 @@ async def consume(command: Command) -> dict[str, Any]:
 
         await consumer.run(work, parallel=command.get("parallel", 1))
         await asyncio.gather(*settling, return_exceptions=True)
-    return {}
+    return {"concurrent": concurrent, "undecodable": undecodable}
 
 
 PLAYS: dict[str, Callable[[Command], Coroutine[Any, Any, dict[str, Any]]]] = {
-    "append": append, "produce": produce, "read": read, "tail": read, "consume": consume}
+    "append": append, "produce": produce, "read": read, "tail": read, "consume": consume, "abandon": abandon,
+    "misuse": misuse}
 
 
 async def play(command: Command) -> None:
@@ -171,7 +259,10 @@ async def main() -> None:
 
     threading.Thread(target=listen, daemon=True).start()
     tasks = set()
-    while (command := await commands.get()) is not None:
+    while True:
+        command = await commands.get()
+        if command is None:
+            break
         if command["play"] == "stop":
             consumers[command["as"]].stop()
         else:

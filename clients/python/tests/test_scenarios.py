@@ -9,9 +9,9 @@ import pytest
 from run import play, scenarios
 from server import LONG, drawn_seed
 
-PLAYER = [sys.executable, str(pathlib.Path(__file__).with_name("player.py"))]
+PLAYER = str(pathlib.Path(__file__).with_name("player.py"))
 
 
 @pytest.mark.parametrize("scenario", scenarios(LONG), ids=lambda scenario: scenario["name"])
-def test_scenario(scenario: dict) -> None:
-    play(scenario, PLAYER, drawn_seed(), LONG)
+def test_scenario(scenario: dict, python: list[str]) -> None:
+    play(scenario, [*python, PLAYER], drawn_seed(), LONG and python == [sys.executable])

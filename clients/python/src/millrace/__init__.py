@@ -16,6 +16,7 @@ from .errors import (
     BadRequest,
     Closed,
     Conflict,
+    DecodeError,
     Forbidden,
     MillraceError,
     NotFound,
@@ -25,6 +26,7 @@ from .errors import (
     ServerTrouble,
     StaleProducer,
     StreamReplaced,
+    TokenError,
     Trimmed,
     Unauthenticated,
     Unreachable,
@@ -36,8 +38,8 @@ from .webhooks import NotGenuine, Webhook, WebhookVerificationError, verify_webh
 
 __version__ = "1.0.0"
 __all__ = [
-    "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "Delivery", "Forbidden",
-    "Message", "MillraceError", "New", "NotFound", "NotGenuine", "Problem", "Producer", "Range", "RateLimited",
-    "Reader", "Record", "ServerError", "ServerTrouble", "Settling", "StaleProducer", "StreamReplaced", "Trimmed",
-    "Unauthenticated", "Unreachable", "Webhook", "WebhookVerificationError", "verify_webhook",
+    "Appended", "AsyncClient", "BadRequest", "Client", "Closed", "Conflict", "Consumer", "DecodeError", "Delivery",
+    "Forbidden", "Message", "MillraceError", "New", "NotFound", "NotGenuine", "Problem", "Producer", "Range",
+    "RateLimited", "Reader", "Record", "ServerError", "ServerTrouble", "Settling", "StaleProducer", "StreamReplaced",
+    "TokenError", "Trimmed", "Unauthenticated", "Unreachable", "Webhook", "WebhookVerificationError", "verify_webhook",
 ]

@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import concurrent.futures
+import contextlib
 import contextvars
 import functools
+import inspect
+import math
 import os
+import queue
+import sys
 import threading
+import time
 import weakref
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
 
 from . import consumer as consuming
-from . import errors
+from . import errors, shutdown
 from . import producer as producing
 from . import reader as reading
+from .arguments import check_function, check_integer
 from .client import AsyncClient
+from .dispatch import InvalidHandler
+from .shutdown import EXIT_TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
@@ -31,57 +41,144 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-EXIT_TIMEOUT = 10
-"""Seconds that the end of the program waits for what was appended and not flushed."""
+_threads: weakref.WeakSet[_Thread] = weakref.WeakSet()
 
 
 class _Thread:
-    """An event loop on a thread."""
+    """The event loop of one client in one process, and the thread that runs it."""
 
     def __init__(self, client: AsyncClient) -> None:
         self.client = client
         self.loop = asyncio.new_event_loop()
         self.process = os.getpid()
-        self.producers: weakref.WeakSet[producing.Producer] = weakref.WeakSet()
+        self.is_stopping = self._is_finished = False
         self.thread = threading.Thread(target=self._go, name="millrace", daemon=True)
         self.thread.start()
+        _threads.add(self)
+
+    @property
+    def is_usable(self) -> bool:
+        """Daemon threads no longer run once the interpreter is finalizing."""
+        return self.process == os.getpid() and not self.is_stopping and not sys.is_finalizing()
+
+    @property
+    def can_wait(self) -> bool:
+        """False on the event loop's thread, and in a signal handler whose interrupted code blocks the event loop."""
+        return threading.current_thread() is not self.thread and not any(
+            consumer._lock._is_owned() for consumer in self.client._open_consumers())  # type: ignore[attr-defined]
 
     def _go(self) -> None:
         asyncio.set_event_loop(self.loop)
-        self.loop.run_forever()
+        while not self._is_finished:
+            # The task that raised the exception passes it to its caller.
+            with contextlib.suppress(SystemExit, KeyboardInterrupt):
+                self.loop.run_forever()
+        self.loop.close()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Waits for the work; Ctrl-C breaks both off."""
-        if threading.current_thread() is self.thread:
-            work.close()
-            raise RuntimeError("Client cannot be called from its own background thread; use AsyncClient in coroutines")
-        future = asyncio.run_coroutine_threadsafe(work, self.loop)
+        """Runs a coroutine and waits for its result. Ctrl-C cancels the coroutine."""
+        future = self.submit(work)
         try:
-            return future.result()
+            return self.wait(future)
         except BaseException:
             future.cancel()
             raise
 
-    def stop(self) -> None:
-        """Also for the garbage collector, which comes on any thread, and for the end of the program."""
-        if self.process != os.getpid() or not self.loop.is_running():
-            return
+    def submit(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
         if threading.current_thread() is self.thread:
-            self._finishing = self.loop.create_task(self._finish())
+            work.close()
+            raise RuntimeError("a callback or token function cannot wait for the Client that is running it")
+        if self.is_usable:
+            with contextlib.suppress(RuntimeError):  # The event loop is closed.
+                return asyncio.run_coroutine_threadsafe(work, self.loop)
+        work.close()
+        raise errors.Closed("the client is closed; create a new client")
+
+    def wait(self, future: concurrent.futures.Future[T]) -> T:
+        while not future.done() and not self.loop.is_closed():
+            with contextlib.suppress(concurrent.futures.TimeoutError, concurrent.futures.CancelledError):
+                future.exception(1)
+        if not future.done() or future.cancelled():
+            error = errors.Closed("the client was closed during this call")
+            error.applied = "maybe"
+            raise error
+        return future.result()
+
+    def stop(self) -> None:
+        """Closes the client and ends the thread. The garbage collector can call this method on any thread."""
+        if not self.is_usable:
             return
-        self.run(self._finish())
-        self.thread.join(EXIT_TIMEOUT)
-        if not self.thread.is_alive():
-            self.loop.close()
+        self.is_stopping = True
+        self._finishing = asyncio.run_coroutine_threadsafe(self._finish(), self.loop)
+        if self.can_wait:
+            self.thread.join(EXIT_TIMEOUT + 5)
 
     async def _finish(self) -> None:
-        for one in list(self.producers):
-            try:
-                await one.close(EXIT_TIMEOUT)
-            except errors.MillraceError as failure:
-                producing.logger.error("%s", failure)
-        await self.client._transport.disconnect()
-        self.loop.call_later(0, self.loop.stop)
+        try:
+            await self.client._shut_down(EXIT_TIMEOUT)
+        finally:
+            # Other threads may still be waiting for calls.
+            tasks = {task for task in asyncio.all_tasks() if task is not asyncio.current_task()}
+            for task in tasks:
+                task.cancel()
+            if tasks:
+                await asyncio.wait(tasks, timeout=1)
+            self._is_finished = True
+            self.loop.call_later(0, self.loop.stop)
+
+
+@atexit.register
+def _close_consumers() -> None:
+    """Sends pending acknowledgements at exit. The clients stay open for exit functions that run later."""
+    closing = [
+        asyncio.run_coroutine_threadsafe(consumer.close(shutdown.INTERRUPT_TIMEOUT), thread.loop)
+        for thread in list(_threads) if thread.is_usable
+        for consumer in thread.client._open_consumers() if consumer._loop is thread.loop]
+    concurrent.futures.wait(closing, EXIT_TIMEOUT)
+
+
+class _Workers:
+    """Threads that run a consumer's handler. Unlike a `ThreadPoolExecutor`, they outlive the main thread."""
+
+    def __init__(self, handler: Callable[[Message], object], count: int) -> None:
+        self._handler = handler
+        self._jobs: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._threads = [
+            threading.Thread(target=self._work, name=f"millrace-worker_{number}", daemon=True)
+            for number in range(count)]
+        for thread in self._threads:
+            thread.start()
+
+    def _work(self) -> None:
+        for job in iter(self._jobs.get, None):
+            job()
+
+    async def handle(self, message: Message) -> None:
+        context = contextvars.copy_context()
+        # Exceptions are passed as results, because asyncio gives `StopIteration` and others a special meaning.
+        future: concurrent.futures.Future[tuple[object, BaseException | None]] = concurrent.futures.Future()
+
+        def job() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result((context.run(self._handler, message), None))
+                except BaseException as error:
+                    future.set_result((None, error))
+
+        self._jobs.put(job)
+        result, error = await asyncio.wrap_future(future)
+        if error is not None:
+            raise error
+        if inspect.iscoroutine(result):
+            result.close()
+        elif not inspect.isawaitable(result) or isinstance(result, (consuming.Settling, producing.Delivery)):
+            InvalidHandler.check_result(result)
+            return
+        raise InvalidHandler("the handler returned an awaitable, which Client cannot run; use AsyncClient")
+
+    def close(self) -> None:
+        for _ in self._threads:
+            self._jobs.put(None)
 
 
 def _waiting(
@@ -90,8 +187,8 @@ def _waiting(
     """The method of AsyncClient, waited for."""
 
     @functools.wraps(method)
-    def wait(self: Client, /, *arguments: P.args, **named: P.kwargs) -> T:
-        return self._thread.run(method(self._client, *arguments, **named))
+    def wait(__self: Client, *arguments: P.args, **named: P.kwargs) -> T:
+        return __self._thread.run(method(__self._client, *arguments, **named))
 
     return wait
 
@@ -100,8 +197,8 @@ def _listing(
     method: Callable[Concatenate[AsyncClient, P], AsyncIterator[T]]
 ) -> Callable[Concatenate[Client, P], Iterator[T]]:
     @functools.wraps(method)
-    def each(self: Client, /, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
-        found = method(self._client, *arguments, **named)
+    def each(__self: Client, *arguments: P.args, **named: P.kwargs) -> Iterator[T]:
+        found = method(__self._client, *arguments, **named)
 
         async def step() -> tuple[bool, T | None]:
             async for one in found:
@@ -109,7 +206,7 @@ def _listing(
             return False, None
 
         while True:
-            is_there, one = self._thread.run(step())
+            is_there, one = __self._thread.run(step())
             if not is_there:
                 return
             yield one  # type: ignore[misc]
@@ -124,11 +221,11 @@ def _making(
 
     def wrap(method: Callable[Concatenate[AsyncClient, P], Any]) -> Callable[Concatenate[Client, P], T]:
         @functools.wraps(method)
-        def made(self: Client, /, *arguments: P.args, **named: P.kwargs) -> T:
+        def made(__self: Client, *arguments: P.args, **named: P.kwargs) -> T:
             async def call() -> Any:
-                return method(self._client, *arguments, **named)
+                return method(__self._client, *arguments, **named)
 
-            return make(self, self._thread.run(call()))
+            return make(__self, __self._thread.run(call()))
 
         return made
 
@@ -149,7 +246,8 @@ class Producer:
 
     def __init__(self, client: Client, core: producing.Producer) -> None:
         self._client, self._core = client, core
-        client._thread.producers.add(core)
+        self._thread = client._thread
+        shutdown.hook_child_process()
 
     def __enter__(self) -> Producer:
         return self
@@ -157,7 +255,8 @@ class Producer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._client._thread.run(self._core.__aexit__(kind, error, trace))
+        if self._thread.is_usable:
+            self._thread.run(self._core.__aexit__(kind, error, trace))
 
     def append(
         self, value: Any, key: str | None = None, *, headers: Mapping[str, str] | None = None,
@@ -168,17 +267,24 @@ class Producer:
         To wait until the record is durable, call `result()` on the returned `Delivery`.
         """
         record = self._core.encode(value, key, headers, content_type)
-        while (delivery := self._core.offer(record)) is None:
-            self._client._thread.run(self._core.room(len(record)))
+        while True:
+            delivery = self._core.offer(record)
+            if delivery is not None:
+                break
+            self._thread.run(self._core.room(len(record)))
+        if shutdown.is_exiting and threading.current_thread() is not self._thread.thread:
+            self.flush(EXIT_TIMEOUT)
         return delivery
 
     def flush(self, timeout: float | None = None) -> None:
         """Blocks until all records appended so far are durable. Raises the first error since the last `flush`."""
-        self._client._thread.run(self._core.flush(timeout))
+        self._core._check_process()
+        self._thread.run(self._core.flush(timeout))
 
     def close(self, timeout: float | None = None) -> None:
         """Flushes and closes the producer. Records that are not stored within `timeout` seconds fail."""
-        self._client._thread.run(self._core.close(timeout))
+        if self._thread.is_usable:
+            self._thread.run(self._core.close(timeout))
 
 
 class Reader:
@@ -186,16 +292,29 @@ class Reader:
 
     def __init__(self, client: Client, core: reading.Reader) -> None:
         self._client, self._core = client, core
+        self._lock = threading.Lock()
 
     def __iter__(self) -> Reader:
         return self
 
     def __next__(self) -> Record:
-        while (record := self._core.take()) is None:
-            if self._core.is_over:
-                raise StopIteration
-            self._client._thread.run(self._core.turn())
-        return record
+        with self._lock:
+            while True:
+                record = self._core.take()
+                if record is not None:
+                    return record
+                if self._core.is_over:
+                    raise StopIteration
+                self._client._thread.run(self._core.turn())
+
+    @property
+    def on_gap(self) -> Callable[[errors.Trimmed], None] | None:
+        """An optional callback that is called for each gap that `skip_gaps` skips."""
+        return self._core.on_gap
+
+    @on_gap.setter
+    def on_gap(self, callback: Callable[[errors.Trimmed], None] | None) -> None:
+        self._core.on_gap = callback
 
     @property
     def cursor(self) -> str | None:
@@ -211,6 +330,7 @@ class Consumer:
 
     def __init__(self, client: Client, core: consuming.Consumer) -> None:
         self._client, self._core = client, core
+        self._thread = client._thread
 
     def __enter__(self) -> Consumer:
         return self
@@ -218,7 +338,8 @@ class Consumer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        if self._thread.is_usable:
+            self._thread.run(self._core.__aexit__(kind, error, trace))
 
     def __iter__(self) -> Consumer:
         return self
@@ -228,7 +349,7 @@ class Consumer:
         if message is not None:
             return message
         try:
-            return self._client._thread.run(self._next())
+            return self._thread.run(self._next())
         except _End:
             raise StopIteration from None
 
@@ -240,28 +361,36 @@ class Consumer:
     def run(self, handler: Callable[[Message], object], parallel: int = 1) -> None:
         """Calls `handler` for each message, on `parallel` threads, until `stop` is called or Ctrl-C is pressed.
 
-        Messages with the same key are handled one at a time, in order. A message is acknowledged when the handler
-        returns, and redelivered if the handler raises an exception. After Ctrl-C, running handlers finish first.
+        Handlers run within the subscription's ordering. A message is acknowledged when the handler returns, and
+        redelivered if the handler raises an exception. After Ctrl-C, or if a handler calls `sys.exit`, running handlers
+        finish before `run` raises the exception. An `async def` handler requires `AsyncClient`.
         """
-        thread = self._client._thread
-        with concurrent.futures.ThreadPoolExecutor(parallel, "millrace-worker") as pool:
-            async def handle(message: Message) -> None:
-                context = contextvars.copy_context()
-                await thread.loop.run_in_executor(pool, context.run, handler, message)
-
-            work = asyncio.run_coroutine_threadsafe(self._core.run(handle, parallel), thread.loop)
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("Client cannot run an `async def` handler; use a plain function, or use AsyncClient")
+        check_function("handler", handler, 1)
+        check_integer("parallel", parallel, 1)
+        self._core._check_process()
+        with contextlib.closing(_Workers(handler, parallel)) as workers:
+            work = self._thread.submit(self._core._run(workers.handle, parallel))
             try:
-                work.result()
-            except KeyboardInterrupt:
-                self.stop()
-                try:
-                    work.result()
-                finally:
-                    work.cancel()
-                raise
+                failure = self._thread.wait(work)
             except BaseException:
-                work.cancel()
+                self._wait_for_handlers(work)
                 raise
+        if failure is not None:
+            raise failure
+
+    def _wait_for_handlers(self, work: concurrent.futures.Future[BaseException | None]) -> None:
+        """Lets running handlers finish after a signal. A second Ctrl-C ends the wait."""
+        self.stop()
+        transport = self._core._transport
+        transport.stop_retrying_at = time.monotonic() + shutdown.INTERRUPT_TIMEOUT
+        try:
+            with contextlib.suppress(errors.Closed):
+                self._thread.wait(work)
+        finally:
+            transport.stop_retrying_at = math.inf
+            work.cancel()
 
     def stop(self) -> None:
         """Stops consuming. Iteration ends, and `run` returns when the running handlers have finished.
@@ -272,7 +401,11 @@ class Consumer:
 
     def close(self, timeout: float = 30) -> None:
         """Releases unsettled messages, and waits up to `timeout` seconds for pending settlements to complete."""
-        self._client._thread.run(self._core.close(timeout))
+        if self._thread.is_usable and self._thread.can_wait:
+            self._thread.run(self._core.close(timeout))
+        elif self._thread.is_usable:
+            self.stop()
+            asyncio.run_coroutine_threadsafe(self._core.close(timeout), self._thread.loop)
 
 
 class _End(Exception):
@@ -304,7 +437,7 @@ class Client:
         with self._lock:
             if self._own is None or self._own.process != os.getpid():
                 self._own = _Thread(self._client)
-                weakref.finalize(self, self._own.stop)
+                weakref.finalize(self, self._own.stop).atexit = False
             return self._own
 
     def __enter__(self) -> Client:
@@ -313,16 +446,26 @@ class Client:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        own = self._own
+        try:
+            if own is not None and own.is_usable and own.can_wait:
+                own.run(self._client.__aexit__(kind, error, trace))
+        finally:
+            if own is not None and own.is_usable:
+                own.stop()
+            else:
+                self._client._transport.is_closed = True
 
     def __repr__(self) -> str:
         return f"Client({self._client._transport})"
 
     def close(self) -> None:
-        """Closes the client's connections. Close its producers and consumers first."""
-        if self._own is not None:
-            self._own.stop()
-        self._client._transport.is_closed = True
+        """Flushes and closes the client's producers, and closes its consumers and connections.
+
+        Raises the error of a failed record, unless the application has already received it. Buffered records fail if
+        the server stores none of them for 10 seconds.
+        """
+        self.__exit__(None, None, None)
 
     append = _waiting(AsyncClient.append)
     append_many = _waiting(AsyncClient.append_many)
@@ -331,19 +474,19 @@ class Client:
     tail = _making(Reader)(AsyncClient.tail)
     create_reader = read
     new_consumer = _making(Consumer)(AsyncClient.new_consumer)
-    create_subscription = _waiting(AsyncClient.create_subscription)
+    create_subscription = _waiting(AsyncClient.create_subscription)  # type: ignore[arg-type]
     get_subscription = _waiting(AsyncClient.get_subscription)
     delete_subscription = _waiting(AsyncClient.delete_subscription)
     list_subscriptions = _listing(AsyncClient.list_subscriptions)
     seek = _waiting(AsyncClient.seek)
-    create_stream = _waiting(AsyncClient.create_stream)
+    create_stream = _waiting(AsyncClient.create_stream)  # type: ignore[arg-type]
     get_stream = _waiting(AsyncClient.get_stream)
     delete_stream = _waiting(AsyncClient.delete_stream)
     list_streams = _listing(AsyncClient.list_streams)
-    create_token = _waiting(AsyncClient.create_token)
+    create_token = _waiting(AsyncClient.create_token)  # type: ignore[arg-type]
     delete_token = _waiting(AsyncClient.delete_token)
     create_ticket = _waiting(AsyncClient.create_ticket)
-    create_connector = _waiting(AsyncClient.create_connector)
+    create_connector = _waiting(AsyncClient.create_connector)  # type: ignore[arg-type]
     get_connector = _waiting(AsyncClient.get_connector)
     delete_connector = _waiting(AsyncClient.delete_connector)
     get_cluster = _waiting(AsyncClient.get_cluster)

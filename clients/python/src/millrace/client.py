@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
+import collections.abc
 import json
+import logging
 import os
 import platform
 import ssl
 import time
 import urllib.parse
 import uuid
-from typing import TYPE_CHECKING, Any
+import weakref
+from typing import TYPE_CHECKING, Any, Callable
 
+from . import shutdown
+from .arguments import check_function, check_header_value, check_text
 from .consumer import Consumer
-from .errors import NotFound
-from .producer import Producer
+from .errors import Closed, MillraceError, NotFound
+from .producer import Delivery, Producer
 from .reader import Reader
 from .records import Appended, Dumps, Loads, New, encode, envelope
 from .telemetry import Tracing, span
@@ -24,6 +30,8 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from .transport import Token
+
+logger = logging.getLogger("millrace")
 
 DEFAULT_URL = "http://localhost:8420"
 APPENDED_AT_ONCE, BYTES_AT_ONCE = 10_000, 4 << 20
@@ -58,8 +66,12 @@ class AsyncClient:
         self._transport = Transport(
             urls, token=token, timeout=timeout, retry_for=retry_for, ssl_context=ssl_context, proxy=proxy,
             headers=headers, connections_max=connections_max, loads=loads)
+        if dumps is not None:
+            check_function("dumps", dumps, 1)
         self._dumps = dumps
         self._tracing = Tracing() if tracing else None
+        self._producers: weakref.WeakSet[Producer] = weakref.WeakSet()
+        self._consumers: weakref.WeakValueDictionary[int, Consumer] = weakref.WeakValueDictionary()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -67,14 +79,44 @@ class AsyncClient:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.close()
+        await self._shut_down(shutdown.timeout_after(error) or shutdown.EXIT_TIMEOUT)
+        failures = shutdown.take_unreported(self._transport)
+        for one in failures:
+            logger.error("%s", one)
+        if failures and failures[0].first is not None and shutdown.is_success(error):
+            raise failures[0].first
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._transport})"
 
     async def close(self) -> None:
-        """Closes the client's connections. Close its producers and consumers first."""
-        await self._transport.close()
+        """Flushes and closes the client's producers, and closes its consumers and connections.
+
+        Raises the error of a failed record, unless the application has already received it. Buffered records fail if
+        the server stores none of them for 10 seconds.
+        """
+        await self.__aexit__(None, None, None)
+
+    async def _shut_down(self, timeout: float) -> None:
+        loop = asyncio.get_running_loop()
+        producers = [
+            one for one in self._producers
+            if one._process == os.getpid() and (one._loop is loop or not one._loop.is_running())]
+        consumers = [one for one in self._open_consumers() if one._loop is loop]
+        try:
+            await asyncio.gather(
+                *(one._shut_down(timeout) for one in producers), *(one.close(timeout) for one in consumers))
+        finally:
+            await self._transport.close()
+
+    def _open_consumers(self) -> list[Consumer]:
+        """Can be called from any thread."""
+        consumers = [reference() for reference in self._consumers.valuerefs()]
+        return [one for one in consumers if one is not None and one._process == os.getpid()]
+
+    def _check_open(self) -> None:
+        if self._transport.is_closed:
+            raise Closed("the client is closed; create a new client")
 
     # Appending
 
@@ -88,8 +130,8 @@ class AsyncClient:
         record is stored once. Pass an `idempotency_key` to also deduplicate your own repeated calls for ten minutes.
         For thousands of records per second, use `new_producer`.
         """
-        return await self.append_many(
-            stream, [New(value, key, headers, content_type)], idempotency_key=idempotency_key)
+        record = encode(value, key, headers, content_type, self._dumps, self._tracing)
+        return await self._append(stream, [record], idempotency_key)
 
     async def append_many(
         self, stream: str, values: Iterable[Any], *, idempotency_key: str | None = None
@@ -98,11 +140,13 @@ class AsyncClient:
 
         Each element of `values` is a value, or a `New(value, key=…)` to set a key, headers or a content type.
         """
-        records = []
-        for one in values:
-            new = one if isinstance(one, New) else New(one)
-            headers = self._tracing.carry(new.headers) if self._tracing else new.headers
-            records.append(encode(new.value, new.key, headers, new.content_type, self._dumps))
+        if isinstance(values, (str, bytes, bytearray, memoryview, collections.abc.Mapping, New)):
+            raise TypeError(f"values must be a list of records, not a single {type(values).__name__}; use append")
+        records = [encode(one, None, None, None, self._dumps, self._tracing) for one in values]
+        return await self._append(stream, records, idempotency_key)
+
+    async def _append(self, stream: str, records: Sequence[bytes], idempotency_key: str | None) -> Appended:
+        check_header_value("idempotency_key", idempotency_key)
         if not records:
             return Appended(0, ())
         with span(self._tracing, "send", stream, len(records)):
@@ -110,12 +154,14 @@ class AsyncClient:
                 "POST", f"/v1/streams/{name(stream)}/records", body=envelope(records), headers={
                     "Content-Type": "application/vnd.millrace.records+json",
                     "Idempotency-Key": idempotency_key or uuid.uuid4().hex})
-        return Appended.read(self._transport.loads(answer.body))
+        return Appended.read(json.loads(answer.body))
 
     def new_producer(
         self, stream: str, *, producer_id: str | None = None, epoch: int | None = None,
         batch_records: int = 1000, batch_bytes: int = 1 << 20, linger: float = 0.005, buffer_bytes: int = 32 << 20,
         give_up_after: float = 120, compress: bool = False,
+        on_delivery: Callable[[Delivery], object] | None = None,
+        on_error: Callable[[New, MillraceError], object] | None = None,
     ) -> Producer:
         """Creates a buffered producer for high throughput: `async with client.new_producer("orders") as producer`.
 
@@ -129,12 +175,19 @@ class AsyncClient:
             buffer_bytes: The size of the send buffer. `append` waits while the buffer is full.
             give_up_after: The delivery timeout in seconds. A record fails if it is not stored within this time.
             compress: Whether to compress requests with gzip. This helps when the network is the bottleneck.
+            on_delivery: Called with the `Delivery` of each stored record.
+            on_error: Called with each failed record, as a `New`, and its error. Both callbacks run on the client's
+                event loop and must not block. Exceptions that they raise are logged.
         """
-        return Producer(
+        self._check_open()
+        producer = Producer(
             self._transport, stream, f"/v1/streams/{name(stream)}/records",
             producer_id=producer_id or f"py-{uuid.uuid4().hex}", epoch=epoch or time.time_ns() // 1_000_000,
             batch_records=batch_records, batch_bytes=batch_bytes, linger=linger, buffer_bytes=buffer_bytes,
-            give_up_after=give_up_after, compress=compress, dumps=self._dumps, tracing=self._tracing)
+            give_up_after=give_up_after, compress=compress, dumps=self._dumps, tracing=self._tracing,
+            on_delivery=on_delivery, on_error=on_error)
+        self._producers.add(producer)
+        return producer
 
     # Reading
 
@@ -172,7 +225,7 @@ class AsyncClient:
 
     def new_consumer(
         self, subscription: str, *, consumer: str | None = None, prefetch: int | None = None,
-        ordering: str = "key", keep_for: float = 3600,
+        ordering: str | None = None, keep_for: float = 3600,
     ) -> Consumer:
         """Creates a consumer of a subscription (consumer group): `async with client.new_consumer("workers") as c`.
 
@@ -180,14 +233,20 @@ class AsyncClient:
             consumer: The name shown in the subscription's list of consumers. By default it is the host name and the
                 process ID.
             prefetch: The maximum number of unsettled messages to hold. By default it adapts to the processing rate.
-            ordering: `key`, `shard` or `none`. Must match the subscription's `ordering` setting.
+            ordering: Not needed, because the consumer uses the subscription's ordering. A stricter value (`key` or
+                `shard`) further limits which messages `run` handles concurrently.
             keep_for: How long the consumer keeps extending the lease of an unsettled message, in seconds.
         """
-        return Consumer(
+        self._check_open()
+        name(subscription)
+        check_text("consumer", consumer)
+        created = Consumer(
             self._transport, subscription, name=consumer or f"{platform.node()}-{os.getpid()}", prefetch=prefetch,
             ordering=ordering, keep_for=keep_for, tracing=self._tracing)
+        self._consumers[id(created)] = created
+        return created
 
-    async def create_subscription(self, /, subscription: str, stream: str, **settings: Any) -> dict[str, Any]:
+    async def create_subscription(self, subscription: str, stream: str, **settings: Any) -> dict[str, Any]:
         """Creates a subscription. Also succeeds if the subscription already exists with the same settings.
 
         `settings` are the fields of the HTTP API, such as `start="tail"`, `ack_deadline="1m"` or
@@ -211,7 +270,7 @@ class AsyncClient:
 
     # Streams
 
-    async def create_stream(self, /, stream: str, **settings: Any) -> dict[str, Any]:
+    async def create_stream(self, stream: str, **settings: Any) -> dict[str, Any]:
         """Creates a stream. Also succeeds if the stream already exists with the same settings.
 
         `settings` are the fields of the HTTP API, such as `shards=4` or `retention={"age": "90d"}`.
@@ -231,8 +290,10 @@ class AsyncClient:
 
     # Access
 
-    async def create_token(self, /, token: str, scopes: Sequence[str], **settings: Any) -> dict[str, Any]:
+    async def create_token(self, token: str, scopes: Sequence[str], **settings: Any) -> dict[str, Any]:
         """Creates a token. Store the `secret` field of the result, because the server returns it only once."""
+        if isinstance(scopes, str):
+            raise TypeError(f"scopes must be a list, such as [{scopes!r}]")
         return await self.call("PUT", f"/v1/tokens/{name(token)}", {"scopes": list(scopes), **settings}, once=True)
 
     async def delete_token(self, token: str) -> None:
@@ -250,7 +311,7 @@ class AsyncClient:
 
     # Connectors, the cluster and everything else
 
-    async def create_connector(self, /, connector: str, **settings: Any) -> dict[str, Any]:
+    async def create_connector(self, connector: str, **settings: Any) -> dict[str, Any]:
         """Creates a connector from `settings` such as `type="source-api"`, `config={…}` and `schedule="every 5m"`."""
         return await self._put("connectors", connector, settings)
 
@@ -303,6 +364,8 @@ class AsyncClient:
 
 def name(text: str) -> str:
     """Percent-encodes a resource name for use in a URL path."""
+    if not isinstance(text, (str, bytes)):
+        raise TypeError(f"a resource name must be a str, not {type(text).__name__}")
     if not text:
         raise ValueError("a resource name must not be empty")
     return urllib.parse.quote(text, safe="")

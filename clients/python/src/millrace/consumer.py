@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import concurrent.futures
+import contextlib
 import datetime
 import email.utils
 import json
@@ -16,14 +17,17 @@ import time
 import urllib.parse
 from typing import TYPE_CHECKING, Any, Callable
 
-from . import errors
+from . import errors, shutdown
+from .arguments import check_function, check_integer, check_number, check_text, check_timeout
+from .decoding import decode_page
+from .dispatch import Dispatcher
 from .records import Record
-from .telemetry import Tracing, span
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Generator, Hashable, Mapping
+    from collections.abc import Generator, Hashable, Mapping
     from types import TracebackType
 
+    from .telemetry import Tracing
     from .transport import Answer, Transport
 
 logger = logging.getLogger("millrace")
@@ -36,6 +40,9 @@ TICK = 0.25
 PREFETCH_FIRST, PREFETCH_MAX = 8, 1000
 QUICK, SLOW = 0.25, 1.0
 """When what was taken is done in fewer seconds, twice as much is taken the next time; in more, half as much."""
+NAK_DELAY_MAX = 7 * 86_400
+ORDERINGS = ("none", "key", "shard")
+"""From the weakest to the strictest."""
 
 
 class Settling:
@@ -121,14 +128,16 @@ class Message:
         """Requests redelivery after `delay` seconds. By default the subscription's `backoff` sets the delay."""
         document = {"ack_id": self.ack_id}
         if delay is not None:
+            check_number("delay", delay, -math.inf, NAK_DELAY_MAX)
             document["delay"] = duration(delay)
         return self._consumer._settle(self, "nak", document)
 
     def term(self, reason: str = "") -> Settling:
         """Rejects the message permanently. The server dead-letters it at once and does not redeliver it."""
         document = {"ack_id": self.ack_id}
+        check_text("reason", reason)
         if reason:
-            document["reason"] = reason[:255]
+            document["reason"] = reason[:255].encode(errors="replace").decode()
         return self._consumer._settle(self, "term", document)
 
     @property
@@ -148,22 +157,25 @@ class Consumer:
     """
 
     def __init__(
-        self, transport: Transport, subscription: str, *, name: str | None, prefetch: int | None, ordering: str,
-        keep_for: float, tracing: Tracing | None,
+        self, transport: Transport, subscription: str, *, name: str | None, prefetch: int | None,
+        ordering: str | None, keep_for: float, tracing: Tracing | None,
     ) -> None:
-        if prefetch is not None and not 1 <= prefetch <= 10_000:
-            raise ValueError("prefetch must be between 1 and 10,000")
-        if ordering not in ("key", "shard", "none"):
-            raise ValueError("ordering must be 'key', 'shard' or 'none', and must match the subscription's setting")
+        if prefetch is not None:
+            check_integer("prefetch", prefetch, 1, 10_000)
+        check_number("keep_for", keep_for)
+        if ordering is not None and ordering not in ORDERINGS:
+            raise ValueError(f"ordering must be 'key', 'shard' or 'none', not {ordering!r}")
         self.subscription = subscription
-        self._transport, self._name, self._ordering = transport, name, ordering
+        self._transport, self._name = transport, name
+        self._ordering = self._handler_ordering = ordering or "none"
+        """The subscription's ordering, and the stricter of that and the argument. Set before the first pull."""
         self._prefetch, self._adapts = prefetch or PREFETCH_FIRST, prefetch is None
         self._parallel = 1
         self._keep_for, self._tracing = keep_for, tracing
         self._path = f"/v1/subscriptions/{urllib.parse.quote(subscription, safe='')}"
         self._loop = asyncio.get_running_loop()
-        self._thread, self._process = threading.get_ident(), os.getpid()
-        self._lock = threading.Lock()
+        self._process = os.getpid()
+        self._lock = threading.RLock()
         """Over what is held and what is to be settled: any thread may settle."""
         self._held: dict[str, Message] = {}
         self._unsent: collections.deque[_Settlement] = collections.deque()
@@ -184,7 +196,7 @@ class Consumer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self.close()
+        await self.close(shutdown.timeout_after(error) or 30)
 
     # Taking messages
 
@@ -193,11 +205,17 @@ class Consumer:
 
     async def __anext__(self) -> Message:
         """Waits for the next message and marks it as in progress. The iteration ends after `stop`."""
+        self._check_process()
+        if asyncio.get_running_loop() is not self._loop:
+            raise errors.Closed("the consumer belongs to another event loop; create a new consumer")
         if self._pulling is None and not self._is_stopping:
             self._pulling = self._loop.create_task(self._pull())
             self._keeping = self._loop.create_task(self._keep())
+            for task in (self._pulling, self._keeping):
+                task.add_done_callback(self._background_ended)
         while not self._is_stopping:
-            if (message := self.take()) is not None:
+            message = self.take()
+            if message is not None:
                 return message
             if self._failure is not None:
                 raise self._failure
@@ -207,85 +225,64 @@ class Consumer:
 
     def take(self) -> Message | None:
         """Returns the next prefetched message without waiting, or None. Can be called from any thread."""
-        while self._ready and not self._is_stopping:
-            message = self._ready.popleft()
+        self._check_process()
+        while not self._is_stopping:
+            try:
+                message = self._ready.popleft()
+            except IndexError:
+                break
             if self._begin(message):
                 return message
         return None
 
+    def _check_process(self) -> None:
+        if self._process != os.getpid():
+            raise errors.Closed("the consumer and its messages belong to the parent process; create a new consumer")
+
+    def _background_ended(self, task: asyncio.Task[None]) -> None:
+        """Passes the failure of a background task to the caller, who would otherwise wait forever."""
+        failure = errors.Closed("a task of the consumer was cancelled") if task.cancelled() else task.exception()
+        if not self._is_stopping:
+            self._failure = self._failure or failure
+        self._changed.set()
+
     def _begin(self, message: Message) -> bool:
-        """Whether it is still this consumer's."""
+        """Marks the message as in progress, or returns False if its lease has ended."""
         with self._lock:
             if message._is_over:
                 return False
             if message._end <= time.monotonic():
-                self._drop(message)
+                self._drop_line(message)
                 return False
             message._is_begun = True
         return True
 
-    async def run(self, handler: Callable[[Message], Awaitable[object]], parallel: int = 1) -> None:
+    async def run(self, handler: Callable[[Message], object], parallel: int = 1) -> None:
         """Calls `handler` for each message until `stop` is called.
 
-        Up to `parallel` handlers run concurrently, but messages with the same key are handled one at a time, in order.
-        A message is acknowledged when the handler returns, and redelivered if the handler raises an exception. The
-        handler can also settle the message itself.
+        Up to `parallel` handlers run concurrently, within the subscription's ordering. A message is acknowledged when
+        the handler returns, and redelivered if the handler raises an exception or is cancelled. The handler can also
+        settle the message itself. If it raises `SystemExit` or `KeyboardInterrupt`, the consumer stops and `run`
+        raises that exception. A handler that is not `async def` runs on the event loop and must not block.
         """
-        slots = asyncio.Semaphore(parallel)
+        check_function("handler", handler, 1, allow_async=True)
+        check_integer("parallel", parallel, 1)
+        failure = await self._run(handler, parallel)
+        if failure is not None:
+            raise failure
+
+    async def _run(self, handler: Callable[[Message], object], parallel: int) -> BaseException | None:
+        """Returns the exception that ended the run. Raising `SystemExit` in a task would stop the event loop."""
         self._parallel = parallel
         if self._adapts:
             self._prefetch = max(self._prefetch, 2 * parallel)
-        lines: dict[Hashable, collections.deque[Message]] = {}
-        tasks: set[asyncio.Task[None]] = set()
+        return await Dispatcher(self, handler, parallel).run()
 
-        async def work(line: Hashable) -> None:
-            waiting = lines[line]
-            while waiting:
-                async with slots:
-                    message = waiting.popleft()
-                    # Begun when it was taken, it may have been taken back while it waited for its key.
-                    if self._is_stopping or message._is_over or message._end <= time.monotonic():
-                        continue
-                    await self._handle(handler, message)
-            del lines[line]
-
-        try:
-            async for message in self:
-                message._is_begun = False
-                line = self._line(message)
-                if line in lines:
-                    lines[line].append(message)
-                    continue
-                lines[line] = collections.deque([message])
-                task = self._loop.create_task(work(line))
-                tasks.add(task)
-                task.add_done_callback(tasks.discard)
-            if tasks:
-                await asyncio.wait(tasks)
-        finally:
-            left = [*tasks]
-            for task in left:
-                task.cancel()
-            await asyncio.gather(*left, return_exceptions=True)
-
-    async def _handle(self, handler: Callable[[Message], Awaitable[object]], message: Message) -> None:
-        message._is_begun = True
-        try:
-            with span(self._tracing, "process", self.subscription, headers=message.headers):
-                await handler(message)
-        except Exception:
-            logger.exception("%s: the handler failed for %r, which will be redelivered", self.subscription, message)
-            if not message._is_over:
-                message.nak()
-        else:
-            if not message._is_over:
-                message.ack()
-
-    def _line(self, message: Message) -> Hashable:
-        """What it waits in: equal ones are worked on one after the other."""
-        if self._ordering == "shard":
+    def _line(self, message: Message, ordering: str) -> Hashable:
+        """Returns the ordering group of a message. Messages in the same group are handled one at a time."""
+        if ordering == "shard":
             return message.record.shard
-        if self._ordering == "none" or message.key is None:
+        if ordering == "none" or message.key is None:
             return message.ack_id
         return message.record.shard, message.key
 
@@ -293,26 +290,26 @@ class Consumer:
         body: dict[str, Any] = {"wait": f"{WAIT}s"}
         if self._name is not None:
             body["consumer"] = self._name
+        answer = await self._transport.call("GET", self._path, retry_for=math.inf, is_background=True)
+        self._ordering = json.loads(answer.body)["ordering"]
+        self._handler_ordering = max(self._ordering, self._handler_ordering, key=ORDERINGS.index)
         taken = time.monotonic()
-        try:
-            while not self._is_stopping:
-                while len(self._held) > self._prefetch // 2:
-                    self._has_room.clear()
-                    await self._has_room.wait()
-                    self._adapt(time.monotonic() - taken)
-                body["max_messages"] = self._prefetch - len(self._held)
-                asked = time.monotonic()
-                answer = await self._transport.call(
-                    "POST", f"{self._path}:pull", body=json.dumps(body).encode(),
-                    headers={"Content-Type": "application/json"}, wait=WAIT, retry_for=math.inf)
-                self._take(answer)
-                taken = time.monotonic()
-                if not self._ready and time.monotonic() - asked < 0.1:
-                    await asyncio.sleep(0.1)  # the server is about to stop
-        except errors.MillraceError as failure:
-            self._failure = failure
-        finally:
-            self._changed.set()
+        while not self._is_stopping:
+            while True:
+                self._has_room.clear()
+                if len(self._held) <= self._prefetch // 2:
+                    break
+                await self._has_room.wait()
+                self._adapt(time.monotonic() - taken)
+            body["max_messages"] = self._prefetch - len(self._held)
+            asked = time.monotonic()
+            answer = await self._transport.call(
+                "POST", f"{self._path}:pull", body=json.dumps(body).encode(),
+                headers={"Content-Type": "application/json"}, wait=WAIT, retry_for=math.inf, is_background=True)
+            self._take(answer)
+            taken = time.monotonic()
+            if not self._ready and time.monotonic() - asked < 0.1:
+                await asyncio.sleep(0.1)  # the server is about to stop
 
     def _adapt(self, seconds: float) -> None:
         """Takes no more than it soon works on: there may be others with nothing to do."""
@@ -322,7 +319,7 @@ class Consumer:
             self._prefetch = max(self._prefetch // 2, 2 * self._parallel)
 
     def _take(self, answer: Answer) -> None:
-        documents = self._transport.loads(answer.body)["messages"]
+        documents = decode_page(answer.body, self._transport.loads, "messages")["messages"]
         if not documents:
             return
         now = time.monotonic()
@@ -344,9 +341,9 @@ class Consumer:
         while True:
             await asyncio.sleep(TICK)
             now = time.monotonic()
-            by = self._span
+            by = min(self._span, 12 * 3600)  # the server's limit
             with self._lock:
-                due = [one for one in self._held.values() if one._due <= now]
+                due = [one for one in [*self._held.values()] if one._due <= now]
             for message in due:
                 if message._kept_until < now:
                     logger.warning(
@@ -372,29 +369,32 @@ class Consumer:
         settling._future.add_done_callback(note)
 
     def _settle(self, message: Message, verb: str, document: Any) -> Settling:
+        self._check_process()
         with self._lock:
-            if message._is_over:
-                # Twice, or too late. The server is the one to say so: what is asked for twice is `stale` there.
-                pass
-            elif verb == "nak":
-                # The server takes back what comes after it in its line, which is no failure of those.
-                line = self._line(message)
-                for other in [*self._held.values()]:
-                    if not other._is_begun and self._line(other) == line:
-                        self._drop(other)
+            # A message that is already settled is sent again, so that the server can respond with `stale`.
+            if verb == "nak" and not message._is_over:
+                self._drop_line(message)
             self._drop(message)
         return self._add(verb, document)
+
+    def _drop_line(self, message: Message) -> None:
+        """Under the lock: drops a message and those that wait for it, which the server redelivers with it."""
+        line = self._line(message, self._ordering)
+        for other in [*self._held.values()]:
+            if not other._is_begun and self._line(other, self._ordering) == line:
+                self._drop(other)
+        self._drop(message)
 
     def _drop(self, message: Message) -> None:
         """Under the lock: it is no longer held."""
         message._is_over = True
         self._held.pop(message.ack_id, None)
-        if len(self._held) <= self._prefetch // 2:
+        if len(self._held) <= self._prefetch // 2 and not self._has_room.is_set():
             self._call(self._has_room.set)
 
     def _add(self, verb: str, document: Any) -> Settling:
-        if self._process != os.getpid():
-            raise errors.Closed("the message belongs to the parent process and cannot be settled after a fork")
+        if self._loop.is_closed():
+            raise errors.Closed("the client is closed, so the message will be redelivered; settle it before closing")
         with self._lock:
             is_new = not self._unsent or len(self._unsent[-1].order) >= SETTLED_AT_ONCE
             if is_new:
@@ -405,13 +405,11 @@ class Consumer:
         return settling
 
     def _call(self, action: Callable[[], object]) -> None:
-        if threading.get_ident() == self._thread:
-            action()
-        else:
+        with contextlib.suppress(RuntimeError):  # The event loop is closed.
             self._loop.call_soon_threadsafe(action)
 
     def _start_settling(self) -> None:
-        if self._settling is None or self._settling.done():
+        if self._unsent and (self._settling is None or self._settling.done()):
             self._settling = self._loop.create_task(self._settle_all())
 
     async def _settle_all(self) -> None:
@@ -423,18 +421,23 @@ class Consumer:
             try:
                 answer = await self._transport.call(
                     "POST", f"{self._path}:ack", body=json.dumps(document).encode(),
-                    headers={"Content-Type": "application/json"})
-                results = self._transport.loads(answer.body)["results"]
+                    headers={"Content-Type": "application/json"}, is_background=True)
+                results = json.loads(answer.body)["results"]
                 if answer.had_doubt:
                     # What an earlier try did is `stale` now, and may have been all right.
                     logger.debug("%s: a response was lost, so an earlier result is unknown", self.subscription)
                 settlement.finish(results)
-            except errors.MillraceError as failure:
+            except asyncio.CancelledError:
+                with self._lock:
+                    abandoned = [settlement, *self._unsent]
+                    self._unsent.clear()
+                for one in abandoned:
+                    one.future.set_exception(errors.Closed("the consumer was closed before the server responded"))
+                raise
+            except Exception as error:
+                failure = error if isinstance(error, errors.MillraceError) else errors.unexpected(error)
                 logger.warning("%s: cannot settle %d messages: %s", self.subscription, len(settlement.order), failure)
                 settlement.future.set_exception(failure)
-            except BaseException:
-                settlement.future.set_exception(errors.Closed("the consumer was closed before the server responded"))
-                raise
 
     # Ending
 
@@ -443,17 +446,15 @@ class Consumer:
 
         Can be called from a signal handler or from any thread.
         """
-        def stop() -> None:
+        if self._process == os.getpid():
             self._is_stopping = True
-            self._changed.set()
-
-        if self._thread == threading.get_ident():
-            stop()
-        else:
-            self._loop.call_soon_threadsafe(stop)
+            self._call(self._changed.set)
 
     async def close(self, timeout: float = 30) -> None:
         """Releases unsettled messages, and waits up to `timeout` seconds for pending settlements to complete."""
+        check_timeout(timeout)
+        if self._process != os.getpid():
+            return
         self._is_stopping = True
         self._changed.set()
         if self._pulling is not None and not self._pulling.done():
@@ -466,9 +467,14 @@ class Consumer:
         for message in [*self._held.values()]:
             if not message._is_over:
                 message.nak(None if message._is_begun else 0)
-        if self._settling is not None and not self._settling.done():
-            await asyncio.wait({self._settling}, timeout=timeout)
-            self._settling.cancel()
+        self._start_settling()
+        settling = self._settling
+        if settling is not None and not settling.done():
+            try:
+                await asyncio.wait({settling}, timeout=timeout)
+            finally:
+                settling.cancel()
+            await asyncio.wait({settling})
 
 
 def duration(seconds: float) -> str:

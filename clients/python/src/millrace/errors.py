@@ -38,6 +38,22 @@ class Closed(MillraceError):
     code = "closed"
 
 
+class TokenError(MillraceError):
+    """The token function failed or returned an invalid token. `__cause__` is the exception that it raised, if any."""
+
+    code = "token_unavailable"
+
+
+class DecodeError(MillraceError, ValueError):
+    """The value of a record cannot be decoded. `raw` contains its JSON text."""
+
+    code = "undecodable"
+
+    def __init__(self, text: str, raw: bytes = b"") -> None:
+        super().__init__(text)
+        self.raw = raw
+
+
 class Problem(MillraceError):
     """An error response from the server (an RFC 9457 problem).
 
@@ -124,3 +140,10 @@ def problem(document: Mapping[str, Any], retry_after: float | None = None) -> Pr
     status = int(document.get("status", 0))
     kind = _BY_CODE.get(str(document.get("code"))) or _BY_STATUS.get(status)
     return (kind or (ServerError if status >= 500 else BadRequest))(document, retry_after)
+
+
+def unexpected(error: BaseException) -> MillraceError:
+    """Wraps an exception from a background request, whose outcome is then unknown."""
+    failure = MillraceError(f"{type(error).__name__}: {error}")
+    failure.__cause__, failure.applied = error, "maybe"
+    return failure

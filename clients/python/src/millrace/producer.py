@@ -4,123 +4,124 @@ from __future__ import annotations
 
 import asyncio
 import collections
-import concurrent.futures
-import gzip
+import contextlib
+import functools
+import json
 import logging
+import math
 import os
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+import zlib
+from typing import TYPE_CHECKING, Any, Callable
 
-from . import errors
-from .records import Appended, Dumps, encode, envelope
+from . import errors, shutdown
+from .arguments import check_function, check_header_value, check_integer, check_number, check_timeout
+from .delivery import Delivery, Failed, Stored, run_callback, running_loop
+from .records import Appended, Dumps, Encoded, New, decode_new, encode, envelope
 from .telemetry import Tracing, span
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Mapping
+    from collections.abc import Mapping
     from types import TracebackType
 
     from .transport import Transport
 
+__all__ = ["Delivery", "Producer"]
+
 logger = logging.getLogger("millrace")
 
 UNDER_WAY_MAX = 5
-"""So many of a producer's requests a server remembers."""
-RECORD_COST = 64
-"""Bytes that a record takes beside its own."""
+"""The maximum number of requests in flight. The server remembers this many sequence numbers."""
+RECORD_COST = 192
+"""The approximate memory overhead of a buffered record, in bytes."""
 GZIP_LEVEL = 1
-"""Higher ones cost several times the processor's time for a tenth fewer bytes."""
-
-
-class Delivery:
-    """The pending result of an append. `await` it, or call `result()` from outside the event loop's thread.
-
-    All records of a batch share one `Delivery`, so its `Appended` result describes the entire batch. Waiting is
-    optional, because `flush` and `close` also raise the error of a failed batch.
-    """
-
-    __slots__ = ("_future",)
-
-    def __init__(self) -> None:
-        self._future: concurrent.futures.Future[Appended] = concurrent.futures.Future()
-        # Nobody who waits for it, and is cancelled, cancels it for the others.
-        self._future.set_running_or_notify_cancel()
-
-    def __await__(self) -> Generator[Any, None, Appended]:
-        if self._future.done():
-            return self._future.result()
-        return (yield from asyncio.wrap_future(self._future).__await__())
-
-    def done(self) -> bool:
-        return self._future.done()
-
-    def result(self, timeout: float | None = None) -> Appended:
-        """Blocks for at most `timeout` seconds. Returns the positions of the records, or raises the batch's error."""
-        if not self._future.done() and _is_in_loop():
-            raise RuntimeError("result() would block the event loop; use `await delivery` instead")
-        return self._future.result(timeout)
-
-    def exception(self) -> BaseException | None:
-        """Returns the batch's error, or None if the batch succeeded or is still pending."""
-        return self._future.exception() if self._future.done() else None
-
-
-def _is_in_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
+"""Higher levels take several times as long and save a tenth of the bytes."""
+LOG_INTERVAL = 10
+"""The minimum number of seconds between log messages about failed records."""
+REQUEST_TOO_LARGE = {"body_too_large", "batch_too_large"}
+BAD_CONTENT = {
+    "record_too_large", "bad_json", "bad_value", "wrong_type", "missing_field", "unknown_field", *REQUEST_TOO_LARGE}
+"""Error codes for which a part of the request can still succeed."""
 
 
 class _Batch:
-    __slots__ = ("deadline", "delivery", "due", "records", "size")
+    """The records of one request. `first` is the number of records that the producer accepted before them."""
 
-    def __init__(self, now: float, linger: float, give_up_after: float) -> None:
-        self.records: list[bytes] = []
-        self.size = 0
-        self.delivery = Delivery()
-        self.due = now + linger
-        self.deadline = now + give_up_after
+    def __init__(self, deliveries: list[Delivery], first: int, is_exclusive: bool = False) -> None:
+        self.deliveries, self.first = deliveries, first
+        self.size = sum(len(one._record) + 1 for one in deliveries)
+        self.extent = (len(deliveries), self.size, max(one._size for one in deliveries))
+        """The quantities that the server limits: record count, body size, and the size of the largest record."""
+        self.sequence = 0
+        self.is_exclusive = is_exclusive
+        self.was_interrupted = False
+        """Whether an attempt was cancelled, which leaves its outcome unknown."""
 
 
 class Producer:
     """A buffered producer, created by `AsyncClient.new_producer`.
 
     The server deduplicates retries, so each record is stored once. Records with the same key stay in order. The
-    producer flushes its buffer on `close()` or at the end of an `async with` block.
+    producer flushes its buffer on `close()`, at the end of an `async with` block, and when its client is closed.
     """
+
+    # Records move from `_queue` through `_formed` to `_in_flight`, in order. Invariants:
+    # - Any thread appends to `_queue`. The event loop does everything else and never takes `_lock`, so a signal handler
+    #   that interrupts an append can wait for the event loop.
+    # - A batch that exceeds what the server has accepted so far is the only one in flight. If the server rejects it,
+    #   its valid records can be sent again before any later record.
 
     def __init__(
         self, transport: Transport, stream: str, path: str, *, producer_id: str, epoch: int, batch_records: int,
         batch_bytes: int, linger: float, buffer_bytes: int, give_up_after: float, compress: bool,
-        dumps: Dumps | None, tracing: Tracing | None,
+        dumps: Dumps | None, tracing: Tracing | None, on_delivery: Callable[[Delivery], object] | None = None,
+        on_error: Callable[[New, errors.MillraceError], object] | None = None,
     ) -> None:
-        if not 1 <= batch_records <= 10_000:
-            raise ValueError("batch_records must be between 1 and 10,000")
+        check_header_value("producer_id", producer_id)
+        check_integer("epoch", epoch, 0, 2**63)
+        check_integer("batch_records", batch_records, 1, 10_000)
+        for name, number in (("batch_bytes", batch_bytes), ("buffer_bytes", buffer_bytes), ("linger", linger),
+                             ("give_up_after", give_up_after)):
+            check_number(name, number)
         if buffer_bytes < batch_bytes:
             raise ValueError("buffer_bytes must be at least batch_bytes")
+        if on_delivery is not None:
+            check_function("on_delivery", on_delivery, 1)
+        if on_error is not None:
+            check_function("on_error", on_error, 2)
         self.stream = stream
-        self._transport, self._path, self._id, self._epoch = transport, path, producer_id, epoch
+        self._transport, self._path, self._id, self._epoch = transport, path, producer_id.strip(), epoch
         self._batch_records, self._batch_bytes, self._linger = batch_records, batch_bytes, linger
         self._buffer_bytes, self._give_up_after, self._compress = buffer_bytes, give_up_after, compress
-        self._dumps, self._tracing = dumps, tracing
+        self._dumps, self._tracing, self._on_delivery, self._on_error = dumps, tracing, on_delivery, on_error
         self._loop = asyncio.get_running_loop()
         self._thread, self._process = threading.get_ident(), os.getpid()
-        self._lock = threading.Lock()
-        """Over all until `_sequence`: any thread may append."""
-        self._open: _Batch | None = None
-        self._waiting: collections.deque[_Batch] = collections.deque()
-        self._buffered = 0
+        self._queue: collections.deque[Delivery] = collections.deque()
+        self._formed: collections.deque[_Batch] = collections.deque()
+        self._in_flight: dict[_Batch, asyncio.Task[Appended | errors.MillraceError]] = {}
+        self._lock = threading.RLock()
+        """Guards the two `_accepted` counters. All counters only increase."""
+        self._accepted_records = self._accepted_bytes = 0
+        self._batched_records = self._batched_bytes = 0
+        self._released_bytes = self._stored = 0
+        self._wake_records: float = 1
+        self._wake_bytes: float = math.inf
+        """An append wakes the event loop when the queue's length or `_accepted_bytes` reaches these thresholds."""
+        self._flush_until = 0
+        """Records before this position are sent without waiting for `linger`."""
         self._closing: str | None = None
         self._sequence = 0
-        self._under_way: dict[int, asyncio.Task[None]] = {}
         self._is_known = False
-        """Whether the server has taken a request: until then it cannot tell which one is the first."""
+        """Whether the server has accepted a request of this epoch. Until then it cannot detect reordering."""
+        self._proven: tuple[int, ...] = (0, 0, 0)
+        """The largest extent that the server has accepted. Reset whenever the next request must be sent alone."""
         self._timer: asyncio.TimerHandle | None = None
+        self._guard: asyncio.Task[None] | None = None
         self._changed: set[asyncio.Future[None]] = set()
-        self._failure: BaseException | None = None
-        self._failed = 0
+        self._failures = shutdown.FailureLog(transport, stream)
+        self._logged_at = -math.inf
+        shutdown.hook_child_process()
 
     async def __aenter__(self) -> Producer:
         return self
@@ -128,12 +129,19 @@ class Producer:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if self._process != os.getpid():
+            return
+        timeout = shutdown.timeout_after(error)
         try:
+            if timeout is not None:
+                await self._shut_down(timeout)
             await self.close()
         except errors.MillraceError as failure:
-            if error is None:
+            if shutdown.is_success(error):
                 raise
             logger.warning("%s", failure)
+
+    # Appending
 
     async def append(
         self, value: Any, key: str | None = None, *, headers: Mapping[str, str] | None = None,
@@ -144,222 +152,395 @@ class Producer:
         To wait until the record is durable, `await` the returned `Delivery`.
         """
         record = self.encode(value, key, headers, content_type)
+        if not self._loop.is_running():
+            self._use_current_loop()
+        if len(self._queue) >= self._batch_records or self._accepted_bytes - self._batched_bytes >= self._batch_bytes:
+            await asyncio.sleep(0)  # Lets requests proceed while the caller appends in a tight loop.
         while True:
             delivery = self.offer(record)
             if delivery is not None:
-                if len(self._waiting) > 1:
-                    # Whoever appends without a pause lets the requests get their turn.
-                    await asyncio.sleep(0)
                 return delivery
             await self.room(len(record))
 
     async def room(self, size: int) -> None:
         """Waits until the buffer has space for a record of `size` bytes."""
-        while self._buffered and self._buffered + size + RECORD_COST > self._buffer_bytes:
+        self._use_current_loop()
+        while self._closing is None and self._is_full(size):
+            self._send_now()
             await self._change()
 
     def encode(
         self, value: Any, key: str | None, headers: Mapping[str, str] | None, content_type: str | None
-    ) -> bytes:
-        if self._tracing:
-            headers = self._tracing.carry(headers)
-        return encode(value, key, headers, content_type, self._dumps)
+    ) -> Encoded:
+        return encode(value, key, headers, content_type, self._dumps, self._tracing)
 
-    def offer(self, record: bytes) -> Delivery | None:
+    def offer(self, record: Encoded) -> Delivery | None:
         """Adds an encoded record to the buffer, or returns None if it is full. Can be called from any thread."""
+        self._check_process()
+        if self._closing is not None:
+            raise errors.Closed(self._closing)
         length = len(record)
+        delivery = Delivery(bytes(record), record.key, record.size, time.monotonic(), self._process)
         with self._lock:
-            batch = self._open
-            # Nearly all of them, and so without a word more than it takes.
-            if (
-                batch is not None and len(batch.records) + 1 < self._batch_records
-                and batch.size + length < self._batch_bytes
-                and self._buffered + length + RECORD_COST <= self._buffer_bytes
-            ):
-                batch.records.append(record)
-                batch.size += length + 1
-                self._buffered += length + RECORD_COST
-                return batch.delivery
-        return self._offer_at_border(record)
-
-    def _offer_at_border(self, record: bytes) -> Delivery | None:
-        """The same for one that begins or fills a batch, or finds no room."""
-        size = len(record) + RECORD_COST
-        with self._lock:
-            if self._closing is not None:
-                raise errors.Closed(self._closing)
-            if self._buffered + size > self._buffer_bytes and self._buffered:
+            if self._is_full(length):
                 return None
-            batch = self._open
-            if batch is not None and batch.size + len(record) > self._batch_bytes:
-                self._waiting.append(batch)
-                batch = None
-            is_new = batch is None
-            if batch is None:
-                if self._process != os.getpid():
-                    raise errors.Closed("the producer belongs to the parent process; create a new one after a fork")
-                batch = self._open = _Batch(time.monotonic(), self._linger, self._give_up_after)
-            batch.records.append(record)
-            batch.size += len(record) + 1
-            self._buffered += size
-            is_full = len(batch.records) >= self._batch_records or batch.size >= self._batch_bytes
-            if is_full:
-                self._waiting.append(batch)
-                self._open = None
-        if is_new or is_full:
-            if threading.get_ident() == self._thread:
-                self._pump()
-            else:
-                self._loop.call_soon_threadsafe(self._pump)
-        return batch.delivery
+            self._queue.append(delivery)
+            self._accepted_records += 1
+            self._accepted_bytes += length + 1
+        if self._closing is not None:
+            # `close` started during this call. If the record has left the queue, `close` covers it.
+            with contextlib.suppress(ValueError):
+                self._queue.remove(delivery)
+                raise errors.Closed(self._closing)
+        elif len(self._queue) >= self._wake_records or self._accepted_bytes >= self._wake_bytes:
+            self._wake()
+        return delivery
+
+    def _is_full(self, size: int) -> bool:
+        used = self._accepted_bytes + RECORD_COST * self._accepted_records - self._released_bytes
+        return used + size + RECORD_COST > self._buffer_bytes and self._has_pending
+
+    @property
+    def _has_pending(self) -> bool:
+        return bool(self._queue or self._formed or self._in_flight)
+
+    def _check_process(self) -> None:
+        if self._process != os.getpid():
+            raise errors.Closed("the producer belongs to the parent process; create a new one after a fork")
+
+    def _wake(self) -> None:
+        shutdown.busy.add(self)
+        try:
+            self._wake_records = self._wake_bytes = math.inf
+            self._loop.call_soon_threadsafe(self._pump)
+        except BaseException:
+            self._wake_records = 1
+            if not self._loop.is_closed():
+                raise
+        if running_loop() is self._loop:
+            self._start_guard()
+
+    # Flushing and closing
 
     async def flush(self, timeout: float | None = None) -> None:
         """Waits until all records appended so far are durable. Raises the first error since the last `flush`.
 
         The wait is bounded even without a `timeout`, because a record fails after `give_up_after` seconds.
         """
-        self._seal()
-        last = [*self._waiting]
-        tasks = [*self._under_way.values()]
-
-        async def wait() -> None:
-            for batch in last:
-                while not batch.delivery.done():
-                    await self._change()
-            if tasks:
-                await asyncio.wait(tasks)
-
-        try:
-            await asyncio.wait_for(wait(), timeout)
-        except asyncio.TimeoutError:
-            raise errors.Unreachable(
-                f"flushing the producer of {self.stream} timed out after {timeout} s; the records are still being sent",
-                "maybe") from None
-        failure, failed, self._failure, self._failed = self._failure, self._failed, None, 0
-        if failure is not None:
-            if failed > 1:
-                logger.error("%d records for the stream %s failed; first error: %s", failed, self.stream, failure)
-            raise failure
+        check_timeout(timeout)
+        self._use_current_loop()
+        target = self._send_now()
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+        while self._has_pending and self._oldest_pending() < target:
+            if time.monotonic() >= deadline:
+                raise errors.Unreachable(
+                    f"flushing the producer of {self.stream} timed out after {timeout} s; "
+                    "the records are still being sent", "maybe")
+            await self._change(deadline)
+        failures = self._take_failures()
+        if failures.first is not None:
+            if failures.count > 1:
+                logger.error("%s", failures)
+            raise failures.first
 
     async def close(self, timeout: float | None = None) -> None:
         """Flushes and closes the producer. Records that are not stored within `timeout` seconds fail."""
-        with self._lock:
-            self._closing = self._closing or f"the producer of {self.stream} is closed"
+        check_timeout(timeout)
+        if self._process != os.getpid():
+            return
+        self._use_current_loop()
+        self._closing = self._closing or f"the producer of {self.stream} is closed"
         try:
             await self.flush(timeout)
+        except errors.MillraceError:
+            self._abort()
+            self._take_failures()
+            raise
         finally:
-            if self._timer is not None:
-                self._timer.cancel()
-            tasks = [*self._under_way.values()]
-            for task in tasks:
-                task.cancel()
-            if tasks:
-                await asyncio.wait(tasks)
-            self._give_up_waiting(errors.Unreachable("the producer was closed before the record was sent", "no"))
+            self._abort()
+            await self._wait_for_guard()
 
-    def _seal(self) -> None:
-        with self._lock:
-            if self._open is not None:
-                self._waiting.append(self._open)
-                self._open = None
+    async def _shut_down(self, timeout: float) -> None:
+        """Closes the producer without raising for failed records. See `_drain` for the timeout."""
+        self._use_current_loop()
+        self._closing = self._closing or f"the producer of {self.stream} is closed"
+        try:
+            await self._drain(timeout)
+        finally:
+            self._abort()
+            await self._wait_for_guard()
+
+    async def _drain(self, timeout: float) -> None:
+        """Sends all records, and fails the remaining ones when none has been stored for `timeout` seconds."""
+        self._use_current_loop()
+        stored, deadline = self._stored, time.monotonic() + timeout
+        while True:
+            self._send_now()
+            if self._stored != stored:
+                stored, deadline = self._stored, time.monotonic() + timeout
+            if not self._has_pending or time.monotonic() >= deadline:
+                break
+            await self._change(deadline)
+        self._abort()
+
+    def _start_guard(self) -> None:
+        if self._has_pending and (self._guard is None or self._guard.done()):
+            self._guard = self._loop.create_task(self._flush_if_cancelled())
+
+    async def _flush_if_cancelled(self) -> None:
+        """Runs while records are pending. `asyncio.run` cancels this task, and waits for it, before it returns."""
+        try:
+            while self._has_pending:
+                await self._change()
+        except asyncio.CancelledError:
+            await self._drain(shutdown.EXIT_TIMEOUT)
+            raise
+
+    async def _wait_for_guard(self) -> None:
+        if self._guard is not None and not self._guard.done():
+            await asyncio.wait({self._guard})
+
+    def _use_current_loop(self) -> None:
+        """Moves the producer to the running event loop if its previous loop has stopped."""
+        self._check_process()
+        loop = asyncio.get_running_loop()
+        if loop is self._loop:
+            return
+        if self._loop.is_running():
+            raise errors.Closed("the producer is in use on another event loop; create one client per event loop")
+        self._loop, self._thread = loop, threading.get_ident()
+        self._timer, self._guard, self._changed = None, None, set()
+        for batch in list(self._in_flight):
+            batch.was_interrupted = True
+            self._start_request(batch)
         self._pump()
 
+    def _send_now(self) -> int:
+        """Sends the buffered records without waiting for `linger`, and returns the position after the last one."""
+        target = self._flush_until = self._batched_records + len(self._queue)
+        self._pump()
+        return target
+
+    def _oldest_pending(self) -> int:
+        return min((batch.first for batch in (*self._in_flight, *self._formed)), default=self._batched_records)
+
+    def _take_failures(self) -> shutdown.FailureLog:
+        failures, self._failures = self._failures, shutdown.FailureLog(self._failures.transport, self.stream)
+        failures.mark_reported(failures.count)
+        return failures
+
+    async def _change(self, deadline: float = math.inf) -> None:
+        """Waits until a request has ended, or until the deadline."""
+        if not self._has_pending:
+            return
+        change: asyncio.Future[None] = self._loop.create_future()
+        self._changed.add(change)
+        try:
+            await asyncio.wait({change}, timeout=None if deadline == math.inf else deadline - time.monotonic())
+        finally:
+            self._changed.discard(change)
+
+    # Sending
+
     def _pump(self) -> None:
-        """Sends what is full or has waited for long enough, as far as requests may be under way."""
-        now = time.monotonic()
+        """Sends the batches that are full or due, as far as the limit of requests in flight allows."""
         while True:
-            allowed = UNDER_WAY_MAX if self._is_known else 1
-            # The server remembers the last numbers: the oldest one under way says how far the others may go.
-            oldest = min(self._under_way, default=self._sequence)
-            if len(self._under_way) >= allowed or self._sequence - oldest >= UNDER_WAY_MAX:
-                return
-            with self._lock:
-                if self._waiting:
-                    batch = self._waiting.popleft()
-                elif self._open is not None and self._open.due <= now:
-                    batch, self._open = self._open, None
-                else:
-                    if self._open is not None and self._timer is None:
-                        self._timer = self._loop.call_later(self._open.due - now, self._tick)
-                    return
-            if batch.deadline <= now:
-                # What had no chance to be sent has no number either.
-                self._fail(batch, errors.Unreachable(
-                    f"the record was not sent within {self._give_up_after} s (give_up_after)"
-                    + (f"; earlier error: {self._failure}" if self._failure else ""), "no"))
-                self._release(batch)
+            self._wake_records = self._wake_bytes = math.inf
+            if any(one.is_exclusive or self._sequence - one.sequence >= UNDER_WAY_MAX for one in self._in_flight):
+                break
+            if not self._formed and not (self._is_batch_due() and self._form_batch()):
+                break
+            batch = self._formed[0]
+            if self._deadline(batch) <= time.monotonic():
+                earlier = f"; earlier error: {self._failures.first}" if self._failures.first else ""
+                self._fail(self._formed.popleft(), errors.Unreachable(
+                    f"the record was not sent within {self._give_up_after} s (give_up_after){earlier}", "no"))
                 continue
-            self._under_way[self._sequence] = self._loop.create_task(self._send(batch, self._sequence))
+            batch.is_exclusive = batch.is_exclusive or any(
+                wanted > proven for wanted, proven in zip(batch.extent, self._proven))
+            if batch.is_exclusive and self._in_flight:
+                break
+            batch.sequence = self._sequence
             self._sequence += 1
+            self._start_request(batch)
+            self._formed.popleft()
+        if not self._has_pending:
+            shutdown.busy.discard(self)
+        if self._has_pending:  # Checked again, because another thread may have appended.
+            shutdown.busy.add(self)
+            self._start_guard()
+
+    def _is_batch_due(self) -> bool:
+        """Sets each wake-up threshold before checking it, so that a concurrent append is never missed."""
+        self._wake_records = 1
+        try:
+            due = self._queue[0]._accepted_at + min(self._linger, self._give_up_after / 2)
+        except IndexError:
+            return False
+        self._wake_records, self._wake_bytes = self._batch_records, self._batched_bytes + self._batch_bytes
+        delay = due - time.monotonic()
+        if (
+            delay <= 0 or self._batched_records < self._flush_until or len(self._queue) >= self._wake_records
+            or self._accepted_bytes >= self._wake_bytes
+        ):
+            return True
+        if self._timer is None:
+            self._timer = self._loop.call_later(min(delay, 3600), self._tick)
+        return False
 
     def _tick(self) -> None:
         self._timer = None
         self._pump()
 
-    async def _send(self, batch: _Batch, sequence: int) -> None:
-        failure: errors.MillraceError | None = None
+    def _form_batch(self) -> bool:
+        """Moves the next batch from the queue to `_formed`. Returns False if the queue is empty."""
+        deliveries: list[Delivery] = []
+        size = 0
+        with contextlib.suppress(IndexError):
+            while len(deliveries) < self._batch_records:
+                size += len(self._queue[0]._record) + 1
+                if deliveries and size > self._batch_bytes:
+                    break
+                deliveries.append(self._queue.popleft())
+        if deliveries:
+            self._formed.append(_Batch(deliveries, self._batched_records))
+            self._batched_records += len(deliveries)
+            self._batched_bytes += self._formed[-1].size
+        return bool(deliveries)
+
+    def _deadline(self, batch: _Batch) -> float:
+        return batch.deliveries[0]._accepted_at + self._give_up_after
+
+    def _start_request(self, batch: _Batch) -> None:
+        task = self._in_flight[batch] = self._loop.create_task(self._send(batch))
+        task.add_done_callback(functools.partial(self._request_ended, batch))
+
+    async def _send(self, batch: _Batch) -> Appended | errors.MillraceError:
         try:
-            body = envelope(batch.records)
+            body = envelope([one._record for one in batch.deliveries])
             headers = {
                 "Content-Type": "application/vnd.millrace.records+json", "Producer-Id": self._id,
-                "Producer-Epoch": str(self._epoch), "Producer-Seq": str(sequence)}
+                "Producer-Epoch": str(self._epoch), "Producer-Seq": str(batch.sequence)}
             if self._compress:
-                body = gzip.compress(body, GZIP_LEVEL, mtime=0)
+                compressor = zlib.compressobj(GZIP_LEVEL, wbits=31)
+                body = compressor.compress(body) + compressor.flush()
                 headers["Content-Encoding"] = "gzip"
-            with span(self._tracing, "send", self.stream, len(batch.records)):
+            with span(self._tracing, "send", self.stream, len(batch.deliveries)):
                 answer = await self._transport.call(
-                    "POST", self._path, body=body, headers=headers,
-                    retry_for=max(0, batch.deadline - time.monotonic()))
-            batch.delivery._future.set_result(Appended.read(self._transport.loads(answer.body)))
-            self._is_known = True
+                    "POST", self._path, body=body, headers=headers, is_background=True,
+                    retry_for=max(0, self._deadline(batch) - time.monotonic()))
+            return Appended.read(json.loads(answer.body))
         except errors.MillraceError as error:
-            failure = error
+            if batch.was_interrupted and error.applied == "no":
+                error.applied = "maybe"
+            return error
         except asyncio.CancelledError:
-            failure = errors.Unreachable("the producer was closed before the server responded to the append", "maybe")
-        except Exception as error:  # a fault of ours must not leave anybody waiting
-            failure = errors.MillraceError(f"{type(error).__name__}: {error}")
-            failure.__cause__, failure.applied = error, "maybe"
-        finally:
-            del self._under_way[sequence]
-            if failure is not None:
-                self._fail(batch, failure)
-                if isinstance(failure, errors.StaleProducer):
-                    with self._lock:
-                        self._closing = str(failure)
-                    self._give_up_waiting(failure)
-                elif not self._is_known:
-                    # Whether the server has noted this number is not known either: the next request begins anew.
-                    self._epoch, self._sequence = self._epoch + 1, 0
-            self._release(batch)
-            self._pump()
+            raise
+        except Exception as error:
+            return errors.unexpected(error)
 
-    def _fail(self, batch: _Batch, failure: BaseException) -> None:
-        self._failure = self._failure or failure
-        self._failed += len(batch.records)
-        batch.delivery._future.set_exception(failure)
+    def _request_ended(self, batch: _Batch, task: asyncio.Task[Appended | errors.MillraceError]) -> None:
+        if self._in_flight.get(batch) is not task:
+            return
+        if task.cancelled() or task.exception() is not None:
+            if self._deadline(batch) > time.monotonic():
+                # The application cancelled all tasks, or Ctrl-C interrupted this one.
+                batch.was_interrupted = True
+                self._start_request(batch)
+                return
+            result: Appended | errors.MillraceError = errors.Unreachable("the append was cancelled", "maybe")
+        else:
+            result = task.result()
+        if isinstance(result, Appended):
+            self._is_known = True
+            self._proven = tuple(map(max, self._proven, batch.extent))
+            self._stored += len(batch.deliveries)
+            self._finish(batch, Stored(result, [one._key for one in batch.deliveries], self._id, batch.sequence))
+        elif result.code in BAD_CONTENT and batch.sequence == self._sequence - 1:
+            self._isolate(batch, result)
+        else:
+            self._request_failed(batch, result)
+        self._pump()
 
-    def _give_up_waiting(self, failure: BaseException) -> None:
-        with self._lock:
-            batches = [*self._waiting, *([self._open] if self._open is not None else [])]
-            self._waiting.clear()
-            self._open = None
-        for batch in batches:
-            self._fail(batch, failure)
-            self._release(batch)
+    def _isolate(self, batch: _Batch, error: errors.MillraceError) -> None:
+        """Retries each half of a rejected batch, until only the invalid records have failed."""
+        self._sequence, self._proven = batch.sequence, (0, 0, 0)
+        half = len(batch.deliveries) // 2
+        if not half:
+            self._fail(batch, error)
+            return
+        if error.code == "batch_too_large":
+            self._batch_records = min(self._batch_records, half)
+        elif error.code == "body_too_large":
+            self._batch_bytes = min(self._batch_bytes, batch.size // 2)
+        self._formed.appendleft(_Batch(batch.deliveries[half:], batch.first + half, is_exclusive=True))
+        self._formed.appendleft(_Batch(batch.deliveries[:half], batch.first, is_exclusive=True))
+        del self._in_flight[batch]
 
-    def _release(self, batch: _Batch) -> None:
-        with self._lock:
-            self._buffered -= batch.size + (RECORD_COST - 1) * len(batch.records)
-        changed, self._changed = self._changed, set()
-        for one in changed:
-            if not one.done():
-                one.set_result(None)
+    def _request_failed(self, batch: _Batch, error: errors.MillraceError) -> None:
+        if error.code in BAD_CONTENT:
+            # The server's limits were lowered. A later batch is already in flight, so a retry would reorder records.
+            self._proven = (0, 0, 0)
+        if isinstance(error, errors.StaleProducer):
+            self._closing = str(error)
+        elif not self._is_known:
+            # The server may or may not have recorded this sequence number, so the next request starts a new epoch.
+            self._epoch, self._sequence = self._epoch + 1, 0
+        self._fail(batch, error)
+        if isinstance(error, errors.StaleProducer):
+            self._fail_unsent(error)
 
-    async def _change(self) -> None:
-        """Waits until a request has ended."""
-        change: asyncio.Future[None] = self._loop.create_future()
-        self._changed.add(change)
-        try:
-            await change
-        finally:
-            self._changed.discard(change)
+    # Reporting results
+
+    def _abort(self) -> None:
+        """Fails all pending records."""
+        for batch, task in list(self._in_flight.items()):
+            task.cancel()
+            self._request_failed(batch, errors.Unreachable(
+                "the producer was closed before the server responded to the append", "maybe"))
+        self._fail_unsent(errors.Unreachable("the producer was closed before the record was sent", "no"))
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._pump()
+        self._notify()
+
+    def _fail_unsent(self, error: errors.MillraceError) -> None:
+        while self._form_batch():
+            pass
+        while self._formed:
+            self._fail(self._formed.popleft(), error)
+
+    def _fail(self, batch: _Batch, error: errors.MillraceError) -> None:
+        count = len(batch.deliveries)
+        self._failures.add(error, count)
+        if self._on_error is None and self._closing is None and time.monotonic() - self._logged_at > LOG_INTERVAL:
+            self._logged_at = time.monotonic()
+            logger.error("%s", self._failures)
+        outcome = Failed(error, count, self._failures)
+        on_error = self._on_error
+        if on_error is not None:
+            results = [run_callback(lambda record: on_error(decode_new(record), error), one._record)
+                       for one in batch.deliveries]
+            if all(results):
+                outcome.report()
+        self._finish(batch, outcome)
+
+    def _finish(self, batch: _Batch, outcome: Stored | Failed) -> None:
+        self._released_bytes += batch.size + RECORD_COST * len(batch.deliveries)
+        for index, delivery in enumerate(batch.deliveries):
+            delivery._record, delivery._index = b"", index
+            delivery._outcome = outcome
+        on_delivery = self._on_delivery if isinstance(outcome, Stored) else None
+        for delivery in batch.deliveries:
+            if on_delivery is not None:
+                run_callback(on_delivery, delivery)
+            if delivery._callbacks:
+                delivery._run_callbacks()
+        self._in_flight.pop(batch, None)
+        self._notify()
+
+    def _notify(self) -> None:
+        for change in self._changed:
+            if not change.done():
+                change.set_result(None)

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import math
+import numbers
 import urllib.parse
 from typing import TYPE_CHECKING, Any, Callable
 
 from . import errors
+from .arguments import check_integer, check_text
+from .decoding import decode_page
 from .records import Record
 
 if TYPE_CHECKING:
@@ -27,6 +30,13 @@ class Reader:
         self, transport: Transport, stream: str, *, from_: str | int, cursor: str | None, shard: int | None,
         key: str | None, follow: bool, skip_gaps: bool, page: int,
     ) -> None:
+        check_text("cursor", cursor)
+        check_text("key", key)
+        check_integer("page", page, 1)
+        if shard is not None and not (isinstance(shard, str) and shard.isdecimal()):
+            check_integer("shard", shard)
+        if cursor is None and not isinstance(from_, (str, numbers.Integral)):
+            raise TypeError(f"from_ must be a str such as 'earliest' or an int, not {type(from_).__name__}")
         self._transport = transport
         where = f"/shards/{shard}" if shard is not None else ""
         self._path = f"/v1/streams/{urllib.parse.quote(stream, safe='')}{where}/records"
@@ -73,11 +83,13 @@ class Reader:
         return self
 
     async def __anext__(self) -> Record:
-        while (record := self.take()) is None:
+        while True:
+            record = self.take()
+            if record is not None:
+                return record
             if self.is_over:
                 raise StopAsyncIteration
             await self.turn()
-        return record
 
     @property
     def is_over(self) -> bool:
@@ -107,6 +119,7 @@ class Reader:
     async def turn(self) -> None:
         """Fetches the next page. If the call is cancelled, the reader's position does not change."""
         place = self._after if self._after is not None else self._place
+        current_page = self._page
         # The first answer holds a record at most: from then on there is a cursor to count from.
         begin = {"cursor": place} if place is not None else {"from": self._from, "limit": 1}
         query = {**self._query, **begin}
@@ -117,7 +130,7 @@ class Reader:
             answer = await self._transport.call(
                 "GET", f"{self._path}?{urllib.parse.urlencode(query)}", wait=WAIT if waits else 0,
                 # Who follows a stream waits for its server, too.
-                retry_for=math.inf if self._follow else None)
+                retry_for=math.inf if self._follow else None, is_background=self._follow)
         except errors.Trimmed as gap:
             if not self._skip_gaps or "cursor" not in gap.document:
                 raise
@@ -125,9 +138,10 @@ class Reader:
                 self.on_gap(gap)
             self._place, self._after = gap.document["cursor"], None
             return
-        page = self._transport.loads(answer.body)
+        if self._page is not current_page:
+            return  # Another task fetched the same page first.
+        page = decode_page(answer.body, self._transport.loads, "records")
         self._place, self._page, self._index = place, page["records"], 0
         self._after, self._is_up_to_date = page["cursor"], page["up_to_date"]
         if not self._page:
             self._end_page()
-

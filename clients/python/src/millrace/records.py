@@ -4,14 +4,27 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Union
 
+from .decoding import Undecodable
+from .errors import DecodeError
+
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
+
+    from .telemetry import Tracing
 
 Dumps = Callable[[Any], Union[str, bytes]]
 Loads = Callable[[bytes], Any]
 
+HEADERS_MAX = 64
+DEPTH_MAX = 509
+"""The server accepts 512 levels of nesting, and the request's envelope uses three of them."""
+_CONVERTED_KEY = re.compile(rb'[{,]"(?:[-0-9][-+.0-9e]*|true|false|null)":')
+"""Matches what the JSON encoder writes for a dictionary key that is not a string."""
+_SUSPECT = re.compile(rb"NaN|Infinity|\\u[dD][89a-fA-F]")
+"""Matches text that common encoders produce and that the server may reject."""
 
 
 def _encoder() -> Callable[[Any], str]:
@@ -45,32 +58,115 @@ class New(NamedTuple):
     """The media type of a `bytes` value. By default it is application/octet-stream."""
 
 
+class Encoded(bytes):
+    """A record in the format of an append request."""
+
+    key: str | None
+    size: int
+    """The number of bytes that count towards the server's record size limit."""
+
+
 def encode(
     value: Any, key: str | None, headers: Mapping[str, str] | None, content_type: str | None,
-    dumps: Dumps | None = None,
-) -> bytes:
-    """Encodes a record for an append request. Raises an exception at once if the value is not JSON-serializable."""
-    if key is not None and not isinstance(key, str):
-        raise TypeError(f"key must be a str, not {type(key).__name__}")
-    document: dict[str, Any] = {} if key is None else {"key": key}
-    if headers:
-        document["headers"] = dict(headers)
+    dumps: Dumps | None = None, tracing: Tracing | None = None,
+) -> Encoded:
+    """Encodes a record. Raises `TypeError` or `ValueError` if the server would reject it or store something else."""
+    if isinstance(value, New):
+        if key is not None or headers is not None or content_type is not None:
+            raise TypeError("set the key, headers and content type either in New(…) or as arguments, not both")
+        value, key, headers, content_type = value
+    fields, size = "{", 0
+    if key is not None:
+        if not isinstance(key, str):
+            raise TypeError(f"key must be a str, not {type(key).__name__}")
+        fields += f'"key":{_dumps(key)},'
+        size += len(key.encode())
+    if headers or tracing:
+        checked = _checked_headers(headers or {}, tracing)
+        fields += f'"headers":{_dumps(checked)},'
+        size += sum(len(name.encode()) + len(text.encode()) for name, text in checked.items())
     if isinstance(value, (bytes, bytearray, memoryview)):
-        document["value_base64"] = base64.b64encode(value).decode()
         if content_type is not None:
-            document["content_type"] = content_type
+            if not isinstance(content_type, str):
+                raise TypeError(f"content_type must be a str, not {type(content_type).__name__}")
+            if not (content_type and content_type.isascii() and content_type.isprintable()):
+                raise ValueError(f"content_type must be a media type such as text/plain, not {content_type!r}")
+            fields += f'"content_type":{_dumps(content_type)},'
+        content = bytes(value)
+        size += len(content) + len(content_type or "application/octet-stream")
+        record = Encoded(b'%b"value_base64":"%b"}' % (fields.encode(), base64.b64encode(content)))
     elif content_type is not None:
         raise TypeError("content_type can only be set for a bytes value; all other values are stored as JSON")
-    elif dumps is None:
-        document["value"] = value
     else:
-        made = dumps(value)
-        start = _dumps(document)[:-1] + "," if document else "{"
-        return start.encode() + b'"value":' + (made.encode() if isinstance(made, str) else made) + b"}"
-    return _dumps(document).encode()
+        content = _json(value, dumps)
+        size += len(content)
+        record = Encoded(b'%b"value":%b}' % (fields.encode(), content))
+    record.key, record.size = key, size
+    return record
 
 
-def envelope(records: list[bytes]) -> bytes:
+def _checked_headers(headers: Mapping[str, str], tracing: Tracing | None) -> Mapping[str, str]:
+    try:
+        checked: Mapping[str, str] = dict(headers)
+    except (TypeError, ValueError):
+        raise TypeError(f"headers must be a mapping from str to str, not {type(headers).__name__}") from None
+    if isinstance(headers, (list, tuple)) and len(headers) != len(checked):
+        raise ValueError("headers must not contain the same name twice")
+    for name, text in checked.items():
+        if not isinstance(name, str) or not isinstance(text, str):
+            raise TypeError(
+                f"the header {name!r} has the types {type(name).__name__} and {type(text).__name__}; "
+                "names and values must be str")
+    if tracing:
+        checked = tracing.carry(checked)
+    if len(checked) > HEADERS_MAX:
+        raise ValueError(f"the record has {len(checked)} headers; the limit is {HEADERS_MAX}")
+    return checked
+
+
+def _json(value: Any, dumps: Dumps | None) -> bytes:
+    try:
+        text = _dumps(value) if dumps is None else dumps(value)
+        if not isinstance(text, (str, bytes, bytearray)):
+            raise TypeError(f"dumps must return str or bytes, not {type(text).__name__}")
+        content = text.encode() if isinstance(text, str) else bytes(text)
+        may_be_deep = len(content) > 2 * DEPTH_MAX and content.count(b"[") + content.count(b"{") > DEPTH_MAX
+        if dumps is None:
+            if may_be_deep or _CONVERTED_KEY.search(content):
+                _check_structure(value)
+        elif may_be_deep or not content or _SUSPECT.search(content):
+            _json(json.loads(content), None)
+    except RecursionError:
+        raise ValueError(f"the value contains itself, or is nested more than {DEPTH_MAX} levels deep") from None
+    return content
+
+
+def _check_structure(value: Any) -> None:
+    """Rejects excessive nesting, and dictionary keys that JSON would turn into strings."""
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        containers = [one for one in level if isinstance(one, (dict, list, tuple))]
+        if not containers:
+            return
+        level = []
+        for container in containers:
+            if isinstance(container, dict):
+                for key in container:
+                    if not isinstance(key, str):
+                        raise TypeError(
+                            f"the dictionary key {key!r} would be read back as a str; convert it with str() first")
+            level.extend(container.values() if isinstance(container, dict) else container)
+    raise ValueError(f"the value is nested more than {DEPTH_MAX} levels deep")
+
+
+def decode_new(record: bytes) -> New:
+    """The inverse of `encode`."""
+    fields = json.loads(record)
+    value = fields["value"] if "value" in fields else base64.b64decode(fields["value_base64"])
+    return New(value, fields.get("key"), fields.get("headers"), fields.get("content_type"))
+
+
+def envelope(records: Sequence[bytes]) -> bytes:
     return b'{"records":[' + b",".join(records) + b"]}"
 
 
@@ -121,10 +217,15 @@ class Record:
 
     @property
     def value(self) -> Any:
-        """The decoded JSON value, or `bytes` for an opaque value."""
-        if "value" in self._document:
-            return self._document["value"]
-        return base64.b64decode(self._document["value_base64"])
+        """The decoded JSON value, or `bytes` for an opaque value. Raises `DecodeError` if it cannot be decoded."""
+        if "value" not in self._document:
+            return base64.b64decode(self._document["value_base64"])
+        value = self._document["value"]
+        if isinstance(value, Undecodable):
+            raise DecodeError(
+                f"cannot decode the value at offset {self.offset} of shard {self.shard}: {value.error}. "
+                "The attribute `raw` of this exception contains the JSON text.", value.raw) from value.error
+        return value
 
     @property
     def key(self) -> str | None:
@@ -144,4 +245,8 @@ class Record:
         return str(self._document["timestamp"])
 
     def __repr__(self) -> str:
-        return f"<Record {self.shard}/{self.offset} key={self.key!r} value={repr(self.value)[:80]}>"
+        try:
+            value = repr(self.value)[:80]
+        except Exception:
+            value = "(undecodable)"
+        return f"<Record {self.shard}/{self.offset} key={self.key!r} value={value}>"

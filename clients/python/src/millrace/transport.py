@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import inspect
 import json
 import logging
+import math
 import os
 import random
+import socket
 import ssl
 import time
 import urllib.parse
@@ -17,6 +20,7 @@ import aiohttp
 import yarl
 
 from . import errors
+from .arguments import check_function, check_integer, check_number
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Mapping, Sequence
@@ -49,6 +53,25 @@ class Answer(NamedTuple):
     """An earlier try may have taken effect."""
 
 
+class _Resolver(aiohttp.ThreadedResolver):
+    """Also resolves host names after the main thread has ended, when Python's thread pools reject new work."""
+
+    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[Any]:
+        try:
+            return await super().resolve(host, port, family)
+        except RuntimeError:
+            return [
+                {"hostname": host, "host": location[0], "port": location[1], "family": kind, "proto": protocol,
+                 "flags": socket.AI_NUMERICHOST}
+                for kind, _, protocol, _, location in socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)]
+
+
+class _TokenFunctionFailed(Exception):
+    def __init__(self, error: BaseException) -> None:
+        super().__init__()
+        self.error = error
+
+
 class Transport:
     """The connections of one client, for one event loop at a time."""
 
@@ -60,8 +83,21 @@ class Transport:
         self.urls = [address(url) for url in ([urls] if isinstance(urls, str) else urls)]
         if not self.urls:
             raise ValueError("urls must contain at least one URL, such as http://localhost:8420")
-        if timeout < 1:
-            raise ValueError("timeout must be at least 1 second")
+        check_number("timeout", timeout, 1, 365 * 86_400)
+        check_number("retry_for", retry_for)
+        check_integer("connections_max", connections_max)
+        check_function("loads", loads, 1)
+        if callable(token):
+            check_function("token", token, 0, allow_async=True)
+        else:
+            token = checked_token(token)
+        if ssl_context and not isinstance(ssl_context, (ssl.SSLContext, bool, aiohttp.Fingerprint)):
+            raise TypeError(f"ssl_context must be an ssl.SSLContext, not {type(ssl_context).__name__}")
+        for name, text in (headers or {}).items():
+            if not isinstance(name, str) or not isinstance(text, str):
+                raise TypeError(f"the name and the value of the header {name!r} must be str")
+            if "\n" in name + text or "\r" in name + text:
+                raise ValueError(f"the header {name!r} must not contain a line break")
         self.timeout, self.retry_for, self.loads = timeout, retry_for, loads
         self._token, self._ssl, self._proxy = token, ssl_context, proxy
         self._headers = {"Accept-Encoding": "identity", "User-Agent": "millrace-python/1.0.0", **(headers or {})}
@@ -72,18 +108,32 @@ class Transport:
         self._current = 0
         self._trouble_since: float | None = None
         self.is_closed = False
+        self.stop_retrying_at = math.inf
+        """Set after Ctrl-C, so that the calls of running handlers do not retry for all of `retry_for`."""
 
     def __repr__(self) -> str:
         return f"<{', '.join(self.urls)}>"
+
+    def clone(self) -> Transport:
+        """Returns an open transport with the same settings and no connections."""
+        clone = copy.copy(self)
+        clone._session, clone.is_closed = None, False
+        return clone
 
     async def close(self) -> None:
         self.is_closed = True
         await self.disconnect()
 
     async def disconnect(self) -> None:
-        if self._session is not None and self._process == os.getpid():
-            await self._session.close()
-        self._session = None
+        session, self._session = self._session, None
+        if session is None:
+            return
+        if self._process != os.getpid():
+            _inherited.append(session)
+        elif self._loop is not None and self._loop.is_closed():
+            session._connector = None  # Its connections ended with their loop.
+        else:
+            await session.close()
 
     def _open(self) -> aiohttp.ClientSession:
         loop = asyncio.get_running_loop()
@@ -99,8 +149,10 @@ class Transport:
             else:
                 # Its connections ended with their loop.
                 self._session._connector = None
+        # In aiohttp 3.8, `ssl=True` disables certificate verification, so the default must be left out.
+        tls: dict[str, Any] = {"ssl": self._ssl} if self._ssl and not isinstance(self._ssl, bool) else {}
         connector = aiohttp.TCPConnector(
-            limit=self._connections_max, keepalive_timeout=IDLE_MAX, ssl=self._ssl if self._ssl else True)
+            limit=self._connections_max, keepalive_timeout=IDLE_MAX, resolver=_Resolver(), **tls)
         self._session = aiohttp.ClientSession(
             connector=connector, headers=self._headers, cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(total=None))
@@ -110,24 +162,42 @@ class Transport:
     async def call(
         self, method: str, path: str, *, body: bytes | None = None, headers: Mapping[str, str] | None = None,
         is_repeatable: bool = True, wait: float = 0, timeout: float | None = None,
-        retry_for: float | None = None,
+        retry_for: float | None = None, is_background: bool = False,
     ) -> Answer:
         """An answer below 400. Everything else is raised, after as many tries as make sense within `retry_for`.
 
         `is_repeatable` says that a request may take effect twice without harm. `wait` is for how long the server may
-        hold the answer back.
+        hold the answer back. A request that `is_background` also retries a failing token function.
         """
         began = time.monotonic()
         end = began + (self.retry_for if retry_for is None else retry_for)
         timeout = self.timeout if timeout is None else timeout
         pause, had_doubt = PAUSE_FIRST, False
+        token_failing_since = math.inf
         while True:
             place = self._current
             url = self.urls[place]
             failure: errors.MillraceError
             after: float | None = None
             try:
-                status, found, content = await self._try(method, url + path, body, headers, timeout + wait)
+                token = await self._current_token()
+                token_failing_since = math.inf
+                status, found, content = await self._try(method, url + path, body, headers, timeout + wait, token)
+            except errors.MillraceError as error:
+                error.applied = "maybe" if had_doubt else "no"
+                raise
+            except _TokenFunctionFailed as failed:
+                cause = failed.error
+                is_transient = isinstance(cause, (OSError, aiohttp.ClientError, asyncio.TimeoutError))
+                if isinstance(cause, Exception) and not (is_background or is_transient):
+                    raise cause from None
+                # The exception's text may contain a secret.
+                text, applied = f"the token function raised {type(cause).__name__}", "maybe" if had_doubt else "no"
+                failure = errors.Unreachable(text, applied) if is_transient else errors.TokenError(text)
+                failure.__cause__, failure.applied = cause, applied
+                token_failing_since = min(token_failing_since, time.monotonic())
+                is_brief = time.monotonic() - token_failing_since < self.retry_for
+                may_repeat, goes_elsewhere = is_transient or is_brief and not isinstance(cause, SystemExit), False
             except aiohttp.ClientConnectorCertificateError as error:
                 raise errors.Unreachable(
                     f"the TLS certificate of {url} is not trusted: {error.certificate_error}. "
@@ -155,7 +225,7 @@ class Transport:
                 goes_elsewhere = status in ELSEWHERE
             now = time.monotonic()
             rest = max(pause * random.uniform(0.5, 1), after or 0)
-            if not may_repeat or now + rest >= end:
+            if not may_repeat or now + rest >= (min(end, self.stop_retrying_at) if retry_for is None else end):
                 raise failure
             self._note_trouble(url, failure)
             if goes_elsewhere and len(self.urls) > 1:
@@ -167,15 +237,37 @@ class Transport:
             await asyncio.sleep(rest)
             pause = min(pause * 2, PAUSE_MAX)
 
+    async def _current_token(self) -> str | None:
+        if not callable(self._token):
+            return self._token
+        try:
+            token: Any = self._token()
+        except (Exception, SystemExit, asyncio.CancelledError) as error:
+            raise _TokenFunctionFailed(error) from None
+        if inspect.isawaitable(token):
+            # A separate task distinguishes a cancellation inside the function from a cancellation of this request.
+            task = asyncio.ensure_future(_without_exit(token))
+            try:
+                await asyncio.wait({task}, timeout=self.timeout)
+            finally:
+                task.cancel()
+            if not task.done() or task.cancelled():
+                raise _TokenFunctionFailed(asyncio.TimeoutError())
+            token = task.result()
+        try:
+            return checked_token(token)
+        except (TypeError, ValueError) as error:
+            raise errors.TokenError(f"the token function returned an invalid token: {error}") from None
+
     async def _try(
-        self, method: str, url: str, body: bytes | None, headers: Mapping[str, str] | None, timeout: float
+        self, method: str, url: str, body: bytes | None, headers: Mapping[str, str] | None, timeout: float,
+        token: str | None,
     ) -> tuple[int, Mapping[str, str], bytes]:
         session = self._open()
         sent = dict(headers or {})
         sent["Prefer"] = f"wait={max(1, round(timeout))}"
-        if self._token is not None:
-            token = self._token if isinstance(self._token, str) else self._token()
-            sent["Authorization"] = f"Bearer {await token if inspect.isawaitable(token) else token}"
+        if token is not None:
+            sent["Authorization"] = f"Bearer {token}"
         limits = aiohttp.ClientTimeout(total=None, sock_connect=min(CONNECT_TIMEOUT, timeout), sock_read=timeout + LATE)
         async with session.request(
             method, yarl.URL(url, encoded=True), data=body, headers=sent, timeout=limits, proxy=self._proxy,
@@ -200,8 +292,31 @@ class Transport:
 _CONNECT_TIMEOUT: type[BaseException] = getattr(aiohttp, "ConnectionTimeoutError", aiohttp.ClientConnectorError)
 
 
+async def _without_exit(token: Awaitable[object]) -> object:
+    try:
+        return await token
+    except asyncio.CancelledError:
+        raise
+    except (Exception, SystemExit) as error:
+        raise _TokenFunctionFailed(error) from None
+
+
+def checked_token(token: object) -> str | None:
+    """Returns the token without surrounding white space, such as the line break at the end of a file."""
+    if token is None:
+        return None
+    if not isinstance(token, str):
+        raise TypeError(f"token must be a str, not {type(token).__name__}")
+    token = token.strip()
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("token must consist of printable ASCII characters on one line")
+    return token or None
+
+
 def address(url: str) -> str:
     """The address without a slash at its end."""
+    if not isinstance(url, str):
+        raise TypeError(f"a server URL must be a str, not {type(url).__name__}")
     if "://" not in url:
         url = f"http://{url}"
     parts = urllib.parse.urlsplit(url)

@@ -15,11 +15,11 @@
     had = #{} :: #{non_neg_integer() => non_neg_integer()},
     is_up_to_date = false :: boolean()}).
 
--opaque reader() :: #reader{}.
+-opaque reader() :: #reader{} | {invalid, millrace:failure()}.
 
 -type options() :: #{
     from => earliest | tail | integer() | binary(),
-    cursor => binary(),
+    cursor => none | binary(),
     shard => non_neg_integer(),
     key => binary(),
     follow => boolean(),
@@ -44,14 +44,22 @@
 -define(WAIT_MS, 20000).
 
 %% @doc Creates a reader at the start position. No request is sent until {@link next/1} is called.
+%% That function also returns the error for invalid options.
 -spec new(term(), binary(), options()) -> reader().
 new(Client, Stream, Options) ->
+    case {millrace_options:argument(stream, text, Stream), millrace_options:check(reader, Options)} of
+        {ok, ok} -> create(Client, Stream, Options);
+        {{error, Failure}, _} -> {invalid, Failure};
+        {_, {error, Failure}} -> {invalid, Failure}
+    end.
+
+create(Client, Stream, Options) ->
     Shard = case Options of
         #{shard := Number} -> [<<"/shards/">>, integer_to_binary(Number)];
         _ -> []
     end,
     {Place, Had} = case Options of
-        #{cursor := Cursor} -> parse(Cursor);
+        #{cursor := Cursor} when Cursor =/= none -> parse(Cursor);
         _ -> {none, #{}}
     end,
     Page = maps:get(page, Options, 1000),
@@ -68,6 +76,7 @@ from(Time) -> Time.
 %% @doc Returns the next page, which contains at least one record. Returns `done' at the end of the stream, unless the
 %% option `follow' is set.
 -spec next(reader()) -> {ok, [millrace:stored(), ...], reader()} | {done, reader()} | {error, millrace:failure()}.
+next({invalid, Failure}) -> {error, Failure};
 next(#reader{is_up_to_date = true, follows = false} = Reader) -> {done, Reader};
 next(#reader{client = Client, place = Place, follows = Follows} = Reader) ->
     Waits = Follows andalso Place =/= none,
@@ -116,6 +125,7 @@ fresh(Records, Had) ->
 
 %% @doc Returns the cursor after the last page, or `none' before the first page. Any process can resume from it.
 -spec cursor(reader()) -> none | binary().
+cursor({invalid, _}) -> none;
 cursor(#reader{place = none}) -> none;
 cursor(#reader{place = Place, had = Had}) -> compose(Place, Had).
 
@@ -150,4 +160,5 @@ parse(Cursor) ->
 
 %% @doc Returns whether the last response reached the end of the stream.
 -spec is_up_to_date(reader()) -> boolean().
+is_up_to_date({invalid, _}) -> false;
 is_up_to_date(#reader{is_up_to_date = Is}) -> Is.

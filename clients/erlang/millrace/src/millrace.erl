@@ -17,6 +17,9 @@
 -export([deadline/1, format_error/1]).
 -export_type([record/0, stored/0, value/0, failure/0]).
 
+%% OTP 29 has a built-in type of the same name.
+-compile({nowarn_redefined_builtin_type, {record, 0}}).
+
 -type record() :: millrace_record:record().
 %% A record to append: `#{value => Value, key => Key, headers => Headers}'. Only `value' is required.
 -type stored() :: millrace_record:stored().
@@ -43,12 +46,17 @@ start_producer(Name, Options) -> start(producer_spec(Name, Options)).
 start_consumer(Name, Options) -> start(consumer_spec(Name, Options)).
 
 start(#{id := Id} = Spec) ->
-    case supervisor:start_child(millrace_sup, Spec) of
+    try supervisor:start_child(millrace_sup, Spec) of
         {ok, _} -> ok;
         {error, already_present} ->
             _ = supervisor:delete_child(millrace_sup, Id),
             start(Spec);
+        {error, {#{code := bad_option} = Failure, _}} -> {error, Failure};
         {error, Reason} -> {error, Reason}
+    catch
+        exit:{noproc, _} ->
+            Detail = <<"the millrace application is not running; call application:ensure_all_started(millrace)">>,
+            {error, millrace_client:failure(closed, Detail, no)}
     end.
 
 %% @doc Gracefully stops a client, producer or consumer, with a timeout of 30 seconds.
@@ -56,17 +64,22 @@ start(#{id := Id} = Spec) ->
 stop(Name) -> stop(Name, 30000).
 
 %% @doc Like {@link stop/1}, with a timeout in milliseconds. Returns an error if a producer could not send all of its
-%% records in time.
--spec stop(term(), non_neg_integer()) -> ok | {error, failure()}.
+%% records in time. Stopping a client first flushes the producers that use it.
+-spec stop(term(), timeout()) -> ok | {error, failure()}.
 stop(Name, Timeout) ->
-    Result = case millrace_names:lookup(Name) of
-        {_, #{buffer := _}} -> millrace_producer:stop(Name, Timeout);
-        {_, #{subscription := _}} -> millrace_consumer:stop(Name, Timeout);
-        _ -> ok
-    end,
-    _ = supervisor:terminate_child(millrace_sup, Name),
-    _ = supervisor:delete_child(millrace_sup, Name),
-    Result.
+    case millrace_options:argument(timeout, timeout, Timeout) of
+        ok ->
+            Result = case millrace_names:lookup(Name) of
+                {_, #{buffer := _}} -> millrace_producer:stop(Name, Timeout);
+                {_, #{subscription := _}} -> millrace_consumer:stop(Name, Timeout);
+                {_, #{retry_for := _}} -> millrace_producer:flush_all(millrace_names:producers(Name), Timeout);
+                _ -> ok
+            end,
+            _ = supervisor:terminate_child(millrace_sup, Name),
+            _ = supervisor:delete_child(millrace_sup, Name),
+            Result;
+        Error -> Error
+    end.
 
 %% @doc Returns a child specification that runs a client under your own supervisor. List the client before its producers
 %% and consumers.
@@ -74,22 +87,31 @@ stop(Name, Timeout) ->
 client_spec(Name, Options) ->
     %% Supervisors print what they start.
     Hidden = case Options of
-        #{token := Token} when is_binary(Token) -> Options#{token := fun() -> Token end};
+        #{token := Token} when not is_function(Token) -> hide_token(Token, Options);
         _ -> Options
     end,
     #{id => Name, start => {millrace_client, start_link, [Name, Hidden]}}.
+
+hide_token(Token, Options) ->
+    case millrace_token:normalize(Token) of
+        {ok, _} -> Options#{token := fun() -> Token end};
+        error -> Options#{token := invalid}
+    end.
 
 %% @doc Returns a child specification that runs a producer under your own supervisor.
 -spec producer_spec(term(), millrace_producer:options()) -> supervisor:child_spec().
 producer_spec(Name, Options) ->
     #{id => Name, start => {millrace_producer, start_link, [Name, Options]}, restart => transient,
-      shutdown => maps:get(drain, Options, 4000) + 1000}.
+      shutdown => shutdown(Options)}.
 
 %% @doc Returns a child specification that runs a consumer under your own supervisor.
 -spec consumer_spec(term(), millrace_consumer:options()) -> supervisor:child_spec().
 consumer_spec(Name, Options) ->
     #{id => Name, start => {millrace_consumer, start_link, [Name, Options]}, restart => transient,
-      shutdown => maps:get(drain, Options, 4000) + 1000}.
+      shutdown => shutdown(Options)}.
+
+shutdown(#{drain := Drain}) when is_integer(Drain), Drain >= 0 -> Drain + 1000;
+shutdown(_) -> 5000.
 
 %%% Requests
 
@@ -101,6 +123,18 @@ append(Client, Stream, Records) -> append(Client, Stream, Records, #{}).
 %% `idempotency_key' to also deduplicate your own repeated calls for ten minutes.
 -spec append(term(), binary(), record() | [record()], #{idempotency_key => binary()}) -> millrace_producer:result().
 append(Client, Stream, Records, Options) ->
+    case check(append, Stream, Options) of
+        ok -> send(Client, Stream, Records, Options);
+        Error -> Error
+    end.
+
+check(Kind, Stream, Options) ->
+    case millrace_options:argument(stream, name, Stream) of
+        ok -> millrace_options:check(Kind, Options);
+        Error -> Error
+    end.
+
+send(Client, Stream, Records, Options) ->
     case millrace_record:encode(Records) of
         {ok, _, Text} ->
             Key = case Options of
@@ -124,8 +158,11 @@ append(Client, Stream, Records, Options) ->
 -spec fold(term(), binary(), fun((stored(), Acc) -> {ok, Acc} | {stop, Acc}), Acc, millrace_reader:options()) ->
     {ok, Acc, none | binary()} | {error, failure(), Acc, none | binary()}.
 fold(Client, Stream, Function, Acc, Options) ->
-    %% The first answer has a single record: from then on there is a cursor to count from.
-    walk(millrace_reader:new(Client, Stream, Options#{first => 1}), Function, Acc).
+    case millrace_options:check(reader, Options) of
+        %% The first response has a single record, so that a cursor exists after every record.
+        ok -> walk(millrace_reader:new(Client, Stream, Options#{first => 1}), Function, Acc);
+        {error, Failure} -> {error, Failure, Acc, none}
+    end.
 
 walk(Reader, Function, Acc) ->
     case millrace_reader:next(Reader) of
@@ -150,7 +187,11 @@ each([Record | Rest], Function, Acc, Seen) ->
 %% @doc Creates a stream with settings such as `#{shards => 4}'. Also succeeds if the stream already exists with the
 %% same settings.
 -spec ensure_stream(term(), binary(), map()) -> {ok, map()} | {error, failure()}.
-ensure_stream(Client, Stream, Settings) -> call(Client, put, stream(Stream), Settings).
+ensure_stream(Client, Stream, Settings) ->
+    case millrace_options:argument(stream, name, Stream) of
+        ok -> call(Client, put, stream(Stream), Settings);
+        Error -> Error
+    end.
 
 %% @doc Creates a subscription with settings such as `#{stream => <<"orders">>}'. Also succeeds if the subscription
 %% already exists with the same settings.
@@ -200,7 +241,7 @@ deadline(Client) ->
 format_error(#{code := Code, detail := Detail, applied := Applied}) ->
     Effect = case Applied of
         no -> "";
-        maybe -> " (the request may have taken effect)";
+        'maybe' -> " (the request may have taken effect)";
         yes -> " (the request took effect)"
     end,
     io_lib:format("~ts: ~ts~ts", [Code, Detail, Effect]).

@@ -25,8 +25,9 @@
 %% certificates.
 
 -type failure() :: #{
-    code := atom() | binary(), detail := binary(), applied := no | maybe | yes, retryable := boolean(),
-    status => pos_integer(), retry_after => non_neg_integer(), document => map()}.
+    code := atom() | binary(), detail := binary(), applied := no | 'maybe' | yes, retryable := boolean(),
+    status => pos_integer(), retry_after => non_neg_integer(), document => map(), option => term(),
+    records => pos_integer()}.
 %% An error, with the fields of the server's error response. The code is `unreachable' if no server responded. `applied'
 %% reports whether the request took effect despite the error.
 
@@ -35,6 +36,7 @@
     wait => non_neg_integer(),          % how long the server may hold the answer back
     kind => shared | own,               % whether it counts against `pool_size'
     cancelled => fun(() -> boolean()),  % asked before each try
+    token_failure => retry | fail,      % what to do if the token function fails
     on_connection => fun((millrace_http:connection()) -> term())}.
 
 -record(address, {what :: millrace_http:address(), failures = 0 :: non_neg_integer(), down_until = 0 :: integer()}).
@@ -57,7 +59,10 @@
 
 -spec start_link(term(), options()) -> gen_server:start_ret().
 start_link(Name, Options) ->
-    gen_server:start_link({via, millrace_names, Name}, ?MODULE, {Name, Options}, []).
+    case millrace_options:check(client, Options) of
+        ok -> gen_server:start_link({via, millrace_names, Name}, ?MODULE, {Name, Options}, []);
+        Error -> Error
+    end.
 
 %%% Requests, in the caller's process
 
@@ -92,17 +97,37 @@ doubted(#{applied := Now} = Failure, Applied) -> Failure#{applied := worse(Now, 
 
 worse(yes, _) -> yes;
 worse(_, yes) -> yes;
-worse(maybe, _) -> maybe;
-worse(_, maybe) -> maybe;
+worse('maybe', _) -> 'maybe';
+worse(_, 'maybe') -> 'maybe';
 worse(no, no) -> no.
 
 %% An atom is greater than any number.
 deadline(Options) -> maps:get(deadline, Options, infinity).
 
 once(Client, Request, Options, Tries) ->
+    Fetched = case millrace_names:lookup(Client) of
+        {_, #{token := Source, timeout := Timeout}} -> millrace_token:fetch(Source, Timeout);
+        _ -> down
+    end,
+    case Fetched of
+        {ok, Token} -> once(Client, Request, Options, Tries, Token);
+        down -> not_running(Client, Tries);
+        {error, Failure} when map_get(token_failure, Options) =:= fail -> {fail, Failure, none};
+        {error, #{detail := Detail} = Failure} ->
+            _ = [logger:warning("millrace: ~ts; retrying", [Detail], #{domain => [millrace]}) || Tries rem 30 =:= 0],
+            {retry, Failure, backoff(Tries)}
+    end.
+
+not_running(Client, Tries) ->
+    #{detail := Detail} = Failure = failure(unreachable, "the client ~0tp is not running", [Client], no),
+    %% The first attempts can coincide with a restart of the client.
+    _ = [logger:warning("millrace: ~ts; retrying", [Detail], #{domain => [millrace]}) || Tries rem 30 =:= 6],
+    {retry, Failure, backoff(Tries)}.
+
+once(Client, Request, Options, Tries, Token) ->
     Kind = maps:get(kind, Options, shared),
     case millrace_names:call(Client, {lend, Kind, deadline(Options)}, infinity) of
-        down -> {retry, failure(unreachable, <<"the client is not running">>, no), backoff(Tries)};
+        down -> not_running(Client, Tries);
         {ok, busy} ->
             {fail, failure(busy, <<"all pooled connections are in use; increase pool_size">>, no), none};
         {ok, {Loan, Address, Connection, Settings}} ->
@@ -113,7 +138,7 @@ once(Client, Request, Options, Tries) ->
                 none -> millrace_http:connect(Address, maps:get(tls, Settings), Limit);
                 _ -> {ok, Connection}
             end,
-            Result = exchange(Opened, Request, Options, Settings, Limit),
+            Result = exchange(Opened, Request, Options, Settings#{token => Token}, Limit),
             give_back(Client, Loan, Connection, Result),
             measure(Client, Request, Address, Began, Result),
             judge(Result, Connection =/= none, Tries, Settings)
@@ -135,7 +160,7 @@ exchange({ok, Connection}, Request, Options, Settings, Limit) ->
     end.
 
 authorization(#{token := none}) -> [];
-authorization(#{token := Token}) -> [{<<"Authorization">>, [<<"Bearer ">>, Token()]}].
+authorization(#{token := Token}) -> [{<<"Authorization">>, [<<"Bearer ">>, Token]}].
 
 %% The server answers in time, and says whether it was done, where hanging up would leave that open.
 patience(#{wait := Wait}, _) when Wait > 0 -> [];
@@ -188,7 +213,7 @@ judge({ok, #{status := Status} = Answer, _}, _, Tries, _) ->
 judge({error, {Sent, Reason}}, WasUsed, Tries, #{servers := Servers}) ->
     Applied = case Sent of
         unsent -> no;
-        sent -> maybe
+        sent -> 'maybe'
     end,
     Failure = failure(unreachable, reason(Reason), Applied),
     %% Another server, or a fresh connection in place of one that had been idle, may do at once.
@@ -239,8 +264,8 @@ problem(#{status := Status, headers := Headers, body := Body}) ->
 
 applied(<<"no">>, _) -> no;
 applied(<<"yes">>, _) -> yes;
-applied(<<"maybe">>, _) -> maybe;
-applied(_, Status) when Status >= 500 -> maybe;
+applied(<<"maybe">>, _) -> 'maybe';
+applied(_, Status) when Status >= 500 -> 'maybe';
 applied(_, _) -> no.
 
 known(Code) ->
@@ -269,41 +294,28 @@ codes() -> [
     partly_applied, backup_running, kept_elsewhere, internal
 ].
 
--spec failure(atom() | binary(), binary(), no | maybe | yes) -> failure().
+-spec failure(atom() | binary(), binary(), no | 'maybe' | yes) -> failure().
 failure(Code, Detail, Applied) ->
     #{code => Code, detail => Detail, applied => Applied, retryable => Code =:= unreachable orelse Code =:= busy}.
 
--spec failure(atom(), io:format(), [term()], no | maybe | yes) -> failure().
+-spec failure(atom(), io:format(), [term()], no | 'maybe' | yes) -> failure().
 failure(Code, Format, Arguments, Applied) -> failure(Code, text(Format, Arguments), Applied).
 
 %%% The process
 
--spec init({term(), options()}) -> {ok, #state{}} | {stop, term()}.
+-spec init({term(), options()}) -> {ok, #state{}}.
 init({Name, #{urls := Urls} = Options}) ->
     _ = process_flag(trap_exit, true),
-    case [millrace_http:address(Url) || Url <- Urls] of
-        [] -> {stop, {bad_option, urls}};
-        Found ->
-            case lists:member(error, Found) of
-                true -> {stop, {bad_option, urls}};
-                false ->
-                    Addresses = list_to_tuple([#address{what = What} || {ok, What} <- Found]),
-                    Settings = #{
-                        token => case Options of
-                            #{token := Token} when is_binary(Token) -> fun() -> Token end;
-                            #{token := Token} -> Token;
-                            _ -> none
-                        end,
-                        timeout => maps:get(timeout, Options, 10000), tls => maps:get(tls, Options, []),
-                        servers => tuple_size(Addresses)},
-                    _ = erlang:send_after(?SWEEP_MS, self(), sweep),
-                    ok = millrace_names:publish(Name, #{retry_for => maps:get(retry_for, Options, 30000)}),
-                    {ok, #state{
-                        name = Name, settings = Settings#{pool_size => maps:get(pool_size, Options, 16)},
-                        %% Gateways that have one list do not all begin with its first server.
-                        addresses = Addresses, next = rand:uniform(tuple_size(Addresses))}}
-            end
-    end.
+    Addresses = list_to_tuple([#address{what = What} || Url <- Urls, {ok, What} <- [millrace_http:address(Url)]]),
+    Timeout = maps:get(timeout, Options, 10000),
+    Settings = #{
+        timeout => Timeout, tls => maps:get(tls, Options, []), servers => tuple_size(Addresses),
+        pool_size => maps:get(pool_size, Options, 16)},
+    _ = erlang:send_after(?SWEEP_MS, self(), sweep),
+    ok = millrace_names:publish(Name, #{
+        retry_for => maps:get(retry_for, Options, 30000), timeout => Timeout, token => millrace_token:source(Options)}),
+    %% Clients with the same list of URLs start at different servers.
+    {ok, #state{name = Name, settings = Settings, addresses = Addresses, next = rand:uniform(tuple_size(Addresses))}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({lend, own, _}, From, State) ->

@@ -4,6 +4,7 @@
 -module(millrace_names).
 
 -export([make_table/0, register_name/2, unregister_name/1, whereis_name/1, send/2, publish/2, lookup/1, call/3]).
+-export([producers/1]).
 
 -spec make_table() -> ok.
 make_table() ->
@@ -31,8 +32,11 @@ register_name(Name, Pid) ->
 
 -spec unregister_name(term()) -> ok.
 unregister_name(Name) ->
-    true = ets:delete(?MODULE, Name),
-    ok.
+    try ets:delete(?MODULE, Name) of
+        true -> ok
+    catch
+        error:badarg -> ok % the application has stopped
+    end.
 
 -spec whereis_name(term()) -> pid() | undefined.
 whereis_name(Name) ->
@@ -64,6 +68,10 @@ lookup(Name) ->
     catch
         error:badarg -> undefined % the application is not running
     end.
+
+%% @doc Returns the names of the producers that use a client.
+-spec producers(term()) -> [term()].
+producers(Client) -> [Name || {Name, _, #{buffer := _, client := Used}} <- ets:tab2list(?MODULE), Used =:= Client].
 
 %% @doc Asks the process of this name, which answers in time by itself.
 -spec call(term(), term(), timeout()) -> {ok, term()} | down.

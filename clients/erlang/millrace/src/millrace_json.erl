@@ -4,11 +4,12 @@
 %% copied, so keeping a short string does not keep the entire input in memory.
 -module(millrace_json).
 
--export([encode/1, decode/1, decode/2, is_valid/1]).
+-export([encode/1, encode/2, decode/1, decode/2, is_valid/1]).
 -export_type([json/0]).
 
 -type json() ::
-    null | boolean() | number() | binary() | atom() | [json()] | #{binary() | atom() | integer() => json()}.
+    null | boolean() | number() | binary() | atom() | [json()] | #{binary() | atom() | integer() => json()}
+    | {json, iodata()}.
 
 -define(DEPTH_MAX, 512).
 -define(DIGITS_MAX, 400).
@@ -22,27 +23,42 @@
     ((Word bor (Word - 16#20202020202020) bor ((Word bxor 16#22222222222222) - ?ONES)
         bor ((Word bxor 16#5C5C5C5C5C5C5C) - ?ONES)) band ?HIGH) =:= 0).
 
-%% @doc Encodes a term as JSON. Raises `badarg' if the term has no JSON representation.
+%% @doc Encodes a term as JSON. `{json, Text}' is JSON that is already encoded. Raises `badarg' if the term has no JSON
+%% representation, is nested more than 512 levels deep, or contains a map in which two keys have the same text.
 -spec encode(json()) -> iodata().
-encode(Text) when is_binary(Text) -> string(Text);
-encode(Number) when is_integer(Number) -> integer_to_binary(Number);
-encode(Number) when is_float(Number) -> float_to_binary(Number, [short]);
-encode(true) -> <<"true">>;
-encode(false) -> <<"false">>;
-encode(null) -> <<"null">>;
-encode(Atom) when is_atom(Atom) -> string(atom_to_binary(Atom));
-encode([]) -> <<"[]">>;
-encode([First | Rest]) -> [$[, encode(First), [[$,, encode(One)] || One <- Rest], $]];
-encode(Map) when map_size(Map) =:= 0 -> <<"{}">>;
-encode(Map) when is_map(Map) ->
-    [_ | Members] = maps:fold(fun(Key, Value, Acc) -> [$,, name(Key), $:, encode(Value) | Acc] end, [], Map),
-    [${, Members, $}];
-encode(_) -> error(badarg).
+encode(Term) -> encode(Term, 0).
 
-name(Key) when is_binary(Key) -> string(Key);
-name(Key) when is_atom(Key) -> string(atom_to_binary(Key));
-name(Key) when is_integer(Key) -> [$", integer_to_binary(Key), $"];
-name(_) -> error(badarg).
+%% @doc Like {@link encode/1}, for a value that will be nested inside `Depth' arrays and objects.
+-spec encode(json(), non_neg_integer()) -> iodata().
+encode(Text, _) when is_binary(Text) -> string(Text);
+encode(Number, _) when is_integer(Number) -> integer_to_binary(Number);
+encode(Number, _) when is_float(Number) -> float_to_binary(Number, [short]);
+encode(true, _) -> <<"true">>;
+encode(false, _) -> <<"false">>;
+encode(null, _) -> <<"null">>;
+encode(Atom, _) when is_atom(Atom) -> string(atom_to_binary(Atom));
+encode({json, Data}, Depth) ->
+    Text = iolist_to_binary(Data),
+    is_valid(Text, Depth) orelse error(badarg),
+    Text;
+encode(_, Depth) when Depth >= ?DEPTH_MAX -> error(badarg);
+encode([], _) -> <<"[]">>;
+encode([First | Rest], Depth) -> [$[, encode(First, Depth + 1), [[$,, encode(One, Depth + 1)] || One <- Rest], $]];
+encode(Map, _) when map_size(Map) =:= 0 -> <<"{}">>;
+encode(Map, Depth) when is_map(Map) ->
+    [_ | Members] = maps:fold(fun(Key, Value, Acc) ->
+        [$,, name(Key, Map), $:, encode(Value, Depth + 1) | Acc]
+    end, [], Map),
+    [${, Members, $}];
+encode(_, _) -> error(badarg).
+
+name(Key, _) when is_binary(Key) -> string(Key);
+name(Key, Map) when is_atom(Key) -> unique_name(atom_to_binary(Key), Map);
+name(Key, Map) when is_integer(Key) -> unique_name(integer_to_binary(Key), Map);
+name(_, _) -> error(badarg).
+
+unique_name(Text, Map) when is_map_key(Text, Map) -> error(badarg);
+unique_name(Text, _) -> string(Text).
 
 string(Text) ->
     case is_plain(Text) of
@@ -73,7 +89,8 @@ decode(Text) -> decode(Text, none).
 
 %% @doc Like {@link decode/1}, but returns fields named `value' undecoded, as `{json, Text}', if their object is at
 %% nesting level `Level'. The level of an object is 1, plus 1 for each enclosing array and 2 for each enclosing object.
--spec decode(binary(), none | pos_integer()) -> {ok, term()} | {error, {bad_json, non_neg_integer()}}.
+%% With the level `exact', a number that does not fit in a float is returned as `{json, Text}'.
+-spec decode(binary(), none | exact | pos_integer()) -> {ok, term()} | {error, {bad_json, non_neg_integer()}}.
 decode(Text, Level) ->
     try {ok, value(Text, Text, 0, [Level])}
     catch
@@ -92,7 +109,7 @@ value(<<"null", Rest/binary>>, Text, At, Stack) -> next(Rest, Text, At + 4, Stac
 value(<<C, _/binary>> = Rest, Text, At, Stack) when C =:= $-; ?is_digit(C) ->
     {Length, IsWhole} = number(Rest, At),
     <<Digits:Length/binary, Left/binary>> = Rest,
-    next(Left, Text, At + Length, Stack, to_number(Digits, IsWhole));
+    next(Left, Text, At + Length, Stack, number_term(to_number(Digits, IsWhole), Stack));
 value(_, _, At, _) -> throw({bad_json, At}).
 
 first_element(<<C, Rest/binary>>, Text, At, Stack) when ?is_space(C) -> first_element(Rest, Text, At + 1, Stack);
@@ -145,10 +162,9 @@ unescape(_, At, _) -> throw({bad_json, At}).
 whole(C) when C >= 16#D800, C < 16#E000 -> 16#FFFD;
 whole(C) -> C.
 
+code(<<Sign, _/binary>>, At) when Sign =:= $+; Sign =:= $- -> throw({bad_json, At});
 code(Digits, At) ->
-    try binary_to_integer(Digits, 16) of
-        C when C >= 0 -> C;
-        _ -> throw({bad_json, At})
+    try binary_to_integer(Digits, 16)
     catch
         error:badarg -> throw({bad_json, At})
     end.
@@ -203,6 +219,13 @@ exponent(_, _, Length, IsWhole) -> {Length, IsWhole}.
 digits(<<C, Rest/binary>>, Count) when ?is_digit(C) -> digits(Rest, Count + 1);
 digits(Rest, Count) -> {Rest, Count}.
 
+number_term(Number, _) when is_number(Number) -> Number;
+number_term(Digits, Stack) ->
+    case lists:last(Stack) of
+        exact -> {json, Digits};
+        _ -> Digits
+    end.
+
 %% Converting takes the square of the length: beyond any number that is meant as one it stays text.
 to_number(Digits, _) when byte_size(Digits) > ?DIGITS_MAX -> binary:copy(Digits);
 to_number(Digits, true) -> binary_to_integer(Digits);
@@ -222,8 +245,10 @@ with_point(Digits) ->
 
 %% @doc Returns whether the input is exactly one valid JSON value in UTF-8. This is faster than decoding it.
 -spec is_valid(binary()) -> boolean().
-is_valid(Text) ->
-    try skip(Text, 0, []) of
+is_valid(Text) -> is_valid(Text, 0).
+
+is_valid(Text, Depth) ->
+    try skip(Text, 0, lists:duplicate(Depth, outer)) of
         {Rest, _} -> is_blank(Rest)
     catch
         throw:{bad_json, _} -> false
@@ -235,7 +260,8 @@ is_blank(Rest) -> Rest =:= <<>>.
 %% What is after the value, and where that begins. `Open' has what closes what was opened.
 skip(<<C, Rest/binary>>, At, Open) when ?is_space(C) -> skip(Rest, At + 1, Open);
 skip(<<$", Rest/binary>>, At, Open) -> skip_text(Rest, At + 1, Open);
-skip(_, At, Open) when length(Open) > ?DEPTH_MAX -> throw({bad_json, At});
+skip(<<C, _/binary>>, At, Open) when (C =:= ${ orelse C =:= $[), length(Open) >= ?DEPTH_MAX ->
+    throw({bad_json, At});
 skip(<<${, Rest/binary>>, At, Open) -> skip_first(Rest, At + 1, $}, Open);
 skip(<<$[, Rest/binary>>, At, Open) -> skip_first(Rest, At + 1, $], Open);
 skip(<<"true", Rest/binary>>, At, Open) -> skipped(Rest, At + 4, Open);
@@ -260,8 +286,13 @@ skip_text(<<Word:56, Rest/binary>>, At, Open) when ?is_plain(Word) -> skip_text(
 skip_text(<<$", Rest/binary>>, At, Open) -> skipped(Rest, At + 1, Open);
 skip_text(<<C, Rest/binary>>, At, Open) when C >= 32, C < 128, C =/= $\\ -> skip_text(Rest, At + 1, Open);
 skip_text(<<$\\, $u, Digits:4/binary, Rest/binary>>, At, Open) ->
-    _ = code(Digits, At),
-    skip_text(Rest, At + 6, Open);
+    case {code(Digits, At), Rest} of
+        {C, _} when C < 16#D800; C >= 16#E000 -> skip_text(Rest, At + 6, Open);
+        {High, <<"\\u", Low:4/binary, Left/binary>>} when High < 16#DC00 ->
+            code(Low, At) band 16#FC00 =:= 16#DC00 orelse throw({bad_json, At}),
+            skip_text(Left, At + 12, Open);
+        _ -> throw({bad_json, At}) % the server rejects unpaired surrogates
+    end;
 skip_text(<<$\\, C, Rest/binary>>, At, Open)
   when C =:= $"; C =:= $\\; C =:= $/; C =:= $b; C =:= $f; C =:= $n; C =:= $r; C =:= $t ->
     skip_text(Rest, At + 2, Open);
@@ -269,6 +300,7 @@ skip_text(<<C/utf8, Rest/binary>>, At, Open) when C >= 128 -> skip_text(Rest, At
 skip_text(_, At, _) -> throw({bad_json, At}).
 
 skipped(Rest, At, []) -> {Rest, At};
+skipped(Rest, At, [outer | _]) -> {Rest, At};
 skipped(<<C, Rest/binary>>, At, Open) when ?is_space(C) -> skipped(Rest, At + 1, Open);
 skipped(<<$:, Rest/binary>>, At, [$: | Open]) -> skip(Rest, At + 1, Open);
 skipped(_, At, [$: | _]) -> throw({bad_json, At});

@@ -7,11 +7,14 @@
 %% `buffer_bytes' limits the size of the buffer. When the buffer is full, callers wait or get the error `buffer_full'.
 %% Buffered records are lost if the process is killed, and fail if they are not stored within `give_up_after'. In both
 %% cases, callers that are waiting in `append' get an error.
+%%
+%% A record that the server rejects fails alone, or with the list that it was appended in. To keep the order while it
+%% sends the others again, the producer pipelines only batches within the limits that the server has accepted so far.
 -module(millrace_producer).
 -behaviour(gen_server).
 
 -export([append/2, append/3, append_async/2, append_async/3, append_async/4, flush/2, stop/2]).
--export([start_link/2, appended/1]).
+-export([start_link/2, appended/1, flush_all/2]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 -export_type([options/0, result/0, notify/0]).
 
@@ -45,21 +48,27 @@
 
 -type notify() :: none | {pid(), Tag :: term()} | fun((result()) -> term()).
 %% How the result is reported. `none' discards it. `{Pid, Tag}' sends the message `{millrace, Tag, Result}' to `Pid'. A
-%% function is called with the result, in the process that sent the request.
+%% function is called with the result, in a separate process. Exceptions that it raises are logged.
 
 -record(batch, {
-    number :: pos_integer(), units = [] :: [unit()], count = 0 :: non_neg_integer(), size = 0 :: non_neg_integer(),
-    cost = 0 :: non_neg_integer(), since :: integer(), sequence = 0 :: non_neg_integer()}).
--type unit() :: {Count :: pos_integer(), Cost :: pos_integer(), binary(), notify()}.
+    number :: non_neg_integer(), units = [] :: [unit()], count = 0 :: non_neg_integer(), size = 0 :: non_neg_integer(),
+    cost = 0 :: non_neg_integer(), since :: integer(), sequence = 0 :: non_neg_integer(),
+    largest = 0 :: non_neg_integer(), is_exclusive = false :: boolean()}).
+-type unit() :: {Count :: pos_integer(), Cost :: pos_integer(), binary(), notify(), Largest :: non_neg_integer()}.
+%% The records of one call, with the size of the largest one.
 
 -record(state, {
     name :: term(), client :: term(), stream :: binary(), path :: binary(), settings :: map(),
     id :: binary(), epoch :: pos_integer(), sequence = 0 :: non_neg_integer(),
-    %% Whether the server has taken a request of this epoch: until then it cannot tell which one is the first.
-    is_known = false :: boolean(),
     %% Whether a request has failed, so that its number may be missing: the next epoch begins when no other is under
     %% way.
     is_torn = false :: boolean(),
+    %% The largest record count, body size and record size that the server has accepted. Reset whenever the next
+    %% request must be sent alone: in a new epoch, and when a rejected sequence number is reused.
+    proven = {0, 0, 0} :: {non_neg_integer(), non_neg_integer(), non_neg_integer()},
+    %% The batch number and the buffer cost of records whose callbacks are running, by monitor.
+    notifying = #{} :: #{reference() => {non_neg_integer(), non_neg_integer()}},
+    logged_at = never :: never | integer(), closing_since = 0 :: integer(),
     buffer :: atomics:atomics_ref(), limit :: pos_integer(),
     number = 1 :: pos_integer(),
     open = none :: none | #batch{}, sealed = queue:new() :: queue:queue(#batch{}),
@@ -79,6 +88,10 @@
 -define(REFUSED_MS, 1000).
 -define(USED, 1).
 -define(WAITERS, 2).
+-define(CLOSING, 3).
+-define(LATE_APPEND_MS, 1000).
+-define(LAST_CALLBACKS_MS, 500).
+-define(LOG_INTERVAL_MS, 10000).
 
 %%% For callers
 
@@ -89,9 +102,10 @@ append(Name, Records) -> append(Name, Records, infinity).
 %% @doc Like {@link append/2}, with a timeout in milliseconds. After a timeout, the records may still be stored.
 -spec append(term(), millrace:record() | [millrace:record()], timeout()) -> result().
 append(Name, Records, Timeout) ->
-    case millrace_names:whereis_name(Name) of
-        undefined -> {error, down()};
-        Pid ->
+    case {millrace_options:argument(timeout, timeout, Timeout), millrace_names:whereis_name(Name)} of
+        {{error, Invalid}, _} -> {error, Invalid};
+        {ok, undefined} -> {error, down()};
+        {ok, Pid} ->
             Deadline = deadline(Timeout),
             %% Late answers to an alias that is gone go nowhere.
             Ref = monitor(process, Pid, [{alias, demonitor}]),
@@ -102,14 +116,14 @@ append(Name, Records, Timeout) ->
                             true = demonitor(Ref, [flush]),
                             Result;
                         {'DOWN', Ref, process, _, _} ->
-                            {error, millrace_client:failure(closed, <<"the producer has exited">>, maybe)}
+                            {error, millrace_client:failure(closed, <<"the producer has exited">>, 'maybe')}
                     after left(Deadline) ->
                         true = demonitor(Ref, [flush]),
                         receive
                             {millrace, Ref, Result} -> Result
                         after 0 ->
                             Words = <<"the append timed out; the record is still being sent">>,
-                            {error, millrace_client:failure(timeout, Words, maybe)}
+                            {error, millrace_client:failure(timeout, Words, 'maybe')}
                         end
                     end;
                 {error, Failure} ->
@@ -131,21 +145,39 @@ append_async(Name, Records, Notify) -> append_async(Name, Records, Notify, infin
 -spec append_async(term(), millrace:record() | [millrace:record()], notify() | {reference(), reference()}, timeout()) ->
     ok | {error, millrace_client:failure()}.
 append_async(Name, Records, Notify, Timeout) ->
-    case millrace_record:encode(Records) of
-        {ok, Count, Text} when byte_size(Text) =< ?UNIT_MAX, Count =< 10000 ->
+    Prepared = case millrace_options:argument(notify, notify, Notify) of
+        ok ->
+            case millrace_options:argument(timeout, timeout, Timeout) of
+                ok -> millrace_record:prepare(Records);
+                Invalid -> Invalid
+            end;
+        Invalid -> Invalid
+    end,
+    case Prepared of
+        {ok, Count, Text, Largest} when byte_size(Text) =< ?UNIT_MAX, Count =< 10000 ->
             case millrace_names:lookup(Name) of
                 {Pid, #{buffer := Buffer, limit := Limit}} ->
                     Cost = min(byte_size(Text) + ?UNIT_COST, Limit),
                     case reserve(Pid, Buffer, Limit, Cost, Timeout) of
-                        ok -> gen_server:cast(Pid, {append, {Count, Cost, Text, Notify}});
+                        ok -> submit(Pid, Buffer, {Count, Cost, Text, Notify, Largest});
                         {error, Failure} -> {error, Failure}
                     end;
                 _ -> {error, down()}
             end;
-        {ok, _, _} ->
+        {ok, _, _, _} ->
             Words = <<"one call can append at most 4 MB and 10,000 records; split the list">>,
             {error, millrace_client:failure(batch_too_large, Words, no)};
         {error, Failure} -> {error, Failure}
+    end.
+
+%% The caller reserves space and then checks the flag. A closing producer sets the flag and then waits until no space is
+%% reserved, so it receives every record for which this function returns `ok'.
+submit(Pid, Buffer, {_, Cost, _, _, _} = Unit) ->
+    case atomics:get(Buffer, ?CLOSING) =:= 0 andalso is_process_alive(Pid) of
+        true -> gen_server:cast(Pid, {append, Unit});
+        false ->
+            ok = atomics:sub(Buffer, ?USED, Cost),
+            {error, millrace_client:failure(closed, <<"the producer is closed">>, no)}
     end.
 
 down() -> millrace_client:failure(closed, <<"no producer with this name is running">>, no).
@@ -186,8 +218,18 @@ flush(Name, Timeout) -> finish(Name, {flush, Timeout}).
 -spec stop(term(), timeout()) -> ok | {error, millrace_client:failure()}.
 stop(Name, Timeout) -> finish(Name, {close, Timeout}).
 
-finish(Name, Question) ->
-    case millrace_names:call(Name, Question, infinity) of
+%% @private
+%% Flushes several producers within one timeout, and returns the first error.
+-spec flush_all([term()], timeout()) -> ok | {error, millrace_client:failure()}.
+flush_all(Names, Timeout) ->
+    Deadline = deadline(Timeout),
+    Results = [millrace_names:call(Name, {flush, left(Deadline)}, infinity) || Name <- Names],
+    hd([Error || {ok, {error, _} = Error} <- Results] ++ [ok]).
+
+finish(Name, {_, Timeout} = Question) ->
+    Valid = millrace_options:argument(timeout, timeout, Timeout),
+    case Valid =:= ok andalso millrace_names:call(Name, Question, infinity) of
+        false -> Valid;
         {ok, Result} -> Result;
         down -> {error, down()}
     end.
@@ -203,36 +245,35 @@ left(Deadline) -> max(0, Deadline - millrace_http:now_ms()).
 %% @private
 -spec start_link(term(), options()) -> gen_server:start_ret().
 start_link(Name, Options) ->
-    %% Many binaries pass through, and are to be let go soon.
-    gen_server:start_link({via, millrace_names, Name}, ?MODULE, {Name, Options}, [
-        {spawn_opt, [{message_queue_data, off_heap}, {fullsweep_after, 10}]}]).
-
-%% @private
--spec init({term(), options()}) -> {ok, #state{}} | {stop, term()}.
-init({Name, #{client := Client, stream := Stream} = Options}) ->
-    _ = process_flag(trap_exit, true),
-    Settings = maps:merge(#{
-        batch_records => 1000, batch_bytes => 524288, batch_age => 5, buffer_bytes => 33554432, give_up_after => 60000,
-        compression => none, drain => 4000}, Options),
-    case Settings of
-        #{batch_records := Records, batch_bytes := Bytes, buffer_bytes := Limit}
-          when Records >= 1, Records =< 10000, Bytes >= 1, Bytes =< ?UNIT_MAX, Limit >= 1 ->
-            Buffer = atomics:new(2, [{signed, true}]),
-            ok = millrace_names:publish(Name, #{buffer => Buffer, limit => Limit}),
-            {ok, #state{
-                name = Name, client = Client, stream = Stream, settings = Settings, buffer = Buffer, limit = Limit,
-                path = <<"/v1/streams/", (uri_string:quote(Stream))/binary, "/records">>,
-                id = case Options of
-                    #{producer_id := Id} -> Id;
-                    _ -> <<"erlang-", (binary:encode_hex(crypto:strong_rand_bytes(12)))/binary>>
-                end,
-                %% Higher after each start, so that what an earlier process has under way is refused.
-                epoch = erlang:system_time(millisecond)}};
-        _ -> {stop, {bad_option, [batch_records, batch_bytes, buffer_bytes]}}
+    case millrace_options:check(producer, Options) of
+        ok ->
+            %% Frequent full collections release the binaries that pass through.
+            gen_server:start_link({via, millrace_names, Name}, ?MODULE, {Name, Options}, [
+                {spawn_opt, [{message_queue_data, off_heap}, {fullsweep_after, 10}]}]);
+        Error -> Error
     end.
 
 %% @private
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+-spec init({term(), options()}) -> {ok, #state{}}.
+init({Name, #{client := Client, stream := Stream} = Options}) ->
+    _ = process_flag(trap_exit, true),
+    #{buffer_bytes := Limit} = Settings = maps:merge(#{
+        batch_records => 1000, batch_bytes => 524288, batch_age => 5, buffer_bytes => 33554432, give_up_after => 60000,
+        compression => none, drain => 4000}, Options),
+    Buffer = atomics:new(3, [{signed, true}]),
+    ok = millrace_names:publish(Name, #{buffer => Buffer, limit => Limit, client => Client}),
+    {ok, #state{
+        name = Name, client = Client, stream = Stream, settings = Settings, buffer = Buffer, limit = Limit,
+        path = <<"/v1/streams/", (uri_string:quote(Stream))/binary, "/records">>,
+        id = case Options of
+            #{producer_id := Id} -> iolist_to_binary(Id);
+            _ -> <<"erlang-", (binary:encode_hex(crypto:strong_rand_bytes(12)))/binary>>
+        end,
+        %% Higher after each start, so that the server rejects the requests of an earlier process.
+        epoch = erlang:system_time(millisecond)}}.
+
+%% @private
+-spec handle_call(term(), gen_server:from(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
 handle_call({room, Cost, Deadline}, From, #state{room = Room} = State) ->
     _ = [erlang:send_after(?ROOM_MS, self(), room) || queue:is_empty(Room)],
     {noreply, grant(State#state{room = queue:in({From, Cost, Deadline}, Room)})};
@@ -244,9 +285,10 @@ handle_call({close, Timeout}, From, State) ->
     _ = [erlang:send_after(Timeout, self(), give_up) || Timeout =/= infinity],
     after_all(pump(seal(close(State#state{closers = [From | State#state.closers]})))).
 
-close(#state{closed = none} = State) ->
-    State#state{closed = millrace_client:failure(closed, <<"the producer is closed">>, no)};
-close(State) -> State.
+close(#state{buffer = Buffer} = State) ->
+    ok = atomics:put(Buffer, ?CLOSING, 1),
+    self() ! closing,
+    State#state{closing_since = millrace_http:now_ms()}.
 
 %% @private
 -spec handle_cast({append, unit()}, #state{}) -> {noreply, #state{}}.
@@ -264,11 +306,15 @@ handle_cast({append, Unit}, #state{closed = none, refused = {Failure, Until}} = 
     end;
 handle_cast({append, Unit}, #state{closed = Failure} = State) -> {noreply, refuse(Unit, Failure, State)}.
 
-refuse({Count, Cost, _, _} = Unit, Failure, State) ->
-    tell([Unit], {error, Failure}),
-    release(Cost, note(Failure, Count, State)).
+refuse(Unit, Failure, State) ->
+    report(put_unit(Unit, #batch{number = State#state.number - 1, since = 0}), {error, Failure}, State).
 
-add({Count, Cost, Text, _} = Unit, #state{settings = Settings} = State) ->
+put_unit({Count, Cost, Text, _, Largest} = Unit, Batch) ->
+    Batch#batch{
+        units = [Unit | Batch#batch.units], count = Batch#batch.count + Count, cost = Batch#batch.cost + Cost,
+        size = Batch#batch.size + byte_size(Text) + 1, largest = max(Batch#batch.largest, Largest)}.
+
+add({Count, _, Text, _, _} = Unit, #state{settings = Settings} = State) ->
     #{batch_records := Records, batch_bytes := Bytes} = Settings,
     Size = byte_size(Text) + 1,
     case State#state.open of
@@ -279,9 +325,7 @@ add({Count, Cost, Text, _} = Unit, #state{settings = Settings} = State) ->
                 none -> #batch{number = State#state.number, since = millrace_http:now_ms()};
                 _ -> Open
             end,
-            Filled = Batch#batch{
-                units = [Unit | Batch#batch.units], count = Batch#batch.count + Count, size = Batch#batch.size + Size,
-                cost = Batch#batch.cost + Cost},
+            Filled = put_unit(Unit, Batch),
             Now = State#state{open = Filled},
             if
                 Filled#batch.count >= Records; Filled#batch.size >= Bytes -> seal(Now);
@@ -296,17 +340,22 @@ seal(#state{open = Batch, sealed = Sealed, number = Number} = State) ->
 %% Sends what is full or has waited for long enough, as far as requests may be under way.
 pump(#state{is_torn = true, flying = Flying} = State) when map_size(Flying) > 0 -> State;
 pump(#state{is_torn = true, epoch = Epoch} = State) ->
-    pump(State#state{is_torn = false, is_known = false, epoch = Epoch + 1, sequence = 0});
-pump(#state{flying = Flying, is_known = false} = State) when map_size(Flying) > 0 -> State;
+    pump(State#state{is_torn = false, proven = {0, 0, 0}, epoch = Epoch + 1, sequence = 0});
 pump(#state{flying = Flying} = State) when map_size(Flying) >= ?UNDER_WAY_MAX -> State;
 pump(#state{flying = Flying, sequence = Sequence, sealed = Sealed} = State) ->
     %% The server remembers the last five numbers: the oldest one under way says how far the others may go.
     Oldest = maps:fold(fun(_, #batch{sequence = One}, Least) -> min(One, Least) end, Sequence, Flying),
-    case Sequence - Oldest >= ?UNDER_WAY_MAX of
+    case Sequence - Oldest >= ?UNDER_WAY_MAX orelse lists:keymember(true, #batch.is_exclusive, maps:values(Flying)) of
         true -> State;
         false ->
             case queue:out(Sealed) of
-                {{value, Batch}, Rest} -> pump(launch(Batch, State#state{sealed = Rest}));
+                {{value, #batch{count = Count, size = Size, largest = Largest} = Batch}, Rest} ->
+                    {CountMax, SizeMax, LargestMax} = State#state.proven,
+                    IsUnproven = Count > CountMax orelse Size > SizeMax orelse Largest > LargestMax,
+                    case IsUnproven orelse Batch#batch.is_exclusive of
+                        true when map_size(Flying) > 0 -> State;
+                        IsExclusive -> pump(launch(Batch#batch{is_exclusive = IsExclusive}, State#state{sealed = Rest}))
+                    end;
                 {empty, _} -> pump_open(State)
             end
     end.
@@ -330,7 +379,6 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
         true ->
             %% What had no chance to be sent has no number either.
             Failure = millrace_client:failure(unreachable, "the record was not sent within ~b ms", [Limit], no),
-            tell(Batch#batch.units, {error, Failure}),
             settled(Batch, {error, Failure}, State);
         false ->
             #state{sequence = Sequence, epoch = Epoch, id = Id, flying = Flying} = State,
@@ -345,12 +393,12 @@ launch(#batch{since = Since} = Batch, #state{settings = #{give_up_after := Limit
             State#state{flying = Flying#{Pid => Batch#batch{sequence = Sequence}}, sequence = Sequence + 1}
     end.
 
-%% A process for each request: it compresses, sends, and tells who wants to know. Its end is its answer.
+%% Each request runs in its own process, whose exit reason is the result.
 -dialyzer({no_return, launch/2}).
 -spec fly(term(), map(), none | gzip, list(), integer(), map()) -> no_return().
 fly(Client, Request, Compression, Units, Deadline, Facts) ->
     Began = erlang:monotonic_time(),
-    Plain = [<<"{\"records\":[">>, lists:join($,, [Text || {_, _, Text, _} <- Units]), <<"]}">>],
+    Plain = [<<"{\"records\":[">>, lists:join($,, [Text || {_, _, Text, _, _} <- Units]), <<"]}">>],
     Whole = case Compression of
         none -> Request#{body => Plain};
         gzip ->
@@ -361,9 +409,8 @@ fly(Client, Request, Compression, Units, Deadline, Facts) ->
         {ok, Answer} -> appended(Answer);
         {error, Failure} -> {error, Failure}
     end,
-    tell(Units, Result),
     millrace_telemetry:execute([producer, stop], #{
-        duration => erlang:monotonic_time() - Began, records => lists:sum([Count || {Count, _, _, _} <- Units]),
+        duration => erlang:monotonic_time() - Began, records => lists:sum([Count || {Count, _, _, _, _} <- Units]),
         bytes => iolist_size(maps:get(body, Whole))}, Facts#{result => case Result of
             {ok, _} -> ok;
             {error, #{code := Code}} -> Code
@@ -387,24 +434,32 @@ appended(#{body := Body}) ->
             {ok, #{appended => Count, duplicate => IsDuplicate, ranges => [
                 #{shard => Shard, start => binary_to_integer(Start), 'end' => binary_to_integer(End)}
                 || #{<<"shard">> := Shard, <<"start">> := Start, <<"end">> := End} <- Ranges]}};
-        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, maybe)}
+        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, 'maybe')}
     end.
 
-tell(Units, Result) ->
-    lists:foreach(fun({_, _, _, Notify}) -> notify(Notify, Result) end, Units).
-
-notify(none, _) -> ok;
-notify({To, Tag}, Result) ->
-    _ = To ! {millrace, Tag, Result},
-    ok;
-notify(Function, Result) ->
-    try Function(Result) of
-        _ -> ok
-    catch
-        Class:Reason:Stack ->
-            logger:error("millrace: a result callback failed: ~0tp", [{Class, Reason, Stack}],
-                         #{domain => [millrace]})
+%% Delivers the result of a batch. Its buffer space is released when its callbacks have returned.
+report(#batch{units = Units, count = Count, cost = Cost, number = Number}, Result, State) ->
+    Targets = lists:reverse([Notify || {_, _, _, Notify, _} <- Units]),
+    Noted = case Result of
+        {ok, _} -> State;
+        {error, Failure} -> log_failure(lists:member(none, Targets), Failure, note(Failure, Count, State))
+    end,
+    case millrace_notifier:notify(Targets, Result) of
+        none -> measured(release(Cost, Noted));
+        Monitor -> Noted#state{notifying = (Noted#state.notifying)#{Monitor => {Number, Cost}}}
     end.
+
+%% Logs failures that no caller is notified of, because the application may never flush.
+log_failure(true, Failure, #state{logged_at = Last, stream = Stream, failed = Failed} = State) ->
+    Now = millrace_http:now_ms(),
+    case Last =:= never orelse Now - Last > ?LOG_INTERVAL_MS of
+        true ->
+            logger:error("millrace: ~b record(s) for the stream ~ts failed: ~ts",
+                         [Failed, Stream, millrace:format_error(Failure)], #{domain => [millrace]}),
+            State#state{logged_at = Now};
+        false -> State
+    end;
+log_failure(false, _, State) -> State.
 
 %% @private
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
@@ -413,15 +468,19 @@ handle_info({'EXIT', Pid, Reason}, #state{flying = Flying} = State) ->
         {Batch, Left} ->
             Result = case Reason of
                 {shutdown, {ended, Known}} -> Known;
-                _ ->
-                    Failure = millrace_client:failure(crashed, "the request process exited: ~0tp", [Reason], maybe),
-                    tell(Batch#batch.units, {error, Failure}),
-                    {error, Failure}
+                _ -> {error, millrace_client:failure(crashed, "the request process exited: ~0tP", [Reason, 9], 'maybe')}
             end,
             after_all(pump(settled(Batch, Result, State#state{flying = Left})));
         error -> {noreply, State} % another one that is linked; a supervisor's end comes to terminate/2
     end;
-handle_info(aged, State) -> {noreply, pump(State#state{timer = none})};
+handle_info({'DOWN', Monitor, process, _, _}, #state{notifying = Notifying} = State)
+  when is_map_key(Monitor, Notifying) ->
+    {{_, Cost}, Left} = maps:take(Monitor, Notifying),
+    after_all(measured(release(Cost, State#state{notifying = Left})));
+handle_info(aged, State) -> after_all(pump(State#state{timer = none}));
+handle_info(closing, State) ->
+    _ = erlang:send_after(?ROOM_MS, self(), closing),
+    after_all(pump(seal(State)));
 handle_info(room, #state{room = Room} = State) ->
     Granted = grant(State#state{room = queue:filter(fun in_time/1, Room)}),
     _ = [erlang:send_after(?ROOM_MS, self(), room) || not queue:is_empty(Granted#state.room)],
@@ -430,11 +489,13 @@ handle_info({late, From}, #state{flushes = Flushes} = State) ->
     case lists:keytake(From, 1, Flushes) of
         {value, _, Others} ->
             Words = <<"the flush timed out; the remaining records are still being sent">>,
-            gen_server:reply(From, {error, millrace_client:failure(timeout, Words, maybe)}),
+            gen_server:reply(From, {error, millrace_client:failure(timeout, Words, 'maybe')}),
             {noreply, State#state{flushes = Others}};
         false -> {noreply, State}
     end;
-handle_info(give_up, State) -> after_all(give_up(State));
+handle_info(give_up, #state{closers = Closers} = State) ->
+    Answered = answer(Closers ++ [From || {From, _} <- State#state.flushes], give_up(State)),
+    {stop, normal, Answered#state{closers = [], flushes = []}};
 handle_info(_, State) -> {noreply, State}.
 
 in_time({From, _, Deadline}) ->
@@ -468,9 +529,17 @@ release(Cost, #state{buffer = Buffer, room = Room} = State) ->
         false -> grant(State)
     end.
 
-settled(#batch{cost = Cost}, {ok, _}, State) -> measured(release(Cost, State#state{is_known = true}));
-settled(#batch{cost = Cost, count = Count}, {error, Failure}, State) ->
-    Noted = measured(release(Cost, note(Failure, Count, State#state{is_torn = true}))),
+settled(#batch{count = Count, size = Size, largest = Largest} = Batch, {ok, _} = Result, State) ->
+    {CountMax, SizeMax, LargestMax} = State#state.proven,
+    Proven = {max(Count, CountMax), max(Size, SizeMax), max(Largest, LargestMax)},
+    report(Batch, Result, State#state{proven = Proven});
+settled(#batch{sequence = Sequence} = Batch, {error, #{code := Code}} = Result, #state{sequence = Next} = State)
+  when Sequence =:= Next - 1,
+       Code =:= record_too_large orelse Code =:= body_too_large orelse Code =:= batch_too_large orelse Code =:= bad_json
+       orelse Code =:= bad_value orelse Code =:= wrong_type ->
+    isolate(Batch, Result, State#state{sequence = Sequence, proven = {0, 0, 0}});
+settled(Batch, {error, Failure}, State) ->
+    Noted = report(Batch, {error, Failure}, State#state{is_torn = true}),
     Others = Failure#{applied := no},
     case Failure of
         %% Somebody has taken over the name.
@@ -481,10 +550,19 @@ settled(#batch{cost = Cost, count = Count}, {error, Failure}, State) ->
         _ -> Noted
     end.
 
-refuse_all(Failure, #state{sealed = Sealed, open = Open} = State) ->
-    lists:foldl(fun(#batch{units = Units}, Now) ->
-        lists:foldr(fun(Unit, Next) -> refuse(Unit, Failure, Next) end, Now, Units)
-    end, State#state{sealed = queue:new(), open = none}, queue:to_list(Sealed) ++ [Open || Open =/= none]).
+%% Retries each half of a rejected batch, until only the calls with invalid records have failed.
+isolate(#batch{units = [_]} = Batch, Result, State) -> report(Batch, Result, State);
+isolate(#batch{units = Units, number = Number, since = Since}, _, #state{sealed = Sealed} = State) ->
+    Halves = tuple_to_list(lists:split(length(Units) div 2, Units)), % the newer half first
+    State#state{sealed = lists:foldl(fun(Half, Queue) ->
+        Empty = #batch{number = Number, since = Since, is_exclusive = true},
+        queue:in_r(lists:foldr(fun put_unit/2, Empty, Half), Queue)
+    end, Sealed, Halves)}.
+
+refuse_all(Failure, State) ->
+    #state{sealed = Sealed} = All = seal(State),
+    lists:foldl(fun(Batch, Next) -> report(Batch, {error, Failure}, Next) end, All#state{sealed = queue:new()},
+                queue:to_list(Sealed)).
 
 measured(#state{buffer = Buffer, name = Name, stream = Stream} = State) ->
     Figures = #{bytes => atomics:get(Buffer, ?USED)},
@@ -496,19 +574,26 @@ note(_, Count, #state{failed = Failed} = State) -> State#state{failed = Failed +
 
 %% Answers those who wait until all is stored; ends when it is told to and nothing is left.
 after_all(#state{flushes = [], closers = []} = State) -> {noreply, State};
-after_all(#state{flying = Flying, sealed = Sealed, open = Open} = State) ->
-    First = lists:min([Number || #batch{number = Number} <- maps:values(Flying)] ++ [case queue:peek(Sealed) of
-        {value, #batch{number = Number}} -> Number;
-        empty when Open =/= none -> Open#batch.number;
-        empty -> infinity
-    end]),
+after_all(State) ->
+    First = first_pending(State),
     {Ready, Waiting} = lists:partition(fun({_, Number}) -> Number =< First end, State#state.flushes),
-    Answered = answer([From || {From, _} <- Ready], State#state{flushes = Waiting}),
-    case Answered of
-        #state{closers = [_ | _] = Closers} when First =:= infinity ->
-            {stop, normal, answer(Closers, Answered#state{closers = []})};
-        _ -> {noreply, Answered}
+    case State#state.closers =/= [] andalso is_drained(State) of
+        true ->
+            Callers = [From || {From, _} <- Ready] ++ State#state.closers,
+            {stop, normal, answer(Callers, State#state{flushes = [], closers = []})};
+        false -> {noreply, answer([From || {From, _} <- Ready], State#state{flushes = Waiting})}
     end.
+
+first_pending(#state{flying = Flying, sealed = Sealed, open = Open, notifying = Notifying}) ->
+    Batches = [Batch || {value, Batch} <- [queue:peek(Sealed)]] ++ [Open | maps:values(Flying)],
+    lists:min([infinity] ++ [Number || #batch{number = Number} <- Batches] ++
+              [Number || {Number, _} <- maps:values(Notifying)]).
+
+%% Space stays reserved if a caller was killed before it sent its record, so the wait for such records is limited.
+is_drained(#state{buffer = Buffer, closing_since = Since} = State) ->
+    first_pending(State) =:= infinity andalso (atomics:get(Buffer, ?USED) =:= 0 orelse
+        millrace_http:now_ms() - Since > ?LATE_APPEND_MS andalso
+        process_info(self(), message_queue_len) =:= {message_queue_len, 0}).
 
 answer([], State) -> State;
 answer(Callers, #state{failure = Failure, failed = Failed} = State) ->
@@ -519,20 +604,31 @@ answer(Callers, #state{failure = Failure, failed = Failed} = State) ->
     lists:foreach(fun(From) -> gen_server:reply(From, Answer) end, Callers),
     State#state{failure = none, failed = 0}.
 
-%% What is under way may have been stored; the rest was not sent.
-give_up(#state{flying = Flying, sealed = Sealed, open = Open} = State) ->
-    maps:foreach(fun(Pid, _) ->
-        true = unlink(Pid),
-        true = exit(Pid, kill)
-    end, Flying),
+%% Fails all pending records, including those in the mailbox. Records in flight may have been stored.
+give_up(#state{flying = Flying, buffer = Buffer} = State) ->
+    ok = atomics:put(Buffer, ?CLOSING, 1),
     Words = <<"the producer was closed before the server acknowledged the record">>,
-    Batches = [{Batch, maybe} || Batch <- maps:values(Flying)] ++
-        [{Batch, no} || Batch <- queue:to_list(Sealed) ++ [Open || Open =/= none]],
-    lists:foldl(fun({#batch{units = Units, count = Count}, Applied}, Now) ->
-        Failure = millrace_client:failure(closed, Words, Applied),
-        tell(Units, {error, Failure}),
-        note(Failure, Count, Now)
-    end, State#state{flying = #{}, sealed = queue:new(), open = none}, Batches).
+    Aborted = maps:fold(fun(Pid, Batch, Next) ->
+        true = unlink(Pid),
+        true = exit(Pid, kill),
+        report(Batch, {error, millrace_client:failure(closed, Words, 'maybe')}, Next)
+    end, State#state{flying = #{}, logged_at = never}, Flying),
+    Failed = refuse_all(millrace_client:failure(closed, Words, no), add_received(Aborted)),
+    await_callbacks(Failed, deadline(?LAST_CALLBACKS_MS)).
+
+add_received(State) ->
+    receive
+        {'$gen_cast', {append, Unit}} -> add_received(add(Unit, State))
+    after 0 -> State
+    end.
+
+await_callbacks(#state{notifying = Notifying} = State, _) when map_size(Notifying) =:= 0 -> State;
+await_callbacks(#state{notifying = Notifying} = State, Deadline) ->
+    receive
+        {'DOWN', Monitor, process, _, _} ->
+            await_callbacks(State#state{notifying = maps:remove(Monitor, Notifying)}, Deadline)
+    after left(Deadline) -> State#state{notifying = #{}}
+    end.
 
 %% @private
 -spec terminate(term(), #state{}) -> ok.
@@ -540,21 +636,23 @@ terminate(Reason, #state{name = Name, settings = #{drain := Drain}} = State) ->
     ok = millrace_names:unregister_name(Name),
     IsOrderly = Reason =:= shutdown orelse is_tuple(Reason) andalso element(1, Reason) =:= shutdown,
     Left = case IsOrderly of
-        true -> drain(pump(seal(close(State))), millrace_http:now_ms() + Drain);
+        true -> drain(pump(seal(close(State))), deadline(Drain));
         false -> State
     end,
     _ = give_up(Left),
     ok.
 
-drain(#state{flying = Flying} = State, _) when map_size(Flying) =:= 0 -> State;
 drain(State, Deadline) ->
-    receive
-        {'$gen_cast', Message} ->
-            {noreply, Next} = handle_cast(Message, State),
-            drain(Next, Deadline);
-        {'EXIT', _, _} = Message -> drain(element(2, drained(handle_info(Message, State))), Deadline)
-    after left(Deadline) -> State
+    case is_drained(State) orelse left(Deadline) =:= 0 of
+        true -> State;
+        false ->
+            receive
+                {'$gen_cast', Message} -> drain(drained(handle_cast(Message, State)), Deadline);
+                {'$gen_call', From, Request} -> drain(drained(handle_call(Request, From, State)), Deadline);
+                Message -> drain(drained(handle_info(Message, State)), Deadline)
+            after left(Deadline) -> State
+            end
     end.
 
-drained({noreply, State}) -> {noreply, State};
-drained({stop, normal, State}) -> {noreply, State}.
+drained({noreply, State}) -> State;
+drained({stop, normal, State}) -> State.

@@ -10,9 +10,9 @@
 %%     ack.
 %% '''
 %%
-%% Up to `parallel' handlers run concurrently. Messages with the same key are handled in order, each after the previous
-%% one is settled. The consumer extends the lease of every message that it holds. If a handler crashes, its message is
-%% redelivered.
+%% Up to `parallel' handlers run concurrently, within the subscription's ordering. By default, messages with the same
+%% key are handled in order, each after the previous one is settled. The consumer extends the lease of every message
+%% that it holds. If a handler crashes, its message is redelivered.
 %%
 %% Server errors never stop a consumer. If the subscription does not exist or access is denied, the consumer retries
 %% periodically. {@link stop/2} lets running handlers finish and releases all other messages at once.
@@ -59,7 +59,8 @@
 %% <ul>
 %% <li>`parallel' (1): the number of concurrent handlers.</li>
 %% <li>`prefetch' (`auto'): the maximum number of unsettled messages to hold. `auto' adapts to the processing rate.</li>
-%% <li>`ordering' (`key'): must match the subscription's `ordering' setting.</li>
+%% <li>`ordering': not needed, because the consumer uses the subscription's ordering. A stricter value further
+%% limits which messages are handled concurrently.</li>
 %% <li>`handler_timeout' (10 minutes): a handler that runs longer is killed, and its message is redelivered.</li>
 %% <li>`values' (`terms'): with `json', values are passed undecoded, as `{json, Text}'.</li>
 %% <li>`consumer': the name shown in the subscription's list of consumers.</li>
@@ -75,7 +76,7 @@
     handler :: fun((message()) -> verdict()),
     puller :: pid(), is_pulling = false :: boolean(), connection = none :: none | millrace_http:connection(),
     is_off :: atomics:atomics_ref(), prefetch :: pos_integer(), taken :: integer(),
-    span = 30000 :: pos_integer(),
+    span = 30000 :: pos_integer(), ordering = key :: key | shard | none,
     held = #{} :: #{binary() => #held{}},
     %% What waits for its turn, by key; a key whose message is worked on is here, too, maybe with nothing.
     lines = #{} :: #{term() => queue:queue(message())},
@@ -99,6 +100,8 @@
 -define(PREFETCH_MAX, 1000).
 -define(HANG_UP_MS, 1000).
 -define(PROBLEM_MAX_MS, 30000).
+-define(NAK_DELAY_MAX_MS, 604800000).
+-define(EXTENSION_MAX_MS, 43200000).
 
 %%% For callers
 
@@ -106,17 +109,41 @@
 %% ignored. Returns `stale' if the delivery had already ended because the lease expired or the server restarted. In that
 %% case the message is redelivered, possibly to another consumer.
 -spec settle(message(), verdict()) -> ok | stale | {error, millrace:failure()}.
-settle(#{id := {Pid, Id}}, Verdict) when Verdict =/= later ->
-    try gen_server:call(Pid, {settle, Id, Verdict}, infinity)
-    catch
-        exit:_ -> {error, millrace_client:failure(closed, <<"the consumer has exited">>, maybe)}
+settle(#{id := {Pid, Id}}, Verdict) ->
+    case checked(Verdict) of
+        Invalid when Invalid =:= error; Invalid =:= later ->
+            Format = "expected ack, nak, {nak, Milliseconds} with at most 7 days, or {term, Binary}, not ~0tP",
+            {error, millrace_client:failure(bad_option, Format, [Verdict, 5], no)};
+        Valid ->
+            try gen_server:call(Pid, {settle, Id, Valid}, infinity)
+            catch
+                exit:_ -> {error, millrace_client:failure(closed, <<"the consumer has exited">>, 'maybe')}
+            end
     end.
+
+%% The server rejects a whole settlement request if one entry is invalid.
+checked(Verdict) when Verdict =:= ack; Verdict =:= nak; Verdict =:= later -> Verdict;
+checked({nak, After}) when is_integer(After), After >= 0, After =< ?NAK_DELAY_MAX_MS -> {nak, After};
+checked({term, Reason}) when is_binary(Reason) ->
+    Characters = case unicode:characters_to_list(Reason) of
+        Text when is_list(Text) -> Text;
+        _ -> binary_to_list(Reason) % read as Latin-1
+    end,
+    {term, unicode:characters_to_binary(lists:sublist(Characters, 255))};
+checked({term, Reason}) when is_list(Reason) ->
+    try checked({term, unicode:characters_to_binary(Reason)})
+    catch
+        error:badarg -> error
+    end;
+checked(_) -> error.
 
 %% @doc Stops the consumer within `Timeout' milliseconds. The consumer stops pulling, lets running handlers finish, and
 %% releases all other messages for redelivery.
 -spec stop(term(), timeout()) -> ok | {error, millrace:failure()}.
 stop(Name, Timeout) ->
-    case millrace_names:call(Name, {stop, Timeout}, infinity) of
+    Valid = millrace_options:argument(timeout, timeout, Timeout),
+    case Valid =:= ok andalso millrace_names:call(Name, {stop, Timeout}, infinity) of
+        false -> Valid;
         {ok, Result} -> Result;
         down -> {error, millrace_client:failure(closed, <<"no consumer with this name is running">>, no)}
     end.
@@ -126,15 +153,19 @@ stop(Name, Timeout) ->
 %% @private
 -spec start_link(term(), options()) -> gen_server:start_ret().
 start_link(Name, Options) ->
-    gen_server:start_link({via, millrace_names, Name}, ?MODULE, {Name, Options}, [
-        {spawn_opt, [{fullsweep_after, 20}]}]).
+    case millrace_options:check(consumer, Options) of
+        ok ->
+            gen_server:start_link({via, millrace_names, Name}, ?MODULE, {Name, Options}, [
+                {spawn_opt, [{fullsweep_after, 20}]}]);
+        Error -> Error
+    end.
 
 %% @private
 -spec init({term(), options()}) -> {ok, #state{}} | {stop, term()}.
 init({Name, #{client := Client, subscription := Subscription, handler := Handler} = Options}) ->
     _ = process_flag(trap_exit, true),
     Settings = maps:merge(#{
-        parallel => 1, prefetch => auto, ordering => key, handler_timeout => 600000, values => terms, drain => 4000
+        parallel => 1, prefetch => auto, ordering => none, handler_timeout => 600000, values => terms, drain => 4000
     }, Options),
     Function = handler(Handler),
     Path = <<"/v1/subscriptions/", (uri_string:quote(Subscription))/binary>>,
@@ -152,7 +183,7 @@ init({Name, #{client := Client, subscription := Subscription, handler := Handler
             _ -> Prefetch
         end,
         taken = millrace_http:now_ms(),
-        puller = spawn_link(fun() -> pull(Server, Client, Path, Fields, Values, Off) end),
+        puller = spawn_link(fun() -> pull(Server, Client, Path, Fields, Values, Off, unknown) end),
         settler = spawn_link(fun() -> settle_all(Server, Client, Path) end),
         idle = [spawn_link(fun() -> work(Server, Function) end) || _ <- lists:seq(1, Parallel)]},
     {ok, demand(State)}.
@@ -175,16 +206,18 @@ work(Server, Function) ->
     receive
         {work, Messages} ->
             Server ! {worked, self(), [handle(Message, Function) || Message <- Messages]},
-            work(Server, Function)
+            work(Server, Function);
+        {Server, stop} -> ok
     end.
 
 handle(#{id := {_, Id}} = Message, Function) ->
     Began = erlang:monotonic_time(),
     Verdict = try Function(Message) of
-        Known when Known =:= ack; Known =:= nak; Known =:= later -> Known;
-        {nak, After} = Known when is_integer(After), After >= 0 -> Known;
-        {term, Reason} = Known when is_binary(Reason) -> Known;
-        Other -> failed({bad_verdict, Other}, Message)
+        Returned ->
+            case checked(Returned) of
+                error -> failed({bad_verdict, Returned}, Message);
+                Valid -> Valid
+            end
     catch
         Class:Reason:Stack -> failed({Class, Reason, Stack}, Message)
     end,
@@ -198,7 +231,9 @@ failed(Why, #{shard := Shard, offset := Offset, delivery := Delivery}) ->
 
 %%% Taking messages
 
-pull(Server, Client, Path, Fields, Values, Off) ->
+%% Reads the subscription's ordering before the first pull, and again after an error, because the subscription may have
+%% been recreated.
+pull(Server, Client, Path, Fields, Values, Off, Ordering) ->
     receive
         {pull, Count} ->
             Request = #{
@@ -206,11 +241,40 @@ pull(Server, Client, Path, Fields, Values, Off) ->
                 body => [
                     ${, Fields, <<"\"max_messages\":">>, integer_to_binary(Count), <<",\"wait\":\"">>,
                     millrace_record:duration(?WAIT_MS), <<"\"}">>]},
-            Answer = millrace_client:request(Client, Request, #{
-                wait => ?WAIT_MS, kind => own, cancelled => fun() -> atomics:get(Off, 1) =:= 1 end,
-                on_connection => fun(Connection) -> Server ! {pulls_on, Connection} end}),
-            Server ! {pulled, pulled(Answer, Server, Values)},
-            pull(Server, Client, Path, Fields, Values, Off)
+            Options = #{kind => own, token_failure => fail, cancelled => fun() -> atomics:get(Off, 1) =:= 1 end},
+            Result = guarded(fun() ->
+                case Ordering =:= known orelse read_ordering(Server, Client, Path, Options) of
+                    true ->
+                        pulled(millrace_client:request(Client, Request, Options#{
+                            wait => ?WAIT_MS, on_connection => fun(Connection) -> Server ! {pulls_on, Connection} end
+                        }), Server, Values);
+                    Error -> Error
+                end
+            end),
+            Server ! {pulled, Result},
+            pull(Server, Client, Path, Fields, Values, Off, case Result of
+                {error, _} -> unknown;
+                _ -> known
+            end)
+    end.
+
+read_ordering(Server, Client, Path, Options) ->
+    case millrace_client:request(Client, #{method => <<"GET">>, path => Path}, Options) of
+        {ok, #{body := Body}} ->
+            {ok, #{<<"ordering">> := Text}} = millrace_json:decode(Body),
+            Server ! {ordering, map_get(Text, #{<<"key">> => key, <<"shard">> => shard, <<"none">> => none})},
+            true;
+        Error -> Error
+    end.
+
+%% Turns an unexpected response into an error. A crash would restart the consumer until its supervisor gives up.
+guarded(Request) ->
+    try Request()
+    catch
+        Class:_:Stack ->
+            Location = [{Module, Function} || {Module, Function, _, _} <- lists:sublist(Stack, 1)],
+            Format = "cannot process the response (~s in ~0tp); check that the URL belongs to a Millrace server",
+            {error, millrace_client:failure(unexpected_answer, Format, [Class, Location], 'maybe')}
     end.
 
 pulled({error, Failure}, _, _) -> {error, Failure};
@@ -225,7 +289,7 @@ pulled({ok, #{body := Body, headers := Headers}}, Server, Values) ->
                 _ -> 0
             end,
             {ok, Messages, span(Documents, Headers), Backlog};
-        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, maybe)}
+        _ -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, 'maybe')}
     end.
 
 %% How long messages are this consumer's at least, by the server's clock alone, which tells whole seconds there.
@@ -261,7 +325,7 @@ adapt(#state{settings = #{prefetch := auto, parallel := Parallel}, prefetch = Pr
 adapt(State) -> State.
 
 take(#{id := {_, Id}, offset := Offset} = Message, Now, Lasts, State) ->
-    #state{lines = Lines, held = Held, ready = Ready, settings = #{ordering := Ordering}} = State,
+    #state{lines = Lines, held = Held, ready = Ready, ordering = Ordering} = State,
     Line = case {Ordering, Message} of
         {key, #{key := undefined}} -> Id;
         {key, #{key := Key, shard := Shard}} -> {Shard, Key};
@@ -363,7 +427,7 @@ say(Id, Verdict, Who, #state{unsent = {Count, Acks, Naks, Extensions, Terms}} = 
             One = #{ack_id => Id, by => millrace_record:duration(By)},
             {Count + 1, Acks, Naks, [{One, Who} | Extensions], Terms};
         {term, Reason} ->
-            One = #{ack_id => Id, reason => string:slice(Reason, 0, 255)},
+            One = #{ack_id => Id, reason => Reason},
             {Count + 1, Acks, Naks, Extensions, [{One, Who} | Terms]};
         {nak, After} ->
             One = #{ack_id => Id, delay => millrace_record:duration(After)},
@@ -402,15 +466,18 @@ settle_all(Server, Client, Path) ->
                 body => millrace_json:encode(Document)},
             %% After that the messages have gone to others in any case.
             Deadline = millrace_http:now_ms() + max(Span, 30000),
-            Server ! {settled, case millrace_client:request(Client, Request, #{deadline => Deadline, kind => own}) of
-                {ok, #{body := Body}} ->
-                    {ok, #{<<"results">> := Results}} = millrace_json:decode(Body),
-                    [case Status of
-                        <<"ok">> -> ok;
-                        _ -> stale
-                    end || #{<<"status">> := Status} <- Results];
-                {error, Failure} -> {error, Failure}
-            end},
+            Server ! {settled, guarded(fun() ->
+                case millrace_client:request(Client, Request, #{deadline => Deadline, kind => own}) of
+                    {ok, #{body := Body}} ->
+                        {ok, #{<<"results">> := Results}} = millrace_json:decode(Body),
+                        true = length(Results) =:= length(lists:append(maps:values(Document))),
+                        [case map_get(<<"status">>, Result) of
+                            <<"ok">> -> ok;
+                            _ -> stale
+                        end || Result <- Results];
+                    {error, Failure} -> {error, Failure}
+                end
+            end)},
             settle_all(Server, Client, Path)
     end.
 
@@ -447,7 +514,7 @@ told(From, Result, State) ->
 tend(#state{held = Held, span = Span, settings = #{handler_timeout := Limit}} = State) ->
     Now = millrace_http:now_ms(),
     %% The span is a second less than it may be: an extension is not to shorten anything.
-    By = Span + 1000,
+    By = min(Span + 1000, ?EXTENSION_MAX_MS),
     maps:foreach(fun(Worker, Ids) ->
         _ = [exit(Worker, kill) || Id <- Ids, #{Id := #held{since = Since}} <- [Held], Now - Since > Limit]
     end, State#state.busy),
@@ -486,6 +553,9 @@ handle_info({worked, Worker, Done}, #state{busy = Busy, idle = Idle} = State) ->
     end,
     Free = State#state{busy = maps:remove(Worker, Busy), idle = [Worker | Idle], at_once = AtOnce},
     go_on(assign(lists:foldl(fun worked/2, Free, Done)));
+handle_info({ordering, Ordering}, #state{settings = #{ordering := Requested}} = State) ->
+    Strictest = hd([One || One <- [shard, key, none], One =:= Ordering orelse One =:= Requested]),
+    {noreply, State#state{ordering = Strictest}};
 handle_info({pulls_on, Connection}, #state{stoppers = none} = State) -> {noreply, State#state{connection = Connection}};
 handle_info({pulls_on, Connection}, State) ->
     ok = millrace_http:hang_up(Connection),
@@ -526,7 +596,7 @@ handle_info(hung_up, #state{is_pulling = true, puller = Puller} = State) ->
 handle_info(hung_up, State) -> {noreply, State};
 handle_info(give_up, State) ->
     Words = <<"some handlers did not finish in time; their messages will be redelivered">>,
-    answer({error, millrace_client:failure(timeout, Words, maybe)}, State),
+    answer({error, millrace_client:failure(timeout, Words, 'maybe')}, State),
     {stop, normal, State#state{stoppers = []}};
 handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Function} = State) ->
     Server = self(),
@@ -611,13 +681,18 @@ terminate(Reason, #state{name = Name, settings = #{drain := Drain}} = State) ->
         true ->
             Stopping = stopping(State),
             drain(go_on(Stopping#state{stoppers = [self | Stopping#state.stoppers]}), millrace_http:now_ms() + Drain);
-        false -> ok
+        false -> stop_helpers(State)
     end.
 
-drain({stop, _, _}, _) -> ok;
+%% A normal exit does not end linked processes. A handler that is still running is allowed to return.
+stop_helpers(#state{puller = Puller, settler = Settler, idle = Idle, busy = Busy}) ->
+    _ = [exit(Pid, shutdown) || Pid <- [Puller, Settler]],
+    lists:foreach(fun(Worker) -> Worker ! {self(), stop} end, Idle ++ maps:keys(Busy)).
+
+drain({stop, _, State}, _) -> stop_helpers(State);
 drain({noreply, State}, Deadline) ->
     receive
         {'$gen_call', From, Question} -> drain(handle_call(Question, From, State), Deadline);
         Message -> drain(handle_info(Message, State), Deadline)
-    after max(0, Deadline - millrace_http:now_ms()) -> ok
+    after max(0, Deadline - millrace_http:now_ms()) -> stop_helpers(State)
     end.

@@ -5,7 +5,7 @@
 -behaviour(application).
 -behaviour(supervisor).
 
--export([start/2, stop/1, init/1]).
+-export([start/2, prep_stop/1, stop/1, init/1]).
 
 -spec start(application:start_type(), term()) -> {ok, pid()} | {error, term()}.
 start(_, _) ->
@@ -14,6 +14,14 @@ start(_, _) ->
         ignore -> {error, ignore};
         {error, Reason} -> {error, Reason}
     end.
+
+%% Stops consumers, whose handlers may append, and then producers, while their clients are still running.
+-spec prep_stop(State) -> State.
+prep_stop(State) ->
+    _ = [supervisor:terminate_child(?MODULE, Name)
+         || is_pid(whereis(?MODULE)), Module <- [millrace_consumer, millrace_producer],
+            {Name, _, _, Modules} <- supervisor:which_children(?MODULE), Modules =:= [Module]],
+    State.
 
 -spec stop(term()) -> ok.
 stop(_) -> ok.
