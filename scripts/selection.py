@@ -23,6 +23,7 @@ TOUCHED = {
     "Package.": [f"{ACCEPTANCE}/**/test_*.py"],
     "Sources/": [f"{ACCEPTANCE}/**/test_*.py"],
     "connectors/": ["connectors/tests/test_*.py", f"{ACCEPTANCE}/test_connector*.py"],
+    "rebar.config": [f"{ACCEPTANCE}/test_erlang_client.py"],
     "clients/python/": ["clients/python/tests/test_*.py"],
     "clients/": ["clients/python/tests/test_*.py", f"{ACCEPTANCE}/test_erlang_client.py"],
     "openapi.yaml": [f"{ACCEPTANCE}/test_{name}.py" for name in ("openapi", "contract", "generated_clients")],

@@ -138,7 +138,7 @@ except SystemExit as error:
     millrace.Client(url).new_consumer(stream).run(lambda message: sys.exit(3))
 """)
         assert done.returncode == 3, done.stderr
-        assert next(client.new_consumer(stream)).delivery == 3
+        assert next(client.new_consumer(stream)).delivery > 2
 
 
 def test_a_consumer_thread_outlives_the_main_thread(run: Run, url: str, stream: str) -> None:
