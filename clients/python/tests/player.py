@@ -98,7 +98,7 @@ async def produce(command: Command) -> dict[str, Any]:
             give_up_after=command.get("give_up", 120),
         ) as producer:
             for number in numbers(command):
-                arguments = dict(zip(("value", "key"), record(command, number)))
+                arguments: dict[str, Any] = dict(zip(("value", "key"), record(command, number)))
                 arguments.update(BAD_RECORDS.get(command.get("bad", {}).get(str(number)), {}))
                 try:
                     delivery = await producer.append(**arguments)

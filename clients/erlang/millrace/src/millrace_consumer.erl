@@ -677,7 +677,9 @@ stopping(State) -> State.
 -spec terminate(term(), #state{}) -> ok.
 terminate(Reason, #state{name = Name, settings = #{drain := Drain}} = State) ->
     ok = millrace_names:unregister_name(Name),
-    case Reason =:= shutdown orelse is_tuple(Reason) andalso element(1, Reason) =:= shutdown of
+    %% The reason is also `normal' if the process that called `start_link' has returned.
+    IsOrderly = Reason =:= shutdown orelse is_tuple(Reason) andalso element(1, Reason) =:= shutdown,
+    case IsOrderly orelse Reason =:= normal andalso State#state.stoppers =:= none of
         true ->
             Stopping = stopping(State),
             drain(go_on(Stopping#state{stoppers = [self | Stopping#state.stoppers]}), millrace_http:now_ms() + Drain);

@@ -37,7 +37,8 @@
 %% <li>`give_up_after' (60 s): the delivery timeout. A record fails if it is not stored within this time.</li>
 %% <li>`producer_id': the ID by which the server deduplicates requests. A newer producer with the same ID fences the
 %% older one.</li>
-%% <li>`drain' (4 s): how long the producer continues to send when its supervisor stops it.</li>
+%% <li>`drain' (4 s): how long the producer continues to send when its supervisor stops it, or when the process that
+%% started it with a link exits.</li>
 %% </ul>
 
 -type result() ::
@@ -68,7 +69,7 @@
     proven = {0, 0, 0} :: {non_neg_integer(), non_neg_integer(), non_neg_integer()},
     %% The batch number and the buffer cost of records whose callbacks are running, by monitor.
     notifying = #{} :: #{reference() => {non_neg_integer(), non_neg_integer()}},
-    logged_at = never :: never | integer(), closing_since = 0 :: integer(),
+    logged_at = never :: never | integer(), closing_since = never :: never | integer(),
     buffer :: atomics:atomics_ref(), limit :: pos_integer(),
     number = 1 :: pos_integer(),
     open = none :: none | #batch{}, sealed = queue:new() :: queue:queue(#batch{}),
@@ -285,10 +286,11 @@ handle_call({close, Timeout}, From, State) ->
     _ = [erlang:send_after(Timeout, self(), give_up) || Timeout =/= infinity],
     after_all(pump(seal(close(State#state{closers = [From | State#state.closers]})))).
 
-close(#state{buffer = Buffer} = State) ->
+close(#state{buffer = Buffer, closing_since = never} = State) ->
     ok = atomics:put(Buffer, ?CLOSING, 1),
     self() ! closing,
-    State#state{closing_since = millrace_http:now_ms()}.
+    State#state{closing_since = millrace_http:now_ms()};
+close(State) -> State.
 
 %% @private
 -spec handle_cast({append, unit()}, #state{}) -> {noreply, #state{}}.
@@ -625,21 +627,18 @@ add_received(State) ->
 await_callbacks(#state{notifying = Notifying} = State, _) when map_size(Notifying) =:= 0 -> State;
 await_callbacks(#state{notifying = Notifying} = State, Deadline) ->
     receive
-        {'DOWN', Monitor, process, _, _} ->
-            await_callbacks(State#state{notifying = maps:remove(Monitor, Notifying)}, Deadline)
+        {'DOWN', Monitor, process, _, _} when is_map_key(Monitor, Notifying) ->
+            {{_, Cost}, Left} = maps:take(Monitor, Notifying),
+            await_callbacks(release(Cost, State#state{notifying = Left}), Deadline)
     after left(Deadline) -> State#state{notifying = #{}}
     end.
 
 %% @private
 -spec terminate(term(), #state{}) -> ok.
-terminate(Reason, #state{name = Name, settings = #{drain := Drain}} = State) ->
+terminate(_, #state{name = Name, settings = #{drain := Drain}} = State) ->
     ok = millrace_names:unregister_name(Name),
-    IsOrderly = Reason =:= shutdown orelse is_tuple(Reason) andalso element(1, Reason) =:= shutdown,
-    Left = case IsOrderly of
-        true -> drain(pump(seal(close(State))), deadline(Drain));
-        false -> State
-    end,
-    _ = give_up(Left),
+    %% Drains for every reason, because the process that called `start_link' may have returned or crashed.
+    _ = give_up(drain(pump(seal(close(State))), deadline(Drain))),
     ok.
 
 drain(State, Deadline) ->
