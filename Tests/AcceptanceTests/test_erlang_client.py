@@ -88,7 +88,7 @@ def test_the_client_is_usable_as_a_git_dependency(tmp_path, source):
     (project / "src/gateway.app.src").write_text('{application, gateway, [{vsn, "1"}, {applications, [millrace]}]}.')
     rebar3(tmp_path / "build", "compile", project=project)
     start = "{ok, _} = application:ensure_all_started(gateway), halt()."
-    paths = map(str, tmp_path.glob("build/default/lib/*/ebin"))
+    paths = map(str, tmp_path.glob("build/default/lib/**/ebin"))
     subprocess.run(["erl", "-noshell", "-pa", *paths, "-eval", start], cwd=tmp_path, check=True, timeout=120)
 
 

@@ -13,7 +13,7 @@ all() ->
      a_later_producer_puts_the_earlier_out, verdicts, long_work_is_kept, a_handler_that_hangs,
      settled_by_somebody_else, supervisors_drain, tls, events, bad_options_are_errors,
      a_rejected_record_fails_alone, appends_during_stop_are_stored_or_rejected, a_callback_can_append,
-     bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip].
+     bad_verdicts_do_not_stop_the_consumer, large_numbers_round_trip, a_linked_exit_fails_one_message].
 
 suite() -> [{timetrap, {seconds, 120}}].
 
@@ -373,6 +373,24 @@ bad_verdicts_do_not_stop_the_consumer(Config) ->
     _ = [?assertMatch({error, #{code := bad_option}}, millrace_consumer:settle(Message, Verdict))
          || Verdict <- [ok, {nak, soon}, {nak, 1 bsl 40}, {term, 7}]],
     ?assertEqual(ok, millrace_consumer:settle(Message, {term, binary:copy(<<255>>, 300)})).
+
+%% Quick handlers get several messages at once.
+a_linked_exit_fails_one_message(Config) ->
+    Name = subscription(Config, #{max_deliveries => 1}),
+    {ok, _} = millrace:append(here, Name, [#{value => N} || N <- lists:seq(1, 100)]),
+    Test = self(),
+    ok = millrace:start_consumer(c, #{client => here, subscription => Name, prefetch => 100, handler => fun
+        (#{value := 50}) ->
+            _ = spawn_link(erlang, exit, [on_purpose]),
+            timer:sleep(infinity);
+        (#{value := N}) ->
+            Test ! {done, N},
+            ack
+    end}),
+    _ = [receive {done, N} -> ok after ?WITHIN -> error({skipped, N}) end || N <- lists:seq(1, 100), N =/= 50],
+    ok = millrace:stop(c),
+    {ok, #{<<"status">> := Status}} = millrace:call(here, get, ["/v1/subscriptions/", Name]),
+    ?assertMatch(#{<<"counts">> := #{<<"acked">> := <<"99">>}}, Status).
 
 large_numbers_round_trip(Config) ->
     Stream = ?config(stream, Config),

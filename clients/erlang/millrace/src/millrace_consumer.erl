@@ -81,7 +81,8 @@
     %% What waits for its turn, by key; a key whose message is worked on is here, too, maybe with nothing.
     lines = #{} :: #{term() => queue:queue(message())},
     ready = queue:new() :: queue:queue(term()),
-    idle :: [pid()], busy = #{} :: #{pid() => [binary()]},
+    %% A busy worker's messages, and its progress with each, which outlives the worker.
+    idle :: [pid()], busy = #{} :: #{pid() => {[message()], atomics:atomics_ref()}},
     at_once = 1 :: pos_integer(),
     settler :: pid(), settling = [] :: [term()], unsent = {0, [], [], [], []} :: tuple(),
     timer = none :: none | reference(),
@@ -100,6 +101,9 @@
 -define(PREFETCH_MAX, 1000).
 -define(HANG_UP_MS, 1000).
 -define(PROBLEM_MAX_MS, 30000).
+-define(NOT_STARTED, 0).
+-define(STARTED, 1).
+-define(ACKED, 2).
 -define(NAK_DELAY_MAX_MS, 604800000).
 -define(EXTENSION_MAX_MS, 43200000).
 
@@ -204,8 +208,13 @@ handler(Module) when is_atom(Module) -> handler({Module, []}).
 
 work(Server, Function) ->
     receive
-        {work, Messages} ->
-            Server ! {worked, self(), [handle(Message, Function) || Message <- Messages]},
+        {work, Messages, Progress} ->
+            Server ! {worked, self(), [begin
+                ok = atomics:put(Progress, Index, ?STARTED),
+                {_, Verdict, _} = Result = handle(Message, Function),
+                _ = [atomics:put(Progress, Index, ?ACKED) || Verdict =:= ack],
+                Result
+            end || {Index, Message} <- lists:enumerate(Messages)]},
             work(Server, Function);
         {Server, stop} -> ok
     end.
@@ -352,9 +361,9 @@ assign(#state{idle = [Worker | Idle], at_once = Count} = State) ->
     case pick(Count, [], State) of
         {[], Next} -> Next;
         {Messages, Next} ->
-            Worker ! {work, Messages},
-            Ids = [Id || #{id := {_, Id}} <- Messages],
-            assign(Next#state{idle = Idle, busy = (Next#state.busy)#{Worker => Ids}})
+            Progress = atomics:new(length(Messages), []),
+            Worker ! {work, Messages, Progress},
+            assign(Next#state{idle = Idle, busy = (Next#state.busy)#{Worker => {Messages, Progress}}})
     end;
 assign(State) -> State.
 
@@ -515,8 +524,9 @@ tend(#state{held = Held, span = Span, settings = #{handler_timeout := Limit}} = 
     Now = millrace_http:now_ms(),
     %% The span is a second less than it may be: an extension is not to shorten anything.
     By = min(Span + 1000, ?EXTENSION_MAX_MS),
-    maps:foreach(fun(Worker, Ids) ->
-        _ = [exit(Worker, kill) || Id <- Ids, #{Id := #held{since = Since}} <- [Held], Now - Since > Limit]
+    maps:foreach(fun(Worker, {Messages, _}) ->
+        _ = [exit(Worker, kill)
+             || #{id := {_, Id}} <- Messages, #{Id := #held{since = Since}} <- [Held], Now - Since > Limit]
     end, State#state.busy),
     maps:fold(fun
         (Id, #held{state = waiting, until = Until}, Next) when Until < Now ->
@@ -601,11 +611,13 @@ handle_info(give_up, State) ->
 handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Function} = State) ->
     Server = self(),
     case maps:take(Pid, Busy) of
-        {Ids, Left} ->
+        {{Messages, Progress}, Left} ->
             logger:error("millrace: a handler exited; its message will be redelivered: ~0tp", [Reason], ?DOMAIN),
             Fresh = spawn_link(fun() -> work(Server, Function) end),
             Free = State#state{busy = Left, idle = [Fresh | Idle], at_once = 1},
-            go_on(assign(lists:foldl(fun(Id, Next) -> conclude(Id, crash, none, Next) end, Free, Ids)));
+            go_on(assign(lists:foldl(fun({Index, Message}, Next) ->
+                recover(Message, atomics:get(Progress, Index), Next)
+            end, Free, lists:enumerate(Messages))));
         error ->
             case lists:member(Pid, Idle) of
                 true ->
@@ -616,6 +628,18 @@ handle_info({'EXIT', Pid, Reason}, #state{busy = Busy, idle = Idle, handler = Fu
             end
     end;
 handle_info(_, State) -> {noreply, State}.
+
+%% Handles a message of a worker that exited. Only a message that was started counts as failed.
+recover(#{id := {_, Id}}, ?ACKED, State) -> conclude(Id, ack, none, State);
+recover(#{id := {_, Id}}, ?STARTED, State) -> conclude(Id, crash, none, State);
+recover(#{id := {_, Id}} = Message, ?NOT_STARTED, #state{held = Held, lines = Lines} = State) ->
+    case Held of
+        #{Id := #held{line = Line} = One} when is_map_key(Line, Lines) ->
+            end_turn(Line, State#state{
+                held = Held#{Id := One#held{state = waiting}},
+                lines = Lines#{Line := queue:in_r(Message, map_get(Line, Lines))}});
+        _ -> conclude(Id, {nak, 0}, none, State)
+    end.
 
 worked({Id, Verdict, Duration}, #state{facts = Facts, held = Held} = State) ->
     Result = case Verdict of
