@@ -1,10 +1,11 @@
-// What web pages may do: foreign origins and rebound names are refused, named origins get CORS.
+// Protects the server from requests by untrusted web pages, and adds CORS headers for allowed origins.
 import Engine
 import NIOCore
 
-/// A page can make a browser send requests to any address, this machine's loopback too. Three rules keep pages out:
-/// an Origin that is neither this server's nor named is refused; without tokens a Host that is not a loopback name is
-/// refused (DNS rebinding); and form types, which need no preflight, are never taken.
+/// A web page can make a browser send requests to any address, including loopback. Three rules prevent abuse:
+/// - The Origin must be this server or a configured origin.
+/// - Without authentication, the Host must be a loopback name, which prevents DNS rebinding.
+/// - Form content types are rejected, because browsers send them without a preflight request.
 struct BrowserRules: Sendable {
   private let origins: Set<String>
   private let anyOrigin: Bool
@@ -16,7 +17,8 @@ struct BrowserRules: Sendable {
     loopbackHostsOnly = configuration.loopbackHostsOnly
   }
 
-  /// - Parameter byAnyName: callers are asked who they are, which no page can say for them.
+  /// - Parameter allowsAnyHost: Skips the Host check. Safe when clients must authenticate, which a web page cannot do
+  ///   on their behalf.
   /// - Throws: `foreign_host`, `foreign_origin` or `unsupported_media_type`.
   func admit(_ head: RequestHead, allowsAnyHost: Bool = false) throws(Problem) {
     if !allowsAnyHost { try checkHost(head) }
@@ -32,7 +34,7 @@ struct BrowserRules: Sendable {
     }
   }
 
-  /// HTTP/1.0 may come without a Host; no browser speaks it.
+  /// A missing Host is allowed, because only HTTP/1.0 can omit it and browsers do not use that version.
   func isAllowedHost(_ head: RequestHead) -> Bool {
     !loopbackHostsOnly || head.authority.isEmpty || Self.isLoopback(head.authority)
   }
@@ -68,7 +70,7 @@ struct BrowserRules: Sendable {
       facts: [("content_type", .text(contentType)), ("hint", .text("curl --json"))])
   }
 
-  /// Adds what a browser needs to let the page see the answer.
+  /// Returns `headers` plus the CORS headers that let an allowed origin read the response.
   func withCORS(_ headers: Headers, for head: RequestHead) -> Headers {
     if origins.isEmpty { return headers }
     var headers = headers
@@ -76,14 +78,15 @@ struct BrowserRules: Sendable {
     guard let origin = head.sharedHeaders["origin"], isAllowed(origin) else { return headers }
     headers.fields.append(("access-control-allow-origin", origin))
     headers.fields.append(("access-control-expose-headers", Self.exposedHeaders))
-    // A page behind a proxy that knows its users by cookie. Never for whoever asks (Fetch §3.2.5).
+    // Credentials support pages behind a proxy that authenticates by cookie. They are never allowed for the wildcard
+    // origin (Fetch §3.2.5).
     if origins.contains(origin.lowercased()) {
       headers.fields.append(("access-control-allow-credentials", "true"))
     }
     return headers
   }
 
-  /// Adds what a browser asks before a request that a form could not have made.
+  /// Adds the response headers for a CORS preflight request from an allowed origin.
   func addPreflightHeaders(_ head: RequestHead, allow: String, into headers: inout Headers) {
     guard let origin = head.sharedHeaders["origin"], isAllowed(origin),
       head.sharedHeaders["access-control-request-method"] != nil
@@ -93,7 +96,7 @@ struct BrowserRules: Sendable {
       ("access-control-allow-headers", Self.allowedHeaders(head.headers)))
     headers.fields.append(("access-control-max-age", "7200"))
     headers.fields.append(("vary", "Access-Control-Request-Headers"))
-    // Chromium asks this before a public page may call a private address.
+    // Chromium requires this header before a public page may call a private address.
     if head.sharedHeaders["access-control-request-private-network"] == "true" {
       headers.fields.append(("access-control-allow-private-network", "true"))
     }
@@ -111,12 +114,13 @@ struct BrowserRules: Sendable {
   private static let knownHeaders = Set(
     knownHeaderList.split(separator: ",").map { $0.trimmed().lowercased() } + ["origin"])
 
-  /// Whether the server has a use for the header.
+  /// Whether the server interprets the request header `name`, which must be in lower case.
   static func isKnownHeader(_ name: String) -> Bool {
     knownHeaders.contains(name) || name.hasPrefix("record-header-") || name.hasPrefix("ce-")
   }
 
-  /// The usual ones, and all that are asked for: what the server has no use for does no harm, and libraries add many.
+  /// Returns the known headers plus all requested ones. Client libraries add many headers, and unknown ones are
+  /// harmless.
   private static func allowedHeaders(_ headers: Headers) -> String {
     guard let requested = headers["access-control-request-headers"] else { return knownHeaderList }
     let names = requested.split(separator: ",").map { $0.trimmed().lowercased() }.filter { name in
@@ -138,8 +142,8 @@ struct BrowserRules: Sendable {
     return type == "application/x-www-form-urlencoded" || type == "multipart/form-data"
   }
 
-  /// Whether a Host names this machine's loopback: `localhost`, 127.0.0.0/8 or `[::1]`, with any port.
-  /// Every request is asked, so nothing is allocated.
+  /// Whether `authority` is `localhost`, an address in 127.0.0.0/8 or `[::1]`, with any port. Does not allocate,
+  /// because it can run for every request.
   static func isLoopback(_ authority: String) -> Bool {
     var authority = authority
     return authority.withUTF8 { bytes in
@@ -158,7 +162,7 @@ struct BrowserRules: Sendable {
     }
   }
 
-  /// `text` is in lower case.
+  /// Compares case-insensitively. `text` must be in lower case.
   private static func equals(_ host: UnsafeBufferPointer<UInt8>, _ text: StaticString) -> Bool {
     guard host.count == text.utf8CodeUnitCount else { return false }
     return host.indices.allSatisfy { index in
@@ -167,7 +171,7 @@ struct BrowserRules: Sendable {
     }
   }
 
-  /// Four decimal numbers up to 255 without leading zeros, the first 127.
+  /// Whether `host` is a dotted IPv4 address that starts with 127 and has no leading zeros.
   private static func isLoopbackAddress(_ host: UnsafeBufferPointer<UInt8>) -> Bool {
     var numbers = 0
     var number = 0
@@ -188,9 +192,8 @@ struct BrowserRules: Sendable {
   }
 }
 
-/// Small readers of header values.
 enum HeaderSyntax {
-  /// A character of a token, RFC 9110 §5.6.2.
+  /// Whether `byte` is allowed in an HTTP token (RFC 9110 §5.6.2).
   static func isToken(_ byte: UInt8) -> Bool {
     switch byte {
     case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
@@ -202,7 +205,7 @@ enum HeaderSyntax {
 }
 
 extension StringProtocol {
-  /// Without spaces and tabs at both ends.
+  /// Returns the text without leading and trailing spaces and tabs.
   func trimmed() -> String {
     let isBlank = { (byte: UInt8) in byte == UInt8(ascii: " ") || byte == UInt8(ascii: "\t") }
     var remainder = Substring(self).utf8

@@ -1,17 +1,16 @@
-// How long a client waits for its answer, where it says so (RFC 7240: `Prefer: wait=5`); and what sees to it that an
-// answer comes by then.
+// Parses and enforces the client's timeout (`Prefer: wait=5`, RFC 7240).
 import Engine
 import NIOCore
 import Wire
 
 struct ClientDeadline: Sendable {
-  /// From the request's arrival to the begin of its answer.
+  /// The time from the request's arrival to the start of its response.
   let timeout: Duration
 
-  /// What is left of a client's time when another node passes its request on: milliseconds.
+  /// The header that carries the remaining timeout, in milliseconds, when a node forwards a request.
   static let forwardedHeader = "millrace-patience"
 
-  /// nil if nothing is said, or nothing that means anything: preferences are never refused (RFC 7240 §2).
+  /// Returns nil if the header is missing or invalid. RFC 7240 §2 requires servers to ignore invalid preferences.
   init?(_ headers: Headers, isForwarded: Bool) {
     for (name, value) in headers.fields {
       if isForwarded {
@@ -37,23 +36,24 @@ struct ClientDeadline: Sendable {
     return nil
   }
 
-  /// For what is done on its behalf: what comes of that is still to be told in time.
+  /// The timeout for internal operations. It is slightly shorter, so that their result still reaches the client in
+  /// time.
   var internalTimeout: Duration { timeout - min(timeout / 10, .milliseconds(100)) }
 }
 
-/// Passes everything on to the exchange behind it, until the time is over in which an answer must have begun. From then
-/// on it is for its handler as if the client were gone.
+/// Wraps an exchange whose response must start before a timeout. After the timeout, the handler sees a closed
+/// connection and its writes are discarded.
 final class TimedExchange: ExchangeWrapper {
   let exchange: any Exchange
-  /// Until the answer begins or the client goes.
+  /// Cancelled when the response starts or the client disconnects.
   private var timer: ScheduledJob?
   private var isClosed = false
-  /// It was answered for its handler.
+  /// Whether the timeout response was sent in place of the handler's.
   private(set) var isExpired = false
 
   init(_ exchange: any Exchange) { self.exchange = exchange }
 
-  /// - Parameter expired: answers.
+  /// - Parameter expired: Sends the timeout response.
   func begin(_ timeout: Duration, on executor: any Executor, expired: @escaping () -> Void) {
     let confined = Confined((exchange: self, expired: expired), to: executor)
     timer = executor.schedule(after: timeout) {

@@ -1,4 +1,4 @@
-// A SwiftNIO event loop as the Engine's seam for places where code runs.
+// Adapts a SwiftNIO event loop to the Engine's `Executor` protocol.
 import Engine
 import Glibc
 import NIOCore
@@ -8,17 +8,18 @@ import Synchronization
 public final class EventLoopExecutor: Executor {
   private struct Jobs {
     var waiting = CircularBuffer<@Sendable () -> Void>()
-    /// The loop was asked for a turn, which is not over.
+    /// Whether `runJobs` is scheduled or running.
     var isScheduled = false
   }
-  /// A loop looks at its sockets only once it knows of no job. So after a while it is told of none for a moment.
+  /// An event loop polls its sockets only when no task is ready. The executor therefore pauses briefly after running
+  /// jobs for this long.
   private static let sliceMilliseconds: Int64 = 4
   private static let pause = TimeAmount.microseconds(100)
 
   public let eventLoop: any EventLoop
   private let watch: LoopWatch?
   private let jobs = Mutex(Jobs())
-  /// The address of what was noted by the job that runs, as a C string; 0: nothing.
+  /// The address of the C string that the running job passed to `note`, or 0.
   private let currentWork = Atomic<UInt>(0)
 
   public init(_ eventLoop: any EventLoop) {
@@ -89,19 +90,15 @@ public final class EventLoopExecutor: Executor {
   }
 }
 
-// MARK: - Loop watch
-//
-// Notes when an event loop stands still, and what it was doing: every other connection on it waits meanwhile.
-
-/// Whoever works on a loop looks at the clock before and after; only what took too long is looked at any further. The
-/// coarse clock costs 5 ns, and its steps are added to the limit.
+/// Callers read the clock before and after their work, and only slow work takes the lock. The coarse clock costs 5 ns
+/// per read, and its resolution is added to the stall threshold.
 public final class LoopWatch: NIOEventLoopMetricsDelegate {
   private struct Stall {
     var count = 0
     var longest: Int64 = 0
   }
   private static let limit: Int64 = 10
-  /// Above it the log says so, the 1st, 2nd, 4th, 8th … time.
+  /// Stalls of at least this many milliseconds are logged, at the 1st, 2nd, 4th, 8th … occurrence.
   private static let logThreshold: Int64 = 100
 
   private let clockResolution: Int64
@@ -115,20 +112,20 @@ public final class LoopWatch: NIOEventLoopMetricsDelegate {
     clockResolution = Int64(time.tv_nsec / 1_000_000)
   }
 
-  /// Milliseconds.
+  /// The coarse monotonic time in milliseconds.
   static var now: Int64 {
     var time = timespec()
     clock_gettime(CLOCK_MONOTONIC_COARSE, &time)
     return Int64(time.tv_sec) * 1000 + Int64(time.tv_nsec) / 1_000_000
   }
 
-  /// What began at `start` is over.
+  /// Records a stall if the work that began at `start` took too long.
   func ended(_ work: @autoclosure () -> String, since start: Int64) {
     let elapsed = Self.now - start
     if elapsed > Self.limit + clockResolution { recordStall(milliseconds: elapsed, by: work()) }
   }
 
-  /// Many small things in a row keep others waiting, too.
+  /// Records a slow event-loop iteration, because many short tasks in a row also delay other connections.
   public func processedTick(info: NIOEventLoopTickInfo) {
     let elapsed = (info.endTime - info.startTime).nanoseconds / 1_000_000
     if elapsed > Self.limit { recordStall(milliseconds: elapsed, by: "a whole turn") }

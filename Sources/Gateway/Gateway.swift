@@ -1,4 +1,4 @@
-// The gateway: what stands behind every connection, and the handlers of each event loop.
+// The gateway state that all event loops share, and the checks that run before a request body is read.
 import Engine
 import IO
 import Logging
@@ -6,7 +6,7 @@ import NIOCore
 import Synchronization
 import Wire
 
-/// Shared by all event loops. Makes a `GatewayLoop` for each.
+/// The entry point for HTTP requests. Creates one `GatewayLoop` for each event loop.
 public final class Gateway: Sendable {
   public let engine: Engine
   public let configuration: GatewayConfiguration
@@ -14,7 +14,7 @@ public final class Gateway: Sendable {
   public let logger: Logger
   let router: Router
   let browserRules: BrowserRules
-  /// Counters of each event loop, summed by `/metrics`.
+  /// The counters of all event loops, which `/metrics` sums.
   let metrics: GatewayMetrics
   let metricsPage = MetricsPage()
   let tickets = UnusedTickets()
@@ -29,13 +29,13 @@ public final class Gateway: Sendable {
   private let loops = Mutex<[Confined<GatewayLoop>]>([])
   private let isDraining = Atomic<Bool>(false)
   private let isLeaving = Atomic<Bool>(false)
-  /// Answers given before a body was read: no loop's.
+  /// Counts the responses that `admit` sends, which belong to no `GatewayLoop`.
   private let earlyMetrics: LoopMetrics
-  /// Lines for `/metrics` from outside: the process's.
+  /// Supplies additional samples for `/metrics`, such as process metrics.
   let otherMetrics: @Sendable () -> [MetricSample]
   let loopWatch: LoopWatch
 
-  /// - Parameter loopWatch: the one of the executors that its loops have.
+  /// - Parameter loopWatch: The same instance that the event loops' executors use.
   public init(
     engine: Engine, configuration: GatewayConfiguration, clock: any TimeSource, logger: Logger,
     loopWatch: LoopWatch = LoopWatch(), otherMetrics: @escaping @Sendable () -> [MetricSample]
@@ -56,38 +56,38 @@ public final class Gateway: Sendable {
     earlyMetrics = metrics.makeLoop()
   }
 
-  /// Takes the server that this gateway stands behind, for its counters.
+  /// Attaches the HTTP server, whose counters appear in `/metrics`.
   public func attach(_ server: HTTPServer) {
     self.server.withLock { $0 = server }
     attachedPeers?.clients.book.certificates = server.certificates
   }
   var attachedServer: HTTPServer? { server.withLock { $0 } }
 
-  /// Takes the webhooks that are delivered beside it, for the routes about them.
+  /// Attaches the webhook runners that the webhook routes use.
   public func attach(_ webhooks: Webhooks) { self.webhooks.withLock { $0 = webhooks } }
   var attachedWebhooks: Webhooks? { webhooks.withLock { $0 } }
 
-  /// Takes the connectors that run beside it, for the routes about them.
+  /// Attaches the connector runtime that the connector routes use.
   public func attach(_ connectors: Connectors) { self.connectors.withLock { $0 = connectors } }
   var attachedConnectors: Connectors? { connectors.withLock { $0 } }
 
-  /// Takes what makes backups of the store; without it there is nothing here to back up.
+  /// Attaches the backup service. Without it, backup requests are rejected.
   public func attach(_ backups: Backups) { self.backups.withLock { $0 = backups } }
   var attachedBackups: Backups? { backups.withLock { $0 } }
 
-  /// Takes what judges tokens that others sign, before anything is served; without it none is taken.
+  /// Attaches the JWT verifier. Call this before serving requests. Without it, every JWT is rejected.
   public func attach(_ signed: SignedTokens) { self.signed.withLock { $0 = signed } }
   var signedTokens: SignedTokens? { signed.withLock { $0 } }
 
-  /// Takes what knows the other nodes, before anything is served; without it this one is alone.
+  /// Attaches the cluster membership. Call this before serving requests. The default is a single node.
   public func attach(_ cluster: any ClusterSource) { clusterSource.withLock { $0 = cluster } }
   var cluster: any ClusterSource { clusterSource.withLock { $0 } }
 
-  /// Makes it one node of several: other nodes are answered from now on, and requests about what another one owns are
-  /// passed on to it.
+  /// Enables cluster mode. The gateway then serves calls from other nodes and forwards requests for resources that they
+  /// own.
   /// - Parameters:
-  ///   - host: answers the messages of other nodes.
-  ///   - home: where the owner of a journal is: `Engine.home(of:)`.
+  ///   - host: Handles calls from other nodes.
+  ///   - home: Returns the node that owns a journal, like `Engine.home(of:)`.
   public func attach(
     peers: PeerClients, host: any PeerHost, home: @escaping @Sendable (Shard) -> Engine.Home
   ) {
@@ -96,7 +96,7 @@ public final class Gateway: Sendable {
   }
   var attachedPeers: PeerServices? { peers.withLock { $0 } }
 
-  /// What answers the exchanges of one event loop; to be called there only. Made once for each loop.
+  /// Returns the request handler for one event loop. Call this once per loop, and use the result only on that loop.
   public func handler(
     on eventLoop: any EventLoop, executor: any Executor
   ) -> (any Exchange) -> Void {
@@ -106,15 +106,15 @@ public final class Gateway: Sendable {
     return { exchange in loop.handle(exchange) }
   }
 
-  /// From now on /readyz says that the server stops, so that balancers send nobody here any more. All else goes on.
+  /// Makes `/readyz` fail, so that load balancers stop sending traffic. All other requests are still served.
   public func leave() { isLeaving.store(true, ordering: .releasing) }
-  /// Why nothing should be sent here, or nil.
+  /// The reason that `/readyz` reports after `leave()`, or nil.
   var shutdownReason: String? {
     isLeaving.load(ordering: .acquiring) ? "the server is about to shut down" : nil
   }
 
-  /// Sends live readers away with a problem that says when to come back, answers long polls, and refuses what comes
-  /// from now on: the server stops. Returns once every event loop has turned.
+  /// Begins shutdown: tells live readers when to reconnect, completes long polls and rejects new requests. Returns
+  /// after every event loop has done so.
   public func drain() async {
     isDraining.store(true, ordering: .releasing)
     for loop in loops.withLock({ $0 }) {
@@ -131,12 +131,12 @@ public final class Gateway: Sendable {
     }
   }
 
-  /// Refuses a request whose head alone shows that nothing will come of it, before its body is read: a body that was
-  /// announced is then never asked for. nil lets it go on to its handler, which judges again.
+  /// Checks a request before its body is read, so that the client need not upload a body that would be rejected.
+  /// - Returns: The error response, or nil to continue. The checks run again when the request is handled.
   public func admit(
     _ head: RequestHead, contentLength: Int?, origin: () -> RequestOrigin
   ) -> Answer? {
-    // Without a body nothing is saved.
+    // Rejecting early saves nothing if there is no body.
     if contentLength == 0 { return nil }
     let headInfo = headInfo(of: head)
     if head.isHTTP2, headInfo.isForPeers, attachedPeers != nil,
@@ -147,7 +147,7 @@ public final class Gateway: Sendable {
     do throws(Problem) {
       try checkBrowserRules(head, headInfo)
       if isDraining.load(ordering: .relaxed), !engine.isOneOfSeveral { throw Problem.stopping }
-      // A small body is sooner read than its sender is judged twice.
+      // Reading a small body is cheaper than authenticating twice.
       if let contentLength, contentLength <= Self.smallBodyBytes, !headInfo.hasExpectation {
         return nil
       }
@@ -171,7 +171,7 @@ public final class Gateway: Sendable {
 
   private static let smallBodyBytes = 64 << 10
 
-  /// Whether its handler takes the body while it arrives.
+  /// Whether the request's handler consumes the body while it is still arriving.
   public func takesOpenBody(_ head: RequestHead) -> Bool {
     let headInfo = headInfo(of: head)
     return !headInfo.isPlainJSON && headInfo.route?.traits.contains(.acceptsOpenBody) == true
@@ -179,37 +179,35 @@ public final class Gateway: Sendable {
         || (head.method == "POST" && StreamingUpload.isRequested(by: head.query)))
   }
 
-  /// Whether its answer counts towards what untaken answers may hold together: what operators look at does not.
+  /// Whether the response counts towards the memory limit for unread responses. Administrative responses do not.
   public func isBulk(_ head: RequestHead) -> Bool {
     !head.isHEAD && headInfo(of: head).route?.traits.contains(.isBulk) == true
   }
 }
 
-/// The handlers' state on one event loop. Touched there only.
+/// Holds the handlers' state for one event loop. Must be used only on that loop.
 public final class GatewayLoop {
   let gateway: Gateway
-  // The gateway's, which every request asks for.
+  // Copied from the gateway, because every request uses them.
   let engine: Engine
   let limits: RequestLimits
   let eventLoop: any EventLoop
   let executor: any Executor
   let metrics: LoopMetrics
   let allocator = ByteBufferAllocator()
-  /// Live readers and long polls.
+  /// Serves live reads and long polls.
   let tails: TailHub
-  /// Consumers of subscriptions.
+  /// Serves the consumers of subscriptions.
   let messages: MessageHub
-  /// Who may come in.
   let access: AccessControl
-  /// Readers of the cluster's events.
   let clusterReaders: LiveReaders<ClusterEventReader>
   let uploads = UploadRegistry()
   let frames = FramePool()
-  /// Turns records without keys round the shards.
+  /// A counter that assigns records without a key to shards in round-robin order.
   var shardRotation = 0
-  /// The last answer to an append. The next is written over it, unless a connection still holds it.
+  /// The buffer of the last append response. The next response reuses it, unless a connection still references it.
   var appendResponse = ByteBuffer()
-  /// For other nodes; nil while this is the only one.
+  /// Serves calls from other nodes. This is nil on a single server.
   var peerServer: PeerServer? {
     if cachedPeerServer == nil {
       cachedPeerServer = gateway.attachedPeers.map { PeerServer($0, on: self) }
@@ -236,7 +234,7 @@ public final class GatewayLoop {
 
   var configuration: GatewayConfiguration { gateway.configuration }
 
-  /// Answers `exchange`, now or later.
+  /// Handles one request. The response may be sent after this method returns.
   func handle(_ exchange: any Exchange) {
     let head = exchange.request
     let headInfo = gateway.headInfo(of: head)
@@ -264,11 +262,11 @@ public final class GatewayLoop {
     }
   }
 
-  /// Serves `request` if its sender may come in.
+  /// Authorizes `request` and then serves it.
   private func authorize(_ request: Request, _ route: Route) throws(Problem) {
     try access.admit(request, to: route)
     guard let ticket = request.access.ticket else { return try begin(request, route) }
-    // Whoever is told to come back later does so with the same ticket.
+    // Check the connection quota first, so that a rejected client can retry with the same single-use ticket.
     try request.countLive()
     access.use(ticket, for: request) { [self] in
       do throws(Problem) { try begin(request, route) } catch { request.fail(error) }
@@ -281,10 +279,10 @@ public final class GatewayLoop {
     executor.schedule(after: request.authFailureDelay) { delayed.value.0.fail(delayed.value.1) }
   }
 
-  /// Serves what was let in.
+  /// Serves an authorized request, unless the server is shutting down.
   private func begin(_ request: Request, _ route: Route) throws(Problem) {
-    // One node of several goes on to answer on the connections that there are: others own what is asked for by now.
-    // What has a body was admitted before the server began to stop: an upload is not refused after its last byte.
+    // A cluster node keeps serving its open connections, because other nodes have taken over its resources. A request
+    // with a body was admitted before shutdown began, and is not rejected after its upload.
     if tails.isDraining, !engine.isOneOfSeveral, request.exchange.body.readableBytes == 0,
       !route.traits.contains(.servesWhileStopping)
     {
@@ -295,7 +293,7 @@ public final class GatewayLoop {
     try serve(request, by: route)
   }
 
-  /// Has the handler answer, here or on the node whose business it is.
+  /// Runs the route's handler, or forwards the request to the node that owns the resource.
   private func serve(_ request: Request, by route: Route) throws(Problem) {
     do throws(Problem) {
       if route.resource.hasOwner, let peerServer, try peerServer.passesOn(request, route) { return }
@@ -311,15 +309,15 @@ public final class GatewayLoop {
       guard engine.isOneOfSeveral, let kind = error.code.missing, let name = try? request.name()
       else { throw error }
       guard request.hasRefreshedCatalog else {
-        // Another node may have made it a moment ago.
+        // Another node may have created the resource a moment ago.
         return refreshCatalog(kind, named: name, for: request, route)
       }
-      // Who cannot ask does not know that it is missing; what is there may be shown all the same.
+      // If the catalog refresh failed, the resource may exist, so report that failure instead of 404.
       throw request.catalogError.map { Problem($0, of: kind) } ?? error
     }
   }
 
-  /// Serves `request` again once the catalog was asked for what it names.
+  /// Refreshes the catalog entry that `request` names, and then serves the request again.
   func refreshCatalog(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
     guard let name = try? request.name() else {
       return request.fail(Problem(kind.notFound, "No \(kind.rawValue) with this name exists."))
@@ -335,10 +333,11 @@ public final class GatewayLoop {
     engine.learn(kind, named: name, on: executor, then: proceed)
   }
 
-  /// For how long the catalog is asked what other nodes have changed.
+  /// The timeout for a catalog refresh.
   private static let maxWait = Duration.seconds(5)
 
-  /// Returns what serves `request` again once the catalog was asked, with why it did not answer if so.
+  /// Suspends `request` during a catalog refresh. The returned function resumes it, and takes the refresh error, if
+  /// any.
   private func pause(
     _ request: Request, _ route: Route
   ) -> @Sendable (CatalogError?) -> Void {
@@ -348,14 +347,14 @@ public final class GatewayLoop {
     request.exchange.onClose = { isClosed = true }
     let resume = Confined(
       { [self] (catalogError: CatalogError?) in
-        // Its body is gone with its client.
+        // A disconnect releases the request body, so the request cannot be served.
         if request.hasRefreshedCatalog || isClosed { return }
         request.hasRefreshedCatalog = true
         request.catalogError = catalogError
         request.exchange.onInputEnd = nil
         request.exchange.onClose = nil
         do throws(Problem) {
-          // What was known may be old, and other nodes have answered with something newer.
+          // The cached entry may be older than what other nodes have already returned.
           if let catalogError, route.traits.contains(.refreshesCatalog) {
             throw Problem(catalogError, of: .stream)
           }
@@ -363,7 +362,7 @@ public final class GatewayLoop {
         } catch {
           request.fail(error)
         }
-        // Said while nobody listened.
+        // Replay the half-close that arrived before the handler was listening.
         if hasInputEnded { request.exchange.onInputEnd?() }
       }, to: executor)
     let timer = executor.schedule(after: min(Self.maxWait, request.timeLeft ?? Self.maxWait)) {

@@ -1,55 +1,55 @@
-// What an operator may set about the gateway: limits, browsers, live streams. Checked by the command at start.
+// The gateway's settings and request limits. The executable validates them at startup.
 
-/// Every limit that a request can meet; each problem over one names it by its property here, in snake case.
+/// The limits on a request. An error names the exceeded limit by its property name, in snake case.
 public struct RequestLimits: Sendable, Equatable {
-  /// A record with its key and headers.
+  /// The size of one record, including its key and headers.
   public var recordBytesMax = 1 << 20
-  /// A request's body, inflated if it came compressed.
+  /// The size of a request body after decompression.
   public var bodyBytesMax = 4 << 20
-  /// A document about a stream, a subscription or the like: more than a webhook with 32 headers of 4,096 characters
-  /// needs, each written as an escape.
+  /// The size of a resource document, such as a stream's settings. The default fits a webhook with 32 headers of 4,096
+  /// escaped characters each.
   public var documentBytesMax = 1 << 20
-  /// Records in one request.
+  /// The number of records in one request.
   public var batchRecordsMax = 10_000
-  /// Request line and headers.
+  /// The combined size of the request line and headers.
   public var headerBytesMax = 32 << 10
-  /// Of a record.
+  /// The number of headers in one record.
   public var recordHeadersMax = 64
-  /// A producer's id, an idempotency key.
+  /// The length of a producer ID or an idempotency key.
   public var stampBytesMax = 255
-  /// Of a stream.
+  /// The number of labels on one stream.
   public var labelsMax = 64
   public init() {}
 }
 
 public struct GatewayConfiguration: Sendable, Equatable {
-  /// This node, as clients see it: the owner of its shards.
+  /// The name that responses use for this node, for example as the owner of a shard.
   public var nodeName = "local"
-  /// Of the program.
+  /// The version of the server.
   public var version: String?
   public var limits = RequestLimits()
-  /// Origins whose pages may call: `https://app.example`, or `*` for any. Empty: CORS is off.
+  /// The origins allowed by CORS, such as `https://app.example`, or `*` for all. An empty list disables CORS.
   public var allowedOrigins: [String] = []
-  /// Callers have to say who they are though there is no token yet: others than this machine reach the server.
+  /// Requires authentication even before a token exists. Set when other machines can reach the server.
   public var alwaysAsksWhoCalls = false
-  /// Administrative calls are written down though there is no token.
+  /// Records administrative requests in the audit trail even before a token exists.
   public var alwaysAudits = false
-  /// A client's certificate stands for the token that has its name.
+  /// Authenticates a client certificate as the token with the same name.
   public var certificatesAreTokens = false
-  /// Metrics are shown to everybody.
+  /// Serves `/metrics` without authentication.
   public var metricsAreOpen = false
-  /// Without tokens the server is open to every process of this machine and so must refuse web pages that reach it
-  /// by a name of their own (DNS rebinding): only loopback names are taken as Host.
+  /// Accepts only loopback names as Host while no token exists. This stops web pages from reaching an unauthenticated
+  /// server through DNS rebinding.
   public var loopbackHostsOnly = true
-  /// Silence on a server-sent event stream after which a comment is sent.
+  /// The idle time after which a live response gets a heartbeat.
   public var heartbeatInterval = Duration.seconds(15)
-  /// How long a browser waits before it comes back, as told in `retry:`.
+  /// The reconnection delay that is sent to browsers in the `retry:` field.
   public var reconnectDelay = Duration.seconds(2)
-  /// The longest `wait` of a long poll.
+  /// The maximum `wait` of a long poll.
   public var waitMax = Duration.seconds(60)
-  /// Which addresses webhooks may be sent to.
+  /// The addresses that webhooks may connect to.
   public var egressPolicy = EgressPolicy()
-  /// Unsent bytes above which a live reader is served from the log.
+  /// The number of unsent bytes above which a live reader falls back to reading from the log.
   public var unsentBytesMax = 256 << 10
   public init() {}
 }

@@ -1,24 +1,24 @@
-// What the gateway makes of a request's head alone: worked out once for all requests that share the head. Those of
-// clients with a certificate share none.
+// Caches the values that depend only on a request's line and headers.
 import Wire
 
-/// Nothing in it depends on what may change while the server runs: tokens, streams, the cluster.
+/// Computed once for all requests with the same head, except that requests with a client certificate share nothing.
+/// Must not depend on mutable state, such as tokens, streams or the cluster.
 final class HeadInfo: Sendable {
   let match: RouteMatch
-  /// The place of its route in the router; nil if it has none.
+  /// The index of the matched route in the router, or nil.
   let routeIndex: Int?
   let route: Route?
-  /// The first path parameter, if that is a name as nearly everybody writes it: nothing is encoded.
+  /// The first path parameter, if it is a valid resource name without percent-encoding.
   let name: String?
-  /// It is on a path that nodes ask one another.
+  /// Whether the path is for calls between nodes.
   let isForPeers: Bool
-  /// Whether `BrowserRules` let its fields pass, and its host while nobody is asked who they are.
+  /// Whether the headers pass `BrowserRules`, not counting the Host check.
   let hasValidFields: Bool
   let hasAllowedHost: Bool
   let hasExpectation: Bool
-  /// As a client says it, not as a node passes it on.
+  /// The timeout from the `Prefer` header. Forwarded requests use a different header.
   let maxWait: ClientDeadline?
-  /// A POST of JSON, and nothing is said about it that matters to an append.
+  /// Whether the request is a POST of JSON without any query or header that affects an append.
   let isPlainJSON: Bool
 
   init(_ head: RequestHead, _ router: Router, _ browserRules: BrowserRules) {
@@ -49,13 +49,14 @@ extension Gateway {
     head.reading { HeadInfo(head, router, browserRules) }
   }
 
-  /// As `Router.route(of:_:)`.
+  /// Returns the matched route, or nil for OPTIONS.
+  /// - Throws: `not_found` or `method_not_allowed`.
   func route(of head: RequestHead, _ headInfo: HeadInfo) throws(Problem) -> Route? {
     if let route = headInfo.route { return route }
     return try router.route(of: headInfo.match, head)
   }
 
-  /// - Throws: what `BrowserRules.admit` does.
+  /// - Throws: The errors of `BrowserRules.admit`.
   func checkBrowserRules(_ head: RequestHead, _ headInfo: HeadInfo) throws(Problem) {
     if headInfo.hasValidFields, headInfo.hasAllowedHost || asksWhoCalls { return }
     try browserRules.admit(head, allowsAnyHost: asksWhoCalls)

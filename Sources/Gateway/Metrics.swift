@@ -1,27 +1,27 @@
-// What the gateway counts: requests by route and status, and how long appends take. A fixed grid for each event loop.
+// The gateway's counters: responses by route and status, append latency and live readers.
 import Engine
 import NIOCore
 import NIOPosix
 import Synchronization
 import Wire
 
-/// The forms of answers that do not end by themselves.
+/// The kinds of long-running responses. The raw values are labels of `millrace_live_readers`.
 enum LiveReaderKind: String, CaseIterable, Sendable {
   case sse, ndjson, poll, messages, pull, cluster
 }
 
-/// Counters of one event loop: written there, read by whoever answers `/metrics`. The lock is hardly ever contended.
+/// The counters of one event loop. Only `/metrics` reads them from another thread, so the lock is rarely contended.
 final class LoopMetrics: Sendable {
   struct Counts {
-    /// By route (the last is "none"), then by place in `statuses`.
+    /// A table with one row per route and one column per entry of `statuses`. The last row counts unmatched requests.
     var responses: [Int]
     var appendLatency = LatencyHistogram()
     var recordsRead = 0
-    /// Open now, by form.
+    /// The number of open responses of each kind.
     var liveReaders = [LiveReaderKind: Int]()
   }
 
-  /// Every status the gateway gives, and 0 for any other.
+  /// All statuses that the gateway sends. The entry 0 counts any other status.
   static let statuses: [Int] =
     [0] + Set([200, 201, 202, 204, 304] + ProblemCode.allCases.map(\.row.status)).sorted()
   private static let columns: [UInt8] = {
@@ -71,7 +71,7 @@ final class GatewayMetrics: Sendable {
     return loop
   }
 
-  /// Prometheus text (exposition format 0.0.4) of the gateway's own counters, then of `others`.
+  /// Writes the gateway's counters and then `others`, in the Prometheus text format.
   func write(_ others: [MetricSample], into buffer: inout ByteBuffer) {
     let all = loops.withLock { $0 }.map { $0.read() }
     buffer.writeString(
@@ -110,12 +110,8 @@ final class GatewayMetrics: Sendable {
   }
 }
 
-// MARK: - The page
-//
-// The text of `/metrics`, made beside the event loops.
-
-/// One thread at a time makes it, whoever asks and how often. Who asks meanwhile gets the next one: nothing that had
-/// happened before a request is missing in its answer.
+/// Renders `/metrics` off the event loops, on one thread at a time. A request that arrives during rendering gets the
+/// next result, so a response includes everything that happened before its request.
 final class MetricsPage: Sendable {
   typealias Reply = @Sendable (ByteBuffer) -> Void
   private struct State {
@@ -124,7 +120,7 @@ final class MetricsPage: Sendable {
   }
   private let state = Mutex(State())
 
-  /// Replies from any thread.
+  /// Calls `reply` on an arbitrary thread.
   func get(of gateway: Gateway, _ reply: @escaping Reply) {
     let isFirst = state.withLock { state in
       state.waiting.append(reply)
@@ -153,14 +149,10 @@ final class MetricsPage: Sendable {
   }
 }
 
-// MARK: - Its text
-//
-// Samples as Prometheus reads them: exposition format 0.0.4.
-
 public enum PrometheusText {
   public static let contentType = "text/plain; version=0.0.4; charset=utf-8"
 
-  /// Writes samples, those of one name together under one heading.
+  /// Writes `samples`, grouped by name under one HELP and TYPE header.
   public static func write(_ samples: [MetricSample], into buffer: inout ByteBuffer) {
     var names: [String] = []
     var byName: [String: [MetricSample]] = [:]
@@ -202,7 +194,7 @@ public enum PrometheusText {
     buffer.writeString("\(name)_count \(sum)\n")
   }
 
-  /// Whole numbers without a point, so that counters read as counts.
+  /// Formats integers without a decimal point.
   private static func text(of value: Double) -> String {
     Int(exactly: value).map(String.init) ?? String(value)
   }

@@ -1,11 +1,11 @@
-// Every way a request can fail: its code, HTTP status, title and facts, in one table. Nobody else knows error statuses.
+// The error type of all requests (RFC 9457), and its mapping from the errors of lower layers.
 import Engine
 import NIOCore
 import Wire
 
-/// The codes that clients may switch on. `openapi.yaml` lists the same ones; a test holds them together.
+/// The stable error codes of the API. A test checks that `openapi.yaml` lists the same codes.
 public enum ProblemCode: String, CaseIterable, Sendable {
-  // The request itself.
+  // Invalid requests.
   case malformedRequest = "malformed_request"
   case tlsRequired = "tls_required"
   case badName = "bad_name"
@@ -70,11 +70,11 @@ public enum ProblemCode: String, CaseIterable, Sendable {
   // Tokens.
   case tokenNotFound = "token_not_found"
   case lastAdmin = "last_admin"
-  // Places in a shard.
+  // Offsets.
   case trimmed
   case beyondTail = "beyond_tail"
   case tailMoved = "tail_moved"
-  // Exactly once.
+  // Deduplication.
   case sequenceReused = "sequence_reused"
   case sequenceTooOld = "sequence_too_old"
   case sequenceGap = "sequence_gap"
@@ -108,7 +108,7 @@ public enum ProblemCode: String, CaseIterable, Sendable {
 }
 
 extension ProblemCode {
-  /// What is not there.
+  /// The kind of resource that was not found, or nil for other codes.
   var missing: Engine.CatalogKind? {
     switch self {
     case .streamNotFound: .stream
@@ -119,7 +119,7 @@ extension ProblemCode {
     }
   }
 
-  /// HTTP status, title, and whether the same request may succeed when it is sent again.
+  /// The HTTP status and title of a code, and whether retrying the same request can succeed.
   struct Row {
     let status: Int
     let title: String
@@ -227,28 +227,28 @@ extension ProblemCode {
   }
 }
 
-/// What went wrong with one request, with its facts.
+/// An error response: a problem details document as defined by RFC 9457.
 public struct Problem: Error, Sendable {
   public enum Fact: Sendable, Equatable {
     case text(String)
     case number(Int)
     case list([String])
-    /// JSON text as it is.
+    /// JSON text that is written verbatim.
     case json(String)
-    /// 64-bit numbers are decimal strings.
+    /// Encodes a 64-bit number as a decimal string, which JavaScript can read without losing precision.
     static func long(_ value: UInt64) -> Fact { .text(String(value)) }
   }
 
   public var code: ProblemCode
   public var detail: String
   public var applied: Applied
-  /// Members beside the fixed ones, in order: `tail`, `earliest`, `expected_seq`, `pointer`, …
+  /// The extension members of the document, in order, such as `tail` or `pointer`.
   public var facts: [(name: String, value: Fact)]
-  /// The same request will not succeed either, though its code says that it may.
+  /// Marks this problem as not retryable, even though its code usually is.
   public var isFinal = false
-  /// When to come back, if that is known; nil: soon, with the statuses that ask for it.
+  /// The delay before a retry, if known. Otherwise the status determines a default.
   public var retryAfter: Duration?
-  /// Headers beside the usual: `Allow`.
+  /// Additional response headers, such as `Allow`.
   public var headers: [(name: String, value: String)] = []
 
   public init(
@@ -269,7 +269,7 @@ public struct Problem: Error, Sendable {
 
   public var status: Int { code.row.status }
   public var retryable: Bool { code.row.retryable && !isFinal }
-  /// When to come back: with the statuses that ask for it.
+  /// The value of the `Retry-After` header, or nil to omit it.
   public var retryAfterSeconds: Int? {
     if let retryAfter { return Int(clamping: max(1, (retryAfter.milliseconds + 999) / 1000)) }
     return switch status {
@@ -289,7 +289,7 @@ public struct Problem: Error, Sendable {
     return Headers(fields + headers)
   }
 
-  /// The document of RFC 9457, in one line.
+  /// Writes the problem document as one line of JSON.
   public func write(into buffer: inout ByteBuffer, requestID: String) {
     buffer.writeString("{\"type\":\"\(type)\",\"title\":")
     JSONText.writeEscapedString(code.row.title, into: &buffer)
@@ -328,10 +328,11 @@ public struct Problem: Error, Sendable {
   }
 }
 
-// MARK: From the errors of the rooms below
+// MARK: Append, read and transport errors
 
 extension Problem {
-  /// - Parameter shard: who says no; of a stamp's key its home.
+  /// - Parameter shard: The shard that rejected the append, or the one that coordinates the idempotency key. It
+  ///   provides the retry delay if its deduplication table is full.
   public init(_ error: AppendError, by shard: Shard, now: Timestamp) {
     self.init(error)
     guard error.isForWantOfRoom, shard.roomAt > now else { return }
@@ -418,7 +419,7 @@ extension Problem {
     }
   }
 
-  /// A read that failed: nothing was to be applied.
+  /// Converts the error of a read.
   public init(_ error: LogError) {
     switch error {
     case .fenced:
@@ -439,7 +440,7 @@ extension Problem {
     }
   }
 
-  /// What the transport refused before a handler saw it.
+  /// Converts an error that the transport detected before any handler ran.
   public init(_ problem: TransportProblem) {
     switch problem {
     case .malformed(let reason):
@@ -504,10 +505,6 @@ extension Problem {
   }
 }
 
-// MARK: - Catalog problem
-//
-// The problems of the catalog: what kept a stream or a subscription from being made, changed or deleted.
-
 extension Engine.CatalogKind {
   var notFound: ProblemCode {
     switch self {
@@ -520,7 +517,7 @@ extension Engine.CatalogKind {
 }
 
 extension Problem {
-  /// There is nothing of this name.
+  /// Creates the 404 problem for a resource that does not exist.
   init(missing kind: Engine.CatalogKind, _ name: String) {
     let noun = kind.rawValue
     let hint =
@@ -604,7 +601,7 @@ extension Problem {
     }
   }
 
-  /// `the subscriptions a, b and 3 more`; nil if there are none.
+  /// Returns text such as "the subscriptions a, b and 3 more", or nil if `users` is empty.
   private static func describe(_ users: StreamUsers, _ kind: String) -> String? {
     guard users.count > 0 else { return nil }
     let others =
@@ -613,7 +610,8 @@ extension Problem {
     return "the \(kind)\(users.count == 1 ? "" : "s") \(names)\(others)"
   }
 
-  /// `delivery.url` lies at `/delivery/url`: no field that the catalog names holds a slash or a tilde.
+  /// Converts `delivery.url` to `/delivery/url`. Catalog field names need no escaping, as they contain no slash or
+  /// tilde.
   private static func pointer(to field: String) -> String {
     "/" + field.split(separator: ".").joined(separator: "/")
   }

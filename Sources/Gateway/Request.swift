@@ -1,40 +1,39 @@
-// One request in the hands of a handler: its path, query, headers and body in the contract's terms, and its answer.
+// One request as handlers see it: its path, query, headers, authorization, deadline and response.
 import Engine
 import NIOCore
 import NIOPosix
 import Wire
 
-/// Lives on its event loop. A handler that answers later carries it through `confined`.
+/// Must be used only on its event loop. Use `confined` to capture it in a `@Sendable` callback.
 final class Request {
   private(set) var exchange: any Exchange
   let head: RequestHead
   let loop: GatewayLoop
   let headInfo: HeadInfo
-  /// nil if there is none for it.
+  /// The matched route, or nil.
   var route: Route? { headInfo.route }
-  /// The catalog was asked what other nodes had changed before it came.
+  /// Whether a catalog refresh has completed or failed since the request arrived.
   var hasRefreshedCatalog = false
-  /// By what the catalog says then: what was found missing on the way may have been made again.
+  /// Whether a "not found" error triggers a catalog refresh and a retry. Another node may have recreated the resource.
   var mayRetryAfterRefresh = false
-  /// Why that is not known all the same.
+  /// The error of the catalog refresh, if it failed.
   var catalogError: CatalogError?
-  /// When it came, monotonic.
+  /// The monotonic time at which the request arrived.
   let arrivalTime: Duration
-  /// How long its client waits, if it says so.
+  /// The client's timeout, if it sent one.
   let maxWait: ClientDeadline?
   private let timed: TimedExchange?
-  /// What is written down of it, if that is anything.
+  /// The pending audit entry, if the request is audited.
   let audited: AuditedCall?
-  /// Who sent it, and what that one may do.
+  /// The authenticated client and its permissions.
   var access = Access.none
-  /// Whose limits it counts against; told with the answer.
+  /// The quotas that the request counts against. The response reports them in its rate limit headers.
   var quotas: [Quota] = []
-  /// What is kept for it until the answer.
+  /// The quota that is reserved until the response is sent.
   var quotaHold: Quota.Hold?
-  /// Why an append has no room that may have been stored before.
   var fullness: Problem?
   private(set) var metered: MeteredExchange?
-  /// How long the answer to a wrong token waits.
+  /// How long to delay the response after failed authentication.
   var authFailureDelay = Duration.zero
   private var openResponse: OpenAnswer?
 
@@ -55,7 +54,7 @@ final class Request {
     }
   }
 
-  /// From now on its answer counts, too.
+  /// Counts the response against `quota`.
   func meter(by quota: Quota) {
     quotas = [quota]
     let metered = MeteredExchange(exchange, quota, loop.gateway.clock, on: loop.executor)
@@ -71,12 +70,12 @@ final class Request {
       "The request did not complete within the client's deadline of "
         + "\(DurationText.format(maxWait.timeout)).",
       applied: isSafe ? .no : .maybe)
-    // Its client waits no longer.
+    // Do not delay the response for the audit write, because the deadline has passed.
     audited?.end(access, problem.status, code: problem.code.rawValue)
     fail(problem)
   }
 
-  /// What is done for it is to be over by then, monotonic; nil: its client has not said how long it waits.
+  /// The monotonic time by which internal operations must finish, or nil if the client set no timeout.
   var deadline: Duration? { maxWait.map { arrivalTime + $0.internalTimeout } }
   var timeLeft: Duration? { deadline.map { max(.zero, $0 - loop.gateway.clock.monotonic) } }
 
@@ -84,15 +83,16 @@ final class Request {
   var executor: any Executor { loop.executor }
   var limits: RequestLimits { loop.limits }
   var isHead: Bool { head.isHEAD }
-  /// It only reads (RFC 9110 §9.2.1).
+  /// Whether the method is read-only (RFC 9110 §9.2.1).
   var isSafe: Bool { head.method == "GET" || isHead }
-  /// Another node passed it on: that one has judged its client, and dresses the answer.
+  /// Whether another node forwarded the request. That node authenticated the client and adds the CORS and rate limit
+  /// headers.
   let isForwarded: Bool
-  /// For closures that come back to this event loop.
+  /// Wraps the request for callbacks that run on its event loop.
   var confined: Confined<Request> { Confined(self, to: loop.executor) }
 
-  /// The value of a header, whose name must be in lower case, or nil.
-  /// - Throws: `bad_header` when it comes more than once.
+  /// Returns the value of a header, or nil. `name` must be in lower case.
+  /// - Throws: `bad_header` if the header is repeated.
   func header(_ name: String) throws(Problem) -> String? {
     var found: String?
     for field in head.sharedHeaders.fields where field.name == name {
@@ -108,8 +108,7 @@ final class Request {
     return found
   }
 
-  /// Does what takes long on another thread, since others on this event loop would wait for it, and comes back here
-  /// with what became of it.
+  /// Runs slow `work` on the thread pool, so that it does not block the event loop. Calls `proceed` back on the loop.
   func offload<Value: Sendable>(
     _ work: @escaping @Sendable () throws(Problem) -> Value,
     then proceed: @escaping (Request, Result<Value, Problem>) -> Void
@@ -124,7 +123,8 @@ final class Request {
     }
   }
 
-  /// Goes on with what `read` makes of the body: here if that is short, else as `aside` does.
+  /// Parses the body with `read` and passes the result to `proceed`. A body larger than `bytes` is parsed on the thread
+  /// pool.
   func withBody<Value: Sendable>(
     longFrom bytes: Int, _ read: @escaping @Sendable () throws(Problem) -> Value,
     then proceed: @escaping (Request, Value) throws(Problem) -> Void
@@ -137,8 +137,8 @@ final class Request {
 
   // MARK: Path
 
-  /// The first path parameter as a name.
-  /// - Throws: `bad_name` unless it is `[A-Za-z0-9][A-Za-z0-9._~-]{0,254}` once decoded.
+  /// Returns the first path parameter as a resource name.
+  /// - Throws: `bad_name` unless the decoded value matches `[A-Za-z0-9][A-Za-z0-9._~-]{0,254}`.
   func name() throws(Problem) -> String {
     if let name = headInfo.name { return name }
     let raw = text(of: headInfo.match.first!)
@@ -151,7 +151,7 @@ final class Request {
     return name
   }
 
-  /// The stream that the first path parameter names.
+  /// Returns the stream named by the first path parameter.
   func stream() throws(Problem) -> Stream {
     let name = try name()
     guard let stream = engine.stream(named: name) else {
@@ -160,7 +160,7 @@ final class Request {
     return stream
   }
 
-  /// The shard of `stream` that the second path parameter numbers.
+  /// Returns the shard of `stream` whose index is the second path parameter.
   func shard(of stream: Stream) throws(Problem) -> Shard {
     let raw = text(of: headInfo.match.second!)
     guard let index = Int(decimal: raw), stream.shards.indices.contains(index) else {
@@ -174,7 +174,7 @@ final class Request {
     return stream.shards[index]
   }
 
-  /// The second path parameter as it came, not decoded.
+  /// The second path parameter, without percent-decoding.
   var rawSecondParameter: String { text(of: headInfo.match.second!) }
 
   private func text(of range: Range<Int>) -> String {
@@ -183,7 +183,7 @@ final class Request {
     return String(head.path[start..<bytes.index(start, offsetBy: range.count)])
   }
 
-  /// The journal of what `route` is about; nil if there is no such thing, or no owner in question.
+  /// Returns the journal of the route's subscription or connector, or nil if there is none.
   func journal(of route: Route) -> Shard? {
     guard route.resource.hasOwner, let name = try? name() else { return nil }
     return switch route.resource {
@@ -195,16 +195,16 @@ final class Request {
 
   // MARK: Query
 
-  /// The query's parameters.
-  /// - Throws: `unknown_field` for a name not in `known`, `bad_parameter` for one that comes twice or is not UTF-8.
+  /// Parses the query string.
+  /// - Throws: `unknown_field` for a name not in `known`, or `bad_parameter` for a repeated or malformed parameter.
   func query(_ known: [String]) throws(Problem) -> Query {
     guard let raw = head.query, !raw.isEmpty else { return Query() }
     return try Query(raw, known: known)
   }
 
-  // MARK: Answers
+  // MARK: Responses
 
-  /// Answers whole and counts it; an administrative call once it is written down, or cannot be for now.
+  /// Sends a complete response. An audited request first waits for its audit entry to be written or to time out.
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) {
     guard let audited, !audited.isOver else { return _ = trySend(status, headers, body) }
     let confined = confined
@@ -213,26 +213,26 @@ final class Request {
     }
   }
 
-  /// Answers whole and counts it.
-  /// - Returns: false if the client does not get it: what was taken for it alone is to be put back.
+  /// Sends a complete response immediately and releases the reserved quota.
+  /// - Returns: False if the client will not receive it. The caller must then release anything leased for the response.
   func trySend(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
     count(status)
     quotaHold = nil
     return exchange.respond(status, finalHeaders(headers), body)
   }
 
-  /// Answers with JSON that `write` writes.
+  /// Sends the JSON that `write` produces.
   func respondJSON(
     _ status: Int = 200, headers: [(name: String, value: String)] = [], bytesHint: Int = 256,
     _ write: (inout ByteBuffer) -> Void
   ) {
     var buffer = loop.allocator.buffer(capacity: bytesHint)
     write(&buffer)
-    // So that a prompt does not stick to it.
+    // The newline keeps a shell prompt off the last line of output.
     buffer.writeStaticString("\n")
     var all = Self.json
     all.fields.append(contentsOf: headers)
-    // What is said of now is old a moment later.
+    // Resource state can change at any time, so caches must revalidate it.
     if !headers.contains(where: { $0.name == "cache-control" }) {
       all.fields.append(("cache-control", "no-cache"))
     }
@@ -241,7 +241,7 @@ final class Request {
 
   static let json = Headers([("content-type", "application/json")])
 
-  /// Begins a streamed answer and counts it.
+  /// Starts a streamed response.
   func start(_ status: Int, _ headers: Headers) {
     audited?.end(access, status)
     count(status)
@@ -250,7 +250,7 @@ final class Request {
     exchange.start(status, finalHeaders(headers))
   }
 
-  /// Its answer may be long in coming, or never end: it does as soon as its sender may not have it any more.
+  /// Registers a long-running response, so that it ends when the client loses authorization.
   @discardableResult
   func staysOpen() -> OpenAnswer? {
     if let openResponse { return openResponse }
@@ -262,13 +262,13 @@ final class Request {
     return response
   }
 
-  /// HEAD of an answer that would be streamed: its length is not known, so none is said (RFC 9110 §8.6).
+  /// Responds to HEAD for a streamed response. The length is unknown, so Content-Length is omitted (RFC 9110 §8.6).
   func respondHead(_ status: Int, _ headers: Headers) {
     start(status, headers)
     exchange.finish()
   }
 
-  /// Answers with a problem document.
+  /// Sends a problem document. In a cluster, a "not found" problem may first cause a catalog refresh and a retry.
   func fail(_ problem: Problem) {
     if problem.applied == .no, let kind = problem.code.missing, mayRetryAfterRefresh, let route {
       mayRetryAfterRefresh = false
@@ -294,12 +294,12 @@ final class Request {
     loop.metrics.count(route: headInfo.routeIndex, status: status)
   }
 
-  /// Counts an append that is durable.
+  /// Records the latency of a committed append.
   func countAppend() {
     loop.metrics.countAppend(elapsed: loop.gateway.clock.monotonic - arrivalTime)
   }
 
-  /// OPTIONS: what the path takes, and a browser's preflight.
+  /// Responds to OPTIONS with the allowed methods and any CORS preflight headers.
   func respondToOptions(allow: String) {
     var headers = Headers([("allow", allow)])
     loop.gateway.browserRules.addPreflightHeaders(head, allow: allow, into: &headers)
@@ -308,7 +308,7 @@ final class Request {
 }
 
 extension Int {
-  /// A number of digits alone, without sign or leading zeros; nil for anything else or above `Int.max`.
+  /// Parses decimal digits without a sign or leading zeros. Returns nil for other text and on overflow.
   init?(decimal text: String) {
     guard let value = UInt64(decimal: text), let narrow = Int(exactly: value) else { return nil }
     self = narrow
@@ -316,7 +316,7 @@ extension Int {
 }
 
 extension UInt64 {
-  /// A number of digits alone, without sign or leading zeros.
+  /// Parses decimal digits without a sign or leading zeros. Returns nil for other text and on overflow.
   init?(decimal text: some StringProtocol) {
     let digits = text.utf8
     guard !digits.isEmpty, digits.allSatisfy({ $0 &- 48 < 10 }),

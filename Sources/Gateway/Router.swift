@@ -1,48 +1,49 @@
-// From a method and a raw path to a route: segments in a tree, and an action after a colon.
+// Matches a method and a raw path to a route.
 import Engine
 import Glibc
 import Wire
 
-/// One operation: `openapi.yaml` has the same, by method, template and id.
+/// One API operation. `openapi.yaml` must list it with the same method, template and operation ID.
 final class Route: Sendable {
   typealias Handler = @Sendable (Request) throws(Problem) -> Void
   typealias Predicate = @Sendable (Request) throws(Problem) -> Bool
   let method: String
-  /// `/v1/streams/{stream}:trim`: a segment is literal or one parameter, the last may end in a verb.
+  /// A path such as `/v1/streams/{stream}:trim`. Each segment is a literal or one parameter, and the last may end in a
+  /// verb.
   let template: String
   let operation: String
   let traits: Traits
   let handler: Handler
-  /// Asked before another node answers: whether that goes on, or waits. nil: it never does.
+  /// Tells a forwarding node whether the response may be long-running. If nil, it never is.
   let staysOpen: Predicate?
-  /// One of these rights is needed, on what the path names if they are about names. nil: it is open to everybody;
-  /// empty: it is closed to everybody.
+  /// The client needs at least one of these permissions on `resource`. If nil, the route is public. If empty, it is
+  /// denied to all clients.
   let needs: Rights?
   /// The resource that `needs` is checked against.
   let resource: Resource
-  /// It changes something else than records and deliveries, or gives out what lets somebody in: each call is an entry
-  /// of the trail. All are that take a token and neither read, append nor consume; and backups.
+  /// Whether requests are recorded in the audit trail. This covers routes marked `isAudited`, and all authenticated
+  /// writes except appending and consuming.
   let isAdministrative: Bool
 
   struct Traits: OptionSet {
     let rawValue: Int
-    /// It goes by what the catalog says, which any node may have changed a moment ago: that is asked first.
+    /// In a cluster, the catalog is refreshed before the handler runs, because another node may just have changed it.
     static let refreshesCatalog = Traits(rawValue: 1)
-    /// Reads and messages refuse by themselves, live ones with an event; what was worked off may still be settled; and
-    /// whether the process lives is asked to the end.
+    /// The handler still runs during shutdown. Reads then report the shutdown themselves, as an event if they are live,
+    /// while acknowledgements and liveness probes keep working.
     static let servesWhileStopping = Traits(rawValue: 2)
-    /// Its answers may be so large that those which nobody takes have a budget.
+    /// Responses can be large, so they count towards the memory limit for unread responses.
     static let isBulk = Traits(rawValue: 4)
-    /// It only reads, and gives away what lets somebody in: an entry of the trail.
+    /// The route is audited although it only reads, because it exposes credentials.
     static let isAudited = Traits(rawValue: 8)
-    /// The handler may take the body while it arrives.
+    /// The handler can consume the body while it is still arriving.
     static let acceptsOpenBody = Traits(rawValue: 16)
     /// The request makes its subscription or connector read or write streams, so the token also needs the scopes for
     /// those streams. `Request.subscription()` and `Request.connector()` check them.
     static let usesStreams = Traits(rawValue: 32)
   }
 
-  /// For servers that show their metrics to everybody.
+  /// The route as used by a server whose `/metrics` requires no authentication.
   var withOpenMetrics: Route {
     operation == "metrics" ? Route(method, template, operation, handler, traits, needs: nil) : self
   }
@@ -93,23 +94,23 @@ final class Route: Sendable {
   }
 }
 
-/// What a path stands for.
+/// The result of matching a request against the routes.
 struct RouteMatch {
   enum Outcome: Equatable {
     case route(Int)
-    /// OPTIONS on a known path: its methods.
+    /// The request is OPTIONS on a known path.
     case preflight(allow: String)
-    /// Another method than the path takes: its methods.
+    /// The path is known, but does not support the method.
     case method(allow: String)
     case none
   }
   var outcome: Outcome
-  /// Parameters in the template's order: ranges of the path's bytes, not yet decoded. No template has more than two.
+  /// The byte ranges of the undecoded path parameters, in order. No template has more than two.
   var first: Range<Int>?
   var second: Range<Int>?
 }
 
-/// The routes as a tree of segments. Matching allocates nothing.
+/// Stores the routes in a trie of path segments. Matching does not allocate.
 struct Router: Sendable {
   let routes: [Route]
   private var nodes: [Node] = [Node()]
@@ -117,10 +118,10 @@ struct Router: Sendable {
   private struct Node: Sendable {
     var literals: [(text: [UInt8], node: Int)] = []
     var parameter: Int?
-    /// Actions after a colon, on a parameter's node.
+    /// The actions, such as `:trim`, that can follow a parameter.
     var verbs: [(text: [UInt8], node: Int)] = []
     var methods: [(name: String, route: Int)] = []
-    /// For `Allow`: "GET, HEAD, PUT, OPTIONS".
+    /// The value of the `Allow` header, such as "GET, HEAD, PUT, OPTIONS".
     var allow = ""
   }
 
@@ -139,7 +140,7 @@ struct Router: Sendable {
 
   private mutating func add(_ route: Route, _ index: Int) {
     var node = 0
-    // "/" itself is one empty segment.
+    // The path "/" consists of one empty segment.
     let segments = route.template.split(separator: "/", omittingEmptySubsequences: false)
     for segment in segments.dropFirst() {
       guard segment.first == "{" else {
@@ -180,7 +181,7 @@ struct Router: Sendable {
   private func match(_ method: String, _ path: UnsafeBufferPointer<UInt8>) -> RouteMatch {
     var match = RouteMatch(outcome: .none)
     guard path.first == UInt8(ascii: "/") else {
-      // `OPTIONS *` asks about the server as a whole (RFC 9110 §9.3.7).
+      // `OPTIONS *` refers to the server itself (RFC 9110 §9.3.7).
       if method == "OPTIONS", path.count == 1, path[0] == UInt8(ascii: "*") {
         match.outcome = .preflight(allow: "GET, HEAD, OPTIONS")
       }
@@ -225,8 +226,8 @@ struct Router: Sendable {
     }?.node
   }
 
-  /// The route that was matched; nil for OPTIONS, which every path answers alike.
-  /// - Throws: `not_found`, `method_not_allowed`.
+  /// Returns the matched route, or nil for OPTIONS, which needs no handler.
+  /// - Throws: `not_found` or `method_not_allowed`.
   func route(of match: RouteMatch, _ head: RequestHead) throws(Problem) -> Route? {
     switch match.outcome {
     case .route(let index): return routes[index]
@@ -250,7 +251,7 @@ struct Router: Sendable {
     }
   }
 
-  /// The route that a mistyped path may stand for, with the path's own names in it.
+  /// Suggests a valid path for a mistyped one, keeping the resource names that the client used.
   private func nearest(to path: String) -> String? {
     guard path.utf8.count <= Spelling.nameBytesMax else { return nil }
     var given = path.split(separator: "/").map(String.init)
@@ -258,7 +259,7 @@ struct Router: Sendable {
     if let index = given.prefix(2).firstIndex(of: "topics") { given[index] = "streams" }
     guard let first = given.first, first != "v1" || given.count > 1 else { return nil }
     if given.count == 1, Self.healthPaths.contains(first) { return "/livez" }
-    // /streams/orders, without the version.
+    // The client omitted the version, as in /streams/orders.
     if routes.contains(where: { $0.template.hasPrefix("/v1/\(first)") }) {
       given.insert("v1", at: 0)
     }
@@ -276,10 +277,10 @@ struct Router: Sendable {
     return Spelling.nearest(to: target, among: paths.filter { $0 != path }.sorted())
   }
 
-  /// How other servers call what tells whether they live.
+  /// Paths that other servers use for their liveness probe.
   private static let healthPaths = ["healthz", "health", "healthcheck", "ping"]
 
-  /// The action that /v1/subscriptions/audit/pull is, once a colon stands before its last word.
+  /// Corrects an action that was written with a slash, such as /v1/subscriptions/audit/pull, to the form with a colon.
   private func action(_ given: [String]) -> String? {
     guard given.count > 3 else { return nil }
     let path = given.dropLast().map { "/\($0)" }.joined() + ":\(given[given.count - 1])"
@@ -296,7 +297,7 @@ struct Router: Sendable {
     let target = method == "HEAD" ? "GET" : method
     if let known = node.methods.first(where: { $0.name == target }) { return .route(known.route) }
     if method == "OPTIONS" { return .preflight(allow: node.allow) }
-    // POST /v1/streams/orders:nope is an action that does not exist, not a wrong method on a stream.
+    // POST /v1/streams/orders:nope is an unknown action (404), not an unsupported method on a stream (405).
     return hasUnknownVerb && method == "POST" ? .none : .method(allow: node.allow)
   }
 }

@@ -1,4 +1,4 @@
-// The table of routes: every operation of the contract, once.
+// The route table, with one entry for each operation in `openapi.yaml`.
 
 enum Routes {
   static let all: [Route] =
@@ -87,7 +87,7 @@ enum Routes {
       WebhookHandlers.resend, .usesStreams, on: .subscription, needs: .manageSubscriptions),
   ]
 
-  /// Using subscriptions, and looking at them in use.
+  /// Routes that consume from a subscription, or inspect and control its delivery.
   static let consumption: [Route] = [
     Route(
       "POST", "/v1/subscriptions/{subscription}:pull", "pull", PullHandlers.pull, .isBulk,

@@ -1,22 +1,22 @@
-// A few documents made anew for each GET: what a process without streams shows of itself.
+// Serves a few generated pages, for a process that has no streams.
 import NIOCore
 
-/// Lives on the event loop whose exchanges it answers.
+/// Must be used only on the event loop whose requests it handles.
 public final class StatusPages {
   public typealias Write = (inout ByteBuffer) -> Void
 
   private let rules: BrowserRules
   private var pages: [(path: String, contentType: String, write: Write)] = []
 
-  /// - Parameter loopbackHostsOnly: Whether the server may be called by names of loopback alone, as behind an
-  ///   address that only this machine reaches: no web page gets in by a name of its own (DNS rebinding).
+  /// - Parameter loopbackHostsOnly: Accepts only loopback names as Host, which protects a server that listens on
+  ///   loopback from DNS rebinding.
   public init(loopbackHostsOnly: Bool) {
     var configuration = GatewayConfiguration()
     configuration.loopbackHostsOnly = loopbackHostsOnly
     rules = BrowserRules(configuration)
   }
 
-  /// Answers GET and HEAD of `path` with what `write` writes.
+  /// Serves GET and HEAD for `path` with the output of `write`.
   public func add(_ path: String, contentType: String, write: @escaping Write) {
     precondition(!pages.contains { $0.path == path }, "two pages at \(path)")
     pages.append((path, contentType, write))

@@ -1,4 +1,4 @@
-// Exactly once over the handlers: producers, idempotency keys, expected tails; then limits, gzip and CloudEvents.
+// Tests deduplication, conditional appends, limits, gzip and CloudEvents through the append handlers.
 import Engine
 import NIOCore
 import Testing
@@ -175,7 +175,7 @@ struct AppendLimitTests {
           == "413 batch_records_max 3")
       let headers = ["a", "b", "c"].map { ("record-header-\($0)", "1") }
       #expect(try await rejection(json, "1", headers) == "413 record_headers_max 2")
-      // Refused at the first header too many: what comes behind it, one that is there already, is not looked at.
+      // Parsing stops at the first header over the limit, so the duplicate header after it is not reported.
       let many = #"{"records":[{"value":1,"headers":{"a":"1","b":"1","c":"1","a":"1"}}]}"#
       #expect(
         try await rejection("application/vnd.millrace.records+json", many)

@@ -1,4 +1,4 @@
-// Appends by their short ways, held against the general one: the same frames, or the same problem.
+// Checks that the fast paths of an append produce the same frames and errors as the general path.
 import NIOCore
 import Samples
 import Testing
@@ -14,7 +14,7 @@ import Wire
     ScriptedLog(ManualExecutor()).makeStream(shards: shards)
   }
 
-  /// What comes of a body: a frame for each shard that gets one, or a problem.
+  /// The result of parsing a body: one frame for each affected shard, or an error.
   private enum Outcome: Equatable {
     case frames([Int: ByteBuffer])
     case rejected(String)
@@ -28,7 +28,7 @@ import Wire
       }
     }
 
-    /// Each is one that a log may hold.
+    /// Also checks that each frame is valid for storage.
     func check() throws {
       guard case .frames(let frames) = self else { return }
       for frame in frames.values { _ = try Frame(checking: frame) }
@@ -37,7 +37,7 @@ import Wire
     var isRefused: Bool { if case .rejected = self { true } else { false } }
   }
 
-  /// The general way, from a request's type and body.
+  /// Parses a body with the general path.
   private func read(
     _ body: String, _ type: String, keyPointer: String? = nil, isSplit: Bool = false,
     extras: FrameExtras = .none, limits: RequestLimits = RequestLimits(), to stream: Stream
@@ -57,7 +57,7 @@ import Wire
     }
   }
 
-  /// Whitespace as people write it, with line breaks between tokens where they are allowed.
+  /// Generates realistic whitespace, with line breaks between tokens where they are allowed.
   private func spread(_ json: String, _ random: inout Random) -> String {
     let spaces = ["", "", " ", "\n", "\r\n", "\t"]
     return random.element(of: spaces) + json + random.element(of: spaces)
@@ -102,12 +102,12 @@ import Wire
       let count = random.oneIn(8) ? 1 + random.below(100) : 1 + random.below(4)
       let values = (0..<count).map { _ in random.value() }
       let ndjson = "application/x-ndjson"
-      // As the frame wants them; the last LF may be missing.
+      // This body already has the layout of a frame. The last line feed is optional.
       let body = values.joined(separator: "\n") + random.element(of: ["\n", ""])
       let verbatim = read(body, ndjson, to: stream)
       try verbatim.check()
       #expect(!verbatim.isRefused)
-      // A blank line, and nothing lies as it should.
+      // A blank line forces the path that copies each line separately.
       #expect(read("\n" + body, ndjson, to: stream) == verbatim, "\(body)")
       let loose = values.map { " \($0)" + random.element(of: ["\n", "\r\n", "\t\n", "\n\n"]) }
       #expect(read(loose.joined(), ndjson, to: stream) == verbatim, "\(body)")
@@ -180,7 +180,7 @@ import Wire
     var fields: [(name: String, value: String)] = []
     for (name, _) in known {
       if random.oneIn(2) { fields.append((name, "\(random.below(1000))")) }
-      // As long, and another.
+      // A different name with the same length.
       if random.oneIn(2) { fields.append(("x" + name.dropFirst(), "other")) }
     }
     fields.shuffle(using: &random)
@@ -190,7 +190,7 @@ import Wire
     }
   }
 
-  // MARK: The answer
+  // MARK: The response
 
   @Test(arguments: seeds()) func `the answer written by hand is as a tree is written`(
     seed: UInt64

@@ -1,4 +1,4 @@
-// Appends over their handlers, a real engine behind them: content types, keys, stamps, limits.
+// Tests appends against a real engine: content types, keys and partitioning.
 import Engine
 import NIOCore
 import Testing

@@ -1,4 +1,4 @@
-// What web pages may do: hosts, origins, forms, preflights.
+// Tests the Host, Origin and form checks, and the CORS headers.
 import NIOCore
 import Testing
 
@@ -75,7 +75,7 @@ struct BrowserRulesTests {
     #expect(dressed["access-control-allow-origin"] == "https://app.example")
     #expect(dressed["vary"] == "Origin")
     #expect(dressed["access-control-expose-headers"]?.contains("Millrace-Cursor") == true)
-    // Caches must know that the answer depends on it even when there was none.
+    // Caches must know that the response depends on Origin, even if the request had none.
     #expect(rules.withCORS(Headers(), for: head())["vary"] == "Origin")
     #expect(rules.withCORS(Headers(), for: head())["access-control-allow-origin"] == nil)
   }
@@ -103,7 +103,7 @@ struct BrowserRulesTests {
       ]), allow: "GET, HEAD, POST, OPTIONS", into: &headers)
     #expect(headers["access-control-allow-methods"] == "GET, HEAD, POST, OPTIONS")
     let taken = headers["access-control-allow-headers"] ?? ""
-    // What the server has no use for does no harm.
+    // Unknown headers are harmless, so they are allowed.
     for name in ["Last-Event-ID", "Content-Type", "record-header-trace", "ce-id", "x-odd"] {
       #expect(taken.contains(name), "\(name)")
     }

@@ -1,4 +1,4 @@
-// The cluster's routes: of a server alone, and of one of three nodes, whose gossip a test stands in for.
+// Tests the cluster routes on a single server and on a simulated cluster of three nodes.
 import Engine
 import NIOCore
 import Synchronization
@@ -7,7 +7,7 @@ import Wire
 
 @testable import Gateway
 
-/// Three nodes as a test wants them.
+/// A scripted cluster of three nodes.
 private final class TestCluster: ClusterSource {
   let report: ClusterReport
   let events: ClusterEvents?
@@ -169,7 +169,7 @@ private final class TestCluster: ClusterSource {
       async let response = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "1000-1")])
       async let all = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "999-1")])
       async let new = gateway.send("GET", "/v1/cluster/events")
-      // All three are reading once one more has reached them.
+      // All three readers are connected once each has received another event.
       while cluster.events?.followerCount != 3 { await Task.yield() }
       cluster.events?.add("left", NodeID("n2"), at: Timestamp(milliseconds: 0))
       await gateway.gateway.drain()

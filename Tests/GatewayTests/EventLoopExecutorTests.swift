@@ -1,4 +1,4 @@
-// An event loop looks at its sockets, whatever else it has to do.
+// Tests that a busy event loop still polls its sockets.
 import Engine
 import Gateway
 import NIOCore
@@ -7,7 +7,7 @@ import Synchronization
 import Testing
 
 struct EventLoopExecutorTests {
-  /// Begins the next job within each, until somebody has connected.
+  /// Schedules each job from the previous one, until a client has connected.
   private final class Chain: Sendable {
     private let executor: EventLoopExecutor
     let hasCome = Atomic<Bool>(false)

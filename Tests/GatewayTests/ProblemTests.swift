@@ -1,4 +1,4 @@
-// The table of problems, its documents, and what the errors of other rooms become.
+// Tests the table of error codes, problem documents and the conversion of lower-level errors.
 import Engine
 import NIOCore
 import Testing

@@ -1,4 +1,4 @@
-// Parts of requests that are taken as they lie, held against the same parts with escapes to undo.
+// Checks that the fast paths for unescaped request text match the paths that decode escapes.
 import NIOCore
 import Samples
 import Testing
@@ -7,7 +7,7 @@ import Wire
 @testable import Gateway
 
 @Suite struct RequestFastPathTests {
-  /// The text as it is, or with some or all of its bytes percent-encoded.
+  /// Returns the text with none, some or all of its bytes percent-encoded.
   private func encoded(_ text: String, _ random: inout Random) -> String {
     let share = random.element(of: [0, 1, 4])
     if share == 0 { return text }

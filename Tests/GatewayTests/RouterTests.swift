@@ -1,4 +1,4 @@
-// Paths and queries: which route a path means, its parameters, and what is refused.
+// Tests route matching, resource names and query parsing.
 import Engine
 import Testing
 import Wire
@@ -36,7 +36,7 @@ struct RouterTests {
     ("POST", "/v1/things/a:b:act", "act"),
     ("POST", "/v1/things/a/parts/0:act", "actOnPart"),
     ("GET", "/v1/things/a/parts/0/more", "more"),
-    // A colon without a known action is part of the name, which the name rule refuses.
+    // A colon without a known action is part of the name, which name validation then rejects.
     ("PUT", "/v1/things/a:b", "put"),
     ("GET", "/v1/things/a:b/parts/0/more", "more"),
   ])

@@ -1,4 +1,4 @@
-// Streams over their handlers, a real engine behind them: documents, conditions, pages, trims, strictness.
+// Tests the stream routes against a real engine: documents, preconditions, pagination, trims and validation.
 import Engine
 import NIOCore
 import Testing

@@ -1,4 +1,4 @@
-// Subscriptions over their handlers, a real engine behind them: documents, conditions, secrets, and what streams owe.
+// Tests the subscription routes against a real engine: documents, preconditions, secrets and stream deletion.
 import Engine
 import NIOCore
 import Testing
@@ -40,7 +40,7 @@ struct SubscriptionHandlerTests {
       }
       let shown = try await gateway.send("GET", path)
       #expect(shown.status == 200)
-      // And what it is at work, behind all else.
+      // The status follows all other members.
       #expect(shown.text.hasPrefix(made.text.dropLast() + ",\"status\":{"))
       #expect(shown.json["status"]?["in_flight"]?.asInteger == 0)
       #expect(try await gateway.send("HEAD", path).status == 200)
@@ -260,7 +260,7 @@ struct SubscriptionHandlerTests {
           #expect(response.code == "stream_replaced")
         }
       }
-      // Those of the old stream do not hold the new one.
+      // Subscriptions to the old stream do not prevent deleting the new one.
       #expect(try await gateway.send("DELETE", "/v1/streams/orders").status == 204)
       for number in 10..<22 {
         #expect(

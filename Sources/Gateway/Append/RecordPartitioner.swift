@@ -1,9 +1,9 @@
-// Sorts the records of one request into one frame for each shard they belong to.
+// Partitions the records of one append into one frame per shard.
 import Engine
 import NIOCore
 import Wire
 
-/// What a record has beside its value, gathered in one buffer that the next record uses again.
+/// A record's key, content type and headers, stored in one buffer that can be reused for the next record.
 struct RecordParts {
   private var bytes: [UInt8] = []
   private var key: Range<Int>?
@@ -14,7 +14,7 @@ struct RecordParts {
 
   init(_ limits: RequestLimits) { self.limits = limits }
 
-  /// Bytes that count towards the record's limit.
+  /// The bytes that count towards the record size limit.
   var byteCount: Int { bytes.count }
   var isEmpty: Bool { key == nil && contentType == nil && headers.isEmpty }
 
@@ -29,9 +29,9 @@ struct RecordParts {
   mutating func setContentType(_ text: some Sequence<UInt8>) { contentType = add(text) }
 
   /// - Parameters:
-  ///   - record: its place in the request.
-  ///   - repeated: what is thrown if a header of this name is there already.
-  /// - Throws: also `record_too_large` at the first header too many: what a request brings is not read for nothing.
+  ///   - record: The record's index in the request.
+  ///   - repeated: The error to throw if the record already has a header with this name.
+  /// - Throws: `record_too_large` at the first header over the limit, so that no more of the request is parsed.
   mutating func addHeader(
     _ name: some Sequence<UInt8>, _ value: some Sequence<UInt8>, record: Int = 0,
     repeated: @autoclosure () -> Problem
@@ -48,7 +48,7 @@ struct RecordParts {
     headers.append((name, add(value)))
   }
 
-  /// Key and headers from `Record-Key` and `Record-Header-NAME`.
+  /// Sets the key and headers from `Record-Key` and `Record-Header-NAME`.
   mutating func set(_ request: AppendHeaders) throws(Problem) {
     if let key = request.key { setKey(key.utf8) }
     for (name, value) in request.recordHeaders {
@@ -65,9 +65,9 @@ struct RecordParts {
     return start..<bytes.count
   }
 
-  /// Lends the parts as a frame's builder takes them.
+  /// Calls `body` with the parts in the form that `FrameBuilder` accepts. The pointers must not escape.
   func withAttributes<Result>(_ body: (RecordAttributes) -> Result) -> Result {
-    // A pointer even without bytes: an empty key is a key.
+    // An empty key still needs a valid pointer, because it is different from no key.
     bytes.isEmpty
       ? [0].withUnsafeBytes { body(attributes(UnsafeRawBufferPointer(rebasing: $0[..<0]))) }
       : bytes.withUnsafeBytes { body(attributes($0)) }
@@ -85,21 +85,21 @@ struct RecordParts {
   }
 }
 
-/// Takes records in the request's order; those of one shard keep it.
+/// Preserves the order of the records within each shard.
 struct RecordPartitioner {
   private let stream: Stream
-  /// Where records without a key go; on a shard's own URL all of them.
+  /// The shard for records without a key, or for all records if `isFixed` is set.
   private let defaultShard: Shard
   private let isFixed: Bool
   private let extras: FrameExtras
   private let limits: RequestLimits
   private let bytesHint: Int
   private var defaultBuilder: FrameBuilder
-  /// By shard index; empty until a key leads elsewhere.
+  /// The builders of the other shards, by shard index. Empty until a key maps to one of them.
   private var others: [FrameBuilder?] = []
   private(set) var count = 0
 
-  /// - Parameter isFixed: keys do not choose the shard.
+  /// - Parameter isFixed: Sends all records to `defaultShard`, regardless of their keys.
   init(
     _ stream: Stream, defaultShard: Shard, isFixed: Bool, extras: FrameExtras,
     limits: RequestLimits,
@@ -114,19 +114,18 @@ struct RecordPartitioner {
     defaultBuilder = FrameBuilder(extras: extras, valuesBytesHint: bytesHint)
   }
 
-  /// Adds a JSON value (in one line) that has nothing beside it.
+  /// Adds a single-line JSON value without a key or headers.
   mutating func addPlain(_ value: UnsafeRawBufferPointer) throws(Problem) {
     try check(bytes: value.count)
     defaultBuilder.appendPlain(value)
   }
 
-  /// Adds values that lie as a frame wants them; their limits were checked.
+  /// Adds values that already have the layout of a frame. The caller must have checked the limits.
   mutating func addPlainRegion(_ region: UnsafeRawBufferPointer, lengths: [UInt32]) {
     count += lengths.count
     defaultBuilder.appendPlainRegion(region, lengths: lengths)
   }
 
-  /// Adds a value with its parts.
   mutating func add(
     _ value: UnsafeRawBufferPointer, _ parts: borrowing RecordParts
   ) throws(Problem) {
@@ -134,7 +133,6 @@ struct RecordPartitioner {
     parts.withAttributes { route(value, $0) }
   }
 
-  /// Adds a JSON value with a key and nothing else.
   mutating func add(
     _ value: UnsafeRawBufferPointer, key: UnsafeRawBufferPointer
   ) throws(Problem) {
@@ -166,8 +164,8 @@ struct RecordPartitioner {
     count += 1
   }
 
-  /// The frames and where they go, by shard.
-  /// - Parameter sequence: replaces the producer stamp's.
+  /// Returns the frames in shard order.
+  /// - Parameter sequence: Overrides the producer's sequence number.
   mutating func finish(sequence: UInt64? = nil) -> [(shard: Shard, draft: FrameDraft)] {
     if others.isEmpty { return [(defaultShard, defaultBuilder.finish(sequence: sequence))] }
     var drafts: [(shard: Shard, draft: FrameDraft)] = []
@@ -184,7 +182,7 @@ struct RecordPartitioner {
     return drafts
   }
 
-  /// Of a producer's request that goes to several shards.
+  /// The list of shards that a producer's request spans, or nil if it affects only one.
   private var shardListAnnex: ByteBuffer? {
     guard extras.producer != nil else { return nil }
     let shards = stream.shards.indices.filter {

@@ -1,20 +1,20 @@
-// What happened among the nodes lately: a short list that readers follow, each event encoded once.
+// Keeps recent cluster membership events and streams them to clients.
 import Engine
 import NIOCore
 import Synchronization
 import Wire
 
 public struct ClusterEvent: Sendable, Equatable {
-  /// From 1 on, without a hole.
+  /// The sequence number, which starts at 1 and has no gaps.
   public let number: UInt64
   public let name: String
-  /// A JSON object.
+  /// The text of a JSON object.
   public let data: String
 }
 
-/// Any thread may write and read it.
+/// A bounded, thread-safe list of recent events. Each event is encoded once.
 public final class ClusterEvents: Sendable {
-  /// Days of a quiet cluster; the worst minutes of a large one.
+  /// Enough for days of a quiet cluster, or the busiest minutes of a large one.
   static let countMax = 1000
 
   private struct State {
@@ -24,13 +24,14 @@ public final class ClusterEvents: Sendable {
     var lastFollowerID = 0
   }
 
-  /// Tells numbers of this life from those of another.
+  /// Distinguishes the event numbers of this process from those of other nodes and earlier runs.
   let generation: UInt64
   private let state = Mutex(State())
 
   public init(startedAt: Timestamp) { generation = UInt64(max(0, startedAt.milliseconds)) }
 
-  /// Adds an event about `node`, or about all; `facts` follow its time and node.
+  /// Adds an event about `node`, or about the whole cluster if it is nil. `facts` are additional members of the event's
+  /// data.
   public func add(_ name: String, _ node: NodeID?, _ facts: JSONObject = [:], at time: Timestamp) {
     var data: JSONObject = ["at": .string(RFC3339.text(time))]
     if let node { data["node"] = .string(node.text) }
@@ -45,10 +46,10 @@ public final class ClusterEvents: Sendable {
     for follower in followers { follower.notify() }
   }
 
-  /// Those that are kept.
+  /// All retained events.
   public var all: [ClusterEvent] { state.withLock { $0.events } }
 
-  /// Those that are kept of the ones after `number`, `countMax` at most.
+  /// Returns up to `countMax` retained events that follow `number`.
   func after(_ number: UInt64, countMax: Int) -> [ClusterEvent] {
     state.withLock { state in
       let known = state.events.first?.number ?? 1
@@ -57,10 +58,10 @@ public final class ClusterEvents: Sendable {
     }
   }
 
-  /// Of the last event; 0 before the first.
+  /// The number of the last event, or 0 if there is none.
   var last: UInt64 { state.withLock { $0.last } }
 
-  /// Calls `woken` after each new event, on the thread that adds it, until `unfollow` of what this returns.
+  /// Calls `notify` after each new event, on the thread that adds it. Returns an ID for `unfollow`.
   func follow(_ notify: @escaping @Sendable () -> Void) -> Int {
     state.withLock { state in
       state.lastFollowerID += 1
@@ -69,17 +70,13 @@ public final class ClusterEvents: Sendable {
     }
   }
 
-  /// How many are woken; tests wait for it.
+  /// Tests wait for this count to change.
   var followerCount: Int { state.withLock { $0.followers.count } }
 
   func unfollow(_ id: Int) { state.withLock { $0.followers.removeAll { $0.id == id } } }
 }
 
-// MARK: - Cluster event reader
-//
-// One reader of what happens in the cluster, over server-sent events.
-
-/// Writes what its client has not seen yet, as fast as that takes it: what is new, or kept of what it missed.
+/// Sends cluster events to one client as server-sent events, starting with any retained events that it missed.
 final class ClusterEventReader: LiveReader {
   var listSlot = 0
   private static let sliceCount = 100
@@ -93,8 +90,8 @@ final class ClusterEventReader: LiveReader {
   private var lastWriteTick: Int
   private var following: Int?
 
-  /// - Parameter last: the last event that the client saw, by its id; without one it gets what comes from now on. An id
-  ///   of another node, or of this one before it started anew, brings all that are kept.
+  /// - Parameter last: The ID of the last event that the client received. Without one, the client gets only new events.
+  ///   An ID from another node or an earlier run gets all retained events.
   init(_ request: Request, _ events: ClusterEvents, after last: String?) {
     self.request = request
     exchange = request.exchange

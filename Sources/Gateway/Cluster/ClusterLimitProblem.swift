@@ -7,7 +7,7 @@ extension Problem {
   func withClusterLimit(of engine: Engine) -> Problem {
     var problem = self
     if code == .diskFull, let limit = engine.storageLimit {
-      // Uploads and trims first say how far they got.
+      // Keep the progress report that uploads and trims put first.
       let progress = detail.firstRange(of: "No space is left").map { detail[..<$0.lowerBound] }
       problem.detail = "\(progress ?? "")NATS has no storage left for this request: \(limit)."
     } else if code == .batchTooLarge, detail.contains("bytes of storage"),

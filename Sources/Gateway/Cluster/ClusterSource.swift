@@ -1,25 +1,25 @@
-// The seam to whoever knows the nodes: what `/v1/cluster` shows, and the one thing that it changes.
+// The gateway's interface to cluster membership, and the reports that the cluster routes return.
 import Engine
 import Wire
 
-/// A node as this one knows it.
+/// One node, as seen by this node.
 public struct NodeReport: Sendable, Equatable {
   public enum Status: String, CaseIterable, Sendable { case alive, suspect, dead, leaving, left }
 
   public var id: NodeID
-  /// `leaving` while it gives away what it has.
+  /// The status is `leaving` while the node hands over its resources.
   public var status: Status
   public var isDraining: Bool
-  /// Else others serve what it had.
+  /// Whether the node can reach the cluster store. If not, other nodes serve its resources.
   public var reachesStore = true
-  /// One for each life, and one for each time that it had something new to say in it.
+  /// The generation changes when the node restarts. The incarnation increases when the node announces new state.
   public var generation: UInt64
   public var incarnation: UInt64
-  /// The URL of its HTTP; nil if it told none.
+  /// The node's HTTP URL, or nil if it advertises none.
   public var address: String?
   public var zone: String?
   public var version: String?
-  /// Since when it is alive, suspect, dead or gone, as far as this node knows.
+  /// When the node entered its current status, as far as this node knows.
   public var since: Timestamp
 
   public init(
@@ -38,12 +38,12 @@ public struct NodeReport: Sendable, Equatable {
   }
 }
 
-/// The cluster as one node sees it now.
+/// The current state of the cluster, as seen by one node.
 public struct ClusterReport: Sendable, Equatable {
   public enum Store: String, Sendable { case file, nats }
 
   public struct View: Sendable, Equatable {
-    /// 16 hexadecimal digits, the same at all nodes that see the same.
+    /// Sixteen hexadecimal digits, which are equal on all nodes that have the same view.
     public var id: String
     public var nodes: [NodeID]
     public init(id: String, nodes: [NodeID]) {
@@ -52,16 +52,16 @@ public struct ClusterReport: Sendable, Equatable {
     }
   }
 
-  /// The same at all nodes; nil on a machine alone.
+  /// The cluster's name, or nil on a single server.
   public var name: String?
   public var store: Store
-  /// The one that says all this.
+  /// The node that produced the report.
   public var node: NodeID
-  /// Who all are there, once that has settled; nil until it has for the first time.
+  /// The latest stable member list, or nil before the first one.
   public var view: View?
-  /// Views taken since the start.
+  /// The number of views adopted since startup.
   public var viewChanges: Int
-  /// By id, those that are gone for some days too.
+  /// The nodes sorted by ID, including those that left or failed in the last few days.
   public var nodes: [NodeReport]
 
   public init(
@@ -77,36 +77,36 @@ public struct ClusterReport: Sendable, Equatable {
 
   public subscript(id: NodeID) -> NodeReport? { nodes.first { $0.id == id } }
 
-  /// Whether somebody could take what `node` gives away.
+  /// Whether another live node could take over the resources of `node`.
   public func hasHeir(of node: NodeID) -> Bool {
     nodes.contains { $0.id != node && $0.status == .alive }
   }
 }
 
-/// Why a node does not drain.
+/// The reason why a node could not be drained or resumed.
 public enum DrainError: Error, Sendable, Equatable {
   case unknown
-  /// It is dead or has left.
+  /// The node is dead or has left.
   case notThere
-  /// Nobody is there to take what it has.
+  /// No other node can take over its resources.
   case noHeir
-  /// It does not answer; it may have heard it.
+  /// The node did not respond, but may have received the request.
   case unreachable(String)
 }
 
-/// From any thread.
+/// Provides cluster membership to the gateway. Implementations must be thread-safe.
 public protocol ClusterSource: AnyObject, Sendable {
   var report: ClusterReport { get }
-  /// nil where nothing will ever happen: on a server alone.
+  /// The membership events, or nil on a single server.
   var events: ClusterEvents? { get }
-  /// Has `node` give away all that it serves and take nothing new; or ends that. Replies on `executor` once the node
-  /// knows, which is before it has given anything away.
+  /// Makes `node` hand over its resources and accept no new ones, or reverses that. Replies on `executor` once the node
+  /// has received the request, which is before the handover.
   func setDraining(
     _ isDraining: Bool, of node: NodeID, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, DrainError>) -> Void)
 }
 
-/// A server that is in no cluster: one node, which owns everything.
+/// The `ClusterSource` of a single server, which owns all resources.
 final class SingleNode: ClusterSource {
   let report: ClusterReport
   var events: ClusterEvents? { nil }
@@ -133,13 +133,9 @@ final class SingleNode: ClusterSource {
   }
 }
 
-// MARK: - Shard homes
-//
-// How much each node serves: where the Engine says that each shard is at home, counted.
-
 public struct ShardHomes: Sendable, Equatable {
   public struct Counts: Sendable, Equatable {
-    /// Shards of streams.
+    /// The shards of streams, not counting journals.
     public var shards = 0
     public var subscriptions = 0
     public var connectors = 0
@@ -149,15 +145,15 @@ public struct ShardHomes: Sendable, Equatable {
 
   public private(set) var total = Counts()
   public private(set) var nodes: [NodeID: Counts] = [:]
-  /// At home nowhere at the moment.
+  /// The resources that currently have no owner.
   public private(set) var nowhere = Counts()
-  /// Why so, of one of them.
+  /// The reason why one of those resources has no owner.
   public private(set) var reason: String?
 
-  /// Of nothing.
+  /// Creates empty counts.
   public init() {}
 
-  /// Looks at everything that there is: some nanoseconds a shard.
+  /// Counts every resource in the catalog, which takes a few nanoseconds per shard.
   public init(_ engine: Engine, here: NodeID) {
     var own = Counts()
     Self.forEach(engine.streams) { stream in
@@ -183,7 +179,7 @@ public struct ShardHomes: Sendable, Equatable {
     }
   }
 
-  /// A slice at a time, so that the catalog is never held for long.
+  /// Iterates in batches, so that the catalog is never locked for long.
   private static func forEach<Entry>(
     _ entries: (_ prefix: String, _ after: String?, _ limit: Int) -> [Entry],
     _ body: (Entry) -> Void
@@ -204,7 +200,7 @@ extension Subscription: NamedEntry {}
 extension Connector: NamedEntry {}
 
 extension Engine.Home {
-  /// The node's name; nil for nowhere.
+  /// Returns the owner's name, which is `own` for this node, or nil if there is no owner.
   func name(_ own: String) -> String? {
     switch self {
     case .here: own

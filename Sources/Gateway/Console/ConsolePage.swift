@@ -1,16 +1,15 @@
-// The console's pages: whole in the binary, and under a policy that lets nothing but themselves run.
+// Serves the embedded console and API reference pages with a strict Content Security Policy.
 import CDocuments
 import NIOCore
 import Wire
 
 enum ConsolePage {
-  /// `GET /console/tail.html`, `GET /console`, and `GET /` for whoever opens the server's address: watches a stream
-  /// with a browser's EventSource. Its own query is for its script.
+  /// `GET /`, `GET /console` and `GET /console/tail.html`. The query string is left for the page's script.
   static func tail(_ request: Request) throws(Problem) {
     respond(request, millrace_tail_page, tailPolicy)
   }
 
-  /// `GET /docs`: openapi.yaml for people.
+  /// `GET /docs`: the API reference, which renders `openapi.yaml`.
   static func docs(_ request: Request) throws(Problem) {
     respond(request, millrace_docs_page, docsPolicy)
   }
@@ -25,7 +24,7 @@ enum ConsolePage {
       ]), ByteBuffer(bytes: page.bytes))
   }
 
-  /// A page's one script and one style by their digests; it talks to this server alone.
+  /// Allows only the page's own script and style, identified by their hashes, and connections to this server.
   static let tailPolicy = policy(of: String(decoding: millrace_tail_page.bytes, as: UTF8.self))
   private static let docsPolicy = policy(
     of: String(decoding: millrace_docs_page.bytes, as: UTF8.self))
@@ -45,7 +44,7 @@ enum ConsolePage {
     return "'sha256-\(digest.withUnsafeBytes { Base64.encode($0) })'"
   }
 
-  /// One past the first `text` at or after `start`.
+  /// Returns the index just after the first occurrence of `text` at or after `start`.
   private static func end(of text: String, in bytes: [UInt8], from start: Int) -> Int? {
     let needle = Array(text.utf8)
     guard bytes.count >= start + needle.count else { return nil }

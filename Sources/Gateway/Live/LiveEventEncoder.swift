@@ -1,29 +1,29 @@
-// What a live reader is sent, as text: server-sent events (WHATWG HTML §9.2) or lines of NDJSON.
+// Encodes live responses as server-sent events (WHATWG HTML §9.2) or NDJSON.
 import Engine
 import NIOCore
 import Wire
 
-/// How a live answer is written. Readers of one shape share one encoding.
+/// The format of a live response. Readers with the same format can share encoded buffers.
 enum LiveFormat: Hashable, Sendable {
   case events(EventFormat)
-  /// A record a line; a blank line is the heartbeat.
+  /// One record per line, with blank lines as heartbeats.
   case lines
 }
 
 struct EventFormat: Hashable, Sendable {
   enum Name: String, Hashable, Sendable { case record, message }
-  /// nil: `record`, or `batch` for batches.
+  /// The event name. The default is `record`, or `batch` for batched events.
   var name: Name?
-  /// Several records an event, as an array.
+  /// Whether each event contains an array of records.
   var isBatched = false
 }
 
-/// What a read covers: one shard, or all shards of a stream of this incarnation.
+/// Identifies the stream incarnation and shards of a read, and creates its cursors.
 struct ReadScope: Sendable {
   let incarnation: UInt64
-  /// The one shard, or nil for all.
+  /// The index of the single shard, or nil for all shards.
   let shardIndex: Int?
-  /// Behind every cursor, for readers that came with a ticket.
+  /// The suffix that binds each cursor to the reader's ticket.
   var mark: String?
   var restores = RestoreHistory()
 
@@ -35,16 +35,15 @@ struct ReadScope: Sendable {
     return cursor
   }
 
-  /// The index in its stream of the shard at `slot` of this scope.
   func shardIndex(of slot: Int) -> Int { shardIndex ?? slot }
 }
 
-/// Why a live answer ends for good.
+/// The reason why a live response ends permanently.
 enum LiveEnd: String, Sendable { case limit, until, deleted }
 
-/// Writes records of one answer, or of one round for many, moving `places` with each record.
+/// Encodes records for one reader or for a shared round, and advances `offsets` with each record.
 struct LiveWriter {
-  /// A batch event holds at most so many records, and closes after the record that takes it above so many bytes.
+  /// A batch event ends when it reaches this many records or exceeds `batchBytesMax`.
   static let batchRecordsMax = 500
   static let batchBytesMax = 256 << 10
 
@@ -52,7 +51,7 @@ struct LiveWriter {
   private let format: LiveFormat
   private(set) var offsets: [Offset]
   private(set) var records = 0
-  /// Records were passed over since the last one written.
+  /// Whether records were filtered out after the last one written.
   private(set) var hasSkipped = false
   private var batchRecords = 0
   private var batchStart = 0
@@ -63,7 +62,7 @@ struct LiveWriter {
     self.offsets = offsets
   }
 
-  /// Writes every record of `chunk` from `places[slot]` on.
+  /// Writes every record of `chunk` from `offsets[slot]` onwards.
   mutating func writeAll(_ chunk: FrameChunk, slot: Int, into buffer: inout ByteBuffer) {
     var encoder = RecordEncoder(shard: scope.shardIndex(of: slot))
     chunk.forEachRecord(from: offsets[slot]) { record in
@@ -72,8 +71,9 @@ struct LiveWriter {
     }
   }
 
-  /// Writes the records of `chunk` that `filter` wants and counts them off; `places` moves with each one looked at.
-  /// - Returns: true if the shard holds nothing more before `until`.
+  /// Writes the records that match `filter` and deducts them from its limit. `offsets` also advances past skipped
+  /// records.
+  /// - Returns: True if the shard has reached `until`.
   mutating func write(
     _ chunk: FrameChunk, slot: Int, _ filter: inout RecordFilter, into buffer: inout ByteBuffer
   ) -> Bool {
@@ -131,7 +131,7 @@ struct LiveWriter {
     }
   }
 
-  /// Ends a batch event that is open; nothing otherwise.
+  /// Ends the open batch event, if there is one.
   mutating func closeBatch(into buffer: inout ByteBuffer) {
     guard batchRecords > 0 else { return }
     batchRecords = 0
@@ -147,9 +147,9 @@ extension EventFormat {
   }
 }
 
-/// The events beside records. NDJSON has none of them but the heartbeat.
+/// Encodes the control events. Of these, NDJSON has only the heartbeat.
 enum LiveEventEncoder {
-  /// The first event; it also tells the client where it stands and how long to wait before it comes back.
+  /// Writes the first event, which includes the starting cursor and the reconnection delay.
   static func writeOpen(
     stream: String, heartbeat: Duration, retry: Duration, at cursor: Cursor,
     into buffer: inout ByteBuffer
@@ -164,7 +164,7 @@ enum LiveEventEncoder {
     SSEText.endEvent(into: &buffer)
   }
 
-  /// Records `from` up to `to` of a shard are gone, unread.
+  /// Reports that the records from `from` up to `to` were trimmed before they could be read.
   static func writeGap(
     shard: Int, from: Offset, to: Offset, at cursor: Cursor, into buffer: inout ByteBuffer
   ) {
@@ -179,7 +179,7 @@ enum LiveEventEncoder {
     SSEText.endEvent(into: &buffer)
   }
 
-  /// The place moved but nothing matched.
+  /// Reports a cursor that has advanced although no record matched the filter.
   static func writeCheckpoint(
     isUpToDate: Bool, at cursor: Cursor, into buffer: inout ByteBuffer
   ) {
@@ -191,7 +191,7 @@ enum LiveEventEncoder {
     SSEText.endEvent(into: &buffer)
   }
 
-  /// The problem document; the client comes back after `retry` to where it was.
+  /// Writes a problem document. The client reconnects after `retry` and resumes at its last cursor.
   static func writeProblem(
     _ problem: Problem, requestID: String, retry: Duration, into buffer: inout ByteBuffer
   ) {
@@ -202,7 +202,7 @@ enum LiveEventEncoder {
     SSEText.endEvent(into: &buffer)
   }
 
-  /// The last event. Whoever comes back with its id is answered 204, which tells a browser to stay away.
+  /// Writes the last event. A request with its ID gets status 204, which stops a browser from reconnecting.
   static func writeEnd(_ reason: LiveEnd, at cursor: Cursor, into buffer: inout ByteBuffer) {
     precondition(cursor.isEnded)
     buffer.writeStaticString("event: end\ndata: {\"reason\":\"")
@@ -223,7 +223,7 @@ enum LiveEventEncoder {
 }
 
 extension Exchange {
-  /// Says what went wrong as the last event of a stream of them; the client comes back after `retry`.
+  /// Ends an event stream with a problem event. The client reconnects after `retry`.
   func finish(_ problem: Problem, retry: Duration) {
     write(
       BodyChunk(bytesHint: 512) { buffer in

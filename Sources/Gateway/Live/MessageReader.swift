@@ -1,18 +1,17 @@
-// One consumer over server-sent events: it is given its share, and what it has not settled goes back when it leaves.
+// Delivers a subscription's messages to one consumer as server-sent events.
 import Engine
 import NIOCore
 import Wire
 
-/// What a reader of messages asked for.
 struct MessageQuery {
-  /// Shown in `consumers`.
+  /// The name shown in the list of consumers.
   var consumer = ""
-  /// nil: a fair share of the subscription's `max_in_flight`.
+  /// The consumer's limit on unsettled messages, or nil for a fair share of the subscription's `max_in_flight`.
   var share: Int?
 }
 
-/// From the request on: attaches to the subscription, begins the answer once it is attached, and writes each delivery
-/// as it comes. A few deliveries may be on their way; whatever its client does not take holds the next ones back.
+/// Attaches to the subscription, starts the response, and writes each delivery as it arrives. Credit-based flow control
+/// pauses deliveries while the client is slow.
 final class MessageReader: LiveReader {
   var listSlot = 0
   private let request: Request
@@ -22,7 +21,7 @@ final class MessageReader: LiveReader {
   private let hub: MessageHub
   private var text: MessageEncoder
   private var phase = Phase.attaching
-  /// Deliveries that the client has taken, or will soon, without the subscription having been told so.
+  /// The number of deliveries that were written but whose credit was not yet returned to the subscription.
   private var unreportedCredit = 0
   private var lastWriteTick: Int
 
@@ -32,9 +31,9 @@ final class MessageReader: LiveReader {
     case closed
   }
 
-  /// Frame bytes of one delivery: what a socket may be given at once.
+  /// The maximum frame bytes in one delivery, which limits the size of one socket write.
   static let deliveryBytesMax = 256 << 10
-  /// How many may be between the subscription and the client's socket.
+  /// The maximum number of deliveries between the subscription and the client's socket.
   static let deliveriesMax = 8
 
   init(_ request: Request, _ subscription: Subscription, _ query: MessageQuery) {
@@ -67,7 +66,7 @@ final class MessageReader: LiveReader {
       phase = .attached(attachment)
       begin()
     case (.success(let attachment), _):
-      // The client, or the server, did not wait for it.
+      // The client disconnected or the server began to stop while attaching.
       attachment.close()
     case (.failure(let error), .attaching):
       close()
@@ -113,7 +112,7 @@ final class MessageReader: LiveReader {
 
   private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
 
-  /// Asks for more once the client has taken half of what may be on its way: a word for each delivery would cost more.
+  /// Returns credit once half of it is used, which is cheaper than one call per delivery.
   private func grantCredit() {
     guard unreportedCredit >= Self.deliveriesMax / 2, !isSlow,
       case .attached(let attachment) = phase
@@ -129,7 +128,7 @@ final class MessageReader: LiveReader {
 
   func ticked() {
     guard case .attached = phase else { return }
-    // The transport says when it has drained; this is for what it never held.
+    // `onDrain` fires only after the transport has buffered output, so also check on each tick.
     grantCredit()
     guard !isSlow, hub.heartbeat.isDue(since: lastWriteTick) else { return }
     send(LiveEventEncoder.heartbeat(.events(EventFormat())))
@@ -139,7 +138,7 @@ final class MessageReader: LiveReader {
 
   func end() { end(.stopping) }
 
-  /// The subscription has no more for it, or the server stops.
+  /// Ends the response because the subscription has ended or the server is stopping.
   func end(_ reason: ConsumerEnd) {
     if case .attaching = phase {
       close()
@@ -158,7 +157,7 @@ final class MessageReader: LiveReader {
     }
   }
 
-  /// For good: whoever comes back gets the status that says so, and a browser gives up on that.
+  /// Ends the response permanently. A reconnect gets an error status, which stops a browser from retrying.
   private func finish(_ reason: StaticString) {
     close()
     exchange.write(
@@ -175,7 +174,7 @@ final class MessageReader: LiveReader {
     exchange.finish(problem, retry: hub.settings.errorRetryDelay)
   }
 
-  /// Lets go of everything; what it has not settled goes back at once.
+  /// Detaches the consumer, which releases its unsettled messages immediately.
   private func close() {
     switch phase {
     case .closed: return
@@ -188,10 +187,6 @@ final class MessageReader: LiveReader {
     exchange.onClose = nil
   }
 }
-
-// MARK: - All of a loop
-//
-// The consumers of one event loop: pulls that wait and readers of messages, with their heartbeat.
 
 final class MessageHub: LiveReaders<MessageReader> {
   private var pulls = SlotList<PullResponse>()
@@ -211,21 +206,17 @@ final class MessageHub: LiveReaders<MessageReader> {
     metrics.countLive(.pull, -1)
   }
 
-  /// Answers pulls that wait, too.
+  /// Also completes waiting pulls.
   override func drain() {
     super.drain()
     for slot in 0..<pulls.end { pulls[slot]?.end() }
   }
 }
 
-// MARK: - Text
-//
-// A delivered record in its envelope, as JSON text: the one encoder behind pull answers and server-sent messages.
-
-/// Writes `{"ack_id":"a…","delivery":1,"deadline":"2026-01-01T00:00:30.000Z","record":{…}}`; the record is as in reads.
-/// Never writes CR or LF. For one subscription.
+/// Writes the messages of one subscription as `{"ack_id":"a…","delivery":1,"deadline":"…","record":{…}}`. The record
+/// has the same format as in reads. The JSON never contains CR or LF.
 struct MessageEncoder {
-  /// What stands before and after each message, and between two.
+  /// The text before, between and after messages.
   struct Framing {
     let prefix: StaticString
     let separator: StaticString
@@ -233,28 +224,28 @@ struct MessageEncoder {
 
     /// Elements of an array.
     static let array = Framing(prefix: "", separator: ",", suffix: "")
-    /// Events, each for itself. They have no id: the place is the server's, not the client's.
+    /// One event per message. The events have no ID, because the server tracks the consumer's position.
     static let events = Framing(prefix: "event: message\ndata: ", separator: "", suffix: "\n\n")
   }
 
   private let salt: UInt64
   private let framing: Framing
   private let head: [UInt8]
-  /// One a shard, made when the shard first comes.
+  /// The encoder for each shard, created on first use.
   private var records: [RecordEncoder?] = []
-  /// Of the delivery being written: `,"deadline":"…"`, or nothing.
+  /// The text `,"deadline":"…"` for the current delivery, or nothing if it has no deadline.
   private var deadline: [UInt8] = []
-  /// `","delivery":1,"deadline":"…","record":`, of this count: most messages share it.
+  /// The cached text `","delivery":1,"deadline":"…","record":` and its delivery count, which most messages share.
   private var middle: (delivery: UInt32, text: [UInt8]) = (0, [])
 
-  /// - Parameter salt: the subscription's incarnation.
+  /// - Parameter salt: The subscription's incarnation.
   init(_ framing: Framing, salt: UInt64) {
     self.salt = salt
     self.framing = framing
     head = framing.prefix.withUTF8Buffer { Array($0) } + Array("{\"ack_id\":\"".utf8)
   }
 
-  /// About how many bytes `delivery` takes.
+  /// Estimates the encoded size of `delivery`.
   static func bytesHint(_ delivery: Delivery) -> Int {
     delivery.pieces.reduce(160 * delivery.recordCount) { sum, piece in
       let chunkRecords = max(1, piece.chunk.end.distance(from: piece.chunk.start))
@@ -262,7 +253,6 @@ struct MessageEncoder {
     }
   }
 
-  /// Writes every record of `delivery`, in its order.
   mutating func write(_ delivery: Delivery, into buffer: inout ByteBuffer) {
     prepare(delivery)
     var isFirst = true

@@ -1,22 +1,22 @@
-// One stream's live tail on one event loop: follows its shards, encodes each round once, serves the readers in slices.
+// Broadcasts a stream's new records to the live readers on one event loop.
 import Engine
 import NIOCore
 import Wire
 
-/// Why a tail ends for all its readers.
+/// The reason why a tail ends for all its readers.
 enum TailEnd: Sendable { case deleted, stopping }
 
-/// Records that came to a tail in one commit of one shard.
+/// The records of one commit to one shard.
 struct TailChunk {
   let slot: Int
   let chunk: FrameChunk
 }
 
-/// Readers that are level with the tail and take the same bytes.
+/// The caught-up readers that use the same format, and so receive the same buffers.
 final class TailChannel {
   let format: LiveFormat
   var readers = SlotList<TailReader>()
-  /// When it last wrote, in the hub's ticks.
+  /// The heartbeat tick of the last write.
   var lastWriteTick: Int
   init(_ format: LiveFormat, tick: Int) {
     self.format = format
@@ -24,7 +24,7 @@ final class TailChannel {
   }
 }
 
-/// Whoever wants to hear, once, that there is more than it has seen: a long poll.
+/// A long poll that is woken once when records beyond `offsets` exist.
 final class TailPoller: SlotListMember {
   var listSlot = 0
   let offsets: [Offset]
@@ -35,13 +35,18 @@ final class TailPoller: SlotListMember {
   }
 }
 
-/// Three kinds of readers are here. *Level* ones have everything before `level`; a round encodes what came since, once
-/// for each shape, and writes the same buffer to all of them. *Feeds* get the round's pieces and encode for themselves:
-/// those with a filter, and those about to become level. *Pollers* are told that something came.
+/// Follows a stream's shards and sends new records in *rounds* to three kinds of readers:
+/// - *Shared* readers have everything before `sharedOffsets`. A round encodes the new records once per format and
+///   writes the same buffer to all of them.
+/// - *Individual* readers receive the round's frames and encode them themselves. They have a filter or are still
+///   joining.
+/// - *Pollers* are only notified.
 ///
-/// Rounds follow one another; what is committed while one is under way waits and goes out together in the next. So
-/// every reader gets all rounds in order, each from where it became level, and none twice: whoever joins stands behind
-/// the end of the round under way.
+/// One round runs at a time, and records committed meanwhile wait for a later round. A reader that joins during a round
+/// takes part from the next one, so every reader gets each record once and in order.
+///
+/// Invariants: `pendingBytes` is the size of `pending`, and never stays above its limit. `pending` is empty during an
+/// overrun. An open tail follows all of its shards.
 final class StreamTail {
   unowned let hub: TailHub
   let scope: ReadScope
@@ -49,13 +54,14 @@ final class StreamTail {
   private enum Phase: Equatable { case opening, open, ending(TailEnd), closed }
   private var phase = Phase.opening
   private var followings: [Following?]
-  /// Shards not yet followed.
+  /// The number of shards that are not followed yet.
   private var unopened: Int
-  /// What level readers have, or will have at the end of the round under way. Holds once it is open.
+  /// The offsets that shared readers have reached, or will reach when the current round ends. Valid once the tail is
+  /// open.
   private(set) var sharedOffsets: [Offset]
   private var pending: [TailChunk] = []
   private var pendingBytes = 0
-  /// Where the shards are by now, if pieces had to be dropped.
+  /// The latest offsets of the shards, if pending records had to be dropped.
   private var overrun: [Offset]?
   private var channels: [TailChannel] = []
   private var individualReaders = SlotList<TailReader>()
@@ -66,7 +72,7 @@ final class StreamTail {
   private var isScheduled = false
   private var idleTicks = 0
 
-  /// What is done for one reader at a time, outside rounds.
+  /// Work for a single reader, which runs between rounds.
   private enum ReaderTask {
     case wake(TailPoller)
     case catchUp(TailReader)
@@ -82,10 +88,10 @@ final class StreamTail {
     unopened = shards.count
   }
 
-  /// False once it has ended or is closed: `hub.tail(of:shardIndex:)` then makes another.
+  /// False once the tail is ending or closed. `TailHub` then creates a new one.
   var isUsable: Bool { phase == .opening || phase == .open }
   var isOpen: Bool { phase == .open }
-  /// True when nobody has been here for a while.
+  /// Whether the tail is closed or has had no readers for two ticks.
   var isIdle: Bool { idleTicks >= 2 || phase == .closed }
 
   // MARK: Following
@@ -146,14 +152,14 @@ final class StreamTail {
     return received
   }
 
-  /// More is committed than the readers can be served: after the round under way they all go to the log.
+  /// Drops the backlog when records are committed faster than they can be sent. All readers then fall back to the log.
   private func dropPending() {
     overrun = received
     pending = []
     pendingBytes = 0
   }
 
-  /// Everybody has what was in the last round; what was dropped after it they read from the log.
+  /// Sends all readers to the log for the records that were dropped after the last round.
   private func recover(to offsets: [Offset]) {
     overrun = nil
     fallBehind { .catchUp($0) }
@@ -179,12 +185,12 @@ final class StreamTail {
 
   // MARK: Ending
 
-  /// After what is pending is served, readers hear why it ends.
+  /// Stops following. Readers receive the pending records first, and then `reason`.
   func end(_ reason: TailEnd) {
     guard isUsable else { return }
     cancelFollowings()
     if phase == .opening {
-      // Nothing was served from here yet.
+      // No reader has started to receive records from this tail.
       pending = []
       pendingBytes = 0
     }
@@ -224,7 +230,7 @@ final class StreamTail {
 
   func remove(individual reader: TailReader) { individualReaders.remove(reader) }
 
-  /// `reader` has exactly what is before `level`, and takes part in every round that begins from now on.
+  /// Adds a reader that has exactly the records before `sharedOffsets`. It takes part in all later rounds.
   func addShared(_ reader: TailReader, _ format: LiveFormat) -> TailChannel {
     idleTicks = 0
     let channel: TailChannel
@@ -238,7 +244,7 @@ final class StreamTail {
     return channel
   }
 
-  /// Wakes `poller` once when there is more than it has seen. False if that is so already.
+  /// Registers `poller` to be woken once. Returns false if newer records already exist or the tail has ended.
   func add(_ poller: TailPoller) -> Bool {
     guard isUsable else { return false }
     if isOpen, isAhead(received, of: poller.offsets) { return false }
@@ -248,7 +254,7 @@ final class StreamTail {
   }
 
   func remove(_ poller: TailPoller) {
-    // It may be about to be woken, out of the roster already.
+    // A poller that is about to be woken has already been removed.
     if pollers[poller.listSlot] === poller { pollers.remove(poller) }
   }
 
@@ -278,7 +284,7 @@ final class StreamTail {
 
   // MARK: Rounds
 
-  /// Runs at the end of the event loop's tick, so that all commits of one tick share a round.
+  /// Defers the work to a later task, so that all commits of one event-loop iteration share a round.
   private func schedule() {
     guard !isScheduled else { return }
     isScheduled = true
@@ -286,7 +292,7 @@ final class StreamTail {
     hub.executor.execute { tail.value.run() }
   }
 
-  /// Serves one slice; the rest after the event loop has looked at its sockets.
+  /// Serves a limited number of readers, and continues after the event loop has polled its sockets.
   private func run() {
     isScheduled = false
     var budget = hub.settings.sliceReadersMax
@@ -301,7 +307,7 @@ final class StreamTail {
     }
     isScheduled = true
     let tail = Confined(self, to: hub.executor)
-    // NIO runs tasks that are due before it polls: a later one lets it poll.
+    // SwiftNIO runs all due tasks before it polls, so only a delayed task lets it poll.
     hub.executor.schedule(after: .microseconds(10)) { tail.value.run() }
   }
 
@@ -321,7 +327,7 @@ final class StreamTail {
     tasksDone = 0
   }
 
-  /// Begins the next round, or does what was put off until the end of one. False if there is nothing to do.
+  /// Begins the next round, or handles an overrun or the end of the tail. Returns false if there is nothing to do.
   private func beginRound() -> Bool {
     if phase == .opening || phase == .closed { return false }
     if let offsets = overrun {
@@ -410,7 +416,7 @@ final class StreamTail {
     }
   }
 
-  // MARK: Time
+  // MARK: Heartbeats
 
   func ticked() {
     for slot in 0..<individualReaders.end { individualReaders[slot]?.ticked() }
@@ -433,16 +439,16 @@ final class StreamTail {
   }
 }
 
-/// A pass over everybody who was there when it began.
+/// One pass over the readers that were registered when it began.
 struct TailRound {
   struct Broadcast {
     let channel: TailChannel
     let chunk: BodyChunk
-    /// One past the last reader of this round.
+    /// One past the slot of the last reader in this round.
     let end: Int
   }
   let chunks: [TailChunk]
-  /// What level readers had before it.
+  /// The offsets of the shared readers before this round.
   let start: [Offset]
   let broadcasts: [Broadcast]
   let individualEnd: Int

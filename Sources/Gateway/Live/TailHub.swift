@@ -1,27 +1,27 @@
-// The live tails of one event loop: who follows which stream, and the heartbeat of all.
+// Holds the live tails of one event loop, and the settings and memory budget of its reads.
 import Engine
 import NIOCore
 import Wire
 
 struct TailSettings: Sendable {
   var heartbeatInterval = Duration.seconds(15)
-  /// What `retry:` tells a browser.
+  /// The reconnection delay that is sent in the `retry:` field.
   var reconnectDelay = Duration.seconds(2)
-  /// What it tells when the server is in trouble or stops.
+  /// The reconnection delay after an error or at shutdown.
   var errorRetryDelay = Duration.seconds(5)
-  /// Unsent bytes above which a reader is served from the log; the transport's own limit, so that it says when it fell.
+  /// The unsent bytes above which a reader falls back to the log. Must equal the transport's threshold for `onDrain`.
   var unsentBytesMax = 256 << 10
-  /// Frames that wait for a round to end; above it the readers go to the log.
+  /// The bytes of frames that may wait for a round. Above this limit, all readers fall back to the log.
   var pendingBytesMax = 32 << 20
-  /// Frames of one round.
+  /// The bytes of frames after which a round accepts no more commits.
   var roundBytesMax = 1 << 20
-  /// Readers served before the loop does something else.
+  /// The number of readers served before yielding to the event loop.
   var sliceReadersMax = 256
-  /// Frames kept for one reader that is about to become level.
+  /// The bytes of frames that are buffered for a reader while it joins a tail.
   var joinBufferBytesMax = 1 << 20
-  /// Of one read of history, when few readers ask; with many each gets less (`historyBytesMax`).
+  /// The size of one read from storage. `historyBytesMax` reduces it when there are many readers.
   var readBytesMax = 1 << 20
-  /// Records that were given a time before `until` may still be on their way to the disk for this long.
+  /// How long after `until` records with an earlier timestamp may still be committed.
   var lateCommitGrace = Duration.seconds(5)
 
   init() {}
@@ -33,7 +33,7 @@ struct TailSettings: Sendable {
   }
 }
 
-/// A tail follows its shards once, however many readers it has on this event loop.
+/// Creates one `StreamTail` per stream or shard, which all of its readers on this event loop share.
 final class TailHub {
   let source: any RecordSource
   let executor: any Executor
@@ -42,9 +42,9 @@ final class TailHub {
   let settings: TailSettings
   let heartbeat: Heartbeat
   private var tails: [TailKey: StreamTail] = [:]
-  /// Readers that are served from the log.
+  /// The live readers that are reading from the log.
   private var catchingUp = SlotList<TailReader>()
-  /// Answers that are not live but read history too.
+  /// The number of streamed responses, which read from the log too.
   var streamedResponseCount = 0
   private(set) lazy var pages = PageLimiter(on: executor)
   private(set) var isDraining = false
@@ -67,9 +67,10 @@ final class TailHub {
     heartbeat = Heartbeat(after: settings.heartbeatInterval, on: executor)
   }
 
-  /// The tail of all shards of `stream`, or of one; made, and followed, at its first reader.
+  /// Returns the tail of `stream` or of one of its shards, creating it if necessary.
   func tail(of stream: Stream, shardIndex: Int?, mark: String? = nil) -> StreamTail {
-    // A changed stream is another object that shares the shards: the first shard stands for them all.
+    // Changing a stream's settings replaces the `Stream` object but keeps its shards, so the first shard is the
+    // identity.
     let key = TailKey(
       stream: ObjectIdentifier(stream.shards[0]), shardIndex: shardIndex, mark: mark)
     if let known = tails[key], known.isUsable { return known }
@@ -91,23 +92,23 @@ final class TailHub {
 
   func endCatchUp(_ reader: TailReader) { catchingUp.remove(reader) }
 
-  /// Bytes of one read of history: 128 MiB are shared by all that read it on this loop, because an answer to a slow
-  /// client lies in memory until it is taken.
+  /// The size of one read from storage. All readers on this loop share 128 MiB, because data for a slow client stays in
+  /// memory until it is sent.
   var historyBytesMax: Int {
     let share = (128 << 20) / (catchingUp.count + streamedResponseCount + 1)
     return min(settings.readBytesMax, max(32 << 10, share))
   }
 
-  /// True while few enough read history that each may have a read under way while the last is being sent.
+  /// Whether there are few enough readers for each to prefetch its next chunk.
   var mayReadAhead: Bool { catchingUp.count + streamedResponseCount <= 8 }
 
-  // MARK: Time
+  // MARK: Heartbeats
 
   private func startTicking() {
     heartbeat.run { [self] in ticked() }
   }
 
-  /// True if there must be a next tick.
+  /// Returns whether another tick is needed.
   private func ticked() -> Bool {
     for (key, tail) in tails {
       tail.ticked()
@@ -121,17 +122,13 @@ final class TailHub {
     return !tails.isEmpty || !catchingUp.isEmpty
   }
 
-  /// Sends every live reader away: the server stops. New ones are sent away at once.
+  /// Ends every live read at shutdown. Handlers check `isDraining` to reject new ones.
   func drain() {
     isDraining = true
     for tail in tails.values { tail.end(.stopping) }
     for slot in 0..<catchingUp.end { catchingUp[slot]?.end(.stopping) }
   }
 }
-
-// MARK: - Heartbeats
-//
-// The one coarse timer behind all heartbeats of a hub, counted in ticks: enough for silence, and free.
 
 final class Heartbeat {
   private(set) var tick = 0
@@ -146,10 +143,10 @@ final class Heartbeat {
     self.executor = executor
   }
 
-  /// Whether somebody who was last written to at `lastTick` must be told that it is still connected.
+  /// Whether a reader that was last written to at `lastTick` needs a heartbeat.
   func isDue(since lastTick: Int) -> Bool { tick - lastTick >= silenceTicks }
 
-  /// Calls `ticked` with each tick until it says that nobody needs the next one. What runs already goes on.
+  /// Calls `ticked` on each tick until it returns false. Has no effect if the timer is already running.
   func run(_ ticked: @escaping () -> Bool) {
     guard !isTicking else { return }
     isTicking = true
@@ -163,16 +160,12 @@ final class Heartbeat {
   }
 }
 
-// MARK: - Turns of pages
-//
-// Which pages are made at once on a loop: so many that disks are busy, and so few that sockets are looked at meanwhile.
-
-/// A page of 16 MiB takes its loop tens of milliseconds, and a loop runs all work that is ready before it looks at its
-/// sockets again; so pages that are asked for together take turns.
+/// Encoding a page of 16 MiB takes tens of milliseconds, and an event loop runs all ready tasks before it polls its
+/// sockets. The limit keeps the disk busy without starving other connections.
 final class PageLimiter {
-  /// What the pages being made may come to, together.
+  /// The maximum combined size of the pages being built.
   private static let bytesMax = 64 << 20
-  /// Later than now, so that the loop looks at its sockets before.
+  /// A nonzero delay lets the event loop poll its sockets first.
   private static let pause = Duration.microseconds(200)
 
   private let executor: any Executor
@@ -182,7 +175,7 @@ final class PageLimiter {
 
   init(on executor: any Executor) { self.executor = executor }
 
-  /// Calls `begin` now, or when enough others are made. Whoever entered leaves.
+  /// Calls `begin` as soon as there is capacity. The caller must later `release` the same number of bytes.
   func acquire(bytes wanted: Int, _ begin: @escaping () -> Void) {
     guard waiting.isEmpty, mayBegin(wanted) else { return waiting.append((wanted, begin)) }
     bytes += wanted
@@ -212,23 +205,19 @@ final class PageLimiter {
   }
 }
 
-// MARK: - Live roster
-//
-// Members in the order they came, served a slice at a time while others come and go.
-
 protocol SlotListMember: AnyObject {
-  /// Where it stands in its roster; kept by the roster.
+  /// The member's index in its list. Only the list may set it.
   var listSlot: Int { get set }
 }
 
-/// Leaving takes constant time and keeps the others' order and slots, so a slice under way passes nobody over and
-/// serves nobody twice; `compact` closes the holes between rounds.
+/// Removal takes constant time and leaves a hole, so an iteration in progress neither skips nor repeats a member.
+/// `compact` removes the holes between iterations.
 struct SlotList<Member: SlotListMember> {
   private var slots: ContiguousArray<Member?> = []
   private(set) var count = 0
 
   var isEmpty: Bool { count == 0 }
-  /// One past the last slot in use: members added later stand at or after it.
+  /// One past the last slot in use. New members get this slot or a later one.
   var end: Int { slots.count }
 
   mutating func add(_ member: Member) {
@@ -243,11 +232,11 @@ struct SlotList<Member: SlotListMember> {
     count -= 1
   }
 
-  /// The member at `slot`; nil for a hole, or past the end when everybody left.
+  /// The member at `slot`, or nil for a hole or a slot past the end.
   @inline(__always)
   subscript(slot: Int) -> Member? { slot < slots.count ? slots[slot] : nil }
 
-  /// Closes the holes once they are as many as the members. Slots change: never while a round is under way.
+  /// Removes the holes once they outnumber the members. This changes slots, so never call it during an iteration.
   mutating func compact() {
     guard slots.count > 2 * count + 8 || (count == 0 && !slots.isEmpty) else { return }
     slots.removeAll { $0 == nil }
@@ -255,13 +244,13 @@ struct SlotList<Member: SlotListMember> {
   }
 }
 
-/// A reader that goes on until it leaves, or the server stops.
+/// A response that stays open until the client disconnects or the server stops.
 protocol LiveReader: SlotListMember {
   func ticked()
   func end()
 }
 
-/// Those of one form and event loop, with their heartbeat.
+/// The readers of one kind on one event loop, and their heartbeat.
 class LiveReaders<Reader: LiveReader> {
   let executor: any Executor
   let metrics: LoopMetrics
@@ -292,14 +281,14 @@ class LiveReaders<Reader: LiveReader> {
     metrics.countLive(kind, -1)
   }
 
-  /// True if there must be a next tick.
+  /// Returns whether another tick is needed.
   private func ticked() -> Bool {
     for slot in 0..<readers.end { readers[slot]?.ticked() }
     readers.compact()
     return !readers.isEmpty
   }
 
-  /// Sends readers away: the server stops. New ones are sent away at once.
+  /// Ends every reader at shutdown. Handlers check `isDraining` to reject new ones.
   func drain() {
     isDraining = true
     for slot in 0..<readers.end { readers[slot]?.end() }

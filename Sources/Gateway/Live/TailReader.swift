@@ -1,31 +1,36 @@
-// One live answer: from its place in the log up to the tail, level with the others there, back to the log when slow.
+// Serves one live read: catches up from the log, joins the stream's tail, and falls back to the log when slow.
 import Engine
 import NIOCore
 import Wire
 
-/// What a live reader asked for; places apart.
+/// The parameters of a live read, other than its start.
 struct TailRequest {
   let stream: Stream
-  /// The one shard, or nil for all.
+  /// The index of the single shard, or nil for all shards.
   let shardIndex: Int?
   let format: LiveFormat
-  /// nil: everything, for ever.
+  /// If nil, the reader gets every record without end, and can share encoded buffers with other readers.
   let filter: RecordFilter?
-  /// What its cursors end with.
+  /// The suffix that binds each cursor to the reader's ticket.
   var mark: String?
 }
 
-/// *Walking* it reads the log at its client's pace. Near the tail it becomes a *feed* of the stream's tail: it reads up
-/// to where the tail stood when it joined while what comes later is kept for it, so that there is no hole. Without
-/// a filter it is then *level*: it keeps no place of its own and costs one write a round. Whenever its client takes
-/// too little it walks again, from exactly what it was last sent.
+/// A reader moves through these phases:
+/// 1. *Catching up*: it reads the log as fast as its client accepts data.
+/// 2. *Individual*: near the end of the log, it joins the `StreamTail`. It reads the log up to the point where it
+///    joined and buffers newer records meanwhile, so there is no gap.
+/// 3. *Shared*: without a filter, it then drops its own offsets and costs one write per round.
+///
+/// A reader whose client is too slow returns to catching up, starting exactly after the last record sent.
+///
+/// Invariant: `state` exists exactly in the first two phases.
 final class TailReader: SlotListMember, HistoryConsumer {
   var listSlot = 0
   let exchange: any Exchange
   private let hub: TailHub
   private let request: TailRequest
   private var phase: Phase
-  /// What only a reader needs that is not level.
+  /// The offsets, filter and buffers, which a shared reader does not need.
   private var state: ReadState? { didSet { oldValue?.history.end() } }
   private var lastWriteTick: Int
 
@@ -39,15 +44,14 @@ final class TailReader: SlotListMember, HistoryConsumer {
   private final class ReadState {
     let history: HistoryReader
     var filter: RecordFilter?
-    /// A bit for each shard that holds nothing more for it.
     var finishedSlots: UInt64 = 0
-    /// Read since the stops were set.
+    /// The bytes read since the stops were last set.
     var scannedBytes = 0
-    /// A feed that has not yet reached the place where it joined; what came since is kept.
+    /// Whether the reader has yet to reach the offsets at which it joined the tail. Newer records go into `buffered`.
     var isJoining = false
     var buffered: [TailChunk] = []
     var bufferedBytes = 0
-    /// The place moved since the client was last told.
+    /// Whether the offsets have advanced since the client last received a cursor.
     var hasUnreportedProgress = false
 
     init(_ history: HistoryReader, _ filter: RecordFilter?) {
@@ -63,7 +67,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     }
   }
 
-  /// The answer has been started; `places` are where it begins.
+  /// The response must already have started. `offsets` are those of the first records to send.
   init(_ request: TailRequest, from offsets: [Offset], _ exchange: any Exchange, on hub: TailHub) {
     precondition(offsets.count <= 64, "handlers refuse more shards")
     self.request = request
@@ -107,7 +111,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   private var isSlow: Bool { exchange.unsentBytes > hub.settings.unsentBytesMax }
 
-  // MARK: From the log
+  // MARK: Reading from the log
 
   func pump() { state?.history.pump() }
 
@@ -142,12 +146,12 @@ final class TailReader: SlotListMember, HistoryConsumer {
     }
   }
 
-  /// Retention overtook it.
+  /// Handles records that were trimmed before the reader reached them.
   private func skip(_ slot: Int, to earliest: Offset, _ state: ReadState) {
     let from = state.history.scan.offsets[slot]
     precondition(earliest > from, "offset \(from) was trimmed, but the earliest is \(earliest)")
     guard case .events = request.format else {
-      // A line has no way to say it: the client sees that the answer broke off.
+      // NDJSON cannot express a gap, so abort the response to make the client notice.
       return abort()
     }
     state.history.scan.move(slot, to: earliest)
@@ -161,7 +165,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     _ = endIfSatisfied(state)
   }
 
-  /// At its stops: goes on to where the tail is by now, or joins it. False if it must wait.
+  /// Continues to the current end of the log, or joins the tail if that is near. Returns false if the reader must wait.
   func reachedStops() -> Bool {
     guard let state else { return false }
     switch phase {
@@ -193,16 +197,16 @@ final class TailReader: SlotListMember, HistoryConsumer {
     }
   }
 
-  // MARK: With the tail
+  // MARK: Following the tail
 
-  /// The tail it waits for is followed from now on.
+  /// Called when the tail that the reader has joined begins to follow its shards.
   func tailOpened() {
     guard let state, case .individual(let tail) = phase else { return }
     state.setStops(tail.sharedOffsets)
     pump()
   }
 
-  /// A round of the tail it is a feed of.
+  /// Receives the records of one round as an individual reader.
   func deliver(_ chunks: [TailChunk]) {
     guard let state, case .individual(let tail) = phase else { return }
     if state.isJoining {
@@ -234,7 +238,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     pump()
   }
 
-  /// The tail has let go of it as a feed: it walks on.
+  /// Returns to catching up after the tail has removed this individual reader.
   func detachFromTail() {
     guard let state else { return }
     phase = .catchingUp
@@ -246,7 +250,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     hub.beginCatchUp(self)
   }
 
-  /// The tail has let go of it as a level reader: it has everything before `places` and walks on from there.
+  /// Returns to catching up after the tail has removed this shared reader, which has everything before `offsets`.
   func fallBehind(at offsets: [Offset]) {
     phase = .catchingUp
     lastWriteTick = hub.heartbeat.tick
@@ -285,7 +289,6 @@ final class TailReader: SlotListMember, HistoryConsumer {
     exchange.write(chunk)
   }
 
-  /// Marks the shards whose place is at an `until` offset, and keeps them from being read.
   private func finishReached(_ state: ReadState) {
     guard let filter = state.filter else { return }
     for slot in state.history.scan.offsets.indices {
@@ -298,7 +301,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     }
   }
 
-  /// True if the client has all it asked for.
+  /// Ends the response and returns true if the reader has reached its `limit` or `until`.
   private func endIfSatisfied(_ state: ReadState) -> Bool {
     guard self.state === state, let filter = state.filter else { return false }
     if filter.remaining == 0 {
@@ -312,7 +315,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     return false
   }
 
-  // MARK: Time
+  // MARK: Heartbeats
 
   func ticked() {
     guard let state else { return }
@@ -321,7 +324,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       if hub.clock.now.milliseconds > until.milliseconds + grace { return finish(.until) }
     }
     if isSlow { return }
-    // The transport says when it has drained; this is for what it never held.
+    // `onDrain` fires only after the transport has buffered output, so also check on each tick.
     pump()
     guard self.state === state, hub.heartbeat.isDue(since: lastWriteTick) else { return }
     if state.hasUnreportedProgress, case .events = request.format {
@@ -340,12 +343,12 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   // MARK: Ending
 
-  /// The stream is gone, or the server stops.
+  /// Ends the response because the stream was deleted or the server is stopping.
   func end(_ reason: TailEnd) {
     switch reason {
     case .deleted: finish(.deleted)
     case .stopping:
-      // Lines have no way to say it, but nothing is missing from them either.
+      // NDJSON cannot report the shutdown. No record is missing, so end the response normally.
       if case .lines = request.format { return finishStopped() }
       fail(
         Problem(
@@ -369,7 +372,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     exchange.finish()
   }
 
-  /// A trouble that passes, or should: the client comes back to the place it knows.
+  /// Reports a transient error. The client resumes from its last cursor.
   private func fail(_ problem: Problem) {
     guard state != nil else { return }
     guard case .events = request.format else { return abort() }
@@ -382,7 +385,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     exchange.abort()
   }
 
-  /// Lets go of everything: the client went away or has been told that it is over.
+  /// Unregisters the reader and releases its state. Safe to call more than once.
   private func close() {
     switch phase {
     case .catchingUp: hub.endCatchUp(self)

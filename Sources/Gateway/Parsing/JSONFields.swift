@@ -1,14 +1,15 @@
-// A JSON object of a request read strictly: known fields only, each of its type, each refusal with its JSON pointer.
+// Validates the fields of a JSON object in a request. Each error includes the JSON pointer of the field.
 import Engine
 import NIOCore
 import Wire
 
 struct JSONFields {
-  /// Where the object lies in the document: "" at the top.
+  /// The JSON pointer of this object, which is empty for the root.
   let pointer: String
   private let members: JSONObject
 
-  /// - Throws: `wrong_type` unless `value` is an object, `unknown_field` for a member not in `known`; nil allows any.
+  /// - Parameter known: The allowed field names, or nil to allow any.
+  /// - Throws: `wrong_type` if `value` is not an object, or `unknown_field`.
   init(_ value: JSONValue, at pointer: String = "", known: [String]?) throws(Problem) {
     guard case .object(let members) = value else {
       throw Self.wrongType(pointer, "an object", isNull: value == .null)
@@ -50,13 +51,12 @@ struct JSONFields {
 
   subscript(name: String) -> JSONValue? { members[name] }
 
-  /// An object within this one, or nil if it is not there.
+  /// Returns a nested object. Like the other accessors, this returns nil if the field is absent.
   func object(_ name: String, known: [String]?) throws(Problem) -> JSONFields? {
     guard let value = self[name] else { return nil }
     return try JSONFields(value, at: Self.pointer(pointer, name), known: known)
   }
 
-  /// A string.
   func text(_ name: String) throws(Problem) -> String? {
     guard let value = self[name] else { return nil }
     guard case .string(let text) = value else {
@@ -65,7 +65,6 @@ struct JSONFields {
     return text
   }
 
-  /// A small whole number, written as a number.
   func integer(_ name: String, in range: ClosedRange<Int>) throws(Problem) -> Int? {
     guard let value = self[name] else { return nil }
     let pointer = Self.pointer(pointer, name)
@@ -79,7 +78,7 @@ struct JSONFields {
     return Int(number)
   }
 
-  /// A count of bytes as a decimal string, or null.
+  /// Parses a positive size that is given as a string, or null.
   func bytesOrNull(_ name: String) throws(Problem) -> Field<Int?> {
     guard let value = self[name] else { return .absent }
     if value == .null { return .set(nil) }
@@ -97,7 +96,7 @@ struct JSONFields {
     return .set(bytes)
   }
 
-  /// A duration above zero such as `"7d"`, or null.
+  /// Parses a positive duration such as `"7d"`, or null.
   func durationOrNull(_ name: String) throws(Problem) -> Field<Duration?> {
     guard let value = self[name] else { return .absent }
     if value == .null { return .set(nil) }
@@ -113,13 +112,11 @@ struct JSONFields {
     return .set(duration)
   }
 
-  /// A duration within `range`.
   func duration(_ name: String, in range: ClosedRange<Duration>) throws(Problem) -> Duration? {
     guard let value = self[name] else { return nil }
     return try Self.duration(value, at: Self.pointer(pointer, name), in: range)
   }
 
-  /// A list of durations within `range`, at most `countMax` of them.
   func durations(
     _ name: String, in range: ClosedRange<Duration>, countMax: Int
   ) throws(Problem) -> [Duration]? {
@@ -153,7 +150,6 @@ struct JSONFields {
     return duration
   }
 
-  /// One of a few words.
   func choice<Choice: RawRepresentable<String> & CaseIterable>(
     _ name: String, of type: Choice.Type
   ) throws(Problem) -> Choice? {
@@ -165,8 +161,8 @@ struct JSONFields {
     return choice
   }
 
-  /// The name of a stream or the like.
-  /// - Parameter reads: a stream that is only read from may be the server's own.
+  /// Parses a resource name.
+  /// - Parameter allowsSystemStream: Also accepts names such as `_audit`, for streams that are only read.
   func name(_ name: String, allowsSystemStream: Bool = false) throws(Problem) -> String? {
     guard let text = try text(name) else { return nil }
     guard allowsSystemStream ? ResourceName.isStream(text) : ResourceName.isValid(text) else {
@@ -178,7 +174,7 @@ struct JSONFields {
   }
 }
 
-/// A body that says it is JSON, to be read on any thread.
+/// A JSON request body that can be parsed on any thread.
 struct RequestJSON: Sendable {
   private let raw: ByteBuffer
   private let encoding: String?
@@ -198,8 +194,8 @@ struct RequestJSON: Sendable {
     self.bytesMax = min(bytesMax, limits.bodyBytesMax)
   }
 
-  /// nil if it is empty.
-  /// - Throws: `unsupported_media_type` unless it is JSON, `bad_encoding`, `body_too_large`.
+  /// Returns the decompressed body, or nil if it is empty.
+  /// - Throws: `unsupported_media_type`, `bad_encoding` or `body_too_large`.
   func bytes() throws(Problem) -> ByteBuffer? {
     var body = try limits.inflated(raw, encoding: encoding, bytesMax: bytesMax)
     try body.skipByteOrderMark()
@@ -214,8 +210,8 @@ struct RequestJSON: Sendable {
     return body
   }
 
-  /// nil if it is empty.
-  /// - Throws: as `bytes`, and `bad_json` with its position.
+  /// Returns the parsed body, or nil if it is empty.
+  /// - Throws: `bad_json`, or the errors of `bytes()`.
   func value() throws(Problem) -> JSONValue? {
     guard let body = try bytes() else { return nil }
     do throws(JSONFault) {
@@ -229,12 +225,13 @@ struct RequestJSON: Sendable {
 extension Request {
   static let patchTypes = ["application/merge-patch+json", "application/json"]
 
-  /// The body of a command, which has a few fields at most: places in each of 1,024 shards are the longest.
+  /// Parses the small body of an action. The limit fits the largest one, which has an offset for each of 1,024 shards.
   func jsonBody() throws(Problem) -> JSONValue? {
     try RequestJSON(of: self, bytesMax: 64 << 10).value()
   }
 
-  /// Goes on with what `read` makes of a document that says how something is to be.
+  /// Parses a resource document with `read` and passes the result to `proceed`. Large bodies are parsed off the event
+  /// loop.
   func withDocument<Value: Sendable>(
     types: [String] = ["application/json"], bytesMax: Int = .max,
     _ read: @escaping @Sendable (JSONValue?) throws(Problem) -> Value,
@@ -245,16 +242,16 @@ extension Request {
       longFrom: 16 << 10, { () throws(Problem) in try read(try body.value()) }, then: proceed)
   }
 
-  /// For actions that take none: a body may only be an empty object.
-  /// - Throws: `unknown_field` for a member.
+  /// Checks that the body is empty or an empty object.
+  /// - Throws: `unknown_field`.
   func requireNoFields() throws(Problem) {
     if let body = try jsonBody() { _ = try JSONFields(body, known: []) }
   }
 }
 
 extension RequestLimits {
-  /// A body as it was before compression.
-  /// - Throws: `unsupported_encoding`, `bad_encoding`, `body_too_large`.
+  /// Returns `body` after decompression.
+  /// - Throws: `unsupported_encoding`, `bad_encoding` or `body_too_large`.
   func inflated(
     _ body: ByteBuffer, encoding: String?, bytesMax: Int
   ) throws(Problem) -> ByteBuffer {
@@ -275,10 +272,10 @@ extension RequestLimits {
   }
 }
 
-/// The one JSON value that a body is: its bytes without the white space around them.
+/// A body that is exactly one valid JSON value. `value` excludes the surrounding whitespace.
 struct JSONBody {
   let value: UnsafeRawBufferPointer
-  /// Between tokens; a record holds none.
+  /// Whether there are line breaks between tokens. They must be removed before the value is stored.
   let hasLineBreaks: Bool
 
   /// - Throws: `bad_json`.
@@ -292,7 +289,7 @@ struct JSONBody {
     }
   }
 
-  /// Several values in one body are lines that were sent under another type.
+  /// Returns a hint if the body has several values, which usually means NDJSON with the wrong content type.
   static func hint(_ error: JSONFault, _ bytes: UnsafeRawBufferPointer) -> String {
     guard error.follows, bytes.indices.contains(error.position),
       "{[\"".utf8.contains(bytes[error.position])
@@ -304,7 +301,7 @@ struct JSONBody {
 }
 
 extension Problem {
-  /// - Parameter advice: what may have gone wrong before it was sent.
+  /// - Parameter hint: A sentence about the likely cause, starting with a space.
   init(parseError error: JSONFault, hint: String = "") {
     self.init(
       .badJSON, "Invalid JSON at byte offset \(error.position): \(error.reason).\(hint)",
@@ -328,7 +325,7 @@ extension Problem {
       facts: Self.limit(isDocument ? "document_bytes_max" : "body_bytes_max", bytesMax))
   }
 
-  /// The facts of every 413 and 431: which limit, and what it is.
+  /// Returns the details that identify an exceeded limit, as in every 413 and 431 response.
   static func limit(_ name: String, _ max: Int) -> [(name: String, value: Fact)] {
     [("limit", .text(name)), ("max", .text(String(max)))]
   }
@@ -341,14 +338,14 @@ struct MediaType {
     essence = text.prefix { $0 != ";" }.trimmed().lowercased()
   }
 
-  /// TYPE/SUBTYPE, both tokens (RFC 9110 §8.3.1).
+  /// Whether the type has the form TYPE/SUBTYPE (RFC 9110 §8.3.1).
   var isValid: Bool {
     let parts = essence.split(separator: "/", omittingEmptySubsequences: false)
     return parts.count == 2
       && parts.allSatisfy { !$0.isEmpty && $0.utf8.allSatisfy(HeaderSyntax.isToken) }
   }
 
-  /// The type of JSON lines has no registered name, so programs have given it many.
+  /// Whether the type means NDJSON. That format has no registered media type, so clients use many names.
   var isLines: Bool {
     var name = essence.prefix { $0 != "/" } == "text" ? essence.dropFirst(5) : essence.dropFirst(12)
     guard essence.hasPrefix("text/") || essence.hasPrefix("application/") else { return false }
@@ -362,10 +359,10 @@ struct MediaType {
     "newline-delimited-json", "line-delimited-json",
   ]
 
-  /// JSON text sequences (RFC 7464, RFC 8091): not lines, though they look alike.
+  /// Whether the type is a JSON text sequence (RFC 7464, RFC 8091), which is not compatible with NDJSON.
   var isSequence: Bool { essence.hasSuffix("/json-seq") || essence.hasSuffix("+json-seq") }
 
-  /// JSON under a name of its own, such as application/ld+json (RFC 6839 §3.1).
+  /// Whether the type is JSON under another name, such as application/ld+json (RFC 6839 §3.1).
   var isNamedJSON: Bool {
     essence.hasSuffix("+json")
       || ["text/json", "text/x-json", "application/x-json"].contains(essence)
@@ -373,8 +370,8 @@ struct MediaType {
 }
 
 extension ByteBuffer {
-  /// Takes away the byte order mark.
-  /// - Throws: `bad_json` if the text is UTF-16, which JSON cannot be in.
+  /// Skips a leading UTF-8 byte order mark.
+  /// - Throws: `bad_json` if the text is UTF-16.
   mutating func skipByteOrderMark() throws(Problem) {
     moveReaderIndex(forwardBy: UTF8Check.markLength(readableBytesView))
     if withUnsafeReadableBytes({ UTF16Detector.isLikely($0) }) {
@@ -386,13 +383,13 @@ extension ByteBuffer {
   }
 }
 
-/// Tells UTF-16 from UTF-8 by its mark or, since JSON begins in ASCII, by every other byte being 0.
+/// Detects UTF-16 by its byte order mark, or by alternating zero bytes, since JSON starts with ASCII characters.
 enum UTF16Detector {
   private enum Order { case little, big }
 
   @inline(__always)
   static func isLikely(_ bytes: UnsafeRawBufferPointer) -> Bool {
-    // Two comparisons tell nearly every body.
+    // This check rules out almost every body.
     guard bytes.count > 1, bytes[0] == 0 || bytes[1] == 0 || bytes[0] >= 0xFE else { return false }
     return order(bytes) != nil
   }
@@ -404,7 +401,7 @@ enum UTF16Detector {
     case (0xFE, 0xFF): return .big
     default: break
     }
-    // The first two characters; there may be but one.
+    // Inspect the first two characters, or one if the text is that short.
     let start = bytes.prefix(bytes.count < 4 ? 2 : 4)
     func isZero(_ remainder: Int) -> Bool {
       start.indices.allSatisfy { (start[$0] == 0) == ($0 % 2 == remainder) }
@@ -412,7 +409,7 @@ enum UTF16Detector {
     return isZero(1) ? .little : isZero(0) ? .big : nil
   }
 
-  /// The text in UTF-8, without its mark; nil unless it may be a JSON object or array in UTF-16.
+  /// Converts the text to UTF-8 without a byte order mark. Returns nil if it does not look like valid UTF-16.
   static func text(_ bytes: UnsafeRawBufferPointer) -> [UInt8]? {
     guard isLikely(bytes), bytes.count % 2 == 0, let order = order(bytes) else { return nil }
     let hasMark = bytes[0] >= 0xFE

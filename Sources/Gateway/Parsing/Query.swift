@@ -1,4 +1,4 @@
-// A query string read strictly: known names only, each once, each value of its type.
+// Parses and validates a query string. Unknown and repeated parameters are rejected.
 import Engine
 import NIOCore
 import Wire
@@ -36,14 +36,13 @@ struct Query {
     }
   }
 
-  /// The decoded value of a parameter; empty if it came without one.
+  /// The decoded value of a parameter. It is empty if the parameter has no value, and nil if it is absent.
   subscript(name: String) -> String? { items.first { $0.name == name }?.value }
 
   static func invalid(_ name: String, _ reason: String) -> Problem {
     Problem(.badParameter, "\(name): \(reason)", facts: [("parameter", .text(name))])
   }
 
-  /// A whole number within `range`, or nil if it is not there.
   func integer(_ name: String, in range: ClosedRange<Int>) throws(Problem) -> Int? {
     guard let text = self[name] else { return nil }
     guard let value = Int(decimal: text), range.contains(value) else {
@@ -53,7 +52,6 @@ struct Query {
     return value
   }
 
-  /// `true` or `false`, or nil if it is not there.
   func flag(_ name: String) throws(Problem) -> Bool? {
     switch self[name] {
     case nil: nil
@@ -63,7 +61,7 @@ struct Query {
     }
   }
 
-  /// A duration such as `30s`, from zero to `max`, or nil if it is not there.
+  /// Parses a duration such as `30s`, from zero to `max`.
   func duration(_ name: String, max: Duration) throws(Problem) -> Duration? {
     guard let text = self[name] else { return nil }
     guard let value = DurationText.parse(text), value >= .zero, value <= max else {
@@ -76,7 +74,7 @@ struct Query {
 
 /// Percent-encoding, RFC 3986 §2.1.
 enum PercentCoding {
-  /// The text behind `raw`, or nil if an escape is broken or the bytes are not UTF-8.
+  /// Returns the decoded text, or nil if an escape is invalid or the result is not UTF-8.
   static func decoded(_ raw: some StringProtocol, plusIsSpace: Bool) -> String? {
     let bytes = raw.utf8
     let plus = UInt8(ascii: "+")
@@ -108,13 +106,9 @@ enum PercentCoding {
   }
 }
 
-// MARK: - Conditions
-//
-// The conditions of requests: create only, change only what has not changed since (RFC 9110 §13).
-
 extension Request {
-  /// Whether a PUT creates only, by `If-None-Match: *`.
-  /// - Throws: `bad_header` for another condition.
+  /// Whether a PUT has `If-None-Match: *`, and so must not accept an existing resource.
+  /// - Throws: `bad_header` for any other precondition.
   func createsOnly() throws(Problem) -> Bool {
     guard try header("if-match") == nil else {
       throw Problem(
@@ -132,8 +126,8 @@ extension Request {
     return true
   }
 
-  /// What If-Match asks: the revision to change, or nil for any.
-  /// - Throws: `revision_mismatch` if `version` is another.
+  /// Returns the revision that `If-Match` requires, or nil if any revision is acceptable.
+  /// - Throws: `revision_mismatch` if `version` does not match.
   func expectedRevision(
     of version: EntryVersion, _ kind: Engine.CatalogKind
   ) throws(Problem) -> Revision? {
@@ -147,9 +141,9 @@ extension Request {
   }
 }
 
-/// Entity tags of a condition, RFC 9110 §8.8.3.
+/// The entity tags in a precondition header (RFC 9110 §8.8.3).
 struct EntityTags {
-  /// Changes with every change, and never repeats, not for a later thing of the name either.
+  /// Returns the ETag of a catalog entry. ETags never repeat, even if the resource is deleted and recreated.
   static func tag(of version: EntryVersion) -> String {
     "\"\(version.incarnation)-\(version.revision)\""
   }
@@ -162,26 +156,22 @@ struct EntityTags {
     tags = text.split(separator: ",").map { $0.trimmed() }
   }
 
-  /// For If-Match: a weak tag never matches.
+  /// The comparison for If-Match, in which a weak tag never matches.
   func matchesStrongly(_ tag: String) -> Bool { isAny || tags.contains(tag) }
-  /// For If-None-Match.
+  /// The comparison for If-None-Match.
   func matchesWeakly(_ tag: String) -> Bool {
     isAny || tags.contains(tag) || tags.contains("W/" + tag)
   }
 }
 
-// MARK: - Page
-//
-// A page of a list: `page_size`, `page_token`, and `{"items":[…],"next_page_token":""}`.
-
 struct Page {
   let size: Int
-  /// The item that the page before ended with.
+  /// The key of the last item on the previous page.
   let after: String?
 
   static let sizeDefault = 100
   static let sizeMax = 1000
-  /// Tokens begin with their version.
+  /// The prefix that identifies the format of a page token.
   private static let version = "p1:"
 
   static let invalidToken = Problem(
@@ -200,7 +190,7 @@ struct Page {
     after = String(text.dropFirst(Self.version.count))
   }
 
-  /// Writes the list; `next` is its last item's place if there are more after it.
+  /// Writes a list response. `next` is the key of the last item if more items follow.
   func write<Items: Sequence>(
     _ items: Items, next: String?, into buffer: inout ByteBuffer,
     _ writeItem: (Items.Element, inout ByteBuffer) -> Void

@@ -1,21 +1,21 @@
-// Reading what shards hold, up to a stop in each: ordered within each shard, in turns between them.
+// Reads stored records from several shards, in order within each shard and in round-robin order between shards.
 import Engine
 import Wire
 
-/// Who is given a history.
+/// Receives the records that a `HistoryReader` reads.
 protocol HistoryConsumer: AnyObject {
-  /// Whether it takes more: its client is there, and takes what it is sent.
+  /// Whether the consumer can accept more records. Returning false applies backpressure.
   var isReady: Bool { get }
   var readBytesMax: Int { get }
-  /// Moves the walk on over what it has taken.
+  /// Processes the result of a read. The consumer must advance the scan past the records that it used.
   func handle(_ outcome: ReadOutcome, _ slot: Int)
-  /// Records that do not have its key were passed over.
+  /// Reports that the key index was used to skip records without the requested key.
   func skipped(scannedBytes: Int, hasMoved: Bool)
-  /// Every place is at its stop. True if it has set others.
+  /// Reports that every shard has reached its stop. Returns true if the consumer has set new stops.
   func reachedStops() -> Bool
 }
 
-/// Reads for one consumer, a read at a time.
+/// Reads on behalf of one consumer, with at most one read in flight.
 final class HistoryReader {
   var scan: HistoryScan
   weak var consumer: (any HistoryConsumer)?
@@ -27,7 +27,8 @@ final class HistoryReader {
   private var isPumping = false
   private var isEnded = false
 
-  /// - Parameter key: Only records with it are wanted; others may come all the same.
+  /// - Parameter key: Lets the reader skip records with other keys. The consumer may still receive some, and must
+  ///   filter them.
   init(_ shards: [Shard], _ scan: HistoryScan, key: [UInt8]?, on hub: TailHub) {
     self.shards = shards
     self.scan = scan
@@ -35,10 +36,10 @@ final class HistoryReader {
     keyScan = KeyScan(key, shardCount: shards.count)
   }
 
-  /// What is still to come of a read is dropped.
+  /// Stops reading and discards the result of any read in flight.
   func end() { isEnded = true }
 
-  /// Goes on until a read is under way, or the consumer has had enough.
+  /// Continues until a read is in flight or the consumer is not ready. Reentrant calls have no effect.
   func pump() {
     guard !isPumping, let consumer else { return }
     isPumping = true
@@ -57,7 +58,7 @@ final class HistoryReader {
     }
   }
 
-  /// Begins the next read while the consumer is still at work on the last one.
+  /// Starts the next read while the consumer is still processing the previous one.
   func readAhead() {
     guard !isReading, pendingOutcome == nil, let consumer, let slot = scan.nextSlot() else {
       return
@@ -67,7 +68,7 @@ final class HistoryReader {
 
   private func read(_ slot: Int, for consumer: any HistoryConsumer) {
     isReading = true
-    // The consumer too, which nobody else may hold meanwhile.
+    // Retain the consumer as well, because nothing else may own it during the read.
     let reading = Confined((self, consumer), to: hub.executor)
     let offset = scan.offsets[slot]
     if let key = keyScan.mustSeek(at: offset, slot) {
@@ -81,7 +82,7 @@ final class HistoryReader {
     ) { reading.value.0.received($0, slot) }
   }
 
-  /// Where the key may be: what lies before is passed over.
+  /// Skips to the next range that may contain the key.
   private func found(_ run: KeyRun, _ slot: Int) {
     isReading = false
     guard !isEnded, let consumer else { return }
@@ -99,11 +100,13 @@ final class HistoryReader {
   }
 }
 
-/// Places run towards stops; one read is under way at a time. Decides only, reads nothing.
+/// Tracks the progress of a read in each shard and chooses the next shard. Performs no I/O.
+///
+/// Invariants: `offsets` and `stops` have one entry per slot, and offsets never decrease.
 struct HistoryScan {
-  /// The next record of each shard, by the shard's place in what is read.
+  /// The offset of the next record, by slot. A slot is a shard's index among the shards being read.
   private(set) var offsets: [Offset]
-  /// Where each shard's part ends for now, exclusive.
+  /// The exclusive offset at which reading currently stops, by slot.
   private(set) var stops: [Offset]
   private var currentSlot = 0
 
@@ -113,7 +116,7 @@ struct HistoryScan {
     self.stops = stops
   }
 
-  /// The shard whose turn it is, or nil when every place has reached its stop.
+  /// Returns the slot to read next, or nil if every shard has reached its stop.
   mutating func nextSlot() -> Int? {
     for _ in offsets.indices {
       let slot = currentSlot
@@ -125,13 +128,13 @@ struct HistoryScan {
 
   var isAtStops: Bool { offsets.indices.allSatisfy { offsets[$0] >= stops[$0] } }
 
-  /// The reader has everything of `slot` before `place`.
+  /// Records that everything before `offset` in `slot` has been consumed.
   mutating func move(_ slot: Int, to offset: Offset) {
     precondition(offset >= offsets[slot], "a reader never goes back: \(offsets[slot]) to \(offset)")
     offsets[slot] = offset
   }
 
-  /// Gives the turn to the next shard.
+  /// Moves on to the next shard if `slot` is the current one.
   mutating func advanceShard(of slot: Int) {
     if currentSlot == slot { currentSlot = slot + 1 == offsets.count ? 0 : slot + 1 }
   }
@@ -182,10 +185,10 @@ struct RecordFilter: Equatable {
   }
 }
 
-/// What a reader of one key has to read at all: runs of records, found one after another in each shard.
+/// Tracks, for each shard, the next range of offsets that may contain a key.
 struct KeyScan {
   private let key: KeyDigest?
-  /// By shard's place: where the key may be next.
+  /// The current range, by slot.
   private var runs: [KeyRun]
 
   init(_ key: [UInt8]?, shardCount: Int) {
@@ -194,30 +197,27 @@ struct KeyScan {
     runs = key == nil ? [] : Array(repeating: none, count: shardCount)
   }
 
-  /// The key, if nobody knows yet whether it may be at `place`.
+  /// Returns the key to look up if `offset` is outside the current range, and otherwise nil.
   func mustSeek(at offset: Offset, _ slot: Int) -> KeyDigest? {
     key.flatMap { runs[slot].offsets.contains(offset) ? nil : $0 }
   }
 
-  /// Takes in where the key is next; returns where to go on, `stop` at the most.
+  /// Stores the result of a lookup, and returns the offset at which to continue, up to `stop`.
   mutating func advance(_ run: KeyRun, _ slot: Int, at offset: Offset, stop: Offset) -> Offset {
     runs[slot] = run
     return max(offset, min(run.offsets.lowerBound, stop))
   }
 
-  /// How much to read at once: of a short run no more than there is.
+  /// Returns the size of the next read, which is smaller for a short range.
   func bytesMax(_ slot: Int, _ bytesMax: Int) -> Int {
     key == nil ? bytesMax : min(bytesMax, max(runs[slot].bytes, 16 << 10))
   }
 }
 
-// MARK: - Record source
-//
-// What reading needs of the Engine, so that tests can put a scripted one in its place.
-
-/// Replies and deliveries may come within the call when the shard lives on the caller's executor.
+/// The Engine operations that reads use, so that tests can substitute a scripted log. Callbacks may run before a call
+/// returns if the shard is on the caller's executor.
 protocol RecordSource: AnyObject, Sendable {
-  /// Brings the numbers that `shards` show up to date.
+  /// Updates the cached offsets of `shards`, which may be owned by other nodes.
   func refresh(
     _ shards: [Shard], on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void)

@@ -1,14 +1,15 @@
-// A read of a bounded size: one JSON document, or as many lines or raw values. Waits for the first record if asked to.
+// Reads one page of records, and waits for the first record if the read is a long poll.
 import Engine
 import NIOCore
 import Wire
 
-/// Takes the shards in turns of an equal part of the page each, so that a page below the tail depends only on where it
-/// begins: then it never changes and has an ETag.
+/// Shards are read in round-robin order, each for an equal quantum of the page. A page that ends before the tail
+/// therefore depends only on its start, never changes, and can have an ETag.
 final class PageReader: HistoryResponse, HistoryConsumer {
-  /// Frames looked at for one page: a key that is rare gives short pages, not long waits.
+  /// The maximum bytes of frames scanned for one page, so that a selective filter gives short pages instead of slow
+  /// ones.
   private static let scanBytesMax = 32 << 20
-  /// Milliseconds. Records with many headers take long to write.
+  /// The milliseconds after which encoding yields to other work. Records with many headers are slow to encode.
   private static let yieldAfter: Int64 = 5
 
   private let deadline: Duration
@@ -16,7 +17,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
   private var scannedBytes = 0
   private var quantumRecords = 0
   private var quantumBytes = 0
-  /// What this page was let in for; nil while it waits.
+  /// The bytes reserved with the `PageLimiter`, or nil while the page is waiting.
   private var reservedBytes: Int?
   private var waiting: (tail: StreamTail, poller: TailPoller, timer: ScheduledJob)?
 
@@ -26,7 +27,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     page = PageBody(query, shardCount: target.shards.count)
     let end = request.arrivalTime + (query.wait ?? .zero)
     deadline = min(end, request.deadline ?? end)
-    // Whoever reads up to a time has to see the first record behind it.
+    // A read up to a time must see the first later record, whatever its key, so it cannot use the key index.
     var sought = query.key
     if case .time = query.until { sought = nil }
     super.init(request, query, target, range, key: sought)
@@ -39,7 +40,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     readWhenAdmitted()
   }
 
-  /// Goes on when it is this page's turn.
+  /// Continues reading once the `PageLimiter` admits the page.
   private func readWhenAdmitted() {
     let bytes = page.bytesLeft
     tails.pages.acquire(bytes: bytes) { [self] in
@@ -62,7 +63,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   var isReady: Bool { !isFinished }
 
-  /// A page of few records does not need the whole of a read's size.
+  /// Reads less from storage when the page needs only a few records.
   var readBytesMax: Int {
     let estimate = min(page.bytesLeft, page.recordsLeft.multipliedReportingOverflow(by: 2048).0)
     return min(tails.historyBytesMax, max(16 << 10, estimate))
@@ -77,7 +78,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
   func reachedStops() -> Bool {
     if page.records == 0, mayWait {
       if wait() { return false }
-      // Something has come meanwhile.
+      // Records arrived in the meantime.
       history.scan.setStops(stopsNow)
       if !history.scan.isAtStops { return true }
     }
@@ -97,7 +98,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     case .beyondTail(let tail):
       fail(
         ReadProblem.beyondTail(history.scan.offsets[slot], tail: tail, shard: shards[slot].index))
-    // What is here is given; the next page meets the fault.
+    // Return the records read so far. The request for the next page gets the error.
     case .failed(let error): if page.records > 0 { complete() } else { fail(Problem(error)) }
     }
   }
@@ -130,7 +131,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       quantumBytes += record.value.count + 64
       isQuantumUsed =
         quantumRecords >= page.quantumRecordsMax || quantumBytes >= page.quantumBytesMax
-      // Others on the loop have their turn; the rest is read again, from memory.
+      // Yield to other work on the event loop. The remainder of the chunk is read again from the cache.
       mustYield = offset.rawValue & 31 == 0 && LoopWatch.now - start > Self.yieldAfter
       return true
     }
@@ -139,7 +140,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       ? chunk.byteCount * offset.distance(from: first) / chunk.end.distance(from: chunk.start)
       : chunk.byteCount
     history.scan.move(slot, to: offset)
-    // What is before it is given; the next page meets it.
+    // Return the records before the non-JSON value. The request for the next page gets the error.
     if isOpaque { return page.records > 0 ? complete() : fail(RawEncoder.opaque) }
     finishReached()
     if isQuantumUsed || offset >= history.scan.stops[slot] {
@@ -150,7 +151,6 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     answerIfFull()
   }
 
-  /// Shards that hold nothing more before `until` are not read on.
   private func finishReached() {
     for slot in shards.indices {
       if case .offset(let until) = query.until, history.scan.offsets[slot] >= until {
@@ -162,7 +162,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   private func trimmed(_ slot: Int, _ earliest: Offset) {
     if page.records > 0 {
-      // What is here is given; the next page meets the gap.
+      // Return the records read so far. The request for the next page gets the error.
       complete()
     } else if range.isFixed || history.scan.offsets[slot] > range.start[slot] {
       fail(
@@ -179,7 +179,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       && !shards.indices.allSatisfy(page.isFinished)
   }
 
-  /// Waits for a record; false if there is one already.
+  /// Starts waiting for a record. Returns false if one is already available.
   private func wait() -> Bool {
     do throws(Problem) {
       try request.countLive()
@@ -196,7 +196,8 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     }
     waiting = (tail, poller, timer)
     request.staysOpen()
-    // Whoever says no more is nearly always gone, and would keep one of its token's places for the whole wait.
+    // A client that half-closes has almost always left, and would use one of its token's live connections until the
+    // timeout.
     if request.metered != nil { exchange.onInputEnd = { [self] in timedOut() } }
     tails.metrics.countLive(.poll, 1)
     releaseReservation()
@@ -229,9 +230,9 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     tail.remove(poller)
   }
 
-  // MARK: Answering
+  // MARK: Completion
 
-  /// Nothing that may still come could change this page: its own limits ended it before the tail of every shard.
+  /// Whether the page's own limits ended it before the tail of every shard, so that later appends cannot change it.
   private var isBelowTail: Bool {
     (page.isFull || shards.indices.allSatisfy(page.isFinished))
       && shards.indices.allSatisfy {
@@ -265,7 +266,6 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     request.respond(200, Headers(headers), page.finish(cursor, isUpToDate: isUpToDate))
   }
 
-  /// Records never change, so where the page begins and ends, and its form, say what is in it.
   private var entityTag: String {
     var seed = ByteBuffer()
     target.scope.cursor(at: range.start).write(into: &seed)
@@ -281,7 +281,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   private var cacheControl: String {
     guard query.incarnation != nil, range.isFixed else { return "no-cache" }
-    // Whoever asks next may not be allowed it.
+    // A shared cache must not serve the page to a client that is not authorized to read it.
     let isPrivate =
       request.access.holder != nil || request.head.headers["authorization"] != nil
     return "\(isPrivate ? "private" : "public"), max-age=31536000, immutable"
@@ -302,10 +302,6 @@ final class PageReader: HistoryResponse, HistoryConsumer {
   }
 }
 
-// MARK: - Its text
-//
-// The body of a page while it grows, within its limits of records and bytes.
-
 struct PageBody {
   private let format: ReadFormat
   private let recordsMax: Int
@@ -314,9 +310,8 @@ struct PageBody {
   private var buffer: ByteBuffer
   private(set) var records = 0
   private(set) var isFull = false
-  /// A bit for each shard that holds nothing more before `until`.
   var finishedSlots: UInt64 = 0
-  /// One shard's part of a turn.
+  /// One shard's share of the page in each round.
   let quantumRecordsMax: Int
   let quantumBytesMax: Int
 
@@ -335,7 +330,7 @@ struct PageBody {
   var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
   func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
 
-  /// Adds `record`; false, and the page is full, if it has no room for it. The first one always has.
+  /// Appends `record`, or marks the page as full and returns false if it does not fit. The first record always fits.
   mutating func append(_ record: RecordView, _ encoder: inout RecordEncoder) -> Bool {
     let start = buffer.writerIndex
     switch format {
@@ -368,18 +363,14 @@ struct PageBody {
   }
 }
 
-// MARK: - Raw values
-//
-// Values alone, as they lie in frames: the fastest way out.
-
 enum RawEncoder {
-  /// Room for what `write` writes of `chunk`.
+  /// Returns the buffer capacity needed to write `chunk`.
   static func bytesHint(_ chunk: FrameChunk, _ framing: RawFraming) -> Int {
     framing == .newline ? chunk.byteCount : chunk.byteCount + chunk.byteCount / 8
   }
 
-  /// Writes the values of the records from `start` up to `end`. With newline framing a whole frame is one copy: its
-  /// values lie there as they are wanted. `chunk` must then hold no opaque values.
+  /// Writes the values from `start` up to `end`. With newline framing, each complete frame takes one copy, because
+  /// frames store values in that layout. The range must then contain only JSON values.
   static func write(
     _ chunk: FrameChunk, from start: Offset, to end: Offset, _ framing: RawFraming,
     into buffer: inout ByteBuffer

@@ -1,14 +1,14 @@
-// From where in each shard a read begins, and where it may end: names and times become offsets.
+// Validates a read against its stream, and resolves its start and end to an offset in each shard.
 import Engine
 import Wire
 
-/// What a read covers.
+/// The shards that a read covers. A *slot* is an index into `shards`.
 struct ReadTarget {
   let stream: Stream
-  /// The one shard's index, or nil for all.
+  /// The index of the single shard to read, or nil for all shards.
   let shardIndex: Int?
 
-  /// Reading more shards at once is refused: a cursor would be too long.
+  /// The maximum number of shards in one read, which limits the length of a cursor.
   static let shardsMax = 64
 
   init(_ stream: Stream, _ shardIndex: Int?, _ query: ReadQuery) throws(Problem) {
@@ -27,7 +27,7 @@ struct ReadTarget {
     if shards.count > 1 { try rejectSingleShardOptions(query) }
   }
 
-  /// The same offset means something else in each shard, and raw values do not say where they are from.
+  /// Offsets are specific to one shard, and raw values do not identify their shard.
   private func rejectSingleShardOptions(_ query: ReadQuery) throws(Problem) {
     switch query.start {
     case .offset:
@@ -64,9 +64,9 @@ struct ReadTarget {
       facts: [("incarnation", .text(String(stream.incarnation)))])
   }
 
-  /// The places a cursor of this stream holds.
-  /// - Throws: `stream_replaced`, `bad_cursor` if the cursor is for other shards, or `beyond_tail` if it had passed
-  ///   records that a restore lost.
+  /// Returns the offsets in `cursor`.
+  /// - Throws: `stream_replaced`, `bad_cursor` if the cursor is for other shards, or `beyond_tail` if it is past
+  ///   records that were lost in a restore.
   func offsets(of cursor: Cursor) throws(Problem) -> [Offset] {
     let validity = stream.restores.validity(of: cursor, incarnation: stream.incarnation)
     if validity == .unknown { throw replaced(by: cursor.incarnation) }
@@ -94,16 +94,16 @@ struct ReadTarget {
   }
 }
 
-/// Where a read begins and ends in each shard.
+/// The start and end offsets of a read, by slot.
 struct ReadRange {
   var start: [Offset]
-  /// Where `until` falls, for reads that end at the tail; nil: not asked.
+  /// The offsets that correspond to `until`. Set only for streamed reads that have that parameter.
   var stops: [Offset]?
-  /// The start was named, not counted: an offset or cursor, so it means the same tomorrow.
+  /// Whether the start is an explicit offset or cursor, and so does not change over time.
   var isFixed: Bool
 }
 
-/// Finds the places of one read; times take a look into each shard.
+/// Resolves the range of one read. A timestamp requires a lookup in each shard.
 final class ReadRangeResolver {
   private let target: ReadTarget
   private let query: ReadQuery
@@ -114,7 +114,7 @@ final class ReadRangeResolver {
   private var failure: Problem?
   private let done: (Result<ReadRange, Problem>) -> Void
 
-  /// Calls `done` once, now or later.
+  /// Calls `done` exactly once, possibly before returning.
   static func find(
     _ target: ReadTarget, _ query: ReadQuery, _ source: any RecordSource,
     on executor: any Executor, done: @escaping (Result<ReadRange, Problem>) -> Void
@@ -177,7 +177,7 @@ final class ReadRangeResolver {
     }
   }
 
-  /// Only an answer that says beforehand where it ends needs to know; others look at each record.
+  /// Only a streamed response needs its end in advance, for its cursor header. Other reads check each record.
   private func findStops() {
     guard !query.isLive, !query.isPage, let until = query.until else { return }
     let tails = target.tails
@@ -213,7 +213,7 @@ final class ReadRangeResolver {
   }
 }
 
-/// The problems of places in a shard.
+/// Errors for offsets outside a shard's stored range.
 enum ReadProblem {
   static func beyondTail(_ offset: Offset, tail: Offset, shard: Int) -> Problem {
     Problem(
@@ -221,7 +221,8 @@ enum ReadProblem {
       facts: [("shard", .number(shard)), ("tail", .text(tail.description))])
   }
 
-  /// Records from `places` on are partly gone; the cursor goes on with what is left.
+  /// Reports that the next records of `slot` were trimmed. The problem's cursor resumes at the earliest remaining
+  /// records.
   static func trimmed(_ target: ReadTarget, slot: Int, offsets: [Offset], earliest: Offset)
     -> Problem
   {

@@ -1,4 +1,4 @@
-// What a read asks for, checked: its query, `Accept` and `Last-Event-ID` as one value.
+// The options of a read, and their parsing from the query string, `Accept` and `Last-Event-ID`.
 import Engine
 import Wire
 
@@ -7,14 +7,14 @@ struct ReadQuery {
     case earliest
     case tail
     case offset(Offset)
-    /// So many before the tail.
+    /// This many records before the tail of each shard.
     case last(UInt64)
     case time(Timestamp)
     case cursor(Cursor)
   }
 
   var format = ReadFormat.page
-  /// Never ends by itself.
+  /// Whether the read continues with new records after it reaches the tail.
   var isLive = false
   var start = Start.earliest
   var limit: Int?
@@ -22,7 +22,6 @@ struct ReadQuery {
   var wait: Duration?
   var key: [UInt8]?
   var until: RecordFilter.Until?
-  /// See `RecordFilter.clock`.
   var clock: (any TimeSource)?
   var incarnation: UInt64?
   var events = EventFormat()
@@ -61,21 +60,21 @@ struct ReadQuery {
       incarnation = number
     }
     try readEventFormat(query)
-    // `wait=0s` says what holds anyway.
+    // `wait=0s` is allowed, because it is the default.
     for (name, isSet) in [("max_bytes", bytesMax != nil), ("wait", wait ?? .zero != .zero)]
     where isLive && isSet {
       throw Query.invalid(name, "This parameter does not apply to a live read.")
     }
   }
 
-  /// `Last-Event-ID` (a browser that comes back to the same URL), then `cursor`, then `from`.
+  /// `Last-Event-ID`, which a reconnecting browser sends, takes precedence over `cursor`, and `cursor` over `from`.
   private mutating func readStart(_ query: Query, _ headers: Headers) throws(Problem) {
     if let text = query["from"] { start = try Self.start(text) }
     if let text = query["cursor"] { start = .cursor(try Self.cursor(text, "cursor")) }
-    // A browser without an EventSource of its own cannot set the header: its replacement says it in the query.
+    // EventSource polyfills cannot set the header, so they use a query parameter.
     let last = headers["last-event-id"] ?? query["lastEventId"]
     if format == .events, let last, !last.isEmpty {
-      // Behind a dot stands what ties it to a ticket.
+      // The part after the dot binds the cursor to a ticket.
       start = .cursor(try Self.cursor(String(last.prefix { $0 != "." }), "Last-Event-ID"))
     }
   }
@@ -111,7 +110,8 @@ struct ReadQuery {
         + TimeZoneHint.text(text))
   }
 
-  /// `@TIME`. The plus before its zone is a space once a query is decoded, unless it was escaped.
+  /// Parses `@TIME`. Query decoding turns an unescaped plus sign before the UTC offset into a space, which is undone
+  /// here.
   private static func time(_ text: String) -> Timestamp? {
     guard text.hasPrefix("@") else { return nil }
     let zone = text.utf8.lastIndex(of: UInt8(ascii: " "))
@@ -129,7 +129,7 @@ struct ReadQuery {
   }
 
   private mutating func readEventFormat(_ query: Query) throws(Problem) {
-    // What holds anyway may be said.
+    // Default values are accepted for every format.
     for (name, defaultValue) in [("event", "record"), ("batch", "false")]
     where format != .events && query[name] != nil && query[name] != defaultValue {
       throw Query.invalid(name, "This parameter applies only to server-sent events (live=sse).")
@@ -143,12 +143,12 @@ struct ReadQuery {
     events.isBatched = try query.flag("batch") ?? false
   }
 
-  /// One answer of a bounded size: JSON always; NDJSON and raw ones when they are asked for a part, or to wait.
+  /// Whether the response is a bounded page. JSON is always paged, and other formats are if they have a limit or a
+  /// wait.
   var isPage: Bool {
     !isLive && (format == .page || limit != nil || bytesMax != nil || wait != nil)
   }
 
-  /// nil if it wants everything.
   var filter: RecordFilter? {
     if key == nil, limit == nil, until == nil { return nil }
     return RecordFilter(key: key, remaining: limit, until: until, clock: clock)
@@ -156,15 +156,15 @@ struct ReadQuery {
 
   var liveFormat: LiveFormat { format == .events ? .events(events) : .lines }
 
-  /// True if its cursor says that its reader was told to stay away.
+  /// Whether the cursor comes from an end event, after which the client must not reconnect.
   var hasEnded: Bool {
     if format == .events, case .cursor(let cursor) = start { cursor.isEnded } else { false }
   }
 }
 
-/// What may be wrong with an `@TIME` that is none.
+/// Explains an `@TIME` value that is invalid only because it has no time zone.
 enum TimeZoneHint {
-  /// A sentence with a space before it, or nothing.
+  /// Returns a sentence with a leading space, or an empty string.
   static func text(_ text: String) -> String {
     guard text.hasPrefix("@"), RFC3339.parse(text.dropFirst() + "Z") != nil else { return "" }
     return " The time zone is missing: add Z or an offset such as +02:00."

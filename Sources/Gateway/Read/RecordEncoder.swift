@@ -1,25 +1,24 @@
-// A record as JSON text: the one encoder behind pages, NDJSON and server-sent events.
+// Encodes a record as JSON for pages, NDJSON, server-sent events and messages.
 import NIOCore
 import Wire
 
-/// Writes records of one shard:
-/// `{"shard":0,"offset":"1044","timestamp":"…","key":"u1","headers":{"trace":"a"},"value":{…}}`
+/// Writes the records of one shard as
+/// `{"shard":0,"offset":"1044","timestamp":"…","key":"u1","headers":{"trace":"a"},"value":{…}}`.
 ///
-/// JSON values are copied byte for byte; opaque ones become `"content_type":"…","value_base64":"…"`. A key that is not
-/// UTF-8 becomes `key_base64`, header values that are not become members of `headers_base64`.
-/// Never writes CR or LF.
+/// JSON values are copied verbatim. Other values become `content_type` and `value_base64`. Keys and header values that
+/// are not UTF-8 go into `key_base64` and `headers_base64`. The output never contains CR or LF.
 struct RecordEncoder {
   /// `{"shard":3,"offset":"`
   private let head: [UInt8]
   private var time: Timestamp?
-  /// `","timestamp":"2026-01-01T00:00:00.000Z"`, of `time`: records of one frame share it.
+  /// The cached text `","timestamp":"2026-01-01T00:00:00.000Z"` for `time`, which all records of a frame share.
   private var timeText: [UInt8] = []
 
   init(shard: Int) {
     head = Array("{\"shard\":\(shard),\"offset\":\"".utf8)
   }
 
-  /// Room for all but the value: the fixed text and a 20-digit offset.
+  /// An upper bound on everything but the value: the fixed text and a 20-digit offset.
   private static let fixedBytes = 128
 
   mutating func write(_ record: RecordView, into buffer: inout ByteBuffer) {
@@ -85,7 +84,7 @@ struct RecordEncoder {
     buffer.writeStaticString("}")
   }
 
-  /// Whether a value of this type may be shown to people as it is.
+  /// Whether the content type is `text/*`.
   private static func isText(_ type: UnsafeRawBufferPointer) -> Bool {
     type.count > 5 && FieldText.isWord(UnsafeRawBufferPointer(rebasing: type[..<4]), "text")
       && type[4] == UInt8(ascii: "/")
@@ -128,7 +127,7 @@ struct RecordEncoder {
   }
 }
 
-/// Lays bytes one after another into room that was reserved for them.
+/// Writes sequentially into reserved memory, which is faster than separate `ByteBuffer` writes.
 private struct ReservedBytesWriter {
   private let memory: UnsafeMutableRawBufferPointer
   private(set) var count = 0

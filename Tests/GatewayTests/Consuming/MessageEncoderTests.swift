@@ -1,4 +1,4 @@
-// Delivered records as text: each in its envelope, in the order of the delivery, from whatever frames they lie in.
+// Tests that delivered records are encoded as messages in delivery order, whichever frames contain them.
 import Engine
 import NIOCore
 import Testing
@@ -9,7 +9,7 @@ import Wire
 private let salt: UInt64 = 5
 private let lease = LeaseID(serial: 40, epoch: 3)
 
-/// Frames of these many records from `start` on; record n is n.
+/// Builds frames with the given record counts, beginning at `start`. Each record's value is its offset.
 private func chunk(_ counts: [Int], from start: UInt64) -> FrameChunk {
   var next = start
   let frames = counts.map { count in
@@ -40,7 +40,7 @@ private func text(_ pieces: [Delivery.Piece], deadline: Int64? = 1_767_225_630_0
   var buffer = ByteBuffer()
   var text = MessageEncoder(.events, salt: salt)
   text.write(delivery, into: &buffer)
-  // Twice by one writer is twice the same: nothing is left over from the first.
+  // Encoding twice must give the same text, which shows that the encoder keeps no stale state.
   var again = ByteBuffer()
   text.write(delivery, into: &again)
   #expect(buffer == again)

@@ -1,4 +1,4 @@
-// Pulls over a real engine: what a client did not get is as if it had not been delivered.
+// Tests that messages are released when a pull response does not reach its client.
 import Engine
 import NIOCore
 import Testing
@@ -32,7 +32,7 @@ struct PullTests {
       let made = try await gateway.json(
         "PUT", "/v1/subscriptions/work", "{\"stream\":\"orders\",\"ordering\":\"shard\"}")
       #expect(made.status == 201, "\(made.text)")
-      // One batch, for a pull is answered with what is at hand: of several the first alone may be.
+      // Append one batch, because a pull may return as soon as the first of several is available.
       let appended = try await gateway.append(
         "/v1/streams/orders/shards/1/records", "application/x-ndjson", "0\n1\n2\n")
       #expect(appended.status == 200, "\(appended.text)")

@@ -1,4 +1,4 @@
-// What an ack's body may say, and that whatever is wrong with it refuses the whole, with its place.
+// Tests the parsing of ack bodies. Any invalid entry rejects the request and is identified by its JSON pointer.
 import Engine
 import NIOCore
 import Testing
@@ -110,7 +110,7 @@ struct SettlementParserTests {
   ])
   func `a body that says something else is refused with its place`(body: String, why: String) {
     let body = body.replacing("ID", with: "\"\(text(1))\"")
-    // An empty pointer names the body.
+    // An empty pointer refers to the whole body.
     #expect(rejection(body) == why)
   }
 

@@ -1,4 +1,4 @@
-// The exact text of events, as API.md shows it.
+// Tests the exact text of live events, and the scan and list types that live reads use.
 import NIOCore
 import Testing
 import Wire

@@ -1,4 +1,4 @@
-// Stand-ins for what surrounds live readers: a turn-taking executor, a scripted log and a client that takes its time.
+// Test doubles for live reads: a manual executor, a scripted log and a slow client.
 import NIOCore
 import NIOEmbedded
 import Wire
@@ -7,7 +7,7 @@ import Wire
 @testable import Gateway
 @testable import Storage
 
-/// Runs jobs when told to. The test's thread counts as the executor.
+/// Runs jobs only when the test asks. The test's thread counts as the executor.
 final class ManualExecutor: Executor, @unchecked Sendable {
   private var jobs: [@Sendable () -> Void] = []
   private var timers: [(due: Duration, id: Int, job: @Sendable () -> Void)] = []
@@ -25,7 +25,7 @@ final class ManualExecutor: Executor, @unchecked Sendable {
     return ScheduledJob { [self] in timers.removeAll { $0.id == id } }
   }
 
-  /// Runs one queued job. False if there is none.
+  /// Runs one queued job. Returns false if there is none.
   func turn() -> Bool {
     if jobs.isEmpty { return false }
     jobs.removeFirst()()
@@ -58,10 +58,10 @@ struct ManualClock: TimeSource {
   var monotonic: Duration { executor.now }
 }
 
-/// A log in memory, with what can happen to it.
+/// An in-memory log with fault injection.
 final class ScriptedLog: RecordSource, @unchecked Sendable {
   let executor: ManualExecutor
-  /// Replies come within the call, as when the shard lives on the caller's loop.
+  /// Whether callbacks run before the call returns, as they do when the shard is on the caller's loop.
   var repliesAtOnce = false
   var readFailure: LogError?
   private(set) var reads = 0
@@ -85,7 +85,7 @@ final class ScriptedLog: RecordSource, @unchecked Sendable {
         milliseconds: 0), revision: Revision(1), shards: shards)
   }
 
-  /// Shards are here, and what they show is so.
+  /// The shards are local, so their offsets are always current.
   func refresh(
     _ shards: [Shard], on executor: any Executor,
     then: @escaping @Sendable (AppendError?) -> Void
@@ -93,7 +93,7 @@ final class ScriptedLog: RecordSource, @unchecked Sendable {
 
   var followerCount: Int { followers.values.reduce(0) { $0 + $1.count } }
 
-  /// Commits a batch of values, all with `key`, and tells the followers.
+  /// Commits a batch of values with the same `key`, and notifies the followers.
   @discardableResult
   func append(
     _ values: [String], key: String? = nil, contentType: String? = nil, to shard: Shard,
@@ -200,7 +200,7 @@ final class ScriptedLog: RecordSource, @unchecked Sendable {
     deliver: @escaping @Sendable (Engine.FollowEvent) -> Void,
     reply: @escaping @Sendable (Engine.FollowOutcome) -> Void
   ) {
-    // The request itself is on its way for a while, unless the shard is at home here.
+    // The request itself is delayed, unless the shard is on the caller's loop.
     self.reply { [self] in
       if shard.isRemoved || isStopped { return self.reply { reply(.gone) } }
       if let from, from != shard.tail {
@@ -218,14 +218,14 @@ final class ScriptedLog: RecordSource, @unchecked Sendable {
   }
 }
 
-/// A client that takes what it is sent only when told to, if it is slow.
+/// A client that can be slow, in which case it reads only when the test asks.
 final class FakeExchange: Exchange {
   let request: RequestHead
   var body = ByteBuffer()
   let eventLoop: any EventLoop = FakeExchange.loop
   private static let loop = EmbeddedEventLoop()
   let requestID = "r1"
-  /// When false, what is written stays unsent.
+  /// If false, written bytes remain unsent.
   var takes = true
   private(set) var unsentBytes = 0
   var onDrain: (() -> Void)?
@@ -271,7 +271,7 @@ final class FakeExchange: Exchange {
 
   func abort() { isAborted = true }
 
-  /// The client takes all that waits.
+  /// Reads all unsent bytes.
   func drain() {
     let hadUnsent = unsentBytes > 0
     unsentBytes = 0
@@ -281,7 +281,7 @@ final class FakeExchange: Exchange {
   func goAway() { onClose?() }
 }
 
-/// An event as a browser would see it.
+/// A server-sent event as a browser would parse it.
 struct ReceivedEvent: Equatable {
   var name = ""
   var data = ""
@@ -312,12 +312,12 @@ extension FakeExchange {
     return events
   }
 
-  /// The record events' shard and offset, in order.
+  /// The shard and offset of each record event, in order.
   var records: [String] {
     events.filter { $0.name == "record" || $0.name == "message" }.map(\.place)
   }
 
-  /// The same of NDJSON.
+  /// The shard and offset of each NDJSON line, in order.
   var lines: [String] {
     text.split(separator: "\n").map { ReceivedEvent(data: String($0)).place }
   }
@@ -326,7 +326,7 @@ extension FakeExchange {
 }
 
 extension ReceivedEvent {
-  /// `0:17`, from `{"shard":0,"offset":"17",…`.
+  /// Extracts `0:17` from `{"shard":0,"offset":"17",…`.
   var place: String {
     let parts = data.split(separator: "\"", maxSplits: 6)
     return "\(parts[2].filter(\.isNumber)):\(parts[5])"
@@ -335,7 +335,7 @@ extension ReceivedEvent {
   var cursor: Cursor { get throws { try Cursor(decoding: id!) } }
 }
 
-/// A hub with its surroundings.
+/// A `TailHub` with its test doubles.
 struct LiveFixture {
   let executor = ManualExecutor()
   let log: ScriptedLog
@@ -354,7 +354,7 @@ struct LiveFixture {
 
   static let events = LiveFormat.events(EventFormat())
 
-  /// A reader as the handler starts it.
+  /// Starts a reader in the same way as the read handler.
   @discardableResult
   func read(
     from offsets: [UInt64]? = nil, format: LiveFormat = events, filter: RecordFilter? = nil,

@@ -1,4 +1,4 @@
-// Records as text: fields in their order, values as they were sent, whatever the bytes are.
+// Tests the encoding of records: field order, verbatim values and binary data.
 import NIOCore
 import Testing
 import Wire
@@ -9,7 +9,7 @@ import Wire
 @Suite struct RecordEncoderTests {
   private func bytes(_ text: String) -> [UInt8] { Array(text.utf8) }
 
-  /// The text of one record made of these parts.
+  /// Encodes one record with the given parts.
   private func text(
     value: [UInt8], key: [UInt8]? = nil, headers: [([UInt8], [UInt8])] = [],
     contentType: String? = nil, shard: Int = 0, offset: UInt64 = 1044,
@@ -17,7 +17,7 @@ import Wire
   ) -> String {
     var builder = FrameBuilder(valuesBytesHint: 64)
     let type = contentType.map(bytes) ?? []
-    // One run of bytes that the slices below point into.
+    // The slices below point into this single buffer.
     var store: [UInt8] = value + (key ?? []) + type
     for (name, value) in headers { store += name + value }
     store.withUnsafeBytes { raw in

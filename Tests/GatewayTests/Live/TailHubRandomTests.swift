@@ -1,4 +1,4 @@
-// Live tails under chance: readers of every kind come, stall and go while shards grow; each must get exactly its part.
+// A seeded random test in which live readers connect, stall and disconnect while shards grow.
 import Samples
 import Testing
 import Wire
@@ -28,7 +28,7 @@ import Wire
     settings.pendingBytesMax = 1000 + random.below(8000)
     let fixture = LiveFixture(shards: 1 + random.below(4), settings: settings)
     fixture.log.repliesAtOnce = random.oneIn(3)
-    // Of each record by shard and offset.
+    // The key of each record, by shard and offset.
     var keys: [[String?]] = Array(repeating: [], count: fixture.stream.shards.count)
     var readers: [Reader] = []
 
@@ -95,7 +95,7 @@ import Wire
   private func check(_ reader: Reader, _ keys: [[String?]], _ fixture: LiveFixture) throws {
     var next = reader.offsets
     var count = 0
-    /// The shard's offsets up to the one given that the reader must have been given before it.
+    /// Checks the records that the reader must have received from a shard before a given offset.
     func advance(_ place: String) throws {
       let parts = place.split(separator: ":").map { Int($0)! }
       let slot = reader.shardIndex == nil ? parts[0] : 0
@@ -123,7 +123,7 @@ import Wire
         }
         let cursor = try event.cursor
         #expect(cursor.incarnation == fixture.stream.incarnation)
-        // A cursor may be past records that do not match, never past one that does.
+        // A cursor may skip records that do not match the filter, but never one that does.
         for (slot, position) in cursor.positions.enumerated() {
           #expect(position.rawValue >= next[slot] || reader.key != nil)
           if reader.key == nil { #expect(position.rawValue == next[slot]) }

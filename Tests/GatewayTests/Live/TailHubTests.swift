@@ -1,4 +1,4 @@
-// Live tails without sockets: who gets what, when, and that nobody misses or repeats a record.
+// Tests live reads without sockets, in particular that no reader misses or repeats a record.
 import Testing
 import Wire
 
@@ -70,7 +70,7 @@ import Wire
     var exchanges = (0..<10).map { _ in fixture.read() }
     fixture.executor.run()
     fixture.append(1)
-    // The round begins, and while it is under way more commits and another reader come.
+    // More records and another reader arrive while the round is in progress.
     while exchanges[0].records.isEmpty { _ = fixture.executor.turn() }
     #expect(exchanges[9].records.isEmpty)
     fixture.append(2)
@@ -105,7 +105,7 @@ import Wire
     fixture.executor.run()
     #expect(fixture.log.reads > readsBefore)
     #expect(slow.records == offsets(0..<51))
-    // Level again: the next record needs no read.
+    // The reader has caught up, so the next record needs no read from the log.
     let readsAfter = fixture.log.reads
     fixture.append(1)
     fixture.executor.run()
@@ -169,7 +169,7 @@ import Wire
     #expect(last.name == "checkpoint")
     #expect(last.data == #"{"up_to_date":true}"#)
     #expect(try last.cursor.positions == [Offset(9)])
-    // Told once; from then on it is a heartbeat.
+    // The checkpoint is sent once, and heartbeats follow.
     let count = exchange.events.count
     fixture.executor.run(for: .seconds(16))
     #expect(exchange.events.count == count)
@@ -273,7 +273,7 @@ import Wire
     #expect(problem.retry == "5000")
     #expect(problem.id == nil)
     #expect(level.isFinished)
-    // Lines cannot say it, but nothing is missing: they end whole.
+    // NDJSON cannot report the shutdown. No record is missing, so the response ends normally.
     #expect(lines.isFinished)
   }
 

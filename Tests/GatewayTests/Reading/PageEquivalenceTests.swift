@@ -1,4 +1,4 @@
-// Pages of any size, held against one answer of everything: the same records, byte for byte.
+// Checks that pages of any size contain the same bytes as one streamed response.
 import NIOCore
 import Samples
 import Testing
@@ -9,7 +9,7 @@ import Wire
 @Suite struct PageEquivalenceTests {
   private static let ndjson = "application/x-ndjson"
 
-  /// Batches of every form that an append takes by a way of its own.
+  /// Appends batches that cover each code path of an append.
   private func fill(_ gateway: TestGateway, _ random: inout Random) async throws {
     let path = "/v1/streams/s/records"
     for _ in 0..<25 {
@@ -27,7 +27,7 @@ import Wire
     }
   }
 
-  /// One page after another up to the tail, each of another size and in another form.
+  /// Reads pages up to the tail, with a random size and format for each.
   private func pages(
     _ gateway: TestGateway, _ path: String, _ random: inout Random
   ) async throws -> [String] {
@@ -44,7 +44,7 @@ import Wire
       let next: String?
       let isUpToDate: Bool
       if isPage {
-        // Not as a tree, which has no room for every number.
+        // Avoid `JSONValue`, which cannot represent every number.
         let (found, cursor) = response.body.withUnsafeReadableBytes { body in
           (elements(of: "records", in: body), member("cursor", of: body))
         }
@@ -91,14 +91,14 @@ import Wire
         let lines = whole.text.split(separator: "\n").map(String.init)
         #expect(try await pages(gateway, path, &random) == lines)
         all += lines
-        // Raw values are copied in whole frames, or one by one for a page.
+        // A streamed response copies whole frames, while a page copies raw values individually.
         let raw = [("accept", "application/octet-stream;framing=newline")]
         let values = try await gateway.send("GET", path, raw)
         let page = try await gateway.send("GET", path + "?limit=10000", raw)
         #expect(values.body == page.body)
         #expect(values.text.split(separator: "\n").count == lines.count)
       }
-      // Shards take turns in pages of the stream; the order within each is kept.
+      // Pages of a whole stream interleave the shards, but keep the order within each.
       let paged = try await pages(gateway, "/v1/streams/s/records", &random)
       let sorted = (0..<shards).flatMap { shard in
         paged.filter { $0.hasPrefix("{\"shard\":\(shard),") }

@@ -1,4 +1,4 @@
-// What a read asks for: forms by Accept, places by query, and refusals that name the parameter.
+// Tests the parsing and validation of read requests.
 import Testing
 import Wire
 
@@ -115,7 +115,7 @@ import Wire
     #expect(
       try query(text + "&live=sse", lastEventID: second.encoded()).start == .cursor(second))
     #expect(try query(text + "&live=sse", lastEventID: "").start == .cursor(first))
-    // Only an event stream resumes by it.
+    // Only an event stream uses Last-Event-ID.
     #expect(try query(text, lastEventID: second.encoded()).start == .cursor(first))
   }
 

@@ -1,4 +1,4 @@
-// Records on their way out by the fast ways, held against each record for itself.
+// Checks that the fast paths for encoding records match encoding each record separately.
 import NIOCore
 import Samples
 import Testing
@@ -14,7 +14,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
 }
 
 @Suite struct RecordFastPathTests {
-  /// Each record's text; by one writer for all, or each by its own.
+  /// Encodes each record, either with one shared encoder or with a new encoder per record.
   private func texts(_ frame: Frame, _ shared: inout RecordEncoder?, shard: Int) -> [String] {
     var texts: [String] = []
     FrameChunk([frame]).forEachRecord(from: frame.baseOffset) { record in
@@ -107,8 +107,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     }
   }
 
-  /// Readers that are level with the tail share each round's bytes; a filter, or a place in history, has a reader's own
-  /// made for it.
+  /// Caught-up readers share each round's buffer, while filtered or lagging readers encode their own.
   @Test(arguments: seeds(8)) func `events encoded once for all are what each would get alone`(
     seed: UInt64
   ) {
@@ -117,7 +116,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     settings.unsentBytesMax = 1000 + random.below(4000)
     settings.roundBytesMax = 200 + random.below(2000)
     let fixture = LiveFixture(settings: settings)
-    // Where a batch ends depends on when its records came.
+    // Batch boundaries depend on when the records arrived.
     let formats = Self.formats.filter {
       if case .events(let events) = $0 { !events.isBatched } else { true }
     }

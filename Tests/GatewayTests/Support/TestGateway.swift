@@ -1,4 +1,4 @@
-// Handlers over a real engine and store in a directory of their own, driven by exchanges without sockets.
+// Runs the gateway on a real engine and a temporary store, with in-memory exchanges instead of sockets.
 import Engine
 import Glibc
 import Logging
@@ -9,19 +9,19 @@ import Wire
 
 @testable import Gateway
 
-/// What a test reads of an answer.
+/// A complete response.
 struct TestResponse: Sendable {
   var status: Int
   var headers: Headers
   var body: ByteBuffer
 
-  /// JSON without the end of its line.
+  /// The body without the trailing newline of a JSON response.
   var text: String {
     let text = String(buffer: body)
     return headers["content-type"]?.hasSuffix("json") == true && text.hasSuffix("\n")
       ? String(text.dropLast()) : text
   }
-  /// The body as JSON; a failed test if it is none.
+  /// The body as JSON. The test fails if it is invalid.
   var json: JSONValue {
     do throws(JSONFault) { return try JSONValue.parse(body) } catch {
       Issue.record("not JSON: \(text)")
@@ -31,7 +31,7 @@ struct TestResponse: Sendable {
   var code: String? { json["code"]?.asString }
 }
 
-/// An exchange that keeps its whole answer.
+/// An exchange that collects its response in memory.
 final class TestExchange: Exchange {
   let request: RequestHead
   let body: ByteBuffer
@@ -39,7 +39,7 @@ final class TestExchange: Exchange {
   let requestID = "test-1"
   private let promise: EventLoopPromise<TestResponse>
   private var response: TestResponse?
-  /// Whole answers do not reach the client.
+  /// Simulates a complete response that does not reach the client.
   private let isLost: Bool
   var unsentBytes = 0
   var onDrain: (() -> Void)?
@@ -77,8 +77,8 @@ final class TestExchange: Exchange {
   struct Aborted: Error {}
 }
 
-/// A gateway on two event loops, which are the store's lanes too, so that some shards live on the loop that is asked
-/// and some on the other.
+/// A gateway with two event loops that also run the store's lanes, so that some shards are on the request's loop and
+/// some are not.
 final class TestGateway: Sendable {
   let gateway: Gateway
   let engine: Engine
@@ -95,7 +95,7 @@ final class TestGateway: Sendable {
     }.get()
   }
 
-  /// Runs `body` against a gateway over an empty directory, and takes everything down afterwards.
+  /// Runs `body` against a gateway with an empty data directory, and cleans up afterwards.
   static func with(
     _ configuration: GatewayConfiguration = GatewayConfiguration(),
     _ body: @Sendable (TestGateway) async throws -> Void
@@ -144,7 +144,7 @@ final class TestGateway: Sendable {
     try result.get()
   }
 
-  /// - Parameter isLost: the client will not get the answer.
+  /// - Parameter isLost: Simulates a response that does not reach the client.
   func send(
     _ method: String, _ path: String, _ headers: [(String, String)] = [],
     body: ByteBuffer = ByteBuffer(), isLost: Bool = false

@@ -1,24 +1,24 @@
-// The bodies of an append: each content type's way from bytes to records.
+// Determines the format of an append's body and parses it into records.
 import Engine
 import NIOCore
 import Wire
 
-/// What a content type says about a body.
+/// The format of an append's body, as determined by its content type.
 enum AppendFormat: Equatable {
   case json
   case ndjson
   case envelope
   case event
   case eventBatch
-  /// Attributes are `ce-*` headers; the body is the data.
+  /// A CloudEvent in binary mode. The attributes are `ce-*` headers, and the body is the data.
   case binaryEvent
   case opaque
 
-  /// - Throws: `unsupported_media_type` if the type is none.
+  /// - Throws: `unsupported_media_type` if the content type is invalid or unsupported.
   init(_ headers: borrowing AppendHeaders, _ body: ByteBuffer) throws(Problem) {
     self =
       switch headers.contentType {
-      // Spelt as clients spell them, the common types need no copy.
+      // Match the usual spellings first, because normalizing the type allocates.
       case "application/json" where headers.eventAttributes.isEmpty: .json
       case "application/x-ndjson" where headers.eventAttributes.isEmpty: .ndjson
       case let type?: try Self.declared(type, headers)
@@ -47,7 +47,7 @@ enum AppendFormat: Equatable {
         facts: [("content_type", .text(text))])
     }
     return switch type.essence {
-    // Structured mode goes by the type, whatever the headers (HTTP binding §3).
+    // The content type selects structured mode regardless of any `ce-*` headers (CloudEvents HTTP binding §3).
     case "application/cloudevents+json": .event
     case "application/cloudevents-batch+json": .eventBatch
     case _ where !headers.eventAttributes.isEmpty: .binaryEvent
@@ -59,13 +59,13 @@ enum AppendFormat: Equatable {
     }
   }
 
-  /// Python's `requests`, and others, name no type for text: an object, an array, or objects a line each are JSON all
-  /// the same.
-  /// - Parameter isAlone: no header gives the record a key or headers, as only that of a single one can.
+  /// Detects JSON and NDJSON in a body without a content type, which is what clients such as Python's `requests` send
+  /// for text.
+  /// - Parameter allowsLines: False if the request has a record key or record headers, which imply a single record.
   private static func detected(_ body: ByteBuffer, allowsLines: Bool) -> AppendFormat {
     body.withUnsafeReadableBytes { bytes in
       if let text = UTF16Detector.text(bytes) {
-        // As JSON it is refused, and told why.
+        // Treat UTF-16 JSON as JSON, so that it is rejected with an explanation instead of stored as bytes.
         return text.withUnsafeBytes { detected($0, allowsLines: true) } == .opaque ? .opaque : .json
       }
       return detected(bytes, allowsLines: allowsLines)
@@ -85,7 +85,7 @@ enum AppendFormat: Equatable {
     }
   }
 
-  /// Whether each line is a JSON object. How many there may be is looked at when they are read.
+  /// Whether every line is a JSON object. Limits are checked later, during parsing.
   private static func isObjects(_ bytes: UnsafeRawBufferPointer) -> Bool {
     do throws(NDJSONFault) {
       var isAll = true
@@ -97,7 +97,7 @@ enum AppendFormat: Equatable {
     }
   }
 
-  /// Whether it is one record, which headers may give key and headers.
+  /// Whether the body is one record, whose key and headers can be set by request headers.
   var isSingle: Bool {
     switch self {
     case .json, .event, .binaryEvent, .opaque: true
@@ -105,10 +105,10 @@ enum AppendFormat: Equatable {
     }
   }
 
-  /// JSON of one kind or another, which is UTF-8.
+  /// Whether the body is a form of JSON, and so must be UTF-8.
   var isText: Bool { self != .opaque && self != .binaryEvent }
 
-  /// How problems call the body.
+  /// The description of the format in error messages.
   var name: String {
     switch self {
     case .json: "JSON"
@@ -121,12 +121,12 @@ enum AppendFormat: Equatable {
   }
 }
 
-/// Reads one body into a sorter. Whatever it refuses, nothing of the request is appended.
+/// Parses one body into a `RecordPartitioner`. If parsing fails, no record of the request is appended.
 struct AppendBody {
   let format: AppendFormat
   let headers: AppendHeaders
   let keyPointer: JSONPointer?
-  /// Each element of a JSON array is a record.
+  /// Whether each element of a JSON array becomes a separate record.
   let isSplit: Bool
   let limits: RequestLimits
 
@@ -211,7 +211,7 @@ struct AppendBody {
         limits: NDJSONLimits(
           recordsMax: limits.batchRecordsMax, recordBytesMax: limits.recordBytesMax))
     } catch {
-      // Looked for only now, so that other bodies need not pay for it.
+      // Look for byte order marks only after a failure, so that valid bodies are not slowed down.
       guard let unmarked = Self.withoutByteOrderMarks(bytes) else {
         throw Problem(parseError: error, limits)
       }
@@ -219,11 +219,11 @@ struct AppendBody {
         try readLines(UnsafeRawBufferPointer(bytes), into: &partitioner)
       }
     }
-    // Values that lie in the body as a frame wants them: one copy for all.
+    // The body already has the layout of a frame's values, so one copy handles all lines.
     if keyPointer == nil, lines.isVerbatim, lines.count > 0 {
       return partitioner.addPlainRegion(bytes, lengths: lines.lengths)
     }
-    // Blank lines are passed over, so a record's number is not its line's; where a line is wrong both are told.
+    // Blank lines are skipped, so a record's index can differ from its line number.
     try lines.forEachRange { range throws(Problem) in
       let line = UnsafeRawBufferPointer(rebasing: bytes[range])
       guard lines.hasCarriageReturns, line.contains(UInt8(ascii: "\r")) else {
@@ -235,8 +235,8 @@ struct AppendBody {
     }
   }
 
-  /// Files that each begin with a byte order mark, joined: spaces instead, so that places stay what they are.
-  /// nil if no line begins with one.
+  /// Replaces byte order marks at the start of lines, as in concatenated files, with spaces. This preserves the byte
+  /// offsets in errors. Returns nil if there are none.
   private static func withoutByteOrderMarks(_ bytes: UnsafeRawBufferPointer) -> [UInt8]? {
     var unmarked: [UInt8]?
     var start = 0
@@ -265,7 +265,7 @@ struct AppendBody {
       into: &partitioner)
   }
 
-  // MARK: Keys out of values
+  // MARK: Key extraction
 
   private func addKeyed(
     _ value: UnsafeRawBufferPointer, _ pointer: JSONPointer, location: String,
@@ -276,7 +276,7 @@ struct AppendBody {
     }
   }
 
-  /// Lends the key: a string's text, or a number, true or false as it is written.
+  /// Calls `body` with the key at `pointer`: the content of a string, or the literal text of a number or boolean.
   static func withKey(
     of value: UnsafeRawBufferPointer, _ pointer: JSONPointer, location: String,
     facts: [(name: String, value: Problem.Fact)],

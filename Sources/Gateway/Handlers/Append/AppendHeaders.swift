@@ -1,4 +1,4 @@
-// The headers that say how an append is meant, found in one pass over the request's.
+// Parses the request headers that affect an append, in a single pass.
 import Engine
 import NIOCore
 import Wire
@@ -7,19 +7,18 @@ struct AppendHeaders {
   var contentType: String?
   var contentEncoding: String?
   var key: String?
-  /// `Record-Header-NAME`: names in lower case, in order.
+  /// The `Record-Header-NAME` headers in request order, with lower-case names and without the prefix.
   var recordHeaders: [(name: String, value: String)] = []
-  /// `ce-NAME` of a CloudEvent in binary mode, names without the prefix.
+  /// The `ce-NAME` headers of a CloudEvent in binary mode, without the prefix.
   var eventAttributes: [(name: String, value: String)] = []
   var producerID: String?
   var producerEpoch: String?
   var producerSequence: String?
   var idempotencyKey: String?
   var ifMatch: String?
-  /// W3C Trace Context: whose work the request is a part of.
+  /// The W3C Trace Context header.
   private var traceParent: String?
 
-  /// The headers that mean something to an append.
   private enum Field {
     case ifMatch, key, producerID, traceParent, contentType, producerSequence, producerEpoch
     case idempotencyKey, contentEncoding, eventAttribute, recordHeader
@@ -28,7 +27,7 @@ struct AppendHeaders {
     static let recordPrefix = "record-header-"
 
     init?(_ name: String) {
-      // Lengths first: comparing each name with each known one was a third of a pass.
+      // Compare lengths first. String comparisons alone took a third of the parsing time.
       switch name.utf8.count {
       case 4 where name == "host", 14 where name == "content-length": return nil
       case 8 where name == "if-match": self = .ifMatch
@@ -47,7 +46,7 @@ struct AppendHeaders {
     }
   }
 
-  /// - Throws: `bad_header` for one that comes twice.
+  /// - Throws: `bad_header` if a header is repeated.
   init(_ headers: Headers) throws(Problem) {
     for (name, value) in headers.fields {
       switch Field(name) {
@@ -74,7 +73,7 @@ struct AppendHeaders {
     }
   }
 
-  /// Whether they say that the body is JSON, and nothing else that matters to an append.
+  /// Whether `Content-Type: application/json` is the only header that affects an append.
   static func specifyOnlyJSON(_ headers: Headers) -> Bool {
     var isJSON = false
     for (name, value) in headers.fields {
@@ -108,8 +107,8 @@ struct AppendHeaders {
     Problem(.badHeader, "\(name): \(reason)", facts: [("header", .text(name))])
   }
 
-  /// Lets the record carry the request's own `traceparent`, unless it brings one: webhooks pass it on. For a single
-  /// record, once the digest is made: a retry may be another span of the trace and is the same request still.
+  /// Copies the request's `traceparent` to a single record that has none, so that webhooks can propagate it. Call this
+  /// after computing the digest, because a retry may belong to a different span.
   mutating func propagateTrace(_ limits: RequestLimits) {
     guard let traceParent, Self.isTraceParent(traceParent),
       recordHeaders.count < limits.recordHeadersMax,
@@ -118,7 +117,7 @@ struct AppendHeaders {
     recordHeaders.append(("traceparent", traceParent))
   }
 
-  /// Lets JSON under a name of its own be told from other JSON: the record's header `content-type` has the name.
+  /// Preserves a specific JSON media type, such as application/ld+json, in the record header `content-type`.
   mutating func recordJSONType(_ limits: RequestLimits) {
     guard let contentType, contentType != "application/json" else { return }
     let type = MediaType(contentType)
@@ -128,7 +127,7 @@ struct AppendHeaders {
     recordHeaders.append(("content-type", type.essence))
   }
 
-  /// Version, trace, span and flags in hexadecimal (W3C Trace Context §3.2).
+  /// Whether `text` is a hexadecimal version, trace ID, span ID and flags (W3C Trace Context §3.2).
   private static func isTraceParent(_ text: String) -> Bool {
     let parts = text.utf8.split(separator: UInt8(ascii: "-"), omittingEmptySubsequences: false)
     return parts.map(\.count) == [2, 32, 16, 2]
@@ -138,15 +137,15 @@ struct AppendHeaders {
       }
   }
 
-  // MARK: Exactly once
+  // MARK: Deduplication
 
-  /// Whether the frames must carry a digest of the body.
+  /// Whether the request has producer headers or an idempotency key.
   var isDeduplicated: Bool {
     producerID != nil || producerEpoch != nil || producerSequence != nil || idempotencyKey != nil
   }
 
-  /// The stamps that each frame of the request carries.
-  /// - Throws: `bad_header` unless all three of a producer's are there and well-formed.
+  /// Returns the deduplication metadata that every frame of the request carries.
+  /// - Throws: `bad_header` if the producer headers are incomplete or invalid.
   func extras(
     for body: ByteBuffer, keyPointer: JSONPointer?, shard: Int?, _ limits: RequestLimits
   ) throws(Problem) -> FrameExtras {
@@ -159,8 +158,8 @@ struct AppendHeaders {
       digest: digest(of: body, keyPointer: keyPointer, shard: shard))
   }
 
-  /// What tells a repeated request from another one under the same stamps: the body as it was before compression, and
-  /// everything beside it that its records are made of.
+  /// Hashes the decompressed body and all other inputs of the records. The digest distinguishes a retry from a
+  /// different request with the same sequence number or key. It is stored, so its input must never change.
   private func digest(of body: ByteBuffer, keyPointer: JSONPointer?, shard: Int?) -> BodyDigest {
     let digest = Digest.bodyDigest(of: body)
     var parts = ByteBuffer()
@@ -168,14 +167,14 @@ struct AppendHeaders {
     parts.writeInteger(digest.low)
     func add(_ name: String, _ value: String?) {
       guard let value else { return }
-      // Lengths first, so that no two requests read alike.
+      // Length prefixes keep the encoding unambiguous.
       parts.writeString("\(name.utf8.count) \(name) \(value.utf8.count) \(value) ")
     }
     add("content-type", contentType)
     add("key_pointer", keyPointer?.description)
     add("shard", shard.map(String.init))
     add("record-key", key)
-    // A proxy may send headers in another order.
+    // Sort the headers, because a proxy may reorder them.
     for header in recordHeaders.sorted(by: { $0.name < $1.name }) {
       add("record-header-" + header.name, header.value)
     }
@@ -216,8 +215,8 @@ struct AppendHeaders {
     return number
   }
 
-  /// The tail that `If-Match` asks for.
-  /// - Throws: `bad_header` unless it is one offset in quotes.
+  /// Returns the tail offset that `If-Match` requires.
+  /// - Throws: `bad_header` unless the value is one offset in quotes.
   func expectedTail() throws(Problem) -> Offset? {
     guard let ifMatch else { return nil }
     let text = ifMatch.trimmed()
@@ -231,7 +230,7 @@ struct AppendHeaders {
     return Offset(tail)
   }
 
-  /// Refuses what goes with a single record only.
+  /// Rejects the headers that apply only to a single record. `body` describes the format for the error message.
   func rejectSingleRecordHeaders(_ body: String) throws(Problem) {
     if key != nil {
       throw Self.invalid(

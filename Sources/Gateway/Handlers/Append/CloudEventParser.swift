@@ -1,10 +1,10 @@
-// CloudEvents 1.0 over HTTP: structured, in batches, and the attributes of binary mode.
+// Parses CloudEvents 1.0 in the structured, batched and binary modes of the HTTP binding.
 import Engine
 import NIOCore
 import Wire
 
-/// A structured event is kept whole, as the JSON value it is; in binary mode its attributes are the record's headers,
-/// with `ce-` before their names as they came, and its data is the value.
+/// A structured event is stored unchanged as a JSON value. In binary mode, the attributes become record headers with
+/// the prefix `ce-`, and the data becomes the value.
 struct CloudEventParser {
   private let bytes: UnsafeRawBufferPointer
   private let hasLineBreaks: Bool
@@ -61,8 +61,8 @@ struct CloudEventParser {
     }
   }
 
-  /// The `partitionkey` of an event in the JSON format, once the event is known to be one.
-  /// - Throws: `bad_cloudevent` with the attribute's pointer.
+  /// Validates a structured event and returns its `partitionkey`.
+  /// - Throws: `bad_cloudevent` with the JSON pointer of the invalid attribute.
   private static func checkedKey(
     of event: UnsafeRawBufferPointer, at pointer: String
   ) throws(Problem) -> [UInt8]? {
@@ -82,8 +82,8 @@ struct CloudEventParser {
 
   // MARK: Binary mode
 
-  /// The attributes of binary mode: percent-decoded (HTTP binding §3.1.3.2), the required ones there.
-  /// - Throws: `bad_cloudevent` with the header's name.
+  /// Percent-decodes the attributes of binary mode (HTTP binding §3.1.3.2) and checks that the required ones exist.
+  /// - Throws: `bad_cloudevent` with the name of the invalid header.
   static func decoded(
     _ attributes: [(name: String, value: String)]
   ) throws(Problem) -> [(name: String, value: String)] {

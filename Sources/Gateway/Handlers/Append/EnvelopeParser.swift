@@ -1,4 +1,4 @@
-// `application/vnd.millrace.records+json`: a list of records, each with key, headers and value.
+// Parses `application/vnd.millrace.records+json`: a list of records, each with a key, headers and a value.
 import Engine
 import NIOCore
 import Wire
@@ -8,7 +8,7 @@ struct EnvelopeParser {
   private let hasLineBreaks: Bool
   private let limits: RequestLimits
   private var parts: RecordParts
-  /// The record's value when it does not lie in the body as a frame wants it.
+  /// A reusable buffer for values whose line breaks must be removed.
   private var scratch = ByteBuffer()
 
   /// - Throws: `bad_json`.
@@ -125,7 +125,7 @@ struct EnvelopeParser {
     }
     var type = Array(AppendBody.unknownType.utf8)
     if let contentType { type = try Self.string(contentType, index, "content_type") }
-    // It goes out again as a header's value.
+    // The content type is later sent as a header value, so it must be printable ASCII.
     guard !type.isEmpty, type.allSatisfy({ (0x20...0x7e).contains($0) }) else {
       throw JSONFields.badValue(pointer + "/content_type", "the value must be a media type.")
     }

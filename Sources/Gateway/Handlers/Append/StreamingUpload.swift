@@ -1,18 +1,18 @@
-// Uploads: appends whose body is taken while it arrives, in batches, for as long as the client sends.
+// Runs a streaming upload: an append whose body is stored in batches while the client is still sending.
 import Engine
 import NIOCore
 import Wire
 
-/// One upload, on its event loop: takes what has come, has `UploadLines` make a batch of it, and appends batch after
-/// batch, so that what is there is always a beginning of the body. While one is on its way to the disk the next is
-/// read; what is behind that stays with the client.
+/// Appends the batches that `UploadLines` builds, one at a time, so that the stored lines are a prefix of the body. The
+/// next batch is parsed while one is in flight. Further input is not read, which applies backpressure to the client.
+/// Must be used only on its event loop.
 final class StreamingUpload {
-  /// How long a batch waits for more lines, unless it has so many bytes.
+  /// How long a batch smaller than `eagerBytes` waits for more lines.
   private static let linger = Duration.milliseconds(20)
   private static let eagerBytes = 128 << 10
-  /// Less is read here, and not beside the event loop.
+  /// Input up to this size is parsed on the event loop, and larger input on the thread pool.
   private static let shortBytes = 16 << 10
-  /// Between attempts while the queue to the disk is full.
+  /// The delay between retries while the disk write queue is full.
   private static let busyPause = Duration.milliseconds(20)
 
   private let request: Request
@@ -22,25 +22,25 @@ final class StreamingUpload {
   private let reader: UploadReader
   private var isFinished = false
 
-  // What comes.
+  // The input side.
   private var isReading = true
   private var hasMore = false
   private var lastLine = 0
-  /// The end of the body has been read.
+  /// Whether the entire body has been parsed.
   private var isBodyRead = false
   private var hasLingered = false
   private var lingering: ScheduledJob?
   private var deadline: ScheduledJob?
-  /// It comes faster than its sender may send.
+  /// Whether reading is paused by a rate limit.
   private var isThrottled = false
   private var pendingClaim: (() -> Void)?
   private var ready: UploadBatch?
-  /// What ends it once the batches before it are appended.
+  /// An input error. It ends the upload after the earlier batches are appended.
   private var inputProblem: Problem?
 
-  // What was appended.
+  // The output side.
   private var isAppending = false
-  /// What ends it at once, but for the batch that is on its way.
+  /// An error that ends the upload as soon as no batch is in flight.
   private var abortProblem: Problem?
   private var lines = 0
   private var appended = 0
@@ -60,7 +60,7 @@ final class StreamingUpload {
         options, to: stream, defaultShard: defaultShard, isFixed: shard != nil, request.limits))
   }
 
-  /// Whether a request's query asks for it; PUT does so by itself.
+  /// Whether the query has `stream=true`. A PUT streams even without it.
   static func isRequested(by query: String?) -> Bool {
     guard var query else { return false }
     return query.withUTF8 { bytes in
@@ -72,7 +72,7 @@ final class StreamingUpload {
     let options = try UploadOptions(request, shard)
     try request.countLive()
     let upload = StreamingUpload(request, options, to: stream, shard: shard)
-    // By what the catalog says now; later it would be served twice.
+    // A retry after a catalog refresh would run the upload twice.
     request.mayRetryAfterRefresh = false
     request.loop.uploads.add(upload)
     upload.watch()
@@ -87,7 +87,7 @@ final class StreamingUpload {
   private func watch() {
     let confined = Confined(self, to: request.executor)
     body.onArrival = { confined.value.step() }
-    // What has come is appended, whether or not its client is still there.
+    // Received lines are appended even if the client disconnects.
     request.exchange.onClose = {}
     request.staysOpen()?.onEnd = { [weak self] in self?.end($0) }
     guard let left = request.timeLeft else { return }
@@ -96,19 +96,19 @@ final class StreamingUpload {
     }
   }
 
-  /// Ends it before its client does.
+  /// Aborts the upload before the body is complete.
   func end(_ problem: Problem) {
     if abortProblem == nil { abortProblem = problem }
     step()
   }
 
-  // MARK: Exactly once
+  // MARK: Deduplication
 
-  /// Takes over from an earlier upload under the same key, and learns how far that one got.
+  /// Fences any earlier upload with the same key, and finds out how much of it each shard has stored.
   private func claim(_ key: UploadKey, epoch: UInt64, attempts: Int = 5) {
     let isComplete = if case .whole = body.end { true } else { false }
     if !isComplete, request.exchange.hasHungUp {
-      // Its client may have begun anew already, and must not be shut out by what it has given up.
+      // The client may already have started a retry, which this abandoned attempt must not fence.
       if let bodyProblem {
         inputProblem = bodyProblem
         isReading = false
@@ -174,7 +174,7 @@ final class StreamingUpload {
     if isBodyRead { respond() }
   }
 
-  /// Has what came read, if there is enough of it. Returns whether that is done already.
+  /// Starts parsing if enough input has arrived. Returns true if parsing completed synchronously.
   private func read() -> Bool {
     guard !isReading, !isThrottled, ready == nil, inputProblem == nil, !isBodyRead else {
       return false
@@ -210,7 +210,7 @@ final class StreamingUpload {
     return false
   }
 
-  /// Lets a few lines wait for more of them.
+  /// Starts the linger timer, so that a small batch can grow.
   private func wait() {
     guard lingering == nil, !hasLingered else { return }
     let confined = Confined(self, to: request.executor)
@@ -221,7 +221,7 @@ final class StreamingUpload {
     }
   }
 
-  /// Counts what has come against the limits for a second: whoever is above them is not refused, but read later.
+  /// Counts `bytes` against the rate limits. An upload that exceeds them is slowed down instead of rejected.
   private func throttle(after bytes: Int) {
     let now = request.loop.gateway.clock.monotonic
     guard bytes > 0, let delay = request.quotas.compactMap({ $0.received(bytes, at: now) }).max()
@@ -252,7 +252,7 @@ final class StreamingUpload {
     }
   }
 
-  /// Why a body that ended is not whole.
+  /// The error for a body that ended before it was complete.
   private var bodyProblem: Problem? {
     switch body.end {
     case .whole, nil: nil
@@ -324,7 +324,7 @@ final class StreamingUpload {
       done(batch, since: begin)
       return step()
     }
-    // Its client is held back by what it has sent.
+    // Retry the shards that were busy. Backpressure holds the client meanwhile.
     let confined = Confined((upload: self, left: left), to: request.executor)
     request.executor.schedule(after: Self.busyPause) {
       confined.value.upload.send(batch, confined.value.left, since: begin)
@@ -344,7 +344,7 @@ final class StreamingUpload {
     }
   }
 
-  // MARK: Answers
+  // MARK: Responses
 
   private func close() {
     isFinished = true
@@ -366,17 +366,17 @@ final class StreamingUpload {
     request.respond(200, Request.json, text)
   }
 
-  /// Says how far it got, and how to go on.
+  /// Fails the request with the upload's progress and instructions for resuming.
   private func respond(_ problem: Problem) {
     close()
-    // Of another body than the one that was sent before, nothing is done.
+    // If the body differs from the earlier attempt and nothing new was stored, there is no progress to report.
     guard appended > repeated || problem.code != .idempotencyMismatch else {
       return request.fail(problem)
     }
     var problem = problem
     problem.facts += [("appended", .number(appended)), ("lines", .number(lines))]
     if lines > 0 {
-      // As a request that is appended at once is told.
+      // This sentence is true only for ordinary appends.
       let nothing = " The request was not applied; retry later."
       if problem.detail.hasSuffix(nothing) { problem.detail.removeLast(nothing.count) }
       problem.detail =
@@ -385,7 +385,7 @@ final class StreamingUpload {
     }
     if appended > repeated, problem.applied == .no {
       problem.applied = .yes
-      // The same request would append them twice.
+      // Without a key, a retry would append the stored lines again.
       if options.key == nil { problem.isFinal = true }
     }
     request.fail(problem)
@@ -406,13 +406,13 @@ final class StreamingUpload {
   }
 }
 
-/// The uploads of one event loop.
+/// The uploads in progress on one event loop.
 final class UploadRegistry {
   private var uploads: [ObjectIdentifier: StreamingUpload] = [:]
 
   fileprivate func add(_ upload: StreamingUpload) { uploads[ObjectIdentifier(upload)] = upload }
   fileprivate func remove(_ upload: StreamingUpload) { uploads[ObjectIdentifier(upload)] = nil }
 
-  /// The server stops: each is told how far it got.
+  /// Aborts all uploads at shutdown. Each response reports the upload's progress.
   func drain() { for upload in Array(uploads.values) { upload.end(.stopping) } }
 }

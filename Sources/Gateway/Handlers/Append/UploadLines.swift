@@ -1,11 +1,10 @@
-// The lines of an upload: from bytes as they come to frames for shards.
+// Splits the body of a streaming upload into lines, and groups them into batches of frames.
 import Engine
 import Glibc
 import NIOCore
 import Synchronization
 import Wire
 
-/// What an upload's lines are, as its headers and query say.
 struct UploadOptions: Sendable {
   enum Kind { case json, text, either }
   static let textType = "text/plain"
@@ -13,7 +12,7 @@ struct UploadOptions: Sendable {
   let kind: Kind
   let isCompressed: Bool
   let keyPointer: JSONPointer?
-  /// What every record has beside its value, and what it has if that is text.
+  /// The key and headers of every JSON record. `textParts` adds the content type for lines of plain text.
   let parts: RecordParts
   let textParts: RecordParts
   let recordKey: String?
@@ -70,7 +69,7 @@ struct UploadOptions: Sendable {
   private static func kind(of type: String?) throws(Problem) -> Kind {
     guard let type else { return .either }
     let media = MediaType(type)
-    // What curl calls anything that comes by --data-binary.
+    // This is curl's default content type for --data-binary.
     if media.essence == "application/x-www-form-urlencoded" { return .either }
     if media.isLines { return .json }
     if media.essence == textType { return .text }
@@ -92,7 +91,8 @@ struct UploadOptions: Sendable {
     }
   }
 
-  /// The shard of the records without a key: one for the whole upload, and the same one under the same key.
+  /// Returns the shard for records without their own key. It is fixed for the whole upload, and for all retries with
+  /// the same idempotency key.
   func defaultShard(in stream: Stream, next: Int) -> Shard {
     if let recordKey { return stream.shard(forKeyHash: KeyHash.xxh64(recordKey)) }
     if let key { return stream.home(ofKey: key.producer) }
@@ -100,13 +100,13 @@ struct UploadOptions: Sendable {
   }
 }
 
-/// An upload's idempotency key. Its batches carry the stamp of a producer whose sequence says where in the body they
-/// end, so that each shard knows how far it got, whatever the batches were.
+/// Maps an upload's idempotency key to an internal producer. Each batch's sequence number encodes its last line, so
+/// every shard knows how much of the body it has stored, even if a retry is batched differently.
 struct UploadKey: Sendable {
-  /// No client's producer can have such a name: headers hold no control characters.
+  /// The producer ID. It starts with a control character, so it cannot collide with an ID from a request header.
   let producer: String
   let shard: Int?
-  /// Begins the digest of the lines: another way to read them is another upload.
+  /// The initial value of the line digest. It covers the parsing options, so changing them makes a retry a mismatch.
   let seed: UInt64
 
   init(_ name: String, shard: Int?, seed: String) {
@@ -116,8 +116,8 @@ struct UploadKey: Sendable {
     self.seed = KeyHash.xxh64(seed)
   }
 
-  /// Milliseconds above 20 bits of chance: of two uploads that begin in one moment, one shuts the other out. With the
-  /// same epoch both would append.
+  /// Returns the time followed by 20 random bits. Two uploads that start in the same millisecond thus get different
+  /// epochs, and one fences the other. With equal epochs, both would append.
   static func epoch(at milliseconds: UInt64) -> UInt64 {
     let random = SecretBytes.generate(count: 4).withUnsafeBytes {
       $0.loadUnaligned(as: UInt32.self)
@@ -126,38 +126,38 @@ struct UploadKey: Sendable {
   }
   static func epoch(after other: UInt64) -> UInt64 { epoch(at: other >> 20 + 1) }
 
-  /// The number of the line that a batch ends with, above 24 bits of the digest of all lines up to it.
+  /// Returns the batch's last line number, followed by 24 bits of the digest of all lines up to it.
   static func sequence(line: Int, digest: UInt64) -> UInt64 {
     UInt64(line) << 24 | digest & 0xFF_FFFF
   }
   static func line(of sequence: UInt64) -> Int { Int(sequence >> 24) }
 }
 
-/// What was made of the next lines.
+/// The frames built from the next lines of an upload.
 struct UploadBatch: Sendable {
   var drafts: [(shard: Shard, draft: FrameDraft)] = []
-  /// Records, with those that were there before.
+  /// The number of records, including those that an earlier attempt stored (`repeated`).
   var count = 0
   var repeated = 0
   var hasText = false
-  /// The number of its last line, from 1 on.
+  /// The 1-based number of the last line.
   var endLine = 0
-  /// What is wrong behind it.
+  /// The error in the input that follows this batch.
   var problem: Problem?
-  /// There are more lines without anything more coming.
+  /// Whether another batch can be built without new input.
   var hasMore = false
-  /// Bytes that wait for the rest of their line.
+  /// The number of input bytes that are not yet part of a batch.
   var bufferedBytes = 0
 }
 
-/// Lends the lines to one thread at a time.
+/// Lets the event loop and the thread pool take turns in using `UploadLines`.
 final class UploadReader: Sendable {
   let lines: Mutex<UploadLines>
   init(_ lines: UploadLines) { self.lines = Mutex(lines) }
 }
 
 struct UploadLines: Sendable {
-  /// Of a batch, unless one line is longer.
+  /// The maximum size of a batch, unless a single line is longer.
   private static let batchBytes = 256 << 10
   /// A byte order mark and a carriage return belong to a line but not to its record.
   private static let lineOverheadBytes = 4
@@ -168,15 +168,15 @@ struct UploadLines: Sendable {
   private let isFixed: Bool
   private let limits: RequestLimits
   private let gzip: GzipReader?
-  /// What is in no batch yet.
+  /// The input that is not yet part of a batch.
   private var text = ByteBuffer()
   private var line = 0
   private var hasBegun = false
 
-  // Under an idempotency key.
+  // Used only with an idempotency key.
   private var epoch: UInt64 = 0
   private var digest: UInt64 = 0
-  /// By shard, the sequences up to which an earlier upload got.
+  /// The last sequence number that an earlier attempt stored, by shard index.
   private var storedSequences: [Int: UInt64] = [:]
 
   init(
@@ -197,9 +197,9 @@ struct UploadLines: Sendable {
     self.storedSequences = storedSequences
   }
 
-  /// Makes a batch of the next lines, as many as fit. A call that sets `hasMore` has consumed a line or compressed
-  /// input, so a loop over it ends.
-  /// - Parameter isLast: nothing comes behind `pieces`, so that the last line may lack its end.
+  /// Builds a batch from as many lines as fit. A call that sets `hasMore` has consumed a line or compressed input, so a
+  /// loop over it terminates.
+  /// - Parameter isLast: The body ends after `chunks`, so the last line needs no newline.
   mutating func next(_ chunks: [ByteBuffer], isLast: Bool) -> UploadBatch {
     var batch = UploadBatch()
     var isCorrupt = false
@@ -218,7 +218,7 @@ struct UploadLines: Sendable {
       for chunk in chunks { text.writeImmutableBuffer(chunk) }
     }
     let isComplete = isLast && !isCorrupt && gzip?.isWhole != false
-    // Another holder only while nothing is written to it.
+    // The second reference causes no copy, because `text` is not written while it exists.
     let snapshot = text
     let (consumed, remainder) = snapshot.withUnsafeReadableBytes { bytes in
       let end = Self.end(of: bytes, isComplete: isComplete)
@@ -246,13 +246,13 @@ struct UploadLines: Sendable {
       batch.problem = truncationProblem
     }
     if remainder.count < 4 << 10, text.storageCapacity > 64 << 10, consumed < 64 << 10 {
-      // Whoever sends little at a time holds little.
+      // Release the large buffer, so that a slow upload holds little memory.
       text = ByteBuffer(bytes: text.readableBytesView)
     }
     return batch
   }
 
-  /// Where the last line ends that is whole and fits into a batch.
+  /// Returns the end of the last complete line that fits into a batch, or of the first line if that is longer.
   private static func end(of bytes: UnsafeRawBufferPointer, isComplete: Bool) -> Int {
     guard let base = bytes.baseAddress, !bytes.isEmpty else { return 0 }
     let window = min(bytes.count, batchBytes)
@@ -264,7 +264,7 @@ struct UploadLines: Sendable {
     return isComplete ? bytes.count : 0
   }
 
-  /// The body is shorter than what an earlier upload under the key has sent.
+  /// The mismatch error if the body is shorter than that of an earlier attempt with the same key.
   private var truncationProblem: Problem? {
     guard storedSequences.values.contains(where: { UploadKey.line(of: $0) > line }) else {
       return nil
@@ -281,7 +281,7 @@ struct UploadLines: Sendable {
 
   // MARK: One batch
 
-  /// Reads lines until there are enough, or one is wrong. Returns how many bytes they take.
+  /// Parses lines until the batch is full or a line is invalid. Returns the number of bytes consumed.
   private mutating func read(
     _ bytes: UnsafeRawBufferPointer, into batch: inout UploadBatch
   ) -> Int {
@@ -302,7 +302,7 @@ struct UploadLines: Sendable {
     let consumed =
       readVerbatim(bytes, into: &partitioner) ?? readEach(bytes, into: &partitioner, &batch)
     if batch.problem?.code == .idempotencyMismatch {
-      // It is not known which of them are there.
+      // Discard the batch, because it is unknown which of its lines are already stored.
       line = begin
       return 0
     }
@@ -329,7 +329,7 @@ struct UploadLines: Sendable {
     return nil
   }
 
-  /// JSON lines that lie as a frame wants them: one copy for all. nil if they do not.
+  /// Copies all lines at once if they already have the layout of a frame's values. Otherwise returns nil.
   private mutating func readVerbatim(
     _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
   ) -> Int? {
@@ -342,7 +342,7 @@ struct UploadLines: Sendable {
     else { return nil }
     if options.key != nil {
       let end = line + lines.count
-      // A batch ends where an earlier upload did, so that it is new to a shard or not.
+      // A batch must end where an earlier attempt ended, so that it is either all new or all duplicate for each shard.
       guard !storedSequences.values.contains(where: { (line + 1...end) ~= UploadKey.line(of: $0) })
       else { return nil }
       lines.forEachRange {
@@ -385,7 +385,7 @@ struct UploadLines: Sendable {
     return position
   }
 
-  /// A problem of the line behind the last one.
+  /// Adds the number of the line that is being parsed to `problem`.
   private func withLineNumber(_ problem: Problem) -> Problem {
     var problem = problem
     problem.facts.removeAll { $0.name == "record" || $0.name == "line" }
@@ -425,7 +425,7 @@ struct UploadLines: Sendable {
     try partitioner.add(text, options.textParts)
   }
 
-  /// Throws unless the line may be text.
+  /// Throws the syntax error, unless the line can be stored as plain text.
   private func rejectUnlessText(_ syntaxError: JSONFault) throws(Problem) {
     let isMultilineValue = line == 0 && syntaxError.isCutShort
     guard options.kind == .json || isMultilineValue else { return }

@@ -1,4 +1,4 @@
-// Connectors: made, listed, shown, changed, told what to do, and deleted.
+// Handles the routes that create, list, change, control and delete connectors.
 import Engine
 import IO
 import NIOCore
@@ -65,7 +65,7 @@ enum ConnectorHandlers {
       command, connector, at: request.runLocation, reply: responder(request))
   }
 
-  /// Answers with the connector, and how it is doing.
+  /// Returns a callback that responds with the connector's settings and status.
   private static func responder(_ request: Request) -> Connectors.Reply<Connectors.Shown> {
     let confined = request.confined
     return { result in
@@ -100,7 +100,7 @@ enum ConnectorHandlers {
     }
   }
 
-  /// `GET /v1/connectors/{connector}/state`: where it goes on from.
+  /// `GET /v1/connectors/{connector}/state`: returns the checkpoint from which the connector resumes.
   static func state(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let connector = try request.connector()
@@ -119,7 +119,7 @@ enum ConnectorHandlers {
     }
   }
 
-  // MARK: All of them
+  // MARK: Listing
 
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix"])
@@ -133,7 +133,7 @@ enum ConnectorHandlers {
     listing.proceed(request, try request.connectors())
   }
 
-  /// Gathers the documents of a page, one after another: each connector lives on an executor of its own.
+  /// Collects the documents of a page one at a time, because each connector runs on its own executor.
   private final class Listing {
     private let connectors: [Connector]
     private let page: Page
@@ -170,8 +170,8 @@ enum ConnectorHandlers {
 }
 
 extension Request {
-  /// Whoever says where records go has the right to them.
-  /// - Throws: `forbidden`
+  /// Checks that the client may access the streams that it assigns to the connector.
+  /// - Throws: `forbidden`.
   fileprivate func requireStreams(of fields: ConnectorFields) throws(Problem) {
     if case .set(let streams) = fields.streams {
       for stream in streams { try require(.appendToStreams, on: stream.stream) }
@@ -184,10 +184,6 @@ extension Request {
       shown, view, node: loop.configuration.nodeName, now: loop.gateway.clock.now)
   }
 }
-
-// MARK: - Connector reader
-//
-// The fields of a request about a connector, read strictly.
 
 enum ConnectorParser {
   private static let known = [
@@ -228,7 +224,7 @@ enum ConnectorParser {
     return fields
   }
 
-  /// A connector's configuration: any object, for only its program knows more.
+  /// Accepts any object, because only the connector program can validate its configuration.
   static func config(_ object: JSONFields) throws(Problem) -> JSONValue {
     _ = try object.object("config", known: nil)
     return object["config"] ?? .object(JSONObject())
@@ -276,7 +272,7 @@ enum ConnectorParser {
     object["namespace"] == .null ? nil : try object.text("namespace")
   }
 
-  /// Paths of members; nil if they are not there or null.
+  /// Parses an array of field paths. Returns nil if it is absent or null.
   private static func paths(
     _ name: String, of object: JSONFields
   ) throws(Problem) -> [[String]]? {
@@ -289,14 +285,10 @@ enum ConnectorParser {
   }
 }
 
-// MARK: - Connector document
-//
-// A connector as clients see it: what it is meant to do, and how it is doing.
-
 enum ConnectorDocument {
   /// - Parameters:
-  ///   - view: nil while its runner is not there.
-  ///   - node: this one, as clients see it.
+  ///   - view: The runtime status, or nil if the connector has no runner.
+  ///   - node: The name of this node.
   static func value(
     _ shown: Connectors.Shown, _ view: ConnectorView?, node: String, now: Timestamp
   ) -> JSONValue {
@@ -358,10 +350,6 @@ enum ConnectorDocument {
   }
 }
 
-// MARK: - Connector type handlers
-//
-// Connector types: what the operator has registered, and what their programs say.
-
 enum ConnectorTypeHandlers {
   /// `GET /v1/connector_types`.
   static func list(_ request: Request) throws(Problem) {
@@ -383,7 +371,7 @@ enum ConnectorTypeHandlers {
     ["name": .string(type.name), "kind": .string(type.kind.rawValue)]
   }
 
-  /// `GET /v1/connector_types/{type}`: with its own specification.
+  /// `GET /v1/connector_types/{type}`: includes the specification that the program reports.
   static func get(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let name = try request.name()
@@ -429,7 +417,7 @@ enum ConnectorTypeHandlers {
       try request.connectors().discover(type: name, config, at: request.runLocation) { result in
         let request = confined.value
         switch result {
-        // Programs seldom tell a wrong configuration from other troubles.
+        // Programs rarely distinguish an invalid configuration from other failures.
         case .failure(.program(let failure)) where failure.kind != .transient:
           request.fail(Problem(.connectorRefused, failure.message))
         case .failure(let error): request.fail(Problem(error))
@@ -455,17 +443,13 @@ enum ConnectorTypeHandlers {
 }
 
 extension Request {
-  /// Answers with a document that may have held secrets: no cache keeps it.
+  /// Responds with `document` and forbids caching, because it may contain secrets.
   func respond(_ document: JSONObject, status: Int = 200) {
     respondJSON(status, headers: [("cache-control", "no-store")]) {
       JSONValue.object(document).write(into: &$0)
     }
   }
 }
-
-// MARK: - Connector problem
-//
-// The problems of connectors and their types.
 
 extension Problem {
   init(_ error: ConnectorError) {
@@ -493,7 +477,7 @@ extension Problem {
 }
 
 extension Request {
-  /// The connector that the first path parameter names.
+  /// Returns the connector named by the first path parameter.
   func connector() throws(Problem) -> Connector {
     let name = try name()
     guard let connector = engine.connector(named: name) else {
@@ -507,12 +491,12 @@ extension Request {
     return connector
   }
 
-  /// The connectors that run beside the gateway.
+  /// Returns the connector runtime.
   func connectors() throws(Problem) -> Connectors {
     guard let connectors = loop.gateway.attachedConnectors else { throw Problem.stopping }
     return connectors
   }
 
-  /// This event loop, for a connector's program that is asked something.
+  /// The event loop on which to run a one-off connector command for this request.
   var runLocation: RunPlace { RunPlace(executor, loop.eventLoop) }
 }

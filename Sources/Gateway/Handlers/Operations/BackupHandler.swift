@@ -1,4 +1,4 @@
-// A backup of the whole server, streamed at the client's pace.
+// Streams a backup of the whole server, as fast as the client reads it.
 import Engine
 import NIOCore
 import Wire
@@ -18,10 +18,11 @@ enum BackupHandler {
   }
 }
 
-/// What keeps it from getting to the archive's end breaks the answer off, so that the client sees it.
+/// A failure after the response has started aborts the connection, so the client cannot mistake the archive for a
+/// complete one.
 private final class BackupResponse {
   private static let chunkBytes = 512 << 10
-  /// What a piece may get beyond its size: a file's head, or the archive's end.
+  /// The space reserved in each chunk for a tar file header or the archive's trailer.
   private static let overheadBytesMax = 8 << 10
 
   private let request: Request
@@ -121,7 +122,7 @@ private final class BackupResponse {
     let (backup, response) = (backup, confined)
     self.backup = nil
     close()
-    // Whoever has it to its end may ask for the next one at once.
+    // Release the backup before finishing the response, so that the client can start the next one immediately.
     backup?.end { response.executor.execute { response.value.exchange.finish() } }
     let logger = request.loop.gateway.logger
     logger.notice("backup completed", metadata: ["bytes": "\(bytes)"])

@@ -1,4 +1,4 @@
-// The cluster: who is there, who has what, and taking a node out of it.
+// Handles the cluster routes: status, nodes, draining and events.
 import Engine
 import NIOCore
 import Wire
@@ -86,7 +86,7 @@ enum ClusterHandlers {
       if case .failure(let error) = result { return request.fail(Problem(error, node)) }
       let report = cluster.report
       guard var listed = report[node] else { return request.fail(Problem(.unknown, node)) }
-      // What another node was told comes back by gossip, a moment later.
+      // Report the new state now, although gossip from the other node confirms it only later.
       listed.isDraining = isDraining
       if listed.status == .alive || listed.status == .leaving {
         listed.status = isDraining ? .leaving : .alive
@@ -106,7 +106,7 @@ enum ClusterHandlers {
         facts: [("offered", .text(ReadFormat.eventStream))])
     }
     let last = try request.header("last-event-id")
-    // A browser's EventSource does not come back after this.
+    // Status 204 stops a browser's EventSource from reconnecting.
     guard let events = request.loop.gateway.cluster.events else {
       return request.respond(204, Headers(), nil)
     }

@@ -1,17 +1,17 @@
-// For those who run the server: is it alive, is it ready, what has it counted, what does it promise.
+// Handles the health probes, `/metrics` and `/openapi.yaml`.
 import CDocuments
 import Engine
 import NIOCore
 import Wire
 
 enum OperationHandlers {
-  /// The process runs and its event loops turn.
+  /// Succeeds whenever the event loop is responsive.
   static func livez(_ request: Request) throws(Problem) {
     _ = try request.query([])
     respondOK(request)
   }
 
-  /// An append can be taken now. What may come to prevent that is in the answer.
+  /// Succeeds if the server can accept appends. The response includes warnings about conditions that could change that.
   static func readyz(_ request: Request) throws(Problem) {
     _ = try request.query([])
     if let reason = request.loop.gateway.shutdownReason ?? request.engine.unready {
@@ -44,7 +44,7 @@ enum OperationHandlers {
     }
   }
 
-  /// The whole of it. From any thread; it looks at every subscription, so not from an event loop.
+  /// Renders all metrics. Do not call this on an event loop, because it visits every subscription.
   static func writeMetrics(_ gateway: Gateway, _ transport: [MetricSample]) -> ByteBuffer {
     var buffer = ByteBufferAllocator().buffer(capacity: 16 << 10)
     gateway.metrics.write(
@@ -56,7 +56,7 @@ enum OperationHandlers {
     return buffer
   }
 
-  /// Every line is there from the start, so that an alert's rule has something to look at.
+  /// Always returns every series, even with the value zero, so that alert rules have data from the start.
   private static func clusterSamples(_ gateway: Gateway) -> [MetricSample] {
     let report = gateway.cluster.report
     let ownership = ShardHomes(gateway.engine, here: report.node)
@@ -100,7 +100,7 @@ enum OperationHandlers {
 }
 
 extension TransportCounters {
-  /// The transport's lines of `/metrics`.
+  /// The transport's samples for `/metrics`.
   var samples: [MetricSample] {
     func counter(_ name: String, _ help: String, _ value: Int) -> MetricSample {
       MetricSample("millrace_\(name)_total", .counter, help, value: Double(value))

@@ -1,10 +1,10 @@
-// Reading: one URL, four ways. Finds out what is asked and where it begins, and hands over to the answer of that kind.
+// Handles reads: parses the request and chooses a page, a streamed response or a live response.
 import Engine
 import NIOCore
 import Wire
 
 enum ReadHandlers {
-  /// `GET /v1/streams/{stream}/records`: all shards, ordered within each.
+  /// `GET /v1/streams/{stream}/records`: reads all shards. Records are ordered only within each shard.
   static func readStream(_ request: Request) throws(Problem) {
     try read(request) { () throws(Problem) in (try request.stream(), nil) }
   }
@@ -17,7 +17,7 @@ enum ReadHandlers {
     }
   }
 
-  /// `GET /v1/connectors/{connector}/logs`: a connector's log is a stream of one shard like any other.
+  /// `GET /v1/connectors/{connector}/logs`: a connector's log is an ordinary stream with one shard.
   static func readLogs(_ request: Request) throws(Problem) {
     try read(request) { () throws(Problem) in (try request.connector().log, 0) }
   }
@@ -32,7 +32,8 @@ enum ReadHandlers {
   ) throws(Problem) {
     _ = try request.name()
     let query = try ReadQuery(request)
-    // Before the stream is looked for: it may be gone, and whoever was told of its end need not come back either.
+    // Check this before looking up the stream. A client that received the end event must get 204 even if the stream was
+    // deleted.
     if query.hasEnded { return request.respond(204, Headers(), nil) }
     if request.loop.tails.isDraining { return fail(request, query, .stopping) }
     let (stream, shardIndex) = try find()
@@ -67,13 +68,13 @@ enum ReadHandlers {
   ) {
     let exchange = request.exchange
     let tails = request.loop.tails
-    // It may have begun while the places were looked for.
+    // Shutdown may have begun while the offsets were being resolved.
     if tails.isDraining { return fail(request, query, .stopping) }
     var headers = query.format.liveHeaders
     var cursor = target.scope.cursor(at: range.start)
     if query.format == .events { cursor.mark = request.access.mark }
     if query.format == .lines {
-      // It cannot speak of a gap later, and would have to break off.
+      // NDJSON cannot report a gap once the response has started, so report it now.
       if let slot = firstTrimmed(target, range) {
         return request.fail(
           ReadProblem.trimmed(
@@ -102,7 +103,7 @@ enum ReadHandlers {
     return shards.indices.first { range.start[$0] < shards[$0].earliest }
   }
 
-  /// A browser's EventSource gives up for good on any answer but 200, so a trouble that passes is an event.
+  /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
   private static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
     guard query.format == .events, problem.retryable else { return request.fail(problem) }
     request.start(200, query.format.liveHeaders)
@@ -110,7 +111,6 @@ enum ReadHandlers {
   }
 }
 
-/// What an answer from history goes by, and reads with.
 class HistoryResponse {
   let request: Request
   let exchange: any Exchange
@@ -122,7 +122,6 @@ class HistoryResponse {
   let history: HistoryReader
   var isFinished = false
 
-  /// - Parameter key: only records with it are needed; others may come all the same.
   init(
     _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange,
     key: [UInt8]?
@@ -140,21 +139,17 @@ class HistoryResponse {
   }
 }
 
-/// Headers of answers that have no room for them in their bodies.
+/// The response headers for formats whose body cannot carry a cursor.
 enum ReadHeader {
   static let cursor = "millrace-cursor"
   static let upToDate = "millrace-up-to-date"
 }
 
-// MARK: - In which form
-//
-// In which form a read is answered: by `Accept` (RFC 9110 §12.5.1), unless `live` says.
-
-/// How values lie one after another in a raw answer.
+/// How values are delimited in a raw response.
 enum RawFraming: String, Sendable {
-  /// Each value, then LF: for JSON, which is one line.
+  /// Each value is followed by a line feed. Valid only for JSON values, which contain none.
   case newline
-  /// Four bytes big-endian, then as many of the value: for any bytes.
+  /// Each value is preceded by its length, as four big-endian bytes.
   case length
 }
 
@@ -163,7 +158,7 @@ enum ReadFormat: Equatable, Sendable {
   case page
   /// NDJSON.
   case lines
-  /// Values alone, of one shard.
+  /// Only the values, from a single shard.
   case raw(RawFraming)
   case events
 
@@ -182,7 +177,7 @@ enum ReadFormat: Equatable, Sendable {
     }
   }
 
-  /// Of an answer that does not end by itself: nobody on its way may keep it or hold it back.
+  /// The headers of a live response, which tell proxies not to cache or buffer it.
   var liveHeaders: Headers {
     Headers([
       ("content-type", contentType), ("cache-control", "no-cache, no-transform"),
@@ -190,8 +185,8 @@ enum ReadFormat: Equatable, Sendable {
     ])
   }
 
-  /// The form that the client likes best; of several equally liked the one it named most exactly, then first.
-  /// No header, or `*/*`, is JSON.
+  /// Selects the format by `live`, or else by the highest quality in `Accept`. Ties go to the most specific media
+  /// range, and then to the first. The default is JSON.
   init(accept: [String], live: String?) throws(Problem) {
     switch live {
     case nil: break
@@ -223,11 +218,11 @@ enum ReadFormat: Equatable, Sendable {
     self = best.format
   }
 
-  /// Whether server-sent events are among what the client takes. No header takes anything.
+  /// Whether `Accept` allows server-sent events. A missing header allows any format.
   static func acceptsEvents(_ accept: [String]) -> Bool {
     let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
     let wanted = [eventStream, "text/*", "*/*"]
-    // The most exact one counts (RFC 9110 §12.5.1).
+    // The most specific media range takes precedence (RFC 9110 §12.5.1).
     let best = wanted.lazy.compactMap { type in ranges.first { $0.type == type } }.first
     return ranges.isEmpty || (best?.quality ?? 0) > 0
   }
@@ -246,9 +241,9 @@ enum ReadFormat: Equatable, Sendable {
   }
 }
 
-/// One range of an Accept header.
+/// One media range of an Accept header.
 private struct MediaRange {
-  /// In lower case, without parameters.
+  /// The media type in lower case, without parameters.
   let type: String
   var quality = 1.0
   var framing: String?

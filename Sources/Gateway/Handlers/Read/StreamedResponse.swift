@@ -1,10 +1,10 @@
-// A read of everything up to the tail as it stood at the request: NDJSON or raw, streamed at the client's pace.
+// Streams NDJSON or raw values up to the tail at the time of the request, as fast as the client reads them.
 import Engine
 import NIOCore
 import Wire
 
-/// Where it stops is known beforehand and stands in the head: `Millrace-Cursor` goes on from there. What keeps it from
-/// getting there (records trimmed meanwhile, a failing disk) breaks the answer off, so that the client sees it.
+/// The end is known in advance and is sent in the `Millrace-Cursor` header. If the end cannot be reached, because of a
+/// trim or a disk error, the connection is aborted so that the client notices.
 final class StreamedResponse: HistoryResponse, HistoryConsumer {
   private var isStarted = false
   private var records = 0
@@ -51,7 +51,7 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
     case .frames(let chunk): send(chunk, slot)
     case .trimmed(let earliest): trimmed(slot, earliest)
     case .atTail, .beyondTail:
-      // The tail was past the stop when the answer began, and never goes back.
+      // The stop was at or before the tail when the response began, and the tail never decreases.
       fail(Problem(.internalError, "The log of shard \(shards[slot].index) ended unexpectedly."))
     case .failed(let error): fail(Problem(error))
     }
@@ -65,7 +65,7 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
     }
     history.scan.move(slot, to: end)
     history.scan.advanceShard(of: slot)
-    // The next read is under way while this one is encoded and sent.
+    // Overlap the next read with encoding and sending this chunk.
     if tails.mayReadAhead { history.readAhead() }
     guard let encoded = encode(chunk, slot, from: start, to: end) else { return }
     if !isStarted {
@@ -75,7 +75,7 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
     exchange.write(encoded)
   }
 
-  /// Whether one of the records that are asked for may hold line feeds; its neighbours do not matter.
+  /// Whether a matching record in the range has a non-JSON value, which may contain line feeds.
   private func hasOpaque(_ chunk: FrameChunk, from start: Offset, to end: Offset) -> Bool {
     let filter = query.filter ?? .everything
     var isFound = false
@@ -117,7 +117,7 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
     }
   }
 
-  /// The first record kept moves on: before anything was promised, so does the answer's beginning.
+  /// Skips trimmed records if nothing was sent yet and the client asked for no specific offset. Otherwise fails.
   private func trimmed(_ slot: Int, _ earliest: Offset) {
     if !isStarted, !range.isFixed {
       history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))

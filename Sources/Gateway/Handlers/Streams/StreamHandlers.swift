@@ -1,4 +1,4 @@
-// Streams: made, listed, shown, changed and deleted.
+// Handles the routes that create, list, change and delete streams, and that list their shards.
 import Engine
 import NIOCore
 import Wire
@@ -136,7 +136,7 @@ enum StreamHandlers {
     let nodeName = request.loop.configuration.nodeName
     let confined = request.confined
     engine.refresh(Array(shown), within: .seconds(5), on: request.executor) { error in
-      // Old numbers would pass for true ones.
+      // Fail instead of returning stale offsets that would look current.
       if let error { return confined.value.fail(Problem(error)) }
       confined.value.respondJSON(bytesHint: 192 * shown.count + 64) { buffer in
         page.write(
@@ -155,7 +155,7 @@ enum StreamHandlers {
     _ shard: Shard, owner: String?, _ epoch: Epoch, into buffer: inout ByteBuffer
   ) {
     let range = shard.keyRange
-    // The tail is read last: records that arrive meanwhile never leave it below the earliest.
+    // Read the tail after the earliest offset, so that concurrent appends and trims cannot make it the smaller one.
     let earliest = shard.earliest
     buffer.writeString("{\"shard\":\(shard.index),\"key_range\":[\"")
     writeHexadecimal(range.lowerBound, into: &buffer)
@@ -178,14 +178,10 @@ enum StreamHandlers {
   }
 }
 
-// MARK: - Stream document
-//
-// A stream as clients see it: the document of GET and its ETag, and the fields of PUT and PATCH.
-
 enum StreamDocument {
   static let shardsMax = 1024
   static let labelNameBytesMax = 63
-  /// Unicode scalars, as JSON Schema counts them.
+  /// Counted in Unicode scalars, as in JSON Schema.
   static let labelValueCharactersMax = 255
 
   static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
@@ -216,7 +212,7 @@ enum StreamDocument {
     buffer.writeString("\"}")
   }
 
-  /// The fields that a PUT names, or that a PATCH changes (`isPatch`: a label may be null to be removed).
+  /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.
   static func fields(of body: JSONValue?, isPatch: Bool) throws(Problem) -> StreamFields {
     var fields = StreamFields()
     guard let body else { return fields }

@@ -1,10 +1,10 @@
-// Trims: records below an offset or a time are dropped, of one shard or of all.
+// Handles trims, which delete the records before an offset or a time from one shard or all shards.
 import Engine
 import NIOCore
 import Wire
 
 enum TrimHandlers {
-  /// What `before` says.
+  /// The value of the field `before`.
   private enum Position {
     case offset(Offset)
     case time(Timestamp)

@@ -1,9 +1,10 @@
-// Pulling: some records now, or within a while, and nothing leased to a client that is gone.
+// Handles pull requests, and releases any messages that were leased to a client that has disconnected.
 import Engine
 import NIOCore
 import Wire
 
-/// `{"max_messages":100,"max_bytes":"1048576","wait":"20s","consumer":"w1"}`, all of it optional.
+/// The body of a pull, in which every field is optional:
+/// `{"max_messages":100,"max_bytes":"1048576","wait":"20s","consumer":"w1"}`.
 struct PullQuery {
   var recordsMax = 100
   var bytesMax = ReadQuery.bytesMaxDefault
@@ -55,7 +56,7 @@ enum PullHandlers {
   }
 }
 
-/// One pull, from the question to its answer. Whatever was leased for it and does not reach the client is given back.
+/// One pull in progress. Leased messages that do not reach the client are released for redelivery.
 final class PullResponse: SlotListMember {
   var listSlot = 0
   private let request: Request
@@ -93,7 +94,7 @@ final class PullResponse: SlotListMember {
       subscription, consumer: query.consumer, max: query.recordsMax, bytesMax: query.bytesMax,
       wait: query.wait, on: request.executor
     ) { response.value.receive($0) }
-    // It came just before the server began to stop.
+    // Shutdown began just after the request was admitted.
     if hub.isDraining { end() }
   }
 
@@ -118,7 +119,7 @@ final class PullResponse: SlotListMember {
     request.engine.giveBack(subscription, delivery.lease)
   }
 
-  /// - Returns: false if the client does not get it.
+  /// - Returns: False if the client will not receive the response.
   private func respond(
     _ delivery: Delivery?, _ backlog: Backlog?, _ state: SubscriptionSpec.State
   ) -> Bool {
@@ -145,7 +146,7 @@ final class PullResponse: SlotListMember {
     ("content-type", "application/json"), ("cache-control", "no-store"),
   ])
 
-  /// The server stops, or the client may be gone: it is told that there is nothing, whatever comes.
+  /// Cancels the pull and responds with no messages, because the server is stopping or the client has probably left.
   func end() {
     guard !isFinished else { return }
     abandon()
@@ -165,10 +166,6 @@ final class PullResponse: SlotListMember {
     hub.remove(self)
   }
 }
-
-// MARK: - Messages as events
-//
-// Messages as server-sent events: what is asked, and how it is refused so that a browser comes back when it should.
 
 enum MessageHandlers {
   static let parameters = ["consumer", "max_in_flight"]
@@ -208,17 +205,13 @@ enum MessageHandlers {
     }
   }
 
-  /// A browser's EventSource gives up for good on any answer but 200, so a trouble that passes is an event.
+  /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
   static func fail(_ request: Request, _ problem: Problem) {
     guard problem.retryable else { return request.fail(problem) }
     request.start(200, ReadFormat.events.liveHeaders)
     request.exchange.finish(problem, retry: request.loop.messages.settings.errorRetryDelay)
   }
 }
-
-// MARK: - Settling
-//
-// Settling messages: the answer comes when what it says is durable.
 
 enum AckHandlers {
   static let entriesMax = 10_000
@@ -256,7 +249,7 @@ enum AckHandlers {
     }
   }
 
-  /// The ids are written again rather than kept: an id has one spelling.
+  /// Encodes the IDs again instead of keeping their text, which is safe because each ID has exactly one encoding.
   private static func respond(
     _ request: Request, _ subscription: Subscription, _ settlement: Settlement,
     _ statuses: [SettleStatus]
@@ -282,7 +275,7 @@ enum AckHandlers {
     }
   }
 
-  /// A settlement's ids in the order of its answer.
+  /// The IDs of a settlement, in the order of the response.
   private struct AckIDs {
     let settlement: Settlement
     init(_ settlement: Settlement) { self.settlement = settlement }
@@ -301,12 +294,8 @@ enum AckHandlers {
   }
 }
 
-// MARK: - Settlement reader
-//
-// The body of an ack: up to ten thousand ids read straight from the request's bytes, without a tree of JSON.
-
-/// Reads `{"ack":["a1"],"nak":[{"ack_id":"a2","delay":"5s"}],"extend":[{"ack_id":"a3","by":"60s"}],
-/// "term":[{"ack_id":"a4","reason":"bad"}]}`. Strict: whatever is wrong, with its pointer, refuses the whole.
+/// Parses `{"ack":["a1"],"nak":[{"ack_id":"a2","delay":"5s"}],"extend":[{"ack_id":"a3","by":"60s"}],
+/// "term":[{"ack_id":"a4","reason":"bad"}]}`. Any invalid entry rejects the entire request.
 struct SettlementParser {
   private(set) var settlement = Settlement()
   private let salt: UInt64
@@ -318,9 +307,9 @@ struct SettlementParser {
   static let reasonCharactersMax = 255
   private static let lists = ["ack", "nak", "extend", "term"]
 
-  /// - Parameter salt: the subscription's incarnation: ids of others are damaged.
-  /// - Throws: `bad_json`, `bad_ack_id`, `unknown_field`, `missing_field`, `wrong_type`, `bad_value`,
-  ///   `batch_too_large` above `entriesMax`.
+  /// - Parameter salt: The subscription's incarnation. IDs from other subscriptions fail their checksum.
+  /// - Throws: `bad_json`, `bad_ack_id`, `unknown_field`, `missing_field`, `wrong_type`, `bad_value`, or
+  ///   `batch_too_large` for more than `entriesMax` entries.
   static func read(
     _ bytes: UnsafeRawBufferPointer, salt: UInt64, entriesMax: Int
   ) throws(Problem) -> Settlement {
@@ -361,7 +350,7 @@ struct SettlementParser {
     guard isArray else { throw JSONFields.wrongType("/ack", "an array of ack_ids") }
   }
 
-  /// Nil for what is no ack_id, or not one of this subscription.
+  /// Returns nil unless `value` is a valid ack ID of this subscription.
   @inline(__always)
   private func ackID(_ value: UnsafeRawBufferPointer) -> AckID? {
     guard value[0] == UInt8(ascii: "\"") else { return nil }
@@ -394,7 +383,7 @@ struct SettlementParser {
       .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
   }
 
-  // MARK: Entries that say more than an id
+  // MARK: Entries of nak, extend and term
 
   private mutating func readEntries(
     _ list: UnsafeRawBufferPointer, _ name: String

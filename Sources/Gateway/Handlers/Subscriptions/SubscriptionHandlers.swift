@@ -1,4 +1,4 @@
-// Subscriptions: made, listed, shown, changed and deleted.
+// Handles the routes that create, list, change and delete subscriptions, and that rotate their secrets.
 import Engine
 import NIOCore
 import Wire
@@ -33,9 +33,7 @@ enum SubscriptionHandlers {
     }
   }
 
-  /// - Parameters:
-  ///   - secret: of a webhook, to be shown this once.
-  ///   - live: writes further members, each after a comma.
+  /// - Parameter secret: A new webhook secret, which only this response reveals.
   static func show(
     _ subscription: Subscription, status: Int = 200,
     headers: [(name: String, value: String)] = [], secret: SigningSecret? = nil,
@@ -70,7 +68,7 @@ enum SubscriptionHandlers {
       ) {
         switch $0 {
         case .success(let changed):
-          // Shown if this request had it made: it has become a webhook.
+          // Reveal the secret only if this request created it by turning the subscription into a webhook.
           let isFresh = changed.spec.webhook?.secrets[0].key == fresh
           show(changed, secret: isFresh ? fresh : nil, confined.value)
         case .failure(let error): confined.value.fail(Problem(error, of: .subscription))
@@ -94,7 +92,7 @@ enum SubscriptionHandlers {
     }
   }
 
-  // MARK: All of them
+  // MARK: Listing
 
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix", "stream"])
@@ -125,13 +123,9 @@ enum SubscriptionHandlers {
   }
 }
 
-// MARK: - The one that a request is about
-//
-// The subscription that a request is about.
-
 extension Request {
-  /// Whoever says where records go has the right to them: those of the stream, and of dead letters.
-  /// - Throws: `forbidden`
+  /// Checks that the client may access the source and dead-letter streams that it assigns to the subscription.
+  /// - Throws: `forbidden`.
   fileprivate func requireStreams(of fields: SubscriptionFields) throws(Problem) {
     if case .set(let stream) = fields.stream { try require(.readStreams, on: stream) }
     if case .set(let deadLetter?) = fields.deadLetter {
@@ -139,7 +133,7 @@ extension Request {
     }
   }
 
-  /// The subscription that the first path parameter names.
+  /// Returns the subscription named by the first path parameter.
   func subscription() throws(Problem) -> Subscription {
     let name = try name()
     guard let subscription = engine.subscription(named: name) else {
@@ -153,10 +147,6 @@ extension Request {
     return subscription
   }
 }
-
-// MARK: - Secrets
-//
-// The secrets that webhooks are signed with: a new one, beside the old one for as long as receivers need.
 
 enum SecretHandlers {
   private static let expireAfter = Duration.zero...Duration.seconds(365 * 86_400)
@@ -212,20 +202,12 @@ enum SecretHandlers {
   }
 }
 
-// MARK: - Subscription document
-//
-// A subscription as clients see it: the document of GET, and the fields of PUT and PATCH.
-
 enum SubscriptionDocument {
-  /// What stands where a secret is.
+  /// The placeholder for secrets in responses.
   static let redacted = "****"
 
-  // MARK: Written
+  // MARK: Responses
 
-  /// - Parameters:
-  ///   - isReplaced: its stream is gone.
-  ///   - secret: shown to whoever just had it made.
-  ///   - live: writes further members, each after a comma.
   static func write(
     _ subscription: Subscription, isReplaced: Bool, secret: SigningSecret? = nil,
     into buffer: inout ByteBuffer, live: (inout ByteBuffer) -> Void = { _ in }
@@ -305,15 +287,15 @@ enum SubscriptionDocument {
     "[" + durations.map(text).joined(separator: ",") + "]"
   }
 
-  // MARK: Read
+  // MARK: Requests
 
   private static let known = [
     "stream", "start", "ordering", "ack_deadline", "max_in_flight", "max_deliveries", "backoff",
     "dead_letter", "delivery",
   ]
 
-  /// The fields that a PUT names, or that a PATCH changes.
-  /// - Parameter policy: a webhook's URL that could never be dialled is refused.
+  /// Parses the body of a PUT or PATCH.
+  /// - Parameter policy: Rejects a webhook URL that the server would never be allowed to call.
   static func fields(
     of body: JSONValue?, isPatch: Bool, _ policy: EgressPolicy
   ) throws(Problem) -> SubscriptionFields {
@@ -370,17 +352,13 @@ enum SubscriptionDocument {
   }
 }
 
-// MARK: - Delivery reader
-//
-// How a subscription is to deliver, as PUT and PATCH say it: pulled from, or a webhook with all that belongs to one.
-
 enum DeliveryParser {
   static let known = [
     "type", "url", "format", "secret", "timeout", "concurrency", "rate_limit", "batch", "retry",
     "disable_after", "headers",
   ]
 
-  /// - Parameter policy: a URL that could never be dialled is refused.
+  /// - Parameter policy: Rejects a URL that the server would never be allowed to call.
   static func fields(
     of object: JSONFields, isPatch: Bool, _ policy: EgressPolicy
   ) throws(Problem) -> DeliveryFields {
@@ -450,7 +428,7 @@ enum DeliveryParser {
     return fields
   }
 
-  /// - Parameter mayKeep: `"****"`, as GET shows it, stands for the one there is, and gives nil.
+  /// - Parameter allowsPlaceholder: Returns nil for `"****"`, as shown by GET, which means "keep the current secret".
   static func secret(
     _ text: String, at pointer: String = "/delivery/secret", allowsPlaceholder: Bool
   ) throws(Problem) -> SigningSecret? {
@@ -465,9 +443,9 @@ enum DeliveryParser {
   }
 }
 
-/// The headers of its own that a webhook sends along.
+/// Validates the custom headers of a webhook.
 enum WebhookHeaders {
-  /// What belongs to the connection, to the message or to whoever signs it.
+  /// Headers that the server sets itself for the connection, the message or its signature.
   private static let reserved: Set = [
     "connection", "content-encoding", "content-length", "content-type", "expect", "host",
     "keep-alive", "proxy-authenticate", "proxy-authorization", "proxy-connection", "te",
@@ -475,17 +453,16 @@ enum WebhookHeaders {
   ]
   private static let reservedPrefixes = ["webhook-", "ce-", "millrace-", "record-header-", ":"]
 
-  /// Words in the names of headers that carry what lets somebody in: their values are never shown.
+  /// Substrings of header names that suggest a credential. The values of such headers are never shown.
   private static let credentialWords = [
     "auth", "cookie", "credential", "key", "pass", "secret", "session", "signature", "token",
   ]
 
-  /// Whether `name`'s value is a secret, so far as its name can tell.
   static func isCredential(_ name: String) -> Bool {
     credentialWords.contains { name.contains($0) }
   }
 
-  /// - Parameter mayRemove: null takes a header away.
+  /// - Parameter allowsRemoval: Accepts null, which removes a header.
   static func read(
     _ object: JSONFields, allowsRemoval: Bool
   ) throws(Problem) -> [String: HeaderChange] {

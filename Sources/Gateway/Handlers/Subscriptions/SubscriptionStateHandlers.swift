@@ -1,4 +1,4 @@
-// A subscription's state: what it is at work, and whether it delivers.
+// Handles the routes that show a subscription's status, and that pause and resume it.
 import Engine
 import NIOCore
 import Wire
@@ -25,8 +25,8 @@ enum SubscriptionStateHandlers {
     }
   }
 
-  /// `GET /v1/subscriptions/{subscription}`: the document, and what it is at work. No 304: that changes without its
-  /// ETag.
+  /// `GET /v1/subscriptions/{subscription}`: returns the settings and the status. Never responds with 304, because the
+  /// ETag does not cover the status.
   static func get(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let subscription = try request.subscription()
@@ -57,10 +57,6 @@ enum SubscriptionStateHandlers {
     }
   }
 }
-
-// MARK: - Lists
-//
-// Lists of a subscription at work: its consumers, the records in flight, and those that were given up.
 
 enum DeliveryListHandlers {
   /// `GET /v1/subscriptions/{subscription}/consumers`.
@@ -94,7 +90,7 @@ enum DeliveryListHandlers {
       of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
   }
 
-  /// - Parameter placeParts: numbers, with a colon between, that a page token of the list is made of.
+  /// - Parameter tokenParts: The number of colon-separated integers in the list's page tokens.
   private static func parts(
     _ request: Request, tokenParts: Int = 1
   ) throws(Problem) -> (Subscription, Page) {
@@ -126,11 +122,7 @@ enum DeliveryListHandlers {
   }
 }
 
-// MARK: - Problems
-//
-// What keeps a subscription from being used, in the contract's words.
-
-/// A consumer's name, for people who look at who consumes.
+/// Validates the name that identifies a consumer in status responses.
 enum ConsumerName {
   static let bytesMax = 255
   static let rule =
@@ -187,10 +179,6 @@ extension Problem {
   }
 }
 
-// MARK: - Place handlers
-//
-// Sending a subscription elsewhere: seek, and replay of what it has had.
-
 enum SeekHandlers {
   /// `POST /v1/subscriptions/{subscription}:seek {"to":"earliest"|"tail"|"@TIME"|{"0":"120"}}`.
   static func seek(_ request: Request) throws(Problem) {
@@ -239,7 +227,7 @@ enum SeekHandlers {
     begin(ReplayRequest(from: from, to: to, only: only), of: subscription, request)
   }
 
-  /// `POST /v1/subscriptions/{subscription}/dead_letters:replay`: those that were given up, all or a range of them.
+  /// `POST /v1/subscriptions/{subscription}/dead_letters:replay`: replays all dead letters, or those in a range.
   static func replayDeadLetters(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let subscription = try request.subscription()
@@ -274,9 +262,9 @@ enum SeekHandlers {
     }
   }
 
-  // MARK: Places
+  // MARK: Positions
 
-  /// A place in the stream, or nil if it is not there.
+  /// Parses a position in the stream. Returns nil if the field is absent.
   private static func target(
     _ name: String, _ fields: JSONFields
   ) throws(Problem) -> SeekTarget? {

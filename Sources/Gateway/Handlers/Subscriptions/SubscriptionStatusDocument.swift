@@ -1,4 +1,4 @@
-// What is seen of a subscription at work, as JSON: the status beside its settings, its consumers, what is in flight.
+// Builds the JSON for a subscription's status, consumers, in-flight messages and dead letters.
 import Engine
 import NIOCore
 import Wire
@@ -159,7 +159,7 @@ enum SubscriptionStatusDocument {
 }
 
 extension SubscriptionSpec.State {
-  /// As clients see it.
+  /// The state's name in responses.
   var name: StaticString {
     switch self {
     case .active: "active"

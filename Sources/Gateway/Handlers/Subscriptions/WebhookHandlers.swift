@@ -1,10 +1,10 @@
-// What people do with a webhook by hand: look at its attempts, send one again, send a test.
+// Handles the routes that list a webhook's attempts, resend an attempt and send a test event.
 import Engine
 import NIOCore
 import Wire
 
 enum WebhookHandlers {
-  /// `GET /v1/subscriptions/{subscription}/attempts?status=failed`: newest first.
+  /// `GET /v1/subscriptions/{subscription}/attempts?status=failed`: lists attempts, newest first.
   static func attempts(_ request: Request) throws(Problem) {
     let query = try request.query(["status", "page_size", "page_token"])
     let page = try Page(query)
@@ -20,7 +20,7 @@ enum WebhookHandlers {
     var before: UInt64?
     if let after = page.after {
       before = AttemptText.serial(after, epoch: epoch)
-      // Of an earlier life of the server: those attempts are forgotten, and so is all that came before them.
+      // The token is from before a restart. Older attempts were discarded, so the page is empty.
       if before == nil { before = 0 }
     }
     let confined = request.confined
@@ -42,12 +42,12 @@ enum WebhookHandlers {
     }
   }
 
-  /// `POST /v1/subscriptions/{subscription}:test`: an event that says so, now; the answer is what came of it.
+  /// `POST /v1/subscriptions/{subscription}:test`: sends a test event immediately and responds with the result.
   static func test(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let subscription = try webhook(request)
     try request.requireNoFields()
-    // The runner hears of it only when it next asks for records.
+    // The runner would notice a deleted stream only when it next requests records.
     guard request.engine.source(of: subscription) != nil else { throw streamDeleted(subscription) }
     let confined = request.confined
     request.loop.gateway.withRunner(of: subscription) { runner in
@@ -58,7 +58,7 @@ enum WebhookHandlers {
     }
   }
 
-  /// `POST /v1/subscriptions/{subscription}/attempts/{attempt}:resend`: the same message, now.
+  /// `POST /v1/subscriptions/{subscription}/attempts/{attempt}:resend`: sends the same message again immediately.
   static func resend(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let subscription = try webhook(request)
@@ -79,7 +79,7 @@ enum WebhookHandlers {
     request.loop.gateway.withRunner(of: subscription) { runner in
       guard let runner, let attempt = runner.log[serial] else { return fail(confined, missing) }
       let confinedRunner = Confined(runner, to: subscription.journal.executor)
-      // A test, or a test that was sent again.
+      // An attempt without records is a test event.
       if attempt.records.isEmpty {
         guard let message = runner.testMessage() else {
           return fail(confined, streamDeleted(subscription))
@@ -101,8 +101,8 @@ enum WebhookHandlers {
     }
   }
 
-  /// Calls `then` on the request's event loop with what writes the subscription's `webhook` member: nothing, if it is
-  /// no webhook that has begun.
+  /// Calls `then` on the request's event loop with the webhook's status, or with nil if the subscription has no running
+  /// webhook.
   static func withStatus(
     of subscription: Subscription, _ request: Request,
     then: @escaping @Sendable (Request, (inout ByteBuffer) -> Void) -> Void
@@ -154,13 +154,12 @@ enum WebhookHandlers {
   }
 }
 
-/// Reads the records of an attempt again. On the executor that it was made for.
+/// Reads the records of an attempt from the stream again. Must be used only on `executor`.
 private final class AttemptRecordLoader {
   private let engine: Engine
   private let stream: Stream
   private let executor: any Executor
   private let reply: (Result<[Delivery.Piece], Problem>) -> Void
-  /// What is still to be read.
   private var remaining: [AttemptRecords]
   private var pieces: [Delivery.Piece] = []
 
