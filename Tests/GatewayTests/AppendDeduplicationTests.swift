@@ -17,7 +17,7 @@ private func producer(_ sequence: Int, epoch: Int = 1) -> [(String, String)] {
 }
 
 struct AppendDeduplicationTests {
-  @Test func `a producer's retry answers with the first offsets`() async throws {
+  @Test func `a producer's retry returns the original offsets`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let first = try await gateway.append(records, json, "1", producer(0))
@@ -45,7 +45,7 @@ struct AppendDeduplicationTests {
     }
   }
 
-  @Test func `a retry of keyless and of keyed records finds every shard it was in`() async throws {
+  @Test func `a retry is deduplicated in every shard, with and without record keys`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 8)
       for sequence in 0..<16 {
@@ -76,7 +76,7 @@ struct AppendDeduplicationTests {
     [("if-match", "1044")], [("if-match", "\"x\"")], [("if-match", "*")], [("if-match", "\"")],
     [("if-match", "\"1\", \"2\"")],
   ])
-  func `headers that make no sense are refused`(headers: [(String, String)]) async throws {
+  func `invalid deduplication headers are rejected`(headers: [(String, String)]) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let response = try await gateway.append(shard0, json, "1", headers)
@@ -86,7 +86,7 @@ struct AppendDeduplicationTests {
     }
   }
 
-  @Test func `an idempotency key answers as the first did`() async throws {
+  @Test func `a retry with an idempotency key returns the original result`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 8)
       let key = [("idempotency-key", "k1")]
@@ -101,7 +101,7 @@ struct AppendDeduplicationTests {
     }
   }
 
-  @Test func `an append at an expected tail`() async throws {
+  @Test func `a conditional append requires the expected tail`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       #expect(try await gateway.append(shard0, json, "1", [("if-match", "\"0\"")]).status == 200)
@@ -114,7 +114,7 @@ struct AppendDeduplicationTests {
     }
   }
 
-  @Test func `appending to nothing is not found`() async throws {
+  @Test func `an append to a missing stream or shard returns 404`() async throws {
     try await TestGateway.with { gateway in
       for path in [records, shard0] {
         let response = try await gateway.append(path, json, "1")
@@ -135,7 +135,7 @@ struct AppendLimitTests {
     return configuration
   }
 
-  @Test func `a batch that no frame of the log can hold is refused, and the server lives`()
+  @Test func `a batch that exceeds the frame size is rejected without a crash`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -149,7 +149,7 @@ struct AppendLimitTests {
     }
   }
 
-  @Test func `each limit is named with what it allows`() async throws {
+  @Test func `each limit error includes the limit's name and value`() async throws {
     try await TestGateway.with(Self.small) { gateway in
       try await gateway.makeStream("s")
       func rejection(
@@ -187,7 +187,7 @@ struct AppendLimitTests {
     }
   }
 
-  @Test func `gzip is inflated, and its limit holds for what comes out`() async throws {
+  @Test func `gzip is decompressed, and the size limit applies to the result`() async throws {
     try await TestGateway.with(Self.small) { gateway in
       try await gateway.makeStream("s")
       func send(_ base64: String, _ encoding: String = "gzip") async throws -> TestResponse {
@@ -219,7 +219,7 @@ struct CloudEventTests {
   private static let event =
     #"{"specversion":"1.0","id":"1","source":"/s","type":"t","partitionkey":"p1","data":{"a":1}}"#
 
-  @Test func `an event in the JSON format is kept whole, its partition key is the key`()
+  @Test func `a structured event is stored unchanged, with its partitionkey as the record key`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -276,7 +276,9 @@ struct CloudEventTests {
     ),
     (#"{"specversion":"1.0","id":"1","source":"s","type":"t","partitionkey":1}"#, "/partitionkey"),
   ])
-  func `what is no event is told by its pointer`(body: String, pointer: String) async throws {
+  func `an invalid event is reported with its JSON pointer`(body: String, pointer: String)
+    async throws
+  {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let response = try await gateway.append(records, "application/cloudevents+json", body)

@@ -63,7 +63,7 @@ import Wire
     return random.element(of: spaces) + json + random.element(of: spaces)
   }
 
-  @Test(arguments: seeds()) func `one JSON value by the shortest way is as by the general one`(
+  @Test(arguments: seeds()) func `the fast path for one JSON value matches the general path`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -93,7 +93,7 @@ import Wire
     #expect(rejected < 60)
   }
 
-  @Test(arguments: seeds()) func `lines are the same records however they lie in the body`(
+  @Test(arguments: seeds()) func `NDJSON gives the same records regardless of its layout`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -122,7 +122,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `keys found in values are as keys that were given`(
+  @Test(arguments: seeds()) func `extracted keys behave like explicit keys`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -146,7 +146,9 @@ import Wire
 
   // MARK: Headers
 
-  @Test(arguments: seeds()) func `a type is the same however it is spelt`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `all spellings of a content type are equivalent`(seed: UInt64)
+    throws
+  {
     var random = Random(seed: seed)
     let types = [
       "application/json", "application/x-ndjson", Self.envelope, "application/cloudevents+json",
@@ -169,7 +171,9 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `headers are found by length as by name`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `header lookup by length matches lookup by name`(seed: UInt64)
+    throws
+  {
     let known: [(String, KeyPath<AppendHeaders, String?>)] = [
       ("if-match", \.ifMatch), ("record-key", \.key), ("producer-id", \.producerID),
       ("content-type", \.contentType), ("producer-seq", \.producerSequence),
@@ -192,7 +196,7 @@ import Wire
 
   // MARK: The response
 
-  @Test(arguments: seeds()) func `the answer written by hand is as a tree is written`(
+  @Test(arguments: seeds()) func `the hand-written append response matches the JSON encoder`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)

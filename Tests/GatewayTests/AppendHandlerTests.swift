@@ -11,7 +11,7 @@ private let ndjson = "application/x-ndjson"
 private let envelope = "application/vnd.millrace.records+json"
 
 struct AppendHandlerTests {
-  @Test func `one JSON value is answered with its place, and kept byte for byte`() async throws {
+  @Test func `a JSON value is stored verbatim and the response gives its offsets`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let value = #"{ "b" : 1.0e5,"a":"\u00e9é", "a":[ ] }"#
@@ -31,7 +31,7 @@ struct AppendHandlerTests {
     ("1\n2\n3\n", ["1", "2", "3"]), ("1\n2\n3", ["1", "2", "3"]), ("1", ["1"]), ("1\n", ["1"]),
     ("\n 1 \r\n\r\n{\"a\": 2}\t\n", ["1", "{\"a\": 2}"]), ("[1,\r2]\n3", ["[1, 2]", "3"]),
   ])
-  func `NDJSON is a record a line, however the lines end`(
+  func `each NDJSON line is a record, with any line ending`(
     body: String, values: [String]
   ) async throws {
     try await TestGateway.with { gateway in
@@ -44,7 +44,7 @@ struct AppendHandlerTests {
     }
   }
 
-  @Test func `a bad line is named, and nothing is appended`() async throws {
+  @Test func `an invalid line is identified and nothing is appended`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let response = try await gateway.append(records, ndjson, "1\n\n{\"a\":}\n4\n")
@@ -59,7 +59,7 @@ struct AppendHandlerTests {
   @Test(arguments: [
     "", " ", "{", "[1,]", "1 2", "nul", "\"\\x\"",
   ])
-  func `what is no JSON is refused`(body: String) async throws {
+  func `invalid JSON is rejected`(body: String) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let response = try await gateway.append(records, "application/json", body)
@@ -72,7 +72,7 @@ struct AppendHandlerTests {
     (ndjson, "\n \n"), (envelope, #"{"records":[]}"#),
     ("application/cloudevents-batch+json", "[]"), ("text/plain", ""),
   ])
-  func `a body without a record is refused`(type: String, body: String) async throws {
+  func `a body without records is rejected`(type: String, body: String) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let response = try await gateway.append(records, type, body)
@@ -121,7 +121,7 @@ struct AppendHandlerTests {
       "/records/0/content_type"
     ),
   ])
-  func `a wrong envelope is told by its pointer`(
+  func `an invalid envelope is reported with its JSON pointer`(
     body: String, code: String, pointer: String
   ) async throws {
     try await TestGateway.with { gateway in
@@ -169,7 +169,7 @@ struct AppendHandlerTests {
     }
   }
 
-  @Test func `a key pointer takes keys from the values`() async throws {
+  @Test func `key_pointer extracts keys from the values`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let path = records + "?key_pointer=/u/id"
@@ -202,7 +202,7 @@ struct AppendHandlerTests {
     }
   }
 
-  @Test func `keys choose shards by their hash, and one answer covers them all`() async throws {
+  @Test func `key hashes select the shards, and one response covers all of them`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 4)
       let stream = try #require(gateway.engine.stream(named: "s"))
@@ -226,7 +226,7 @@ struct AppendHandlerTests {
     }
   }
 
-  @Test func `records without a key go to one shard, and the next request's to another`()
+  @Test func `records without a key go to one shard per request, in rotation`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -241,7 +241,7 @@ struct AppendHandlerTests {
     }
   }
 
-  @Test func `a shard's own URL takes whatever keys there are`() async throws {
+  @Test func `an append to a shard's URL accepts any key`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 4)
       let lines = (0..<16).map { "{\"k\":\($0)}\n" }.joined()

@@ -35,7 +35,7 @@ struct BrowserRulesTests {
     "localhost", "LOCALHOST", "localhost:8420", "127.0.0.1", "127.0.0.1:1", "127.255.0.3:8420",
     "[::1]", "[::1]:8420",
   ])
-  func `loopback names are hosts of this machine`(host: String) {
+  func `loopback host names are accepted`(host: String) {
     #expect(BrowserRules.isLoopback(host))
     #expect(rules().rejection(head(host: host)) == nil)
   }
@@ -45,7 +45,7 @@ struct BrowserRulesTests {
     "127.0.0.256", "127.0.0", "0.0.0.0", "10.0.0.1", "[::2]", "[::1]evil", "[::1", "::1",
     "localhost:80a", "localhost:", "127.0.0.1:8420:1", "127.0.0.01", "127.1.1.1.1",
   ])
-  func `other names are refused without tokens`(host: String) {
+  func `other host names are rejected without tokens`(host: String) {
     // A colon without digits is an empty port, which RFC 3986 allows.
     let isAllowed = host == "localhost:"
     #expect(BrowserRules.isLoopback(host) == isAllowed)
@@ -53,7 +53,7 @@ struct BrowserRulesTests {
     #expect(rules(loopbackOnly: false).rejection(head(host: host)) == nil)
   }
 
-  @Test func `a page of this very server may call`() {
+  @Test func `same-origin requests are accepted`() {
     #expect(rules().rejection(head([("origin", "http://localhost:8420")])) == nil)
     #expect(rules().rejection(head([("origin", "https://localhost:8420")], isTLS: true)) == nil)
   }
@@ -62,11 +62,11 @@ struct BrowserRulesTests {
     "https://evil.example", "null", "http://localhost:8421", "https://localhost:8420",
     "http://localhost:8420.evil.example", "file://", "",
   ])
-  func `a page of elsewhere may not`(origin: String) {
+  func `requests from other origins are rejected`(origin: String) {
     #expect(rules().rejection(head([("origin", origin)])) == .foreignOrigin)
   }
 
-  @Test func `a named origin may call, and is let see the answer`() {
+  @Test func `an allowed origin is accepted and gets CORS headers`() {
     let rules = rules(["https://app.example"])
     let named = head([("origin", "https://app.example")])
     #expect(rules.rejection(named) == nil)
@@ -80,17 +80,17 @@ struct BrowserRulesTests {
     #expect(rules.withCORS(Headers(), for: head())["access-control-allow-origin"] == nil)
   }
 
-  @Test func `without named origins answers carry nothing of CORS`() {
+  @Test func `responses have no CORS headers when no origin is allowed`() {
     let dressed = rules().withCORS(
       Headers([("etag", "1")]), for: head([("origin", "http://localhost:8420")]))
     #expect(dressed.fields.count == 1)
   }
 
-  @Test func `any origin may be named`() {
+  @Test func `the wildcard allows any origin`() {
     #expect(rules(["*"]).rejection(head([("origin", "https://any.example")])) == nil)
   }
 
-  @Test func `a preflight is told methods and headers`() {
+  @Test func `a preflight response lists the methods and headers`() {
     let rules = rules(["https://app.example"])
     var headers = Headers()
     rules.addPreflightHeaders(
@@ -110,7 +110,7 @@ struct BrowserRulesTests {
     #expect(!taken.contains("no token"))
   }
 
-  @Test func `a preflight without a named origin gets nothing`() {
+  @Test func `a preflight without an allowed origin gets no CORS headers`() {
     var headers = Headers()
     rules().addPreflightHeaders(
       head([("origin", "http://localhost:8420"), ("access-control-request-method", "POST")]),
@@ -122,7 +122,7 @@ struct BrowserRulesTests {
     "application/x-www-form-urlencoded", "multipart/form-data; boundary=x",
     "Application/X-WWW-Form-Urlencoded ; charset=utf-8",
   ])
-  func `form types are refused, whoever sends them`(type: String) {
+  func `form content types are always rejected`(type: String) {
     #expect(rules().rejection(head([("content-type", type)])) == .unsupportedMediaType)
   }
 }

@@ -39,7 +39,7 @@ private final class TestCluster: ClusterSource {
 }
 
 @Suite struct `The cluster's routes` {
-  @Test func `a server alone is one node that owns everything`() async throws {
+  @Test func `a single server reports one node that owns everything`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders", shards: 3)
       let cluster = try await gateway.send("GET", "/v1/cluster").json
@@ -80,7 +80,7 @@ private final class TestCluster: ClusterSource {
     }
   }
 
-  @Test func `any node may be told to drain, and the answer shows it`() async throws {
+  @Test func `any node can be drained, and the response shows the new state`() async throws {
     try await TestGateway.with { gateway in
       let cluster = TestCluster()
       gateway.gateway.attach(cluster)
@@ -94,7 +94,7 @@ private final class TestCluster: ClusterSource {
     }
   }
 
-  @Test func `a node that does not answer may have heard it`() async throws {
+  @Test func `draining an unresponsive node has an unknown outcome`() async throws {
     try await TestGateway.with { gateway in
       gateway.gateway.attach(TestCluster(.failure(.unreachable("no route"))))
       let response = try await gateway.send("POST", "/v1/cluster/nodes/n2:drain")
@@ -104,7 +104,7 @@ private final class TestCluster: ClusterSource {
     }
   }
 
-  @Test func `metrics have every line that an alert may ask for`() async throws {
+  @Test func `metrics include every cluster series that alerts use`() async throws {
     try await TestGateway.with { gateway in
       gateway.gateway.attach(TestCluster())
       let text = try await gateway.send("GET", "/metrics").text
@@ -129,7 +129,7 @@ private final class TestCluster: ClusterSource {
     return events
   }
 
-  @Test func `a reader gets what it missed, from where it was`() {
+  @Test func `a reader gets the events after its last one`() {
     let events = events(5)
     #expect(events.after(3, countMax: 10).map(\.number) == [4, 5])
     #expect(events.after(0, countMax: 2).map(\.number) == [1, 2])
@@ -138,7 +138,7 @@ private final class TestCluster: ClusterSource {
       events.all[0].data == #"{"at":"1970-01-01T00:00:00.000Z","node":"n0"}"#)
   }
 
-  @Test func `the list is short, and its readers see from the numbers what is gone`() {
+  @Test func `old events are dropped, and the numbering reveals the gap`() {
     let events = events(3 * ClusterEvents.countMax)
     #expect(events.all.count <= ClusterEvents.countMax)
     let first = events.after(1, countMax: 1)[0].number
@@ -147,7 +147,7 @@ private final class TestCluster: ClusterSource {
     #expect(events.after(events.last - 1, countMax: 10).map(\.number) == [events.last])
   }
 
-  @Test func `followers are woken until they leave`() {
+  @Test func `followers are notified until they unfollow`() {
     let events = events(0)
     let count = Mutex(0)
     let id = events.follow { count.withLock { $0 += 1 } }
@@ -157,7 +157,7 @@ private final class TestCluster: ClusterSource {
     #expect(count.withLock { $0 } == 1)
   }
 
-  @Test func `they come as server-sent events, missed ones first, and end when the server stops`()
+  @Test func `cluster events are streamed, missed ones first, until shutdown`()
     async throws
   {
     try await TestGateway.with { gateway in

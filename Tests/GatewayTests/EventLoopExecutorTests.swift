@@ -26,7 +26,8 @@ struct EventLoopExecutorTests {
     }
   }
 
-  @Test(.timeLimit(.minutes(1))) func `a client is let in between jobs that never end`()
+  @Test(.timeLimit(.minutes(1)))
+  func `a connection is accepted during an endless sequence of jobs`()
     async throws
   {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)

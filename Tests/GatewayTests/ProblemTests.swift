@@ -16,8 +16,7 @@ struct ProblemTests {
     }
   }
 
-  @Test func `a document has the members of the contract and its facts, whatever they hold`() throws
-  {
+  @Test func `a problem document has the standard members and any extension members`() throws {
     let problem = Problem(
       .tailMoved, "a \"quoted\"\nthing\u{1}",
       facts: [
@@ -39,7 +38,7 @@ struct ProblemTests {
     #expect(document["shards"]?[0]?["shard"] == 0)
   }
 
-  @Test func `what comes from full queues says when to come back`() {
+  @Test func `backpressure errors include Retry-After`() {
     for code in [ProblemCode.overloaded, .idempotencyFull, .producersFull, .stopping, .diskFull] {
       #expect(Problem(code, "").responseHeaders["retry-after"] != nil, "\(code)")
       #expect(code.row.retryable, "\(code)")
@@ -47,7 +46,7 @@ struct ProblemTests {
     #expect(Problem(.badName, "").responseHeaders["retry-after"] == nil)
   }
 
-  @Test func `an append's errors keep their facts`() {
+  @Test func `append errors keep their details`() {
     func facts(_ error: AppendError) -> String {
       Problem(error).facts.map { "\($0.name)=\($0.value)" }.joined()
     }
@@ -58,7 +57,7 @@ struct ProblemTests {
     #expect(facts(.staleProducer(current: 9)) == "current_epoch=text(\"9\")")
   }
 
-  @Test func `who uses a stream is told by kind`() {
+  @Test func `stream_in_use lists the dependent resources by kind`() {
     let error = CatalogError.inUse(
       subscriptions: StreamUsers((10..<22).map { "s\($0)" }), connectors: StreamUsers(["items"]))
     let problem = Problem(error, of: .stream)
@@ -71,7 +70,7 @@ struct ProblemTests {
         == ["subscriptions", "subscription_count", "connectors", "connector_count"])
   }
 
-  @Test func `only a failed device leaves an append undecided`() {
+  @Test func `only a device failure leaves the outcome of an append unknown`() {
     let undecided = Problem(AppendError.device("EIO", applied: .maybe))
     #expect(undecided.applied == .maybe)
     #expect(undecided.status == 500)
@@ -80,7 +79,7 @@ struct ProblemTests {
     }
   }
 
-  @Test func `what the transport refuses names the limit that was passed`() {
+  @Test func `transport errors name the exceeded limit`() {
     let problem = Problem(TransportProblem.headersTooLarge(bytesMax: 32768))
     #expect(problem.status == 431)
     #expect(problem.facts.map(\.name) == ["limit", "max"])

@@ -21,7 +21,7 @@ import Wire
     }.joined()
   }
 
-  @Test(arguments: seeds()) func `text without escapes is as with them`(seed: UInt64) {
+  @Test(arguments: seeds()) func `unescaped text decodes like percent-encoded text`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<60 {
       let text = String(random.jsonString().dropFirst().dropLast())
@@ -49,7 +49,9 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `ids are read as they lie and with escapes`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `ack IDs are parsed identically with and without escapes`(
+    seed: UInt64
+  ) throws {
     var random = Random(seed: seed)
     let salt = random.next()
     let ids = (0..<50).map { _ in

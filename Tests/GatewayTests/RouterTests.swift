@@ -49,7 +49,7 @@ struct RouterTests {
     "/v1/things/a/", "/v1/things/a/parts", "/v1/things/a/parts/0", "/v1/things/a/parts/0/more/",
     "/v1/things/../things", "*", "v1/things", "/V1/things",
   ])
-  func `other paths find nothing`(path: String) {
+  func `unknown paths match no route`(path: String) {
     #expect(found("GET", path) == "404")
   }
 
@@ -58,13 +58,13 @@ struct RouterTests {
     #expect(found("POST", "/v1/things/a") == "405 PUT, GET, HEAD, OPTIONS")
   }
 
-  @Test func `another method is told which ones there are`() {
+  @Test func `an unsupported method gets the list of allowed methods`() {
     #expect(found("DELETE", "/v1/things/a") == "405 PUT, GET, HEAD, OPTIONS")
     #expect(found("GET", "/v1/things/a:act") == "405 POST, OPTIONS")
     #expect(found("get", "/v1/things") == "405 GET, HEAD, OPTIONS")
   }
 
-  @Test func `OPTIONS is answered on every known path and on none other`() {
+  @Test func `OPTIONS matches only known paths`() {
     #expect(found("OPTIONS", "/v1/things/a") == "options PUT, GET, HEAD, OPTIONS")
     #expect(found("OPTIONS", "*") == "options GET, HEAD, OPTIONS")
     #expect(found("OPTIONS", "/v1/nothing") == "404")
@@ -78,7 +78,7 @@ struct RouterTests {
     #expect(String(decoding: bytes[match.second!], as: UTF8.self) == "12")
   }
 
-  @Test func `the contract's routes have names of their own, and no template twice`() {
+  @Test func `operation IDs and templates are unique`() {
     let operations = Routes.all.map(\.operation)
     #expect(Set(operations).count == operations.count)
     let offsets = Routes.all.map { "\($0.method) \($0.template)" }
@@ -90,7 +90,7 @@ struct NameTests {
   @Test(arguments: [
     "a", "0", "orders", "A.b_c~d-e", String(repeating: "x", count: 255), "orders.dead", "a..b",
   ])
-  func `names of the contract are taken`(name: String) {
+  func `valid resource names are accepted`(name: String) {
     #expect(ResourceName.isValid(name))
   }
 
@@ -98,7 +98,7 @@ struct NameTests {
     "", "_system", ".", "..", ".a", "-a", "~a", "a b", "a/b", "a:b", "é", "a\u{0}", "a\n",
     "../../etc/passwd", String(repeating: "x", count: 256),
   ])
-  func `all others are refused`(name: String) {
+  func `invalid resource names are rejected`(name: String) {
     #expect(!ResourceName.isValid(name))
   }
 }
@@ -113,7 +113,7 @@ struct QueryTests {
     }
   }
 
-  @Test func `values are decoded, plus signs as the spaces that browsers mean`() throws {
+  @Test func `values are percent-decoded, and plus signs become spaces`() throws {
     let query = try Query("a=x%20y+z%2B&b=%C3%A9%3D&", known: ["a", "b"])
     #expect(query["a"] == "x y z+")
     #expect(query["b"] == "é=")
@@ -121,25 +121,25 @@ struct QueryTests {
     #expect(try Query("a==b", known: ["a"])["a"] == "=b")
   }
 
-  @Test func `an unknown parameter is refused by name`() {
+  @Test func `an unknown parameter is rejected by name`() {
     let problem = problem("a=1&color=red")
     #expect(problem?.code == .unknownField)
     #expect(problem?.facts.first?.value == .text("color"))
   }
 
   @Test(arguments: ["a=1&a=2", "a=1&%61=2", "a=%", "a=%4", "a=%zz", "a=%ff", "a=%c0%80"])
-  func `what comes twice or is not UTF-8 is refused`(raw: String) {
+  func `repeated and malformed parameters are rejected`(raw: String) {
     #expect(problem(raw)?.code == .badParameter)
   }
 
   @Test(arguments: ["", "0", "1001", "-1", "+1", "01", "1.0", "1e2", " 1", "99999999999999999999"])
-  func `a number is digits within its range`(text: String) throws {
+  func `a malformed or out-of-range integer is rejected`(text: String) throws {
     let query = try Query(
       "n=\(text.replacing("+", with: "%2B").replacing(" ", with: "%20"))", known: ["n"])
     #expect(throws: Problem.self) { try query.integer("n", in: 1...1000) }
   }
 
-  @Test func `a number within its range is taken, and none at all is nil`() throws {
+  @Test func `an integer in range is accepted, and an absent one is nil`() throws {
     #expect(try Query("n=1000", known: ["n"]).integer("n", in: 1...1000) == 1000)
     #expect(try Query().integer("n", in: 1...1000) == nil)
   }

@@ -7,7 +7,7 @@ import Wire
 @testable import Gateway
 
 struct StreamHandlerTests {
-  @Test func `a stream is made once, and then found to be so`() async throws {
+  @Test func `creating a stream is idempotent`() async throws {
     try await TestGateway.with { gateway in
       let path = "/v1/streams/orders"
       let made = try await gateway.json("PUT", path, #"{"shards":4,"labels":{"team":"a"}}"#)
@@ -34,7 +34,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `a stream is shown with an ETag that answers 304`() async throws {
+  @Test func `a matching ETag returns 304`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let shown = try await gateway.send("GET", "/v1/streams/s")
@@ -53,7 +53,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `a patch merges, and is refused when the race is lost`() async throws {
+  @Test func `a patch merges fields and is rejected after a concurrent change`() async throws {
     try await TestGateway.with { gateway in
       let path = "/v1/streams/s"
       _ = try await gateway.json("PUT", path, #"{"labels":{"team":"a","tier":"x"}}"#)
@@ -78,7 +78,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `a deleted stream is gone, and its condition is minded`() async throws {
+  @Test func `deleting a stream honors If-Match`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let stale = try await gateway.send("DELETE", "/v1/streams/s", [("if-match", "\"0-0\"")])
@@ -89,7 +89,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `lists come in pages, by name and prefix`() async throws {
+  @Test func `lists are paginated by name and filtered by prefix`() async throws {
     try await TestGateway.with { gateway in
       for name in ["b.1", "b.2", "b.3", "a", "c"] { try await gateway.makeStream(name) }
       var names: [String] = []
@@ -115,7 +115,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `shards are listed with the keys that belong to them`() async throws {
+  @Test func `shards are listed with their key ranges`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 3)
       let first = try await gateway.send("GET", "/v1/streams/s/shards?page_size=2").json
@@ -137,7 +137,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `a trim moves the earliest at once`() async throws {
+  @Test func `a trim advances the earliest offset immediately`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 2)
       let lines = (0..<10).map { "\($0)\n" }.joined()
@@ -188,7 +188,7 @@ struct StreamHandlerTests {
     (#"{"labels":{"a":null}}"#, "wrong_type", "/labels/a"),
     ("[]", "wrong_type", ""),
   ])
-  func `a wrong field is named and nothing is made`(
+  func `an invalid field is identified and nothing is created`(
     body: String, code: String, pointer: String
   ) async throws {
     try await TestGateway.with { gateway in
@@ -224,7 +224,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `what is no JSON document is refused with the place`() async throws {
+  @Test func `invalid JSON is rejected with its position`() async throws {
     try await TestGateway.with { gateway in
       let broken = try await gateway.json("PUT", "/v1/streams/s", #"{"shards":}"#)
       #expect(broken.status == 400)
@@ -242,7 +242,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `names, methods and paths that are not of the contract`() async throws {
+  @Test func `invalid names, methods and paths are rejected`() async throws {
     try await TestGateway.with { gateway in
       for bad in ["_x", "a:b", "..%2f..%2fetc", "%2e%2e", "a%20b", "a%", "%ff"] {
         let response = try await gateway.json("PUT", "/v1/streams/\(bad)", "{}")
@@ -262,7 +262,7 @@ struct StreamHandlerTests {
     }
   }
 
-  @Test func `operators get their answers`() async throws {
+  @Test func `the operational routes respond`() async throws {
     try await TestGateway.with { gateway in
       #expect(try await gateway.send("GET", "/livez").text == #"{"status":"ok"}"#)
       #expect(try await gateway.send("GET", "/readyz").text == #"{"status":"ok"}"#)

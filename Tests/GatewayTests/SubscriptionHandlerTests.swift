@@ -11,7 +11,7 @@ private let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 private let otherSecret = "whsec_AAECAwQFBgcICQoLDA0ODxAREhMUFRYX"
 
 struct SubscriptionHandlerTests {
-  @Test func `a subscription is made with the contract's defaults, and then found to be so`()
+  @Test func `creating a subscription applies the defaults and is idempotent`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -57,7 +57,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `where it starts is fixed when it is made`() async throws {
+  @Test func `the start position cannot be changed after creation`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 2)
       _ = try await gateway.append("/v1/streams/s/shards/0/records", "application/json", "1")
@@ -80,7 +80,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `a patch merges, and is refused when the race is lost`() async throws {
+  @Test func `a patch merges fields and is rejected after a concurrent change`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       try await gateway.makeStream("orders.dead")
@@ -148,7 +148,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `secrets rotate: the old one signs beside the new one, a third is forgotten`()
+  @Test func `rotation keeps the previous secret and discards older ones`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -190,7 +190,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `the way of delivery may change, and back`() async throws {
+  @Test func `the delivery type can be changed in both directions`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       _ = try await gateway.json("PUT", path, #"{"stream":"orders","ack_deadline":"5s"}"#)
@@ -223,7 +223,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `a stream that a subscription needs is not deleted, but by force`() async throws {
+  @Test func `deleting a stream that a subscription uses requires force`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       try await gateway.makeStream("dead")
@@ -270,7 +270,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `a subscription made again is another one`() async throws {
+  @Test func `a recreated subscription has a new incarnation`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       let first = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
@@ -295,7 +295,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `states are kept and shown`() async throws {
+  @Test func `the subscription state is stored and reported`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       _ = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
@@ -323,7 +323,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `lists come in pages, by name and prefix`() async throws {
+  @Test func `lists are paginated by name and filtered by prefix`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       for name in ["b.1", "b.2", "b.3", "a", "c"] {
@@ -381,7 +381,7 @@ struct SubscriptionFieldTests {
     ),
     ("[]", "wrong_type", ""),
   ])
-  func `a wrong field is named and nothing is made`(
+  func `an invalid field is identified and nothing is created`(
     body: String, code: String, pointer: String
   ) async throws {
     try await TestGateway.with { gateway in
@@ -425,7 +425,7 @@ struct SubscriptionFieldTests {
     (#""headers":{"x":"a\r\nb: c"}"#, "/delivery/headers/x"),
     (#""headers":{"x":"1","X":"2"}"#, "/delivery/headers/X"),
   ])
-  func `a webhook's fields are read strictly`(field: String, pointer: String) async throws {
+  func `invalid webhook fields are rejected`(field: String, pointer: String) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let url = field.hasPrefix(#""url""#) ? "" : #","url":"https://a.example/""#
@@ -437,7 +437,7 @@ struct SubscriptionFieldTests {
     }
   }
 
-  @Test func `an address that the operator allows may be named`() async throws {
+  @Test func `a webhook may use an address that the operator allows`() async throws {
     var configuration = GatewayConfiguration()
     configuration.egressPolicy = EgressPolicy(allowing: [try #require(AddressRange("127.0.0.0/8"))])
     try await TestGateway.with(configuration) { gateway in

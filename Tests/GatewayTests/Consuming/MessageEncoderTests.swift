@@ -60,14 +60,14 @@ private func message(
 }
 
 struct MessageEncoderTests {
-  @Test func `a message is an envelope with the record as reads give it`() {
+  @Test func `a message contains its record in the format of reads`() {
     #expect(
       text([piece(chunk([1], from: 7), shard: 2, track: 2, [7])]) == [
         message(7, shard: 2, track: 2)
       ])
   }
 
-  @Test func `only the records that were picked, over frames, shards and tracks`() {
+  @Test func `only the selected records are encoded, across frames, shards and replays`() {
     let found = text([
       piece(chunk([3, 4, 2], from: 10), shard: 0, track: 0, [11, 13, 16, 18]),
       piece(chunk([2], from: 0), shard: 3, track: 3, [0, 1]),
@@ -79,7 +79,7 @@ struct MessageEncoderTests {
         + [0, 1].map { message($0, shard: 3, track: 3) } + [message(2, shard: 0, track: 9)])
   }
 
-  @Test func `each has its own count of deliveries`() {
+  @Test func `each message has its own delivery count`() {
     let whole = chunk([4], from: 0)
     let found = text([
       piece(whole, shard: 0, track: 0, [0]),
@@ -93,13 +93,13 @@ struct MessageEncoderTests {
       ])
   }
 
-  @Test func `without a deadline there is none`() {
+  @Test func `the deadline is omitted if there is none`() {
     #expect(
       text([piece(chunk([1], from: 0), shard: 0, track: 0, [0])], deadline: nil)
         == [message(0, shard: 0, track: 0, deadline: "")])
   }
 
-  @Test func `the parts of an array have commas between them`() throws {
+  @Test func `array elements are separated by commas`() throws {
     let delivery = Delivery(
       lease: lease, pieces: [piece(chunk([2, 1], from: 0), shard: 0, track: 0, [0, 1, 2])],
       recordCount: 3, deadline: nil, isUnit: false)

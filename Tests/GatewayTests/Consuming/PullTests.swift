@@ -24,7 +24,7 @@ private func messages(_ response: TestResponse) -> [String] {
 }
 
 struct PullTests {
-  @Test func `an answer that its client does not get goes to the next as if it had not been`()
+  @Test func `messages of a lost response go to the next pull without counting as a delivery`()
     async throws
   {
     try await TestGateway.with { gateway in

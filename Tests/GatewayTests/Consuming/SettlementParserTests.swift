@@ -36,7 +36,7 @@ private func rejection(_ body: String, entriesMax: Int = 10_000) -> String {
 }
 
 struct SettlementParserTests {
-  @Test func `each list is read in its order, with what its entries say`() throws {
+  @Test func `each list is parsed in order, with the options of its entries`() throws {
     let settlement = try read(
       """
       { "term":[{"reason":"no \\"order\\" \\u00e9","ack_id":"\(text(5))"},{"ack_id":"\(text(6))"}],
@@ -54,16 +54,16 @@ struct SettlementParserTests {
   }
 
   @Test(arguments: ["{}", "{\"ack\":[]}", "{\"nak\":[],\"term\":[]}"])
-  func `nothing to settle is settled`(body: String) throws {
+  func `an empty settlement is accepted`(body: String) throws {
     #expect(try read(body).count == 0)
   }
 
-  @Test func `an id is a JSON string like any other`() throws {
+  @Test func `an ID may contain JSON escapes`() throws {
     let escaped = text(1).replacing("a", with: "\\u0061", maxReplacements: 1)
     #expect(try read("{\"ack\":[\"\(escaped)\"]}").ack == [id(1)])
   }
 
-  @Test func `as many as may be, and no more`() throws {
+  @Test func `the number of entries is limited`() throws {
     let ids = (0..<UInt64(50)).map { "\"\(text($0))\"" }.joined(separator: ",")
     #expect(try read("{\"ack\":[\(ids)]}", entriesMax: 50).ack.count == 50)
     #expect(rejection("{\"ack\":[\(ids)]}", entriesMax: 49) == "batch_too_large")
@@ -71,7 +71,7 @@ struct SettlementParserTests {
     #expect(rejection("{\"ack\":[\(ids)],\"nak\":[\(one)]}", entriesMax: 50) == "batch_too_large")
   }
 
-  @Test func `a damaged id is refused with its place`() {
+  @Test func `a corrupt ID is rejected with its JSON pointer`() {
     let good = "\"\(text(1))\""
     let foreign = "\"\(text(2, salt: salt + 1))\""
     let cut = "\"\(text(2).dropLast())\""
@@ -108,13 +108,13 @@ struct SettlementParserTests {
     ("{\"extend\":[{\"ack_id\":ID,\"by\":\"13h\"}]}", "bad_value /extend/0/by"),
     ("{\"term\":[{\"ack_id\":ID,\"reason\":[]}]}", "wrong_type /term/0/reason"),
   ])
-  func `a body that says something else is refused with its place`(body: String, why: String) {
+  func `an invalid body is rejected with its JSON pointer`(body: String, why: String) {
     let body = body.replacing("ID", with: "\"\(text(1))\"")
     // An empty pointer refers to the whole body.
     #expect(rejection(body) == why)
   }
 
-  @Test func `a reason has an end`() throws {
+  @Test func `the length of a reason is limited`() throws {
     let long = String(repeating: "é", count: 255)
     let term = "{\"ack_id\":\"\(text(1))\",\"reason\":\"\(long)\"}"
     #expect(try read("{\"term\":[\(term)]}").term[0].reason == long)

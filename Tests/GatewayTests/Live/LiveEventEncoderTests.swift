@@ -15,7 +15,7 @@ import Wire
     return String(buffer: buffer)
   }
 
-  @Test func `open names the stream and tells when to come back`() {
+  @Test func `the open event has the stream name and the reconnection delay`() {
     let text = text {
       LiveEventEncoder.writeOpen(
         stream: "orders", heartbeat: .seconds(15), retry: .seconds(2), at: cursor, into: &$0)
@@ -31,7 +31,7 @@ import Wire
         """)
   }
 
-  @Test func `a record event ends with its id, which goes on after it`() throws {
+  @Test func `a record event ends with an ID that resumes after the record`() throws {
     let fixture = LiveFixture()
     fixture.append(1)
     let exchange = fixture.read(from: [0])
@@ -56,7 +56,7 @@ import Wire
     #expect(try exchange.events[1].cursor.place == .shard(2, Offset(2)))
   }
 
-  @Test func `a problem says when to come back and has no id`() {
+  @Test func `a problem event has a retry delay and no ID`() {
     let text = text {
       LiveEventEncoder.writeProblem(
         Problem(.stopping, "bye"), requestID: "r", retry: .milliseconds(1500), into: &$0)
@@ -71,7 +71,7 @@ import Wire
     #expect(String(buffer: LiveEventEncoder.heartbeat(.lines).bytes) == "\n")
   }
 
-  @Test func `batches close before they grow without bound`() {
+  @Test func `the size of a batch event is limited`() {
     let fixture = LiveFixture()
     fixture.log.append(Array(repeating: "1", count: 1200), to: fixture.shard)
     let exchange = fixture.read(from: [0], format: .events(EventFormat(isBatched: true)))
@@ -82,7 +82,7 @@ import Wire
 }
 
 @Suite struct HistoryScanTests {
-  @Test func `shards take turns until each is at its stop`() {
+  @Test func `shards are read in rotation until each reaches its stop`() {
     var scan = HistoryScan(
       from: [Offset(0), Offset(5), Offset(0)], to: [Offset(2), Offset(5), Offset(3)])
     var order: [Int] = []
@@ -95,7 +95,7 @@ import Wire
     #expect(scan.isAtStops)
   }
 
-  @Test func `a shard keeps its turn until it is ended`() {
+  @Test func `a shard remains current until the scan advances`() {
     var scan = HistoryScan(from: [Offset(0), Offset(0)], to: [Offset(2), Offset(1)])
     #expect(scan.nextSlot() == 0)
     scan.move(0, to: Offset(1))
@@ -113,7 +113,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...20)
-  func `coming and going keeps the order and the slots right`(seed: UInt64) {
+  func `adding and removing members preserves order and slots`(seed: UInt64) {
     var random = Random(seed: seed)
     var list = SlotList<Member>()
     var model: [Member] = []

@@ -55,7 +55,7 @@ import Wire
     )
   }
 
-  @Test func `key and headers stand before the value`() {
+  @Test func `the key and headers precede the value`() {
     let text = text(
       value: bytes("1"), key: bytes("u\"1"), headers: [(bytes("trace"), bytes("ä\n"))], shard: 63)
     #expect(
@@ -65,16 +65,16 @@ import Wire
     )
   }
 
-  @Test func `an empty key is a key`() {
+  @Test func `an empty key is encoded`() {
     #expect(text(value: bytes("1"), key: []).contains(#""key":"","value":1"#))
   }
 
-  @Test func `opaque bytes are base64 beside their type`() {
+  @Test func `opaque bytes are encoded as base64 with their content type`() {
     let text = text(value: [0, 1, 255, 10], contentType: "image/png")
     #expect(text.hasSuffix(#","content_type":"image/png","value_base64":"AAH/Cg=="}"#))
   }
 
-  @Test func `a key or header that is not UTF-8 is base64 under a name of its own`() {
+  @Test func `a key or header that is not UTF-8 uses a separate base64 field`() {
     let text = text(
       value: bytes("1"), key: [0xff, 0xfe],
       headers: [(bytes("a"), bytes("x")), (bytes("b"), [0xc0, 0x80])])
@@ -117,7 +117,7 @@ import Wire
     return buffer
   }
 
-  @Test func `any part of a chunk is its values each with LF`() {
+  @Test func `newline framing writes each value of a range followed by a line feed`() {
     for start in 0...5 {
       for end in start...5 {
         let expected = values[start..<end].map { $0 + "\n" }.joined()

@@ -10,7 +10,7 @@ import Wire
     range.map { "\(shard):\($0)" }
   }
 
-  @Test func `history comes first and the live tail joins without a hole`() {
+  @Test func `stored records are followed by live records without a gap`() {
     let fixture = LiveFixture()
     fixture.append(5)
     let exchange = fixture.read(from: [2])
@@ -35,7 +35,7 @@ import Wire
     }
   }
 
-  @Test func `level readers are written the same buffer`() {
+  @Test func `caught-up readers share one buffer`() {
     let fixture = LiveFixture()
     let exchanges = (0..<10).map { _ in fixture.read() }
     fixture.executor.run()
@@ -52,7 +52,7 @@ import Wire
     #expect(fixture.log.followerCount == 1)
   }
 
-  @Test func `commits of one turn go out as one chunk`() {
+  @Test func `commits of one event-loop iteration are sent as one chunk`() {
     let fixture = LiveFixture()
     let exchange = fixture.read()
     fixture.executor.run()
@@ -83,7 +83,7 @@ import Wire
     #expect(exchanges[4].records.isEmpty)
   }
 
-  @Test func `a slow reader goes to the log, holds nobody up, and loses nothing`() {
+  @Test func `a slow reader falls back to the log without blocking others or losing records`() {
     var settings = TailSettings()
     settings.unsentBytesMax = 100
     let fixture = LiveFixture(settings: settings)
@@ -113,7 +113,7 @@ import Wire
     #expect(fixture.log.reads == readsAfter)
   }
 
-  @Test func `when more commits than can be served the readers go to the log`() {
+  @Test func `readers fall back to the log when commits exceed the pending limit`() {
     var settings = TailSettings()
     settings.sliceReadersMax = 1
     settings.pendingBytesMax = 1000
@@ -128,7 +128,7 @@ import Wire
     #expect(fixture.log.reads > 0)
   }
 
-  @Test func `retention that overtakes a reader is told as a gap`() throws {
+  @Test func `records trimmed ahead of a reader are reported as a gap`() throws {
     let fixture = LiveFixture()
     fixture.append(10)
     fixture.log.trim(fixture.shard, before: Offset(6))
@@ -141,7 +141,7 @@ import Wire
     #expect(exchange.records == offsets(6..<10))
   }
 
-  @Test func `lines that retention overtook are broken off`() {
+  @Test func `an NDJSON response is aborted when its next records are trimmed`() {
     let fixture = LiveFixture()
     fixture.append(10)
     fixture.log.trim(fixture.shard, before: Offset(6))
@@ -151,7 +151,7 @@ import Wire
     #expect(exchange.text.isEmpty)
   }
 
-  @Test func `only records with the key come, and the place is told when nothing matches`() throws {
+  @Test func `a key filter sends only matches, and a checkpoint when nothing matches`() throws {
     let fixture = LiveFixture()
     fixture.append(2, key: "a")
     fixture.append(2, key: "b")
@@ -176,7 +176,7 @@ import Wire
     #expect(exchange.heartbeats == 1)
   }
 
-  @Test func `an answer ends after its limit, and its last id says so`() throws {
+  @Test func `a response ends at its limit with a final ID`() throws {
     let fixture = LiveFixture()
     fixture.append(3)
     let exchange = fixture.read(from: [0], filter: RecordFilter(remaining: 5))
@@ -192,7 +192,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `an answer ends before its until offset`() {
+  @Test func `a response ends before its until offset`() {
     let fixture = LiveFixture()
     fixture.append(3)
     let exchange = fixture.read(from: [1], filter: RecordFilter(until: .offset(Offset(4))))
@@ -204,7 +204,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `an until offset that is reached already ends at once`() {
+  @Test func `a response ends immediately if its until offset is already reached`() {
     let fixture = LiveFixture()
     fixture.append(3)
     let exchange = fixture.read(from: [3], filter: RecordFilter(until: .offset(Offset(2))))
@@ -212,7 +212,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `until a time ends each shard at its first later record`() {
+  @Test func `an until time ends each shard at its first later record`() {
     let fixture = LiveFixture(shards: 2)
     let until = Timestamp(milliseconds: ManualClock.start.milliseconds + 100)
     let later = Timestamp(milliseconds: ManualClock.start.milliseconds + 200)
@@ -230,7 +230,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `until a time that passes without a record ends after a while`() {
+  @Test func `an until time ends an idle read after a grace period`() {
     let fixture = LiveFixture()
     let until = Timestamp(milliseconds: ManualClock.start.milliseconds + 2000)
     let exchange = fixture.read(filter: RecordFilter(until: .time(until)))
@@ -241,7 +241,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `a deleted stream ends its readers after what was committed`() throws {
+  @Test func `readers of a deleted stream get the committed records and then end`() throws {
     let fixture = LiveFixture()
     let level = fixture.read()
     let keyed = fixture.read(filter: RecordFilter(key: Array("a".utf8)))
@@ -260,7 +260,7 @@ import Wire
     #expect(lines.isFinished)
   }
 
-  @Test func `a server that stops tells its readers when to come back`() {
+  @Test func `readers get a reconnection delay at shutdown`() {
     let fixture = LiveFixture()
     let level = fixture.read()
     let lines = fixture.read(format: .lines)
@@ -292,7 +292,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `a failing disk is told as a problem and the stream closes`() {
+  @Test func `a disk failure sends a problem event and closes the response`() {
     let fixture = LiveFixture()
     fixture.append(3)
     fixture.log.readFailure = .device("EIO")
@@ -302,7 +302,7 @@ import Wire
     #expect(exchange.isFinished)
   }
 
-  @Test func `silence is broken by a heartbeat every 15 seconds`() {
+  @Test func `an idle response gets a heartbeat every 15 seconds`() {
     let fixture = LiveFixture()
     let exchange = fixture.read()
     let lines = fixture.read(format: .lines)
@@ -319,7 +319,7 @@ import Wire
     #expect(exchange.text.contains("\n\n: hb\n"), "a comment line without a blank line after it")
   }
 
-  @Test func `a tail without readers lets go of its shards`() {
+  @Test func `a tail without readers stops following its shards`() {
     let fixture = LiveFixture(shards: 3)
     let exchange = fixture.read()
     fixture.executor.run()
@@ -345,7 +345,7 @@ import Wire
     #expect(try event.cursor.positions == [Offset(3)])
   }
 
-  @Test func `events are named as asked`() {
+  @Test func `events have the requested name`() {
     let fixture = LiveFixture()
     let exchange = fixture.read(format: .events(EventFormat(name: .message)))
     fixture.executor.run()
@@ -368,7 +368,7 @@ import Wire
     #expect(!tail.add(TailPoller(offsets: [Offset(1)]) {}), "there is more already")
   }
 
-  @Test func `an idle level reader keeps neither place nor read buffers`() {
+  @Test func `an idle caught-up reader holds no offsets or read buffers`() {
     let fixture = LiveFixture()
     fixture.append(3)
     let exchange = fixture.read(from: [0])

@@ -76,7 +76,8 @@ import Wire
     return elements
   }
 
-  @Test(arguments: seeds(3)) func `pages of any size hold what one answer does`(
+  @Test(arguments: seeds(3))
+  func `pages of any size contain the same records as a streamed response`(
     seed: UInt64
   ) async throws {
     try await TestGateway.with { gateway in

@@ -24,7 +24,7 @@ import Wire
       ("application/json;q=0, */*", .lines),
       ("application/octet-stream;framing=odd, application/json;q=0.1", .page),
     ] as [(String?, ReadFormat)])
-  func `Accept chooses the form`(accept: String?, expected: ReadFormat) throws {
+  func `Accept selects the format`(accept: String?, expected: ReadFormat) throws {
     #expect(try form(accept) == expected)
   }
 
@@ -32,12 +32,12 @@ import Wire
     "image/png", "application/octet-stream;framing=odd", "application/json;q=0",
     "text/event-stream;q=0, text/*",
   ])
-  func `nothing acceptable is 406`(accept: String) {
+  func `an Accept header without a supported format returns 406`(accept: String) {
     let problem = #expect(throws: Problem.self) { try form(accept) }
     #expect(problem?.code == .notAcceptable)
   }
 
-  @Test func `live says more than Accept`() throws {
+  @Test func `the live parameter overrides Accept`() throws {
     #expect(try form("application/json", live: "sse") == .events)
     #expect(try form(nil, live: "ndjson") == .lines)
     #expect(throws: Problem.self) { try form(nil, live: "yes") }
@@ -67,7 +67,7 @@ import Wire
     } catch { return (error as? Problem)?.code }
   }
 
-  @Test func `from takes names, times, offsets and the last so many`() throws {
+  @Test func `from accepts keywords, times, offsets and negative counts`() throws {
     #expect(try query("").start == .earliest)
     #expect(try query("from=tail").start == .tail)
     #expect(try query("from=1044").start == .offset(Offset(1044)))
@@ -85,15 +85,15 @@ import Wire
     "event=message", "batch=true", "live=sse&event=other", "live=sse&wait=1s",
     "live=ndjson&max_bytes=5", "live=sse&batch=2", "limit=1&limit=1",
   ])
-  func `a value that is not allowed is refused`(text: String) {
+  func `an invalid parameter value is rejected`(text: String) {
     #expect(code(text) == .badParameter)
   }
 
-  @Test func `a parameter that does not exist is refused`() {
+  @Test func `an unknown parameter is rejected`() {
     #expect(code("form=tail") == .unknownField)
   }
 
-  @Test func `a damaged cursor is refused whatever is changed in it`() throws {
+  @Test func `any corruption of a cursor is rejected`() throws {
     let cursor = Cursor(incarnation: 7, place: .allShards([Offset(1), Offset(70_000)])).encoded()
     #expect(try query("cursor=\(cursor)").start == .cursor(Cursor(decoding: cursor)))
     for index in cursor.indices {
@@ -107,7 +107,7 @@ import Wire
     #expect(code("cursor=\(cursor)A") == .badCursor)
   }
 
-  @Test func `Last-Event-ID goes before cursor, cursor before from`() throws {
+  @Test func `Last-Event-ID overrides cursor, and cursor overrides from`() throws {
     let first = Cursor(incarnation: 7, place: .shard(0, Offset(1)))
     let second = Cursor(incarnation: 7, place: .shard(0, Offset(2)))
     let text = "from=tail&cursor=\(first.encoded())"
@@ -119,14 +119,14 @@ import Wire
     #expect(try query(text, lastEventID: second.encoded()).start == .cursor(first))
   }
 
-  @Test func `only an event stream knows that its reader was sent away`() throws {
+  @Test func `only an event stream honors an end cursor`() throws {
     let ended = Cursor(incarnation: 7, place: .shard(0, Offset(1)), isEnded: true).encoded()
     #expect(try query("cursor=\(ended)", accept: "text/event-stream").hasEnded)
     #expect(try query("", accept: "text/event-stream", lastEventID: ended).hasEnded)
     #expect(try !query("cursor=\(ended)").hasEnded)
   }
 
-  @Test func `NDJSON and raw answers are pages only when a part is asked for`() throws {
+  @Test func `NDJSON and raw responses are pages only with a limit or a wait`() throws {
     let ndjson = "application/x-ndjson"
     #expect(try query("").isPage)
     #expect(try !query("from=5&until=9&key=a", accept: ndjson).isPage)
@@ -158,7 +158,7 @@ import Wire
     } catch { return (error as? Problem)?.code }
   }
 
-  @Test func `more shards than a cursor holds are refused at once, one of them is not`() {
+  @Test func `a stream with too many shards can be read only one shard at a time`() {
     #expect(code("", shards: 65) == .tooManyShards)
     #expect(code("", shards: 64) == nil)
     #expect(code("", shards: 65, shardIndex: 64) == nil)
@@ -173,13 +173,13 @@ import Wire
     }
   }
 
-  @Test func `values alone come from one shard`() {
+  @Test func `raw values require a single shard`() {
     let accept = "application/octet-stream"
     #expect(code("", shards: 2, accept: accept) == .notAcceptable)
     #expect(code("", shards: 2, shardIndex: 0, accept: accept) == nil)
   }
 
-  @Test func `another incarnation is another stream`() {
+  @Test func `a different incarnation is rejected`() {
     #expect(code("incarnation=7", shards: 1) == nil)
     #expect(code("incarnation=8", shards: 1) == .streamReplaced)
   }

@@ -29,7 +29,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     return texts
   }
 
-  @Test(arguments: seeds()) func `a plain record is written as one with a key, but for the key`(
+  @Test(arguments: seeds()) func `the fast path for plain records matches the general path`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -55,7 +55,8 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     }
   }
 
-  @Test(arguments: seeds()) func `raw values by one copy are as one by one`(seed: UInt64) {
+  @Test(arguments: seeds()) func `copying whole frames matches copying each raw value`(seed: UInt64)
+  {
     var random = Random(seed: seed)
     for _ in 0..<10 {
       let frames = random.frames(1 + random.below(5), from: Offset(random.anySize() >> 8))
@@ -83,7 +84,9 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     .events(EventFormat(isBatched: true)), .events(EventFormat(name: .record, isBatched: true)),
   ]
 
-  @Test(arguments: seeds()) func `a filter that wants everything changes nothing`(seed: UInt64) {
+  @Test(arguments: seeds()) func `a filter that matches every record does not change the output`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     for format in Self.formats {
       let frames = random.frames(1 + random.below(6), from: Offset(random.anySize() >> 8))
@@ -108,7 +111,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
   }
 
   /// Caught-up readers share each round's buffer, while filtered or lagging readers encode their own.
-  @Test(arguments: seeds(8)) func `events encoded once for all are what each would get alone`(
+  @Test(arguments: seeds(8)) func `shared encoding matches individual encoding`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -154,7 +157,9 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
 
   // MARK: Deliveries
 
-  @Test(arguments: seeds(8)) func `messages by one writer are as each by its own`(seed: UInt64) {
+  @Test(arguments: seeds(8)) func `a reused message encoder matches a new encoder per message`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     let salt = random.anySize()
     for form in [MessageEncoder.Framing.array, .events] {
