@@ -1,6 +1,5 @@
 // Parses and validates a query string. Unknown and repeated parameters are rejected.
 import Engine
-import NIOCore
 import Wire
 
 struct Query {
@@ -103,111 +102,5 @@ enum PercentCoding {
     case UInt8(ascii: "A")...UInt8(ascii: "F"): digit - UInt8(ascii: "A") + 10
     default: nil
     }
-  }
-}
-
-extension Request {
-  /// Whether a PUT has `If-None-Match: *`, and so must not accept an existing resource.
-  /// - Throws: `bad_header` for any other precondition.
-  func createsOnly() throws(Problem) -> Bool {
-    guard try header("if-match") == nil else {
-      throw Problem(
-        .badHeader,
-        "If-Match is not supported on PUT, which never modifies an existing resource. Use it with "
-          + "PATCH or DELETE.",
-        facts: [("header", .text("if-match"))])
-    }
-    guard let condition = try header("if-none-match") else { return false }
-    guard condition.trimmed() == "*" else {
-      throw Problem(
-        .badHeader, "On PUT, If-None-Match must be *, which means create only.",
-        facts: [("header", .text("if-none-match"))])
-    }
-    return true
-  }
-
-  /// Returns the revision that `If-Match` requires, or nil if any revision is acceptable.
-  /// - Throws: `revision_mismatch` if `version` does not match.
-  func expectedRevision(
-    of version: EntryVersion, _ kind: Engine.CatalogKind
-  ) throws(Problem) -> Revision? {
-    guard let condition = try header("if-match") else { return nil }
-    let tags = EntityTags(condition)
-    if tags.isAny { return nil }
-    guard tags.matchesStrongly(EntityTags.tag(of: version)) else {
-      throw Problem(.revisionMismatch(version), of: kind)
-    }
-    return version.revision
-  }
-}
-
-/// The entity tags in a precondition header (RFC 9110 §8.8.3).
-struct EntityTags {
-  /// Returns the ETag of a catalog entry. ETags never repeat, even if the resource is deleted and recreated.
-  static func tag(of version: EntryVersion) -> String {
-    "\"\(version.incarnation)-\(version.revision)\""
-  }
-
-  let isAny: Bool
-  private let tags: [String]
-
-  init(_ text: String) {
-    isAny = text.trimmed() == "*"
-    tags = text.split(separator: ",").map { $0.trimmed() }
-  }
-
-  /// The comparison for If-Match, in which a weak tag never matches.
-  func matchesStrongly(_ tag: String) -> Bool { isAny || tags.contains(tag) }
-  /// The comparison for If-None-Match.
-  func matchesWeakly(_ tag: String) -> Bool {
-    isAny || tags.contains(tag) || tags.contains("W/" + tag)
-  }
-}
-
-struct Page {
-  let size: Int
-  /// The key of the last item on the previous page.
-  let after: String?
-
-  static let sizeDefault = 100
-  static let sizeMax = 1000
-  /// The prefix that identifies the format of a page token.
-  private static let version = "p1:"
-
-  static let invalidToken = Problem(
-    .badPageToken, "page_token must be the next_page_token of the previous page.",
-    facts: [("parameter", .text("page_token"))])
-
-  init(_ query: Query) throws(Problem) {
-    size = try query.integer("page_size", in: 1...Self.sizeMax) ?? Self.sizeDefault
-    guard let token = query["page_token"], !token.isEmpty else {
-      after = nil
-      return
-    }
-    guard let bytes = Base64.decode(token, .url),
-      let text = String(validating: bytes, as: UTF8.self), text.hasPrefix(Self.version)
-    else { throw Self.invalidToken }
-    after = String(text.dropFirst(Self.version.count))
-  }
-
-  /// Writes a list response. `next` is the key of the last item if more items follow.
-  func write<Items: Sequence>(
-    _ items: Items, next: String?, into buffer: inout ByteBuffer,
-    _ writeItem: (Items.Element, inout ByteBuffer) -> Void
-  ) {
-    buffer.writeString("{\"items\":[")
-    var isFirst = true
-    for item in items {
-      if !isFirst { buffer.writeString(",") }
-      writeItem(item, &buffer)
-      isFirst = false
-    }
-    buffer.writeString("],\"next_page_token\":\"")
-    if let next {
-      ByteBuffer(string: Self.version + next).withUnsafeReadableBytes {
-        Base64.encode($0, .url, into: &buffer)
-      }
-    }
-    buffer.writeString("\"}")
   }
 }

@@ -421,58 +421,6 @@ extension KeyOutcome {
   }
 }
 
-/// `{"appended":2,"duplicate":false,"ranges":[{"shard":0,"start":"1044","end":"1046"}]}`, by hand: the hottest answer.
-enum AppendResponse {
-  /// Room that suffices: the text around the ranges, and 31 characters and three numbers for each of them.
-  private static func bytesMax(ranges: Int) -> Int { 80 + ranges * (31 + 3 * 20) }
-
-  static func text(
-    count: Int, isDuplicate: Bool, _ ranges: some Collection<(shard: Int, offsets: Range<Offset>)>,
-    repeated: Int? = nil, opaqueType: String? = nil, _ allocator: ByteBufferAllocator
-  ) -> ByteBuffer {
-    var buffer = allocator.buffer(capacity: bytesMax(ranges: ranges.count))
-    write(
-      count: count, isDuplicate: isDuplicate, ranges, repeated: repeated, opaqueType: opaqueType,
-      over: &buffer)
-    return buffer
-  }
-
-  static func write(
-    count: Int, isDuplicate: Bool, _ ranges: some Collection<(shard: Int, offsets: Range<Offset>)>,
-    repeated: Int? = nil, opaqueType: String? = nil, over buffer: inout ByteBuffer
-  ) {
-    let capacity = bytesMax(ranges: ranges.count)
-    buffer.clear(minimumCapacity: capacity)
-    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: capacity) { memory in
-      var writer = RawWriter(memory)
-      writer.write("{\"appended\":")
-      writer.write(decimal: count)
-      writer.write(isDuplicate ? ",\"duplicate\":true" : ",\"duplicate\":false")
-      writer.write(",\"ranges\":[")
-      var isFirst = true
-      for (shard, offsets) in ranges {
-        writer.write(isFirst ? "{\"shard\":" : ",{\"shard\":")
-        isFirst = false
-        writer.write(decimal: shard)
-        writer.write(",\"start\":\"")
-        writer.write(decimal: Int(offsets.lowerBound.rawValue))
-        writer.write("\",\"end\":\"")
-        writer.write(decimal: Int(offsets.upperBound.rawValue))
-        writer.write("\"}")
-      }
-      writer.write(opaqueType == nil && repeated == nil ? "]}\n" : "]")
-      return writer.count
-    }
-    if opaqueType == nil && repeated == nil { return }
-    if let repeated { buffer.writeString(",\"repeated\":\(repeated)") }
-    if let opaqueType {
-      buffer.writeStaticString(",\"kept_as\":")
-      JSONText.writeEscapedString(opaqueType, into: &buffer)
-    }
-    buffer.writeStaticString("}\n")
-  }
-}
-
 /// Answers a request for all the shards that its records went to.
 struct JoinedAppend {
   let request: Request

@@ -1,0 +1,194 @@
+// Dispatches the requests of one event loop: routing, authorization, forwarding and catalog refreshes.
+import Engine
+import NIOCore
+import Wire
+
+/// Holds the handlers' state for one event loop. Must be used only on that loop.
+public final class GatewayLoop {
+  let gateway: Gateway
+  // Copied from the gateway, because every request uses them.
+  let engine: Engine
+  let limits: RequestLimits
+  let eventLoop: any EventLoop
+  let executor: any Executor
+  let metrics: LoopMetrics
+  let allocator = ByteBufferAllocator()
+  /// Serves live reads and long polls.
+  let tails: TailHub
+  /// Serves the consumers of subscriptions.
+  let messages: MessageHub
+  let access: AccessControl
+  let clusterReaders: LiveReaders<ClusterEventReader>
+  let uploads = UploadRegistry()
+  let frames = FramePool()
+  /// A counter that assigns records without a key to shards in round-robin order.
+  var shardRotation = 0
+  /// The buffer of the last append response. The next response reuses it, unless a connection still references it.
+  var appendResponse = ByteBuffer()
+  /// Serves calls from other nodes. This is nil on a single server.
+  var peerServer: PeerServer? {
+    if cachedPeerServer == nil {
+      cachedPeerServer = gateway.attachedPeers.map { PeerServer($0, on: self) }
+    }
+    return cachedPeerServer
+  }
+  private var cachedPeerServer: PeerServer?
+
+  init(gateway: Gateway, eventLoop: any EventLoop, executor: any Executor) {
+    self.gateway = gateway
+    engine = gateway.engine
+    limits = gateway.configuration.limits
+    self.eventLoop = eventLoop
+    self.executor = executor
+    metrics = gateway.metrics.makeLoop()
+    tails = TailHub(
+      source: gateway.engine, executor: executor, clock: gateway.clock, metrics: metrics,
+      settings: TailSettings(gateway.configuration))
+    access = AccessControl(gateway, on: executor)
+    messages = MessageHub(on: executor, metrics: metrics, settings: tails.settings)
+    clusterReaders = LiveReaders(
+      .cluster, on: executor, metrics: metrics, settings: tails.settings)
+  }
+
+  var configuration: GatewayConfiguration { gateway.configuration }
+
+  /// Handles one request. The response may be sent after this method returns.
+  func handle(_ exchange: any Exchange) {
+    let head = exchange.request
+    let headInfo = gateway.headInfo(of: head)
+    if headInfo.isForPeers, let peerServer, peerServer.answers(exchange) { return }
+    let request = Request(exchange, head, headInfo, on: self)
+    do throws(Problem) {
+      if !request.isForwarded { try gateway.checkBrowserRules(head, headInfo) }
+      guard let route = try gateway.route(of: head, headInfo) else {
+        if case .preflight(let allow) = headInfo.match.outcome {
+          request.respondToOptions(allow: allow)
+        }
+        return
+      }
+      do throws(Problem) {
+        try authorize(request, route)
+      } catch {
+        let isWaiting = waitsForKeys(request, error) { [self] in
+          request.authFailureDelay = .zero
+          do throws(Problem) { try authorize(request, route) } catch { reject(request, error) }
+        }
+        if !isWaiting { throw error }
+      }
+    } catch {
+      reject(request, error)
+    }
+  }
+
+  /// Authorizes `request` and then serves it.
+  private func authorize(_ request: Request, _ route: Route) throws(Problem) {
+    try access.admit(request, to: route)
+    guard let ticket = request.access.ticket else { return try begin(request, route) }
+    // Check the connection quota first, so that a rejected client can retry with the same single-use ticket.
+    try request.countLive()
+    access.use(ticket, for: request) { [self] in
+      do throws(Problem) { try begin(request, route) } catch { request.fail(error) }
+    }
+  }
+
+  private func reject(_ request: Request, _ problem: Problem) {
+    guard request.authFailureDelay > .zero else { return request.refuse(problem) }
+    let delayed = Confined((request, problem), to: executor)
+    executor.schedule(after: request.authFailureDelay) { delayed.value.0.fail(delayed.value.1) }
+  }
+
+  /// Serves an authorized request, unless the server is shutting down.
+  private func begin(_ request: Request, _ route: Route) throws(Problem) {
+    // A cluster node keeps serving its open connections, because other nodes have taken over its resources. A request
+    // with a body was admitted before shutdown began, and is not rejected after its upload.
+    if tails.isDraining, !engine.isOneOfSeveral, request.exchange.body.readableBytes == 0,
+      !route.traits.contains(.servesWhileStopping)
+    {
+      throw Problem.stopping
+    }
+    let start = LoopWatch.now
+    defer { gateway.loopWatch.ended(route.operation, since: start) }
+    try serve(request, by: route)
+  }
+
+  /// Runs the route's handler, or forwards the request to the node that owns the resource.
+  private func serve(_ request: Request, by route: Route) throws(Problem) {
+    do throws(Problem) {
+      if route.resource.hasOwner, let peerServer, try peerServer.passesOn(request, route) { return }
+      guard route.traits.contains(.refreshesCatalog), engine.isOneOfSeveral,
+        !request.hasRefreshedCatalog
+      else {
+        request.mayRetryAfterRefresh = engine.isOneOfSeveral && !request.hasRefreshedCatalog
+        return try route.handler(request)
+      }
+      let proceed = pause(request, route)
+      engine.learnAll(on: executor, then: proceed)
+    } catch {
+      guard engine.isOneOfSeveral, let kind = error.code.missing, let name = try? request.name()
+      else { throw error }
+      guard request.hasRefreshedCatalog else {
+        // Another node may have created the resource a moment ago.
+        return refreshCatalog(kind, named: name, for: request, route)
+      }
+      // If the catalog refresh failed, the resource may exist, so report that failure instead of 404.
+      throw request.catalogError.map { Problem($0, of: kind) } ?? error
+    }
+  }
+
+  /// Refreshes the catalog entry that `request` names, and then serves the request again.
+  func refreshCatalog(_ kind: Engine.CatalogKind, for request: Request, _ route: Route) {
+    guard let name = try? request.name() else {
+      return request.fail(Problem(kind.notFound, "No \(kind.rawValue) with this name exists."))
+    }
+    refreshCatalog(kind, named: name, for: request, route)
+  }
+
+  private func refreshCatalog(
+    _ kind: Engine.CatalogKind, named name: String, for request: Request, _ route: Route
+  ) {
+    request.mayRetryAfterRefresh = false
+    let proceed = pause(request, route)
+    engine.learn(kind, named: name, on: executor, then: proceed)
+  }
+
+  /// The timeout for a catalog refresh.
+  private static let maxWait = Duration.seconds(5)
+
+  /// Suspends `request` during a catalog refresh. The returned function resumes it, and takes the refresh error, if
+  /// any.
+  private func pause(
+    _ request: Request, _ route: Route
+  ) -> @Sendable (CatalogError?) -> Void {
+    var hasInputEnded = false
+    var isClosed = false
+    request.exchange.onInputEnd = { hasInputEnded = true }
+    request.exchange.onClose = { isClosed = true }
+    let resume = Confined(
+      { [self] (catalogError: CatalogError?) in
+        // A disconnect releases the request body, so the request cannot be served.
+        if request.hasRefreshedCatalog || isClosed { return }
+        request.hasRefreshedCatalog = true
+        request.catalogError = catalogError
+        request.exchange.onInputEnd = nil
+        request.exchange.onClose = nil
+        do throws(Problem) {
+          // The cached entry may be older than what other nodes have already returned.
+          if let catalogError, route.traits.contains(.refreshesCatalog) {
+            throw Problem(catalogError, of: .stream)
+          }
+          try serve(request, by: route)
+        } catch {
+          request.fail(error)
+        }
+        // Replay the half-close that arrived before the handler was listening.
+        if hasInputEnded { request.exchange.onInputEnd?() }
+      }, to: executor)
+    let timer = executor.schedule(after: min(Self.maxWait, request.timeLeft ?? Self.maxWait)) {
+      resume.value(.failed("the cluster store is not responding", applied: .no))
+    }
+    return { catalogError in
+      timer.cancel()
+      resume.value(catalogError)
+    }
+  }
+}

@@ -1,0 +1,82 @@
+// Parses and builds the JSON representation of a stream.
+import Engine
+import NIOCore
+import Wire
+
+enum StreamDocument {
+  static let shardsMax = 1024
+  static let labelNameBytesMax = 63
+  /// Counted in Unicode scalars, as in JSON Schema.
+  static let labelValueCharactersMax = 255
+
+  static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
+
+  static func write(_ stream: Stream, into buffer: inout ByteBuffer) {
+    let spec = stream.spec
+    buffer.writeString("{\"name\":\"\(stream.name)\",\"incarnation\":\"\(stream.incarnation)\"")
+    buffer.writeString(",\"shards\":\(spec.shardCount),\"retention\":{\"age\":")
+    buffer.writeString(spec.retention.age.map { "\"\(DurationText.format($0))\"" } ?? "null")
+    buffer.writeString(",\"bytes\":")
+    buffer.writeString(spec.retention.bytes.map { "\"\($0)\"" } ?? "null")
+    buffer.writeString("},\"labels\":{")
+    var separator = ""
+    for (name, value) in spec.labels.sorted(by: { $0.key < $1.key }) {
+      buffer.writeString(separator)
+      JSONText.writeEscapedString(name, into: &buffer)
+      buffer.writeString(":")
+      JSONText.writeEscapedString(value, into: &buffer)
+      separator = ","
+    }
+    buffer.writeString("}")
+    if let limits = LimitText.value(spec.limits) {
+      buffer.writeString(",\"limits\":")
+      limits.write(into: &buffer)
+    }
+    buffer.writeString(",\"created_at\":\"")
+    RFC3339.write(stream.createdAt, into: &buffer)
+    buffer.writeString("\"}")
+  }
+
+  /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.
+  static func fields(of body: JSONValue?, isPatch: Bool) throws(Problem) -> StreamFields {
+    var fields = StreamFields()
+    guard let body else { return fields }
+    let object = try JSONFields(body, known: ["shards", "retention", "labels", "limits"])
+    if let shards = try object.integer("shards", in: 1...shardsMax) {
+      fields.shardCount = .set(shards)
+    }
+    if let retention = try object.object("retention", known: ["age", "bytes"]) {
+      fields.retentionAge = try retention.durationOrNull("age")
+      fields.retentionBytes = try retention.bytesOrNull("bytes")
+    }
+    if let labels = try object.object("labels", known: nil) {
+      fields.labels = .set(try self.labels(labels, allowsRemoval: isPatch))
+    }
+    fields.limits = try LimitText.changes(in: object, LimitKind.ofStreams)
+    return fields
+  }
+
+  static func labels(
+    _ object: JSONFields, allowsRemoval: Bool
+  ) throws(Problem) -> [String: String?] {
+    var labels: [String: String?] = [:]
+    try object.forEach { name, value, pointer throws(Problem) in
+      guard (1...labelNameBytesMax).contains(name.utf8.count), ResourceName.isValid(name) else {
+        throw JSONFields.badValue(
+          pointer,
+          "a label name must be a valid resource name of at most \(labelNameBytesMax) bytes.")
+      }
+      switch value {
+      case .string(let text):
+        guard text.unicodeScalars.count <= labelValueCharactersMax else {
+          throw JSONFields.badValue(
+            pointer, "a label value can have at most \(labelValueCharactersMax) characters.")
+        }
+        labels[name] = .some(text)
+      case .null where allowsRemoval: labels[name] = .some(nil)
+      default: throw JSONFields.wrongType(pointer, "a string", isNull: value == .null)
+      }
+    }
+    return labels
+  }
+}

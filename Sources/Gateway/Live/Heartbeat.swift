@@ -1,0 +1,84 @@
+// Sends the heartbeats of all live responses of one kind from a single coarse timer.
+import Engine
+import Wire
+
+final class Heartbeat {
+  private(set) var tick = 0
+  private let silenceTicks: Int
+  private let interval: Duration
+  private let executor: any Executor
+  private var isTicking = false
+
+  init(after silence: Duration, on executor: any Executor) {
+    interval = min(.seconds(1), silence / 4)
+    silenceTicks = max(1, Int(silence / interval))
+    self.executor = executor
+  }
+
+  /// Whether a reader that was last written to at `lastTick` needs a heartbeat.
+  func isDue(since lastTick: Int) -> Bool { tick - lastTick >= silenceTicks }
+
+  /// Calls `ticked` on each tick until it returns false. Has no effect if the timer is already running.
+  func run(_ ticked: @escaping () -> Bool) {
+    guard !isTicking else { return }
+    isTicking = true
+    let next = Confined((heartbeat: self, ticked: ticked), to: executor)
+    executor.schedule(after: interval) {
+      let (heartbeat, ticked) = next.value
+      heartbeat.isTicking = false
+      heartbeat.tick += 1
+      if ticked() { heartbeat.run(ticked) }
+    }
+  }
+}
+
+/// A response that stays open until the client disconnects or the server stops.
+protocol LiveReader: SlotListMember {
+  func ticked()
+  func end()
+}
+
+/// The readers of one kind on one event loop, and their heartbeat.
+class LiveReaders<Reader: LiveReader> {
+  let executor: any Executor
+  let metrics: LoopMetrics
+  let settings: TailSettings
+  let heartbeat: Heartbeat
+  private let kind: LiveReaderKind
+  private var readers = SlotList<Reader>()
+  private(set) var isDraining = false
+
+  init(
+    _ kind: LiveReaderKind, on executor: any Executor, metrics: LoopMetrics, settings: TailSettings
+  ) {
+    self.kind = kind
+    self.executor = executor
+    self.metrics = metrics
+    self.settings = settings
+    heartbeat = Heartbeat(after: settings.heartbeatInterval, on: executor)
+  }
+
+  func add(_ reader: Reader) {
+    readers.add(reader)
+    metrics.countLive(kind, 1)
+    heartbeat.run { [self] in ticked() }
+  }
+
+  func remove(_ reader: Reader) {
+    readers.remove(reader)
+    metrics.countLive(kind, -1)
+  }
+
+  /// Returns whether another tick is needed.
+  private func ticked() -> Bool {
+    for slot in 0..<readers.end { readers[slot]?.ticked() }
+    readers.compact()
+    return !readers.isEmpty
+  }
+
+  /// Ends every reader at shutdown. Handlers check `isDraining` to reject new ones.
+  func drain() {
+    isDraining = true
+    for slot in 0..<readers.end { readers[slot]?.end() }
+  }
+}

@@ -1,0 +1,61 @@
+// Evaluates ETags and the precondition headers of requests (RFC 9110 §13).
+import Engine
+import Wire
+
+extension Request {
+  /// Whether a PUT has `If-None-Match: *`, and so must not accept an existing resource.
+  /// - Throws: `bad_header` for any other precondition.
+  func createsOnly() throws(Problem) -> Bool {
+    guard try header("if-match") == nil else {
+      throw Problem(
+        .badHeader,
+        "If-Match is not supported on PUT, which never modifies an existing resource. Use it with "
+          + "PATCH or DELETE.",
+        facts: [("header", .text("if-match"))])
+    }
+    guard let condition = try header("if-none-match") else { return false }
+    guard condition.trimmed() == "*" else {
+      throw Problem(
+        .badHeader, "On PUT, If-None-Match must be *, which means create only.",
+        facts: [("header", .text("if-none-match"))])
+    }
+    return true
+  }
+
+  /// Returns the revision that `If-Match` requires, or nil if any revision is acceptable.
+  /// - Throws: `revision_mismatch` if `version` does not match.
+  func expectedRevision(
+    of version: EntryVersion, _ kind: Engine.CatalogKind
+  ) throws(Problem) -> Revision? {
+    guard let condition = try header("if-match") else { return nil }
+    let tags = EntityTags(condition)
+    if tags.isAny { return nil }
+    guard tags.matchesStrongly(EntityTags.tag(of: version)) else {
+      throw Problem(.revisionMismatch(version), of: kind)
+    }
+    return version.revision
+  }
+}
+
+/// The entity tags in a precondition header (RFC 9110 §8.8.3).
+struct EntityTags {
+  /// Returns the ETag of a catalog entry. ETags never repeat, even if the resource is deleted and recreated.
+  static func tag(of version: EntryVersion) -> String {
+    "\"\(version.incarnation)-\(version.revision)\""
+  }
+
+  let isAny: Bool
+  private let tags: [String]
+
+  init(_ text: String) {
+    isAny = text.trimmed() == "*"
+    tags = text.split(separator: ",").map { $0.trimmed() }
+  }
+
+  /// The comparison for If-Match, in which a weak tag never matches.
+  func matchesStrongly(_ tag: String) -> Bool { isAny || tags.contains(tag) }
+  /// The comparison for If-None-Match.
+  func matchesWeakly(_ tag: String) -> Bool {
+    isAny || tags.contains(tag) || tags.contains("W/" + tag)
+  }
+}

@@ -1,0 +1,48 @@
+// Limits the pages that one event loop builds concurrently.
+import Engine
+import Wire
+
+/// Encoding a page of 16 MiB takes tens of milliseconds, and an event loop runs all ready tasks before it polls its
+/// sockets. The limit keeps the disk busy without starving other connections.
+final class PageLimiter {
+  /// The maximum combined size of the pages being built.
+  private static let bytesMax = 64 << 20
+  /// A nonzero delay lets the event loop poll its sockets first.
+  private static let pause = Duration.microseconds(200)
+
+  private let executor: any Executor
+  private var bytes = 0
+  private var waiting: [(bytes: Int, begin: () -> Void)] = []
+  private var isScheduled = false
+
+  init(on executor: any Executor) { self.executor = executor }
+
+  /// Calls `begin` as soon as there is capacity. The caller must later `release` the same number of bytes.
+  func acquire(bytes wanted: Int, _ begin: @escaping () -> Void) {
+    guard waiting.isEmpty, mayBegin(wanted) else { return waiting.append((wanted, begin)) }
+    bytes += wanted
+    begin()
+  }
+
+  func release(bytes released: Int) {
+    bytes -= released
+    precondition(bytes >= 0, "more pages left than entered")
+    if waiting.isEmpty || isScheduled { return }
+    isScheduled = true
+    let limiter = Confined(self, to: executor)
+    _ = executor.schedule(after: Self.pause) { limiter.value.beginWaiting() }
+  }
+
+  private func mayBegin(_ wanted: Int) -> Bool { bytes == 0 || bytes + wanted <= Self.bytesMax }
+
+  private func beginWaiting() {
+    isScheduled = false
+    var due: [() -> Void] = []
+    while due.count < waiting.count, mayBegin(waiting[due.count].bytes) {
+      bytes += waiting[due.count].bytes
+      due.append(waiting[due.count].begin)
+    }
+    waiting.removeFirst(due.count)
+    for begin in due { begin() }
+  }
+}

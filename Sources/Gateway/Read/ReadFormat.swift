@@ -1,0 +1,127 @@
+// The response formats of a read, and their negotiation with the Accept header (RFC 9110 §12.5.1).
+import Engine
+import Wire
+
+/// How values are delimited in a raw response.
+enum RawFraming: String, Sendable {
+  /// Each value is followed by a line feed. Valid only for JSON values, which contain none.
+  case newline
+  /// Each value is preceded by its length, as four big-endian bytes.
+  case length
+}
+
+enum ReadFormat: Equatable, Sendable {
+  /// One JSON document.
+  case page
+  /// NDJSON.
+  case lines
+  /// Only the values, from a single shard.
+  case raw(RawFraming)
+  case events
+
+  static let json = "application/json"
+  static let ndjson = "application/x-ndjson"
+  static let octets = "application/octet-stream"
+  static let eventStream = "text/event-stream"
+  static let offered = "\(json), \(ndjson), \(octets);framing=newline|length, \(eventStream)"
+
+  var contentType: String {
+    switch self {
+    case .page: Self.json
+    case .lines: Self.ndjson
+    case .raw(let framing): "\(Self.octets);framing=\(framing.rawValue)"
+    case .events: "\(Self.eventStream); charset=utf-8"
+    }
+  }
+
+  /// The headers of a live response, which tell proxies not to cache or buffer it.
+  var liveHeaders: Headers {
+    Headers([
+      ("content-type", contentType), ("cache-control", "no-cache, no-transform"),
+      ("x-accel-buffering", "no"), ("vary", "Accept"),
+    ])
+  }
+
+  /// Selects the format by `live`, or else by the highest quality in `Accept`. Ties go to the most specific media
+  /// range, and then to the first. The default is JSON.
+  init(accept: [String], live: String?) throws(Problem) {
+    switch live {
+    case nil: break
+    case "sse":
+      self = .events
+      return
+    case "ndjson":
+      self = .lines
+      return
+    default: throw Query.invalid("live", "The value must be sse or ndjson.")
+    }
+    let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
+    if ranges.isEmpty {
+      self = .page
+      return
+    }
+    let excluded = ranges.filter { $0.quality == 0 }.map(\.type)
+    var best: (format: ReadFormat, range: MediaRange)?
+    for range in ranges where range.quality > 0 {
+      guard let format = Self.format(for: range, excluding: excluded) else { continue }
+      if let best, !range.isBetter(than: best.range) { continue }
+      best = (format, range)
+    }
+    guard let best else {
+      throw Problem(
+        .notAcceptable, "Records are available as \(Self.offered).",
+        facts: [("offered", .text(Self.offered))])
+    }
+    self = best.format
+  }
+
+  /// Whether `Accept` allows server-sent events. A missing header allows any format.
+  static func acceptsEvents(_ accept: [String]) -> Bool {
+    let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
+    let wanted = [eventStream, "text/*", "*/*"]
+    // The most specific media range takes precedence (RFC 9110 §12.5.1).
+    let best = wanted.lazy.compactMap { type in ranges.first { $0.type == type } }.first
+    return ranges.isEmpty || (best?.quality ?? 0) > 0
+  }
+
+  private static func format(for range: MediaRange, excluding excluded: [String]) -> ReadFormat? {
+    switch range.type {
+    case ndjson: .lines
+    case eventStream: .events
+    case json: .page
+    case octets: RawFraming(rawValue: range.framing ?? "newline").map { .raw($0) }
+    case "application/*", "*/*":
+      if !excluded.contains(json) { .page } else { excluded.contains(ndjson) ? nil : .lines }
+    case "text/*": excluded.contains(eventStream) ? nil : .events
+    default: nil
+    }
+  }
+}
+
+/// One media range of an Accept header.
+private struct MediaRange {
+  /// The media type in lower case, without parameters.
+  let type: String
+  var quality = 1.0
+  var framing: String?
+
+  init?(_ text: Substring) {
+    var parts = text.split(separator: ";", omittingEmptySubsequences: false).map { $0.trimmed() }
+    guard !parts[0].isEmpty else { return nil }
+    type = parts.removeFirst().lowercased()
+    for part in parts {
+      guard let equals = part.firstIndex(of: "=") else { continue }
+      let name = part[..<equals].trimmed().lowercased()
+      let value = part[part.index(after: equals)...].trimmed().filter { $0 != "\"" }
+      if name == "q" { quality = min(1, max(0, Double(value) ?? 1)) }
+      if name == "framing" { framing = value.lowercased() }
+    }
+  }
+
+  private var specificity: Int { type == "*/*" ? 0 : type.hasSuffix("/*") ? 1 : 2 }
+
+  func isBetter(than other: MediaRange) -> Bool {
+    if quality != other.quality { return quality > other.quality }
+    return specificity > other.specificity
+  }
+}
