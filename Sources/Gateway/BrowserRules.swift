@@ -138,7 +138,7 @@ struct BrowserRules: Sendable {
   }
 
   private static func isForm(_ contentType: String) -> Bool {
-    let type = contentType.prefix { $0 != ";" }.trimmed().lowercased()
+    let type = MediaType(contentType).essence
     return type == "application/x-www-form-urlencoded" || type == "multipart/form-data"
   }
 
@@ -163,12 +163,8 @@ struct BrowserRules: Sendable {
   }
 
   /// Compares case-insensitively. `text` must be in lower case.
-  private static func equals(_ host: UnsafeBufferPointer<UInt8>, _ text: StaticString) -> Bool {
-    guard host.count == text.utf8CodeUnitCount else { return false }
-    return host.indices.allSatisfy { index in
-      let byte = host[index]
-      return (byte &- 65 < 26 ? byte | 32 : byte) == text.utf8Start[index]
-    }
+  private static func equals(_ host: UnsafeBufferPointer<UInt8>, _ text: String) -> Bool {
+    host.elementsEqual(text.utf8) { ($0 &- 65 < 26 ? $0 | 32 : $0) == $1 }
   }
 
   /// Whether `host` is a dotted IPv4 address that starts with 127 and has no leading zeros.

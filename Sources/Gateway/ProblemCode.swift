@@ -1,7 +1,6 @@
 // The table of error codes, with the HTTP status, title and retryability of each.
 import Engine
 import NIOCore
-import Wire
 
 /// The stable error codes of the API. A test checks that `openapi.yaml` lists the same codes.
 public enum ProblemCode: String, CaseIterable, Sendable {

@@ -1,7 +1,6 @@
 // Writes metric samples in the Prometheus text exposition format 0.0.4.
 import Engine
 import NIOCore
-import Wire
 
 public enum PrometheusText {
   public static let contentType = "text/plain; version=0.0.4; charset=utf-8"

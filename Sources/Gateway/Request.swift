@@ -31,7 +31,7 @@ final class Request {
   var quotas: [Quota] = []
   /// The quota that is reserved until the response is sent.
   var quotaHold: Quota.Hold?
-  var fullness: Problem?
+
   private(set) var metered: MeteredExchange?
   /// How long to delay the response after failed authentication.
   var authFailureDelay = Duration.zero

@@ -28,13 +28,13 @@ import Wire
       }
     }
 
-    /// Also checks that each frame is valid for storage.
+    /// Checks that each frame is valid for storage.
     func check() throws {
       guard case .frames(let frames) = self else { return }
       for frame in frames.values { _ = try Frame(checking: frame) }
     }
 
-    var isRefused: Bool { if case .rejected = self { true } else { false } }
+    var isRejected: Bool { if case .rejected = self { true } else { false } }
   }
 
   /// Parses a body with the general path.
@@ -82,13 +82,13 @@ import Wire
       }
       let extras = random.extras()
       let short = Outcome { () throws(Problem) in
-        let draft = try AppendHandlers.plainDraft(ByteBuffer(string: body), extras, limits)
+        let draft = try AppendTarget.plainDraft(ByteBuffer(string: body), extras, limits)
         return [(stream.shards[0], draft)]
       }
       let general = read(body, "application/json", extras: extras, limits: limits, to: stream)
       #expect(short == general, "\(body)")
       try short.check()
-      if short.isRefused { rejected += 1 }
+      if short.isRejected { rejected += 1 }
     }
     #expect(rejected < 60)
   }
@@ -106,7 +106,7 @@ import Wire
       let body = values.joined(separator: "\n") + random.element(of: ["\n", ""])
       let verbatim = read(body, ndjson, to: stream)
       try verbatim.check()
-      #expect(!verbatim.isRefused)
+      #expect(!verbatim.isRejected)
       // A blank line forces the path that copies each line separately.
       #expect(read("\n" + body, ndjson, to: stream) == verbatim, "\(body)")
       let loose = values.map { " \($0)" + random.element(of: ["\n", "\r\n", "\t\n", "\n\n"]) }
@@ -140,7 +140,7 @@ import Wire
       let body = "{\"records\":[\(records.joined(separator: ","))]}"
       #expect(lines == read(body, Self.envelope, to: stream), "\(body)")
       try lines.check()
-      #expect(!lines.isRefused)
+      #expect(!lines.isRejected)
     }
   }
 
@@ -164,8 +164,8 @@ import Wire
             + random.element(of: ["", " ", ";", "; charset=utf-8", ";q=\"a;b\""])
           let headers = try AppendHeaders(Headers(others + [("content-type", spelt)]))
           let body = ByteBuffer()
-          let (found, wanted) = (try? AppendFormat(headers, body), try? AppendFormat(plain, body))
-          #expect(found == wanted, "\(spelt)")
+          let (found, target) = (try? AppendFormat(headers, body), try? AppendFormat(plain, body))
+          #expect(found == target, "\(spelt)")
         }
       }
     }

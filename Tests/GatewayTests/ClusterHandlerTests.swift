@@ -11,7 +11,7 @@ import Wire
 private final class TestCluster: ClusterSource {
   let report: ClusterReport
   let events: ClusterEvents?
-  let asked = Mutex<[String]>([])
+  let requests = Mutex<[String]>([])
   let result: Result<Void, DrainError>
 
   init(_ result: Result<Void, DrainError> = .success(())) {
@@ -32,7 +32,7 @@ private final class TestCluster: ClusterSource {
     _ isDraining: Bool, of node: NodeID, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, DrainError>) -> Void
   ) {
-    asked.withLock { $0.append("\(node) \(isDraining)") }
+    requests.withLock { $0.append("\(node) \(isDraining)") }
     let result = result
     executor.execute { reply(result) }
   }
@@ -90,7 +90,7 @@ private final class TestCluster: ClusterSource {
       let other = try await gateway.send("POST", "/v1/cluster/nodes/n2:resume").json
       #expect(other["draining"] == false)
       #expect(other["status"] == "suspect")
-      #expect(cluster.asked.withLock { $0 } == ["local true", "n2 false"])
+      #expect(cluster.requests.withLock { $0 } == ["local true", "n2 false"])
     }
   }
 

@@ -10,13 +10,13 @@ struct StreamHandlerTests {
   @Test func `creating a stream is idempotent`() async throws {
     try await TestGateway.with { gateway in
       let path = "/v1/streams/orders"
-      let made = try await gateway.json("PUT", path, #"{"shards":4,"labels":{"team":"a"}}"#)
-      #expect(made.status == 201)
-      #expect(made.headers["location"] == path)
-      #expect(made.json["shards"] == 4)
-      #expect(made.json["retention"] == ["age": "7d", "bytes": nil])
-      #expect(made.json["labels"] == ["team": "a"])
-      let tag = try #require(made.headers["etag"])
+      let created = try await gateway.json("PUT", path, #"{"shards":4,"labels":{"team":"a"}}"#)
+      #expect(created.status == 201)
+      #expect(created.headers["location"] == path)
+      #expect(created.json["shards"] == 4)
+      #expect(created.json["retention"] == ["age": "7d", "bytes": nil])
+      #expect(created.json["labels"] == ["team": "a"])
+      let tag = try #require(created.headers["etag"])
 
       let again = try await gateway.json("PUT", path, #"{"shards":4}"#)
       #expect(again.status == 200)

@@ -16,11 +16,11 @@ struct SubscriptionHandlerTests {
   {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders", shards: 2)
-      let made = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
-      #expect(made.status == 201, "\(made.text)")
-      #expect(made.headers["location"] == path)
-      let tag = try #require(made.headers["etag"])
-      let document = made.json
+      let created = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
+      #expect(created.status == 201, "\(created.text)")
+      #expect(created.headers["location"] == path)
+      let tag = try #require(created.headers["etag"])
+      let document = created.json
       #expect(document["name"] == "billing")
       #expect(document["stream"] == "orders")
       #expect(document["start"] == "earliest")
@@ -41,7 +41,7 @@ struct SubscriptionHandlerTests {
       let shown = try await gateway.send("GET", path)
       #expect(shown.status == 200)
       // The status follows all other members.
-      #expect(shown.text.hasPrefix(made.text.dropLast() + ",\"status\":{"))
+      #expect(shown.text.hasPrefix(created.text.dropLast() + ",\"status\":{"))
       #expect(shown.json["status"]?["in_flight"]?.asInteger == 0)
       #expect(try await gateway.send("HEAD", path).status == 200)
 
@@ -66,9 +66,9 @@ struct SubscriptionHandlerTests {
         ("@2999-01-01T00:00:00Z", [1, 0]),
       ] as [(String, [UInt64])] {
         let name = "at-\(offsets[0])-\(start.count)"
-        let made = try await gateway.json(
+        let created = try await gateway.json(
           "PUT", "/v1/subscriptions/\(name)", #"{"stream":"s","start":"\#(start)"}"#)
-        #expect(made.status == 201, "\(made.text)")
+        #expect(created.status == 201, "\(created.text)")
         let spec = try #require(gateway.engine.subscription(named: name)).spec
         #expect(spec.startPlaces.map(\.rawValue) == offsets, "\(start)")
       }
@@ -116,15 +116,15 @@ struct SubscriptionHandlerTests {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       let body = #"{"stream":"orders","delivery":{"type":"webhook","url":"https://a.example/h"}}"#
-      let made = try await gateway.json("PUT", path, body)
-      #expect(made.status == 201, "\(made.text)")
-      #expect(made.headers["cache-control"] == "no-store")
-      let text = try #require(made.json["delivery"]?["secret"]?.asString)
+      let created = try await gateway.json("PUT", path, body)
+      #expect(created.status == 201, "\(created.text)")
+      #expect(created.headers["cache-control"] == "no-store")
+      let text = try #require(created.json["delivery"]?["secret"]?.asString)
       #expect(SigningSecret(text) != nil, "\(text)")
-      #expect(made.json["ack_deadline"] == nil)
-      #expect(made.json["delivery"]?["retry"]?.asArray?.count == 9)
-      #expect(made.json["delivery"]?["batch"] == ["max_records": 100, "linger": "100ms"])
-      #expect(made.json["delivery"]?["disable_after"] == "5d")
+      #expect(created.json["ack_deadline"] == nil)
+      #expect(created.json["delivery"]?["retry"]?.asArray?.count == 9)
+      #expect(created.json["delivery"]?["batch"] == ["max_records": 100, "linger": "100ms"])
+      #expect(created.json["delivery"]?["disable_after"] == "5d")
 
       for again in [
         try await gateway.json("PUT", path, body), try await gateway.send("GET", path),
@@ -169,9 +169,9 @@ struct SubscriptionHandlerTests {
       let again = try await gateway.json("POST", rotate, #"{"secret":"\#(otherSecret)"}"#)
       #expect(again.json == first.json)
 
-      let made = try await gateway.json("POST", rotate, #"{"expire_after":"24h"}"#)
-      let fresh = try #require(made.json["secret"]?.asString)
-      #expect(made.json["previous"]?["expires_at"]?.asString != nil)
+      let created = try await gateway.json("POST", rotate, #"{"expire_after":"24h"}"#)
+      let fresh = try #require(created.json["secret"]?.asString)
+      #expect(created.json["previous"]?["expires_at"]?.asString != nil)
       #expect(try keys() == [fresh, otherSecret])
       let webhook = try #require(gateway.engine.subscription(named: "billing")?.spec.webhook)
       let expiry = try #require(webhook.secrets[1].expiresAt)
@@ -228,10 +228,10 @@ struct SubscriptionHandlerTests {
       try await gateway.makeStream("orders")
       try await gateway.makeStream("dead")
       for number in 10..<22 {
-        let made = try await gateway.json(
+        let created = try await gateway.json(
           "PUT", "/v1/subscriptions/s\(number)",
           #"{"stream":"orders","dead_letter":{"stream":"dead"}}"#)
-        #expect(made.status == 201)
+        #expect(created.status == 201)
       }
       for stream in ["orders", "dead"] {
         let kept = try await gateway.send("DELETE", "/v1/streams/\(stream)")
@@ -249,8 +249,8 @@ struct SubscriptionHandlerTests {
         try await gateway.send("GET", "/v1/subscriptions?stream=none").json["items"] == [])
 
       #expect(try await gateway.send("DELETE", "/v1/streams/orders?force=true").status == 204)
-      for isMadeAgain in [false, true] {
-        if isMadeAgain { try await gateway.makeStream("orders") }
+      for isRecreated in [false, true] {
+        if isRecreated { try await gateway.makeStream("orders") }
         let shown = try await gateway.send("GET", "/v1/subscriptions/s10")
         #expect(shown.json["state"] == "stream_replaced")
         for method in ["PUT", "PATCH"] {
@@ -447,9 +447,9 @@ struct SubscriptionFieldTests {
           "PUT", path, #"{"stream":"s","delivery":{"type":"webhook","url":"\#(url)"}}"#)
       }
       #expect(try await webhook("http://10.0.0.1/").code == "bad_value")
-      let made = try await webhook("http://127.0.0.1:9000/hook")
-      #expect(made.status == 201, "\(made.text)")
-      #expect(made.json["delivery"]?["url"] == "http://127.0.0.1:9000/hook")
+      let created = try await webhook("http://127.0.0.1:9000/hook")
+      #expect(created.status == 201, "\(created.text)")
+      #expect(created.json["delivery"]?["url"] == "http://127.0.0.1:9000/hook")
     }
   }
 }

@@ -120,13 +120,9 @@ final class ClusterEventReader: LiveReader {
     let node = request.loop.gateway.cluster.report.node
     send(
       BodyChunk { buffer in
-        buffer.writeStaticString("event: open\ndata: {\"node\":")
-        JSONText.writeEscapedString(node.text, into: &buffer)
-        buffer.writeStaticString(",\"heartbeat_ms\":")
-        JSONText.writeDecimal(UInt64(settings.heartbeatInterval.milliseconds), into: &buffer)
-        buffer.writeStaticString("}\n")
-        SSEText.writeRetry(after: settings.reconnectDelay, into: &buffer)
-        SSEText.endEvent(into: &buffer)
+        LiveEventEncoder.writeOpen(
+          ["node": node.text], heartbeat: settings.heartbeatInterval,
+          retry: settings.reconnectDelay, into: &buffer)
       })
     let reader = Confined(self, to: readers.executor)
     following = events.follow { reader.executor.execute { reader.value.pump() } }

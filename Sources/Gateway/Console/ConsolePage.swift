@@ -37,20 +37,11 @@ enum ConsolePage {
 
   private static func source(_ element: String, _ page: String) -> String {
     let bytes = Array(page.utf8)
-    guard let start = end(of: "<\(element)>", in: bytes, from: 0),
-      let end = end(of: "</\(element)>", in: bytes, from: start)
+    guard let start = bytes.firstRange(of: "<\(element)>".utf8)?.upperBound,
+      let end = bytes[start...].firstRange(of: "</\(element)>".utf8)?.lowerBound
     else { preconditionFailure("the page has no \(element)") }
-    let digest = bytes[start..<(end - element.utf8.count - 3)].withUnsafeBytes(Digest.sha256)
+    let digest = bytes[start..<end].withUnsafeBytes(Digest.sha256)
     return "'sha256-\(digest.withUnsafeBytes { Base64.encode($0) })'"
-  }
-
-  /// Returns the index just after the first occurrence of `text` at or after `start`.
-  private static func end(of text: String, in bytes: [UInt8], from start: Int) -> Int? {
-    let needle = Array(text.utf8)
-    guard bytes.count >= start + needle.count else { return nil }
-    return (start...(bytes.count - needle.count)).first {
-      bytes[$0..<($0 + needle.count)].elementsEqual(needle)
-    }.map { $0 + needle.count }
   }
 }
 

@@ -1,6 +1,5 @@
 // Sends the heartbeats of all live responses of one kind from a single coarse timer.
 import Engine
-import Wire
 
 final class Heartbeat {
   private(set) var tick = 0

@@ -149,18 +149,21 @@ extension EventFormat {
 
 /// Encodes the control events. Of these, NDJSON has only the heartbeat.
 enum LiveEventEncoder {
-  /// Writes the first event, which includes the starting cursor and the reconnection delay.
+  /// Writes the first event, which identifies the source and includes the reconnection delay and any starting cursor.
   static func writeOpen(
-    stream: String, heartbeat: Duration, retry: Duration, at cursor: Cursor,
+    _ source: KeyValuePairs<String, String>, heartbeat: Duration, retry: Duration,
+    at cursor: Cursor? = nil,
     into buffer: inout ByteBuffer
   ) {
-    buffer.writeStaticString("event: open\ndata: {\"stream\":")
-    JSONText.writeEscapedString(stream, into: &buffer)
-    buffer.writeStaticString(",\"heartbeat_ms\":")
-    JSONText.writeDecimal(UInt64(heartbeat.milliseconds), into: &buffer)
-    buffer.writeStaticString("}\n")
+    buffer.writeStaticString("event: open\ndata: {")
+    for (name, value) in source {
+      buffer.writeString("\"\(name)\":")
+      JSONText.writeEscapedString(value, into: &buffer)
+      buffer.writeStaticString(",")
+    }
+    buffer.writeString("\"heartbeat_ms\":\(heartbeat.milliseconds)}\n")
     SSEText.writeRetry(after: retry, into: &buffer)
-    SSEText.writeID(cursor, into: &buffer)
+    if let cursor { SSEText.writeID(cursor, into: &buffer) }
     SSEText.endEvent(into: &buffer)
   }
 

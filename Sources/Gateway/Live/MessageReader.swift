@@ -78,20 +78,12 @@ final class MessageReader: LiveReader {
   private func begin() {
     request.start(200, ReadFormat.events.liveHeaders)
     exchange.onDrain = { [self] in grantCredit() }
-    let name = subscription.name
-    let consumer = query.consumer
     let settings = hub.settings
     send(
       BodyChunk { buffer in
-        buffer.writeStaticString("event: open\ndata: {\"subscription\":")
-        JSONText.writeEscapedString(name, into: &buffer)
-        buffer.writeStaticString(",\"consumer\":")
-        JSONText.writeEscapedString(consumer, into: &buffer)
-        buffer.writeStaticString(",\"heartbeat_ms\":")
-        JSONText.writeDecimal(UInt64(settings.heartbeatInterval.milliseconds), into: &buffer)
-        buffer.writeStaticString("}\n")
-        SSEText.writeRetry(after: settings.reconnectDelay, into: &buffer)
-        SSEText.endEvent(into: &buffer)
+        LiveEventEncoder.writeOpen(
+          ["subscription": subscription.name, "consumer": query.consumer],
+          heartbeat: settings.heartbeatInterval, retry: settings.reconnectDelay, into: &buffer)
       })
   }
 

@@ -1,6 +1,4 @@
 // An ordered list whose members can be added and removed during an iteration.
-import Engine
-import Wire
 
 protocol SlotListMember: AnyObject {
   /// The member's index in its list. Only the list may set it.

@@ -1,4 +1,5 @@
 // Broadcasts a stream's new records to the live readers on one event loop.
+import DequeModule
 import Engine
 import NIOCore
 import Wire
@@ -59,7 +60,7 @@ final class StreamTail {
   /// The offsets that shared readers have reached, or will reach when the current round ends. Valid once the tail is
   /// open.
   private(set) var sharedOffsets: [Offset]
-  private var pending: [TailChunk] = []
+  private var pending: Deque<TailChunk> = []
   private var pendingBytes = 0
   /// The latest offsets of the shards, if pending records had to be dropped.
   private var overrun: [Offset]?
@@ -67,8 +68,7 @@ final class StreamTail {
   private var individualReaders = SlotList<TailReader>()
   private var pollers = SlotList<TailPoller>()
   private var round: TailRound?
-  private var tasks: [ReaderTask] = []
-  private var tasksDone = 0
+  private var tasks: Deque<ReaderTask> = []
   private var isScheduled = false
   private var idleTicks = 0
 
@@ -93,6 +93,15 @@ final class StreamTail {
   var isOpen: Bool { phase == .open }
   /// Whether the tail is closed or has had no readers for two ticks.
   var isIdle: Bool { idleTicks >= 2 || phase == .closed }
+
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    precondition(
+      pendingBytes == pending.reduce(0) { $0 + $1.chunk.byteCount }, "pendingBytes is wrong")
+    precondition(pendingBytes <= hub.settings.pendingBytesMax, "the backlog exceeds its limit")
+    precondition(overrun == nil || pending.isEmpty, "records are pending during an overrun")
+    precondition(!isOpen || followings.allSatisfy { $0 != nil }, "a shard is not followed")
+  }
 
   // MARK: Following
 
@@ -162,17 +171,11 @@ final class StreamTail {
   /// Sends all readers to the log for the records that were dropped after the last round.
   private func recover(to offsets: [Offset]) {
     overrun = nil
-    fallBehind { .catchUp($0) }
-    for slot in 0..<individualReaders.end {
-      guard let reader = individualReaders[slot] else { continue }
-      individualReaders.remove(reader)
-      reader.detachFromTail()
-      tasks.append(.catchUp(reader))
-    }
+    removeAllReaders { .catchUp($0) }
     sharedOffsets = offsets
   }
 
-  private func fallBehind(_ task: (TailReader) -> ReaderTask) {
+  private func removeAllReaders(_ task: (TailReader) -> ReaderTask) {
     for channel in channels {
       for slot in 0..<channel.readers.end {
         guard let reader = channel.readers[slot] else { continue }
@@ -180,6 +183,12 @@ final class StreamTail {
         reader.fallBehind(at: sharedOffsets)
         tasks.append(task(reader))
       }
+    }
+    for slot in 0..<individualReaders.end {
+      guard let reader = individualReaders[slot] else { continue }
+      individualReaders.remove(reader)
+      reader.detachFromTail()
+      tasks.append(task(reader))
     }
   }
 
@@ -199,14 +208,8 @@ final class StreamTail {
   }
 
   private func endAll(_ reason: TailEnd) {
-    fallBehind { .end($0, reason) }
-    for slot in 0..<individualReaders.end {
-      guard let reader = individualReaders[slot] else { continue }
-      individualReaders.remove(reader)
-      reader.detachFromTail()
-      tasks.append(.end(reader, reason))
-    }
-    wakeAllPollers()
+    removeAllReaders { .end($0, reason) }
+    wakePollers { _ in true }
     phase = .closed
   }
 
@@ -265,17 +268,12 @@ final class StreamTail {
   private func wakePollers() {
     guard isOpen, !pollers.isEmpty else { return }
     let offsets = received
-    for slot in 0..<pollers.end {
-      guard let poller = pollers[slot], isAhead(offsets, of: poller.offsets) else { continue }
-      pollers.remove(poller)
-      tasks.append(.wake(poller))
-    }
-    pollers.compact()
+    wakePollers { isAhead(offsets, of: $0.offsets) }
   }
 
-  private func wakeAllPollers() {
+  private func wakePollers(where isDue: (TailPoller) -> Bool) {
     for slot in 0..<pollers.end {
-      guard let poller = pollers[slot] else { continue }
+      guard let poller = pollers[slot], isDue(poller) else { continue }
       pollers.remove(poller)
       tasks.append(.wake(poller))
     }
@@ -294,12 +292,13 @@ final class StreamTail {
 
   /// Serves a limited number of readers, and continues after the event loop has polled its sockets.
   private func run() {
+    defer { checkInvariants() }
     isScheduled = false
     var budget = hub.settings.sliceReadersMax
     while budget > 0 {
-      if round != nil {
-        serve(&budget)
-      } else if tasksDone < tasks.count {
+      if let round {
+        serve(round, &budget)
+      } else if !tasks.isEmpty {
         runTasks(&budget)
       } else if !beginRound() {
         return
@@ -312,9 +311,7 @@ final class StreamTail {
   }
 
   private func runTasks(_ budget: inout Int) {
-    while tasksDone < tasks.count, budget > 0 {
-      let task = tasks[tasksDone]
-      tasksDone += 1
+    while budget > 0, let task = tasks.popFirst() {
       budget -= 8
       switch task {
       case .wake(let poller): poller.wake()
@@ -322,9 +319,8 @@ final class StreamTail {
       case .end(let reader, let reason): reader.end(reason)
       }
     }
-    guard tasksDone == tasks.count else { return }
-    tasks = []
-    tasksDone = 0
+    // Release the storage, which can have an entry for every reader.
+    if tasks.isEmpty { tasks = [] }
   }
 
   /// Begins the next round, or handles an overrun or the end of the tail. Returns false if there is nothing to do.
@@ -379,39 +375,40 @@ final class StreamTail {
     }
   }
 
-  private func serve(_ budget: inout Int) {
-    while round!.nextBroadcast < round!.broadcasts.count {
-      let broadcast = round!.broadcasts[round!.nextBroadcast]
-      let end = min(broadcast.end, round!.slot + budget)
-      budget -= end - round!.slot
-      serve(broadcast, round!.slot..<end)
-      round!.slot = end
-      guard end == broadcast.end else { return }
-      round!.nextBroadcast += 1
-      round!.slot = 0
+  private func serve(_ current: TailRound, _ budget: inout Int) {
+    var round = current
+    while round.nextBroadcast < round.broadcasts.count {
+      let broadcast = round.broadcasts[round.nextBroadcast]
+      let end = min(broadcast.end, round.slot + budget)
+      budget -= end - round.slot
+      serve(broadcast, round.slot..<end, of: round)
+      round.slot = end
+      guard end == broadcast.end else { return self.round = round }
+      round.nextBroadcast += 1
+      round.slot = 0
     }
-    while round!.slot < round!.individualEnd, budget > 0 {
-      let slot = round!.slot
-      round!.slot += 1
+    while round.slot < round.individualEnd, budget > 0 {
+      let slot = round.slot
+      round.slot += 1
       budget -= 4
-      individualReaders[slot]?.deliver(round!.chunks)
+      individualReaders[slot]?.deliver(round.chunks)
     }
-    guard round!.slot == round!.individualEnd else { return }
-    round = nil
+    guard round.slot == round.individualEnd else { return self.round = round }
+    self.round = nil
     channels.removeAll { $0.readers.isEmpty }
     for channel in channels { channel.readers.compact() }
     individualReaders.compact()
   }
 
-  private func serve(_ broadcast: TailRound.Broadcast, _ slots: Range<Int>) {
+  private func serve(_ broadcast: TailRound.Broadcast, _ slots: Range<Int>, of round: TailRound) {
     let unsentBytesMax = hub.settings.unsentBytesMax
     for slot in slots {
       guard let reader = broadcast.channel.readers[slot] else { continue }
       if reader.exchange.unsentBytes <= unsentBytesMax {
         reader.exchange.write(broadcast.chunk)
-      } else if !round!.isHeartbeat {
+      } else if !round.isHeartbeat {
         broadcast.channel.readers.remove(reader)
-        reader.fallBehind(at: round!.start)
+        reader.fallBehind(at: round.start)
       }
     }
   }
@@ -439,7 +436,7 @@ final class StreamTail {
   }
 }
 
-/// One pass over the readers that were registered when it began.
+/// One iteration over the readers that were registered when it began.
 struct TailRound {
   struct Broadcast {
     let channel: TailChannel

@@ -19,7 +19,7 @@ struct TailRequest {
 /// 1. *Catching up*: it reads the log as fast as its client accepts data.
 /// 2. *Individual*: near the end of the log, it joins the `StreamTail`. It reads the log up to the point where it
 ///    joined and buffers newer records meanwhile, so there is no gap.
-/// 3. *Shared*: without a filter, it then drops its own offsets and costs one write per round.
+/// 3. *Sharing*: without a filter, it then drops its own offsets and costs one write per round.
 ///
 /// A reader whose client is too slow returns to catching up, starting exactly after the last record sent.
 ///
@@ -37,14 +37,13 @@ final class TailReader: SlotListMember, HistoryConsumer {
   private enum Phase {
     case catchingUp
     case individual(StreamTail)
-    case shared(TailChannel)
+    case sharing(TailChannel)
     case closed
   }
 
   private final class ReadState {
     let history: HistoryReader
     var filter: RecordFilter?
-    var finishedSlots: UInt64 = 0
     /// The bytes read since the stops were last set.
     var scannedBytes = 0
     /// Whether the reader has yet to reach the offsets at which it joined the tail. Newer records go into `buffered`.
@@ -59,12 +58,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       self.filter = filter
     }
 
-    func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
-
-    func setStops(_ stops: [Offset]) {
-      history.scan.setStops(
-        stops.indices.map { isFinished($0) ? history.scan.offsets[$0] : stops[$0] })
-    }
+    func stopFinishedShards() { history.scan.stopFinishedShards(until: filter?.until) }
   }
 
   /// The response must already have started. `offsets` are those of the first records to send.
@@ -80,7 +74,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   private func beginScan(from offsets: [Offset], to stops: [Offset], _ filter: RecordFilter?) {
     let scan = HistoryScan(from: offsets, to: stops)
-    let history = HistoryReader(shards, scan, key: filter?.key, on: hub)
+    let history = HistoryReader(shards, scan, key: filter?.indexKey, on: hub)
     history.consumer = self
     state = ReadState(history, filter)
   }
@@ -93,8 +87,8 @@ final class TailReader: SlotListMember, HistoryConsumer {
     exchange.onDrain = { [self] in pump() }
     exchange.onClose = { [self] in close() }
     guard let state else { return }
-    state.setStops(shards.map(\.tail))
-    finishReached(state)
+    state.history.scan.setStops(shards.map(\.tail))
+    state.stopFinishedShards()
     if endIfSatisfied(state) { return }
     pump()
   }
@@ -113,7 +107,18 @@ final class TailReader: SlotListMember, HistoryConsumer {
 
   // MARK: Reading from the log
 
-  func pump() { state?.history.pump() }
+  func pump() {
+    checkInvariants()
+    state?.history.pump()
+  }
+
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    switch phase {
+    case .catchingUp, .individual: precondition(state != nil, "the reader has lost its offsets")
+    case .sharing, .closed: precondition(state == nil, "the reader has kept stale offsets")
+    }
+  }
 
   var isReady: Bool { !isSlow }
   var readBytesMax: Int { min(hub.historyBytesMax, 256 << 10) }
@@ -122,7 +127,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     guard let state else { return }
     if hasMoved {
       state.hasUnreportedProgress = true
-      finishReached(state)
+      state.stopFinishedShards()
     }
     _ = endIfSatisfied(state)
   }
@@ -155,7 +160,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return abort()
     }
     state.history.scan.move(slot, to: earliest)
-    finishReached(state)
+    state.stopFinishedShards()
     let cursor = scope.cursor(at: state.history.scan.offsets)
     let shard = shards[slot].index
     send(
@@ -172,7 +177,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     case .catchingUp:
       if state.scannedBytes > hub.settings.joinBufferBytesMax / 4 {
         state.scannedBytes = 0
-        state.setStops(shards.map(\.tail))
+        state.history.scan.setStops(shards.map(\.tail))
         return true
       }
       let tail = hub.tail(
@@ -182,7 +187,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       state.isJoining = true
       tail.add(individual: self)
       guard tail.isOpen else { return false }
-      state.setStops(tail.sharedOffsets)
+      state.history.scan.setStops(tail.sharedOffsets)
       return true
     case .individual(let tail):
       guard state.isJoining, tail.isOpen else { return false }
@@ -193,7 +198,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       write(buffered, state)
       shareEncoding(with: tail)
       return false
-    case .shared, .closed: return false
+    case .sharing, .closed: return false
     }
   }
 
@@ -202,7 +207,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
   /// Called when the tail that the reader has joined begins to follow its shards.
   func tailOpened() {
     guard let state, case .individual(let tail) = phase else { return }
-    state.setStops(tail.sharedOffsets)
+    state.history.scan.setStops(tail.sharedOffsets)
     pump()
   }
 
@@ -228,8 +233,9 @@ final class TailReader: SlotListMember, HistoryConsumer {
       return
     }
     tail.remove(individual: self)
-    phase = .shared(tail.addShared(self, request.format))
+    phase = .sharing(tail.addShared(self, request.format))
     self.state = nil
+    checkInvariants()
   }
 
   private func detach(of tail: StreamTail) {
@@ -246,7 +252,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     state.buffered = []
     state.bufferedBytes = 0
     state.scannedBytes = 0
-    state.setStops(shards.map(\.tail))
+    state.history.scan.setStops(shards.map(\.tail))
     hub.beginCatchUp(self)
   }
 
@@ -264,14 +270,14 @@ final class TailReader: SlotListMember, HistoryConsumer {
     var writer = LiveWriter(request.format, scope, at: state.history.scan.offsets)
     let bytes = chunks.reduce(0) { $0 + $1.chunk.byteCount }
     let chunk = BodyChunk.unlessEmpty(bytesHint: state.filter == nil ? 2 * bytes : 512) { buffer in
-      for item in chunks where !state.isFinished(item.slot) {
+      for item in chunks where !state.history.scan.isFinished(item.slot) {
         if state.filter?.remaining == 0 { break }
         let offset = writer.offsets[item.slot]
         precondition(item.chunk.start <= offset, "a hole from \(offset) to \(item.chunk.start)")
         if state.filter == nil {
           writer.writeAll(item.chunk, slot: item.slot, into: &buffer)
         } else if writer.write(item.chunk, slot: item.slot, &state.filter!, into: &buffer) {
-          state.finishedSlots |= 1 << UInt64(item.slot)
+          state.history.scan.finish(item.slot)
         }
       }
       writer.closeBatch(into: &buffer)
@@ -279,7 +285,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     for slot in writer.offsets.indices { state.history.scan.move(slot, to: writer.offsets[slot]) }
     if let chunk { send(chunk, state) }
     if writer.hasSkipped { state.hasUnreportedProgress = true }
-    finishReached(state)
+    state.stopFinishedShards()
     _ = endIfSatisfied(state)
   }
 
@@ -289,18 +295,6 @@ final class TailReader: SlotListMember, HistoryConsumer {
     exchange.write(chunk)
   }
 
-  private func finishReached(_ state: ReadState) {
-    guard let filter = state.filter else { return }
-    for slot in state.history.scan.offsets.indices {
-      if case .offset(let until) = filter.until, state.history.scan.offsets[slot] >= until {
-        state.finishedSlots |= 1 << UInt64(slot)
-      }
-      if state.isFinished(slot) {
-        state.history.scan.stop(slot, at: state.history.scan.offsets[slot])
-      }
-    }
-  }
-
   /// Ends the response and returns true if the reader has reached its `limit` or `until`.
   private func endIfSatisfied(_ state: ReadState) -> Bool {
     guard self.state === state, let filter = state.filter else { return false }
@@ -308,7 +302,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
       finish(.limit)
       return true
     }
-    if state.history.scan.offsets.indices.allSatisfy(state.isFinished) {
+    if state.history.scan.isFinished {
       finish(.until)
       return true
     }
@@ -390,7 +384,7 @@ final class TailReader: SlotListMember, HistoryConsumer {
     switch phase {
     case .catchingUp: hub.endCatchUp(self)
     case .individual(let tail): tail.remove(individual: self)
-    case .shared(let channel): channel.readers.remove(self)
+    case .sharing(let channel): channel.readers.remove(self)
     case .closed: return
     }
     phase = .closed

@@ -42,6 +42,10 @@ struct JSONFields {
     Problem(.badValue, "\(pointer): \(reason)", facts: [("pointer", .text(pointer))])
   }
 
+  static func duplicate(_ pointer: String) -> Problem {
+    Problem(.badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
+  }
+
   func forEach(
     _ body: (_ name: String, _ value: JSONValue, _ pointer: String) throws(Problem) -> Void
   ) throws(Problem) {
@@ -134,7 +138,7 @@ struct JSONFields {
     return durations
   }
 
-  private static func duration(
+  static func duration(
     _ value: JSONValue, at pointer: String, in range: ClosedRange<Duration>
   ) throws(Problem) -> Duration {
     guard case .string(let text) = value else {

@@ -1,5 +1,4 @@
 // Recognizes the media type and the text encoding of a request body.
-import Engine
 import NIOCore
 import Wire
 

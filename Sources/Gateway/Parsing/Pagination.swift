@@ -1,5 +1,4 @@
 // Paginates list responses with `page_size`, `page_token` and `next_page_token`.
-import Engine
 import NIOCore
 import Wire
 

@@ -1,5 +1,4 @@
 // Decompresses and parses JSON request bodies.
-import Engine
 import NIOCore
 import Wire
 
@@ -84,18 +83,23 @@ extension RequestLimits {
   func inflated(
     _ body: ByteBuffer, encoding: String?, bytesMax: Int
   ) throws(Problem) -> ByteBuffer {
-    switch encoding?.trimmed().lowercased() {
-    case nil, "", "identity":
+    guard try Self.isCompressed(encoding) else {
       guard body.readableBytes <= bytesMax else { throw Problem(bodyOver: self, bytesMax) }
       return body
-    case "gzip", "x-gzip":
-      do throws(GzipFault) {
-        return try Gzip.inflate(body, limit: bytesMax)
-      } catch .tooLarge {
-        throw Problem(bodyOver: self, bytesMax)
-      } catch {
-        throw Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
-      }
+    }
+    do throws(GzipFault) {
+      return try Gzip.inflate(body, limit: bytesMax)
+    } catch .tooLarge {
+      throw Problem(bodyOver: self, bytesMax)
+    } catch {
+      throw .invalidGzip
+    }
+  }
+
+  static func isCompressed(_ encoding: String?) throws(Problem) -> Bool {
+    switch encoding?.trimmed().lowercased() {
+    case nil, "", "identity": return false
+    case "gzip", "x-gzip": return true
     case .some(let other): throw Problem(unsupportedEncoding: other)
     }
   }
@@ -130,6 +134,8 @@ struct JSONBody {
 }
 
 extension Problem {
+  static let invalidGzip = Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
+
   /// - Parameter hint: A sentence about the likely cause, starting with a space.
   init(parseError error: JSONFault, hint: String = "") {
     self.init(

@@ -108,6 +108,8 @@ struct HistoryScan {
   private(set) var offsets: [Offset]
   /// The exclusive offset at which reading currently stops, by slot.
   private(set) var stops: [Offset]
+  /// One bit for each slot that has reached the end of the read (`until`).
+  private var finishedSlots: UInt64 = 0
   private var currentSlot = 0
 
   init(from offsets: [Offset], to stops: [Offset]) {
@@ -141,9 +143,24 @@ struct HistoryScan {
 
   mutating func stop(_ slot: Int, at stop: Offset) { stops[slot] = stop }
 
+  /// Replaces the stops. Finished shards stay at their current offsets.
   mutating func setStops(_ stops: [Offset]) {
     precondition(stops.count == offsets.count)
     self.stops = stops
+    for slot in stops.indices where isFinished(slot) { self.stops[slot] = offsets[slot] }
+  }
+
+  /// Records that the shard has no more records for this read.
+  mutating func finish(_ slot: Int) { finishedSlots |= 1 << UInt64(slot) }
+  func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
+  var isFinished: Bool { offsets.indices.allSatisfy(isFinished(_:)) }
+
+  /// Finishes the shards that have reached an `until` offset, and stops reading all finished shards.
+  mutating func stopFinishedShards(until: RecordFilter.Until?) {
+    for slot in offsets.indices {
+      if case .offset(let end) = until, offsets[slot] >= end { finish(slot) }
+      if isFinished(slot) { stops[slot] = offsets[slot] }
+    }
   }
 }
 

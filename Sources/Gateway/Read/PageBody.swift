@@ -1,5 +1,4 @@
 // Encodes the body of a page, within its limits on records and bytes.
-import Engine
 import NIOCore
 import Wire
 
@@ -7,20 +6,17 @@ struct PageBody {
   private let format: ReadFormat
   private let recordsMax: Int
   private let bytesMax: Int
-  let filter: RecordFilter
   private var buffer: ByteBuffer
   private(set) var records = 0
   private(set) var isFull = false
-  var finishedSlots: UInt64 = 0
   /// One shard's share of the page in each round.
   let quantumRecordsMax: Int
   let quantumBytesMax: Int
 
   init(_ query: ReadQuery, shardCount: Int) {
     format = query.format
-    recordsMax = query.limit ?? ReadQuery.limitDefault
+    recordsMax = query.filter.remaining ?? ReadQuery.limitDefault
     bytesMax = query.bytesMax ?? ReadQuery.bytesMaxDefault
-    filter = RecordFilter(key: query.key, remaining: nil, until: query.until, clock: query.clock)
     quantumRecordsMax = max(1, recordsMax / shardCount)
     quantumBytesMax = max(4096, bytesMax / shardCount)
     buffer = ByteBufferAllocator().buffer(capacity: 4096)
@@ -29,7 +25,6 @@ struct PageBody {
 
   var recordsLeft: Int { recordsMax - records }
   var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
-  func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
 
   /// Appends `record`, or marks the page as full and returns false if it does not fit. The first record always fits.
   mutating func append(_ record: RecordView, _ encoder: inout RecordEncoder) -> Bool {

@@ -1,6 +1,6 @@
 // Limits the pages that one event loop builds concurrently.
+import DequeModule
 import Engine
-import Wire
 
 /// Encoding a page of 16 MiB takes tens of milliseconds, and an event loop runs all ready tasks before it polls its
 /// sockets. The limit keeps the disk busy without starving other connections.
@@ -12,15 +12,15 @@ final class PageLimiter {
 
   private let executor: any Executor
   private var bytes = 0
-  private var waiting: [(bytes: Int, begin: () -> Void)] = []
+  private var waiting: Deque<(bytes: Int, begin: () -> Void)> = []
   private var isScheduled = false
 
   init(on executor: any Executor) { self.executor = executor }
 
   /// Calls `begin` as soon as there is capacity. The caller must later `release` the same number of bytes.
-  func acquire(bytes wanted: Int, _ begin: @escaping () -> Void) {
-    guard waiting.isEmpty, mayBegin(wanted) else { return waiting.append((wanted, begin)) }
-    bytes += wanted
+  func acquire(bytes requested: Int, _ begin: @escaping () -> Void) {
+    guard waiting.isEmpty, mayBegin(requested) else { return waiting.append((requested, begin)) }
+    bytes += requested
     begin()
   }
 
@@ -33,16 +33,17 @@ final class PageLimiter {
     _ = executor.schedule(after: Self.pause) { limiter.value.beginWaiting() }
   }
 
-  private func mayBegin(_ wanted: Int) -> Bool { bytes == 0 || bytes + wanted <= Self.bytesMax }
+  private func mayBegin(_ requested: Int) -> Bool {
+    bytes == 0 || bytes + requested <= Self.bytesMax
+  }
 
   private func beginWaiting() {
     isScheduled = false
     var due: [() -> Void] = []
-    while due.count < waiting.count, mayBegin(waiting[due.count].bytes) {
-      bytes += waiting[due.count].bytes
-      due.append(waiting[due.count].begin)
+    while let next = waiting.first, mayBegin(next.bytes) {
+      bytes += next.bytes
+      due.append(waiting.removeFirst().begin)
     }
-    waiting.removeFirst(due.count)
     for begin in due { begin() }
   }
 }

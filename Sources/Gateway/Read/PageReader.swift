@@ -3,15 +3,39 @@ import Engine
 import NIOCore
 import Wire
 
+struct RecordPage {
+  let plan: ReadPlan
+  let body: ByteBuffer
+  let recordCount: Int
+  /// The position after the page.
+  let cursor: Cursor
+  let isUpToDate: Bool
+  /// Nil if later appends could change the page.
+  let entityTag: String?
+}
+
 /// Shards are read in round-robin order, each for an equal quantum of the page. A page that ends before the tail
 /// therefore depends only on its start, never changes, and can have an ETag.
-final class PageReader: HistoryResponse, HistoryConsumer {
+///
+/// The request supplies the client's deadline, quotas and connection state. The caller sends the response.
+final class PageReader: HistoryConsumer {
+  /// Called once, unless the client disconnects first. It receives the request, so that it need not capture anything.
+  typealias Completion = (Request, Result<RecordPage, Problem>) -> Void
+
   /// The maximum bytes of frames scanned for one page, so that a selective filter gives short pages instead of slow
   /// ones.
   private static let scanBytesMax = 32 << 20
   /// The milliseconds after which encoding yields to other work. Records with many headers are slow to encode.
   private static let yieldAfter: Int64 = 5
 
+  private let request: Request
+  private let exchange: any Exchange
+  private let tails: TailHub
+  private let plan: ReadPlan
+  private let shards: [Shard]
+  private let history: HistoryReader
+  private var isFinished = false
+  private let completion: Completion
   private let deadline: Duration
   private var page: PageBody
   private var scannedBytes = 0
@@ -21,22 +45,26 @@ final class PageReader: HistoryResponse, HistoryConsumer {
   private var reservedBytes: Int?
   private var waiting: (tail: StreamTail, poller: TailPoller, timer: ScheduledJob)?
 
-  init(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
-    page = PageBody(query, shardCount: target.shards.count)
-    let end = request.arrivalTime + (query.wait ?? .zero)
+  init(_ plan: ReadPlan, for request: Request, then completion: @escaping Completion) {
+    self.request = request
+    self.plan = plan
+    exchange = request.exchange
+    tails = request.loop.tails
+    shards = plan.target.shards
+    self.completion = completion
+    page = PageBody(plan.query, shardCount: shards.count)
+    let end = request.arrivalTime + (plan.query.wait ?? .zero)
     deadline = min(end, request.deadline ?? end)
     // A read up to a time must see the first later record, whatever its key, so it cannot use the key index.
-    var sought = query.key
-    if case .time = query.until { sought = nil }
-    super.init(request, query, target, range, key: sought)
+    var key = plan.query.filter.indexKey
+    if case .time = plan.query.filter.until { key = nil }
+    history = plan.historyReader(key: key, on: tails)
   }
 
   func start() {
     history.consumer = self
     exchange.onClose = { [self] in close() }
-    finishReached()
+    history.scan.stopFinishedShards(until: plan.query.filter.until)
     readWhenAdmitted()
   }
 
@@ -71,22 +99,22 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
     self.scannedBytes += scannedBytes
-    finishReached()
-    answerIfFull()
+    history.scan.stopFinishedShards(until: plan.query.filter.until)
+    completeIfFull()
   }
 
   func reachedStops() -> Bool {
     if page.records == 0, mayWait {
       if wait() { return false }
       // Records arrived in the meantime.
-      history.scan.setStops(stopsNow)
+      history.scan.setStops(shards.map(\.tail))
       if !history.scan.isAtStops { return true }
     }
     complete()
     return false
   }
 
-  private func answerIfFull() {
+  private func completeIfFull() {
     if !isFinished, page.isFull || scannedBytes > Self.scanBytesMax { complete() }
   }
 
@@ -104,7 +132,8 @@ final class PageReader: HistoryResponse, HistoryConsumer {
   }
 
   private func add(_ chunk: FrameChunk, _ slot: Int) {
-    let isForLines = query.format == .raw(.newline)
+    let isForLines = plan.query.format == .raw(.newline)
+    let filter = plan.query.filter
     var isOpaque = false
     let start = LoopWatch.now
     var mustYield = false
@@ -115,11 +144,11 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     var isQuantumUsed = false
     chunk.forEachRecord(from: offset) { record in
       if record.offset >= stop || isQuantumUsed || mustYield || page.isFull { return false }
-      if page.filter.isPast(record) {
-        page.finishedSlots |= 1 << UInt64(slot)
+      if filter.isPast(record) {
+        history.scan.finish(slot)
         return false
       }
-      if page.filter.matches(record) {
+      if filter.matches(record) {
         if isForLines, record.contentType != nil {
           isOpaque = true
           return false
@@ -142,31 +171,23 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     history.scan.move(slot, to: offset)
     // Return the records before the non-JSON value. The request for the next page gets the error.
     if isOpaque { return page.records > 0 ? complete() : fail(RawEncoder.opaque) }
-    finishReached()
+    history.scan.stopFinishedShards(until: plan.query.filter.until)
     if isQuantumUsed || offset >= history.scan.stops[slot] {
       quantumRecords = 0
       quantumBytes = 0
       history.scan.advanceShard(of: slot)
     }
-    answerIfFull()
-  }
-
-  private func finishReached() {
-    for slot in shards.indices {
-      if case .offset(let until) = query.until, history.scan.offsets[slot] >= until {
-        page.finishedSlots |= 1 << UInt64(slot)
-      }
-      if page.isFinished(slot) { history.scan.stop(slot, at: history.scan.offsets[slot]) }
-    }
+    completeIfFull()
   }
 
   private func trimmed(_ slot: Int, _ earliest: Offset) {
     if page.records > 0 {
       // Return the records read so far. The request for the next page gets the error.
       complete()
-    } else if range.isFixed || history.scan.offsets[slot] > range.start[slot] {
+    } else if plan.range.isFixed || history.scan.offsets[slot] > plan.range.start[slot] {
       fail(
-        ReadProblem.trimmed(target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
+        ReadProblem.trimmed(
+          plan.target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
     } else {
       history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
     }
@@ -176,7 +197,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   private var mayWait: Bool {
     deadline > tails.clock.monotonic && !request.isHead && !tails.isDraining
-      && !shards.indices.allSatisfy(page.isFinished)
+      && !history.scan.isFinished
   }
 
   /// Starts waiting for a record. Returns false if one is already available.
@@ -187,7 +208,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       fail(error)
       return true
     }
-    let tail = tails.tail(of: target.stream, shardIndex: target.shardIndex)
+    let tail = tails.tail(of: plan.target.stream, shardIndex: plan.target.shardIndex)
     let poller = TailPoller(offsets: history.scan.offsets) { [self] in woken() }
     guard tail.add(poller) else { return false }
     let reader = Confined(self, to: tails.executor)
@@ -204,15 +225,11 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     return true
   }
 
-  private var stopsNow: [Offset] {
-    shards.indices.map { page.isFinished($0) ? history.scan.offsets[$0] : shards[$0].tail }
-  }
-
   private func woken() {
     stopWaiting()
     guard !isFinished else { return }
     if shards.contains(where: \.isRemoved) { return fail(Problem(LogError.gone)) }
-    history.scan.setStops(stopsNow)
+    history.scan.setStops(shards.map(\.tail))
     scannedBytes = 0
     readWhenAdmitted()
   }
@@ -234,62 +251,39 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   /// Whether the page's own limits ended it before the tail of every shard, so that later appends cannot change it.
   private var isBelowTail: Bool {
-    (page.isFull || shards.indices.allSatisfy(page.isFinished))
+    (page.isFull || history.scan.isFinished)
       && shards.indices.allSatisfy {
-        page.isFinished($0) || history.scan.offsets[$0] < history.scan.stops[$0]
+        history.scan.isFinished($0) || history.scan.offsets[$0] < history.scan.stops[$0]
       }
   }
 
   private func complete() {
     close()
-    let cursor = target.scope.cursor(at: history.scan.offsets)
+    let cursor = plan.target.scope.cursor(at: history.scan.offsets)
     let isUpToDate = history.scan.isAtStops
-    var headers: [(name: String, value: String)] = [
-      ("content-type", query.format.contentType), ("vary", "Accept"),
-    ]
-    if isBelowTail {
-      let tag = entityTag
-      headers.append(("etag", tag))
-      headers.append(("cache-control", cacheControl))
-      let known = request.head.headers.all("if-none-match").joined(separator: ",")
-      if !known.isEmpty, EntityTags(known).matchesWeakly(tag) {
-        return request.respond(304, Headers(headers), nil)
-      }
-    } else {
-      headers.append(("cache-control", "no-cache"))
-    }
-    if query.format != .page {
-      headers.append((ReadHeader.cursor, cursor.encoded()))
-      headers.append((ReadHeader.upToDate, isUpToDate ? "true" : "false"))
-    }
-    request.loop.metrics.countRead(records: page.records)
-    request.respond(200, Headers(headers), page.finish(cursor, isUpToDate: isUpToDate))
+    let result = RecordPage(
+      plan: plan, body: page.finish(cursor, isUpToDate: isUpToDate), recordCount: page.records,
+      cursor: cursor, isUpToDate: isUpToDate, entityTag: isBelowTail ? entityTag : nil)
+    completion(request, .success(result))
   }
 
+  /// Records never change, so the offset range, the format and the filter determine the content.
   private var entityTag: String {
     var seed = ByteBuffer()
-    target.scope.cursor(at: range.start).write(into: &seed)
+    plan.target.scope.cursor(at: plan.range.start).write(into: &seed)
     seed.writeStaticString(" ")
-    target.scope.cursor(at: history.scan.offsets).write(into: &seed)
-    seed.writeString(" \(query.format.contentType) ")
-    if let key = query.key { seed.writeBytes(key) }
+    plan.target.scope.cursor(at: history.scan.offsets).write(into: &seed)
+    seed.writeString(" \(plan.query.format.contentType) ")
+    plan.query.filter.writeETagInput(into: &seed)
     let tag = seed.withUnsafeReadableBytes { bytes in
       [KeyHash.xxh64(bytes), KeyHash.xxh64(bytes, seed: 1)]
     }
     return tag.withUnsafeBytes { "\"\(Base64.encode($0, .url))\"" }
   }
 
-  private var cacheControl: String {
-    guard query.incarnation != nil, range.isFixed else { return "no-cache" }
-    // A shared cache must not serve the page to a client that is not authorized to read it.
-    let isPrivate =
-      request.access.holder != nil || request.head.headers["authorization"] != nil
-    return "\(isPrivate ? "private" : "public"), max-age=31536000, immutable"
-  }
-
   private func fail(_ problem: Problem) {
     close()
-    request.fail(problem)
+    completion(request, .failure(problem))
   }
 
   private func close() {

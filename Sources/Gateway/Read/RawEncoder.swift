@@ -1,5 +1,4 @@
 // Writes record values without metadata, copying whole frames where possible.
-import Engine
 import NIOCore
 import Wire
 

@@ -1,6 +1,4 @@
 // The response formats of a read, and their negotiation with the Accept header (RFC 9110 §12.5.1).
-import Engine
-import Wire
 
 /// How values are delimited in a raw response.
 enum RawFraming: String, Sendable {
@@ -78,9 +76,9 @@ enum ReadFormat: Equatable, Sendable {
   /// Whether `Accept` allows server-sent events. A missing header allows any format.
   static func acceptsEvents(_ accept: [String]) -> Bool {
     let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
-    let wanted = [eventStream, "text/*", "*/*"]
+    let acceptable = [eventStream, "text/*", "*/*"]
     // The most specific media range takes precedence (RFC 9110 §12.5.1).
-    let best = wanted.lazy.compactMap { type in ranges.first { $0.type == type } }.first
+    let best = acceptable.lazy.compactMap { type in ranges.first { $0.type == type } }.first
     return ranges.isEmpty || (best?.quality ?? 0) > 0
   }
 

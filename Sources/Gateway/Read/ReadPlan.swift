@@ -2,6 +2,34 @@
 import Engine
 import Wire
 
+/// A validated read with resolved offsets. `PageReader`, `StreamedResponse` and `TailReader` each execute one,
+/// whichever protocol supplied the query.
+struct ReadPlan {
+  let query: ReadQuery
+  let target: ReadTarget
+  let range: ReadRange
+
+  /// Resolves the offsets of a read. Calls `done` exactly once on the hub's event loop, possibly before returning.
+  static func resolve(
+    _ query: ReadQuery, _ target: ReadTarget, on hub: TailHub,
+    done: @escaping (Result<ReadPlan, Problem>) -> Void
+  ) {
+    let (source, executor) = (hub.source, hub.executor)
+    let confined = Confined((target, query, done), to: executor)
+    source.refresh(target.shards, on: executor) { error in
+      let (target, query, done) = confined.value
+      if let error { return done(.failure(Problem(LogError(error)))) }
+      ReadRangeResolver(target, query, source, executor, done).start()
+    }
+  }
+
+  /// Returns a reader for the stored records of the range.
+  func historyReader(key: [UInt8]?, on hub: TailHub) -> HistoryReader {
+    let scan = HistoryScan(from: range.start, to: range.stops ?? target.tails)
+    return HistoryReader(target.shards, scan, key: key, on: hub)
+  }
+}
+
 /// The shards that a read covers. A *slot* is an index into `shards`.
 struct ReadTarget {
   let stream: Stream
@@ -29,16 +57,9 @@ struct ReadTarget {
 
   /// Offsets are specific to one shard, and raw values do not identify their shard.
   private func rejectSingleShardOptions(_ query: ReadQuery) throws(Problem) {
-    switch query.start {
-    case .offset:
-      throw Query.invalid(
-        "from", "An offset applies to one shard. Read from \(shardPath).")
-    default: break
-    }
-    if case .offset = query.until {
-      throw Query.invalid(
-        "until", "An offset applies to one shard. Read from \(shardPath).")
-    }
+    let reason = { "An offset applies to one shard. Read from \(shardPath)." }
+    if case .offset = query.start { throw Query.invalid("from", reason()) }
+    if case .offset = query.filter.until { throw Query.invalid("until", reason()) }
     if case .raw = query.format {
       throw Problem(
         .notAcceptable,
@@ -104,7 +125,7 @@ struct ReadRange {
 }
 
 /// Resolves the range of one read. A timestamp requires a lookup in each shard.
-final class ReadRangeResolver {
+private final class ReadRangeResolver {
   private let target: ReadTarget
   private let query: ReadQuery
   private let source: any RecordSource
@@ -112,24 +133,11 @@ final class ReadRangeResolver {
   private var range: ReadRange
   private var pendingLookups = 1
   private var failure: Problem?
-  private let done: (Result<ReadRange, Problem>) -> Void
+  private let done: (Result<ReadPlan, Problem>) -> Void
 
-  /// Calls `done` exactly once, possibly before returning.
-  static func find(
+  init(
     _ target: ReadTarget, _ query: ReadQuery, _ source: any RecordSource,
-    on executor: any Executor, done: @escaping (Result<ReadRange, Problem>) -> Void
-  ) {
-    let confined = Confined((target, query, done), to: executor)
-    source.refresh(target.shards, on: executor) { error in
-      let (target, query, done) = confined.value
-      if let error { return done(.failure(Problem(LogError(error)))) }
-      ReadRangeResolver(target, query, source, executor, done).start()
-    }
-  }
-
-  private init(
-    _ target: ReadTarget, _ query: ReadQuery, _ source: any RecordSource,
-    _ executor: any Executor, _ done: @escaping (Result<ReadRange, Problem>) -> Void
+    _ executor: any Executor, _ done: @escaping (Result<ReadPlan, Problem>) -> Void
   ) {
     self.target = target
     self.query = query
@@ -139,7 +147,7 @@ final class ReadRangeResolver {
     range = ReadRange(start: target.tails, stops: nil, isFixed: false)
   }
 
-  private func start() {
+  func start() {
     do throws(Problem) {
       try findStart()
     } catch {
@@ -179,7 +187,7 @@ final class ReadRangeResolver {
 
   /// Only a streamed response needs its end in advance, for its cursor header. Other reads check each record.
   private func findStops() {
-    guard !query.isLive, !query.isPage, let until = query.until else { return }
+    guard !query.isLive, !query.isPage, let until = query.filter.until else { return }
     let tails = target.tails
     range.stops = tails
     switch until {
@@ -209,7 +217,9 @@ final class ReadRangeResolver {
   private func finishLookup() {
     pendingLookups -= 1
     guard pendingLookups == 0 else { return }
-    done(failure.map { .failure($0) } ?? .success(range))
+    done(
+      failure.map { .failure($0) } ?? .success(ReadPlan(query: query, target: target, range: range))
+    )
   }
 }
 

@@ -17,12 +17,9 @@ struct ReadQuery {
   /// Whether the read continues with new records after it reaches the tail.
   var isLive = false
   var start = Start.earliest
-  var limit: Int?
+  var filter = RecordFilter.everything
   var bytesMax: Int?
   var wait: Duration?
-  var key: [UInt8]?
-  var until: RecordFilter.Until?
-  var clock: (any TimeSource)?
   var incarnation: UInt64?
   var events = EventFormat()
 
@@ -36,21 +33,28 @@ struct ReadQuery {
     "incarnation", "lastEventId", "ticket",
   ]
 
+  /// Creates a read of the first page of JSON. Other protocols start from this and set their options.
+  init() {}
+
   init(_ request: Request) throws(Problem) {
     let query = try request.query(Self.parameters)
-    try self.init(query, request.head.headers, waitMax: request.loop.configuration.waitMax)
-    if until != nil { clock = request.loop.gateway.clock }
+    try self.init(
+      query, request.head.headers, waitMax: request.loop.configuration.waitMax,
+      clock: request.loop.gateway.clock)
   }
 
-  init(_ query: Query, _ headers: Headers, waitMax: Duration) throws(Problem) {
+  init(_ query: Query, _ headers: Headers, waitMax: Duration, clock: (any TimeSource)? = nil)
+    throws(Problem)
+  {
     format = try ReadFormat(accept: headers.all("accept"), live: query["live"])
     isLive = format == .events || query["live"] != nil
     try readStart(query, headers)
-    limit = try query.integer("limit", in: 1...Self.limitMax)
+    let limit = try query.integer("limit", in: 1...Self.limitMax)
     bytesMax = try query.integer("max_bytes", in: 1...Self.bytesMaxMax)
     wait = try query.duration("wait", max: waitMax)
-    key = query["key"].map { Array($0.utf8) }
-    if let text = query["until"] { until = try Self.until(text) }
+    filter = RecordFilter(
+      key: query["key"].map { Array($0.utf8) }, remaining: limit,
+      until: try query["until"].map(Self.until), clock: clock)
     if let text = query["incarnation"] {
       guard let number = UInt64(decimal: text) else {
         throw Query.invalid(
@@ -146,12 +150,7 @@ struct ReadQuery {
   /// Whether the response is a bounded page. JSON is always paged, and other formats are if they have a limit or a
   /// wait.
   var isPage: Bool {
-    !isLive && (format == .page || limit != nil || bytesMax != nil || wait != nil)
-  }
-
-  var filter: RecordFilter? {
-    if key == nil, limit == nil, until == nil { return nil }
-    return RecordFilter(key: key, remaining: limit, until: until, clock: clock)
+    !isLive && (format == .page || filter.remaining != nil || bytesMax != nil || wait != nil)
   }
 
   var liveFormat: LiveFormat { format == .events ? .events(events) : .lines }

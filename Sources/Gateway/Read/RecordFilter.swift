@@ -1,34 +1,51 @@
 // Selects the records that a read returns.
 import Engine
+import NIOCore
 import Wire
 
-/// Which records of those that come by a reader wants, and when it has had enough.
-struct RecordFilter: Equatable {
+/// The single description of which records a read returns. Pages, streamed reads and live reads cannot see its
+/// predicates. They ask the filter whether a record matches and whether a shortcut applies, so a new predicate needs
+/// only a case here, and the compiler points out each decision that it affects.
+struct RecordFilter {
+  /// The exclusive end of a read.
   enum Until: Equatable {
     case offset(Offset)
-    /// Records at or after it are not wanted.
     case time(Timestamp)
   }
-  var key: [UInt8]?
-  /// Records that may still be given.
+
+  private enum Predicate {
+    case key([UInt8])
+  }
+
+  /// A record must satisfy all of these.
+  private var predicates: [Predicate] = []
+  /// The number of records that may still be returned.
   var remaining: Int?
-  var until: Until?
-  /// With a clock, a record that was stamped in the future does not end a read that goes up to a time.
-  var clock: (any TimeSource)?
+  let until: Until?
+  /// If set, a record with a timestamp in the future does not end a read up to a time.
+  private let clock: (any TimeSource)?
 
   static let everything = RecordFilter()
 
-  static func == (left: Self, right: Self) -> Bool {
-    left.key == right.key && left.remaining == right.remaining && left.until == right.until
+  init(
+    key: [UInt8]? = nil, remaining: Int? = nil, until: Until? = nil, clock: (any TimeSource)? = nil
+  ) {
+    if let key { predicates.append(.key(key)) }
+    self.remaining = remaining
+    self.until = until
+    self.clock = clock
   }
 
   func matches(_ record: RecordView) -> Bool {
-    guard let key else { return true }
-    guard let given = record.key else { return false }
-    return given.elementsEqual(key)
+    for predicate in predicates {
+      switch predicate {
+      case .key(let key): guard record.key?.elementsEqual(key) == true else { return false }
+      }
+    }
+    return true
   }
 
-  /// True at the first record that is past `until`: its shard holds nothing more for this reader.
+  /// Whether `record` is at or after `until`, in which case its shard has no more records for this read.
   func isPast(_ record: RecordView) -> Bool {
     switch until {
     case nil: false
@@ -36,6 +53,28 @@ struct RecordFilter: Equatable {
     case .time(let time):
       record.timestamp >= time
         && clock.map { record.timestamp <= TimeSearch(for: time, now: $0.now).horizon } ?? true
+    }
+  }
+
+  /// Whether every record within the read's range matches, so that frames can be copied without inspecting records.
+  var allowsFrameCopy: Bool { predicates.isEmpty }
+
+  /// Whether the read returns every record and never ends, so that it can share encoded buffers with other readers.
+  var allowsSharedEncoding: Bool { allowsFrameCopy && remaining == nil && until == nil }
+
+  /// A key that every matching record has, which lets the reader use the key index.
+  var indexKey: [UInt8]? {
+    for case .key(let key) in predicates { return key }
+    return nil
+  }
+
+  /// Writes everything that determines which records of an offset range match. The bounds are omitted, because an ETag
+  /// already covers the range. A new predicate must write bytes that no other combination of predicates can produce.
+  func writeETagInput(into buffer: inout ByteBuffer) {
+    for predicate in predicates {
+      switch predicate {
+      case .key(let key): buffer.writeBytes(key)
+      }
     }
   }
 }

@@ -291,25 +291,22 @@ struct WebhookStatus: Sendable {
   var lastFailure: WebhookAttempt?
 }
 
-enum WebhookStatusText {
-  /// Writes `{"circuit":"closed","concurrency":4,"in_flight":3,"consecutive_failures":0,…}`.
-  static func write(_ status: WebhookStatus, into buffer: inout ByteBuffer) {
-    buffer.writeString(
-      "{\"circuit\":\"\(status.circuit.rawValue)\",\"concurrency\":\(status.concurrency)"
-        + ",\"in_flight\":\(status.inFlight)"
-        + ",\"consecutive_failures\":\(status.consecutiveFailures)")
-    AttemptText.write("held_until", status.heldUntil, into: &buffer)
-    AttemptText.write("last_success_at", status.lastSuccessAt, into: &buffer)
-    if let failure = status.lastFailure {
-      buffer.writeString(",\"last_error\":{\"at\":\"")
-      RFC3339.write(failure.startedAt, into: &buffer)
-      buffer.writeString("\"")
-      if let status = failure.httpStatus { buffer.writeString(",\"http_status\":\(status)") }
-      buffer.writeString(",\"error\":")
-      JSONText.writeEscapedString(failure.error ?? "", into: &buffer)
-      buffer.writeString("}")
+extension WebhookStatus {
+  /// The `webhook` member of a subscription's status response.
+  var document: JSONValue {
+    var document: JSONObject = [
+      "circuit": .string(circuit.rawValue), "concurrency": .int(concurrency),
+      "in_flight": .int(inFlight), "consecutive_failures": .int(consecutiveFailures),
+    ]
+    if let heldUntil { document["held_until"] = .time(heldUntil) }
+    if let lastSuccessAt { document["last_success_at"] = .time(lastSuccessAt) }
+    if let failure = lastFailure {
+      var error: JSONObject = ["at": .time(failure.startedAt)]
+      if let status = failure.httpStatus { error["http_status"] = .int(status) }
+      error["error"] = .string(failure.error ?? "")
+      document["last_error"] = .object(error)
     }
-    buffer.writeString("}")
+    return .object(document)
   }
 }
 

@@ -29,9 +29,9 @@ struct PullTests {
   {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders", shards: 2)
-      let made = try await gateway.json(
+      let created = try await gateway.json(
         "PUT", "/v1/subscriptions/work", "{\"stream\":\"orders\",\"ordering\":\"shard\"}")
-      #expect(made.status == 201, "\(made.text)")
+      #expect(created.status == 201, "\(created.text)")
       // Append one batch, because a pull may return as soon as the first of several is available.
       let appended = try await gateway.append(
         "/v1/streams/orders/shards/1/records", "application/x-ndjson", "0\n1\n2\n")

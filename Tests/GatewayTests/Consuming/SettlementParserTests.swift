@@ -108,10 +108,10 @@ struct SettlementParserTests {
     ("{\"extend\":[{\"ack_id\":ID,\"by\":\"13h\"}]}", "bad_value /extend/0/by"),
     ("{\"term\":[{\"ack_id\":ID,\"reason\":[]}]}", "wrong_type /term/0/reason"),
   ])
-  func `an invalid body is rejected with its JSON pointer`(body: String, why: String) {
+  func `an invalid body is rejected with its JSON pointer`(body: String, reason: String) {
     let body = body.replacing("ID", with: "\"\(text(1))\"")
     // An empty pointer refers to the whole body.
-    #expect(rejection(body) == why)
+    #expect(rejection(body) == reason)
   }
 
   @Test func `the length of a reason is limited`() throws {

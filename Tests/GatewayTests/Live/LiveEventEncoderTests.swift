@@ -18,7 +18,7 @@ import Wire
   @Test func `the open event has the stream name and the reconnection delay`() {
     let text = text {
       LiveEventEncoder.writeOpen(
-        stream: "orders", heartbeat: .seconds(15), retry: .seconds(2), at: cursor, into: &$0)
+        ["stream": "orders"], heartbeat: .seconds(15), retry: .seconds(2), at: cursor, into: &$0)
     }
     #expect(
       text == """

@@ -314,12 +314,12 @@ extension FakeExchange {
 
   /// The shard and offset of each record event, in order.
   var records: [String] {
-    events.filter { $0.name == "record" || $0.name == "message" }.map(\.place)
+    events.filter { $0.name == "record" || $0.name == "message" }.map(\.position)
   }
 
   /// The shard and offset of each NDJSON line, in order.
   var lines: [String] {
-    text.split(separator: "\n").map { ReceivedEvent(data: String($0)).place }
+    text.split(separator: "\n").map { ReceivedEvent(data: String($0)).position }
   }
 
   var heartbeats: Int { text.split(separator: "\n").filter { $0 == ": hb" }.count }
@@ -327,7 +327,7 @@ extension FakeExchange {
 
 extension ReceivedEvent {
   /// Extracts `0:17` from `{"shard":0,"offset":"17",…`.
-  var place: String {
+  var position: String {
     let parts = data.split(separator: "\"", maxSplits: 6)
     return "\(parts[2].filter(\.isNumber)):\(parts[5])"
   }

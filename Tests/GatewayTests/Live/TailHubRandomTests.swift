@@ -14,7 +14,7 @@ import Wire
     let key: String?
     let limit: Int?
     let shardIndex: Int?
-    var isGone = false
+    var isDisconnected = false
   }
 
   @Test(arguments: seeds(30, from: 1))
@@ -50,7 +50,7 @@ import Wire
       case 3 where random.oneIn(4):
         if !readers.isEmpty {
           let index = random.below(readers.count)
-          readers[index].isGone = true
+          readers[index].isDisconnected = true
           readers[index].exchange.goAway()
         }
       case 4, 5, 6: append()
@@ -95,9 +95,9 @@ import Wire
   private func check(_ reader: Reader, _ keys: [[String?]], _ fixture: LiveFixture) throws {
     var next = reader.offsets
     var count = 0
-    /// Checks the records that the reader must have received from a shard before a given offset.
-    func advance(_ place: String) throws {
-      let parts = place.split(separator: ":").map { Int($0)! }
+    /// Checks that `position` is the next record that the reader should receive from its shard.
+    func advance(_ position: String) throws {
+      let parts = position.split(separator: ":").map { Int($0)! }
       let slot = reader.shardIndex == nil ? parts[0] : 0
       #expect(reader.shardIndex == nil || parts[0] == reader.shardIndex)
       if let key = reader.key {
@@ -109,15 +109,16 @@ import Wire
       count += 1
     }
     switch reader.format {
-    case .lines: for place in reader.exchange.lines { try advance(place) }
+    case .lines: for position in reader.exchange.lines { try advance(position) }
     case .events:
       for event in reader.exchange.events {
         switch event.name {
-        case "record", "message": try advance(event.place)
+        case "record", "message": try advance(event.position)
         case "batch":
           for part in event.data.split(separator: "},{") {
             let isFirst = part.hasPrefix("[")
-            try advance(ReceivedEvent(data: isFirst ? String(part.dropFirst()) : "{" + part).place)
+            try advance(
+              ReceivedEvent(data: isFirst ? String(part.dropFirst()) : "{" + part).position)
           }
         default: continue
         }
@@ -130,16 +131,17 @@ import Wire
         }
       }
     }
-    if reader.isGone { return }
+    if reader.isDisconnected { return }
     if let limit = reader.limit, count == limit {
       #expect(reader.exchange.isFinished)
       return
     }
     #expect(!reader.exchange.isFinished && !reader.exchange.isAborted)
-    for (slot, place) in next.enumerated() {
-      let rest = keys[reader.shardIndex ?? slot][Int(place)...]
+    for (slot, position) in next.enumerated() {
+      let remaining = keys[reader.shardIndex ?? slot][Int(position)...]
       #expect(
-        reader.key == nil ? rest.isEmpty : !rest.contains(reader.key), "unread in slot \(slot)")
+        reader.key == nil ? remaining.isEmpty : !remaining.contains(reader.key),
+        "unread in slot \(slot)")
     }
   }
 }

@@ -243,14 +243,14 @@ import Wire
 
   @Test func `readers of a deleted stream get the committed records and then end`() throws {
     let fixture = LiveFixture()
-    let level = fixture.read()
+    let caughtUp = fixture.read()
     let keyed = fixture.read(filter: RecordFilter(key: Array("a".utf8)))
     let lines = fixture.read(format: .lines)
     fixture.executor.run()
     fixture.append(1, key: "a")
     fixture.log.delete(fixture.stream)
     fixture.executor.run()
-    for exchange in [level, keyed] {
+    for exchange in [caughtUp, keyed] {
       #expect(exchange.records == ["0:0"])
       #expect(exchange.events.last?.data == #"{"reason":"deleted"}"#)
       #expect(try exchange.events.last!.cursor.isEnded)
@@ -262,17 +262,17 @@ import Wire
 
   @Test func `readers get a reconnection delay at shutdown`() {
     let fixture = LiveFixture()
-    let level = fixture.read()
+    let caughtUp = fixture.read()
     let lines = fixture.read(format: .lines)
     fixture.executor.run()
     fixture.log.stop(fixture.stream)
     fixture.executor.run()
-    let problem = level.events.last!
+    let problem = caughtUp.events.last!
     #expect(problem.name == "problem")
     #expect(problem.data.contains(#""code":"stopping""#))
     #expect(problem.retry == "5000")
     #expect(problem.id == nil)
-    #expect(level.isFinished)
+    #expect(caughtUp.isFinished)
     // NDJSON cannot report the shutdown. No record is missing, so the response ends normally.
     #expect(lines.isFinished)
   }

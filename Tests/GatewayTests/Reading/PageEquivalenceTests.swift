@@ -88,8 +88,8 @@ import Wire
       var all: [String] = []
       for shard in 0..<shards {
         let path = "/v1/streams/s/shards/\(shard)/records"
-        let whole = try await gateway.send("GET", path, [("accept", Self.ndjson)])
-        let lines = whole.text.split(separator: "\n").map(String.init)
+        let complete = try await gateway.send("GET", path, [("accept", Self.ndjson)])
+        let lines = complete.text.split(separator: "\n").map(String.init)
         #expect(try await pages(gateway, path, &random) == lines)
         all += lines
         // A streamed response copies whole frames, while a page copies raw values individually.

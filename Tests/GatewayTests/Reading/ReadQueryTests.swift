@@ -6,7 +6,7 @@ import Wire
 @testable import Gateway
 
 @Suite struct ReadAcceptTests {
-  private func form(_ accept: String?, live: String? = nil) throws -> ReadFormat {
+  private func format(_ accept: String?, live: String? = nil) throws -> ReadFormat {
     try ReadFormat(accept: accept.map { [$0] } ?? [], live: live)
   }
 
@@ -25,7 +25,7 @@ import Wire
       ("application/octet-stream;framing=odd, application/json;q=0.1", .page),
     ] as [(String?, ReadFormat)])
   func `Accept selects the format`(accept: String?, expected: ReadFormat) throws {
-    #expect(try form(accept) == expected)
+    #expect(try format(accept) == expected)
   }
 
   @Test(arguments: [
@@ -33,19 +33,19 @@ import Wire
     "text/event-stream;q=0, text/*",
   ])
   func `an Accept header without a supported format returns 406`(accept: String) {
-    let problem = #expect(throws: Problem.self) { try form(accept) }
+    let problem = #expect(throws: Problem.self) { try format(accept) }
     #expect(problem?.code == .notAcceptable)
   }
 
   @Test func `the live parameter overrides Accept`() throws {
-    #expect(try form("application/json", live: "sse") == .events)
-    #expect(try form(nil, live: "ndjson") == .lines)
-    #expect(throws: Problem.self) { try form(nil, live: "yes") }
+    #expect(try format("application/json", live: "sse") == .events)
+    #expect(try format(nil, live: "ndjson") == .lines)
+    #expect(throws: Problem.self) { try format(nil, live: "yes") }
   }
 
   @Test func `several Accept headers are one list`() throws {
-    let form = try ReadFormat(accept: ["image/png", "application/x-ndjson"], live: nil)
-    #expect(form == .lines)
+    let format = try ReadFormat(accept: ["image/png", "application/x-ndjson"], live: nil)
+    #expect(format == .lines)
   }
 }
 

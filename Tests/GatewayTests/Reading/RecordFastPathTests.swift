@@ -162,8 +162,8 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
   ) {
     var random = Random(seed: seed)
     let salt = random.anySize()
-    for form in [MessageEncoder.Framing.array, .events] {
-      var shared = MessageEncoder(form, salt: salt)
+    for framing in [MessageEncoder.Framing.array, .events] {
+      var shared = MessageEncoder(framing, salt: salt)
       for _ in 0..<10 {
         let delivery = delivery(&random)
         let together = text { shared.write(delivery, into: &$0) }
@@ -177,12 +177,12 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
             ]
             apart.append(
               text {
-                var own = MessageEncoder(form, salt: salt)
+                var own = MessageEncoder(framing, salt: salt)
                 own.write(single, into: &$0)
               })
           }
         }
-        #expect(together == apart.joined(separator: "\(form.separator)"))
+        #expect(together == apart.joined(separator: "\(framing.separator)"))
       }
     }
   }

@@ -61,9 +61,9 @@ final class TestExchange: Exchange {
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
     eventLoop.preconditionInEventLoop()
     precondition(response == nil, "answered twice")
-    let whole = TestResponse(status: status, headers: headers, body: body ?? ByteBuffer())
-    response = whole
-    promise.succeed(whole)
+    let complete = TestResponse(status: status, headers: headers, body: body ?? ByteBuffer())
+    response = complete
+    promise.succeed(complete)
     return !isLost
   }
 
@@ -164,6 +164,20 @@ final class TestGateway: Sendable {
     _ method: String, _ path: String, _ headers: [(String, String)] = [], _ text: String
   ) async throws -> TestResponse {
     try await send(method, path, headers, body: ByteBuffer(string: text))
+  }
+
+  /// Passes an empty request to `handler` instead of routing it.
+  func send(to handler: @escaping Route.Handler) async throws -> TestResponse {
+    let promise = loop.makePromise(of: TestResponse.self)
+    loop.execute { [gateway, loop] in
+      let head = RequestHead(
+        method: "POST", path: "/other", query: nil, headers: Headers(), authority: "localhost:8420")
+      let request = Request(
+        TestExchange(head, ByteBuffer(), promise), head, gateway.headInfo(of: head),
+        on: GatewayLoop(gateway: gateway, eventLoop: loop, executor: EventLoopExecutor(loop)))
+      do throws(Problem) { try handler(request) } catch { request.fail(error) }
+    }
+    return try await promise.futureResult.get()
   }
 
   /// Sends a JSON document.

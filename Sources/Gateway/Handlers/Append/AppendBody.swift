@@ -349,7 +349,8 @@ extension Problem {
     case .line(let line, let syntaxError):
       self.init(
         .badJSON,
-        "Line \(line) has invalid JSON at byte offset \(syntaxError.position): \(syntaxError.reason)."
+        "Line \(line) has invalid JSON at byte offset \(syntaxError.position): "
+          + "\(syntaxError.reason)."
           + (syntaxError.follows
             ? " Note that curl -d removes line breaks; use --data-binary to keep them." : ""),
         facts: [("line", .number(line)), ("position", .text(String(syntaxError.position)))])

@@ -3,9 +3,10 @@ import Engine
 import NIOCore
 import Wire
 
-/// `{"appended":2,"duplicate":false,"ranges":[{"shard":0,"start":"1044","end":"1046"}]}`, by hand: the hottest answer.
+/// `{"appended":2,"duplicate":false,"ranges":[{"shard":0,"start":"1044","end":"1046"}]}`.
+/// This is the most frequent response, so it is written directly into a buffer.
 enum AppendResponse {
-  /// Room that suffices: the text around the ranges, and 31 characters and three numbers for each of them.
+  /// An upper bound on the size: the fixed text, plus 31 characters and three numbers for each range.
   private static func bytesMax(ranges: Int) -> Int { 80 + ranges * (31 + 3 * 20) }
 
   static func text(

@@ -26,7 +26,7 @@ struct EnvelopeParser {
       guard name == "records" else {
         throw JSONFields.unknown(JSONFields.pointer("", name), known: ["records"])
       }
-      guard records == nil else { throw Self.duplicate("/records") }
+      guard records == nil else { throw JSONFields.duplicate("/records") }
       records = range
       return true
     }
@@ -59,7 +59,7 @@ struct EnvelopeParser {
         throw JSONFields.unknown(
           JSONFields.pointer("/records/\(index)", name), known: Self.known)
       }
-      guard members[field] == nil else { throw Self.duplicate("/records/\(index)/\(name)") }
+      guard members[field] == nil else { throw JSONFields.duplicate("/records/\(index)/\(name)") }
       members[field] = range
       return true
     }
@@ -86,7 +86,7 @@ struct EnvelopeParser {
       let text = try Self.string(value, index, "headers" + JSONFields.pointer("", name))
       try parts.addHeader(
         name.utf8, text, record: index,
-        repeated: Self.duplicate("/records/\(index)/headers" + JSONFields.pointer("", name)))
+        repeated: JSONFields.duplicate("/records/\(index)/headers" + JSONFields.pointer("", name)))
       return true
     }
     guard isObject else {
@@ -144,8 +144,4 @@ struct EnvelopeParser {
     return JSONScanner.unescaped(value)
   }
 
-  private static func duplicate(_ pointer: String) -> Problem {
-    Problem(
-      .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
-  }
 }

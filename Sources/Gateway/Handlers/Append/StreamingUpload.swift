@@ -6,6 +6,8 @@ import Wire
 /// Appends the batches that `UploadLines` builds, one at a time, so that the stored lines are a prefix of the body. The
 /// next batch is parsed while one is in flight. Further input is not read, which applies backpressure to the client.
 /// Must be used only on its event loop.
+///
+/// Invariants: `lines <= lastLine` and `repeated <= appended`. A `ready` batch ends at `lastLine`.
 final class StreamingUpload {
   /// How long a batch smaller than `eagerBytes` waits for more lines.
   private static let linger = Duration.milliseconds(20)
@@ -140,7 +142,7 @@ final class StreamingUpload {
       case .success(let position): storedSequences[shard.index] = position?.sequence
       case .failure(.staleProducer(let current)): newest = max(newest ?? 0, current)
       case .failure(let error):
-        inputProblem = request.problem(error, by: shard)
+        inputProblem = Problem(error, by: shard, now: request.loop.gateway.clock.now)
         isReading = false
         return step()
       }
@@ -159,7 +161,15 @@ final class StreamingUpload {
 
   // MARK: Reading
 
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    precondition(lines <= lastLine, "more lines were stored than parsed")
+    precondition(repeated <= appended, "more records were duplicates than were received")
+    precondition(ready == nil || ready?.endLine == lastLine, "parsing ran ahead of a waiting batch")
+  }
+
   private func step() {
+    checkInvariants()
     if abortProblem == nil, let retryClaim = pendingClaim.take() { return retryClaim() }
     while !isFinished {
       if !isAppending, let problem = abortProblem { return respond(problem) }
@@ -311,8 +321,8 @@ final class StreamingUpload {
     }
     if isFinal {
       isAppending = false
-      let joined = JoinedAppend(request: request, shards: drafts.map(\.shard), settle: nil)
-      var problem = joined.problem(in: results)!
+      let now = request.loop.gateway.clock.now
+      var problem = ShardResults(drafts.map(\.shard), results, now: now).problem
       if results.contains(where: { if case .failure(.staleProducer) = $0 { true } else { false } })
       {
         problem = Self.superseded

@@ -113,7 +113,7 @@ struct UploadLines: Sendable {
     if isLineTooLong {
       batch.problem = withLineNumber(Problem(recordOver: limits, bytes: remainder.count, facts: []))
     } else if isCorrupt || (isLast && !isComplete) {
-      batch.problem = Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
+      batch.problem = .invalidGzip
     } else if isComplete {
       batch.problem = truncationProblem
     }

@@ -25,7 +25,7 @@ struct UploadOptions: Sendable {
     }
     try Self.rejectUnsupported(headers)
     kind = try Self.kind(of: headers.contentType)
-    isCompressed = try Self.isCompressed(headers.contentEncoding)
+    isCompressed = try RequestLimits.isCompressed(headers.contentEncoding)
     keyPointer = try AppendHandlers.keyPointer(
       query, kind == .text ? .opaque : .ndjson, headers)
     var parts = RecordParts(request.limits)
@@ -81,20 +81,12 @@ struct UploadOptions: Sendable {
       facts: [("content_type", .text(type))])
   }
 
-  private static func isCompressed(_ encoding: String?) throws(Problem) -> Bool {
-    switch encoding?.trimmed().lowercased() {
-    case nil, "", "identity": return false
-    case "gzip", "x-gzip": return true
-    case .some(let other): throw Problem(unsupportedEncoding: other)
-    }
-  }
-
   /// Returns the shard for records without their own key. It is fixed for the whole upload, and for all retries with
   /// the same idempotency key.
   func defaultShard(in stream: Stream, next: Int) -> Shard {
     if let recordKey { return stream.shard(forKeyHash: KeyHash.xxh64(recordKey)) }
     if let key { return stream.home(ofKey: key.producer) }
-    return stream.shards[Int(UInt(bitPattern: next) % UInt(stream.shards.count))]
+    return stream.shard(forRotation: next)
   }
 }
 

@@ -109,7 +109,7 @@ enum ConnectorDocument {
   ///   - node: The name of this node.
   static func value(
     _ shown: Connectors.Shown, _ view: ConnectorView?, node: String, now: Timestamp
-  ) -> JSONValue {
+  ) -> JSONObject {
     let connector = shown.connector
     let settings = shown.settings
     var document: JSONObject = [
@@ -130,8 +130,8 @@ enum ConnectorDocument {
     document["desired_state"] = settings.isPaused ? "paused" : "running"
     document["node"] = .string(node)
     write(view, of: settings, now: now, into: &document)
-    document["created_at"] = .string(RFC3339.text(connector.createdAt))
-    return .object(document)
+    document["created_at"] = .time(connector.createdAt)
+    return document
   }
 
   private static func write(
@@ -140,21 +140,21 @@ enum ConnectorDocument {
   ) {
     let statistics = view?.figures ?? ConnectorFigures()
     document["state"] = .string(view?.state ?? (settings.isPaused ? "paused" : "created"))
-    document["next_run_at"] = view?.nextRunAt.map { .string(RFC3339.text($0)) } ?? .null
+    document["next_run_at"] = view?.nextRunAt.map { .time($0) } ?? .null
     document["pause_between_runs"] =
       view?.pause.map { .string(DurationText.format($0)) } ?? .null
-    document["restarts"] = .integer(Int64(view?.restarts ?? 0))
+    document["restarts"] = .int(view?.restarts ?? 0)
     document["last_error"] =
       view?.lastFault.map { last -> JSONValue in
         [
           "type": .string(last.fault.kind.rawValue), "message": .string(last.fault.message),
-          "at": .string(RFC3339.text(last.at)),
+          "at": .time(last.at),
         ]
       } ?? .null
     document["checkpoint"] =
       statistics.checkpointAt.map { at -> JSONValue in
         [
-          "at": .string(RFC3339.text(at)),
+          "at": .time(at),
           "age": .string(DurationText.format(.seconds(max(0, (now - at).components.seconds)))),
         ]
       } ?? .null

@@ -80,9 +80,8 @@ enum ConnectorHandlers {
         let tag = EntityTags.tag(of: shown.connector.version)
         var headers = [("etag", tag), ("cache-control", "no-store")]
         if shown.isNew { headers.append(("location", "/v1/connectors/\(name)")) }
-        request.respondJSON(shown.isNew ? 201 : 200, headers: headers, bytesHint: 1024) {
-          request.document(shown, view).write(into: &$0)
-        }
+        request.respond(
+          request.document(shown, view), status: shown.isNew ? 201 : 200, headers: headers)
       }
     }
   }
@@ -110,7 +109,8 @@ enum ConnectorHandlers {
       switch result {
       case .failure(let error): request.fail(Problem(error))
       case .success(let checkpoint):
-        request.respondJSON(headers: [("cache-control", "no-store")]) { buffer in
+        // The checkpoint is copied verbatim, because `JSONValue` cannot represent every number.
+        request.respondJSON(headers: Request.noStore) { buffer in
           buffer.writeStaticString("{\"checkpoint\":")
           buffer.writeImmutableBuffer(checkpoint ?? ByteBuffer(string: "null"))
           buffer.writeStaticString("}")
@@ -138,7 +138,7 @@ enum ConnectorHandlers {
     private let connectors: [Connector]
     private let page: Page
     private let next: String?
-    private var documents: [JSONValue] = []
+    private var documents: [JSONObject] = []
 
     init(_ connectors: [Connector], _ page: Page, next: String?) {
       self.connectors = connectors
@@ -148,9 +148,7 @@ enum ConnectorHandlers {
 
     func proceed(_ request: Request, _ source: Connectors) {
       guard documents.count < connectors.count else {
-        return request.respondJSON(headers: [("cache-control", "no-store")]) { buffer in
-          page.write(documents, next: next, into: &buffer) { $0.write(into: &$1) }
-        }
+        return request.respond(page, documents, next: next) { $0 }
       }
       let connector = connectors[documents.count]
       let listing = Confined(self, to: request.executor)
@@ -179,18 +177,9 @@ extension Request {
     if case .set(let stream) = fields.stream { try require(.readStreams, on: stream) }
   }
 
-  fileprivate func document(_ shown: Connectors.Shown, _ view: ConnectorView?) -> JSONValue {
+  fileprivate func document(_ shown: Connectors.Shown, _ view: ConnectorView?) -> JSONObject {
     ConnectorDocument.value(
       shown, view, node: loop.configuration.nodeName, now: loop.gateway.clock.now)
-  }
-}
-
-extension Request {
-  /// Responds with `document` and forbids caching, because it may contain secrets.
-  func respond(_ document: JSONObject, status: Int = 200) {
-    respondJSON(status, headers: [("cache-control", "no-store")]) {
-      JSONValue.object(document).write(into: &$0)
-    }
   }
 }
 

@@ -14,11 +14,8 @@ enum ConnectorTypeHandlers {
       type.name.hasPrefix(prefix) && (page.after.map { type.name > $0 } ?? true)
     }
     let shown = found.prefix(page.size)
-    request.respondJSON { buffer in
-      page.write(shown, next: found.count > page.size ? shown.last?.name : nil, into: &buffer) {
-        JSONValue.object(document(of: $0)).write(into: &$1)
-      }
-    }
+    let next = found.count > page.size ? shown.last?.name : nil
+    request.respond(page, shown, next: next, headers: Request.noCache, document: document)
   }
 
   private static func document(of type: ConnectorType) -> JSONObject {

@@ -16,7 +16,7 @@ enum ClusterHandlers {
       "view": report.view.map { view in
         ["id": .string(view.id), "nodes": .array(view.nodes.map { .string($0.text) })]
       } ?? .null,
-      "shards": .integer(Int64(ownership.total.shards)),
+      "shards": .int(ownership.total.shards),
       "without_owner": .object(document(of: ownership.nowhere)),
       "reason": ownership.reason.map(JSONValue.string) ?? .null,
       "unready": request.engine.unready.map(JSONValue.string) ?? .null,
@@ -24,8 +24,8 @@ enum ClusterHandlers {
       "remarks": .array(request.engine.remarks.map(JSONValue.string)),
       "log_servers": request.engine.logServers.map { servers in
         [
-          "total": servers.total.map { .integer(Int64($0)) } ?? .null,
-          "copies": .integer(Int64(servers.copies)),
+          "total": servers.total.map { .int($0) } ?? .null,
+          "copies": .int(servers.copies),
           "absent": .array(servers.absent.map(JSONValue.string)),
         ]
       } ?? .null,
@@ -39,18 +39,15 @@ enum ClusterHandlers {
     let ownership = ShardHomes(request.engine, here: report.node)
     let found = report.nodes.filter { node in page.after.map { node.id.text > $0 } ?? true }
     let listed = found.prefix(page.size)
-    request.respondJSON(headers: [("cache-control", "no-store")], bytesHint: 384 * listed.count) {
-      page.write(listed, next: found.count > page.size ? listed.last?.id.text : nil, into: &$0) {
-        JSONValue.object(document(of: $0, ownership)).write(into: &$1)
-      }
-    }
+    let next = found.count > page.size ? listed.last?.id.text : nil
+    request.respond(page, listed, next: next) { document(of: $0, ownership) }
   }
 
   private static func document(of counts: ShardHomes.Counts) -> JSONObject {
     [
-      "shards": .integer(Int64(counts.shards)),
-      "subscriptions": .integer(Int64(counts.subscriptions)),
-      "connectors": .integer(Int64(counts.connectors)),
+      "shards": .int(counts.shards),
+      "subscriptions": .int(counts.subscriptions),
+      "connectors": .int(counts.connectors),
     ]
   }
 
@@ -62,7 +59,7 @@ enum ClusterHandlers {
       "zone": node.zone.map(JSONValue.string) ?? .null,
       "version": node.version.map(JSONValue.string) ?? .null,
       "generation": .string(String(node.generation)),
-      "incarnation": .string(String(node.incarnation)), "since": .string(RFC3339.text(node.since)),
+      "incarnation": .string(String(node.incarnation)), "since": .time(node.since),
     ]
     for (name, count) in Self.document(of: ownership[node.id]) { document[name] = count }
     return document

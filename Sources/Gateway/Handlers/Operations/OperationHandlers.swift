@@ -24,9 +24,7 @@ enum OperationHandlers {
   private static func respondOK(_ request: Request, warnings: [String] = []) {
     var document: JSONObject = ["status": "ok"]
     if !warnings.isEmpty { document["warnings"] = .array(warnings.map(JSONValue.string)) }
-    request.respondJSON(headers: [("cache-control", "no-store")]) {
-      JSONValue.object(document).write(into: &$0)
-    }
+    request.respond(document)
   }
 
   static func metrics(_ request: Request) throws(Problem) {

@@ -38,34 +38,30 @@ enum ReadHandlers {
     if request.loop.tails.isDraining { return fail(request, query, .stopping) }
     let (stream, shardIndex) = try find()
     let target = try ReadTarget(stream, shardIndex, query)
-    let tails = request.loop.tails
     if request.isHead, query.isLive { return request.respondHead(200, query.format.liveHeaders) }
-    ReadRangeResolver.find(target, query, tails.source, on: request.executor) { found in
-      switch found {
+    ReadPlan.resolve(query, target, on: request.loop.tails) { result in
+      switch result {
       case .failure(let problem): fail(request, query, problem)
-      case .success(let range): respond(request, query, target, range)
+      case .success(let plan): respond(request, plan)
       }
     }
   }
 
-  private static func respond(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
-    if query.isLive {
+  private static func respond(_ request: Request, _ plan: ReadPlan) {
+    if plan.query.isLive {
       do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
-      respondLive(request, query, target, range)
-    } else if query.isPage {
-      PageReader(request, query, target, range).start()
+      respondLive(request, plan)
+    } else if plan.query.isPage {
+      PageReader(plan, for: request) { PageResponse.send($0, $1) }.start()
     } else {
-      StreamedResponse(request, query, target, range).start()
+      StreamedResponse(request, plan).start()
     }
   }
 
   // MARK: Live
 
-  private static func respondLive(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
+  private static func respondLive(_ request: Request, _ plan: ReadPlan) {
+    let (query, target, range) = (plan.query, plan.target, plan.range)
     let exchange = request.exchange
     let tails = request.loop.tails
     // Shutdown may have begun while the offsets were being resolved.
@@ -87,13 +83,13 @@ enum ReadHandlers {
       exchange.write(
         BodyChunk { buffer in
           LiveEventEncoder.writeOpen(
-            stream: target.stream.name, heartbeat: tails.settings.heartbeatInterval,
+            ["stream": target.stream.name], heartbeat: tails.settings.heartbeatInterval,
             retry: tails.settings.reconnectDelay, at: cursor, into: &buffer)
         })
     }
     let tailRequest = TailRequest(
       stream: target.stream, shardIndex: target.shardIndex, format: query.liveFormat,
-      filter: query.filter, mark: cursor.mark)
+      filter: query.filter.allowsSharedEncoding ? nil : query.filter, mark: cursor.mark)
     TailReader(tailRequest, from: range.start, exchange, on: tails).start()
   }
 
@@ -108,34 +104,6 @@ enum ReadHandlers {
     guard query.format == .events, problem.retryable else { return request.fail(problem) }
     request.start(200, query.format.liveHeaders)
     request.exchange.finish(problem, retry: request.loop.tails.settings.errorRetryDelay)
-  }
-}
-
-class HistoryResponse {
-  let request: Request
-  let exchange: any Exchange
-  let tails: TailHub
-  let query: ReadQuery
-  let target: ReadTarget
-  let shards: [Shard]
-  let range: ReadRange
-  let history: HistoryReader
-  var isFinished = false
-
-  init(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange,
-    key: [UInt8]?
-  ) {
-    self.request = request
-    exchange = request.exchange
-    tails = request.loop.tails
-    self.query = query
-    self.target = target
-    self.range = range
-    shards = target.shards
-    history = HistoryReader(
-      shards, HistoryScan(from: range.start, to: range.stops ?? target.tails), key: key,
-      on: tails)
   }
 }
 

@@ -5,14 +5,24 @@ import Wire
 
 /// The end is known in advance and is sent in the `Millrace-Cursor` header. If the end cannot be reached, because of a
 /// trim or a disk error, the connection is aborted so that the client notices.
-final class StreamedResponse: HistoryResponse, HistoryConsumer {
+final class StreamedResponse: HistoryConsumer {
+  private let request: Request
+  private let exchange: any Exchange
+  private let tails: TailHub
+  private let plan: ReadPlan
+  private let shards: [Shard]
+  private let history: HistoryReader
+  private var isFinished = false
   private var isStarted = false
   private var records = 0
 
-  init(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
-    super.init(request, query, target, range, key: query.key)
+  init(_ request: Request, _ plan: ReadPlan) {
+    self.request = request
+    self.plan = plan
+    exchange = request.exchange
+    tails = request.loop.tails
+    shards = plan.target.shards
+    history = plan.historyReader(key: plan.query.filter.indexKey, on: tails)
   }
 
   func start() {
@@ -29,12 +39,12 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
       max(history.scan.offsets[$0], history.scan.stops[$0])
     }
     return Headers([
-      ("content-type", query.format.contentType), ("cache-control", "no-store"), ("vary", "Accept"),
-      (ReadHeader.cursor, target.scope.cursor(at: ends).encoded()), (ReadHeader.upToDate, "true"),
+      ("content-type", plan.query.format.contentType), ("cache-control", "no-store"),
+      ("vary", "Accept"),
+      (ReadHeader.cursor, plan.target.scope.cursor(at: ends).encoded()),
+      (ReadHeader.upToDate, "true"),
     ])
   }
-
-  private func respondEmpty() { request.respond(200, headers, ByteBuffer()) }
 
   var isReady: Bool { !isFinished && exchange.unsentBytes <= tails.settings.unsentBytesMax }
   var readBytesMax: Int { tails.historyBytesMax }
@@ -60,7 +70,8 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
   private func send(_ chunk: FrameChunk, _ slot: Int) {
     let start = history.scan.offsets[slot]
     let end = min(chunk.end, history.scan.stops[slot])
-    if query.format == .raw(.newline), chunk.hasOpaque, hasOpaque(chunk, from: start, to: end) {
+    if plan.query.format == .raw(.newline), chunk.hasOpaque, hasOpaque(chunk, from: start, to: end)
+    {
       return fail(RawEncoder.opaque)
     }
     history.scan.move(slot, to: end)
@@ -77,7 +88,7 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
 
   /// Whether a matching record in the range has a non-JSON value, which may contain line feeds.
   private func hasOpaque(_ chunk: FrameChunk, from start: Offset, to end: Offset) -> Bool {
-    let filter = query.filter ?? .everything
+    let filter = plan.query.filter
     var isFound = false
     chunk.forEachRecord(from: start) { record in
       guard record.offset < end, !isFound else { return false }
@@ -90,22 +101,22 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
   private func encode(
     _ chunk: FrameChunk, _ slot: Int, from start: Offset, to end: Offset
   ) -> BodyChunk? {
-    let filter = query.filter ?? .everything
-    switch query.format {
-    case .raw(let framing) where filter.key == nil:
+    let filter = plan.query.filter
+    switch plan.query.format {
+    case .raw(let framing) where filter.allowsFrameCopy:
       records += end.distance(from: start)
       return BodyChunk.unlessEmpty(bytesHint: RawEncoder.bytesHint(chunk, framing)) { buffer in
         RawEncoder.write(chunk, from: start, to: end, framing, into: &buffer)
       }
     default:
       var encoder = RecordEncoder(shard: shards[slot].index)
-      let bytesHint = filter.key == nil ? chunk.byteCount + chunk.byteCount / 4 : 4096
+      let bytesHint = filter.allowsFrameCopy ? chunk.byteCount + chunk.byteCount / 4 : 4096
       return BodyChunk.unlessEmpty(bytesHint: bytesHint) { buffer in
         chunk.forEachRecord(from: start) { record in
           guard record.offset < end else { return false }
           guard filter.matches(record) else { return true }
           records += 1
-          if case .raw(let framing) = query.format {
+          if case .raw(let framing) = plan.query.format {
             RawEncoder.write(record.value, framing, into: &buffer)
           } else {
             encoder.write(record, into: &buffer)
@@ -119,17 +130,18 @@ final class StreamedResponse: HistoryResponse, HistoryConsumer {
 
   /// Skips trimmed records if nothing was sent yet and the client asked for no specific offset. Otherwise fails.
   private func trimmed(_ slot: Int, _ earliest: Offset) {
-    if !isStarted, !range.isFixed {
+    if !isStarted, !plan.range.isFixed {
       history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
     } else {
       fail(
-        ReadProblem.trimmed(target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
+        ReadProblem.trimmed(
+          plan.target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
     }
   }
 
   private func finish() {
     close()
-    if isStarted { exchange.finish() } else { respondEmpty() }
+    if isStarted { exchange.finish() } else { request.respond(200, headers, ByteBuffer()) }
   }
 
   private func fail(_ problem: Problem) {

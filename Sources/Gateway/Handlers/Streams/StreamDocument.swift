@@ -11,30 +11,20 @@ enum StreamDocument {
 
   static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
 
-  static func write(_ stream: Stream, into buffer: inout ByteBuffer) {
+  static func value(_ stream: Stream) -> JSONObject {
     let spec = stream.spec
-    buffer.writeString("{\"name\":\"\(stream.name)\",\"incarnation\":\"\(stream.incarnation)\"")
-    buffer.writeString(",\"shards\":\(spec.shardCount),\"retention\":{\"age\":")
-    buffer.writeString(spec.retention.age.map { "\"\(DurationText.format($0))\"" } ?? "null")
-    buffer.writeString(",\"bytes\":")
-    buffer.writeString(spec.retention.bytes.map { "\"\($0)\"" } ?? "null")
-    buffer.writeString("},\"labels\":{")
-    var separator = ""
-    for (name, value) in spec.labels.sorted(by: { $0.key < $1.key }) {
-      buffer.writeString(separator)
-      JSONText.writeEscapedString(name, into: &buffer)
-      buffer.writeString(":")
-      JSONText.writeEscapedString(value, into: &buffer)
-      separator = ","
-    }
-    buffer.writeString("}")
-    if let limits = LimitText.value(spec.limits) {
-      buffer.writeString(",\"limits\":")
-      limits.write(into: &buffer)
-    }
-    buffer.writeString(",\"created_at\":\"")
-    RFC3339.write(stream.createdAt, into: &buffer)
-    buffer.writeString("\"}")
+    var document: JSONObject = [
+      "name": .string(stream.name), "incarnation": "\(stream.incarnation)",
+      "shards": .int(spec.shardCount),
+      "retention": [
+        "age": spec.retention.age.map(JSONValue.duration) ?? .null,
+        "bytes": spec.retention.bytes.map { .string(String($0)) } ?? .null,
+      ],
+      "labels": .strings(spec.labels),
+    ]
+    if let limits = LimitText.value(spec.limits) { document["limits"] = limits }
+    document["created_at"] = .time(stream.createdAt)
+    return document
   }
 
   /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.

@@ -52,9 +52,9 @@ enum StreamHandlers {
     _ request: Request
   ) {
     let tag = StreamDocument.entityTag(of: stream)
-    request.respondJSON(status, headers: headers + [("etag", tag), ("cache-control", "no-cache")]) {
-      StreamDocument.write(stream, into: &$0)
-    }
+    request.respond(
+      StreamDocument.value(stream), status: status,
+      headers: headers + [("etag", tag)] + Request.noCache)
   }
 
   static func change(_ request: Request) throws(Problem) {
@@ -115,11 +115,9 @@ enum StreamHandlers {
       .anyOfStreams, prefix: prefix, after: after, limit: page.size + 1, name: \.name,
       page: request.engine.streams)
     let shown = streams.prefix(page.size)
-    request.respondJSON(bytesHint: 256 * shown.count + 64) { buffer in
-      page.write(
-        shown, next: streams.count > page.size ? shown.last?.name : nil, into: &buffer
-      ) { stream, buffer in StreamDocument.write(stream, into: &buffer) }
-    }
+    let next = streams.count > page.size ? shown.last?.name : nil
+    request.respond(
+      page, shown, next: next, headers: Request.noCache, document: StreamDocument.value)
   }
 
   static func shards(_ request: Request) throws(Problem) {
@@ -138,42 +136,27 @@ enum StreamHandlers {
     engine.refresh(Array(shown), within: .seconds(5), on: request.executor) { error in
       // Fail instead of returning stale offsets that would look current.
       if let error { return confined.value.fail(Problem(error)) }
-      confined.value.respondJSON(bytesHint: 192 * shown.count + 64) { buffer in
-        page.write(
-          shown, next: shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil,
-          into: &buffer
-        ) { shard, buffer in
-          write(
-            shard, owner: engine.home(of: shard).name(nodeName), engine.epoch(of: shard),
-            into: &buffer)
-        }
+      let next = shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil
+      confined.value.respond(page, shown, next: next, headers: Request.noCache) {
+        document(of: $0, owner: engine.home(of: $0).name(nodeName), engine.epoch(of: $0))
       }
     }
   }
 
-  private static func write(
-    _ shard: Shard, owner: String?, _ epoch: Epoch, into buffer: inout ByteBuffer
-  ) {
+  private static func document(of shard: Shard, owner: String?, _ epoch: Epoch) -> JSONObject {
     let range = shard.keyRange
     // Read the tail after the earliest offset, so that concurrent appends and trims cannot make it the smaller one.
     let earliest = shard.earliest
-    buffer.writeString("{\"shard\":\(shard.index),\"key_range\":[\"")
-    writeHexadecimal(range.lowerBound, into: &buffer)
-    buffer.writeString("\",\"")
-    writeHexadecimal(range.upperBound, into: &buffer)
-    buffer.writeString("\"],\"earliest\":\"\(earliest)\",\"tail\":\"\(shard.tail)\"")
-    buffer.writeString(",\"bytes\":\"\(shard.bytes)\",\"owner\":")
-    if let owner {
-      JSONText.writeEscapedString(owner, into: &buffer)
-    } else {
-      buffer.writeStaticString("null")
-    }
-    buffer.writeString(",\"epoch\":\"\(epoch)\"}")
+    return [
+      "shard": .int(shard.index),
+      "key_range": [hexadecimal(range.lowerBound), hexadecimal(range.upperBound)],
+      "earliest": "\(earliest)", "tail": "\(shard.tail)", "bytes": "\(shard.bytes)",
+      "owner": owner.map(JSONValue.string) ?? .null, "epoch": "\(epoch)",
+    ]
   }
 
-  private static func writeHexadecimal(_ value: UInt64, into buffer: inout ByteBuffer) {
+  private static func hexadecimal(_ value: UInt64) -> JSONValue {
     let digits = String(value, radix: 16)
-    buffer.writeRepeatingByte(UInt8(ascii: "0"), count: 16 - digits.utf8.count)
-    buffer.writeString(digits)
+    return .string(String(repeating: "0", count: 16 - digits.utf8.count) + digits)
   }
 }

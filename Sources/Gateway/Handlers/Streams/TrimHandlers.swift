@@ -49,14 +49,8 @@ enum TrimHandlers {
       }
       return request.fail(problem)
     }
-    request.respondJSON(bytesHint: 48 * done.count + 32) { buffer in
-      buffer.writeString("{\"items\":[")
-      for (index, trimmed) in done.enumerated() {
-        if index > 0 { buffer.writeString(",") }
-        write(trimmed.shard, trimmed.earliest, into: &buffer)
-      }
-      buffer.writeString("]}")
-    }
+    let items = done.map { JSONValue.object(document(of: $0.shard, $0.earliest)) }
+    request.respond(["items": .array(items)], headers: Request.noCache)
   }
 
   /// `POST /v1/streams/{stream}/shards/{shard}:trim {"before":"500"}`.
@@ -78,7 +72,7 @@ enum TrimHandlers {
       trim(shard, position, request) {
         switch $0 {
         case .success(let earliest):
-          confined.value.respondJSON { write(shard, earliest, into: &$0) }
+          confined.value.respond(document(of: shard, earliest), headers: Request.noCache)
         case .failure(let problem): confined.value.fail(problem)
         }
       }
@@ -130,7 +124,7 @@ enum TrimHandlers {
     }
   }
 
-  static func write(_ shard: Shard, _ earliest: Offset, into buffer: inout ByteBuffer) {
-    buffer.writeString("{\"shard\":\(shard.index),\"earliest\":\"\(earliest)\"}")
+  private static func document(of shard: Shard, _ earliest: Offset) -> JSONObject {
+    ["shard": .int(shard.index), "earliest": "\(earliest)"]
   }
 }

@@ -7,9 +7,7 @@ enum DeliveryListHandlers {
   /// `GET /v1/subscriptions/{subscription}/consumers`.
   static func consumers(_ request: Request) throws(Problem) {
     let (subscription, page) = try parts(request)
-    let reply = replier(request, page) { (item: ConsumerInfo, buffer: inout ByteBuffer) in
-      SubscriptionStatusDocument.write(item, into: &buffer)
-    }
+    let reply = replier(request, page) { SubscriptionStatusDocument.consumer($0) }
     request.engine.consumers(
       of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
   }
@@ -18,9 +16,7 @@ enum DeliveryListHandlers {
   static func inFlight(_ request: Request) throws(Problem) {
     let (subscription, page) = try parts(request, tokenParts: 2)
     let salt = subscription.incarnation
-    let reply = replier(request, page) { (item: MessageInFlight, buffer: inout ByteBuffer) in
-      SubscriptionStatusDocument.write(item, salt: salt, into: &buffer)
-    }
+    let reply = replier(request, page) { SubscriptionStatusDocument.message($0, salt: salt) }
     request.engine.inFlight(
       of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
   }
@@ -28,9 +24,7 @@ enum DeliveryListHandlers {
   /// `GET /v1/subscriptions/{subscription}/dead_letters`.
   static func deadLetters(_ request: Request) throws(Problem) {
     let (subscription, page) = try parts(request)
-    let reply = replier(request, page) { (item: DeadLetter, buffer: inout ByteBuffer) in
-      SubscriptionStatusDocument.write(item, into: &buffer)
-    }
+    let reply = replier(request, page) { SubscriptionStatusDocument.deadLetter($0) }
     request.engine.deadLetters(
       of: subscription, after: page.after, limit: page.size, on: request.executor, reply: reply)
   }
@@ -51,16 +45,14 @@ enum DeliveryListHandlers {
 
   private static func replier<Item: Sendable>(
     _ request: Request, _ page: Page,
-    _ writeItem: @escaping @Sendable (Item, inout ByteBuffer) -> Void
+    _ document: @escaping @Sendable (Item) -> JSONObject
   ) -> @Sendable (Result<ListPage<Item, String>, SubscriptionError>) -> Void {
     let confined = request.confined
     return { result in
       let request = confined.value
       switch result {
       case .success(let list):
-        request.respondJSON(
-          headers: [("cache-control", "no-store")], bytesHint: 192 * list.items.count + 64
-        ) { page.write(list.items, next: list.next, into: &$0, writeItem) }
+        request.respond(page, list.items, next: list.next, document: document)
       case .failure(let error): request.fail(Problem(error))
       }
     }

@@ -132,7 +132,11 @@ final class PullResponse: SlotListMember {
     }
     buffer.writeStaticString("],\"backlog\":")
     if let backlog {
-      SubscriptionStatusDocument.write(backlog, into: &buffer)
+      // Pulls are a hot path, so this does not use `JSONValue`.
+      buffer.writeStaticString("{\"records\":")
+      JSONText.writeDecimalString(UInt64(max(0, backlog.records)), into: &buffer)
+      buffer.writeStaticString(",\"oldest_age\":")
+      buffer.writeString(backlog.roundedAge.map { "\"\(DurationText.format($0))\"}" } ?? "null}")
     } else {
       buffer.writeStaticString("null")
     }

@@ -22,13 +22,10 @@ enum SeekHandlers {
   }
 
   private static func respond(_ request: Request, _ offsets: [Offset]) {
-    request.respondJSON(bytesHint: 48 * offsets.count + 32) { buffer in
-      buffer.writeStaticString("{\"items\":[")
-      SubscriptionStatusDocument.writeList(offsets.enumerated(), into: &buffer) { place, buffer in
-        buffer.writeString("{\"shard\":\(place.offset),\"offset\":\"\(place.element)\"}")
-      }
-      buffer.writeStaticString("]}")
+    let items = offsets.enumerated().map { shard, offset -> JSONValue in
+      ["shard": .int(shard), "offset": "\(offset)"]
     }
+    request.respond(["items": .array(items)], headers: Request.noCache)
   }
 
   // MARK: Replay
@@ -72,15 +69,9 @@ enum SeekHandlers {
       let request = confined.value
       switch result {
       case .success(let replays):
-        request.respondJSON(
-          202, headers: [("location", "/v1/subscriptions/\(subscription.name)")],
-          bytesHint: 128 * replays.count + 32
-        ) { buffer in
-          buffer.writeStaticString("{\"items\":[")
-          SubscriptionStatusDocument.writeList(
-            replays, into: &buffer, SubscriptionStatusDocument.write)
-          buffer.writeStaticString("]}")
-        }
+        request.respond(
+          ["items": .array(replays.map(SubscriptionStatusDocument.replay))], status: 202,
+          headers: [("location", "/v1/subscriptions/\(subscription.name)")] + Request.noCache)
       case .failure(let error): request.fail(Problem(error))
       }
     }

@@ -37,7 +37,7 @@ struct SettlementParser {
       guard Self.lists.contains(name) else {
         throw JSONFields.unknown(JSONFields.pointer("", name), known: Self.lists)
       }
-      guard seen.insert(name).inserted else { throw Self.duplicate("/\(name)") }
+      guard seen.insert(name).inserted else { throw JSONFields.duplicate("/\(name)") }
       let list = UnsafeRawBufferPointer(rebasing: body[range])
       if name == "ack" { try readAcks(list) } else { try readEntries(list, name) }
       return true
@@ -86,11 +86,6 @@ struct SettlementParser {
       facts: [("pointer", .text(pointer))])
   }
 
-  private static func duplicate(_ pointer: String) -> Problem {
-    Problem(
-      .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
-  }
-
   // MARK: Entries of nak, extend and term
 
   private mutating func readEntries(
@@ -120,11 +115,11 @@ struct SettlementParser {
       let memberPointer = JSONFields.pointer(pointer, name)
       switch name {
       case "ack_id":
-        guard id == nil else { throw Self.duplicate(memberPointer) }
+        guard id == nil else { throw JSONFields.duplicate(memberPointer) }
         guard let read = ackID(value) else { throw Self.invalidID(value, memberPointer) }
         id = read
       case detail:
-        guard text == nil else { throw Self.duplicate(memberPointer) }
+        guard text == nil else { throw JSONFields.duplicate(memberPointer) }
         guard value[0] == UInt8(ascii: "\"") else {
           throw JSONFields.wrongType(
             memberPointer, "a string", isNull: value[0] == UInt8(ascii: "n"))
@@ -151,12 +146,12 @@ struct SettlementParser {
     switch list {
     case "nak":
       let delay = try text.map { text throws(Problem) in
-        try Self.duration(text, in: Self.delay, at: pointer)
+        try JSONFields.duration(.string(text), at: pointer, in: Self.delay)
       }
       settlement.nak.append(Settlement.Nak(id, delay: delay))
     case "extend":
       guard let text else { throw Self.missing(pointer) }
-      let by = try Self.duration(text, in: Self.extensions, at: pointer)
+      let by = try JSONFields.duration(.string(text), at: pointer, in: Self.extensions)
       settlement.extend.append(Settlement.Extension(id, by: by))
     default:
       let reason = text ?? ""
@@ -168,15 +163,4 @@ struct SettlementParser {
     }
   }
 
-  private static func duration(
-    _ text: String, in range: ClosedRange<Duration>, at pointer: String
-  ) throws(Problem) -> Duration {
-    guard let value = DurationText.parse(text), range.contains(value) else {
-      throw JSONFields.badValue(
-        pointer,
-        "the value must be a duration from \(DurationText.format(range.lowerBound)) to "
-          + "\(DurationText.format(range.upperBound)), such as \"30s\".")
-    }
-    return value
-  }
 }

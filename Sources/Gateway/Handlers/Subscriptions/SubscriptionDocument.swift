@@ -9,83 +9,53 @@ enum SubscriptionDocument {
 
   // MARK: Responses
 
-  static func write(
-    _ subscription: Subscription, isReplaced: Bool, secret: SigningSecret? = nil,
-    into buffer: inout ByteBuffer, live: (inout ByteBuffer) -> Void = { _ in }
-  ) {
+  /// - Parameters:
+  ///   - isReplaced: Whether the subscription's stream was deleted.
+  ///   - secret: A new webhook secret to reveal.
+  static func value(
+    _ subscription: Subscription, isReplaced: Bool, secret: SigningSecret? = nil
+  ) -> JSONObject {
     let spec = subscription.spec
-    buffer.writeString("{\"name\":\"\(subscription.name)\"")
-    buffer.writeString(",\"incarnation\":\"\(subscription.incarnation)\"")
-    buffer.writeString(",\"stream\":\"\(spec.stream)\"")
-    buffer.writeString(",\"stream_incarnation\":\"\(spec.streamIncarnation)\"")
-    buffer.writeString(",\"start\":\"\(spec.start)\",\"ordering\":\"\(spec.ordering.rawValue)\"")
+    var document: JSONObject = [
+      "name": .string(subscription.name), "incarnation": "\(subscription.incarnation)",
+      "stream": .string(spec.stream), "stream_incarnation": "\(spec.streamIncarnation)",
+      "start": "\(spec.start)", "ordering": .string(spec.ordering.rawValue),
+    ]
     if spec.webhook == nil {
-      buffer.writeString(",\"ack_deadline\":\(text(spec.ackDeadline))")
-      buffer.writeString(",\"max_deliveries\":\(spec.maxDeliveries)")
-      buffer.writeString(",\"backoff\":\(text(spec.backoff))")
+      document["ack_deadline"] = .duration(spec.ackDeadline)
+      document["max_deliveries"] = .int(spec.maxDeliveries)
+      document["backoff"] = .array(spec.backoff.map(JSONValue.duration))
     }
-    buffer.writeString(",\"max_in_flight\":\(spec.maxInFlight),\"dead_letter\":")
-    buffer.writeString(spec.deadLetter.map { "{\"stream\":\"\($0)\"}" } ?? "null")
-    buffer.writeString(",\"delivery\":")
-    write(spec.delivery, secret, into: &buffer)
-    write(spec.state, isReplaced: isReplaced, into: &buffer)
-    buffer.writeString(",\"created_at\":\"")
-    RFC3339.write(subscription.createdAt, into: &buffer)
-    buffer.writeString("\"")
-    live(&buffer)
-    buffer.writeString("}")
+    document["max_in_flight"] = .int(spec.maxInFlight)
+    document["dead_letter"] = spec.deadLetter.map { ["stream": .string($0)] } ?? JSONValue.null
+    document["delivery"] = delivery(spec.delivery, secret)
+    document["state"] = isReplaced ? "stream_replaced" : "\(spec.state.name)"
+    if !isReplaced, case .disabled(let reason, let at) = spec.state {
+      document["disabled"] = ["reason": .string(reason), "at": .time(at)]
+    }
+    document["created_at"] = .time(subscription.createdAt)
+    return document
   }
 
-  private static func write(
-    _ state: SubscriptionSpec.State, isReplaced: Bool, into buffer: inout ByteBuffer
-  ) {
-    switch state {
-    case _ where isReplaced: buffer.writeString(",\"state\":\"stream_replaced\"")
-    case .active: buffer.writeString(",\"state\":\"active\"")
-    case .paused: buffer.writeString(",\"state\":\"paused\"")
-    case .disabled(let reason, let at):
-      buffer.writeString(",\"state\":\"disabled\",\"disabled\":{\"reason\":")
-      JSONText.writeEscapedString(reason, into: &buffer)
-      buffer.writeString(",\"at\":\"")
-      RFC3339.write(at, into: &buffer)
-      buffer.writeString("\"}")
+  private static func delivery(_ delivery: SubscriptionSpec.Delivery, _ secret: SigningSecret?)
+    -> JSONValue
+  {
+    guard case .webhook(let webhook) = delivery else { return ["type": "pull"] }
+    let headers = webhook.headers.map {
+      (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? redacted : $0.value)
     }
-  }
-
-  private static func write(
-    _ delivery: SubscriptionSpec.Delivery, _ secret: SigningSecret?, into buffer: inout ByteBuffer
-  ) {
-    guard case .webhook(let webhook) = delivery else {
-      return _ = buffer.writeString("{\"type\":\"pull\"}")
-    }
-    buffer.writeString("{\"type\":\"webhook\",\"url\":")
-    JSONText.writeEscapedString(webhook.url, into: &buffer)
-    buffer.writeString(",\"format\":\"\(webhook.format.rawValue)\"")
-    buffer.writeString(",\"secret\":\"\(secret?.text ?? redacted)\"")
-    buffer.writeString(",\"timeout\":\(text(webhook.timeout))")
-    buffer.writeString(",\"concurrency\":\(webhook.concurrency)")
-    buffer.writeString(",\"rate_limit\":\(webhook.rateLimit.map(String.init) ?? "null")")
-    buffer.writeString(",\"batch\":{\"max_records\":\(webhook.batchRecordsMax)")
-    buffer.writeString(",\"linger\":\(text(webhook.batchLinger))}")
-    buffer.writeString(",\"retry\":\(text(webhook.retry))")
-    buffer.writeString(",\"disable_after\":\(webhook.disableAfter.map(text) ?? "null")")
-    buffer.writeString(",\"headers\":{")
-    var separator = ""
-    for (name, value) in webhook.headers.sorted(by: { $0.key < $1.key }) {
-      buffer.writeString("\(separator)\"\(name)\":")
-      JSONText.writeEscapedString(
-        WebhookHeaders.isCredential(name) ? redacted : value, into: &buffer)
-      separator = ","
-    }
-    buffer.writeString("}}")
-  }
-
-  private static func text(_ duration: Duration) -> String {
-    "\"\(DurationText.format(duration))\""
-  }
-
-  private static func text(_ durations: [Duration]) -> String {
-    "[" + durations.map(text).joined(separator: ",") + "]"
+    return [
+      "type": "webhook", "url": .string(webhook.url), "format": .string(webhook.format.rawValue),
+      "secret": .string(secret?.text ?? redacted), "timeout": .duration(webhook.timeout),
+      "concurrency": .int(webhook.concurrency),
+      "rate_limit": webhook.rateLimit.map(JSONValue.int) ?? .null,
+      "batch": [
+        "max_records": .int(webhook.batchRecordsMax), "linger": .duration(webhook.batchLinger),
+      ],
+      "retry": .array(webhook.retry.map(JSONValue.duration)),
+      "disable_after": webhook.disableAfter.map(JSONValue.duration) ?? .null,
+      "headers": .strings(headers),
+    ]
   }
 
   // MARK: Requests

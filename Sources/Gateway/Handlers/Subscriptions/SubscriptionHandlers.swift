@@ -37,17 +37,15 @@ enum SubscriptionHandlers {
   static func show(
     _ subscription: Subscription, status: Int = 200,
     headers: [(name: String, value: String)] = [], secret: SigningSecret? = nil,
-    _ request: Request, live: (inout ByteBuffer) -> Void = { _ in }
+    _ request: Request, extraMembers: JSONObject = [:]
   ) {
     let tag = EntityTags.tag(of: subscription.version)
     let cache = secret == nil ? "no-cache" : "no-store"
     let isReplaced = request.engine.source(of: subscription) == nil
-    request.respondJSON(
-      status, headers: headers + [("etag", tag), ("cache-control", cache)], bytesHint: 768
-    ) {
-      SubscriptionDocument.write(
-        subscription, isReplaced: isReplaced, secret: secret, into: &$0, live: live)
-    }
+    var document = SubscriptionDocument.value(subscription, isReplaced: isReplaced, secret: secret)
+    for (name, value) in extraMembers { document[name] = value }
+    request.respond(
+      document, status: status, headers: headers + [("etag", tag), ("cache-control", cache)])
   }
 
   static func change(_ request: Request) throws(Problem) {
@@ -112,13 +110,9 @@ enum SubscriptionHandlers {
       }
     }
     let shown = found.prefix(page.size)
-    request.respondJSON(bytesHint: 512 * shown.count + 64) { buffer in
-      page.write(
-        shown, next: found.count > page.size ? shown.last?.name : nil, into: &buffer
-      ) { subscription, buffer in
-        SubscriptionDocument.write(
-          subscription, isReplaced: engine.source(of: subscription) == nil, into: &buffer)
-      }
+    let next = found.count > page.size ? shown.last?.name : nil
+    request.respond(page, shown, next: next, headers: Request.noCache) {
+      SubscriptionDocument.value($0, isReplaced: engine.source(of: $0) == nil)
     }
   }
 }
@@ -184,21 +178,17 @@ enum SecretHandlers {
       preconditionFailure("only webhooks have secrets")
     }
     let tag = EntityTags.tag(of: subscription.version)
-    request.respondJSON(headers: [("etag", tag), ("cache-control", "no-store")]) { buffer in
-      buffer.writeString("{\"secret\":\"\(secrets[0].key.text)\",\"created_at\":\"")
-      RFC3339.write(secrets[0].createdAt, into: &buffer)
-      buffer.writeString("\",\"previous\":")
-      guard secrets.count > 1 else { return _ = buffer.writeString("null}") }
-      buffer.writeString("{\"created_at\":\"")
-      RFC3339.write(secrets[1].createdAt, into: &buffer)
-      buffer.writeString("\",\"expires_at\":")
-      if let expiresAt = secrets[1].expiresAt {
-        buffer.writeString("\"\(RFC3339.text(expiresAt))\"")
-      } else {
-        buffer.writeString("null")
-      }
-      buffer.writeString("}}")
+    let previous = secrets.dropFirst().first.map { secret -> JSONValue in
+      [
+        "created_at": .time(secret.createdAt),
+        "expires_at": secret.expiresAt.map(JSONValue.time) ?? .null,
+      ]
     }
+    request.respond(
+      [
+        "secret": .string(secrets[0].key.text), "created_at": .time(secrets[0].createdAt),
+        "previous": previous ?? .null,
+      ], headers: [("etag", tag)] + Request.noStore)
   }
 }
 

@@ -46,14 +46,11 @@ enum SubscriptionStateHandlers {
   private static func show(
     _ subscription: Subscription, _ status: SubscriptionStatus?, _ request: Request
   ) {
-    WebhookHandlers.withStatus(of: subscription, request) { request, writeWebhook in
-      SubscriptionHandlers.show(subscription, request) { buffer in
-        if let status {
-          buffer.writeStaticString(",\"status\":")
-          SubscriptionStatusDocument.write(status, into: &buffer)
-        }
-        writeWebhook(&buffer)
-      }
+    WebhookHandlers.withStatus(of: subscription, request) { request, webhook in
+      var members = JSONObject()
+      if let status { members["status"] = SubscriptionStatusDocument.value(status) }
+      if let webhook { members["webhook"] = webhook.document }
+      SubscriptionHandlers.show(subscription, request, extraMembers: members)
     }
   }
 }

@@ -35,7 +35,7 @@ enum WebhookHandlers {
   ) {
     let shown = found.prefix(page.size)
     let next = found.count > page.size ? shown.last : nil
-    request.respondJSON(headers: noStore, bytesHint: 512 * shown.count + 64) { buffer in
+    request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
       page.write(
         shown, next: next.map { AttemptText.id($0.serial, epoch: epoch) }, into: &buffer
       ) { AttemptText.write($0, epoch: epoch, into: &$1) }
@@ -105,19 +105,13 @@ enum WebhookHandlers {
   /// webhook.
   static func withStatus(
     of subscription: Subscription, _ request: Request,
-    then: @escaping @Sendable (Request, (inout ByteBuffer) -> Void) -> Void
+    then: @escaping @Sendable (Request, WebhookStatus?) -> Void
   ) {
-    guard subscription.spec.webhook != nil else { return then(request) { _ in } }
+    guard subscription.spec.webhook != nil else { return then(request, nil) }
     let confined = request.confined
     request.loop.gateway.withRunner(of: subscription) { runner in
       let status = runner?.status
-      confined.executor.run {
-        then(confined.value) { buffer in
-          guard let status else { return }
-          buffer.writeStaticString(",\"webhook\":")
-          WebhookStatusText.write(status, into: &buffer)
-        }
-      }
+      confined.executor.run { then(confined.value, status) }
     }
   }
 
@@ -125,7 +119,7 @@ enum WebhookHandlers {
     confined.executor.run {
       let request = confined.value
       let epoch = request.engine.epoch.rawValue
-      request.respondJSON(headers: noStore, bytesHint: 1024) {
+      request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
         AttemptText.write(attempt, epoch: epoch, into: &$0)
       }
     }
@@ -134,8 +128,6 @@ enum WebhookHandlers {
   private static func fail(_ confined: Confined<Request>, _ problem: Problem) {
     confined.executor.run { confined.value.fail(problem) }
   }
-
-  private static let noStore = [(name: "cache-control", value: "no-store")]
 
   private static func streamDeleted(_ subscription: Subscription) -> Problem {
     Problem(

@@ -1,0 +1,116 @@
+// Builds the frames of one append: chooses their shards and the conditions under which they are stored.
+import Engine
+import NIOCore
+import Wire
+
+/// The frames of one append, ready for `Appender.append`.
+struct AppendBatch: Sendable {
+  let drafts: [(shard: Shard, draft: FrameDraft)]
+  var condition: AppendCondition
+  /// The idempotency key, if it must be claimed across shards before anything is appended.
+  let keyToClaim: (key: String, digest: BodyDigest)?
+  /// The producer, if its requests must be ordered across shards.
+  let producerToOrder: ProducerStamp?
+}
+
+/// The destination and limits of one append. It can be used on any thread, so that large bodies are parsed off the
+/// event loop.
+struct AppendTarget: Sendable {
+  let stream: Stream
+  /// The shard for all records, or nil to partition them by key.
+  let shard: Shard?
+  /// The round-robin counter that selects the shard for records without a key.
+  let rotation: Int
+  let limits: RequestLimits
+  let deadline: Duration?
+
+  /// Builds a batch from the records that `fill` adds, of which there must be at least one.
+  /// - Parameters:
+  ///   - key: The key of a single record, if it is known in advance. It saves building an empty frame.
+  ///   - extras: The deduplication metadata. A producer or an idempotency key requires a digest of the request.
+  ///   - expectedTail: Makes the append conditional. Requires `shard`.
+  func batch(
+    key: String? = nil, extras: FrameExtras = .none, expectedTail: Offset? = nil, bytesHint: Int,
+    _ fill: (inout RecordPartitioner) throws(Problem) -> Void
+  ) throws(Problem) -> AppendBatch {
+    var partitioner = RecordPartitioner(
+      stream, defaultShard: defaultShard(key: key, extras), isFixed: shard != nil, extras: extras,
+      limits: limits, bytesHint: bytesHint)
+    try fill(&partitioner)
+    assert(partitioner.count > 0, "the caller must reject an append without records")
+    return batch(of: partitioner.finish(), extras, expectedTail)
+  }
+
+  /// Builds a batch from one JSON value without a key or headers. This is faster than using a partitioner.
+  func batch(
+    json body: ByteBuffer, extras: FrameExtras, expectedTail: Offset?
+  ) throws(Problem) -> AppendBatch {
+    let draft = try Self.plainDraft(body, extras, limits)
+    return batch(of: [(defaultShard(key: nil, extras), draft)], extras, expectedTail)
+  }
+
+  private func batch(
+    of drafts: [(shard: Shard, draft: FrameDraft)], _ extras: FrameExtras, _ expectedTail: Offset?
+  ) -> AppendBatch {
+    assert(expectedTail == nil || shard != nil, "an expected tail applies to one shard")
+    var condition = AppendCondition(
+      expectedTail: expectedTail, refusesGap: shard != nil && extras.producer != nil,
+      deadline: deadline)
+    let hasSeveralShards = stream.shards.count > 1
+    let producerToOrder = hasSeveralShards && shard == nil ? extras.producer : nil
+    if extras.producer != nil, producerToOrder == nil {
+      condition.order = shard == nil ? .near : .next
+    }
+    var keyToClaim: (key: String, digest: BodyDigest)?
+    if hasSeveralShards, let key = extras.idempotencyKey, let digest = extras.digest {
+      keyToClaim = (key, digest)
+    }
+    return AppendBatch(
+      drafts: drafts, condition: condition, keyToClaim: keyToClaim,
+      producerToOrder: producerToOrder)
+  }
+
+  /// Returns the shard for records without their own key. A deduplicated request uses a hash of its identity instead
+  /// of the rotation, so that a retry reaches the shard that can recognize it.
+  private func defaultShard(key: String?, _ extras: FrameExtras) -> Shard {
+    if let shard { return shard }
+    if stream.shards.count == 1 { return stream.shards[0] }
+    if let key { return stream.shard(forKeyHash: KeyHash.xxh64(key)) }
+    if let producer = extras.producer {
+      return stream.shard(forKeyHash: KeyHash.xxh64(producer.id, seed: producer.sequence))
+    }
+    if let key = extras.idempotencyKey { return stream.home(ofKey: key) }
+    return stream.shard(forRotation: rotation)
+  }
+
+  /// Validates one JSON value and builds its frame.
+  static func plainDraft(
+    _ body: ByteBuffer, _ extras: FrameExtras, _ limits: RequestLimits, pool: FramePool? = nil
+  ) throws(Problem) -> FrameDraft {
+    try body.withUnsafeReadableBytes { bytes throws(Problem) in
+      let extent: JSONExtent
+      do throws(JSONFault) { extent = try JSONScanner.extent(bytes) } catch {
+        throw Problem(parseError: error, hint: JSONBody.hint(error, bytes))
+      }
+      guard extent.range.count <= limits.recordBytesMax else {
+        throw Problem(
+          recordOver: limits, bytes: extent.range.count, facts: [("record", .number(0))])
+      }
+      let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
+      if extras.digest == nil, !extent.hasLineBreaks { return FrameDraft(plain: value, pool: pool) }
+      var builder = FrameBuilder(extras: extras, valuesBytesHint: value.count)
+      if extent.hasLineBreaks {
+        JSONScanner.flattened(value).withUnsafeReadableBytes { builder.appendPlain($0) }
+      } else {
+        builder.appendPlain(value)
+      }
+      return builder.finish()
+    }
+  }
+}
+
+extension Stream {
+  func shard(forRotation rotation: Int) -> Shard {
+    shards[Int(UInt(bitPattern: rotation) % UInt(shards.count))]
+  }
+}

@@ -1,0 +1,212 @@
+// Stores the records of one request, whichever protocol it arrived by.
+import Engine
+import NIOCore
+import Wire
+
+/// The offsets of a committed append. The case for one shard avoids allocating an array.
+enum AppendReceipt {
+  case shard(index: Int, Appended)
+  case shards([(shard: Int, appended: Appended)])
+}
+
+/// Applies rate limits, storage quotas, the deadline and deduplication across shards. The request supplies only the
+/// client's quotas and deadline: the caller authorizes it, parses its body and sends its response.
+///
+/// Create an appender, build a batch with `target(advancesRotation:)`, and pass the batch to `append`. Must be used
+/// only on the request's event loop.
+struct Appender {
+  /// Called once on the request's event loop. It receives the request, so that it need not capture anything.
+  typealias Completion = @Sendable (Request, Result<AppendReceipt, Problem>) -> Void
+
+  private let request: Request
+  private let stream: Stream
+  private let shard: Shard?
+
+  /// Counts the request against the stream's rate limits, before any work is spent on its body.
+  /// - Parameter shard: The shard for all records, or nil to partition them by key.
+  /// - Throws: `rate_limited`.
+  init(_ request: Request, to stream: Stream, shard: Shard?) throws(Problem) {
+    try request.countAppend(to: stream)
+    self.request = request
+    self.stream = stream
+    self.shard = shard
+  }
+
+  /// - Parameter advancesRotation: False if a record key or deduplication metadata will select the shard.
+  func target(advancesRotation: Bool) -> AppendTarget {
+    let loop = request.loop
+    if advancesRotation { loop.shardRotation &+= 1 }
+    return AppendTarget(
+      stream: stream, shard: shard, rotation: loop.shardRotation, limits: loop.limits,
+      deadline: request.deadline)
+  }
+
+  /// The fast path for one JSON value without a key, headers or deduplication.
+  /// - Returns: False, without any effect, if quotas apply or the value is invalid. Use `append` in that case.
+  func tryAppend(json body: ByteBuffer, then completion: @escaping Completion) -> Bool {
+    let loop = request.loop
+    guard request.quotas.isEmpty,
+      let draft = try? AppendTarget.plainDraft(body, .none, loop.limits, pool: loop.frames)
+    else { return false }
+    loop.shardRotation &+= 1
+    let shard = shard ?? stream.shard(forRotation: loop.shardRotation)
+    let confined = request.confined
+    loop.engine.append(
+      draft, to: shard, if: AppendCondition(deadline: request.deadline), on: loop.executor
+    ) { complete(confined.value, $0, of: shard, quotaProblem: nil, completion) }
+    return true
+  }
+
+  /// Reserves storage quota for `batch` and appends it.
+  /// - Throws: `quota_full`, in which case `completion` is not called.
+  func append(_ batch: AppendBatch, then completion: @escaping Completion) throws(Problem) {
+    var batch = batch
+    var pending = PendingAppend(request: request.confined, stream: stream, completion: completion)
+    do throws(Problem) {
+      try request.holdRoom(for: batch.drafts.reduce(0) { $0 + $1.draft.byteCount }, in: stream)
+    } catch {
+      guard batch.drafts.allSatisfy({ $0.draft.extras.digest != nil }) else { throw error }
+      // A retry of a stored request must succeed even when the quota is full. Shards detect duplicates before they
+      // check the expected tail, so an impossible tail accepts a duplicate and rejects everything else.
+      pending.quotaProblem = error
+      let haveRecords = batch.drafts.allSatisfy { $0.shard.tail > .zero }
+      batch.condition.expectedTail = haveRecords ? .zero : Offset(UInt64(Int64.max))
+    }
+    pending.claimKey(for: batch)
+  }
+
+  /// Reports that a producer's request was permanently rejected before it reached a shard, so that the producer's next
+  /// request does not wait for it.
+  func skip(_ producer: ProducerStamp) {
+    request.engine.refused(producer, by: nil, of: stream, to: shard)
+  }
+}
+
+/// Takes a batch through its asynchronous steps: `claimKey`, `order`, `send` and `settle`. The batch is an argument and
+/// not a property, so that the last callback does not retain the frames.
+private struct PendingAppend: Sendable {
+  let request: Confined<Request>
+  let stream: Stream
+  let completion: Appender.Completion
+  /// The quota error, if the batch is sent only to find out whether it is a duplicate.
+  var quotaProblem: Problem?
+  var claim: KeyClaim?
+  var orderedProducer: ProducerStamp?
+
+  func claimKey(for batch: AppendBatch) {
+    guard let (key, digest) = batch.keyToClaim else { return order(batch) }
+    request.value.engine.claim(
+      key, digest, in: stream, until: batch.condition.deadline, on: request.executor
+    ) { result in
+      switch result {
+      case .failure(let error):
+        let coordinator = stream.home(ofKey: key)
+        complete(request.value, .failure(error), of: coordinator, quotaProblem: nil, completion)
+      case .success(let claim):
+        var claimed = self
+        claimed.claim = claim
+        claimed.order(batch)
+      }
+    }
+  }
+
+  /// Finds out which earlier request of the producer each shard must store before this one.
+  private func order(_ batch: AppendBatch) {
+    guard let producer = batch.producerToOrder else { return send(batch, orders: nil) }
+    let engine = request.value.engine
+    engine.takeTurn(
+      producer, for: batch.drafts.map(\.shard.index), of: stream, until: batch.condition.deadline,
+      on: request.executor
+    ) { result in
+      switch result {
+      case .failure(let error):
+        if let claim { engine.settle(claim, .nothing) }
+        completion(request.value, .failure(Problem(error)))
+      case .success(let orders):
+        var ordered = self
+        ordered.orderedProducer = producer
+        ordered.send(batch, orders: orders)
+      }
+    }
+  }
+
+  private func send(_ batch: AppendBatch, orders: [ProducerOrder?]?) {
+    let engine = request.value.engine
+    var condition = batch.condition
+    guard batch.drafts.count > 1 else {
+      if let orders { condition.order = orders[0] }
+      let shard = batch.drafts[0].shard
+      return engine.append(batch.drafts[0].draft, to: shard, if: condition, on: request.executor) {
+        if claim != nil || orderedProducer != nil { settle([shard], [$0]) }
+        complete(request.value, $0, of: shard, quotaProblem: quotaProblem, completion)
+      }
+    }
+    let shards = batch.drafts.map(\.shard)
+    let all = JoinAll<Result<Appended, AppendError>>(shards.count) { results in
+      settle(shards, results)
+      let request = request.value
+      let combined = ShardResults(
+        shards, results, quotaProblem: quotaProblem, now: request.loop.gateway.clock.now)
+      if let problem = combined.problem { return completion(request, .failure(problem)) }
+      request.countAppend()
+      completion(request, .success(.shards(combined.appended)))
+    }
+    for (index, (shard, draft)) in batch.drafts.enumerated() {
+      if let orders { condition.order = orders[index] }
+      engine.append(draft, to: shard, if: condition, on: request.executor) { all.finish(index, $0) }
+    }
+  }
+
+  /// Reports the results to the coordinators of the key and the producer, before the client can send a retry.
+  private func settle(_ shards: [Shard], _ results: [Result<Appended, AppendError>]) {
+    let engine = request.value.engine
+    if let claim { engine.settle(claim, KeyOutcome(of: results)) }
+    guard let orderedProducer else { return }
+    let rejecting = zip(shards, results).compactMap { shard, result -> Int? in
+      guard case .failure(let error) = result,
+        !(error.standingFor(quotaProblem) ?? Problem(error)).retryable
+      else { return nil }
+      return shard.index
+    }
+    if !rejecting.isEmpty { engine.refused(orderedProducer, by: rejecting, of: stream) }
+  }
+}
+
+/// Passes the result of a single shard to `completion`.
+private func complete(
+  _ request: Request, _ result: Result<Appended, AppendError>, of shard: Shard,
+  quotaProblem: Problem?, _ completion: Appender.Completion
+) {
+  switch result {
+  case .success(let appended):
+    request.countAppend()
+    completion(request, .success(.shard(index: shard.index, appended)))
+  case .failure(let error):
+    let now = request.loop.gateway.clock.now
+    completion(
+      request, .failure(error.standingFor(quotaProblem) ?? Problem(error, by: shard, now: now)))
+  }
+}
+
+extension AppendError {
+  /// Returns `quotaProblem` if this error results from the impossible tail that `Appender.append` set because of it.
+  func standingFor(_ quotaProblem: Problem?) -> Problem? {
+    if case .tailMoved = self { quotaProblem } else { nil }
+  }
+}
+
+extension KeyOutcome {
+  fileprivate init(of results: [Result<Appended, AppendError>]) {
+    var outcome = KeyOutcome.nothing
+    for result in results {
+      switch result {
+      case .success(let appended) where appended.isDuplicate:
+        if outcome == .nothing { outcome = .known }
+      case .success: outcome = .appended
+      case .failure(.device(_, .maybe)), .failure(.unavailable(_, .maybe)): outcome = .appended
+      case .failure: break
+      }
+    }
+    self = outcome
+  }
+}

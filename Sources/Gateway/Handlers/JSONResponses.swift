@@ -1,0 +1,38 @@
+// Sends administrative responses that are built as JSON values.
+import NIOCore
+import Wire
+
+extension Request {
+  static let noStore = [(name: "cache-control", value: "no-store")]
+  static let noCache = [(name: "cache-control", value: "no-cache")]
+
+  /// Responds with `document`. The default headers forbid caching, because a document may contain secrets.
+  func respond(
+    _ document: JSONObject, status: Int = 200, headers: [(name: String, value: String)] = noStore
+  ) {
+    respondJSON(status, headers: headers) { JSONValue.object(document).write(into: &$0) }
+  }
+
+  /// Responds with one page of a list. `next` is the key of the last item if more items follow.
+  func respond<Item>(
+    _ page: Page, _ items: some Sequence<Item>, next: String?,
+    headers: [(name: String, value: String)] = noStore, document: (Item) -> JSONObject
+  ) {
+    respondJSON(headers: headers) { buffer in
+      page.write(items, next: next, into: &buffer) {
+        JSONValue.object(document($0)).write(into: &$1)
+      }
+    }
+  }
+}
+
+extension JSONValue {
+  static func int(_ number: Int) -> JSONValue { .integer(Int64(number)) }
+  static func time(_ time: Timestamp) -> JSONValue { .string(RFC3339.text(time)) }
+  static func duration(_ duration: Duration) -> JSONValue { .string(DurationText.format(duration)) }
+
+  /// Returns an object of strings, sorted by name.
+  static func strings(_ members: some Sequence<(key: String, value: String)>) -> JSONValue {
+    .object(JSONObject(members.sorted { $0.key < $1.key }.map { ($0.key, .string($0.value)) }))
+  }
+}

@@ -1,0 +1,36 @@
+// Sends a page of records with its cursor and caching headers.
+import Wire
+
+enum PageResponse {
+  static func send(_ request: Request, _ result: Result<RecordPage, Problem>) {
+    let page: RecordPage
+    do { page = try result.get() } catch { return request.fail(error) }
+    let format = page.plan.query.format
+    var headers: [(name: String, value: String)] = [
+      ("content-type", format.contentType), ("vary", "Accept"),
+    ]
+    if let tag = page.entityTag {
+      headers.append(("etag", tag))
+      headers.append(("cache-control", cacheControl(page.plan, request)))
+      let known = request.head.headers.all("if-none-match").joined(separator: ",")
+      if !known.isEmpty, EntityTags(known).matchesWeakly(tag) {
+        return request.respond(304, Headers(headers), nil)
+      }
+    } else {
+      headers.append(("cache-control", "no-cache"))
+    }
+    if format != .page {
+      headers.append((ReadHeader.cursor, page.cursor.encoded()))
+      headers.append((ReadHeader.upToDate, page.isUpToDate ? "true" : "false"))
+    }
+    request.loop.metrics.countRead(records: page.recordCount)
+    request.respond(200, Headers(headers), page.body)
+  }
+
+  private static func cacheControl(_ plan: ReadPlan, _ request: Request) -> String {
+    guard plan.query.incarnation != nil, plan.range.isFixed else { return "no-cache" }
+    // A shared cache must not serve the page to a client that is not authorized to read it.
+    let isPrivate = request.access.holder != nil || request.head.headers["authorization"] != nil
+    return "\(isPrivate ? "private" : "public"), max-age=31536000, immutable"
+  }
+}
