@@ -137,6 +137,17 @@ struct StreamHandlerTests {
     }
   }
 
+  @Test func `a shard page token past the last shard returns an empty page`() async throws {
+    try await TestGateway.with { gateway in
+      try await gateway.makeStream("s", shards: 3)
+      for index in [2, 3, Int.max] {
+        let token = Array("p1:\(index)".utf8).withUnsafeBytes { Base64.encode($0, .url) }
+        let page = try await gateway.send("GET", "/v1/streams/s/shards?page_token=\(token)")
+        #expect(page.json == ["items": [], "next_page_token": ""])
+      }
+    }
+  }
+
   @Test func `a trim advances the earliest offset immediately`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 2)

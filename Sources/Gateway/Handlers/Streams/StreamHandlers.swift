@@ -127,7 +127,7 @@ enum StreamHandlers {
     var first = 0
     if let after = page.after {
       guard let index = Int(decimal: after) else { throw Page.invalidToken }
-      first = min(index + 1, stream.shards.count)
+      first = min(index, stream.shards.count - 1) + 1
     }
     let shown = stream.shards[first...].prefix(page.size)
     let engine = request.engine
