@@ -1,14 +1,14 @@
-// Lays a lane's committed frames into their shards' segments, so that its log files may be used again. Blocks.
+// Copies a lane's committed frames into segment files, so that its log files can be reused. Blocks.
 import NIOCore
 import Wire
 
-/// What a checkpoint is to do: the lane's state at one moment.
+/// The work of one checkpoint, taken from the lane's state at one point in time.
 struct CheckpointPlan: Sendable {
   struct Shard: Sendable {
     var row: ShardCheckpoint
-    /// The segment to go on with, if there is one.
+    /// The shard's last segment, which the checkpoint continues if it has space.
     var open: SegmentCheckpoint?
-    /// Trimmed already: only their stamps are kept. They lie before the entries.
+    /// Trimmed frames that precede `entries`. Only their deduplication metadata is stored.
     var trimmed: [FrameEntry]
     var entries: [FrameEntry]
     var removed: [SegmentCheckpoint]
@@ -17,36 +17,34 @@ struct CheckpointPlan: Sendable {
   }
   var shards: [Shard] = []
   var removedShards: [ShardID] = []
-  /// What a backup has still to read.
-  var spared: SparedSegments?
+  /// Set while a backup needs the segments that the checkpoint deletes.
+  var retained: RetainedSegments?
   var logSequence: UInt64
   var log: WALReader
   var now: Timestamp
 }
 
-/// What a checkpoint did.
 struct CheckpointOutcome: Sendable {
   var change: CheckpointChange
-  /// Of each shard of the plan: its segments that are new or grew.
+  /// The new and extended segments, for each shard of the plan.
   var written: [[SegmentCheckpoint]]
   var stamped: [Bool]
-  /// Files of segments that are new since a backup began.
-  var begun: [String] = []
+  /// The paths of the segments that were created while a backup is running.
+  var createdPaths: [String] = []
   var bytesWritten = 0
   var freeBytes: Int
 }
 
 enum CheckpointFailure: Error {
-  /// Segments could not be written: nothing counts, all is done again.
+  /// The segments could not be written. The checkpoint has no effect and must be planned again.
   case files(LogError)
-  /// The segments are written and synced, but it is not known whether the store says so: exactly this must be
-  /// recorded before anything else is done.
+  /// The segments are durable but may not be recorded. This outcome must be recorded before any other checkpoint.
   case record(MetaError, CheckpointOutcome)
 }
 
-/// Used from one executor; holds nothing between calls.
+/// Keeps no state between calls. Calls must not overlap.
 package final class Checkpointer: Sendable {
-  /// Segments that are written side by side, each with an open file and half a MiB at most.
+  /// The number of segments that are written together. Each needs an open file and up to 512 KiB.
   private static let writersMax = 32
   package let store: any CheckpointStore
   private let disk: any Disk
@@ -77,7 +75,7 @@ package final class Checkpointer: Sendable {
     return try record(outcome)
   }
 
-  /// Makes what `run` wrote count. May be called again with what it failed with.
+  /// Commits the outcome to the checkpoint store. Idempotent, so it can be retried after a failure.
   func record(_ outcome: CheckpointOutcome) throws(CheckpointFailure) -> CheckpointOutcome {
     do {
       try options.emergencyReserve.writeDatabase { () throws(MetaError) in
@@ -95,14 +93,12 @@ package final class Checkpointer: Sendable {
     for shard in shards { try? disk.remove(SegmentFiles.directory(shard)) }
   }
 
-  // MARK: Segments
-
   /// Files and directories that must be synced before the checkpoint is recorded.
   private struct Unsynced {
-    /// nil: too many to count, the whole file system is synced.
+    /// Nil if there are so many files that the whole file system is synced instead.
     var files: [any DiskFile]?
     var directories: [String] = []
-    mutating func note(_ directory: String) {
+    mutating func add(_ directory: String) {
       if files != nil, !directories.contains(directory) { directories.append(directory) }
     }
   }
@@ -112,28 +108,28 @@ package final class Checkpointer: Sendable {
       change: CheckpointChange(), written: [], stamped: [], freeBytes: .max)
     let touched = plan.shards.count { !$0.entries.isEmpty || !$0.removed.isEmpty }
     let syncsAll = touched + plan.removedShards.count > options.syncsEachMax
-    var witness: (any DiskWitness)?
+    var barrier: (any DiskWitness)?
     var unsynced = Unsynced(files: syncsAll ? nil : [])
     defer { for file in unsynced.files ?? [] { file.close() } }
     do {
-      if syncsAll { witness = try disk.witness() }
-      // Removals first: on a disk that is full to the last byte they make the room that the rest needs.
+      if syncsAll { barrier = try disk.witness() }
+      // Delete first, because on a completely full disk that frees the space for the writes.
       for shard in plan.shards {
-        for segment in shard.removed { try remove(segment, plan.spared, &unsynced) }
+        for segment in shard.removed { try remove(segment, plan.retained, &unsynced) }
       }
       for shard in plan.removedShards {
         let directory = SegmentFiles.directory(shard)
-        if let spared = plan.spared {
+        if let retained = plan.retained {
           for name in try disk.list(directory) where SegmentFiles.holdsRecords(name) {
-            spared.spare("\(directory)/\(name)", disk)
+            retained.retain("\(directory)/\(name)", disk)
           }
         }
         try disk.remove(directory)
-        unsynced.note(SegmentFiles.group(shard))
+        unsynced.add(SegmentFiles.group(shard))
       }
       try writeFrames(plan, &outcome, &unsynced)
       if syncsAll {
-        try witness!.syncAll()
+        try barrier!.syncAll()
       } else {
         for file in unsynced.files ?? [] { try file.sync() }
         for directory in unsynced.directories { try syncDirectory(directory) }
@@ -149,7 +145,7 @@ package final class Checkpointer: Sendable {
     return outcome
   }
 
-  /// Of a shard that was removed before it had a segment, there may be no directory, nor one above it.
+  /// Ignores a missing directory, which is normal for a shard that was removed before it had a segment.
   private func syncDirectory(_ path: String) throws(DiskError) {
     do {
       try disk.syncDirectory(path)
@@ -159,15 +155,15 @@ package final class Checkpointer: Sendable {
   }
 
   private func remove(
-    _ segment: SegmentCheckpoint, _ spared: SparedSegments?, _ unsynced: inout Unsynced
+    _ segment: SegmentCheckpoint, _ retained: RetainedSegments?, _ unsynced: inout Unsynced
   ) throws(DiskError) {
     let records = SegmentFiles.records(segment.shard, segment.baseOffset)
-    spared?.spare(records, disk)
-    // A crash may have come between the removal and its record: not there is fine, and so is the directory.
+    retained?.retain(records, disk)
+    // The files may be missing already if a crash happened before their removal was recorded.
     try disk.remove(records)
     try disk.remove(SegmentFiles.index(segment.shard, segment.baseOffset))
     try disk.remove(SegmentFiles.keys(segment.shard, segment.baseOffset))
-    unsynced.note(SegmentFiles.directory(segment.shard))
+    unsynced.add(SegmentFiles.directory(segment.shard))
   }
 
   private func writeFrames(
@@ -199,33 +195,33 @@ package final class Checkpointer: Sendable {
     }
   }
 
-  /// Cuts a shard's frames into segments, and makes the directory for them.
+  /// Divides a shard's frames into segments and creates the shard's directory.
   private func writers(
     for shard: CheckpointPlan.Shard, _ plan: CheckpointPlan, _ outcome: inout CheckpointOutcome,
     _ unsynced: inout Unsynced
   ) throws -> [SegmentWriter] {
     var writers: [SegmentWriter] = []
     var open = shard.open
-    var rest = shard.entries[...]
-    while let first = rest.first {
+    var remaining = shard.entries[...]
+    while let first = remaining.first {
       var segment = SegmentCheckpoint(
         shard: shard.row.shard, baseOffset: first.base, endOffset: first.base, bytes: 0,
         firstTimestamp: first.timestamp, lastTimestamp: first.timestamp)
-      if let last = open, takes(first, in: last, shard) { segment = last }
-      if segment.bytes == 0, plan.spared != nil {
-        outcome.begun.append(SegmentFiles.records(segment.shard, segment.baseOffset))
+      if let last = open, fits(first, in: last, shard) { segment = last }
+      if segment.bytes == 0, plan.retained != nil {
+        outcome.createdPaths.append(SegmentFiles.records(segment.shard, segment.baseOffset))
       }
       open = nil
       var bytes = segment.bytes
       var lastTimestamp = segment.lastTimestamp
-      let run = rest.prefix { entry in
+      let run = remaining.prefix { entry in
         defer { (bytes, lastTimestamp) = (bytes + Int(entry.byteCount), entry.timestamp) }
         var soFar = segment
         (soFar.bytes, soFar.lastTimestamp) = (bytes, lastTimestamp)
-        return bytes == 0 || takes(entry, in: soFar, shard)
+        return bytes == 0 || fits(entry, in: soFar, shard)
       }
-      rest = rest[run.endIndex...]
-      try makeDirectory(for: segment, isFirst: shard.open == nil && writers.isEmpty, &unsynced)
+      remaining = remaining[run.endIndex...]
+      try createDirectory(for: segment, isFirst: shard.open == nil && writers.isEmpty, &unsynced)
       outcome.bytesWritten += run.reduce(0) { $0 + Int($1.byteCount) }
       writers.append(
         SegmentWriter(run, from: plan.log, to: segment, indexEveryBytes: options.indexEveryBytes))
@@ -233,28 +229,27 @@ package final class Checkpointer: Sendable {
     return writers
   }
 
-  /// Whether the frame still goes into this segment: judged by the frames alone, so that a checkpoint that is done
-  /// again after a crash cuts in the same places.
-  private func takes(
+  /// Depends only on the frames, so that a checkpoint repeated after a crash chooses the same segment boundaries.
+  private func fits(
     _ entry: FrameEntry, in segment: SegmentCheckpoint, _ shard: CheckpointPlan.Shard
   ) -> Bool {
     segment.bytes + Int(entry.byteCount) <= shard.segmentBytesMax
-      // Searches by time need the frames of a segment in order.
+      // Searches by time require that timestamps never decrease within a segment.
       && entry.timestamp >= segment.lastTimestamp
       && entry.timestamp.milliseconds - segment.firstTimestamp.milliseconds
         <= shard.segmentMillisecondsMax
   }
 
-  private func makeDirectory(
+  private func createDirectory(
     for segment: SegmentCheckpoint, isFirst: Bool, _ unsynced: inout Unsynced
   ) throws(DiskError) {
     guard segment.bytes == 0 else { return }
-    unsynced.note(SegmentFiles.directory(segment.shard))
+    unsynced.add(SegmentFiles.directory(segment.shard))
     guard isFirst else { return }
     try disk.createDirectory(SegmentFiles.directory(segment.shard))
-    unsynced.note(SegmentFiles.group(segment.shard))
-    unsynced.note(SegmentFiles.root)
-    unsynced.note("")
+    unsynced.add(SegmentFiles.group(segment.shard))
+    unsynced.add(SegmentFiles.root)
+    unsynced.add("")
   }
 }
 
@@ -263,7 +258,7 @@ extension LogError {
     self = error.kind == .full ? .full : .device("\(error)")
   }
 
-  /// For people.
+  /// A message for the operator.
   public var reason: String {
     switch self {
     case .full: "the disk is full"
@@ -280,78 +275,5 @@ extension Timestamp {
   func earlier(by duration: Duration) -> Timestamp {
     let (time, overflow) = milliseconds.subtractingReportingOverflow(duration.milliseconds)
     return Timestamp(milliseconds: overflow ? .min : time)
-  }
-}
-
-// MARK: - Checkpoint trouble
-//
-// A lane's checkpoints while they fail: since when, how often, and when that is worth a word. No clocks, no logs.
-
-/// What a store tells those who run it.
-public enum StoreNews: Sendable, Equatable {
-  case checkpoints(CheckpointNews)
-  /// Records could not be written or synced, and their senders were told. At most once a minute.
-  case commitFailed(lane: Int, LogError)
-  /// The disk is full: the lane refuses appends until there is room.
-  case full(lane: Int)
-  case room(lane: Int)
-}
-
-/// What it tells about the checkpoints of one of its lanes.
-public struct CheckpointNews: Sendable, Equatable {
-  /// The number in `lanes/N`.
-  public var lane: Int
-  /// Why the last one failed; nil: they succeed again.
-  public var failure: LogError?
-  /// How many failed one after another, and for how long.
-  public var failures: Int
-  public var lasting: Duration
-}
-
-struct CheckpointTrouble {
-  /// Between two lines about trouble that goes on. The lane tries again every second; so whoever looks at the last
-  /// quarter of an hour of a log finds a line, and a week's log has a thousand of them, not 600,000.
-  static let repeatedAfter = Duration.seconds(600)
-  /// Between a line and the next about trouble that began anew: checkpoints that fail and succeed by turns are two
-  /// lines a minute at most.
-  static let toldAnewAfter = Duration.seconds(60)
-  /// What has lasted this long does not pass by itself: it was tried about ten times, or twice if each attempt waited
-  /// the five seconds that SQLite has for somebody else's lock.
-  static let goesOnAfter = Duration.seconds(10)
-
-  let lane: Int
-  /// One after another; 0 while checkpoints succeed.
-  private var failures = 0
-  private var began = Duration.zero
-  /// The last line, whichever trouble it was about.
-  private var toldAt: Duration?
-  private var isTold = false
-
-  init(lane: Int) { self.lane = lane }
-
-  var isThere: Bool { failures > 0 }
-
-  /// Whether it has lasted so long that it is no passing one.
-  func goesOn(at now: Duration) -> Bool { isThere && now - began >= Self.goesOnAfter }
-
-  /// A checkpoint failed. Returns what is to be said about it now, if anything.
-  mutating func failed(_ error: LogError, at now: Duration) -> CheckpointNews? {
-    if !isThere {
-      began = now
-      isTold = false
-    }
-    failures += 1
-    let pause = isTold ? Self.repeatedAfter : Self.toldAnewAfter
-    if let toldAt, now - toldAt < pause { return nil }
-    toldAt = now
-    isTold = true
-    return CheckpointNews(lane: lane, failure: error, failures: failures, lasting: now - began)
-  }
-
-  /// A checkpoint succeeded. Whoever heard of the trouble hears that it is over.
-  mutating func succeeded(at now: Duration) -> CheckpointNews? {
-    defer { failures = 0 }
-    guard isThere, isTold else { return nil }
-    return CheckpointNews(lane: lane, failure: nil, failures: failures, lasting: now - began)
   }
 }

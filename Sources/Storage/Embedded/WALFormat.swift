@@ -1,16 +1,12 @@
-// The bytes of a lane's write-ahead log: files of commit groups, each a header, frames, padding and a trailer.
+// The format of a lane's write-ahead log. A file is a sequence of commit groups, each a whole number of blocks:
 //
-//   ┌──────────────┬─────────┬───┬─────────┬─────────┬───────────────┐
-//   │ header, 64 B │ frame … │ 0 │ trailer │ padded to a whole block │  next group …
-//   └──────────────┴─────────┴───┴─────────┴─────────┴───────────────┘
+//     header (64 bytes) | frames | zero padding | trailer (16 bytes)
 //
-// The trailer is the group's last 16 bytes: a write that was cut short anywhere never left a whole group behind.
+// The trailer is the group's last 16 bytes, so a write that stops early never leaves a valid group.
 import NIOCore
 import Wire
 
-/// The numbers at the head of a commit group. Integers are little-endian.
-///
-/// `package`, because the simulator plants a bug with it: groups of a file's former use that pass for new ones.
+/// The header of a commit group. Integers are little-endian. The simulator uses it to plant a bug with stale groups.
 package struct GroupHeader: Equatable {
   /// "MRWALG1\0" read as a little-endian integer.
   static let magic: UInt64 = 0x0031_474c_4157_524d
@@ -18,7 +14,7 @@ package struct GroupHeader: Equatable {
   static let trailerBytes = 16
 
   private static let atChecksum = 8
-  /// The checksum covers the salt and everything from here on.
+  /// The header checksum covers the salt and all fields from this one on.
   private static let atPayloadChecksum = 12
   private static let atGeneration = 16
   private static let atSequence = 24
@@ -26,11 +22,11 @@ package struct GroupHeader: Equatable {
   private static let atPayloadBytes = 40
   private static let atFrameCount = 48
   private static let atLane = 52
-  // 56..<64 are zero.
+  // Bytes 56..<64 are zero.
 
-  /// Counts the uses of a lane's files: a recycled file's old groups have a lower one.
+  /// Increases each time that the lane starts a file, so the stale groups in a reused file have a lower value.
   package var generation: UInt64
-  /// Counts the lane's groups from 1. A group written anew after a failure has the number of the one that failed.
+  /// Numbers the lane's groups from 1. After a failed commit, the next group reuses its number.
   package var sequence: UInt64
   /// The last group that was known to be durable when this one was written.
   var durable: UInt64
@@ -39,15 +35,15 @@ package struct GroupHeader: Equatable {
   var lane: Int
   var payloadChecksum: UInt32 = 0
 
-  /// Bytes that a group takes in its file.
+  /// The size of a group on disk.
   package static func groupBytes(payloadBytes: Int, block: Int) -> Int {
     (bytes + payloadBytes + trailerBytes + block - 1) / block * block
   }
 
-  /// Reads the header at `position`; nil unless it is one of this store and lane, and whole.
+  /// Decodes the header at `position`. Returns nil unless it is intact and belongs to this store and lane.
   package init?(in file: ByteBuffer, at position: Int, lane: Int, salt: UInt64) {
-    func integer<T: FixedWidthInteger>(_ place: Int, _: T.Type) -> T? {
-      file.getInteger(at: position + place, endianness: .little)
+    func integer<T: FixedWidthInteger>(_ field: Int, _: T.Type) -> T? {
+      file.getInteger(at: position + field, endianness: .little)
     }
     guard integer(0, UInt64.self) == Self.magic,
       let checksum = integer(Self.atChecksum, UInt32.self),
@@ -74,14 +70,14 @@ package struct GroupHeader: Equatable {
   {
     self.generation = generation
     self.sequence = sequence
-    // Groups are written one after another, each when the one before is durable.
+    // A group is written only after the previous one is durable.
     self.durable = sequence - 1
     self.payloadBytes = payloadBytes
     self.frameCount = frameCount
     self.lane = lane
   }
 
-  /// A whole group, ready to be written; its frames begin at `bytes`.
+  /// Encodes a complete group with this header.
   package func group(of frames: some Sequence<ByteBuffer>, block: Int, salt: UInt64) -> ByteBuffer {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
     var group = ByteBufferAllocator().buffer(capacity: size)
@@ -107,8 +103,8 @@ package struct GroupHeader: Equatable {
     return group
   }
 
-  /// Why the group that this header begins is not whole, or nil if it is.
-  package func flaw(in file: ByteBuffer, at position: Int, block: Int) -> String? {
+  /// Returns why this header's group is incomplete or corrupt, or nil if it is intact.
+  package func defect(in file: ByteBuffer, at position: Int, block: Int) -> String? {
     let size = Self.groupBytes(payloadBytes: payloadBytes, block: block)
     guard position + size <= file.writerIndex else { return "the commit group is truncated" }
     let trailer = position + size - Self.trailerBytes
@@ -130,7 +126,7 @@ package struct GroupHeader: Equatable {
   }
 }
 
-/// Where a frame lies in a lane's log: places grow in the order of commits.
+/// A location in a lane's log. Addresses increase in commit order.
 struct WALAddress: Comparable {
   private var value: UInt64
   init(generation: UInt64, position: Int) {
@@ -145,111 +141,14 @@ struct WALAddress: Comparable {
   }
 }
 
-/// The files of a lane.
+/// The paths of a lane's files.
 package enum LaneFiles {
   package static let root = "lanes"
   package static func directory(_ lane: Int) -> String { "\(root)/\(lane)" }
   package static func log(_ lane: Int, slot: Int) -> String { "\(directory(lane))/wal-\(slot).log" }
-  /// The slot in a log file's name, or nil if it is another file.
+  /// Returns the slot in a log file's name, or nil for other names.
   package static func slot(_ name: String) -> Int? {
     guard name.hasPrefix("wal-"), name.hasSuffix(".log") else { return nil }
     return Int(name.dropFirst(4).dropLast(4))
-  }
-}
-
-// MARK: - WALReader
-//
-// Reads committed frames back from a lane's log files, until they are in segments.
-
-/// An open file that is closed when the last one who uses it lets go, even if it was removed meanwhile.
-final class SharedFile: Sendable {
-  let file: any DiskFile
-  init(_ file: any DiskFile) { self.file = file }
-  deinit { file.close() }
-}
-
-/// The log files as they were when it was made. Whoever holds one keeps them from being recycled, or waits for
-/// nothing that comes after.
-package struct WALReader: Sendable {
-  struct File: Sendable {
-    var generation: UInt64
-    var path: String
-    var handle: SharedFile
-  }
-  var files: [File] = []
-
-  /// The next frames that lie one behind another in one file; nil if there is none.
-  private func nextRun(of entries: ArraySlice<FrameEntry>) -> ArraySlice<FrameEntry>? {
-    guard var end = entries.first?.address else { return nil }
-    return entries.prefix { entry in
-      defer { end = entry.addressEnd }
-      return entry.address == end
-    }
-  }
-
-  private func read(_ run: ArraySlice<FrameEntry>, into buffer: inout ByteBuffer) throws(LogError) {
-    let start = run.first!.address
-    try read(run.last!.addressEnd.position - start.position, at: start, into: &buffer)
-  }
-
-  /// Reads so many bytes, unchecked, into the end of `buffer`.
-  func read(_ count: Int, at start: WALAddress, into buffer: inout ByteBuffer) throws(LogError) {
-    guard let file = files.first(where: { $0.generation == start.generation }) else {
-      preconditionFailure("log file of generation \(start.generation) was recycled too early")
-    }
-    let got: Int
-    do {
-      got = try file.handle.file.read(at: start.position, count: count, into: &buffer)
-    } catch {
-      throw LogError(error)
-    }
-    guard got == count else {
-      throw .damaged(file: file.path, position: start.position, "\(count - got) bytes are missing")
-    }
-  }
-
-  /// The frames of `entries`, checked: for readers that are behind the frames in memory.
-  package func chunk(_ entries: ArraySlice<FrameEntry>) throws(LogError) -> FrameChunk {
-    var chunk = FrameChunk(emptyAt: entries.first!.base)
-    var rest = entries
-    while let run = nextRun(of: rest) {
-      rest = rest[run.endIndex...]
-      var buffer = ByteBuffer()
-      try read(run, into: &buffer)
-      do {
-        let taken = try chunk.append(checking: buffer)
-        guard taken == buffer.readableBytes, chunk.start == entries.first!.base else {
-          throw FrameDamage.field("length or offset")
-        }
-      } catch {
-        throw damage(of: run.first!, "\(error)")
-      }
-    }
-    return chunk
-  }
-
-  /// The stamps of frames that carry one.
-  package func stamps(_ entries: [FrameEntry]) throws(LogError) -> [StampedRange] {
-    var stamps: [StampedRange] = []
-    for index in entries.indices {
-      var buffer = ByteBuffer()
-      try read(entries[index...index], into: &buffer)
-      do {
-        let frame = try Frame(checking: buffer)
-        stamps.append(
-          StampedRange(
-            extras: frame.extras, offsets: frame.baseOffset..<frame.endOffset,
-            timestamp: frame.timestamp))
-      } catch {
-        throw damage(of: entries[index], "\(error)")
-      }
-    }
-    return stamps
-  }
-
-  /// The frame of `entry` did not come back as it was written.
-  func damage(of entry: FrameEntry, _ reason: String) -> LogError {
-    let path = files.first { $0.generation == entry.address.generation }?.path ?? ""
-    return .damaged(file: path, position: entry.address.position, reason)
   }
 }

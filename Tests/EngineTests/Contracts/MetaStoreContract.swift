@@ -1,10 +1,10 @@
-// What every metadata store promises, whatever stands behind it.
+// The contract tests that every `MetaStore` must pass.
 import Engine
 import Synchronization
 import Testing
 import Wire
 
-/// One store's place: opened, closed and opened again, it is the same store.
+/// The backing storage of one store, which persists when the store is closed and reopened.
 protocol MetaStoreFixture: Sendable {
   func open() async throws -> any MetaStore
   func close(_ store: any MetaStore) async
@@ -39,32 +39,31 @@ final class SQLiteMetaFixture: MetaStoreFixture {
 extension MetaStore {
   typealias Answer<Value> = Result<Value, MetaError>
 
-  /// Asks the same again while nothing comes of it, for a minute: servers may be without a leader for a while, on a
-  /// busy machine even if none has failed.
-  private func answer<Value: Sendable>(
+  /// Retries failures without effect for a minute, because on a busy machine even healthy servers can lack a leader.
+  private func result<Value: Sendable>(
     _ ask: (@escaping @Sendable (Answer<Value>) -> Void) -> Void
   ) async -> Answer<Value> {
     let start = ContinuousClock.now
     while true {
-      let answer = await withCheckedContinuation { done in ask { done.resume(returning: $0) } }
-      guard case .failure(.failed) = answer, .now - start < .seconds(60) else { return answer }
+      let result = await withCheckedContinuation { done in ask { done.resume(returning: $0) } }
+      guard case .failure(.failed) = result, .now - start < .seconds(60) else { return result }
     }
   }
 
   func get(_ bucket: String, _ key: String) async -> Answer<MetaRecord?> {
-    await answer { get(bucket, key, on: AnyPlace.one, reply: $0) }
+    await result { get(bucket, key, on: SharedExecutor.one, reply: $0) }
   }
 
   func put(_ bucket: String, _ key: String, _ text: String, if condition: MetaCondition) async
     -> Answer<Revision>
   {
-    await answer {
-      put(bucket, key, Array(text.utf8), if: condition, on: AnyPlace.one, reply: $0)
+    await result {
+      put(bucket, key, Array(text.utf8), if: condition, on: SharedExecutor.one, reply: $0)
     }
   }
 
   func delete(_ bucket: String, _ key: String, if condition: MetaCondition) async -> Answer<Void> {
-    await answer { delete(bucket, key, if: condition, on: AnyPlace.one, reply: $0) }
+    await result { delete(bucket, key, if: condition, on: SharedExecutor.one, reply: $0) }
   }
 
   func text(_ bucket: String, _ key: String) async throws -> String? {
@@ -83,7 +82,7 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `a change is made only if its condition holds`(kind: MetaStoreKind) async throws {
+  func `a change is applied only if its condition holds`(kind: MetaStoreKind) async throws {
     try await withStore(kind) { store in
       #expect(try await store.get("b", "k").get() == nil)
       let first = try await store.put("b", "k", "1", if: .absent).get()
@@ -107,7 +106,7 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `names that look alike are different entries`(kind: MetaStoreKind) async throws {
+  func `similar keys are distinct entries`(kind: MetaStoreKind) async throws {
     let keys = [
       "a.b", "a~b", "a_b", "a-b", "A.b", "a", "a.b.c", "a%2Eb", String(repeating: "z.", count: 127),
     ]
@@ -127,7 +126,7 @@ extension MetaStore {
   }
 
   @Test(arguments: MetaStoreKind.all)
-  func `of changes at the same revision one is made`(kind: MetaStoreKind) async throws {
+  func `only one change at the same revision succeeds`(kind: MetaStoreKind) async throws {
     try await withStore(kind) { store in
       _ = try await store.put("b", "sum", "0", if: .absent).get()
       try await withThrowingTaskGroup(of: Void.self) { group in
@@ -142,7 +141,7 @@ extension MetaStore {
 }
 
 extension MetaStore {
-  /// Reads a number and writes the next, until nobody else came between.
+  /// Increments a number with compare-and-set, and retries on conflicts.
   func addOne(to key: String) async throws {
     while true {
       let record = try #require(try await get("b", key).get())

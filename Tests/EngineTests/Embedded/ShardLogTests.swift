@@ -1,4 +1,4 @@
-// What a lane knows of one shard: what counts as kept while a checkpoint is at it.
+// Tests a shard's size accounting during a checkpoint.
 import Testing
 import Wire
 
@@ -6,7 +6,7 @@ import Wire
 
 @Suite struct ShardLogTests {
   @Test(arguments: [true, false])
-  func `what is trimmed during a checkpoint counts no more`(isRecorded: Bool) {
+  func `frames trimmed during a checkpoint leave the shard's size`(isRecorded: Bool) {
     let log = ShardLog(new: ShardID(1))
     func append(_ offsets: Range<UInt64>) {
       for offset in offsets {

@@ -1,4 +1,4 @@
-// What outlives a crash, what a failing disk may do, and what thousands of subscriptions cost.
+// Tests the owner's durability, its handling of disk failures, and the cost of many subscriptions.
 import Testing
 import Wire
 
@@ -13,28 +13,28 @@ struct OwnerTests {
     for start in stride(from: 0, to: 1000, by: 100) {
       try bench.append((start..<(start + 100)).map(String.init), to: "s")
     }
-    var got: [EngineBench.Message] = []
-    while got.count < 1000 { got += try bench.pull("sub", max: 1000) }
+    var messages: [EngineBench.Message] = []
+    while messages.count < 1000 { messages += try bench.pull("sub", max: 1000) }
     try bench.ack("sub", [])
     bench.disk.forgetOperations()
     let tail = subscription.journal.tail
-    let answers = Countdown(100)
+    let responses = Countdown(100)
     bench.turns.on(bench.client) {
       for start in stride(from: 0, to: 1000, by: 10) {
-        let ids = got[start..<(start + 10)].map(\.ackID)
+        let ids = messages[start..<(start + 10)].map(\.ackID)
         bench.engine.settle(subscription, Settlement(ack: ids), on: bench.client) { result in
           if case .success(let statuses) = result, statuses.allSatisfy({ $0 == .ok }) {
-            _ = answers.isOver()
+            _ = responses.isOver()
           }
         }
       }
     }
-    #expect(answers.left == 0)
+    #expect(responses.left == 0)
     #expect(subscription.journal.tail == tail + 1)
     #expect(bench.disk.operations.count { $0.hasPrefix("sync ") } == 1)
   }
 
-  @Test func `the journal is cut behind a snapshot, and says as much as before`() throws {
+  @Test func `a snapshot trims the journal and preserves the state`() throws {
     var settings = EngineSettings()
     settings.subscriptions.snapshotAfterBytes = 8 << 10
     let bench = try EngineBench(settings: settings)
@@ -47,7 +47,7 @@ struct OwnerTests {
     for round in 0..<24 {
       try bench.append(values, to: "s")
       let some = try bench.pull("sub", max: 200)
-      // Every other one, so that there are many ranges; naks make attempts to be kept.
+      // Acknowledge every second record to create many ranges. The naks create attempts that must be stored.
       try bench.settle(
         "sub",
         Settlement(
@@ -64,13 +64,13 @@ struct OwnerTests {
     #expect(try again.status("sub").shards[0].settledAbove == settled.count - 1)
     #expect(try again.pull("sub", max: 1).isEmpty)
     again.turns.advance(by: .seconds(4000))
-    var rest: [EngineBench.Message] = []
-    while case let some = try again.pull("sub", max: 10_000), !some.isEmpty { rest += some }
-    #expect(rest.map(\.offset).sorted() == lasting)
-    #expect(rest.allSatisfy { $0.delivery == 2 })
+    var remaining: [EngineBench.Message] = []
+    while case let some = try again.pull("sub", max: 10_000), !some.isEmpty { remaining += some }
+    #expect(remaining.map(\.offset).sorted() == lasting)
+    #expect(remaining.allSatisfy { $0.delivery == 2 })
   }
 
-  @Test func `a dead letter is appended once, whatever crashes on the way`() throws {
+  @Test func `a dead letter is appended exactly once despite repeated crashes`() throws {
     var bench = try EngineBench()
     try bench.stream("s")
     try bench.stream("dead", shards: 2)
@@ -80,7 +80,7 @@ struct OwnerTests {
     }
     try bench.append((0..<9).map(String.init), to: "s")
     var crashes = 0
-    // A crash after every job in turn, until there are no more jobs.
+    // Crash repeatedly, each time after a few more jobs.
     let started = try bench.pull("sub")
     #expect(started.count == 9)
     let termed = try bench.settle(
@@ -94,7 +94,7 @@ struct OwnerTests {
     }
     var steps = 0
     while crashes < 12 {
-      // The journal says that they are undeliverable; what comes of it stops somewhere.
+      // The journal marks the records as undeliverable, and each crash interrupts their append at another step.
       bench = try bench.crashed()
       let current = try bench.subscription("sub")
       bench.turns.asCurrent(bench.client) {
@@ -109,8 +109,8 @@ struct OwnerTests {
     bench = try bench.crashed()
     #expect(try bench.pull("sub") == [])
     bench.turns.advance(by: .seconds(60))
-    let letters = try bench.values("dead", shard: 0) + bench.values("dead", shard: 1)
-    #expect(letters.sorted() == (0..<9).map(String.init))
+    let deadLetters = try bench.values("dead", shard: 0) + bench.values("dead", shard: 1)
+    #expect(deadLetters.sorted() == (0..<9).map(String.init))
     let status = try bench.status("sub")
     #expect(status.counts.deadLetters == 9)
     #expect(status.shards[0].floor == Offset(9))
@@ -124,7 +124,7 @@ struct OwnerTests {
     #expect(page.next == "3")
   }
 
-  @Test func `after so many failures a record is a dead letter or dropped, and its key goes on`()
+  @Test func `after max deliveries a record is dead-lettered or dropped, and its key continues`()
     throws
   {
     let bench = try EngineBench()
@@ -149,8 +149,7 @@ struct OwnerTests {
     #expect(try bench.status("keeps").counts.deadLetters == 1)
   }
 
-  @Test func `a dead letter without its stream waits, says so, and goes there once it can`() throws
-  {
+  @Test func `a missing dead-letter stream is reported, and the append is retried`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.stream("dead")
@@ -161,9 +160,9 @@ struct OwnerTests {
         "dead", ifRevision: nil, force: true, on: bench.client, reply: $0)
     }
     try deleted.get()
-    let got = try bench.pull("sub")
-    try bench.settle("sub", Settlement(term: [.init(got[0].ackID, reason: "bad")]))
-    try bench.ack("sub", [got[1]])
+    let messages = try bench.pull("sub")
+    try bench.settle("sub", Settlement(term: [.init(messages[0].ackID, reason: "bad")]))
+    try bench.ack("sub", [messages[1]])
     bench.turns.advance(by: .seconds(10))
     let status = try bench.status("sub")
     #expect(status.blockedBy == .deadLetter("the dead-letter stream dead does not exist"))
@@ -175,18 +174,18 @@ struct OwnerTests {
     #expect(try bench.status("sub").blockedBy == nil)
   }
 
-  @Test func `a full disk is said, storms nothing, and goes on when there is room`() throws {
+  @Test func `a full disk is reported and retried with backoff until there is space`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
     try bench.append(["1", "2"], to: "s")
-    let got = try bench.pull("sub", max: 1)
+    let messages = try bench.pull("sub", max: 1)
     bench.disk.setFault { operation, path in
       operation == "write" && path.contains("wal") ? .full : nil
     }
     let failed: Result<[SettleStatus], SubscriptionError> = try bench.call {
       bench.engine.settle(
-        subscription, Settlement(ack: [got[0].ackID]), on: bench.client, reply: $0)
+        subscription, Settlement(ack: [messages[0].ackID]), on: bench.client, reply: $0)
     }
     #expect(throws: SubscriptionError.diskFull) { try failed.get() }
     let waiting = try bench.beginPull("sub", max: 1)
@@ -203,7 +202,7 @@ struct OwnerTests {
         break
       }
     }
-    // A minute of a full disk: a handful of attempts, not thousands.
+    // Retries must back off while the disk is full.
     #expect(bench.disk.operations.count { $0.hasPrefix("write") } < 50)
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(60))
@@ -216,7 +215,7 @@ struct OwnerTests {
     #expect(try bench.status("sub").backlog.records == 0)
   }
 
-  @Test func `a damaged journal is named, with its subscription and offset`() throws {
+  @Test func `the error for a corrupt journal names the subscription and the offset`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -239,7 +238,7 @@ struct OwnerTests {
     #expect(what.contains("corrupt at offset 0"))
   }
 
-  @Test func `nothing is left in memory of what was deleted`() throws {
+  @Test func `deleted streams and subscriptions are released from memory`() throws {
     let bench = try EngineBench()
     weak var stream: Stream?
     weak var shard: Shard?
@@ -261,7 +260,7 @@ struct OwnerTests {
         bench.engine.deleteStream("s", ifRevision: nil, force: false, on: bench.client, reply: $0)
       }
       try removed.get()
-      // Somebody who held the stream asks for it once more.
+      // A caller that still holds the shard reads from it again.
       if let shard {
         let read: ReadOutcome = try bench.call {
           bench.engine.read(shard, from: .zero, bytesMax: 100, on: bench.client, reply: $0)
@@ -274,7 +273,7 @@ struct OwnerTests {
     #expect(subscription == nil && journal == nil)
   }
 
-  @Test func `a subscription that is changed for years costs no more stack for it`() throws {
+  @Test func `repeated changes to a subscription do not grow the stack`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     try bench.subscription("sub", "s")
@@ -294,35 +293,35 @@ struct OwnerTests {
       }
       #expect(try changed.get().spec.maxInFlight == number)
     }
-    let heard = try #require(depths.value)
-    #expect(heard.count == 200)
-    #expect(heard[0] - heard[199] < 1024, "the stack grows downwards")
+    let addresses = try #require(depths.value)
+    #expect(addresses.count == 200)
+    #expect(addresses[0] - addresses[199] < 1024, "the stack grows downwards")
   }
 
-  @Test func `a seek makes old deliveries stale, and outlives a crash`() throws {
+  @Test func `a seek makes earlier deliveries stale and survives a crash`() throws {
     let bench = try EngineBench()
     try bench.stream("s", shards: 2)
     let subscription = try bench.subscription("sub", "s")
     for shard in 0..<2 { try bench.append(["1", "2", "3"], to: "s", shard: shard) }
-    var got: [EngineBench.Message] = []
-    while got.count < 6 { got += try bench.pull("sub") }
-    try bench.ack("sub", Array(got[..<4]))
-    let places: Result<[Offset], SubscriptionError> = try bench.call {
+    var messages: [EngineBench.Message] = []
+    while messages.count < 6 { messages += try bench.pull("sub") }
+    try bench.ack("sub", Array(messages[..<4]))
+    let offsets: Result<[Offset], SubscriptionError> = try bench.call {
       bench.engine.seek(
         subscription, to: .offsets([0: Offset(1)]), on: bench.client, reply: $0)
     }
-    let floors = try places.get()
+    let floors = try offsets.get()
     #expect(floors[0] == Offset(1))
-    #expect(try bench.ack("sub", Array(got[4...])) == [.stale, .stale])
+    #expect(try bench.ack("sub", Array(messages[4...])) == [.stale, .stale])
     func all(_ bench: EngineBench) throws -> [EngineBench.Message] {
       var all: [EngineBench.Message] = []
       while case let some = try bench.pull("sub"), !some.isEmpty { all += some }
       return all
     }
     for bench in [try bench.crashed(), bench] {
-      let rest = try all(bench)
-      #expect(rest.filter { $0.shard == 0 }.map(\.offset) == [1, 2])
-      #expect(rest.filter { $0.shard == 1 }.map(\.offset) == Array(floors[1].rawValue..<3))
+      let remaining = try all(bench)
+      #expect(remaining.filter { $0.shard == 0 }.map(\.offset) == [1, 2])
+      #expect(remaining.filter { $0.shard == 1 }.map(\.offset) == Array(floors[1].rawValue..<3))
     }
     let wrong: Result<[Offset], SubscriptionError> = try bench.call {
       bench.engine.seek(
@@ -336,17 +335,17 @@ struct OwnerTests {
     #expect(try all(bench) == [])
   }
 
-  @Test func `a replay delivers again beside what goes on, and says how far it is`() throws {
+  @Test func `a replay runs alongside normal delivery and reports its progress`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s") { $0.maxDeliveries = .set(1) }
     try bench.append((0..<6).map(String.init), to: "s")
-    let got = try bench.pull("sub")
+    let messages = try bench.pull("sub")
     try bench.settle(
       "sub",
       Settlement(
-        ack: got.filter { $0.offset % 2 == 0 }.map(\.ackID),
-        nak: got.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
+        ack: messages.filter { $0.offset % 2 == 0 }.map(\.ackID),
+        nak: messages.filter { $0.offset % 2 == 1 }.map { .init($0.ackID) }))
     #expect(try bench.status("sub").counts.dropped == 3)
     func replay(_ only: ReplayRequest.Only) throws -> [SubscriptionStatus.Replay] {
       let result: Result<[SubscriptionStatus.Replay], SubscriptionError> = try bench.call {
@@ -362,15 +361,15 @@ struct OwnerTests {
     try bench.append(["6"], to: "s")
     let again = try bench.crashed()
     #expect(try again.status("sub").replays.map(\.left) == [3])
-    var rest: [EngineBench.Message] = []
-    while case let some = try again.pull("sub"), !some.isEmpty { rest += some }
-    #expect(rest.map(\.offset).sorted() == [1, 3, 5, 6])
-    try again.ack("sub", rest)
+    var remaining: [EngineBench.Message] = []
+    while case let some = try again.pull("sub"), !some.isEmpty { remaining += some }
+    #expect(remaining.map(\.offset).sorted() == [1, 3, 5, 6])
+    try again.ack("sub", remaining)
     #expect(try again.status("sub").replays == [])
     #expect(try again.pull("sub") == [])
   }
 
-  @Test func `consumers are listed, and those that pull vanish when they were idle`() throws {
+  @Test func `consumers are listed, and idle pull consumers are removed`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -392,14 +391,16 @@ struct OwnerTests {
     #expect(try names() == [])
   }
 
-  @Test func `ten thousand idle subscriptions are ordinary, and fall asleep`() throws {
+  @Test func `ten thousand idle subscriptions need no timers, and an unused one is unloaded`()
+    throws
+  {
     let bench = try EngineBench(lanes: 2)
     try bench.stream("s")
     for index in 0..<10_000 { try bench.subscription("sub-\(index)", "s") }
     try bench.append(["1"], to: "s")
     #expect(try bench.pull("sub-77").map(\.value) == ["1"])
     bench.turns.advance(by: .seconds(5))
-    // Nothing but the subscription in use has a timer.
+    // Only the subscription in use has a timer.
     #expect(bench.turns.timersWaiting < 20)
     let samples = bench.engine.metrics.filter { $0.name.hasSuffix("subscription_backlog_records") }
     #expect(samples.count == 201)
@@ -412,7 +413,7 @@ struct OwnerTests {
     bench.turns.advance(by: .seconds(300))
     let owner = try bench.subscription("sub-77").local
     bench.turns.asCurrent(bench.bench.executor(of: try bench.subscription("sub-77").incarnation)) {
-      #expect((owner.owner as? SubscriptionOwner)?.core == nil)
+      #expect((owner.owner as? SubscriptionOwner)?.active == nil)
     }
     #expect(try bench.pull("sub-77").map(\.delivery) == [2])
   }

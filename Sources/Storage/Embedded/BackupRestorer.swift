@@ -1,0 +1,184 @@
+// Restores a data directory from a backup archive.
+import Glibc
+import NIOCore
+import Wire
+
+/// Why an archive was not restored. Nothing of the archive is left in the directory.
+public enum RestoreFailure: Error, Sendable, Equatable {
+  case directory(StoreOpenError)
+  case notEmpty
+  /// The archive is truncated after this many bytes.
+  case cutOff(bytes: Int)
+  /// The archive has content at this position that no backup contains.
+  case foreign(byte: Int)
+  /// The archive does not match its checksum.
+  case damaged
+  case unreadable(String)
+}
+
+public struct BackupRestorer {
+  /// Marks an incomplete restore, which the next attempt may overwrite.
+  private static let incompleteMarker = "\(LaneFiles.root)/restoring"
+  /// A directory that contains only these entries counts as empty.
+  private static let ignored = ["lock", "lost+found"]
+  /// An empty file that tells the next server on this directory that it was restored. That server removes it.
+  public static let restoredMarker = "restored"
+  private static let chunkBytes = 1 << 20
+
+  private let archive: CInt
+  private let disk: PosixDisk
+  private let progress: (Int) -> Void
+  private var checksum: UInt32 = 0
+  public private(set) var bytes = 0
+  /// The time of the backup's snapshot.
+  public private(set) var time = Timestamp(milliseconds: 0)
+
+  /// - Parameter archive: the descriptor of a file or pipe.
+  /// - Parameter progress: called with the total number of bytes read so far.
+  public init(
+    _ archive: CInt, to directory: String, progress: @escaping (Int) -> Void
+  ) throws(RestoreFailure) {
+    self.archive = archive
+    self.progress = progress
+    do {
+      disk = try PosixDisk(directory, access: .exclusive)
+    } catch {
+      throw .directory(error)
+    }
+  }
+
+  /// On return, the directory is complete and durable. After an error, the extracted files are removed.
+  public mutating func run() throws(RestoreFailure) {
+    do {
+      let found = try disk.list("").filter { !Self.ignored.contains($0) }
+      let isUnfinished = try disk.exists(Self.incompleteMarker) && !disk.exists(StoreManifest.path)
+      guard found.isEmpty || isUnfinished else { throw RestoreFailure.notEmpty }
+      try clear()
+      do {
+        try disk.createDirectory(LaneFiles.root)
+        try disk.open(Self.incompleteMarker, create: true).close()
+        let barrier = try disk.witness()
+        let manifest = try unpack()
+        try write(manifest, to: StoreManifest.path + ".new")
+        try disk.open(Self.restoredMarker, create: true).close()
+        try barrier.syncAll()
+        try disk.rename(StoreManifest.path + ".new", to: StoreManifest.path)
+        try disk.syncDirectory("")
+        try disk.remove(Self.incompleteMarker)
+      } catch {
+        try? clear()
+        throw error
+      }
+    } catch let error as RestoreFailure {
+      throw error
+    } catch let error as DiskError {
+      throw .directory(.disk(error))
+    } catch {
+      throw .unreadable("\(error)")
+    }
+  }
+
+  private func clear() throws(DiskError) {
+    // Remove the lanes last, because without them a server would treat the remains as a new directory.
+    let names = try disk.list("").filter { !Self.ignored.contains($0) && $0 != LaneFiles.root }
+    for name in names + [LaneFiles.root] { try disk.remove(name) }
+  }
+
+  /// Extracts all files except the manifest, which it returns so that it can be written last.
+  private mutating func unpack() throws -> ByteBuffer {
+    var isChecked = false
+    while true {
+      let (start, before) = (bytes, checksum)
+      let block = Array(try read(TarHeader.blockBytes).readableBytesView)
+      guard let header = TarHeader(block) else { throw RestoreFailure.foreign(byte: start) }
+      if header.kind == .extended {
+        guard header.bytes <= 4096, !isChecked,
+          let sum = ArchiveChecksum.read(String(buffer: try content(of: header)))
+        else { throw RestoreFailure.foreign(byte: start) }
+        guard sum == before else { throw RestoreFailure.damaged }
+        isChecked = true
+      } else if isChecked {
+        guard header.name == StoreManifest.path, header.bytes <= 4096 else {
+          throw RestoreFailure.foreign(byte: start)
+        }
+        time = header.time
+        let manifest = try content(of: header)
+        guard try read(2 * TarHeader.blockBytes).readableBytesView.allSatisfy({ $0 == 0 }) else {
+          throw RestoreFailure.foreign(byte: start)
+        }
+        return manifest
+      } else {
+        guard header.kind == .file, Self.isAllowedPath(header.name) else {
+          throw RestoreFailure.foreign(byte: start)
+        }
+        try unpack(header)
+      }
+    }
+  }
+
+  /// Whether a backup can contain this path. This keeps an archive from writing anywhere else.
+  private static func isAllowedPath(_ name: String) -> Bool {
+    let parts = name.split(separator: "/", omittingEmptySubsequences: false)
+    func isNumber(_ text: Substring) -> Bool {
+      !text.isEmpty && text.utf8.allSatisfy { $0 &- 48 < 10 }
+    }
+    switch parts.count {
+    case 1: return ["catalog.db", "connector.key"].contains(name)
+    case 3:
+      return parts[0] == LaneFiles.root && isNumber(parts[1])
+        && (["checkpoint.db", "log-files"].contains(parts[2])
+          || LaneFiles.slot(String(parts[2])) != nil)
+    case 4:
+      let file = parts[3].split(separator: ".", omittingEmptySubsequences: false)
+      return parts[0] == SegmentFiles.root && isNumber(parts[1]) && isNumber(parts[2])
+        && file.count == 2 && isNumber(file[0]) && ["seg", "idx", "keys"].contains(file[1])
+    default: return false
+    }
+  }
+
+  private mutating func unpack(_ header: TarHeader) throws {
+    if let slash = header.name.lastIndex(of: "/") {
+      try disk.createDirectory(String(header.name[..<slash]))
+    }
+    let file = try disk.open(header.name, create: true)
+    defer { file.close() }
+    var position = 0
+    while position < header.bytes {
+      let chunk = try read(min(header.bytes - position, Self.chunkBytes))
+      try file.write([chunk], at: position)
+      position += chunk.readableBytes
+    }
+    _ = try read(TarHeader.padding(of: header.bytes))
+  }
+
+  private mutating func content(of header: TarHeader) throws(RestoreFailure) -> ByteBuffer {
+    let content = try read(header.bytes)
+    _ = try read(TarHeader.padding(of: header.bytes))
+    return content
+  }
+
+  private func write(_ content: ByteBuffer, to path: String) throws(DiskError) {
+    let file = try disk.open(path, create: true)
+    defer { file.close() }
+    try file.write([content], at: 0)
+  }
+
+  /// Reads exactly `count` bytes of the archive.
+  private mutating func read(_ count: Int) throws(RestoreFailure) -> ByteBuffer {
+    var buffer = ByteBufferAllocator().buffer(capacity: count)
+    while buffer.readableBytes < count {
+      let missing = count - buffer.readableBytes
+      let archive = archive
+      let received = buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: missing) { space in
+        max(0, Glibc.read(archive, space.baseAddress, missing))
+      }
+      if received == 0 { throw .cutOff(bytes: bytes + buffer.readableBytes) }
+    }
+    bytes += count
+    checksum = buffer.readableBytesView.withUnsafeBytes {
+      CRC32C.checksum($0, continuing: checksum)
+    }
+    progress(bytes)
+    return buffer
+  }
+}
