@@ -1,4 +1,4 @@
-// Appends by their short ways, held against the general one: the same frames, or the same problem.
+// Checks that the fast paths of an append produce the same frames and errors as the general path.
 import NIOCore
 import Samples
 import Testing
@@ -14,7 +14,7 @@ import Wire
     ScriptedLog(ManualExecutor()).makeStream(shards: shards)
   }
 
-  /// What comes of a body: a frame for each shard that gets one, or a problem.
+  /// The result of parsing a body: one frame for each affected shard, or an error.
   private enum Outcome: Equatable {
     case frames([Int: ByteBuffer])
     case rejected(String)
@@ -28,16 +28,16 @@ import Wire
       }
     }
 
-    /// Each is one that a log may hold.
+    /// Checks that each frame is valid for storage.
     func check() throws {
       guard case .frames(let frames) = self else { return }
       for frame in frames.values { _ = try Frame(checking: frame) }
     }
 
-    var isRefused: Bool { if case .rejected = self { true } else { false } }
+    var isRejected: Bool { if case .rejected = self { true } else { false } }
   }
 
-  /// The general way, from a request's type and body.
+  /// Parses a body with the general path.
   private func read(
     _ body: String, _ type: String, keyPointer: String? = nil, isSplit: Bool = false,
     extras: FrameExtras = .none, limits: RequestLimits = RequestLimits(), to stream: Stream
@@ -57,13 +57,13 @@ import Wire
     }
   }
 
-  /// Whitespace as people write it, with line breaks between tokens where they are allowed.
+  /// Generates realistic whitespace, with line breaks between tokens where they are allowed.
   private func spread(_ json: String, _ random: inout Random) -> String {
     let spaces = ["", "", " ", "\n", "\r\n", "\t"]
     return random.element(of: spaces) + json + random.element(of: spaces)
   }
 
-  @Test(arguments: seeds()) func `one JSON value by the shortest way is as by the general one`(
+  @Test(arguments: seeds()) func `the fast path for one JSON value matches the general path`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -82,18 +82,18 @@ import Wire
       }
       let extras = random.extras()
       let short = Outcome { () throws(Problem) in
-        let draft = try AppendHandlers.plainDraft(ByteBuffer(string: body), extras, limits)
+        let draft = try AppendTarget.plainDraft(ByteBuffer(string: body), extras, limits)
         return [(stream.shards[0], draft)]
       }
       let general = read(body, "application/json", extras: extras, limits: limits, to: stream)
       #expect(short == general, "\(body)")
       try short.check()
-      if short.isRefused { rejected += 1 }
+      if short.isRejected { rejected += 1 }
     }
     #expect(rejected < 60)
   }
 
-  @Test(arguments: seeds()) func `lines are the same records however they lie in the body`(
+  @Test(arguments: seeds()) func `NDJSON gives the same records regardless of its layout`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -102,12 +102,12 @@ import Wire
       let count = random.oneIn(8) ? 1 + random.below(100) : 1 + random.below(4)
       let values = (0..<count).map { _ in random.value() }
       let ndjson = "application/x-ndjson"
-      // As the frame wants them; the last LF may be missing.
+      // This body already has the layout of a frame. The last line feed is optional.
       let body = values.joined(separator: "\n") + random.element(of: ["\n", ""])
       let verbatim = read(body, ndjson, to: stream)
       try verbatim.check()
-      #expect(!verbatim.isRefused)
-      // A blank line, and nothing lies as it should.
+      #expect(!verbatim.isRejected)
+      // A blank line forces the path that copies each line separately.
       #expect(read("\n" + body, ndjson, to: stream) == verbatim, "\(body)")
       let loose = values.map { " \($0)" + random.element(of: ["\n", "\r\n", "\t\n", "\n\n"]) }
       #expect(read(loose.joined(), ndjson, to: stream) == verbatim, "\(body)")
@@ -122,7 +122,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `keys found in values are as keys that were given`(
+  @Test(arguments: seeds()) func `extracted keys behave like explicit keys`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -140,13 +140,15 @@ import Wire
       let body = "{\"records\":[\(records.joined(separator: ","))]}"
       #expect(lines == read(body, Self.envelope, to: stream), "\(body)")
       try lines.check()
-      #expect(!lines.isRefused)
+      #expect(!lines.isRejected)
     }
   }
 
   // MARK: Headers
 
-  @Test(arguments: seeds()) func `a type is the same however it is spelt`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `all spellings of a content type are equivalent`(seed: UInt64)
+    throws
+  {
     var random = Random(seed: seed)
     let types = [
       "application/json", "application/x-ndjson", Self.envelope, "application/cloudevents+json",
@@ -162,14 +164,16 @@ import Wire
             + random.element(of: ["", " ", ";", "; charset=utf-8", ";q=\"a;b\""])
           let headers = try AppendHeaders(Headers(others + [("content-type", spelt)]))
           let body = ByteBuffer()
-          let (found, wanted) = (try? AppendFormat(headers, body), try? AppendFormat(plain, body))
-          #expect(found == wanted, "\(spelt)")
+          let (found, target) = (try? AppendFormat(headers, body), try? AppendFormat(plain, body))
+          #expect(found == target, "\(spelt)")
         }
       }
     }
   }
 
-  @Test(arguments: seeds()) func `headers are found by length as by name`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `header lookup by length matches lookup by name`(seed: UInt64)
+    throws
+  {
     let known: [(String, KeyPath<AppendHeaders, String?>)] = [
       ("if-match", \.ifMatch), ("record-key", \.key), ("producer-id", \.producerID),
       ("content-type", \.contentType), ("producer-seq", \.producerSequence),
@@ -180,7 +184,7 @@ import Wire
     var fields: [(name: String, value: String)] = []
     for (name, _) in known {
       if random.oneIn(2) { fields.append((name, "\(random.below(1000))")) }
-      // As long, and another.
+      // A different name with the same length.
       if random.oneIn(2) { fields.append(("x" + name.dropFirst(), "other")) }
     }
     fields.shuffle(using: &random)
@@ -190,9 +194,9 @@ import Wire
     }
   }
 
-  // MARK: The answer
+  // MARK: The response
 
-  @Test(arguments: seeds()) func `the answer written by hand is as a tree is written`(
+  @Test(arguments: seeds()) func `the hand-written append response matches the JSON encoder`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)

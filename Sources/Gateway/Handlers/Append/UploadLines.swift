@@ -1,163 +1,35 @@
-// The lines of an upload: from bytes as they come to frames for shards.
+// Splits the body of a streaming upload into lines, and groups them into batches of frames.
 import Engine
 import Glibc
 import NIOCore
 import Synchronization
 import Wire
 
-/// What an upload's lines are, as its headers and query say.
-struct UploadOptions: Sendable {
-  enum Kind { case json, text, either }
-  static let textType = "text/plain"
-
-  let kind: Kind
-  let isCompressed: Bool
-  let keyPointer: JSONPointer?
-  /// What every record has beside its value, and what it has if that is text.
-  let parts: RecordParts
-  let textParts: RecordParts
-  let recordKey: String?
-  let key: UploadKey?
-
-  init(_ request: Request, _ shard: Shard?) throws(Problem) {
-    let headers = try AppendHeaders(request.head.headers)
-    let query = try request.query(["stream", "key_pointer"])
-    guard try query.flag("stream") != false else {
-      throw Query.invalid(
-        "stream", "PUT always streams the upload. Use POST to append without streaming.")
-    }
-    try Self.rejectUnsupported(headers)
-    kind = try Self.kind(of: headers.contentType)
-    isCompressed = try Self.isCompressed(headers.contentEncoding)
-    keyPointer = try AppendHandlers.keyPointer(
-      query, kind == .text ? .opaque : .ndjson, headers)
-    var parts = RecordParts(request.limits)
-    try parts.set(headers)
-    self.parts = parts
-    parts.setContentType(Self.textType.utf8)
-    textParts = parts
-    recordKey = headers.key
-    guard let name = headers.idempotencyKey else {
-      key = nil
-      return
-    }
-    try AppendHeaders.check(name, "idempotency-key", request.limits)
-    key = UploadKey(
-      name, shard: shard?.index,
-      seed: "\(kind) \(keyPointer?.description ?? "") \(headers.key ?? "") \(shard?.index ?? -1)")
-  }
-
-  private static func rejectUnsupported(_ headers: AppendHeaders) throws(Problem) {
-    for (name, value) in [
-      ("producer-id", headers.producerID), ("producer-epoch", headers.producerEpoch),
-      ("producer-seq", headers.producerSequence),
-    ] where value != nil {
-      throw AppendHeaders.invalid(
-        name,
-        "Producer headers are not supported on a streaming upload, which is appended in several "
-          + "batches. Use Idempotency-Key instead.")
-    }
-    if headers.ifMatch != nil {
-      throw AppendHeaders.invalid("if-match", "This header is not supported on a streaming upload.")
-    }
-    if let attribute = headers.eventAttributes.first {
-      throw AppendHeaders.invalid(
-        "ce-\(attribute.name)",
-        "This header applies only to a single event, not to a streaming upload.")
-    }
-  }
-
-  private static func kind(of type: String?) throws(Problem) -> Kind {
-    guard let type else { return .either }
-    let media = MediaType(type)
-    // What curl calls anything that comes by --data-binary.
-    if media.essence == "application/x-www-form-urlencoded" { return .either }
-    if media.isLines { return .json }
-    if media.essence == textType { return .text }
-    let hint =
-      media.essence == "application/json" || media.isNamedJSON
-      ? " To convert to NDJSON, use jq -c '.[]' for an array or jq -c . for other JSON." : ""
-    throw Problem(
-      .unsupportedMediaType,
-      "\(type) is not supported for a streaming upload. Use application/x-ndjson for lines of JSON "
-        + "or text/plain for lines of text.\(hint)",
-      facts: [("content_type", .text(type))])
-  }
-
-  private static func isCompressed(_ encoding: String?) throws(Problem) -> Bool {
-    switch encoding?.trimmed().lowercased() {
-    case nil, "", "identity": return false
-    case "gzip", "x-gzip": return true
-    case .some(let other): throw Problem(unsupportedEncoding: other)
-    }
-  }
-
-  /// The shard of the records without a key: one for the whole upload, and the same one under the same key.
-  func defaultShard(in stream: Stream, next: Int) -> Shard {
-    if let recordKey { return stream.shard(forKeyHash: KeyHash.xxh64(recordKey)) }
-    if let key { return stream.home(ofKey: key.producer) }
-    return stream.shards[Int(UInt(bitPattern: next) % UInt(stream.shards.count))]
-  }
-}
-
-/// An upload's idempotency key. Its batches carry the stamp of a producer whose sequence says where in the body they
-/// end, so that each shard knows how far it got, whatever the batches were.
-struct UploadKey: Sendable {
-  /// No client's producer can have such a name: headers hold no control characters.
-  let producer: String
-  let shard: Int?
-  /// Begins the digest of the lines: another way to read them is another upload.
-  let seed: UInt64
-
-  init(_ name: String, shard: Int?, seed: String) {
-    let digest = Digest.bodyDigest(of: ByteBuffer(string: name))
-    producer = "\u{1}\(String(digest.high, radix: 36)).\(String(digest.low, radix: 36))"
-    self.shard = shard
-    self.seed = KeyHash.xxh64(seed)
-  }
-
-  /// Milliseconds above 20 bits of chance: of two uploads that begin in one moment, one shuts the other out. With the
-  /// same epoch both would append.
-  static func epoch(at milliseconds: UInt64) -> UInt64 {
-    let random = SecretBytes.generate(count: 4).withUnsafeBytes {
-      $0.loadUnaligned(as: UInt32.self)
-    }
-    return milliseconds << 20 | UInt64(random >> 12)
-  }
-  static func epoch(after other: UInt64) -> UInt64 { epoch(at: other >> 20 + 1) }
-
-  /// The number of the line that a batch ends with, above 24 bits of the digest of all lines up to it.
-  static func sequence(line: Int, digest: UInt64) -> UInt64 {
-    UInt64(line) << 24 | digest & 0xFF_FFFF
-  }
-  static func line(of sequence: UInt64) -> Int { Int(sequence >> 24) }
-}
-
-/// What was made of the next lines.
+/// The frames built from the next lines of an upload.
 struct UploadBatch: Sendable {
   var drafts: [(shard: Shard, draft: FrameDraft)] = []
-  /// Records, with those that were there before.
+  /// The number of records, including those that an earlier attempt stored (`repeated`).
   var count = 0
   var repeated = 0
   var hasText = false
-  /// The number of its last line, from 1 on.
+  /// The 1-based number of the last line.
   var endLine = 0
-  /// What is wrong behind it.
+  /// The error in the input that follows this batch.
   var problem: Problem?
-  /// There are more lines without anything more coming.
+  /// Whether another batch can be built without new input.
   var hasMore = false
-  /// Bytes that wait for the rest of their line.
+  /// The number of input bytes that are not yet part of a batch.
   var bufferedBytes = 0
 }
 
-/// Lends the lines to one thread at a time.
+/// Lets the event loop and the thread pool take turns in using `UploadLines`.
 final class UploadReader: Sendable {
   let lines: Mutex<UploadLines>
   init(_ lines: UploadLines) { self.lines = Mutex(lines) }
 }
 
 struct UploadLines: Sendable {
-  /// Of a batch, unless one line is longer.
+  /// The maximum size of a batch, unless a single line is longer.
   private static let batchBytes = 256 << 10
   /// A byte order mark and a carriage return belong to a line but not to its record.
   private static let lineOverheadBytes = 4
@@ -168,15 +40,15 @@ struct UploadLines: Sendable {
   private let isFixed: Bool
   private let limits: RequestLimits
   private let gzip: GzipReader?
-  /// What is in no batch yet.
+  /// The input that is not yet part of a batch.
   private var text = ByteBuffer()
   private var line = 0
   private var hasBegun = false
 
-  // Under an idempotency key.
+  // Used only with an idempotency key.
   private var epoch: UInt64 = 0
   private var digest: UInt64 = 0
-  /// By shard, the sequences up to which an earlier upload got.
+  /// The last sequence number that an earlier attempt stored, by shard index.
   private var storedSequences: [Int: UInt64] = [:]
 
   init(
@@ -197,9 +69,9 @@ struct UploadLines: Sendable {
     self.storedSequences = storedSequences
   }
 
-  /// Makes a batch of the next lines, as many as fit. A call that sets `hasMore` has consumed a line or compressed
-  /// input, so a loop over it ends.
-  /// - Parameter isLast: nothing comes behind `pieces`, so that the last line may lack its end.
+  /// Builds a batch from as many lines as fit. A call that sets `hasMore` has consumed a line or compressed input, so a
+  /// loop over it terminates.
+  /// - Parameter isLast: The body ends after `chunks`, so the last line needs no newline.
   mutating func next(_ chunks: [ByteBuffer], isLast: Bool) -> UploadBatch {
     var batch = UploadBatch()
     var isCorrupt = false
@@ -218,7 +90,7 @@ struct UploadLines: Sendable {
       for chunk in chunks { text.writeImmutableBuffer(chunk) }
     }
     let isComplete = isLast && !isCorrupt && gzip?.isWhole != false
-    // Another holder only while nothing is written to it.
+    // The second reference causes no copy, because `text` is not written while it exists.
     let snapshot = text
     let (consumed, remainder) = snapshot.withUnsafeReadableBytes { bytes in
       let end = Self.end(of: bytes, isComplete: isComplete)
@@ -241,18 +113,18 @@ struct UploadLines: Sendable {
     if isLineTooLong {
       batch.problem = withLineNumber(Problem(recordOver: limits, bytes: remainder.count, facts: []))
     } else if isCorrupt || (isLast && !isComplete) {
-      batch.problem = Problem(.badEncoding, "The body is not valid gzip, or is truncated.")
+      batch.problem = .invalidGzip
     } else if isComplete {
       batch.problem = truncationProblem
     }
     if remainder.count < 4 << 10, text.storageCapacity > 64 << 10, consumed < 64 << 10 {
-      // Whoever sends little at a time holds little.
+      // Release the large buffer, so that a slow upload holds little memory.
       text = ByteBuffer(bytes: text.readableBytesView)
     }
     return batch
   }
 
-  /// Where the last line ends that is whole and fits into a batch.
+  /// Returns the end of the last complete line that fits into a batch, or of the first line if that is longer.
   private static func end(of bytes: UnsafeRawBufferPointer, isComplete: Bool) -> Int {
     guard let base = bytes.baseAddress, !bytes.isEmpty else { return 0 }
     let window = min(bytes.count, batchBytes)
@@ -264,7 +136,7 @@ struct UploadLines: Sendable {
     return isComplete ? bytes.count : 0
   }
 
-  /// The body is shorter than what an earlier upload under the key has sent.
+  /// The mismatch error if the body is shorter than that of an earlier attempt with the same key.
   private var truncationProblem: Problem? {
     guard storedSequences.values.contains(where: { UploadKey.line(of: $0) > line }) else {
       return nil
@@ -281,7 +153,7 @@ struct UploadLines: Sendable {
 
   // MARK: One batch
 
-  /// Reads lines until there are enough, or one is wrong. Returns how many bytes they take.
+  /// Parses lines until the batch is full or a line is invalid. Returns the number of bytes consumed.
   private mutating func read(
     _ bytes: UnsafeRawBufferPointer, into batch: inout UploadBatch
   ) -> Int {
@@ -302,7 +174,7 @@ struct UploadLines: Sendable {
     let consumed =
       readVerbatim(bytes, into: &partitioner) ?? readEach(bytes, into: &partitioner, &batch)
     if batch.problem?.code == .idempotencyMismatch {
-      // It is not known which of them are there.
+      // Discard the batch, because it is unknown which of its lines are already stored.
       line = begin
       return 0
     }
@@ -329,7 +201,7 @@ struct UploadLines: Sendable {
     return nil
   }
 
-  /// JSON lines that lie as a frame wants them: one copy for all. nil if they do not.
+  /// Copies all lines at once if they already have the layout of a frame's values. Otherwise returns nil.
   private mutating func readVerbatim(
     _ bytes: UnsafeRawBufferPointer, into partitioner: inout RecordPartitioner
   ) -> Int? {
@@ -342,7 +214,7 @@ struct UploadLines: Sendable {
     else { return nil }
     if options.key != nil {
       let end = line + lines.count
-      // A batch ends where an earlier upload did, so that it is new to a shard or not.
+      // A batch must end where an earlier attempt ended, so that it is either all new or all duplicate for each shard.
       guard !storedSequences.values.contains(where: { (line + 1...end) ~= UploadKey.line(of: $0) })
       else { return nil }
       lines.forEachRange {
@@ -385,7 +257,7 @@ struct UploadLines: Sendable {
     return position
   }
 
-  /// A problem of the line behind the last one.
+  /// Adds the number of the line that is being parsed to `problem`.
   private func withLineNumber(_ problem: Problem) -> Problem {
     var problem = problem
     problem.facts.removeAll { $0.name == "record" || $0.name == "line" }
@@ -425,7 +297,7 @@ struct UploadLines: Sendable {
     try partitioner.add(text, options.textParts)
   }
 
-  /// Throws unless the line may be text.
+  /// Throws the syntax error, unless the line can be stored as plain text.
   private func rejectUnlessText(_ syntaxError: JSONFault) throws(Problem) {
     let isMultilineValue = line == 0 && syntaxError.isCutShort
     guard options.kind == .json || isMultilineValue else { return }

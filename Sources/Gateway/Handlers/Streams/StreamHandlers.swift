@@ -1,4 +1,4 @@
-// Streams: made, listed, shown, changed and deleted.
+// Handles the routes that create, list, change and delete streams, and that list their shards.
 import Engine
 import NIOCore
 import Wire
@@ -52,9 +52,9 @@ enum StreamHandlers {
     _ request: Request
   ) {
     let tag = StreamDocument.entityTag(of: stream)
-    request.respondJSON(status, headers: headers + [("etag", tag), ("cache-control", "no-cache")]) {
-      StreamDocument.write(stream, into: &$0)
-    }
+    request.respond(
+      StreamDocument.value(stream), status: status,
+      headers: headers + [("etag", tag)] + Request.noCache)
   }
 
   static func change(_ request: Request) throws(Problem) {
@@ -115,11 +115,9 @@ enum StreamHandlers {
       .anyOfStreams, prefix: prefix, after: after, limit: page.size + 1, name: \.name,
       page: request.engine.streams)
     let shown = streams.prefix(page.size)
-    request.respondJSON(bytesHint: 256 * shown.count + 64) { buffer in
-      page.write(
-        shown, next: streams.count > page.size ? shown.last?.name : nil, into: &buffer
-      ) { stream, buffer in StreamDocument.write(stream, into: &buffer) }
-    }
+    let next = streams.count > page.size ? shown.last?.name : nil
+    request.respond(
+      page, shown, next: next, headers: Request.noCache, document: StreamDocument.value)
   }
 
   static func shards(_ request: Request) throws(Problem) {
@@ -129,133 +127,36 @@ enum StreamHandlers {
     var first = 0
     if let after = page.after {
       guard let index = Int(decimal: after) else { throw Page.invalidToken }
-      first = min(index + 1, stream.shards.count)
+      first = min(index, stream.shards.count - 1) + 1
     }
     let shown = stream.shards[first...].prefix(page.size)
     let engine = request.engine
     let nodeName = request.loop.configuration.nodeName
     let confined = request.confined
     engine.refresh(Array(shown), within: .seconds(5), on: request.executor) { error in
-      // Old numbers would pass for true ones.
+      // Fail instead of returning stale offsets that would look current.
       if let error { return confined.value.fail(Problem(error)) }
-      confined.value.respondJSON(bytesHint: 192 * shown.count + 64) { buffer in
-        page.write(
-          shown, next: shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil,
-          into: &buffer
-        ) { shard, buffer in
-          write(
-            shard, owner: engine.home(of: shard).name(nodeName), engine.epoch(of: shard),
-            into: &buffer)
-        }
+      let next = shown.endIndex < stream.shards.count ? String(shown.endIndex - 1) : nil
+      confined.value.respond(page, shown, next: next, headers: Request.noCache) {
+        document(of: $0, owner: engine.home(of: $0).name(nodeName), engine.epoch(of: $0))
       }
     }
   }
 
-  private static func write(
-    _ shard: Shard, owner: String?, _ epoch: Epoch, into buffer: inout ByteBuffer
-  ) {
+  private static func document(of shard: Shard, owner: String?, _ epoch: Epoch) -> JSONObject {
     let range = shard.keyRange
-    // The tail is read last: records that arrive meanwhile never leave it below the earliest.
+    // Read the tail after the earliest offset, so that concurrent appends and trims cannot make it the smaller one.
     let earliest = shard.earliest
-    buffer.writeString("{\"shard\":\(shard.index),\"key_range\":[\"")
-    writeHexadecimal(range.lowerBound, into: &buffer)
-    buffer.writeString("\",\"")
-    writeHexadecimal(range.upperBound, into: &buffer)
-    buffer.writeString("\"],\"earliest\":\"\(earliest)\",\"tail\":\"\(shard.tail)\"")
-    buffer.writeString(",\"bytes\":\"\(shard.bytes)\",\"owner\":")
-    if let owner {
-      JSONText.writeEscapedString(owner, into: &buffer)
-    } else {
-      buffer.writeStaticString("null")
-    }
-    buffer.writeString(",\"epoch\":\"\(epoch)\"}")
+    return [
+      "shard": .int(shard.index),
+      "key_range": [hexadecimal(range.lowerBound), hexadecimal(range.upperBound)],
+      "earliest": "\(earliest)", "tail": "\(shard.tail)", "bytes": "\(shard.bytes)",
+      "owner": owner.map(JSONValue.string) ?? .null, "epoch": "\(epoch)",
+    ]
   }
 
-  private static func writeHexadecimal(_ value: UInt64, into buffer: inout ByteBuffer) {
+  private static func hexadecimal(_ value: UInt64) -> JSONValue {
     let digits = String(value, radix: 16)
-    buffer.writeRepeatingByte(UInt8(ascii: "0"), count: 16 - digits.utf8.count)
-    buffer.writeString(digits)
-  }
-}
-
-// MARK: - Stream document
-//
-// A stream as clients see it: the document of GET and its ETag, and the fields of PUT and PATCH.
-
-enum StreamDocument {
-  static let shardsMax = 1024
-  static let labelNameBytesMax = 63
-  /// Unicode scalars, as JSON Schema counts them.
-  static let labelValueCharactersMax = 255
-
-  static func entityTag(of stream: Stream) -> String { EntityTags.tag(of: stream.version) }
-
-  static func write(_ stream: Stream, into buffer: inout ByteBuffer) {
-    let spec = stream.spec
-    buffer.writeString("{\"name\":\"\(stream.name)\",\"incarnation\":\"\(stream.incarnation)\"")
-    buffer.writeString(",\"shards\":\(spec.shardCount),\"retention\":{\"age\":")
-    buffer.writeString(spec.retention.age.map { "\"\(DurationText.format($0))\"" } ?? "null")
-    buffer.writeString(",\"bytes\":")
-    buffer.writeString(spec.retention.bytes.map { "\"\($0)\"" } ?? "null")
-    buffer.writeString("},\"labels\":{")
-    var separator = ""
-    for (name, value) in spec.labels.sorted(by: { $0.key < $1.key }) {
-      buffer.writeString(separator)
-      JSONText.writeEscapedString(name, into: &buffer)
-      buffer.writeString(":")
-      JSONText.writeEscapedString(value, into: &buffer)
-      separator = ","
-    }
-    buffer.writeString("}")
-    if let limits = LimitText.value(spec.limits) {
-      buffer.writeString(",\"limits\":")
-      limits.write(into: &buffer)
-    }
-    buffer.writeString(",\"created_at\":\"")
-    RFC3339.write(stream.createdAt, into: &buffer)
-    buffer.writeString("\"}")
-  }
-
-  /// The fields that a PUT names, or that a PATCH changes (`isPatch`: a label may be null to be removed).
-  static func fields(of body: JSONValue?, isPatch: Bool) throws(Problem) -> StreamFields {
-    var fields = StreamFields()
-    guard let body else { return fields }
-    let object = try JSONFields(body, known: ["shards", "retention", "labels", "limits"])
-    if let shards = try object.integer("shards", in: 1...shardsMax) {
-      fields.shardCount = .set(shards)
-    }
-    if let retention = try object.object("retention", known: ["age", "bytes"]) {
-      fields.retentionAge = try retention.durationOrNull("age")
-      fields.retentionBytes = try retention.bytesOrNull("bytes")
-    }
-    if let labels = try object.object("labels", known: nil) {
-      fields.labels = .set(try self.labels(labels, allowsRemoval: isPatch))
-    }
-    fields.limits = try LimitText.changes(in: object, LimitKind.ofStreams)
-    return fields
-  }
-
-  static func labels(
-    _ object: JSONFields, allowsRemoval: Bool
-  ) throws(Problem) -> [String: String?] {
-    var labels: [String: String?] = [:]
-    try object.forEach { name, value, pointer throws(Problem) in
-      guard (1...labelNameBytesMax).contains(name.utf8.count), ResourceName.isValid(name) else {
-        throw JSONFields.badValue(
-          pointer,
-          "a label name must be a valid resource name of at most \(labelNameBytesMax) bytes.")
-      }
-      switch value {
-      case .string(let text):
-        guard text.unicodeScalars.count <= labelValueCharactersMax else {
-          throw JSONFields.badValue(
-            pointer, "a label value can have at most \(labelValueCharactersMax) characters.")
-        }
-        labels[name] = .some(text)
-      case .null where allowsRemoval: labels[name] = .some(nil)
-      default: throw JSONFields.wrongType(pointer, "a string", isNull: value == .null)
-      }
-    }
-    return labels
+    return .string(String(repeating: "0", count: 16 - digits.utf8.count) + digits)
   }
 }

@@ -1,9 +1,10 @@
-// Pulling: some records now, or within a while, and nothing leased to a client that is gone.
+// Handles pull requests, and releases any messages that were leased to a client that has disconnected.
 import Engine
 import NIOCore
 import Wire
 
-/// `{"max_messages":100,"max_bytes":"1048576","wait":"20s","consumer":"w1"}`, all of it optional.
+/// The body of a pull, in which every field is optional:
+/// `{"max_messages":100,"max_bytes":"1048576","wait":"20s","consumer":"w1"}`.
 struct PullQuery {
   var recordsMax = 100
   var bytesMax = ReadQuery.bytesMaxDefault
@@ -55,7 +56,7 @@ enum PullHandlers {
   }
 }
 
-/// One pull, from the question to its answer. Whatever was leased for it and does not reach the client is given back.
+/// One pull in progress. Leased messages that do not reach the client are released for redelivery.
 final class PullResponse: SlotListMember {
   var listSlot = 0
   private let request: Request
@@ -93,7 +94,7 @@ final class PullResponse: SlotListMember {
       subscription, consumer: query.consumer, max: query.recordsMax, bytesMax: query.bytesMax,
       wait: query.wait, on: request.executor
     ) { response.value.receive($0) }
-    // It came just before the server began to stop.
+    // Shutdown began just after the request was admitted.
     if hub.isDraining { end() }
   }
 
@@ -118,7 +119,7 @@ final class PullResponse: SlotListMember {
     request.engine.giveBack(subscription, delivery.lease)
   }
 
-  /// - Returns: false if the client does not get it.
+  /// - Returns: False if the client will not receive the response.
   private func respond(
     _ delivery: Delivery?, _ backlog: Backlog?, _ state: SubscriptionSpec.State
   ) -> Bool {
@@ -131,7 +132,11 @@ final class PullResponse: SlotListMember {
     }
     buffer.writeStaticString("],\"backlog\":")
     if let backlog {
-      SubscriptionStatusDocument.write(backlog, into: &buffer)
+      // Pulls are a hot path, so this does not use `JSONValue`.
+      buffer.writeStaticString("{\"records\":")
+      JSONText.writeDecimalString(UInt64(max(0, backlog.records)), into: &buffer)
+      buffer.writeStaticString(",\"oldest_age\":")
+      buffer.writeString(backlog.roundedAge.map { "\"\(DurationText.format($0))\"}" } ?? "null}")
     } else {
       buffer.writeStaticString("null")
     }
@@ -145,7 +150,7 @@ final class PullResponse: SlotListMember {
     ("content-type", "application/json"), ("cache-control", "no-store"),
   ])
 
-  /// The server stops, or the client may be gone: it is told that there is nothing, whatever comes.
+  /// Cancels the pull and responds with no messages, because the server is stopping or the client has probably left.
   func end() {
     guard !isFinished else { return }
     abandon()
@@ -166,320 +171,14 @@ final class PullResponse: SlotListMember {
   }
 }
 
-// MARK: - Messages as events
-//
-// Messages as server-sent events: what is asked, and how it is refused so that a browser comes back when it should.
+/// Validates the name that identifies a consumer in status responses.
+enum ConsumerName {
+  static let bytesMax = 255
+  static let rule =
+    "a consumer name must be 1 to \(bytesMax) bytes long and contain no control characters."
 
-enum MessageHandlers {
-  static let parameters = ["consumer", "max_in_flight"]
-
-  /// `GET /v1/subscriptions/{subscription}/messages`.
-  static func messages(_ request: Request) throws(Problem) {
-    _ = try request.name()
-    let query = try query(request)
-    try checkAccept(request)
-    if request.loop.messages.isDraining { return fail(request, .stopping) }
-    let subscription = try request.subscription()
-    if request.isHead { return request.respondHead(200, ReadFormat.events.liveHeaders) }
-    do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
-    MessageReader(request, subscription, query).start()
-  }
-
-  private static func query(_ request: Request) throws(Problem) -> MessageQuery {
-    let parameters = try request.query(parameters)
-    var query = MessageQuery()
-    query.share = try parameters.integer("max_in_flight", in: SubscriptionLimits.maxInFlight)
-    if let name = parameters["consumer"] {
-      guard ConsumerName.isValid(name) else {
-        throw Query.invalid("consumer", ConsumerName.rule)
-      }
-      query.consumer = name
-    }
-    return query
-  }
-
-  private static func checkAccept(_ request: Request) throws(Problem) {
-    let accept = request.head.sharedHeaders.all("accept")
-    guard ReadFormat.acceptsEvents(accept) else {
-      throw Problem(
-        .notAcceptable,
-        "This endpoint returns only \(ReadFormat.eventStream). Use POST …:pull to receive JSON.",
-        facts: [("offered", .text(ReadFormat.eventStream))])
-    }
-  }
-
-  /// A browser's EventSource gives up for good on any answer but 200, so a trouble that passes is an event.
-  static func fail(_ request: Request, _ problem: Problem) {
-    guard problem.retryable else { return request.fail(problem) }
-    request.start(200, ReadFormat.events.liveHeaders)
-    request.exchange.finish(problem, retry: request.loop.messages.settings.errorRetryDelay)
-  }
-}
-
-// MARK: - Settling
-//
-// Settling messages: the answer comes when what it says is durable.
-
-enum AckHandlers {
-  static let entriesMax = 10_000
-
-  /// `POST /v1/subscriptions/{subscription}:ack`.
-  static func ack(_ request: Request) throws(Problem) {
-    _ = try request.query([])
-    let subscription = try request.subscription()
-    let body = try RequestJSON(of: request)
-    try request.withBody(longFrom: 64 << 10) { () throws(Problem) in
-      guard let bytes = try body.bytes() else {
-        throw Problem(
-          .emptyBody,
-          "The body is empty. It must have the form "
-            + "{\"ack\":[…],\"nak\":[…],\"extend\":[…],\"term\":[…]}.")
-      }
-      return try bytes.withUnsafeReadableBytes { bytes throws(Problem) in
-        try SettlementParser.read(bytes, salt: subscription.incarnation, entriesMax: entriesMax)
-      }
-    } then: { request, settlement in
-      settle(request, subscription, settlement)
-    }
-  }
-
-  private static func settle(
-    _ request: Request, _ subscription: Subscription, _ settlement: Settlement
-  ) {
-    let confined = request.confined
-    request.engine.settle(subscription, settlement, on: request.executor) { result in
-      let request = confined.value
-      switch result {
-      case .success(let statuses): respond(request, subscription, settlement, statuses)
-      case .failure(let error): request.fail(Problem(error))
-      }
-    }
-  }
-
-  /// The ids are written again rather than kept: an id has one spelling.
-  private static func respond(
-    _ request: Request, _ subscription: Subscription, _ settlement: Settlement,
-    _ statuses: [SettleStatus]
-  ) {
-    let ids = AckIDs(settlement)
-    precondition(ids.count == statuses.count, "\(statuses.count) results for \(ids.count) entries")
-    let salt = subscription.incarnation
-    request.respondJSON(
-      headers: [("cache-control", "no-store")], bytesHint: 72 * statuses.count + 32
-    ) { buffer in
-      buffer.writeStaticString("{\"results\":[")
-      var index = 0
-      ids.forEach { id in
-        buffer.writeStaticString(index == 0 ? "{\"ack_id\":\"" : ",{\"ack_id\":\"")
-        id.write(into: &buffer, salt: salt)
-        switch statuses[index] {
-        case .ok: buffer.writeStaticString("\",\"status\":\"ok\"}")
-        case .stale: buffer.writeStaticString("\",\"status\":\"stale\"}")
-        }
-        index += 1
-      }
-      buffer.writeStaticString("]}")
-    }
-  }
-
-  /// A settlement's ids in the order of its answer.
-  private struct AckIDs {
-    let settlement: Settlement
-    init(_ settlement: Settlement) { self.settlement = settlement }
-
-    var count: Int {
-      settlement.ack.count + settlement.nak.count + settlement.extend.count
-        + settlement.term.count
-    }
-
-    func forEach(_ body: (AckID) -> Void) {
-      for id in settlement.ack { body(id) }
-      for entry in settlement.nak { body(entry.id) }
-      for entry in settlement.extend { body(entry.id) }
-      for entry in settlement.term { body(entry.id) }
-    }
-  }
-}
-
-// MARK: - Settlement reader
-//
-// The body of an ack: up to ten thousand ids read straight from the request's bytes, without a tree of JSON.
-
-/// Reads `{"ack":["a1"],"nak":[{"ack_id":"a2","delay":"5s"}],"extend":[{"ack_id":"a3","by":"60s"}],
-/// "term":[{"ack_id":"a4","reason":"bad"}]}`. Strict: whatever is wrong, with its pointer, refuses the whole.
-struct SettlementParser {
-  private(set) var settlement = Settlement()
-  private let salt: UInt64
-  private let entriesMax: Int
-  private var entries = 0
-
-  static let delay = Duration.zero...Duration.seconds(7 * 86_400)
-  static let extensions = SubscriptionLimits.ackDeadline
-  static let reasonCharactersMax = 255
-  private static let lists = ["ack", "nak", "extend", "term"]
-
-  /// - Parameter salt: the subscription's incarnation: ids of others are damaged.
-  /// - Throws: `bad_json`, `bad_ack_id`, `unknown_field`, `missing_field`, `wrong_type`, `bad_value`,
-  ///   `batch_too_large` above `entriesMax`.
-  static func read(
-    _ bytes: UnsafeRawBufferPointer, salt: UInt64, entriesMax: Int
-  ) throws(Problem) -> Settlement {
-    var reader = SettlementParser(salt: salt, entriesMax: entriesMax)
-    try reader.read(try JSONBody(bytes).value)
-    return reader.settlement
-  }
-
-  private init(salt: UInt64, entriesMax: Int) {
-    self.salt = salt
-    self.entriesMax = entriesMax
-  }
-
-  private mutating func read(_ body: UnsafeRawBufferPointer) throws(Problem) {
-    var seen: Set<String> = []
-    let isObject = try JSONScanner.forEachMember(in: body) { name, range throws(Problem) in
-      guard Self.lists.contains(name) else {
-        throw JSONFields.unknown(JSONFields.pointer("", name), known: Self.lists)
-      }
-      guard seen.insert(name).inserted else { throw Self.duplicate("/\(name)") }
-      let list = UnsafeRawBufferPointer(rebasing: body[range])
-      if name == "ack" { try readAcks(list) } else { try readEntries(list, name) }
-      return true
-    }
-    guard isObject else { throw JSONFields.wrongType("", "an object") }
-  }
-
-  private mutating func readAcks(_ list: UnsafeRawBufferPointer) throws(Problem) {
-    let isArray = try JSONScanner.forEachElement(in: list) { range throws(Problem) in
-      try count()
-      let text = UnsafeRawBufferPointer(rebasing: list[range])
-      guard let id = ackID(text) else {
-        throw Self.invalidID(text, "/ack/\(settlement.ack.count)")
-      }
-      settlement.ack.append(id)
-      return true
-    }
-    guard isArray else { throw JSONFields.wrongType("/ack", "an array of ack_ids") }
-  }
-
-  /// Nil for what is no ack_id, or not one of this subscription.
-  @inline(__always)
-  private func ackID(_ value: UnsafeRawBufferPointer) -> AckID? {
-    guard value[0] == UInt8(ascii: "\"") else { return nil }
-    if let text = JSONScanner.plainContent(of: value) {
-      return try? AckID(text: text, salt: salt)
-    }
-    return JSONScanner.unescaped(value).withUnsafeBytes { try? AckID(text: $0, salt: salt) }
-  }
-
-  private mutating func count() throws(Problem) {
-    entries += 1
-    guard entries <= entriesMax else {
-      throw Problem(
-        .batchTooLarge, "A request can settle at most \(entriesMax) messages.",
-        facts: Problem.limit("settle_entries_max", entriesMax))
-    }
-  }
-
-  private static func invalidID(_ value: UnsafeRawBufferPointer, _ pointer: String) -> Problem {
-    guard value[0] == UInt8(ascii: "\"") else { return JSONFields.wrongType(pointer, "an ack_id") }
-    return Problem(
-      .badAckID,
-      "The value at \(pointer) is not a valid ack_id for this subscription. Send the ack_id of a "
-        + "message that you received. No part of the request was applied.",
-      facts: [("pointer", .text(pointer))])
-  }
-
-  private static func duplicate(_ pointer: String) -> Problem {
-    Problem(
-      .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
-  }
-
-  // MARK: Entries that say more than an id
-
-  private mutating func readEntries(
-    _ list: UnsafeRawBufferPointer, _ name: String
-  ) throws(Problem) {
-    let detail = name == "nak" ? "delay" : name == "extend" ? "by" : "reason"
-    var index = 0
-    let isArray = try JSONScanner.forEachElement(in: list) { range throws(Problem) in
-      try count()
-      let pointer = "/\(name)/\(index)"
-      let entry = UnsafeRawBufferPointer(rebasing: list[range])
-      let (id, text) = try readEntry(entry, detail, at: pointer)
-      try add(id, text, to: name, at: "\(pointer)/\(detail)")
-      index += 1
-      return true
-    }
-    guard isArray else { throw JSONFields.wrongType("/\(name)", "an array of objects") }
-  }
-
-  private func readEntry(
-    _ entry: UnsafeRawBufferPointer, _ detail: String, at pointer: String
-  ) throws(Problem) -> (AckID, String?) {
-    var id: AckID?
-    var text: String?
-    let isObject = try JSONScanner.forEachMember(in: entry) { name, range throws(Problem) in
-      let value = UnsafeRawBufferPointer(rebasing: entry[range])
-      let memberPointer = JSONFields.pointer(pointer, name)
-      switch name {
-      case "ack_id":
-        guard id == nil else { throw Self.duplicate(memberPointer) }
-        guard let read = ackID(value) else { throw Self.invalidID(value, memberPointer) }
-        id = read
-      case detail:
-        guard text == nil else { throw Self.duplicate(memberPointer) }
-        guard value[0] == UInt8(ascii: "\"") else {
-          throw JSONFields.wrongType(
-            memberPointer, "a string", isNull: value[0] == UInt8(ascii: "n"))
-        }
-        text = String(decoding: JSONScanner.unescaped(value), as: UTF8.self)
-      default: throw JSONFields.unknown(memberPointer, known: ["ack_id", detail])
-      }
-      return true
-    }
-    guard isObject else {
-      throw JSONFields.wrongType(pointer, "an object such as {\"ack_id\":\"a…\"}")
-    }
-    guard let id else { throw Self.missing("\(pointer)/ack_id") }
-    return (id, text)
-  }
-
-  private static func missing(_ pointer: String) -> Problem {
-    Problem(.missingField, "\(pointer) is required.", facts: [("pointer", .text(pointer))])
-  }
-
-  private mutating func add(
-    _ id: AckID, _ text: String?, to list: String, at pointer: String
-  ) throws(Problem) {
-    switch list {
-    case "nak":
-      let delay = try text.map { text throws(Problem) in
-        try Self.duration(text, in: Self.delay, at: pointer)
-      }
-      settlement.nak.append(Settlement.Nak(id, delay: delay))
-    case "extend":
-      guard let text else { throw Self.missing(pointer) }
-      let by = try Self.duration(text, in: Self.extensions, at: pointer)
-      settlement.extend.append(Settlement.Extension(id, by: by))
-    default:
-      let reason = text ?? ""
-      guard reason.unicodeScalars.count <= Self.reasonCharactersMax else {
-        throw JSONFields.badValue(
-          pointer, "a reason can have at most \(Self.reasonCharactersMax) characters.")
-      }
-      settlement.term.append(Settlement.Term(id, reason: reason))
-    }
-  }
-
-  private static func duration(
-    _ text: String, in range: ClosedRange<Duration>, at pointer: String
-  ) throws(Problem) -> Duration {
-    guard let value = DurationText.parse(text), range.contains(value) else {
-      throw JSONFields.badValue(
-        pointer,
-        "the value must be a duration from \(DurationText.format(range.lowerBound)) to "
-          + "\(DurationText.format(range.upperBound)), such as \"30s\".")
-    }
-    return value
+  static func isValid(_ text: String) -> Bool {
+    (1...bytesMax).contains(text.utf8.count)
+      && text.unicodeScalars.allSatisfy { $0.value >= 0x20 && $0.value != 0x7f }
   }
 }
