@@ -1,4 +1,4 @@
-// The cluster's routes: of a server alone, and of one of three nodes, whose gossip a test stands in for.
+// Tests the cluster routes on a single server and on a simulated cluster of three nodes.
 import Engine
 import NIOCore
 import Synchronization
@@ -7,11 +7,11 @@ import Wire
 
 @testable import Gateway
 
-/// Three nodes as a test wants them.
+/// A scripted cluster of three nodes.
 private final class TestCluster: ClusterSource {
   let report: ClusterReport
   let events: ClusterEvents?
-  let asked = Mutex<[String]>([])
+  let requests = Mutex<[String]>([])
   let result: Result<Void, DrainError>
 
   init(_ result: Result<Void, DrainError> = .success(())) {
@@ -32,14 +32,14 @@ private final class TestCluster: ClusterSource {
     _ isDraining: Bool, of node: NodeID, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, DrainError>) -> Void
   ) {
-    asked.withLock { $0.append("\(node) \(isDraining)") }
+    requests.withLock { $0.append("\(node) \(isDraining)") }
     let result = result
     executor.execute { reply(result) }
   }
 }
 
 @Suite struct `The cluster's routes` {
-  @Test func `a server alone is one node that owns everything`() async throws {
+  @Test func `a single server reports one node that owns everything`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders", shards: 3)
       let cluster = try await gateway.send("GET", "/v1/cluster").json
@@ -80,7 +80,7 @@ private final class TestCluster: ClusterSource {
     }
   }
 
-  @Test func `any node may be told to drain, and the answer shows it`() async throws {
+  @Test func `any node can be drained, and the response shows the new state`() async throws {
     try await TestGateway.with { gateway in
       let cluster = TestCluster()
       gateway.gateway.attach(cluster)
@@ -90,11 +90,11 @@ private final class TestCluster: ClusterSource {
       let other = try await gateway.send("POST", "/v1/cluster/nodes/n2:resume").json
       #expect(other["draining"] == false)
       #expect(other["status"] == "suspect")
-      #expect(cluster.asked.withLock { $0 } == ["local true", "n2 false"])
+      #expect(cluster.requests.withLock { $0 } == ["local true", "n2 false"])
     }
   }
 
-  @Test func `a node that does not answer may have heard it`() async throws {
+  @Test func `draining an unresponsive node has an unknown outcome`() async throws {
     try await TestGateway.with { gateway in
       gateway.gateway.attach(TestCluster(.failure(.unreachable("no route"))))
       let response = try await gateway.send("POST", "/v1/cluster/nodes/n2:drain")
@@ -104,7 +104,7 @@ private final class TestCluster: ClusterSource {
     }
   }
 
-  @Test func `metrics have every line that an alert may ask for`() async throws {
+  @Test func `metrics include every cluster series that alerts use`() async throws {
     try await TestGateway.with { gateway in
       gateway.gateway.attach(TestCluster())
       let text = try await gateway.send("GET", "/metrics").text
@@ -129,7 +129,7 @@ private final class TestCluster: ClusterSource {
     return events
   }
 
-  @Test func `a reader gets what it missed, from where it was`() {
+  @Test func `a reader gets the events after its last one`() {
     let events = events(5)
     #expect(events.after(3, countMax: 10).map(\.number) == [4, 5])
     #expect(events.after(0, countMax: 2).map(\.number) == [1, 2])
@@ -138,7 +138,7 @@ private final class TestCluster: ClusterSource {
       events.all[0].data == #"{"at":"1970-01-01T00:00:00.000Z","node":"n0"}"#)
   }
 
-  @Test func `the list is short, and its readers see from the numbers what is gone`() {
+  @Test func `old events are dropped, and the numbering reveals the gap`() {
     let events = events(3 * ClusterEvents.countMax)
     #expect(events.all.count <= ClusterEvents.countMax)
     let first = events.after(1, countMax: 1)[0].number
@@ -147,7 +147,7 @@ private final class TestCluster: ClusterSource {
     #expect(events.after(events.last - 1, countMax: 10).map(\.number) == [events.last])
   }
 
-  @Test func `followers are woken until they leave`() {
+  @Test func `followers are notified until they unfollow`() {
     let events = events(0)
     let count = Mutex(0)
     let id = events.follow { count.withLock { $0 += 1 } }
@@ -157,7 +157,7 @@ private final class TestCluster: ClusterSource {
     #expect(count.withLock { $0 } == 1)
   }
 
-  @Test func `they come as server-sent events, missed ones first, and end when the server stops`()
+  @Test func `cluster events are streamed, missed ones first, until shutdown`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -169,7 +169,7 @@ private final class TestCluster: ClusterSource {
       async let response = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "1000-1")])
       async let all = gateway.send("GET", "/v1/cluster/events", [("last-event-id", "999-1")])
       async let new = gateway.send("GET", "/v1/cluster/events")
-      // All three are reading once one more has reached them.
+      // All three readers are connected once each has received another event.
       while cluster.events?.followerCount != 3 { await Task.yield() }
       cluster.events?.add("left", NodeID("n2"), at: Timestamp(milliseconds: 0))
       await gateway.gateway.drain()

@@ -1,15 +1,14 @@
-// Copies frames from a lane's log to the ends of their segments, with index and key filter. Blocks.
+// Appends frames from a lane's log to their segments, and writes the index and key filter files. Blocks.
 import NIOCore
 import Wire
 
-/// What one checkpoint adds to one segment.
+/// Writes one checkpoint's additions to one segment.
 final class SegmentWriter {
-  /// Read from the log, and written to a segment, at a time.
-  private static let pieceBytes = 256 << 10
-  /// Copying so much costs as much as another read: the widest gap that is read along, and the longest frame.
+  /// The size of each read from the log and each write to a segment.
+  private static let chunkBytes = 256 << 10
+  /// Copying this much costs as much as one read call, so it limits the gaps and frames that a combined read includes.
   private static let readCostBytes = 8 << 10
 
-  /// Grows with each frame that is taken.
   private(set) var segment: SegmentCheckpoint
   private(set) var stamps: [StampedRange] = []
   private let entries: ArraySlice<FrameEntry>
@@ -19,7 +18,7 @@ final class SegmentWriter {
   private let firstIndexEntry: Int
   private var index = ByteBuffer()
   private var keys: KeyFilter.Writer
-  /// The segment's last bytes, which are not in its file yet.
+  /// The end of the segment that has not been written to its file yet.
   private var unwritten = ByteBuffer()
 
   init(
@@ -37,63 +36,64 @@ final class SegmentWriter {
 
   var path: String { SegmentFiles.records(segment.shard, segment.baseOffset) }
 
-  /// A frame in the log, and which of the writers wants it.
-  private struct Wanted {
+  /// A frame in the log, and the index of the writer that needs it.
+  private struct PendingFrame {
     var address: WALAddress
     var byteCount: UInt32
     var writer: Int32
     var end: Int { address.position + Int(byteCount) }
   }
 
-  /// Has each writer fill its file; nothing is synced. Their frames lie mixed in the log, so it is read once for all of
-  /// them, in its own order: a read for each frame would be half of a checkpoint's work.
+  /// Writes each writer's file, without syncing. The shards' frames are interleaved in the log, so it is read once in
+  /// log order. One read per frame would account for half of a checkpoint's work.
   static func copy(
     _ writers: [SegmentWriter], from log: WALReader, to files: [any DiskFile], on disk: any Disk
   ) throws {
-    var wanted: [Wanted] = []
-    for (place, writer) in writers.enumerated() {
-      wanted += writer.entries.lazy.map {
-        Wanted(address: $0.address, byteCount: $0.byteCount, writer: Int32(place))
+    var pending: [PendingFrame] = []
+    for (writerIndex, writer) in writers.enumerated() {
+      pending += writer.entries.lazy.map {
+        PendingFrame(address: $0.address, byteCount: $0.byteCount, writer: Int32(writerIndex))
       }
     }
-    wanted.sort { $0.address < $1.address }
-    var piece = ByteBuffer()
+    pending.sort { $0.address < $1.address }
+    var chunk = ByteBuffer()
     var lastWritten: Int?
-    var rest = wanted[...]
-    while let first = rest.first {
-      let frames = neighbours(in: rest)
-      rest = rest[frames.endIndex...]
+    var remaining = pending[...]
+    while let first = remaining.first {
+      let frames = combinedRead(in: remaining)
+      remaining = remaining[frames.endIndex...]
       let start = first.address.position
       if frames.count > 1 {
-        piece.clear()
-        try log.read(frames.last!.end - start, at: first.address, into: &piece)
+        chunk.clear()
+        try log.read(frames.last!.end - start, at: first.address, into: &chunk)
       }
       for frame in frames {
-        let place = Int(frame.writer)
-        let writer = writers[place]
+        let writerIndex = Int(frame.writer)
+        let writer = writers[writerIndex]
         if frames.count > 1 {
-          piece.withUnsafeReadableBytes {
+          chunk.withUnsafeReadableBytes {
             let bytes = $0[(frame.address.position - start)..<(frame.end - start)]
             _ = writer.unwritten.writeBytes(UnsafeRawBufferPointer(rebasing: bytes))
           }
         } else {
           try log.read(Int(frame.byteCount), at: frame.address, into: &writer.unwritten)
         }
-        try writer.takeLastFrame()
-        // Up to a border of pieces: the page cache takes a whole one as one folio, and no page is written twice.
-        let count = writer.unwritten.readableBytes - writer.segment.bytes % pieceBytes
+        try writer.acceptLastFrame()
+        // Write up to a chunk boundary, so that the page cache uses one folio per chunk and no page is written twice.
+        let count = writer.unwritten.readableBytes - writer.segment.bytes % chunkBytes
         guard count > 0 else { continue }
-        try writer.write(count, to: files[place])
-        // Pieces of many segments are full at about the same time, and commits would wait behind all of them.
-        if let lastWritten, lastWritten != place { try files[lastWritten].awaitPaced() }
-        lastWritten = place
+        try writer.write(count, to: files[writerIndex])
+        // Many segments fill a chunk at about the same time. Waiting keeps commits from queueing behind all of them.
+        if let lastWritten, lastWritten != writerIndex { try files[lastWritten].awaitPaced() }
+        lastWritten = writerIndex
       }
     }
     for (writer, file) in zip(writers, files) { try writer.finish(file, on: disk) }
   }
 
-  /// The first frame, and those behind it that are better read along with it.
-  private static func neighbours(in frames: ArraySlice<Wanted>) -> ArraySlice<Wanted> {
+  /// Returns the first frame and the following ones that are cheaper to fetch in the same read.
+  private static func combinedRead(in frames: ArraySlice<PendingFrame>) -> ArraySlice<PendingFrame>
+  {
     let first = frames.first!
     guard first.byteCount <= readCostBytes else { return frames.prefix(1) }
     var end = first.end
@@ -101,12 +101,12 @@ final class SegmentWriter {
       defer { end = frame.end }
       return frame.address.generation == first.address.generation
         && frame.byteCount <= readCostBytes && frame.address.position - end <= readCostBytes
-        && frame.end - first.address.position <= pieceBytes
+        && frame.end - first.address.position <= chunkBytes
     }
   }
 
-  /// Moves the segment's end behind the frame that `unwritten` ends with.
-  private func takeLastFrame() throws {
+  /// Verifies and indexes the last frame in `unwritten`, and extends the segment by it.
+  private func acceptLastFrame() throws {
     let entry = entries[next]
     next += 1
     try unwritten.withUnsafeReadableBytes { bytes in
@@ -130,7 +130,7 @@ final class SegmentWriter {
     }
   }
 
-  /// Bytes that come back from a log file are not believed, not even to be written elsewhere.
+  /// Verifies the frame, so that corruption in the log is not copied into a segment.
   private func check(
     _ frame: UnsafeRawBufferPointer, _ entry: FrameEntry
   ) throws(LogError) -> FrameHeader {
@@ -142,15 +142,16 @@ final class SegmentWriter {
       else { throw FrameDamage.field("shard, offset or length") }
       return header
     } catch {
-      throw log.damage(of: entry, "shard \(segment.shard), offset \(segment.endOffset): \(error)")
+      throw log.corruption(
+        of: entry, "shard \(segment.shard), offset \(segment.endOffset): \(error)")
     }
   }
 
   private func write(_ count: Int, to file: any DiskFile) throws(DiskError) {
     let position = segment.bytes - unwritten.readableBytes
     try file.writePaced(unwritten.readSlice(length: count)!, at: position)
-    // Room that a large frame has made is not kept, by each of many writers.
-    if unwritten.capacity > 2 * Self.pieceBytes {
+    // Shrink the buffer after a large frame, because many writers exist at once.
+    if unwritten.capacity > 2 * Self.chunkBytes {
       unwritten = ByteBuffer(bytes: unwritten.readableBytesView)
     } else {
       unwritten.discardReadBytes()

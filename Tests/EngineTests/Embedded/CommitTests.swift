@@ -1,10 +1,10 @@
-// Group commit: nobody hears of a record before its sync, what waits shares the next one, and failures are told truly.
+// Tests group commit: visibility only after the sync, sharing of syncs, and the reporting of failures.
 import Engine
 import Testing
 import Wire
 
 @Suite struct `Commits` {
-  /// Groups that were written and synced; files that are made ready meanwhile do not count.
+  /// Counts the groups that were written and synced, and ignores the syncs of newly created files.
   private func syncs(_ bench: StoreBench) -> Int {
     let operations = bench.disk.operations
     return zip(operations, operations.dropFirst()).count { one, next in
@@ -12,7 +12,7 @@ import Wire
     }
   }
 
-  @Test func `nothing is heard or read before the sync`() throws {
+  @Test func `a record is neither acknowledged nor readable before the sync`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     let before = syncs(bench)
@@ -26,12 +26,12 @@ import Wire
     #expect(syncs(bench) == before + 1)
   }
 
-  @Test func `what is staged while a commit is on its way shares the next sync`() throws {
+  @Test func `frames staged during a commit share the next sync`() throws {
     let bench = try StoreBench.opened()
     let (one, other) = (try bench.owner(1), try bench.owner(2))
     let before = syncs(bench)
     bench.turns.asCurrent(bench.executor(of: 1)) { one.append(["1"]) }
-    bench.turns.run(jobsMax: 1)  // the flush: the first group is on its way
+    bench.turns.run(jobsMax: 1)  // Runs the flush, which starts the first commit.
     bench.turns.asCurrent(bench.executor(of: 1)) {
       for value in 2...10 { one.append(["\(value)"]) }
       other.append(["\"other\""])
@@ -42,9 +42,7 @@ import Wire
     #expect(bench.values(2) == ["\"other\""])
   }
 
-  @Test func `a failed sync is not tried again: waiters hear maybe, the lane goes on elsewhere`()
-    throws
-  {
+  @Test func `a failed sync is reported as an unknown outcome, and the lane continues`() throws {
     let bench = try StoreBench.opened()
     let (owner, other) = (try bench.owner(1), try bench.owner(2))
     bench.append(owner, ["1"])
@@ -66,7 +64,7 @@ import Wire
     #expect(bench.values(1) == ["1"], "what is undecided is not shown")
     let crashed = bench.crashed()
     try crashed.open()
-    #expect([["1"], ["1", "2"]].contains(crashed.values(1)), "either, but whole")
+    #expect([["1"], ["1", "2"]].contains(crashed.values(1)), "the append is atomic")
 
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(30))
@@ -77,7 +75,7 @@ import Wire
     #expect(again.values(1) == ["1", "3"] && again.values(2) == [])
   }
 
-  @Test func `syncs that fail again and again lose nothing that was acknowledged`() throws {
+  @Test func `repeated sync failures lose no acknowledged record`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     var written: [String] = []
@@ -97,7 +95,7 @@ import Wire
     #expect(written.count == 27)
   }
 
-  @Test func `a write that finds no room had no effect, and says so`() throws {
+  @Test func `a write to a full disk has no effect and reports the cause`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     bench.append(owner, ["1"])
@@ -117,7 +115,8 @@ import Wire
     #expect(bench.values(1) == ["1", "4"])
   }
 
-  @Test func `whoever hears of a failure may append at once to a shard that has not heard yet`()
+  @Test
+  func `an owner that is notified of a failure may append to a shard that is not notified yet`()
     throws
   {
     let bench = try StoreBench.opened()
@@ -128,14 +127,14 @@ import Wire
     let answers = Countdown(3)
     let next = Confined((one, other), to: bench.executor(of: 1))
     bench.turns.on(bench.executor(of: 1)) {
-      // As on a connection that sends its next request as soon as this one is answered.
+      // This imitates a connection that sends its next request as soon as it has a response.
       one.append(["1"]) { _ in next.value.1.append(["\"after 1\""]) { _ in _ = answers.isOver() } }
       other.append(["2"]) { _ in
         _ = answers.isOver()
         next.value.0.append(["\"after 2\""]) { _ in _ = answers.isOver() }
       }
     }
-    #expect(answers.left == 0, "each is answered once")
+    #expect(answers.left == 0, "each append gets one result")
     bench.disk.setFault(nil)
     bench.turns.advance(by: .seconds(3))
     #expect(bench.append(one, ["\"3\""]) == nil && bench.append(other, ["\"4\""]) == nil)
@@ -145,7 +144,7 @@ import Wire
     #expect(crashed.values(1) == bench.values(1) && crashed.values(2) == bench.values(2))
   }
 
-  @Test func `a clock that goes back does not stop appends, and times do not fall`() throws {
+  @Test func `appends continue when the clock steps back`() throws {
     let bench = try StoreBench.opened()
     let owner = try bench.owner(1)
     bench.turns.on(bench.executor(of: 1)) {
