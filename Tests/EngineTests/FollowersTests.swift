@@ -1,4 +1,4 @@
-// Who follows a shard hears everything in order, however many there are and whatever else the executor has to do.
+// Tests that a shard's followers receive every event in order, without monopolizing the executor.
 import Synchronization
 import Testing
 import Wire
@@ -7,7 +7,7 @@ import Wire
 @testable import Storage
 
 struct FollowersTests {
-  /// What each follower heard: ends of chunks, -1 for the end of all.
+  /// Records the end offset of each chunk that each follower receives, and -1 for the final event.
   private final class Heard: Sendable {
     private let ends = Mutex<[Int: [Int]]>([:])
     private let events = Atomic<Int>(0)
@@ -31,7 +31,7 @@ struct FollowersTests {
     ])
   }
 
-  @Test func `many hear a few at a time, each in order, and no more once it has left`() {
+  @Test func `many followers receive events in order and in bounded jobs, until they cancel`() {
     let turns = Turns()
     let executor = turns.executor("shard")
     let followers = Followers(on: executor, Mailboxes([executor]))
@@ -62,7 +62,7 @@ struct FollowersTests {
     #expect(followers.isEmpty)
   }
 
-  @Test func `a few hear at once`() {
+  @Test func `a small number of followers receive events synchronously`() {
     let turns = Turns()
     let executor = turns.executor("shard")
     let followers = Followers(on: executor, Mailboxes([executor]))

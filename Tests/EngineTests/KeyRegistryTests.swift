@@ -1,4 +1,4 @@
-// Which requests an idempotency key lets through, and how long it is remembered.
+// Tests which requests an idempotency key admits, and how long the key is remembered.
 import Testing
 import Wire
 
@@ -11,7 +11,7 @@ private func at(_ seconds: Int64) -> Timestamp { Timestamp(milliseconds: seconds
 
 private func registry(keysMax: Int = 10) -> Requests { Requests(keysMax: keysMax) }
 
-/// A registry as requests use it, one after another: each claims by a number of its own, and settles what it was given.
+/// Wraps a registry so that each claim has a new claimant, and each settlement applies to the key's latest claim.
 private struct Requests {
   var registry: KeyRegistry
   private var claimed: UInt64 = 0
@@ -28,7 +28,7 @@ private struct Requests {
     claims[key] = (digest, claimant)
   }
 
-  /// The one that was let through last asks again.
+  /// Retries the key's latest successful claim.
   mutating func repeatClaim(_ key: String, now: Timestamp) throws(AppendError) {
     let (digest, claimant) = claims[key]!
     try registry.claim(key, digest, by: claimant, now: now)
@@ -48,7 +48,7 @@ private struct Requests {
 }
 
 struct KeyRegistryTests {
-  @Test func `another request under a key is completed apart, in progress and afterwards`() throws {
+  @Test func `a different body under the same key is rejected, during and after the first request`() throws {
     var registry = registry()
     try registry.claim("k", one, now: at(0))
     #expect(throws: AppendError.idempotencyMismatch) {
@@ -64,7 +64,7 @@ struct KeyRegistryTests {
     try registry.claim("k", one, now: at(4))
   }
 
-  @Test func `a request of which nothing was appended leaves its key free`() throws {
+  @Test func `a request that appended nothing releases its key`() throws {
     var registry = registry()
     try registry.claim("k", one, now: at(0))
     registry.settle("k", .nothing, now: at(1))
@@ -72,7 +72,7 @@ struct KeyRegistryTests {
     try registry.claim("k", other, now: at(2))
   }
 
-  @Test func `a repeat that is refused does not free a key that was used`() throws {
+  @Test func `a rejected retry does not release a key that was used`() throws {
     var registry = registry()
     try registry.claim("k", one, now: at(0))
     registry.settle("k", .appended, now: at(0))
@@ -95,7 +95,7 @@ struct KeyRegistryTests {
     try registry.claim("k", other, now: at(606))
   }
 
-  @Test func `one that is in progress for longer than that is not forgotten`() throws {
+  @Test func `a key that is in progress does not expire`() throws {
     var registry = registry()
     try registry.claim("slow", one, now: at(0))
     try registry.claim("next", one, now: at(700))
@@ -106,7 +106,7 @@ struct KeyRegistryTests {
     try registry.claim("slow", one, now: at(703))
   }
 
-  @Test func `requests that are refused for ten minutes leave nothing behind`() throws {
+  @Test func `rejected requests do not accumulate in the registry`() throws {
     var registry = registry()
     try registry.claim("kept", one, now: at(0))
     registry.settle("kept", .appended, now: at(0))
@@ -121,7 +121,7 @@ struct KeyRegistryTests {
     try registry.claim("kept", other, now: at(601))
   }
 
-  @Test func `a full registry takes no new key until an old one's time is over`() throws {
+  @Test func `a full registry rejects new keys until an old one expires`() throws {
     var registry = registry(keysMax: 2)
     for key in ["a", "b"] {
       try registry.claim(key, one, now: at(0))
@@ -134,7 +134,7 @@ struct KeyRegistryTests {
     #expect(registry.count == 1)
   }
 
-  @Test func `what shards remember counts as if it had been claimed here`() throws {
+  @Test func `keys recovered from shards behave like keys claimed locally`() throws {
     var registry = registry()
     registry.remember("k", one, timestamp: at(100))
     registry.remember("k", one, timestamp: at(90))
@@ -150,25 +150,25 @@ struct KeyRegistryTests {
     try registry.claim("k", other, now: at(701))
   }
 
-  @Test func `a request whose answer was lost on its way may ask again`() throws {
+  @Test func `a claimant whose response was lost can repeat its claim`() throws {
     var registry = registry()
     try registry.claim("k", one, mayBeLost: true, now: at(0))
     try registry.repeatClaim("k", now: at(1))
     #expect(throws: AppendError.idempotencyInProgress) { try registry.claim("k", one, now: at(2)) }
   }
 
-  @Test func `a request of a node that died holds its key up for twenty seconds`() throws {
+  @Test func `a claim from a failed node blocks its key for twenty seconds`() throws {
     var registry = registry()
     try registry.claim("k", one, mayBeLost: true, now: at(0))
     #expect(throws: AppendError.idempotencyInProgress) { try registry.claim("k", one, now: at(20)) }
-    // What it may have appended counts.
+    // The lost request may have appended records, so the key stays bound to its body.
     #expect(throws: AppendError.idempotencyMismatch) { try registry.claim("k", other, now: at(21)) }
     try registry.claim("k", one, now: at(21))
     registry.settle("k", .nothing, now: at(62))
     #expect(throws: AppendError.idempotencyMismatch) { try registry.claim("k", other, now: at(63)) }
   }
 
-  @Test func `a registry that came after a claim learns of it by how it ended`() throws {
+  @Test func `a new registry learns an earlier claim from its settlement`() throws {
     var before = registry()
     try before.claim("k", one, now: at(0))
     var after = before

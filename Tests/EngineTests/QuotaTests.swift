@@ -1,10 +1,10 @@
-// How limits are counted, against a plain model of the token bucket.
+// Tests quota accounting, including a comparison with a simple model of a token bucket.
 import Testing
 import Wire
 
 @testable import Engine
 
-/// A bucket in billionths, filled by whole nanoseconds.
+/// A token bucket in integer arithmetic, with billionths of a token and whole nanoseconds.
 private struct PlainBucket {
   static let one = 1_000_000_000
   let rate: Int
@@ -20,9 +20,9 @@ private struct PlainBucket {
   }
 }
 
-@Suite struct `Limits of tokens and streams` {
+@Suite struct QuotaTests {
   @Test(arguments: 0..<20 as Range<UInt64>)
-  func `many tokens, each as the model has it`(seed: UInt64) throws {
+  func `random requests from several tokens match the model`(seed: UInt64) throws {
     var random = Random(seed: seed)
     var now = Duration.seconds(1000)
     let rates = (0..<5).map { _ in
@@ -50,13 +50,13 @@ private struct PlainBucket {
       let index = Int.random(in: 0..<5, using: &random)
       let size = Bool.random(using: &random) ? 0 : Int.random(in: 1...2000, using: &random)
       if Int.random(in: 0..<50, using: &random) == 0 {
-        // A change of the token leaves what it has used.
+        // Changing a token preserves its usage.
         let quota = quotas[index]
         quotas[index] = try #require(Quota(quota.limits, of: quota.subject, before: quota))
       }
       let isTaken = (try? quotas[index].admit(bytes: size, readsMuch: false, at: now)) != nil
       let levels = [requests[index].level] + (size > 0 ? [bytes[index].level] : [])
-      // Where a rounding may decide, either is right.
+      // Within rounding error of the threshold, either result is correct.
       if !levels.contains(where: { abs($0 - PlainBucket.one) < 1000 }) {
         #expect(isTaken == levels.allSatisfy { $0 >= PlainBucket.one })
       }
@@ -69,10 +69,10 @@ private struct PlainBucket {
     #expect(passed > 100)
   }
 
-  @Test func `a refusal says when there is something again, and then there is`() throws {
+  @Test func `a request succeeds after the wait that its rejection reports`() throws {
     let quota = try #require(Quota([.bytesPerSecond: 100], of: .token("t"), before: nil))
     try quota.admit(bytes: 1100, readsMuch: false, at: .zero)
-    // 1,000 are owed, and one byte must be left.
+    // The debt is 1,000 bytes, and a request needs at least one available byte.
     let refusal = #expect(throws: Quota.Refusal.self) {
       try quota.admit(bytes: 1, readsMuch: false, at: .zero)
     }
@@ -83,14 +83,14 @@ private struct PlainBucket {
       try quota.admit(bytes: 1, readsMuch: false, at: .seconds(10))
     }
     try quota.admit(bytes: 0, readsMuch: true, at: .zero)
-    // Asked for by its head alone it counts for nothing.
+    // A check before the body arrives consumes no quota.
     for _ in 0..<200 {
       try quota.admit(bytes: 1, readsMuch: false, isComing: true, at: .milliseconds(10_020))
     }
     try quota.admit(bytes: 1, readsMuch: false, at: .milliseconds(10_020))
   }
 
-  @Test func `a clock that is read before another's turn takes nothing back`() throws {
+  @Test func `an out-of-order clock reading does not refill the bucket`() throws {
     let quota = try #require(Quota([.requestsPerSecond: 1], of: .token("t"), before: nil))
     try quota.admit(bytes: 0, readsMuch: false, at: .seconds(5))
     #expect(throws: Quota.Refusal.self) {
@@ -111,21 +111,21 @@ private struct PlainBucket {
     try quota.enter()
   }
 
-  @Test func `a document without limits is as it was before there were any`() throws {
+  @Test func `limits round-trip through a document and are omitted when empty`() throws {
     var token = StoredToken(
       name: "t", incarnation: 1, spec: TokenSpec(), createdAt: Timestamp(milliseconds: 0))
     #expect(!String(decoding: token.encoded, as: UTF8.self).contains("limits"))
     #expect(try StoredToken(name: "t", decoding: token.encoded) == token)
     token.spec.limits = [.streams: 3, .storedBytes: 1 << 40]
     #expect(try StoredToken(name: "t", decoding: token.encoded) == token)
-    // What a later version limits is nothing to this one.
+    // A limit that only a later version knows is ignored.
     let text = String(decoding: token.encoded, as: UTF8.self)
       .replacing("\"streams\"", with: "\"dreams\"")
     token.spec.limits[.streams] = nil
     #expect(try StoredToken(name: "t", decoding: Array(text.utf8)) == token)
   }
 
-  @Test func `no stream is within two of a token's scopes`() throws {
+  @Test func `overlapping scopes are reduced to disjoint prefixes and names`() throws {
     let scopes = try #require(
       Scopes(
         "streams:append:a.b streams:append:a* streams:append:a.* streams:append:c streams:read:*"))

@@ -1,4 +1,4 @@
-// The owner's mind, on its own: offsets, producers, idempotency keys, and taking back what failed.
+// Tests `ShardCore` in isolation: offsets, producers, idempotency keys and rollback.
 import NIOCore
 import Testing
 import Wire
@@ -39,7 +39,7 @@ private func core(
 private let noon = Timestamp(milliseconds: 43_200_000)
 
 extension ShardCore {
-  /// Stages and says where: offsets, and whether they were there before.
+  /// Stages the draft, and returns its offsets and whether it is a duplicate.
   fileprivate func place(
     _ draft: consuming FrameDraft, if condition: AppendCondition = .none, now: Timestamp = noon
   ) throws(AppendError) -> Appended {
@@ -56,7 +56,7 @@ private func range(_ lower: UInt64, _ upper: UInt64) -> Range<Offset> {
 }
 
 struct ShardCoreTests {
-  @Test func `a claimed producer's older epochs are refused`() throws {
+  @Test func `a claim rejects the producer's older epochs`() throws {
     let core = core()
     _ = try core.place(draft(producer: stamp(4)))
     #expect(try core.claim("other", epoch: 9, now: noon) == nil)
@@ -80,7 +80,7 @@ struct ShardCoreTests {
     #expect(try core.place(draft(producer: stamp(1, epoch: 3))).offsets == range(0, 1))
   }
 
-  @Test func `a claim takes a producer's place`() throws {
+  @Test func `a claim counts towards the producer limit`() throws {
     var limits = ShardLimits()
     limits.producersMax = 1
     let core = core(limits: limits)
@@ -91,7 +91,7 @@ struct ShardCoreTests {
     #expect(try core.claim("b", epoch: 1, now: later) == nil)
   }
 
-  @Test func `batches get dense offsets from the recovered tail on`() throws {
+  @Test func `batches get consecutive offsets starting at the recovered tail`() throws {
     let core = core(tail: 10)
     #expect(try core.place(draft(["1", "2", "3"])).offsets == range(10, 13))
     #expect(try core.place(draft()).offsets == range(13, 14))
@@ -99,7 +99,7 @@ struct ShardCoreTests {
     #expect(core.durable == Offset(10))
   }
 
-  @Test func `a sealed frame says its place, epoch and time`() throws {
+  @Test func `a sealed frame has its shard, epoch and timestamp`() throws {
     let core = core(tail: 5)
     guard case .frame(let frame) = try core.stage(draft(["{}"]), if: .none, now: noon) else {
       Issue.record("not staged")
@@ -122,7 +122,7 @@ struct ShardCoreTests {
     #expect(frame.timestamp == noon)
   }
 
-  @Test func `a batch sent again has its first offsets and moves nothing`() throws {
+  @Test func `a retried batch gets its original offsets and does not move the tail`() throws {
     let core = core()
     #expect(try core.place(draft(["1", "2"], producer: stamp(0))).offsets == range(0, 2))
     let again = try core.place(draft(["1", "2"], producer: stamp(0)))
@@ -130,7 +130,7 @@ struct ShardCoreTests {
     #expect(core.tail == Offset(2))
   }
 
-  @Test func `a sequence used for another body is refused`() throws {
+  @Test func `a sequence that is reused for a different body is rejected`() throws {
     let core = core()
     _ = try core.place(draft(producer: stamp(0), digest: 1))
     #expect(throws: AppendError.sequenceReused) {
@@ -144,14 +144,14 @@ struct ShardCoreTests {
       let offsets = try core.place(draft(producer: stamp(UInt64(sequence)))).offsets
       core.commit(upTo: offsets.upperBound)
     }
-    // One more than five may be held until the next batch, never fewer.
+    // The table keeps at least five batches, and may keep a sixth until the next batch arrives.
     #expect(try core.place(draft(producer: stamp(4))).isDuplicate)
     #expect(throws: AppendError.sequenceTooOld(oldest: 3)) {
       try core.place(draft(producer: stamp(0)))
     }
   }
 
-  @Test func `a lower epoch is stale and a higher one starts afresh`() throws {
+  @Test func `a lower epoch is stale and a higher one restarts the sequence`() throws {
     let core = core()
     _ = try core.place(draft(producer: stamp(4, epoch: 2)))
     #expect(throws: AppendError.staleProducer(current: 2)) {
@@ -160,7 +160,7 @@ struct ShardCoreTests {
     #expect(try core.place(draft(producer: stamp(0, epoch: 3))).offsets == range(1, 2))
   }
 
-  @Test func `a request that follows another one in this shard is taken behind it alone`() throws {
+  @Test func `a request with a predecessor is accepted only after that predecessor`() throws {
     let core = core()
     var condition = AppendCondition()
     condition.order = .after(1)
@@ -175,7 +175,7 @@ struct ShardCoreTests {
     }
   }
 
-  @Test func `a skipped sequence is refused where gaps are refused`() throws {
+  @Test func `a skipped sequence is rejected only if the condition forbids gaps`() throws {
     let core = core()
     _ = try core.place(draft(producer: stamp(0)))
     #expect(throws: AppendError.sequenceGap(expected: 1)) {
@@ -184,7 +184,7 @@ struct ShardCoreTests {
     #expect(try core.place(draft(producer: stamp(2))).offsets == range(1, 2))
   }
 
-  @Test func `an expected tail holds only at that tail`() throws {
+  @Test func `an append with an expected tail succeeds only at that tail`() throws {
     let core = core(tail: 3)
     #expect(throws: AppendError.tailMoved(tail: Offset(3))) {
       try core.place(draft(), if: AppendCondition(expectedTail: Offset(2)))
@@ -193,14 +193,14 @@ struct ShardCoreTests {
     #expect(appended.offsets == range(3, 4))
   }
 
-  @Test func `a repeat is completed before its expected tail is looked at`() throws {
+  @Test func `a duplicate is detected before its expected tail is checked`() throws {
     let core = core(tail: 3)
     let condition = AppendCondition(expectedTail: Offset(3))
     _ = try core.place(draft(producer: stamp(0)), if: condition)
     #expect(try core.place(draft(producer: stamp(0)), if: condition).isDuplicate)
   }
 
-  @Test func `what failed is taken back with its stamps`() throws {
+  @Test func `a rollback also removes the deduplication metadata`() throws {
     let core = core()
     let first = try core.place(draft(producer: stamp(0), key: "a"))
     core.commit(upTo: first.offsets.upperBound)
@@ -212,7 +212,7 @@ struct ShardCoreTests {
     #expect(again == Appended(offsets: range(1, 3), isDuplicate: false))
   }
 
-  @Test func `an idempotency key answers as the first did for ten minutes`() throws {
+  @Test func `an idempotency key returns the original result for ten minutes`() throws {
     let core = core()
     let first = try core.place(draft(key: "k"))
     #expect(throws: AppendError.idempotencyInProgress) { try core.place(draft(key: "k")) }
@@ -227,7 +227,7 @@ struct ShardCoreTests {
     #expect(try core.place(draft(key: "k"), now: eleven).isDuplicate == false)
   }
 
-  @Test func `a key that was used again when its time was over is known in its next life, too`()
+  @Test func `a key that was reused after it expired is recovered with its latest offsets`()
     throws
   {
     func used(_ offset: UInt64, at milliseconds: Int64) -> StampedRange {
@@ -235,7 +235,7 @@ struct ShardCoreTests {
         extras: FrameExtras(idempotencyKey: "k", digest: BodyDigest(high: 1, low: 0)),
         offsets: range(offset, offset + 1), timestamp: Timestamp(milliseconds: milliseconds))
     }
-    // The log keeps keys a little longer than they hold, so that it has both.
+    // The log retains keys slightly past their expiry, so recovery returns both uses.
     let again = noon.milliseconds
     let core = core(tail: 2, stamps: [used(0, at: again - 605_000), used(1, at: again)])
     let now = Timestamp(milliseconds: again + 5000)
@@ -243,7 +243,7 @@ struct ShardCoreTests {
     #expect(try core.place(draft(key: "k"), now: now).isDuplicate)
   }
 
-  @Test func `a full table of keys refuses new ones and lets go of old ones`() throws {
+  @Test func `a full key table rejects new keys until old ones expire`() throws {
     var limits = ShardLimits()
     limits.idempotencyKeysMax = 2
     let core = core(limits: limits)
@@ -254,7 +254,7 @@ struct ShardCoreTests {
     #expect(try core.place(draft(key: "c"), now: later).isDuplicate == false)
   }
 
-  @Test func `a full table of producers forgets only the idle`() throws {
+  @Test func `a full producer table evicts only idle producers`() throws {
     var limits = ShardLimits()
     limits.producersMax = 2
     let core = core(limits: limits)
@@ -269,7 +269,7 @@ struct ShardCoreTests {
       try core.place(draft(producer: stamp(0, id: "c")), now: tomorrow).offsets == range(2, 3))
   }
 
-  @Test func `stamps of an earlier life still tell repeats`() throws {
+  @Test func `recovered deduplication metadata still detects duplicates`() throws {
     let known = StampedRange(
       extras: FrameExtras(
         producer: stamp(8), idempotencyKey: "k", digest: BodyDigest(high: 1, low: 0)),
@@ -282,7 +282,7 @@ struct ShardCoreTests {
   }
 
   @Test(arguments: [1, 2, 3, 5, 64, 1000, 1024])
-  func `key ranges cover heartbeatSeconds hash once`(shardCount: Int) {
+  func `key ranges cover every hash exactly once`(shardCount: Int) {
     let executor = Idle()
     let shards = (0..<shardCount).map { index in
       Shard(
@@ -304,11 +304,11 @@ struct ShardCoreTests {
   }
 }
 
-/// An executor that is never asked to run anything.
+/// An executor that must never be given a job.
 private final class Idle: Executor {
   var isCurrent: Bool { true }
-  func execute(_ job: @escaping @Sendable () -> Void) { preconditionFailure("not asked for") }
+  func execute(_ job: @escaping @Sendable () -> Void) { preconditionFailure("no job is expected") }
   func schedule(after delay: Duration, _ job: @escaping @Sendable () -> Void) -> ScheduledJob {
-    preconditionFailure("not asked for")
+    preconditionFailure("no job is expected")
   }
 }

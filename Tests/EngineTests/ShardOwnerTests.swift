@@ -1,4 +1,4 @@
-// The owner of a shard over a real store: who is told what when a commit fails, and in which order loops are heard.
+// Tests a shard owner on an embedded store: replies after failed commits, producer claims and mailbox order.
 import Testing
 import Wire
 
@@ -26,7 +26,7 @@ struct ShardOwnerTests {
   }
 
   @Test
-  func `a repeat is readyCount with the batch it repeats, whatever becomes of those behind it`()
+  func `a duplicate succeeds with its original batch even if a later batch fails`()
     throws
   {
     let bench = try StoreBench.opened()
@@ -35,7 +35,7 @@ struct ShardOwnerTests {
       Box<Result<Appended, AppendError>>(), Box<Result<Appended, AppendError>>(),
       Box<Result<Appended, AppendError>>()
     )
-    // The first commit goes through, the next one does not.
+    // The first commit succeeds, and the second one fails.
     bench.turns.on(executor) { owner.trim(before: .zero, on: executor) { _ in } }
     let commits = Countdown(1)
     bench.disk.setFault { operation, path in
@@ -44,7 +44,7 @@ struct ShardOwnerTests {
     bench.turns.asCurrent(executor) {
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { first.set($0) }
     }
-    bench.turns.run(jobsMax: 1)  // the flush: the first group is on its way
+    bench.turns.run(jobsMax: 1)  // Runs the flush, which puts the first group in flight.
     bench.turns.asCurrent(executor) {
       owner.append(draft("2"), if: .none, on: executor) { second.set($0) }
       owner.append(draft("1", .producer("p", 1)), if: .none, on: executor) { repeated.set($0) }
@@ -56,7 +56,7 @@ struct ShardOwnerTests {
       try repeated.value?.get() == Appended(offsets: Offset(0)..<Offset(1), isDuplicate: true))
   }
 
-  /// A batch is durable and another is staged when the producer is claimed.
+  /// One batch is durable and another is staged when the producer is claimed.
   @Test(arguments: [false, true]) func `a claim waits for the producer's staged batch`(
     diskFails: Bool
   ) throws {
@@ -84,8 +84,8 @@ struct ShardOwnerTests {
     #expect(throws: AppendError.staleProducer(current: 2)) { try late.value?.get() }
   }
 
-  /// A failed sync leaves the batch on the disk, where a crash would find it behind the back of whoever has claimed.
-  @Test func `what nobody knows of is decided by a claim`() throws {
+  /// A failed sync leaves the batch on disk. Unless the claim erases it, it would reappear after a crash.
+  @Test func `a claim resolves a batch whose outcome is unknown`() throws {
     let bench = try StoreBench.opened()
     let (owner, executor) = owner(on: bench)
     let claimed = Box<Result<ProducerPlace?, AppendError>>()
@@ -109,7 +109,7 @@ struct ShardOwnerTests {
     #expect(after.values(1) == ["1"])
   }
 
-  @Test func `nobody waits for a claim on a shard that is gone`() throws {
+  @Test func `claims on a deleted shard fail instead of waiting`() throws {
     let bench = try StoreBench.opened()
     let (owner, executor) = owner(on: bench)
     let (staged, later) = (
@@ -126,7 +126,7 @@ struct ShardOwnerTests {
     #expect(throws: AppendError.gone) { try later.value?.get() }
   }
 
-  @Test func `what is queued for a loop waits for what others posted there before`() {
+  @Test func `a queued job runs after those that other loops posted earlier`() {
     let turns = Turns()
     let (here, there) = (turns.executor("here"), turns.executor("there"))
     let mailboxes = Mailboxes([here, there])

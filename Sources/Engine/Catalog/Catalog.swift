@@ -1,9 +1,9 @@
-// The catalog: streams, subscriptions, connectors and tokens, and what one may not do while the other needs it.
+// The in-memory catalog of streams, subscriptions, connectors and tokens, and the rules for changing streams.
 import Storage
 import Synchronization
 import Wire
 
-/// What the catalog needs to make handles for shards.
+/// Creates `Shard` handles from the state that the log store recovered.
 struct ShardMaker: Sendable {
   let log: any LogStore
 
@@ -36,7 +36,7 @@ final class Catalog: Sendable {
   let connectors: Directory<Connector>
   let tokens: Directory<Token>
   let tokenIndex = TokenIndex()
-  /// What an operator's file says, which is no entry.
+  /// The token from the operator's token file. It is not stored in the catalog.
   let operatorToken = Mutex<Token?>(nil)
   let ledger = CatalogLedger()
   let shardIDs: ShardIDs
@@ -45,10 +45,10 @@ final class Catalog: Sendable {
   private let meta: any MetaStore
 
   /// - Parameters:
-  ///   - index: to be told of every shard that there is.
-  ///   - streamRemoved: called with each stream that is no more.
-  ///   - subscriptionChanged: called with each change of a subscription, those of one name in order.
-  ///   - connectorChanged: the same of connectors.
+  ///   - index: Receives every shard in the catalog. Nil on a single server.
+  ///   - streamRemoved: Called for each deleted stream.
+  ///   - subscriptionChanged: Called for each change of a subscription, in order per name.
+  ///   - connectorChanged: Called for each change of a connector, in order per name.
   init(
     _ contents: CatalogContents, meta: any MetaStore, maker: ShardMaker, index: ShardIndex?,
     time: any TimeSource, limits: CatalogLimits,
@@ -74,7 +74,7 @@ final class Catalog: Sendable {
         index?.replace(before?.shards, with: now?.shards, of: (now ?? before)?.name)
         if let before, now == nil { streamRemoved(before) }
       })
-    // Whoever names a stream came after it, and without it would seem to have lost it.
+    // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: @Sendable (any Executor, @escaping @Sendable (MetaError?) -> Void) -> Void = {
       [streams] in streams.takeOver(on: $0, then: $1)
     }
@@ -119,7 +119,7 @@ final class Catalog: Sendable {
     }
   }
 
-  /// No change is begun from now on.
+  /// Rejects new changes. Those that are already queued still run.
   func stop() {
     streams.stop()
     subscriptions.stop()
@@ -151,7 +151,7 @@ extension Catalog {
       return reply(
         .failure(.limit("A stream can have at most \(limits.shardsPerStreamMax) shards.")))
     }
-    // What the server writes itself has room.
+    // The audit stream is exempt from the node's limits.
     let isOwn = name == ResourceName.auditStream
     if !isOwn, streams.count >= limits.streamsMax {
       return reply(
@@ -193,17 +193,16 @@ extension Catalog {
       reply: reply)
   }
 
-  /// The stream of this name, unless it is another that has it now.
+  /// Returns the stream with this name and incarnation, or nil if it was deleted or recreated.
   func stream(named name: String, incarnation: UInt64) -> Stream? {
     streams.entry(named: name).flatMap { $0.incarnation == incarnation ? $0 : nil }
   }
 
-  /// Calls `then` on `executor` once everything is known here that was changed before this call, or with why it may not
-  /// be.
+  /// Loads every change that was made before this call. Calls `then` on `executor`, with an error if that failed.
   func catchUp(
     on executor: any Executor, then: @escaping @Sendable (CatalogError?) -> Void
   ) {
-    // Any answer of the store comes after what it has to tell of other nodes' changes.
+    // The store delivers pending watch notifications before any response, so this read acts as a barrier.
     meta.get(StoredStream.bucket, "-", on: executor) { [self] result in
       if let error = result.failure { return then(.unreadable(error)) }
       streams.takeOver(on: executor) { [self] error in
@@ -219,13 +218,13 @@ extension Catalog {
     }
   }
 
-  /// - Parameter force: even while it is used; for those that read from it it is replaced from then on.
+  /// - Parameter force: Whether to delete a stream that is in use. Its readers then fail with `.streamReplaced`.
   func deleteStream(
     _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
     reply: @escaping Reply<Void>
   ) {
     guard force || !streams.isShared else {
-      // Another node may have made a subscription or a connector for it a moment ago.
+      // Another node may have just created a subscription or connector for this stream.
       return catchUp(on: executor) { [self] unknown in
         if let unknown { return reply(.failure(unknown)) }
         deleteKnown(name, ifRevision: ifRevision, force: force, on: executor, reply: reply)
@@ -250,7 +249,7 @@ extension Catalog {
       reply: reply)
   }
 
-  /// The subscriptions that read from this very stream or have one of its name for dead letters, or are about to.
+  /// The subscriptions that read this incarnation, send dead letters to this name, or have claimed the stream.
   private func subscriptions(using stream: Stream) -> StreamUsers {
     users(of: stream, .subscription) { name in
       guard let spec = subscriptions.entry(named: name)?.spec else { return false }
@@ -259,7 +258,7 @@ extension Catalog {
     }
   }
 
-  /// The connectors that use this very stream, or are about to.
+  /// The connectors that use this incarnation or have claimed the stream.
   private func connectors(using stream: Stream) -> StreamUsers {
     let use = ConnectorSpec.Use(name: stream.name, incarnation: stream.incarnation)
     return users(of: stream, .connector) { name in
@@ -278,15 +277,13 @@ extension Catalog {
 }
 
 // MARK: - Subscriptions
-//
-// Subscriptions in the catalog: made, changed and deleted, with the streams that they use.
 
 extension Catalog {
-  /// Finds the first record of each shard of a stream that `start` means.
+  /// Resolves a start position to one offset per shard of the stream.
   typealias FindPlaces =
     @Sendable (Stream, SubscriptionStart, _ reply: @escaping Reply<[Offset]>) -> Void
 
-  /// The stream that the subscription reads; nil once it is gone, whatever has its name since.
+  /// Returns the stream that the subscription reads, or nil if it was deleted, even if the name has been reused.
   func source(of subscription: Subscription) -> Stream? {
     stream(named: subscription.spec.stream, incarnation: subscription.spec.streamIncarnation)
   }
@@ -297,15 +294,15 @@ extension Catalog {
     }
   }
 
-  // MARK: Making
+  // MARK: Creating
 
-  /// - Parameter freshSecret: for a webhook that was given none.
+  /// - Parameter freshSecret: The signing secret for a webhook whose request specifies none.
   func ensureSubscription(
     _ name: String, _ fields: SubscriptionFields, createOnly: Bool, freshSecret: SigningSecret,
     findPlaces: @escaping FindPlaces, on executor: any Executor,
     reply: @escaping Reply<Directory<Subscription>.Ensured>
   ) {
-    // Held until it can be seen that it uses these streams, or that it does not.
+    // The claims are held until the subscription is visible or its creation has failed.
     let claims = StreamClaims(of: .subscription, name, in: self)
     subscriptions.ensure(
       name, createOnly: createOnly, on: executor,
@@ -338,7 +335,7 @@ extension Catalog {
       })
   }
 
-  /// What is asked for, but for what it means in its stream.
+  /// Builds the requested spec, without the stream's incarnation and start offsets, which `bind` adds.
   private func draft(
     _ fields: SubscriptionFields, freshSecret: SigningSecret
   ) throws(CatalogError) -> SubscriptionSpec {
@@ -357,7 +354,7 @@ extension Catalog {
     return spec
   }
 
-  /// Binds `spec` to the streams that there are now, and says where in its own it begins.
+  /// Claims the streams that `spec` names, and fills in the source's incarnation and the start offsets.
   private func bind(
     _ spec: SubscriptionSpec, _ claims: StreamClaims, findPlaces: @escaping FindPlaces,
     on executor: any Executor, reply: @escaping Reply<SubscriptionSpec>
@@ -429,7 +426,7 @@ extension Catalog {
       })
   }
 
-  /// Changes this very subscription, not another that has its name since, by a rule that needs nothing else.
+  /// Applies `rule` to this incarnation of the subscription. Fails with `.notFound` if the name has been reused.
   func edit(
     _ subscription: Subscription, ifRevision: Revision?, on executor: any Executor,
     by rule: @escaping @Sendable (inout SubscriptionSpec) throws(CatalogError) -> Void,
@@ -463,8 +460,6 @@ extension Catalog {
 }
 
 // MARK: - Connectors
-//
-// Connectors in the catalog: made, changed and deleted, with the streams that they use.
 
 extension Catalog {
   typealias ConnectorDrafting = @Sendable () throws(CatalogError) -> ConnectorDraft
@@ -476,7 +471,7 @@ extension Catalog {
     draft: @escaping ConnectorDrafting, on executor: any Executor,
     reply: @escaping Reply<Directory<Connector>.Ensured>
   ) {
-    // Held until it can be seen that it uses these streams, or that it does not.
+    // The claims are held until the connector is visible or its creation has failed.
     let claims = StreamClaims(of: .connector, name, in: self)
     connectors.ensure(
       name, createOnly: createOnly, on: executor, differences: differences,
@@ -552,8 +547,8 @@ extension Catalog {
       allow: { _ throws(CatalogError) in }, reply: reply)
   }
 
-  /// Binds the names in `draft` to the streams that there are now; one that `bound` has stays what it is there, even if
-  /// that stream is gone.
+  /// Resolves the stream names in `draft` to their current incarnations. A name that is already in `bound` keeps its
+  /// incarnation, even if that stream has been deleted.
   private func bind(
     _ draft: ConnectorDraft, to bound: [ConnectorSpec.Use], _ claims: StreamClaims,
     on executor: any Executor, reply: @escaping Reply<ConnectorSpec>
@@ -563,7 +558,7 @@ extension Catalog {
       on: executor, reply: reply)
   }
 
-  /// `spec` has those that came before `rest`.
+  /// Resolves `remaining` one name at a time. `spec` contains the streams that are already resolved.
   private func bind(
     _ rest: ArraySlice<(field: String, name: String)>, _ spec: ConnectorSpec,
     to bound: [ConnectorSpec.Use], _ claims: StreamClaims, on executor: any Executor,
@@ -590,11 +585,10 @@ extension Catalog {
   }
 }
 
-// MARK: - Streams about to be used
-//
-// Streams that a subscription or a connector is about to use.
+// MARK: - Claims
 
-/// Nobody deletes them meanwhile, but by force.
+/// The streams that a pending change of a subscription or connector will use. Until `release`, they can be deleted only
+/// by force.
 final class StreamClaims: Sendable {
   private let kind: StreamUserKind
   private let name: String
@@ -607,8 +601,8 @@ final class StreamClaims: Sendable {
     self.catalog = catalog
   }
 
-  /// Waits for what happens to the stream at the moment, for it may be its end.
-  /// - Parameter field: that names it.
+  /// Claims the stream after any change of it that is in progress, because that change may delete it.
+  /// - Parameter field: The request field that names the stream, for the error.
   func claim(
     _ stream: String, field: String, on executor: any Executor,
     reply: @escaping Catalog.Reply<Stream>
@@ -632,22 +626,19 @@ final class StreamClaims: Sendable {
   }
 }
 
-// MARK: - What the kinds ask of one another
-//
-// What the catalog's kinds ask of one another: how many shards streams have, and who uses a stream.
+// MARK: - Usage
 
-/// What may use streams.
+/// The kinds of resources that refer to streams.
 enum StreamUserKind { case subscription, connector }
 
 protocol StreamUser {
   static var kind: StreamUserKind { get }
   var name: String { get }
-  /// The names of the streams that it reads from, appends to or has for dead letters.
+  /// The names of the streams that this resource reads, appends to or sends dead letters to.
   var streamsUsed: [String] { get }
 }
 
 final class CatalogLedger: Sendable {
-  /// A stream's name, and one kind of those that use it.
   private struct Use: Hashable {
     var stream: String
     var kind: StreamUserKind
@@ -655,12 +646,12 @@ final class CatalogLedger: Sendable {
   private struct State {
     var shardCount = 0
     var users: [Use: NameList] = [:]
-    /// Those that are about to use it, once they are durable; one may be there several times.
+    /// The resources whose pending changes will use each stream. A name appears once per claim.
     var claims: [Use: [String]] = [:]
   }
   private let state = Mutex(State())
 
-  /// Of all streams; the shards of subscriptions and connectors are not counted.
+  /// The number of shards in all streams, excluding those of subscriptions and connectors.
   var shardCount: Int { state.withLock { $0.shardCount } }
 
   func replace(_ before: Stream?, with now: Stream?) {
@@ -683,7 +674,7 @@ final class CatalogLedger: Sendable {
     }
   }
 
-  /// Up to `limit` of those of `kind` that use the stream `name`, in name order.
+  /// Returns the names of up to `limit` resources of `kind` that use `stream`, in order.
   func users(
     of stream: String, _ kind: StreamUserKind, prefix: String, after: String?, limit: Int
   ) -> [String] {
@@ -707,7 +698,7 @@ final class CatalogLedger: Sendable {
     }
   }
 
-  /// Those of `kind` that are about to use the stream.
+  /// Returns the names of the resources of `kind` that have claimed `stream`.
   func claims(on stream: String, _ kind: StreamUserKind) -> [String] {
     state.withLock { $0.claims[Use(stream: stream, kind: kind)] ?? [] }
   }
@@ -724,10 +715,8 @@ extension Connector: StreamUser {
 }
 
 // MARK: - Errors
-//
-// Why the catalog was not changed.
 
-/// Which of the things that ever had a name, and as of which change: the ETag.
+/// Identifies one revision of one incarnation of a name. The HTTP API uses it as the ETag.
 public struct EntryVersion: Sendable, Equatable {
   public var incarnation: UInt64
   public var revision: Revision
@@ -737,7 +726,7 @@ public struct EntryVersion: Sendable, Equatable {
   }
 }
 
-/// Who uses a stream: the first ones by name, and how many there are.
+/// The resources that use a stream: the first `namesMax` names and the total count.
 public struct StreamUsers: Sendable, Equatable {
   public static let namesMax = 10
   public var names: [String]
@@ -748,32 +737,32 @@ public struct StreamUsers: Sendable, Equatable {
   }
 }
 
-/// Fields are named as in requests, with dots: `delivery.url`.
+/// The reason that a catalog operation failed. Fields have their dotted request names, such as `delivery.url`.
 public enum CatalogError: Error, Sendable, Equatable {
   case notFound
-  /// There is one, and only creating was asked for.
+  /// The name is in use, and the request was create-only.
   case alreadyExists
-  /// There is one with other settings; `fields` names what differs.
+  /// The entry exists with different settings. `fields` names the differences.
   case existsDifferently(fields: [String])
-  /// `If-Match` did not hold; the version that there is.
+  /// The `If-Match` condition failed. The value is the current version.
   case revisionMismatch(EntryVersion)
   /// This field cannot be changed.
   case fixed(field: String)
-  /// A new one needs this field.
+  /// This field is required to create the entry.
   case missing(field: String)
-  /// This field does not go with the others.
+  /// This field is invalid in combination with the others.
   case invalid(field: String, reason: String)
   /// The stream that this field names does not exist.
   case noStream(String, field: String)
-  /// These use the stream.
+  /// The stream cannot be deleted while these resources use it.
   case inUse(subscriptions: StreamUsers, connectors: StreamUsers)
-  /// The subscription's stream is gone; another may have its name.
+  /// The subscription's stream was deleted. Its name may have been reused.
   case streamReplaced(String)
-  /// Only webhooks have what was to be changed.
+  /// The operation applies only to webhook subscriptions.
   case notWebhook
-  /// Nobody would be left who may make tokens.
+  /// The change would leave no token with the scope `admin`.
   case lastAdmin
-  /// More things of this kind than configured.
+  /// A limit in `CatalogLimits` would be exceeded.
   case limit(String)
   case failed(String, applied: Applied)
   case stopping
@@ -788,14 +777,14 @@ extension CatalogError {
     }
   }
 
-  /// Before anything was changed.
+  /// The error for a read that failed before anything was changed.
   static func unreadable(_ error: MetaError) -> CatalogError {
     .failed("the catalog cannot be read: \(error)", applied: .no)
   }
 }
 
 extension MetaError {
-  /// True if what the store holds may be something else than what was known of it.
+  /// Whether the store may now differ from the cached entry, because of a conflict or an unknown outcome.
   var leavesDoubt: Bool {
     if case .failed = self { return false }
     return true

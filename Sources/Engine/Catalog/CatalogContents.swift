@@ -1,15 +1,15 @@
-// What the metadata store holds of the catalog: loaded once at start, before the log is opened.
+// A snapshot of the stored catalog, which is loaded once at startup before the log store is opened.
 import Storage
 import Wire
 
-/// Why the catalog could not be read.
+/// The reason that the catalog could not be loaded: a store failure or a corrupt document.
 public enum CatalogDamage: Error, Sendable {
   case store(MetaError)
   /// A document that this version cannot read.
   case document(key: String, reason: String)
 }
 
-/// What a shard belongs to, by the names that clients use.
+/// The resource that a shard belongs to, under the name that clients use.
 public enum ShardName: Sendable, Equatable {
   case shard(stream: String, index: Int)
   case journal(subscription: String)
@@ -34,13 +34,13 @@ public struct CatalogContents: Sendable {
   var tokens: [(document: StoredToken, revision: Revision)] = []
   var shardIDs = ShardIDBlock()
 
-  /// All that it is in, in the metadata store.
+  /// The buckets of the metadata store that make up the catalog.
   static let buckets = [
     StoredStream.bucket, StoredSubscription.bucket, StoredConnector.bucket, StoredToken.bucket,
     ShardIDBlock.bucket,
   ]
 
-  /// Reads every document. Blocks.
+  /// Reads every document. Blocks the calling thread.
   public static func load(_ meta: any MetaStore) throws(CatalogDamage) -> CatalogContents {
     try load { bucket throws(MetaError) in try meta.list(bucket) }
   }
@@ -67,7 +67,7 @@ public struct CatalogContents: Sendable {
       case ShardIDBlock.key:
         contents.shardIDs = ShardIDBlock(
           next: value, end: value, revision: record.revision)
-      case epochKey: break  // claimed anew, whatever it is
+      case epochKey: break  // `claimEpoch` reads it again.
       default: throw .document(key: record.key, reason: "unknown counter")
       }
     }
@@ -98,11 +98,11 @@ public struct CatalogContents: Sendable {
       .union(connectors.flatMap { [$0.document.journal, $0.document.log] })
   }
 
-  /// No shard with this ID or above it was ever given out.
+  /// An exclusive upper bound on all shard IDs that have been allocated.
   public var shardsBelow: ShardID { ShardID(shardIDs.end) }
 
-  /// The log of a shard that was never given out, if there is one among `logs`, which were asked for before the catalog
-  /// was read: then it is not the catalog that they were written under.
+  /// Returns the first of `logs` whose shard ID this catalog never allocated. Such a log shows that the logs were
+  /// written under a different catalog. List the logs before loading the catalog, or a new shard could match.
   public func stranger(among logs: [ReplicatedLogName]) -> ReplicatedLogName? {
     logs.first { log in
       guard log.text.hasPrefix(ShardLogNames.prefix),
@@ -112,10 +112,10 @@ public struct CatalogContents: Sendable {
     }
   }
 
-  /// Whether somebody has made a token.
+  /// Whether the catalog contains any token.
   public var hasTokens: Bool { !tokens.isEmpty }
 
-  /// What each shard belongs to.
+  /// The resource that each shard belongs to.
   public var shardNames: [ShardID: ShardName] {
     var names: [ShardID: ShardName] = [:]
     for (name, shards, _) in summaries {
@@ -131,25 +131,25 @@ public struct CatalogContents: Sendable {
     return names
   }
 
-  /// Name, shards and settings of each stream, for tools that only look.
+  /// The name, shards and settings of each stream, for offline tools.
   public var summaries: [(name: String, shards: [ShardID], spec: StreamSpec)] {
     streams.map { ($0.document.name, $0.document.shards, $0.document.spec) }
   }
 
-  /// Name, journal and stream of each subscription, for tools that only look.
+  /// The name, journal and stream of each subscription, for offline tools.
   public var subscriptionSummaries: [(name: String, journal: ShardID, stream: String)] {
     subscriptions.map { ($0.document.name, $0.document.journal, $0.document.spec.stream) }
   }
 
-  /// Name and shards of each connector, for tools that only look.
+  /// The name and shards of each connector, for offline tools.
   public var connectorSummaries: [(name: String, journal: ShardID, log: ShardID)] {
     connectors.map { ($0.document.name, $0.document.journal, $0.document.log) }
   }
 
   static let epochKey = "epoch"
 
-  /// Raises the node's epoch above every earlier one, durably. It asks anew what the last one was: recovering the log
-  /// takes its time, and another process may have been quicker where no lock keeps it out.
+  /// Durably claims an epoch above all earlier ones. It rereads the counter, because log recovery takes time, and in a
+  /// cluster another process may have claimed an epoch since the catalog was loaded.
   static func claimEpoch(
     _ meta: any MetaStore, attempts: Int = 5, on executor: any Executor,
     reply: @escaping @Sendable (Result<Epoch, CatalogError>) -> Void
@@ -161,7 +161,7 @@ public struct CatalogContents: Sendable {
       case .failure(let error): return reply(.failure(CatalogError(error)))
       }
       let before = last.map { UInt64(String(decoding: $0.value, as: UTF8.self)) } ?? 0
-      // Taken for 0, it would give this node an epoch that others have had.
+      // Treating an invalid counter as 0 would reuse epochs.
       guard let before else {
         return reply(.failure(.unreadable(.failed("the epoch counter is not a number"))))
       }

@@ -1,22 +1,22 @@
-// A directory: all things of one kind by name, in memory, each a document of the metadata store.
+// Caches all catalog entries of one kind by name, and writes their changes to the metadata store.
 //
-// Lookups take a lock for tens of nanoseconds from any thread. Changes of one name happen one after another; each is
-// made in the metadata store by compare-and-set first, and seen here once it is durable.
+// Any thread may look up an entry, which holds a lock for tens of nanoseconds. Changes of one name run one at a time.
+// Each is written by compare-and-set and becomes visible once it is durable.
 import Storage
 import Synchronization
 import Wire
 
-/// What the metadata store keeps of one thing.
+/// The stored form of a catalog entry.
 protocol DirectoryDocument: Sendable, Equatable {
   static var bucket: String { get }
   var name: String { get }
-  /// Tells it from every other that had or will have its name.
+  /// Distinguishes this entry from all earlier and later ones with the same name.
   var incarnation: UInt64 { get }
   var encoded: [UInt8] { get }
   init(name: String, decoding bytes: [UInt8]) throws(CatalogDamage)
 }
 
-/// One thing as it stands; immutable, a change makes a new one.
+/// The in-memory form of a catalog entry. It is immutable, so each change creates a new object.
 protocol DirectoryEntry: AnyObject, Sendable {
   associatedtype Document: DirectoryDocument
   var name: String { get }
@@ -29,11 +29,11 @@ protocol DirectoryEntry: AnyObject, Sendable {
 final class Directory<Entry: DirectoryEntry>: Sendable {
   typealias Document = Entry.Document
   typealias Reply<Value> = @Sendable (Result<Value, CatalogError>) -> Void
-  /// Makes what `document` says; `before` is the same thing before a change, whose live parts go on.
+  /// Builds an entry from its document. `before` is the previous revision, whose runtime state is carried over.
   typealias Maker = @Sendable (_ document: Document, Revision, _ before: Entry?) -> Entry
-  /// Hears of each change once it is seen here, those of one name in order: made, changed, or gone.
+  /// Called after each creation, change or deletion becomes visible, in order per name.
   typealias Watcher = @Sendable (_ before: Entry?, _ now: Entry?) -> Void
-  /// Calls `then` once what documents of other nodes name is known here, or with why it is not.
+  /// Loads the entries that other nodes' documents may refer to, and calls `then` with an error if that failed.
   typealias Preparation =
     @Sendable (_ on: any Executor, _ then: @escaping @Sendable (MetaError?) -> Void) -> Void
   private typealias Again = @Sendable () -> Void
@@ -41,8 +41,8 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   private struct State {
     var entries: [String: Entry] = [:]
     var names = NameList()
-    /// Names of which the metadata store may say something else than is known here, each with the number of the latest
-    /// reason to think so.
+    /// The names whose cached entry may differ from the store. The value identifies the latest invalidation, so that a
+    /// reload does not clear one that happened after it began.
     var doubtful: [String: UInt64] = [:]
     private var doubts: UInt64 = 0
 
@@ -58,10 +58,10 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   private let make: Maker
   private let changed: Watcher
   private let prepare: Preparation
-  /// Other nodes change it too.
+  /// Whether other nodes also change these entries.
   let isShared: Bool
 
-  /// `changed` does not hear of those that are there from the start.
+  /// `changed` is not called for the entries in `stored`.
   init(
     _ stored: [(document: Document, revision: Revision)], meta: any MetaStore,
     isShared: Bool, make: @escaping Maker, changed: @escaping Watcher,
@@ -82,11 +82,11 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     state = Mutex(initial)
   }
 
-  // MARK: Looking up
+  // MARK: Lookup
 
   func entry(named name: String) -> Entry? { state.withLock { $0.entries[name] } }
 
-  /// Up to `limit` in name order that begin with `prefix` and come after the name `after`.
+  /// Returns up to `limit` entries that start with `prefix` and sort after `after`, in order of name.
   func entries(prefix: String, after: String?, limit: Int) -> [Entry] {
     state.withLock { state in
       state.names.page(prefix: prefix, after: after, limit: limit).map { state.entries[$0]! }
@@ -95,7 +95,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
 
   var count: Int { state.withLock { $0.entries.count } }
 
-  /// No change is begun from now on.
+  /// Rejects new changes. Those that are already queued still run.
   func stop() { turns.stop() }
 
   // MARK: Changing
@@ -105,10 +105,10 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     case exists(Entry)
   }
 
-  /// Makes what `draft` replies, or finds that there is one.
+  /// Creates the entry that `draft` replies with, or checks that the existing one matches.
   /// - Parameters:
-  ///   - createOnly: refuse with `.alreadyExists` instead of comparing.
-  ///   - differences: what is wanted otherwise than it is, as names of fields.
+  ///   - createOnly: Whether an existing entry fails with `.alreadyExists` instead of being compared.
+  ///   - differences: Returns the names of the requested fields that differ from the existing entry.
   func ensure(
     _ name: String, createOnly: Bool, on executor: any Executor,
     differences: @escaping @Sendable (Entry) throws(CatalogError) -> [String],
@@ -122,7 +122,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
   }
 
-  /// The same within a turn.
+  /// One attempt. The caller has exclusive access to `name`.
   private func ensure(
     _ name: String, createOnly: Bool, attempts: Int, on executor: any Executor,
     differences: @escaping @Sendable (Entry) throws(CatalogError) -> [String],
@@ -150,16 +150,16 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
       switch drafted {
       case .failure(let error): finish(.failure(error))
       case .success(let document):
-        precondition(document.name == name, "a document goes by its own name")
+        precondition(document.name == name, "a drafted document must have the requested name")
         create(document, on: executor, again: again) { finish($0.map { .created($0) }) }
       }
     }
   }
 
-  /// How often a change is tried that others are quicker with.
+  /// How often a change is attempted when it conflicts with concurrent writers.
   private static var attemptsMax: Int { 10 }
 
-  /// nil for the last attempt.
+  /// Returns a closure that runs the next attempt, or nil if this attempt is the last.
   private static func again(
     _ attempts: Int, _ attempt: @escaping @Sendable (_ attempts: Int) -> Void
   ) -> Again? {
@@ -183,7 +183,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
   }
 
-  /// Changes it to what `edit` replies; the same document as before writes nothing.
+  /// Replaces the entry with the document that `edit` replies with. An unchanged document is not written.
   func change(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     edit: @escaping @Sendable (Entry, _ reply: @escaping Reply<Document>) -> Void,
@@ -196,7 +196,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
   }
 
-  /// The same within a turn.
+  /// One attempt. The caller has exclusive access to `name`.
   private func change(
     _ name: String, ifRevision: Revision?, attempts: Int, on executor: any Executor,
     edit: @escaping @Sendable (Entry, _ reply: @escaping Reply<Document>) -> Void,
@@ -219,7 +219,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
       case .success(let document):
         precondition(
           document.name == name && document.incarnation == entry.incarnation,
-          "a change leaves \(name) itself")
+          "a change must keep the name and incarnation of \(name)")
         change(entry, to: document, on: executor, again: again, reply: finish)
       }
     }
@@ -249,7 +249,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     return entry
   }
 
-  /// - Parameter allow: throws why it has to stay.
+  /// - Parameter allow: Throws to prevent the deletion.
   func delete(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void, reply: @escaping Reply<Void>
@@ -261,7 +261,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
   }
 
-  /// The same within a turn.
+  /// One attempt. The caller has exclusive access to `name`.
   private func delete(
     _ name: String, ifRevision: Revision?, attempts: Int, on executor: any Executor,
     allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void, finish: @escaping Reply<Void>
@@ -288,7 +288,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
   }
 
-  /// Runs `body` once those changes of `name` that came before are over; others wait until it calls `finish`.
+  /// Runs `body` after all earlier operations on `name`. Later ones wait until `body` calls `finish`.
   func turn<Value>(
     of name: String, on executor: any Executor, reply: @escaping Reply<Value>,
     _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
@@ -307,7 +307,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     if !isQueued { reply(.failure(.stopping)) }
   }
 
-  /// Whether the metadata store is to be asked before `name` is dealt with. What others make comes here a moment later.
+  /// Whether `name` must be reloaded before use. In a cluster, a missing entry may have just been created elsewhere.
   private func isDoubtful(_ name: String) -> Bool {
     state.withLock { $0.doubtful[name] != nil || isShared && $0.entries[name] == nil }
   }
@@ -323,19 +323,19 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   }
 }
 
-// MARK: What the metadata store has to say
+// MARK: Reloading from the metadata store
 
 extension Directory {
-  /// After a change that failed: if nobody knows what the store holds now, it is asked, so that the name does not stay
-  /// behind a revision that is no more, and so that the answer is as certain as it can be.
+  /// Handles a failed write. After a conflict or an unknown outcome, it reloads the entry, which updates the cached
+  /// revision and shows whether the write was applied.
   /// - Parameters:
-  ///   - again: tries the change once more, from what is known then; for when somebody else was quicker.
-  ///   - done: what the change was to bring about, if the entry as it is now shows that it did.
+  ///   - retry: Repeats the change after a conflict, based on the reloaded entry.
+  ///   - done: Returns the operation's result if the reloaded entry shows that the write was applied.
   private func settle<Value, Change>(
     _ name: String, _ failed: Result<Change, MetaError>, on executor: any Executor, again: Again?,
     reply: @escaping Reply<Value>, done: @escaping @Sendable (Entry?) -> Value?
   ) {
-    guard case .failure(let error) = failed else { preconditionFailure("nothing is to settle") }
+    guard case .failure(let error) = failed else { preconditionFailure("only a failed write needs recovery") }
     guard error.leavesDoubt else { return reply(.failure(CatalogError(error))) }
     state.withLock { $0.doubt(name) }
     learn(name, on: executor) { [self] learned in
@@ -349,11 +349,11 @@ extension Directory {
     }
   }
 
-  /// Another node has changed something: takes it over, unless it is known already.
+  /// Handles a watch notification by reloading the entry, unless the change is already cached.
   func heard(_ change: MetaChange, on executor: any Executor) {
     let isNews = state.withLock { state in
       let known = state.entries[change.key]?.revision
-      // That something unknown is gone is news only while it is being asked for.
+      // The deletion of an uncached entry matters only if a pending reload could still add that entry.
       let isNews =
         known.map { $0 < change.revision }
         ?? (change.value != nil || state.doubtful[change.key] != nil)
@@ -364,15 +364,14 @@ extension Directory {
   }
 
   private func takeOver(_ name: String, on executor: any Executor) {
-    // Asked for anew, for it may be an old change of something that is gone since.
+    // The notification's value is not used, because it may be an old revision of an entry that has been deleted.
     resolve(name, on: executor) { [self] error in
       if error == nil { return }
       executor.schedule(after: .seconds(1)) { self.takeOver(name, on: executor) }
     }
   }
 
-  /// Calls `then` on `executor` once everything is taken over that was heard before this call, or with why something
-  /// could not be.
+  /// Reloads all entries that are stale now. Calls `then` on `executor`, with the first error if any reload failed.
   func takeOver(on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void) {
     let names = Array(state.withLock { $0.doubtful.keys })
     guard !names.isEmpty else { return executor.run { then(nil) } }
@@ -384,7 +383,7 @@ extension Directory {
     }
   }
 
-  /// Has the metadata store say what is in doubt of `name`, if it still is when its turn comes.
+  /// Reloads `name` if it is still stale after the operations that are queued for it.
   private func resolve(
     _ name: String, on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void
   ) {
@@ -393,8 +392,7 @@ extension Directory {
       then: then)
   }
 
-  /// Takes over what the metadata store holds of `name`, after changes of it that are under way, and calls `then`; with
-  /// why that is not known, if it is not.
+  /// Reloads `name` after the operations that are queued for it. Calls `then`, with an error if the reload failed.
   func refresh(
     _ name: String, if isDue: @escaping @Sendable () -> Bool = { true }, on executor: any Executor,
     then: @escaping @Sendable (MetaError?) -> Void
@@ -413,7 +411,7 @@ extension Directory {
     if !isQueued { executor.execute { then(nil) } }
   }
 
-  /// Takes over what the metadata store holds of `name`.
+  /// Reads `name` from the store and updates the cache. The caller has exclusive access to `name`.
   private func learn(
     _ name: String, on executor: any Executor,
     then: @escaping @Sendable (Result<Void, MetaError>) -> Void
@@ -428,7 +426,7 @@ extension Directory {
         } catch {
           return then(.failure(error))
         }
-        // Whatever was heard meanwhile is asked for again.
+        // An entry that was invalidated during the read stays stale.
         state.withLock { if $0.doubtful[name] == doubt { $0.doubtful[name] = nil } }
         then(.success(()))
       }
@@ -457,9 +455,7 @@ extension Directory {
   }
 }
 
-// MARK: - Names in order
-//
-// Names in order: found by their beginning, a page at a time.
+// MARK: - Names
 
 struct NameList: Sendable {
   private(set) var names: [String] = []
@@ -481,7 +477,7 @@ struct NameList: Sendable {
     names.remove(at: place)
   }
 
-  /// Up to `limit` names that begin with `prefix` and come after `after`.
+  /// Returns up to `limit` names that start with `prefix` and sort after `after`.
   func page(prefix: String, after: String?, limit: Int) -> ArraySlice<String> {
     let first = names.partitionPoint { name in
       name < prefix || after.map { name <= $0 } ?? false
@@ -493,7 +489,7 @@ struct NameList: Sendable {
 }
 
 extension Array {
-  /// The first index whose element is not `before`, in an array where those that are come first.
+  /// Returns the first index at which `before` is false. All elements for which it is true must come first.
   func partitionPoint(_ before: (Element) -> Bool) -> Int {
     var low = 0
     var high = count
@@ -505,23 +501,21 @@ extension Array {
   }
 }
 
-// MARK: - Turns
-//
-// One change of a name at a time: each has its turn, and says when it is over.
+// MARK: - Queue
 
 final class NameTurns: Sendable {
-  /// Calls its argument when it is over.
+  /// An operation must call `done` exactly once, when it has finished.
   typealias Operation = @Sendable (_ done: @escaping @Sendable () -> Void) -> Void
 
   private struct State {
-    /// Names with an operation under way, and those that wait behind it.
+    /// For each name with a running operation, the operations that wait for it.
     var busy: [String: [Operation]] = [:]
     var isStopping = false
   }
   private let state = Mutex(State())
 
-  /// Runs `operation` once those of this name that came before it are over: now or later.
-  /// Returns false, and never runs it, if nothing is begun any more.
+  /// Runs `operation` after all earlier operations for `name`, which may be immediately.
+  /// - Returns: False, without running the operation, if `stop` has been called.
   func enqueue(_ name: String, _ operation: @escaping Operation) -> Bool {
     enum Turn { case now, later, never }
     let turn: Turn = state.withLock { state in
@@ -537,7 +531,7 @@ final class NameTurns: Sendable {
     return turn != .never
   }
 
-  /// No operation is begun from now on but those that wait already.
+  /// Rejects new operations. Those that are already queued still run.
   func stop() { state.withLock { $0.isStopping = true } }
 
   private func run(_ operation: Operation, on name: String) {

@@ -1,25 +1,25 @@
-// Limits of tokens and streams: what each may use, and how much of it is used.
+// The limits of tokens and streams, and their current usage on this node.
 import Storage
 import Synchronization
 import Wire
 
-/// What can be limited, by its name in requests.
+/// A kind of limit. The raw value is its name in requests.
 public enum LimitKind: String, CaseIterable, Sendable {
   case requestsPerSecond = "requests_per_second"
-  /// Of the bodies of requests, and as many of those of answers.
+  /// Applies separately to request bodies and to response bodies.
   case bytesPerSecond = "bytes_per_second"
   case liveConnections = "live_connections"
   case streams
   case storedBytes = "stored_bytes"
 
   public var isBytes: Bool { self == .bytesPerSecond || self == .storedBytes }
-  /// Those of a stream hold for appends.
+  /// The limits that a stream can have. They apply to appends.
   public static let ofStreams: [LimitKind] = [.requestsPerSecond, .bytesPerSecond, .storedBytes]
 }
 
-/// What is not there has no limit.
+/// A kind that is absent is unlimited.
 public typealias Limits = [LimitKind: Int]
-/// nil takes a limit away.
+/// A nil value removes the limit.
 public typealias LimitChanges = [LimitKind: Int?]
 
 extension Limits {
@@ -28,7 +28,7 @@ extension Limits {
     for (kind, max) in changes { self[kind] = max }
   }
 
-  /// As the catalog keeps them; documents without limits stay as they were before there were any.
+  /// Adds the limits to a stored document. Without limits, the field is omitted, as in earlier versions.
   func store(in document: inout JSONValue) {
     guard !isEmpty, case .object(var members) = document else { return }
     let limits = LimitKind.allCases.compactMap { kind in
@@ -38,7 +38,7 @@ extension Limits {
     document = .object(members)
   }
 
-  /// Those that only a later version knows do not hold here.
+  /// Ignores the kinds of limits that only a later version knows.
   init(in reader: StoredFields) throws(CatalogDamage) {
     self = [:]
     guard let stored = reader["limits"], !stored.isNull else { return }
@@ -62,12 +62,12 @@ extension FieldDifferences {
   }
 }
 
-/// What is taken comes back at a steady rate. Whoever finds something in it may take more than that, and owes the rest:
-/// so nothing large is refused for good. Times are monotonic.
+/// A rate limiter that refills at a steady rate. A caller may take more than the bucket holds and leave it in debt, so
+/// that a request larger than the burst is not rejected forever. Times are monotonic.
 public struct TokenBucket: Sendable {
   public struct Rate: Sendable {
     public let perSecond: Double
-    /// What a full bucket holds.
+    /// The capacity of the bucket.
     public let burst: Double
 
     public init(perSecond: Double, burst: Double) {
@@ -75,18 +75,18 @@ public struct TokenBucket: Sendable {
       self.burst = burst
     }
 
-    /// With a second's worth as burst.
+    /// Creates a rate with a burst of one second.
     public init(perSecond: Int) {
       self.init(perSecond: Double(perSecond), burst: Double(perSecond))
     }
   }
 
-  /// Taken and not yet come back.
+  /// The tokens that have been taken and not yet refilled.
   private var used = 0.0
   private var asOf = Duration.zero
   public init() {}
 
-  /// What may be taken; below 0 it is owed.
+  /// Returns the available tokens, or a negative number if the bucket is in debt.
   public mutating func left(of rate: Rate, at now: Duration) -> Double {
     if now > asOf {
       used = max(0, used - (now - asOf) / .seconds(1) * rate.perSecond)
@@ -95,21 +95,21 @@ public struct TokenBucket: Sendable {
     return rate.burst - used
   }
 
-  /// Until `count` may be taken; nil if they may.
+  /// Returns the time until `count` tokens are available, or nil if they are available now.
   public mutating func wait(for count: Double = 1, of rate: Rate, at now: Duration) -> Duration? {
     let missing = count - left(of: rate, at: now)
     return missing > 0 ? .seconds(missing / rate.perSecond) : nil
   }
 
-  /// Takes them, there or not.
+  /// Takes `count` tokens, even if that leaves the bucket in debt.
   public mutating func take(_ count: Int = 1, of rate: Rate, at now: Duration) {
     _ = left(of: rate, at: now)
     used += Double(count)
   }
 }
 
-/// The limits of a token or a stream, and what is used of them on this node. Event loops share it, and so does what the
-/// token or stream becomes by a change.
+/// The limits of a token or stream and their usage on this node. The usage is shared by all event loops and by later
+/// revisions of the token or stream.
 public struct Quota: Sendable {
   public enum Subject: Sendable, Equatable {
     case token(String)
@@ -122,24 +122,24 @@ public struct Quota: Sendable {
   fileprivate final class Use: Sendable {
     struct State {
       var requests = TokenBucket()
-      /// Bodies of requests, and of answers.
+      /// The buckets for request bodies and for response bodies.
       var received = TokenBucket()
       var sent = TokenBucket()
       var live = 0
-      /// Of appends that are under way.
+      /// The bytes reserved by appends that are in flight.
       var heldBytes = 0
-      /// What a token's streams held when they were last looked at, with what it has sent since.
+      /// The size of a token's streams at the last measurement, plus the bytes that the token has appended since.
       var storedBytes: Int?
-      /// When that was; of a stream, when other nodes were asked.
+      /// The time of the last measurement. For a stream, it is the time at which other nodes were last queried.
       var lookedAt: Duration?
-      /// Streams that are being made.
+      /// The names of streams that are being created.
       var newStreams: Set<String> = []
     }
     let state = Mutex(State())
   }
 
-  /// nil without limits.
-  /// - Parameter before: the same one's, before a change.
+  /// Returns nil if `limits` is empty.
+  /// - Parameter before: The quota of the previous revision, whose usage is carried over.
   init?(_ limits: Limits, of subject: Subject, before: Quota?) {
     guard !limits.isEmpty else { return nil }
     self.subject = subject
@@ -147,7 +147,7 @@ public struct Quota: Sendable {
     use = before?.use ?? Use()
   }
 
-  /// Why something is refused, and when to come back.
+  /// A rejection: the limit that was reached, its value, and how long to wait before retrying.
   public struct Refusal: Error, Equatable {
     public var limit: LimitKind
     public var max: Int
@@ -156,12 +156,12 @@ public struct Quota: Sendable {
 
   // MARK: Rates
 
-  /// Counts a request, unless it is refused.
+  /// Counts a request, or throws if it exceeds a rate limit.
   /// - Parameters:
-  ///   - bytes: of its body. Without one it does not matter what those before it have sent.
-  ///   - readsMuch: its answer may be long.
-  ///   - isComing: only asks, for a request whose body is still to come.
-  ///   - now: monotonic.
+  ///   - bytes: The size of the body. A request without a body is not limited by the bytes of earlier requests.
+  ///   - readsMuch: Whether the response may be large.
+  ///   - isComing: Whether to check the limits without counting, for a request whose body has not arrived.
+  ///   - now: The monotonic time.
   public func admit(
     bytes: Int, readsMuch: Bool, isComing: Bool = false, at now: Duration
   ) throws(Refusal) {
@@ -175,7 +175,7 @@ public struct Quota: Sendable {
         let rate = TokenBucket.Rate(perSecond: max)
         let wait =
           (bytes > 0 ? state.received.wait(of: rate, at: now) : nil)
-          // Whoever follows a stream takes all there is, as it comes: others may owe a second's worth.
+          // A live reader can keep the bucket empty, so other requests are allowed up to one second of debt.
           ?? (readsMuch ? state.sent.wait(for: 1 - rate.burst, of: rate, at: now) : nil)
         if let wait { throw Refusal(limit: .bytesPerSecond, max: max, wait: wait) }
       }
@@ -187,8 +187,8 @@ public struct Quota: Sendable {
     }
   }
 
-  /// Counts a part of a body that is taken while it arrives.
-  /// - Returns: how long what follows it rests; nil: not at all.
+  /// Counts a chunk of a streamed request body.
+  /// - Returns: How long to pause before reading more, or nil to continue.
   public func received(_ bytes: Int, at now: Duration) -> Duration? {
     guard let max = limits[.bytesPerSecond] else { return nil }
     let rate = TokenBucket.Rate(perSecond: max)
@@ -198,13 +198,13 @@ public struct Quota: Sendable {
     }
   }
 
-  /// Counts a part of an answer.
+  /// Counts a chunk of a response body.
   public func answered(_ bytes: Int, at now: Duration) {
     guard let max = limits[.bytesPerSecond] else { return }
     use.state.withLock { $0.sent.take(bytes, of: .init(perSecond: max), at: now) }
   }
 
-  /// How long a live answer rests before it goes on; nil: not at all.
+  /// Returns how long a live response must pause before it sends more, or nil to continue.
   public func rest(at now: Duration) -> Duration? {
     guard let max = limits[.bytesPerSecond] else { return nil }
     return use.state.withLock { $0.sent.wait(of: .init(perSecond: max), at: now) }
@@ -212,7 +212,7 @@ public struct Quota: Sendable {
 
   // MARK: Live connections
 
-  /// Takes a place for a live connection, to be given back with `leave`.
+  /// Counts a live connection. Call `leave` when it closes.
   public func enter() throws(Refusal) {
     try use.state.withLock { state throws(Refusal) in
       if let max = limits[.liveConnections], state.live >= max {
@@ -224,9 +224,9 @@ public struct Quota: Sendable {
 
   public func leave() { use.state.withLock { $0.live -= 1 } }
 
-  // MARK: What is left
+  // MARK: Remaining quota
 
-  /// What is left of one limit; `wait` is until there is more, if there is nothing.
+  /// The remaining quota of one limit. If `left` is zero, `wait` is the time until more is available.
   public struct Rest: Sendable, Equatable {
     public var limit: LimitKind
     public var isOfAnswers = false
@@ -235,7 +235,7 @@ public struct Quota: Sendable {
     public var wait = Duration.zero
   }
 
-  /// Of the limits that come back by themselves.
+  /// Returns the remaining quota of the rate limits and the connection limit.
   public func rests(at now: Duration) -> [Rest] {
     use.state.withLock { state in
       var rests: [Rest] = []
@@ -243,7 +243,7 @@ public struct Quota: Sendable {
         guard let max = limits[kind] else { return }
         let rate = TokenBucket.Rate(perSecond: max)
         let wait = bucket.wait(of: rate, at: now) ?? .zero
-        // The largest limit is above what fits into an Int, as a Double.
+        // The largest limit exceeds `Int.max` when it is rounded to a `Double`.
         let left = Int(Swift.min(Swift.max(0, bucket.left(of: rate, at: now)), 1e18))
         rests.append(Rest(limit: kind, isOfAnswers: isOfAnswers, max: max, left: left, wait: wait))
       }
@@ -258,12 +258,10 @@ public struct Quota: Sendable {
   }
 }
 
-// MARK: - What is kept
-//
-// How many streams there are, and how much they hold, against the limits of whoever makes and fills them.
+// MARK: - Storage
 
 extension Quota {
-  /// What is kept for a request until it is over.
+  /// A reservation of bytes or of a stream name for one request. Releasing the object ends the reservation.
   public final class Hold: Sendable {
     private let use: Use
     private let bytes: Int
@@ -283,7 +281,7 @@ extension Quota {
     }
   }
 
-  /// Records go with the next sweep at the earliest, if nobody trims them.
+  /// The suggested wait is 10 seconds, because without a trim no space is freed before the next retention sweep.
   fileprivate func refusal(_ kind: LimitKind, _ max: Int) -> Refusal {
     Refusal(limit: kind, max: max, wait: .seconds(10))
   }
@@ -293,7 +291,7 @@ extension Quota {
     use.state.withLock { state in state.storedBytes = state.storedBytes.map { max(0, $0 - bytes) } }
   }
 
-  /// Whether it is time to look again at what is stored.
+  /// Returns true, and restarts the interval, if the stored size is due to be measured again.
   fileprivate func isOld(at now: Duration, after interval: Duration = .seconds(1)) -> Bool {
     use.state.withLock { state in
       if let last = state.lookedAt, now - last < interval { return false }
@@ -304,12 +302,12 @@ extension Quota {
 }
 
 extension Scopes {
-  /// Beginnings of the names that `rights` are had for, and whole ones. None is within another.
+  /// Returns the prefixes and exact names for which one of `rights` is granted. No two results overlap.
   func names(_ rights: Rights) -> (beginnings: [String], whole: [String]) {
     if allowAlways(rights) { return ([""], []) }
     let patterns = Set(all.filter { rights.contains($0.right) }.compactMap(\.pattern)).sorted()
     var beginnings: [String] = []
-    // Whatever begins another comes before it.
+    // In sorted order, a prefix comes before the longer patterns that it covers.
     for pattern in patterns where pattern.hasSuffix("*") {
       let beginning = String(pattern.dropLast())
       if !beginnings.contains(where: beginning.hasPrefix) { beginnings.append(beginning) }
@@ -322,7 +320,7 @@ extension Scopes {
 }
 
 extension Engine {
-  /// Calls `body` with each stream for which `scopes` have `rights`, until it returns false.
+  /// Calls `body` with each stream on which `scopes` grant one of `rights`, until it returns false.
   private func forEachStream(
     _ scopes: Scopes, _ rights: Rights, _ body: (Stream) -> Bool
   ) {
@@ -334,7 +332,7 @@ extension Engine {
       var after: String?
       while true {
         let page = streams(prefix: beginning, after: after, limit: settings.retentionSlice)
-        // Whoever may do it to all streams may not do it to the server's own.
+        // A wildcard does not cover the audit stream.
         for stream in page where stream.name != ResourceName.auditStream && !body(stream) { return }
         guard page.count == settings.retentionSlice, let last = page.last else { break }
         after = last.name
@@ -342,14 +340,14 @@ extension Engine {
     }
   }
 
-  /// Keeps a place for the stream `name`, which a token with `scopes` is about to make; nil if it needs none. A token's
-  /// streams are those that it may manage, whoever made them.
+  /// Reserves one of the token's `streams` quota for creating `name`. Returns nil if no reservation is needed. The
+  /// quota counts every stream that `scopes` can manage, regardless of which token created it.
   public func holdStream(
     _ name: String, _ quota: Quota, _ scopes: Scopes
   ) throws(Quota.Refusal) -> Quota.Hold? {
     guard let max = quota.limits[.streams], stream(named: name) == nil else { return nil }
     return try quota.use.state.withLock { state throws(Quota.Refusal) in
-      // Somebody makes it at this moment: one of the two finds that it is there.
+      // A concurrent request has reserved this name, and only one of the two can create the stream.
       if state.newStreams.contains(name) { return nil }
       var names = state.newStreams
       forEachStream(scopes, .manageStreams) { stream in
@@ -362,8 +360,8 @@ extension Engine {
     }
   }
 
-  /// Keeps room for `bytes` that are about to be appended to `stream`; nil if it has no limit. On one machine no append
-  /// makes it larger than that; in a cluster the numbers of other nodes may be a second old.
+  /// Reserves `bytes` of the stream's `stored_bytes` limit for an append. Returns nil if the stream has no such limit.
+  /// The limit is exact on a single server. In a cluster, the sizes of remote shards may be a second old.
   public func holdRoom(
     for bytes: Int, in stream: Stream, on executor: any Executor
   ) throws(Quota.Refusal) -> Quota.Hold? {
@@ -379,7 +377,7 @@ extension Engine {
     }
   }
 
-  /// Refuses an append whose records are still to come, if `stream` is full. In a cluster only `holdRoom` knows.
+  /// Rejects an append before its body arrives if `stream` is full. In a cluster, only `holdRoom` checks the limit.
   public func checkRoom(in stream: Stream) throws(Quota.Refusal) {
     guard services.cluster == nil, let quota = stream.quota, let max = quota.limits[.storedBytes]
     else { return }
@@ -387,8 +385,8 @@ extension Engine {
     if stored >= max { throw quota.refusal(.storedBytes, max) }
   }
 
-  /// Counts `bytes` that a token with `scopes` is about to append. What its streams hold, which are those that it may
-  /// append to, is looked at once a second; in a cluster, where others are asked for it, every ten.
+  /// Counts `bytes` against the token's `stored_bytes` limit, which covers all streams that `scopes` can append to.
+  /// Their size is measured once a second, or every 10 seconds in a cluster, where that requires calls to other nodes.
   public func countStored(
     _ bytes: Int, _ quota: Quota, _ scopes: Scopes, on executor: any Executor
   ) throws(Quota.Refusal) {

@@ -1,8 +1,8 @@
-// What a token may do: scopes such as `streams:read:orders.*`, each an action and what it may touch.
+// The permissions of a token. A scope such as `streams:read:orders.*` grants one action on matching names.
 import Storage
 import Wire
 
-/// Kinds of actions.
+/// A set of actions that scopes can grant.
 public struct Rights: OptionSet, Hashable, Sendable {
   public let rawValue: UInt16
   public init(rawValue: UInt16) { self.rawValue = rawValue }
@@ -15,14 +15,14 @@ public struct Rights: OptionSet, Hashable, Sendable {
   public static let connectors = Rights(rawValue: 32)
   public static let cluster = Rights(rawValue: 64)
   public static let metrics = Rights(rawValue: 128)
-  /// Everything, tokens too.
+  /// Grants every action, including token management.
   public static let admin = Rights(rawValue: 256)
 
   public static let any = Rights(rawValue: 511)
   public static let anyOfStreams: Rights = [.readStreams, .appendToStreams, .manageStreams]
   public static let anyOfSubscriptions: Rights = [.consumeSubscriptions, .manageSubscriptions]
 
-  /// How scopes call each, and whether a scope says for which names.
+  /// Each right's name in a scope, and whether the scope must also have a name pattern.
   public static let words: [(right: Rights, word: String, isNamed: Bool)] = [
     (.readStreams, "streams:read", true), (.appendToStreams, "streams:append", true),
     (.manageStreams, "streams:manage", true),
@@ -32,18 +32,18 @@ public struct Rights: OptionSet, Hashable, Sendable {
     (.metrics, "metrics:read", false), (.admin, "admin", false),
   ]
 
-  /// What each of them is called.
+  /// The names of the rights in this set.
   public var words: [String] { Self.words.filter { contains($0.right) }.map(\.word) }
 }
 
-/// One action, and the names that it may touch.
+/// One action and the resource names that it applies to.
 public struct Scope: Hashable, Sendable {
-  /// One of them.
+  /// Contains exactly one right.
   public let right: Rights
-  /// A name, or the beginning of names and `*`; nil where there is nothing to name.
+  /// An exact name, or a prefix followed by `*`. Nil for a right that does not apply to named resources.
   public let pattern: String?
 
-  /// `streams:read:orders.*`; nil for anything else than an action there is with what it needs.
+  /// Parses a scope such as `streams:read:orders.*`. Returns nil for an unknown action or an invalid pattern.
   public init?(_ text: String) {
     for (right, word, isNamed) in Rights.words {
       guard isNamed else {
@@ -64,7 +64,7 @@ public struct Scope: Hashable, Sendable {
     return nil
   }
 
-  /// What clients may be allowed to do to the server's own stream.
+  /// The rights that can be granted on the audit stream.
   static let auditRights: Rights = [.readStreams, .manageStreams]
 
   public var text: String { right.words[0] + (pattern.map { ":" + $0 } ?? "") }
@@ -76,14 +76,14 @@ public struct Scope: Hashable, Sendable {
   }
 }
 
-/// All that somebody may do.
+/// All permissions of a client.
 public struct Scopes: Sendable, Equatable {
   public static let countMax = 64
-  /// Of their texts together: nodes tell them each other in a header.
+  /// The limit on the combined length of the scopes, because nodes forward them in an HTTP header.
   public static let bytesMax = 8 << 10
 
   public let all: [Scope]
-  /// What it may do to whatever there is.
+  /// The rights that are granted for all names.
   private let everywhere: Rights
   private let anywhere: Rights
 
@@ -98,13 +98,13 @@ public struct Scopes: Sendable, Equatable {
   }
 
   public static let everything = Scopes([Scope("admin")].compactMap { $0 })
-  /// Of everybody while nobody is asked who they are.
+  /// The scopes of every client while authentication is disabled.
   public static let unasked = Scopes(
     everything.all
       + Scope.auditRights.words.compactMap { Scope("\($0):\(ResourceName.auditStream)") })
   public static let nothing = Scopes([])
 
-  /// Scopes with spaces between them; nil if one is none.
+  /// Parses space-separated scopes. Returns nil if any of them is invalid.
   public init?(_ text: String) {
     let words = text.split(separator: " ")
     let scopes = words.compactMap { Scope(String($0)) }
@@ -114,7 +114,7 @@ public struct Scopes: Sendable, Equatable {
 
   public var text: String { all.map(\.text).joined(separator: " ") }
 
-  /// What of it is reading streams.
+  /// The subset of these permissions that reads streams.
   public var onlyReading: Scopes {
     let named = all.filter { $0.right == .readStreams }
     return Scopes(isAdmin ? [Scope("streams:read:*")].compactMap { $0 } + named : named)
@@ -122,14 +122,14 @@ public struct Scopes: Sendable, Equatable {
 
   public var isAdmin: Bool { everywhere.contains(.admin) }
 
-  /// Whether one of `rights` is had for something.
+  /// Whether one of `rights` is granted for at least one name.
   public func allow(_ rights: Rights) -> Bool { !anywhere.isDisjoint(with: rights) }
 
-  /// Whether one of `rights` is had whatever the name.
+  /// Whether one of `rights` is granted for all names.
   public func allowAlways(_ rights: Rights) -> Bool { !everywhere.isDisjoint(with: rights) }
 
-  /// Whether one of `rights` is had for what is called `name`. The server's own stream takes a scope that names it:
-  /// neither `*` nor `admin` is enough.
+  /// Whether one of `rights` is granted for `name`. The audit stream requires a scope with its exact name; neither `*`
+  /// nor `admin` covers it.
   public func allow(_ rights: Rights, on name: String) -> Bool {
     if name == ResourceName.auditStream {
       return all.contains { rights.contains($0.right) && $0.pattern == name }

@@ -1,17 +1,17 @@
-// The numbers of shards: each given once and never again, whatever it was for.
+// Allocates shard IDs, which are never reused.
 import Storage
 import Synchronization
 import Wire
 
-/// Shard IDs that may be given out: reserved in blocks, so that creating a stream writes one document, not two.
-/// What is left of a block when the process ends is never used.
+/// A range of reserved shard IDs. IDs are reserved in blocks, so that creating a stream usually writes only one
+/// document. The IDs that remain when the process exits are never used.
 struct ShardIDBlock: Sendable {
   static let bucket = "counters"
   static let key = "next_shard"
   private static let blockSize: UInt64 = 1000
 
   private(set) var next: UInt64 = 1
-  /// Reserved: every ID below it.
+  /// All IDs below this one are reserved.
   private(set) var end: UInt64 = 1
   var revision: Revision?
 
@@ -22,7 +22,7 @@ struct ShardIDBlock: Sendable {
     self.revision = revision
   }
 
-  /// What `record` says was reserved; nil if it says nothing of the kind.
+  /// Creates an exhausted block from the stored counter. Returns nil if the counter is not a number.
   init?(reserved record: MetaRecord) {
     guard let end = UInt64(String(decoding: record.value, as: UTF8.self)) else { return nil }
     self.init(next: end, end: end, revision: record.revision)
@@ -51,12 +51,12 @@ struct ShardIDBlock: Sendable {
   var encoded: [UInt8] { Array(String(end).utf8) }
 }
 
-/// Gives shard IDs to whatever the catalog makes: the shards of streams, the journals of subscriptions.
+/// Allocates the shard IDs of streams, subscriptions and connectors. Thread-safe.
 final class ShardIDs: Sendable {
   typealias Reply = @Sendable (Result<[ShardID], CatalogError>) -> Void
   private struct State {
     var block: ShardIDBlock
-    /// The metadata store may hold another number than is known here.
+    /// Whether the stored counter may differ from `block`.
     var isDoubtful = false
   }
 
@@ -71,7 +71,7 @@ final class ShardIDs: Sendable {
 
   func stop() { turns.stop() }
 
-  /// Gives `count` IDs that nobody had, reserving a further block in the metadata store when they run out.
+  /// Allocates `count` new IDs, and reserves another block in the metadata store if necessary.
   func allocate(_ count: Int, on executor: any Executor, reply: @escaping Reply) {
     let isQueued = turns.enqueue("") { [self] done in
       ready(on: executor) { [self] ready in
@@ -111,7 +111,7 @@ final class ShardIDs: Sendable {
         state.withLock { $0.isDoubtful = true }
       }
       if case .failure(.conflict) = result, attempts > 1 {
-        // Another node reserves too.
+        // Another node reserved a block first.
         return ready(on: executor) { [self] ready in
           if case .failure(let error) = ready { return reply(.failure(error)) }
           reserve(count, attempts: attempts - 1, on: executor, reply: reply)
@@ -128,7 +128,7 @@ final class ShardIDs: Sendable {
     }
   }
 
-  /// Learns what the store holds, if that is in doubt.
+  /// Reloads the counter if it may be stale.
   private func ready(
     on executor: any Executor, then: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {

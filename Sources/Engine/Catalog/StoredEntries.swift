@@ -1,4 +1,4 @@
-// A stream as the metadata store keeps it: a JSON document that later versions add fields to.
+// The stored JSON documents of streams, subscriptions and connectors. Later versions may add fields to them.
 import Storage
 import Wire
 
@@ -18,10 +18,10 @@ struct StoredStream: DirectoryDocument {
     self.shards = shards
   }
 
-  /// Its first shard's ID tells a stream from every other that had its name: IDs are never given twice.
+  /// The first shard's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { shards[0].rawValue }
 
-  /// - Parameter before: the same one before a change.
+  /// - Parameter before: The stream's previous revision, whose quota usage is carried over.
   func stream(revision: Revision, shards: [Shard], before: Stream?) -> Stream {
     Stream(
       name: name, incarnation: incarnation, spec: spec, createdAt: createdAt, revision: revision,
@@ -65,7 +65,7 @@ struct StoredStream: DirectoryDocument {
 }
 
 extension StreamFields {
-  /// A new stream: what is named, and the defaults for the rest.
+  /// The spec of a new stream: these fields, with defaults for those that are absent.
   var spec: StreamSpec {
     var spec = StreamSpec()
     shardCount.patch(&spec.shardCount)
@@ -73,7 +73,7 @@ extension StreamFields {
     return spec
   }
 
-  /// Changes `spec` as a merge patch does; the number of shards stays.
+  /// Applies these fields as a merge patch, except for the shard count.
   func patch(_ spec: inout StreamSpec) {
     retentionAge.patch(&spec.retention.age)
     retentionBytes.patch(&spec.retention.bytes)
@@ -83,7 +83,7 @@ extension StreamFields {
     }
   }
 
-  /// The fields present here that `spec` has otherwise, by their names in requests.
+  /// Returns the request names of the fields that are set and differ from `spec`.
   func differences(from spec: StreamSpec) -> [String] {
     var different = FieldDifferences()
     different.compare(shardCount, with: spec.shardCount, "shards")
@@ -107,8 +107,6 @@ extension Stream: DirectoryEntry {
 }
 
 // MARK: - Subscriptions
-//
-// A subscription as the metadata store keeps it: a JSON document that later versions add fields to.
 
 struct StoredSubscription: DirectoryDocument {
   static let bucket = "subscriptions"
@@ -118,7 +116,7 @@ struct StoredSubscription: DirectoryDocument {
   var createdAt: Timestamp
   var journal: ShardID
 
-  /// IDs of shards are never given twice.
+  /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
   func subscription(
@@ -130,7 +128,6 @@ struct StoredSubscription: DirectoryDocument {
     )
   }
 
-  // MARK: As JSON
 
   var encoded: [UInt8] {
     let document: JSONValue = [
@@ -263,8 +260,6 @@ extension Subscription: DirectoryEntry {
 }
 
 // MARK: - Connectors
-//
-// A connector as the metadata store keeps it: a JSON document that later versions add fields to.
 
 struct StoredConnector: DirectoryDocument {
   static let bucket = "connectors"
@@ -275,10 +270,10 @@ struct StoredConnector: DirectoryDocument {
   var journal: ShardID
   var log: ShardID
 
-  /// IDs of shards are never given twice.
+  /// The journal's ID, which is unique because shard IDs are never reused.
   var incarnation: UInt64 { journal.rawValue }
 
-  /// - Parameter before: the same connector before a change; nil for one that is new here.
+  /// - Parameter before: The connector's previous revision, whose shards are carried over.
   func connector(revision: Revision, before: Connector?, maker: ShardMaker) -> Connector {
     Connector(
       name: name, spec: spec, createdAt: createdAt, revision: revision,
@@ -286,7 +281,7 @@ struct StoredConnector: DirectoryDocument {
       log: before?.log ?? logStream(revision: revision, shards: maker.shards([log])))
   }
 
-  /// No stream can have its name, which holds slashes.
+  /// The name contains slashes, so it cannot collide with a client's stream.
   private func logStream(revision: Revision, shards: [Shard]) -> Stream {
     Stream(
       name: "connectors/\(name)/logs", incarnation: log.rawValue,
@@ -296,7 +291,6 @@ struct StoredConnector: DirectoryDocument {
 
   private static let logRetention = Retention(age: .seconds(7 * 86_400), bytes: 16 << 20)
 
-  // MARK: As JSON
 
   var encoded: [UInt8] {
     let document: JSONValue = [
@@ -347,10 +341,8 @@ extension Connector: DirectoryEntry {
 }
 
 // MARK: - Fields
-//
-// The members of a document that the catalog stored.
 
-/// One that is missing or of another type is damage.
+/// A stored JSON object. Its accessors throw if a field is missing or has the wrong type.
 struct StoredFields {
   let name: String
   let value: JSONValue
@@ -376,7 +368,7 @@ struct StoredFields {
     return number
   }
 
-  /// nil only where nothing is set: what is there and cannot be read is not "none".
+  /// Returns nil if the field is absent or null. An unreadable value throws.
   func optional<Value>(
     _ field: String, _ read: (JSONValue) -> Value?
   ) throws(CatalogDamage) -> Value? {
@@ -394,7 +386,7 @@ struct StoredFields {
     return elements
   }
 
-  /// An object of texts.
+  /// Reads an object whose values are strings.
   func texts(_ field: String) throws(CatalogDamage) -> [String: String] {
     guard let members = value[field]?.asObject else { throw damage(field) }
     var texts: [String: String] = [:]

@@ -1,14 +1,14 @@
-// Tokens in the catalog: what each may do and until when, with hashes of its secrets.
+// Access tokens: their scopes, expiry and secret hashes, in memory and as stored documents.
 import Storage
 import Synchronization
 import Wire
 
-/// One of a token's secrets. A new one comes first; the old one goes on for a while.
+/// One secret of a token. After a rotation, the new secret is first and the previous one stays valid for a while.
 public struct TokenKey: Sendable, Equatable {
-  /// SHA-256 of the secret.
+  /// The SHA-256 hash of the secret.
   public var hash: [UInt8]
   public var createdAt: Timestamp
-  /// nil: as long as the token.
+  /// Nil if the secret is valid for as long as the token.
   public var expiresAt: Timestamp?
   public init(hash: [UInt8], createdAt: Timestamp, expiresAt: Timestamp? = nil) {
     self.hash = hash
@@ -25,11 +25,11 @@ public struct TokenSpec: Sendable, Equatable {
   public var keys: [TokenKey] = []
 }
 
-/// The fields that a request names. PUT compares or creates with them, PATCH changes by them.
+/// The fields of a token request. PUT creates or compares a token with them, and PATCH applies them.
 public struct TokenFields: Sendable, Equatable {
   public var scopes: Field<Scopes> = .absent
   public var expiresAt: Field<Timestamp?> = .absent
-  /// PUT: the labels. PATCH: only those to change, nil to remove.
+  /// For PUT, all labels. For PATCH, the labels to change, where nil removes a label.
   public var labels: Field<[String: String?]> = .absent
   public var limits: Field<LimitChanges> = .absent
   private static let labelsMax = 64
@@ -60,20 +60,20 @@ public struct TokenFields: Sendable, Equatable {
   }
 }
 
-/// A token as it stands; a change makes a new one, and this one says that it is outdated.
+/// One revision of a token. A change creates a new object and makes `isCurrent` false on this one.
 public final class Token: DirectoryEntry {
   public let name: String
   public let incarnation: UInt64
   public let spec: TokenSpec
   public let createdAt: Timestamp
   public let revision: Revision
-  /// nil without limits.
+  /// Nil if the token has no limits.
   public let quota: Quota?
   private let isReplaced = Atomic<Bool>(false)
-  /// nil for one of the catalog.
+  /// The issuer of a signed token, or nil for a token in the catalog.
   public let signer: TokenSigner?
 
-  /// - Parameter before: the same one before a change.
+  /// - Parameter before: The token's previous revision, whose quota usage is carried over.
   init(
     _ document: StoredToken, revision: Revision, before: Token? = nil, signer: TokenSigner? = nil
   ) {
@@ -87,7 +87,7 @@ public final class Token: DirectoryEntry {
   }
 
   public var version: EntryVersion { EntryVersion(incarnation: incarnation, revision: revision) }
-  /// Whether it has not been changed or deleted since.
+  /// False once the token has been changed or deleted, or its signer has been retired.
   public var isCurrent: Bool {
     !isReplaced.load(ordering: .acquiring) && signer?.isTrusted != false
   }
@@ -98,17 +98,17 @@ public final class Token: DirectoryEntry {
   }
 }
 
-/// Whoever signs tokens that are in no catalog.
+/// An issuer of signed tokens, which are not stored in the catalog.
 public final class TokenSigner: Sendable {
   private let isOver = Atomic<Bool>(false)
   public init() {}
   public var isTrusted: Bool { !isOver.load(ordering: .acquiring) }
-  /// From now on nothing counts that it has signed.
+  /// Invalidates all tokens from this signer.
   public func retire() { isOver.store(true, ordering: .releasing) }
 }
 
 extension Token {
-  /// One that no catalog has: a signature says what it may do.
+  /// Creates a token from verified signed claims. It is not stored in the catalog.
   public convenience init(
     signedBy signer: TokenSigner, _ name: String, _ scopes: Scopes, until expiresAt: Timestamp,
     keys: [TokenKey]
@@ -124,7 +124,7 @@ struct StoredToken: DirectoryDocument {
   static let bucket = "tokens"
 
   var name: String
-  /// Drawn, so that nobody who made a token under the name before is taken for this one.
+  /// A random number, so that a recreated token is not mistaken for an earlier one with the same name.
   var incarnation: UInt64
   var spec: TokenSpec
   var createdAt: Timestamp
@@ -163,7 +163,7 @@ struct StoredToken: DirectoryDocument {
     createdAt = Timestamp(milliseconds: try reader.integer("created_at"))
     spec = TokenSpec()
     spec.expiresAt = try reader.optional("expires_at", Self.time)
-    // One that a later version made may name what is not known here: it allows nothing here.
+    // A scope that only a later version knows grants nothing.
     spec.scopes = Scopes(
       try reader.array("scopes") { $0.asString }.compactMap { Scope($0) })
     spec.labels = try reader.texts("labels")
@@ -183,9 +183,9 @@ struct StoredToken: DirectoryDocument {
   }
 }
 
-/// Finds tokens by what a client sends.
+/// Finds tokens by the hash of a secret. Thread-safe.
 final class TokenIndex: Sendable {
-  /// By the first half of each secret's hash.
+  /// Keyed by the first 16 bytes of each secret's hash.
   private let tokens = Mutex<[BodyDigest: Token]>([:])
   private let count = Atomic<Int>(0)
   private let admins = Atomic<Int>(0)
@@ -206,7 +206,7 @@ final class TokenIndex: Sendable {
     before?.retire()
   }
 
-  /// Whether nobody but `token` may make others.
+  /// Whether `token` is the only one with the scope `admin`.
   func isLastAdmin(_ token: Token) -> Bool {
     token.spec.scopes.isAdmin && admins.load(ordering: .acquiring) <= 1
   }
@@ -226,26 +226,26 @@ final class TokenIndex: Sendable {
   }
 }
 
-// MARK: - The Engine's
+// MARK: - Engine
 
 extension Engine {
-  /// Whether somebody has made one.
+  /// Whether any token exists, including the operator's.
   public var hasTokens: Bool { !catalog.tokenIndex.isEmpty }
 
   public func token(named name: String) -> Token? { catalog.tokens.entry(named: name) }
 
-  /// The tokens that may be meant by `name` where a client was given something on their behalf.
+  /// Returns the catalog token and the operator token with this name, either of which may have issued a ticket.
   public func tokens(behind name: String) -> [Token] {
     let known = [token(named: name), catalog.operatorToken.withLock { $0 }]
     return known.compactMap { $0 }.filter { $0.name == name }
   }
 
-  /// The token with a secret of this SHA-256, and which of its secrets that is.
+  /// Returns the token and the secret that have this SHA-256 hash.
   public func token(ofHash hash: [UInt8]) -> (token: Token, key: TokenKey)? {
     catalog.tokenIndex.find(hash)
   }
 
-  /// Up to `limit` tokens in name order that start with `prefix` and come after the name `after`.
+  /// Returns up to `limit` tokens that start with `prefix` and sort after `after`, in order of name.
   public func tokens(prefix: String, after: String?, limit: Int) -> [Token] {
     catalog.tokens.entries(prefix: prefix, after: after, limit: limit)
   }
@@ -255,7 +255,8 @@ extension Engine {
     case exists(Token)
   }
 
-  /// - Parameter hash: of the secret of a new one.
+  /// Creates the token, or checks that the existing one matches the fields that are set.
+  /// - Parameter hash: The hash of the secret, which is used only if the token is created.
   public func ensureToken(
     _ name: String, _ fields: TokenFields, createOnly: Bool, hash: [UInt8],
     on executor: any Executor,
@@ -314,7 +315,7 @@ extension Engine {
       by: { spec throws(CatalogError) in try fields.patch(&spec) }, reply: reply)
   }
 
-  /// Gives the token a new secret, whose hash this is; the one before it holds for `expireAfter` more.
+  /// Gives the token a new secret with this hash. The previous secret stays valid for `expireAfter`.
   public func rotateToken(
     _ name: String, hash: [UInt8], expireAfter: Duration, ifRevision: Revision?,
     on executor: any Executor, reply: @escaping @Sendable (Result<Token, CatalogError>) -> Void
@@ -351,7 +352,7 @@ extension Engine {
       })
   }
 
-  /// - Parameter force: also the last one, after which nobody is asked who they are any more.
+  /// - Parameter force: Whether to delete the last admin token. Deleting all tokens disables authentication.
   public func deleteToken(
     _ name: String, ifRevision: Revision?, force: Bool, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
@@ -376,11 +377,9 @@ extension StoredToken {
   }
 }
 
-// MARK: - Beside the server
-//
-// Tokens that nobody asked the server for over HTTP: the first one, and an operator's file.
+// MARK: - Seeds
 
-/// A new token as the catalog will keep it, made by whoever may write there.
+/// A new token that is created without the HTTP API, by a process that can write to the server's storage.
 public struct TokenSeed: Sendable {
   fileprivate let document: StoredToken
   public var name: String { document.name }
@@ -399,7 +398,7 @@ public struct TokenSeed: Sendable {
     document = try StoredToken(name: name, decoding: bytes)
   }
 
-  /// Writes it into a catalog whose servers hear of it: a cluster's.
+  /// Writes the token directly to a cluster's metadata store, which the nodes watch.
   public func store(
     in meta: any MetaStore, on executor: any Executor,
     reply: @escaping @Sendable (MetaError?) -> Void
@@ -409,7 +408,7 @@ public struct TokenSeed: Sendable {
 }
 
 extension Engine {
-  /// Takes over a token that was made beside the server; it may have been before.
+  /// Adds a token that was created offline. Adding the same seed again succeeds.
   public func adopt(
     _ seed: TokenSeed, on executor: any Executor,
     reply: @escaping @Sendable (CatalogError?) -> Void
@@ -429,7 +428,7 @@ extension Engine {
       })
   }
 
-  /// From now on whoever has a secret with one of these hashes may do everything, as this file says; it is in no list.
+  /// Replaces the secrets from the operator's token file. They grant the scope `admin` and appear in no token listing.
   public func setOperatorTokens(_ hashes: [[UInt8]], from file: String) {
     catalog.operatorToken.withLock { known in
       let now = services.time.now

@@ -1,10 +1,10 @@
-// A connector as it stands in the catalog: what it was given, the streams that it uses, and two shards of its own.
+// A connector's catalog entry: its settings, the streams that it uses, and its own two shards.
 import Storage
 import Synchronization
 import Wire
 
 public struct ConnectorSpec: Sendable, Equatable {
-  /// One stream of a name, not another that has it since.
+  /// A reference to one incarnation of a stream.
   public struct Use: Sendable, Equatable {
     public var name: String
     public var incarnation: UInt64
@@ -13,9 +13,9 @@ public struct ConnectorSpec: Sendable, Equatable {
       self.incarnation = incarnation
     }
   }
-  /// The streams that it reads from or appends to, bound when they were named; each once.
+  /// The streams that the connector reads or appends to, without duplicates. Each is bound when it is first named.
   public var streams: [Use]
-  /// What Sources/IO makes of it; the Engine only keeps it.
+  /// The settings that the IO module interprets. The Engine only stores them.
   public var settings: JSONValue
   public init(streams: [Use], settings: JSONValue) {
     self.streams = streams
@@ -23,9 +23,9 @@ public struct ConnectorSpec: Sendable, Equatable {
   }
 }
 
-/// What a request wants a connector to be.
+/// The requested configuration of a connector, before its stream names are resolved.
 public struct ConnectorDraft: Sendable {
-  /// Streams to use, each with the field of the request that names it, for errors: `streams.0.stream`.
+  /// Each stream's name, with the request field to report in errors, such as `streams.0.stream`.
   public var streams: [(field: String, name: String)]
   public var settings: JSONValue
   public init(streams: [(field: String, name: String)], settings: JSONValue) {
@@ -34,16 +34,16 @@ public struct ConnectorDraft: Sendable {
   }
 }
 
-/// Immutable; a change makes a new one that shares the journal and the log.
+/// One revision of a connector. A change creates a new object that shares the journal and the log.
 public final class Connector: Sendable {
   public let name: String
   public let spec: ConnectorSpec
   public let createdAt: Timestamp
-  /// Of its catalog entry: the ETag.
+  /// The revision of the catalog entry, which is part of the ETag.
   public let revision: Revision
-  /// A shard of its own, of no stream: its checkpoints. It goes with the connector.
+  /// The shard that stores the connector's checkpoints. It belongs to no stream and is deleted with the connector.
   public let journal: Shard
-  /// Its log lines: a stream of one shard that no list shows and no name finds. It goes with the connector.
+  /// A hidden one-shard stream that stores the connector's log lines. It is deleted with the connector.
   public let log: Stream
 
   init(
@@ -58,32 +58,29 @@ public final class Connector: Sendable {
     self.log = log
   }
 
-  /// Differs from every other connector that had or will have this name.
+  /// Distinguishes this connector from all earlier and later ones with the same name.
   public var incarnation: UInt64 { journal.id.rawValue }
   public var version: EntryVersion {
     EntryVersion(incarnation: incarnation, revision: revision)
   }
 
-  /// What holds its records.
   var shards: [Shard] { [journal] + log.shards }
 }
 
-// MARK: - Engine connectors
-//
-// The Engine's control of connectors: looked up, made, changed, deleted, and given the right to run.
+// MARK: - Engine
 
 extension Engine {
-  /// The connector of this name, as of now. Cheap; from any thread.
+  /// Returns the current connector with this name. It is cheap, and any thread may call it.
   public func connector(named name: String) -> Connector? {
     catalog.connectors.entry(named: name)
   }
 
-  /// Up to `limit` connectors in name order that start with `prefix` and come after the name `after`.
+  /// Returns up to `limit` connectors that start with `prefix` and sort after `after`, in order of name.
   public func connectors(prefix: String, after: String?, limit: Int) -> [Connector] {
     catalog.connectors.entries(prefix: prefix, after: after, limit: limit)
   }
 
-  /// The stream of this use; nil once it is gone, whatever has its name since.
+  /// Returns the stream that `use` refers to, or nil if it was deleted, even if the name has been reused.
   public func stream(of use: ConnectorSpec.Use) -> Stream? {
     catalog.stream(named: use.name, incarnation: use.incarnation)
   }
@@ -95,10 +92,10 @@ extension Engine {
     case exists(Connector)
   }
 
-  /// Creates the connector that `draft` describes, or finds that there is one.
+  /// Creates the connector that `draft` describes, or checks that the existing one matches.
   /// - Parameters:
-  ///   - createOnly: refuse with `.alreadyExists` instead of comparing.
-  ///   - differences: what is wanted otherwise than it is, as names of fields.
+  ///   - createOnly: Whether an existing connector fails with `.alreadyExists` instead of being compared.
+  ///   - differences: Returns the names of the requested fields that differ from the existing connector.
   public func ensureConnector(
     _ name: String, createOnly: Bool,
     differences: @escaping @Sendable (Connector) throws(CatalogError) -> [String],
@@ -122,9 +119,9 @@ extension Engine {
     }
   }
 
-  /// Gives the connector the settings and streams that `edit` wants; its journal and log stay. A stream that it used
-  /// before is the same one still, even if that is gone; others must exist.
-  /// - Parameter incarnation: only this very connector, else `.notFound`.
+  /// Replaces the connector's settings and streams with the result of `edit`. A stream that it already uses keeps its
+  /// incarnation, even if it has been deleted. Newly named streams must exist.
+  /// - Parameter incarnation: If set, a connector with another incarnation fails with `.notFound`.
   public func changeConnector(
     _ name: String, incarnation: UInt64?, ifRevision: Revision?,
     edit: @escaping @Sendable (Connector) throws(CatalogError) -> ConnectorDraft,
@@ -138,7 +135,7 @@ extension Engine {
     }
   }
 
-  /// Deletes the connector, its checkpoints and its log; the streams stay.
+  /// Deletes the connector with its checkpoints and log, but not the streams that it uses.
   public func deleteConnector(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
@@ -148,8 +145,8 @@ extension Engine {
     }
   }
 
-  /// Calls `watcher`, from any thread, with every connector that is created, changed or deleted from now on, after it
-  /// is; those of one name in order. One watcher: a later one takes the place of the earlier.
+  /// Calls `watcher`, on any thread, after each creation, change or deletion of a connector, in order per name.
+  /// Replaces the previous watcher.
   public func watchConnectors(
     _ watcher: @escaping @Sendable (_ before: Connector?, _ now: Connector?) -> Void
   ) {
@@ -158,15 +155,15 @@ extension Engine {
 
   // MARK: Running
 
-  /// Who may run a connector.
+  /// The result of a request to run a connector.
   public enum RunGrant: Sendable, Equatable {
-    /// This node may. The epoch is above every one given before, by any life of this server.
+    /// This node may run the connector. The epoch is higher than all earlier ones, even across restarts.
     case granted(epoch: UInt64)
     case refused(reason: String)
   }
 
-  /// Asks for the right to run the connector once. On one machine the epoch costs no write: it is the node's, and a
-  /// count. In a cluster it is a new one, for other nodes may have run the connector since this one's was claimed.
+  /// Requests permission for one run of the connector. A single server combines its epoch with a counter, which needs
+  /// no write. A cluster node claims a new epoch, because another node may have run the connector with a later one.
   public func grantRun(
     of connector: Connector, on executor: any Executor,
     reply: @escaping @Sendable (RunGrant) -> Void
@@ -204,10 +201,10 @@ extension Engine {
   }
 }
 
-/// Who hears that a connector was made, changed or deleted, and the count of runs.
+/// Notifies the watcher of connector changes, and numbers the connector runs.
 final class ConnectorChanges: Sendable {
   typealias Watcher = Directory<Connector>.Watcher
-  /// A run's number in the epoch that it is granted; the node's epoch lies above.
+  /// The low bits of a run's epoch hold the run number, and the high bits hold the node's epoch.
   static let runBits: UInt64 = 24
   private let services: OwnerServices
   private let box = WatcherBox<Watcher>()
@@ -217,7 +214,7 @@ final class ConnectorChanges: Sendable {
 
   func watch(_ watcher: @escaping Watcher) { box.watcher = watcher }
 
-  /// To be called once the change is durable; those of one connector in order. From any thread.
+  /// Call this after a change is durable, in order per connector. Any thread may call it.
   func announce(_ before: Connector?, _ now: Connector?) {
     if let before, now == nil {
       for shard in before.shards { services.remove(shard) }
@@ -225,7 +222,7 @@ final class ConnectorChanges: Sendable {
     box.watcher?(before, now)
   }
 
-  /// From 1 on; nil when there is no number left.
+  /// Returns the next run number, starting at 1, or nil if the numbers are exhausted.
   func nextRun() -> UInt64? {
     let run = runs.wrappingAdd(1, ordering: .relaxed).newValue
     return run < 1 << Self.runBits ? run : nil

@@ -1,8 +1,8 @@
-// Looks at a data directory from outside and changes nothing in it, also beside a running server.
+// Inspects a data directory without changing it, whether or not a server is running on it.
 //
-// Without a server the directory is locked against one, so that everything is read as it lies; the databases are copied
-// elsewhere first, because SQLite writes even when it reads. Beside a server the databases are read in place, as SQLite
-// allows, and the write-ahead logs, which change all the time, are left to the server.
+// If no server is running, the inspector locks the directory and reads copies of the databases, because SQLite writes
+// even when it only reads. If a server is running, the inspector reads the databases in place and skips the write-ahead
+// logs, which change constantly.
 import Glibc
 import NIOCore
 import Storage
@@ -12,10 +12,10 @@ public final class StoreInspector {
   let disk: PosixDisk
   private let directory: String
   private let copies: DatabaseCopies
-  /// Its salt is never used: the manifest has one.
+  /// The salt is a placeholder, because the manifest supplies the real one.
   private let options = StoreOptions(salt: 0)
 
-  /// The server that has the directory, if one runs.
+  /// The server that holds the directory's lock, if any.
   public var server: PosixDisk.Holder? { disk.server }
 
   public init(_ directory: String) throws(InspectionFailure) {
@@ -42,7 +42,7 @@ public final class StoreInspector {
     return InspectionFailure(description: "\(directory): \(reason)")
   }
 
-  // MARK: What there is
+  // MARK: Summary
 
   public func inspect() -> StoreInspection {
     var inspection = StoreInspection()
@@ -113,7 +113,7 @@ public final class StoreInspector {
     return try file.size()
   }
 
-  /// A segment's file must hold as much as its checkpoint says; more may follow.
+  /// Checks that a segment's file is at least as long as its checkpoint records.
   private func checkSize(
     of segment: SegmentCheckpoint, _ missing: inout [SegmentCheckpoint]
   ) -> StoreFinding? {
@@ -131,7 +131,7 @@ public final class StoreInspector {
     }
   }
 
-  // MARK: Reading what the databases say
+  // MARK: Loading
 
   func loadCatalog(_ findings: inout [StoreFinding]) -> CatalogContents? {
     do throws(CatalogDamage) {
@@ -149,7 +149,7 @@ public final class StoreInspector {
     }
   }
 
-  /// The lanes that could be read; the findings say what is wrong with them and with the others.
+  /// Returns the lanes that could be read, and adds the problems of all lanes to `findings`.
   func loadLanes(_ catalog: CatalogContents?, _ findings: inout [StoreFinding]) -> [RecoveredLane] {
     var options = options
     options.shardsBelow = catalog?.shardsBelow
@@ -179,7 +179,7 @@ public final class StoreInspector {
   }
 
   func databasePath(_ name: String) throws(MetaError) -> String {
-    // Beside a server SQLite's own locks keep its pages whole.
+    // While a server is running, SQLite's own locks keep reads consistent.
     server == nil ? try copies.path(of: name) : "\(directory)/\(name)"
   }
 
@@ -209,17 +209,17 @@ public final class StoreInspector {
     }
   }
 
-  // MARK: Files that are not there
+  // MARK: Missing files
 
-  /// How often a missing file is asked about again, a second apart: a server removes a file first and records it after.
+  /// How often a missing file is rechecked, once a second. A server deletes a file before it records the deletion.
   private static let looksMax = 10
 
-  /// Of these segments those whose files should be there.
+  /// Returns a finding for each of the `missing` segments that is not explained by a deletion in progress.
   func confirmed(_ missing: [SegmentCheckpoint]) -> [StoreFinding] {
     guard !missing.isEmpty else { return [] }
     var missing = missing
     var unheard: [StoreFinding] = []
-    // A deleted shard's files go before its checkpoint forgets them, and a server may be killed in between.
+    // A deleted shard's files are removed before its checkpoint rows, and the server may have been killed in between.
     if let live = loadCatalog(&unheard)?.liveShards {
       missing.removeAll { !live.contains($0.shard) }
     }
@@ -247,33 +247,31 @@ public final class StoreInspector {
   }
 }
 
-/// Opening a store asks for the time only when it changes something, which a look never does.
+/// Recovery requires a clock, but reads it only when it changes the store, which inspection never does.
 private struct FrozenTime: TimeSource {
   var now: Timestamp { Timestamp(milliseconds: 0) }
   var monotonic: Duration { .zero }
 }
 
-// MARK: - Store findings
-//
-// What a look at a data directory from outside tells: streams, shards, lanes, sizes, and what is wrong.
+// MARK: - Findings
 
-/// Something that whoever runs the server should know.
+/// A problem or notice about a data directory, for the operator.
 public struct StoreFinding: Sendable, Equatable {
   public enum Severity: String, Sendable {
-    /// Something that was stored cannot be read.
+    /// Stored data is corrupt or missing.
     case damage
-    /// Nothing is lost.
+    /// No data is lost.
     case note
   }
   public var severity: Severity
-  /// Below the data directory.
+  /// The path relative to the data directory.
   public var file: String
-  /// The byte in the file, where it is one place.
+  /// The byte position in the file, if the finding has one.
   public var position: Int?
   public var what: String
-  /// Records that are lost, if it is known which.
+  /// The records that are lost, if they are known.
   public var losses: [RecordLoss] = []
-  /// Records that are whole, and that version 0.1.0 gave out broken.
+  /// Intact records that version 0.1.0 returned incorrectly.
   public var mended: [RecordLoss] = []
 
   static func damage(
@@ -286,7 +284,7 @@ public struct StoreFinding: Sendable, Equatable {
     StoreFinding(severity: .note, file: file, position: nil, what: what)
   }
 
-  /// nil if there are none.
+  /// Returns nil if `mended` is empty.
   static func note(_ file: String, mended: [RecordLoss]) -> StoreFinding? {
     guard !mended.isEmpty else { return nil }
     return StoreFinding(
@@ -304,10 +302,10 @@ public struct StoreInspection: Sendable {
     public var id: ShardID
     public var earliest: Offset
     public var tail: Offset
-    /// Of frames kept, in segments and in the write-ahead log.
+    /// The size of the retained frames in segments and in the write-ahead log.
     public var bytes: Int
     public var segments: Int
-    /// nil while it is empty.
+    /// Nil if nothing has been appended to the shard.
     public var lastTimestamp: Timestamp?
     public var records: Int { tail.distance(from: earliest) }
   }
@@ -323,7 +321,7 @@ public struct StoreInspection: Sendable {
   }
   public struct Connector: Sendable {
     public var name: String
-    /// Its checkpoints.
+    /// The shard that stores the connector's checkpoints.
     public var journal: Shard
     public var log: Shard
   }
@@ -331,18 +329,18 @@ public struct StoreInspection: Sendable {
     public var number: Int
     public var shards: Int
     public var logFiles: Int
-    /// Of the log files, as they lie on the disk.
+    /// The size of the log files on disk.
     public var logBytes: Int
-    /// Frames that are in the log alone; nil when it was not read.
+    /// The frames that are not yet checkpointed, or nil if the log was not read.
     public var waiting: (frames: Int, bytes: Int)?
   }
 
-  /// The server that was running meanwhile: then the numbers are those of the last checkpoints.
+  /// The server that was running during the inspection. If it is set, the numbers are as of the last checkpoint.
   public var server: PosixDisk.Holder?
   public var streams: [Stream] = []
   public var subscriptions: [Subscription] = []
   public var connectors: [Connector] = []
-  /// Of streams, subscriptions and connectors that were deleted; the next start of a server removes them.
+  /// The shards of deleted streams, subscriptions and connectors. The server removes them at its next start.
   public var strays: [Shard] = []
   public var lanes: [Lane] = []
   public var findings: [StoreFinding] = []
@@ -351,14 +349,14 @@ public struct StoreInspection: Sendable {
   public var isDamaged: Bool { findings.contains { $0.severity == .damage } }
 }
 
-/// What `verify` read, and what it found.
+/// The amount of data that `verify` read, and its findings.
 public struct StoreVerification: Sendable {
   public var server: PosixDisk.Holder?
   public var segments = 0
   public var frames = 0
   public var records = 0
   public var bytes = 0
-  /// Frames that are in write-ahead logs alone.
+  /// The number of frames that are not yet checkpointed.
   public var logFrames = 0
   public var findings: [StoreFinding] = []
   public var shardNames: [ShardID: ShardName] = [:]
@@ -366,16 +364,14 @@ public struct StoreVerification: Sendable {
   public var isDamaged: Bool { findings.contains { $0.severity == .damage } }
 }
 
-/// Why a directory could not be looked at.
+/// The reason that a directory could not be inspected.
 public struct InspectionFailure: Error, CustomStringConvertible {
   public var description: String
 }
 
-// MARK: - Database copies
-//
-// Copies of a store's databases in a directory of their own: SQLite makes files beside a database that it only reads.
+// MARK: - Copies
 
-/// Removed with its last owner.
+/// A temporary directory, which is removed when this object is released.
 final class DatabaseCopies {
   static let catalog = "catalog.db"
   static func checkpoint(_ lane: Int) -> String { "\(LaneFiles.directory(lane))/checkpoint.db" }
@@ -407,7 +403,7 @@ final class DatabaseCopies {
     rmdir(directory)
   }
 
-  /// The path of a copy of this database with what its write-ahead log has for it. The original must not be in use.
+  /// Copies the database and its SQLite write-ahead log, and returns the copy's path. The original must not be in use.
   func path(of name: String) throws(MetaError) -> String {
     if let path = known[name] { return path }
     let copy = name.split(separator: "/").joined(separator: "-")

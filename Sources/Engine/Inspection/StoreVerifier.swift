@@ -1,9 +1,9 @@
-// Reads everything in a data directory and checks every checksum: databases, write-ahead logs, segments.
+// Reads a whole data directory and verifies the checksums of its databases, write-ahead logs and segments.
 import Storage
 import Wire
 
 extension StoreInspector {
-  /// - Parameter progress: called as bytes of segments are read: how many of how many.
+  /// - Parameter progress: Called repeatedly with the segment bytes read so far and their total.
   public func verify(progress: (_ done: Int, _ total: Int) -> Void) -> StoreVerification {
     var verification = StoreVerification()
     verification.server = server
@@ -29,7 +29,7 @@ extension StoreInspector {
           done += bytes
           progress(done, total)
         }
-        // Whatever could not be read is done with as well.
+        // Unreadable bytes also count as progress.
         done = before + segment.bytes
       }
     }
@@ -42,7 +42,7 @@ extension StoreInspector {
   }
 
   private func checkDatabase(_ name: String, _ findings: inout [StoreFinding]) {
-    // What could not even be loaded was told already.
+    // A database that failed to load has already been reported.
     guard !findings.contains(where: { $0.file == name }) else { return }
     do throws(MetaError) {
       let database = try SQLiteDatabase(path: try databasePath(name), readOnly: true)
@@ -53,7 +53,7 @@ extension StoreInspector {
     }
   }
 
-  /// What the checkpoints say must make sense: segments follow one another from the earliest record to the tail.
+  /// Checks that each shard's segments are contiguous from its earliest record to the start of the write-ahead log.
   private func checkShards(
     _ shards: [ShardLog], _ catalog: CatalogContents?, _ findings: inout [StoreFinding]
   ) {

@@ -1,25 +1,25 @@
-// Moves everything from one machine's data directory into a cluster's store, several shards at once.
+// Copies a single server's data directory into a cluster's store, several shards at a time.
 //
-// The order makes it safe to be killed anywhere: a mark that keeps nodes out, then the shards, then the catalog's
-// documents, then the mark says that all is there. Whoever runs it again finds in each shard's log how far it was.
+// The process can be killed at any point. It first writes a marker that prevents nodes from starting, then copies the
+// shards and the catalog, and finally marks the migration as finished. A rerun resumes from each target log's tail.
 import NIOCore
 import Storage
 import Synchronization
 import Wire
 
 public struct MigrationOptions: Sendable {
-  /// Shards that are copied at the same time: one message of each is on its way.
+  /// The number of shards that are copied concurrently. Each has one message in flight.
   public var shardsAtOnce = 8
-  /// Of a message: there is nobody who waits for a single one.
+  /// The target size of a message. It can be large, because latency does not matter.
   public var messageBytes = 1 << 20
-  /// Of each shard, read and not durable yet.
+  /// The limit per shard on bytes that have been read but are not yet durable in the target.
   public var queuedBytesMax = 3 << 20
-  /// A place in so many bytes is read back and compared, beside the first and the last of each shard.
+  /// Verification compares one sample per this many bytes, in addition to each shard's first and last record.
   public var sampleEveryBytes = 64 << 20
   public init() {}
 }
 
-/// Asynchronous, as nothing else here is: it waits for servers from end to end, and no request waits for it.
+/// Unlike the rest of the Engine, a migration uses async/await, because it mostly waits and serves no requests.
 public final class Migration: Sendable {
   public let plan: MigrationPlan
   public let progress: MigrationProgress
@@ -33,9 +33,9 @@ public final class Migration: Sendable {
   private let frameBytesMax: Int
 
   /// - Parameters:
-  ///   - executor: where the target's logs are written; not the source's, which blocks.
-  ///   - frameBytesMax: the largest frame that the servers accept. Larger batches are split.
-  ///   - random: no other run may have the same; seed it from the system.
+  ///   - executor: The executor that writes the target's logs. It must not be the source's executor, which blocks.
+  ///   - frameBytesMax: The largest frame that the servers accept. Larger batches are split.
+  ///   - random: Must differ between runs, so seed it from the system.
   public init(
     _ plan: MigrationPlan, from source: Confined<MigrationSource>, to logs: any ReplicatedLogs,
     _ meta: any MetaStore, on executor: any Executor, frameBytesMax: Int,
@@ -55,11 +55,11 @@ public final class Migration: Sendable {
 
   public enum Outcome: Sendable {
     case moved
-    /// An earlier run had done it, and nodes may have worked with it since: nothing was changed.
+    /// An earlier run finished the migration. Nothing was changed, because nodes may have used the target since.
     case wasMoved(begunAt: Timestamp)
   }
 
-  /// - Parameter origin: what the mark calls the source.
+  /// - Parameter origin: A description of the source, which is stored in the marker.
   public func run(origin: String) async throws(MigrationFailure) -> Outcome {
     let mark: MigrationMark
     switch try await claim(origin: origin, now: time.now) {
@@ -73,7 +73,7 @@ public final class Migration: Sendable {
       self.progress.finished(shard.id)
     }
     progress.enter(.checking)
-    // Another one, which knows nothing but what the servers say.
+    // A new store has no cached state, so verification sees only what the servers hold.
     let checker = makeStore()
     try await each { shard async throws(MigrationFailure) in
       try await self.check(shard, epoch, in: checker)
@@ -101,7 +101,7 @@ public final class Migration: Sendable {
 
   func nextRun() -> UInt64 { random.withLock { $0.next() } }
 
-  /// Does `job` for each shard, some at a time; the first failure ends all of them.
+  /// Runs `job` for each shard, `shardsAtOnce` at a time. The first failure cancels the other jobs.
   private func each(
     _ job: @escaping @Sendable (MigrationPlan.Shard) async throws(MigrationFailure) -> Void
   ) async throws(MigrationFailure) {
@@ -131,12 +131,12 @@ public final class Migration: Sendable {
     if let failure { throw failure }
   }
 
-  // MARK: One shard
+  // MARK: Copying a shard
 
   private enum CopyFault: Error {
     case failure(MigrationFailure)
     case log(LogError)
-    /// The target holds something that does not go on to what the source has now.
+    /// The target log is not a prefix of the source's current records.
     case stale
   }
 
@@ -217,7 +217,7 @@ public final class Migration: Sendable {
     await target.release()
   }
 
-  /// Asks the source, on its own thread.
+  /// Runs `body` on the source's executor.
   private func look<Value: Sendable>(
     _ question: @escaping @Sendable (MigrationSource) throws(MigrationFailure) -> Value
   ) async throws(CopyFault) -> Value {
@@ -264,11 +264,9 @@ public final class Migration: Sendable {
   }
 }
 
-// MARK: - Migration plan
-//
-// What a migration would move, what of it would not fit, and how far it is.
+// MARK: - Plan
 
-/// Why a migration cannot begin or go on: sentences for the operator.
+/// The reason that a migration cannot start or continue, and a suggested fix for the operator.
 public struct MigrationFailure: Error, Sendable, Equatable {
   public var reason: String
   public var remedy: String
@@ -279,12 +277,12 @@ public struct MigrationFailure: Error, Sendable, Equatable {
 }
 
 public struct MigrationPlan: Sendable {
-  /// A shard that holds something, or did.
+  /// A shard that has had at least one record.
   public struct Shard: Sendable {
     public var id: ShardID
     public var earliest: Offset
     public var tail: Offset
-    /// Of the frames that are kept.
+    /// The size of the retained frames.
     public var bytes: Int
     var lastTimestamp: Timestamp
   }
@@ -292,7 +290,7 @@ public struct MigrationPlan: Sendable {
   public var streams = 0
   public var subscriptions = 0
   public var connectors = 0
-  /// The largest first: the last one to end should be short.
+  /// Ordered by descending size, so that no large shard is left to run alone at the end.
   public var shards: [Shard] = []
   public var names: [ShardID: ShardName] = [:]
 
@@ -300,25 +298,25 @@ public struct MigrationPlan: Sendable {
   public var bytes: Int { shards.reduce(0) { $0 + $1.bytes } }
 }
 
-/// How far a migration is; from any thread.
+/// The progress of a migration. Thread-safe.
 public final class MigrationProgress: Sendable {
   public enum Stage: Sendable { case copying, checking, finishing }
   public struct Figures: Sendable {
     public var stage = Stage.copying
-    /// Whole ones.
+    /// The number of streams whose shards are all complete.
     public var streams = 0
     public var shards = 0
-    /// In the target, those of earlier runs too.
+    /// The records in the target, including those from earlier runs.
     public var records = 0
     public var bytes = 0
-    /// By this run alone.
+    /// The bytes that this run has written.
     public var written = 0
   }
   private struct State {
     var figures = Figures()
-    /// What each shard has added to the figures.
+    /// Each shard's contribution to `figures`.
     var copied: [ShardID: (records: Int, bytes: Int)] = [:]
-    /// Shards that each stream still waits for.
+    /// The number of unfinished shards of each stream.
     var left: [String: Int]
   }
   private let state: Mutex<State>
@@ -337,7 +335,7 @@ public final class MigrationProgress: Sendable {
 
   public var figures: Figures { state.withLock { $0.figures } }
 
-  /// This is what the target has of the shard by now.
+  /// Records how much of the shard the target already contains.
   func found(_ shard: ShardID, records: Int, bytes: Int) {
     state.withLock { state in
       let before = state.copied[shard] ?? (0, 0)
@@ -374,15 +372,13 @@ public final class MigrationProgress: Sendable {
   }
 }
 
-// MARK: - Migration check
-//
-// Whether the target has what the source has: bounds of every shard, and samples of its frames, byte for byte.
+// MARK: - Verification
 
 extension Migration {
-  /// Of a sample; one frame at least.
+  /// The approximate size of a sample, which always contains at least one frame.
   private static let sampleBytes = 16 << 10
 
-  /// Opens the shard as a node will, and compares.
+  /// Opens the target shard as a node would, and compares its bounds and sample frames with the source.
   func check(
     _ shard: MigrationPlan.Shard, _ epoch: Epoch, in store: JetStreamStore
   ) async throws(MigrationFailure) {
@@ -413,7 +409,7 @@ extension Migration {
     await target.release()
   }
 
-  /// The first record, the last, and some between.
+  /// Returns the offsets of the first record, the last record, and evenly spaced records between them.
   private func samples(of shard: MigrationPlan.Shard) -> [Offset] {
     let count = shard.tail.distance(from: shard.earliest)
     guard count > 0 else { return [] }
@@ -431,21 +427,19 @@ extension Migration {
   }
 }
 
-// MARK: - Migration mark
-//
-// What stands in a cluster's catalog while a migration fills it: whose data come, and whether they are all there.
+// MARK: - Marker
 
-/// A node does not start on a store with an unfinished one.
+/// The migration marker. A node refuses to start on a store whose marker is unfinished.
 public struct MigrationMark: Sendable, Equatable {
   static let bucket = "migration"
   static let key = "from"
 
-  /// Where the data come from, for people.
+  /// A human-readable description of the source.
   public var origin: String
   public var begunAt: Timestamp
-  /// Everything is there; nodes may have changed it since.
+  /// Whether all data has been copied. Nodes may have changed the data since.
   public var isFinished: Bool
-  /// The data directory's own, whatever it is called.
+  /// The identity of the source's data directory, which does not depend on its path.
   var source: String
 
   var encoded: [UInt8] {
@@ -472,8 +466,8 @@ public struct MigrationMark: Sendable, Equatable {
     self.isFinished = isFinished
   }
 
-  /// The mark of a migration that is under way in `meta`, or was broken off; nil if there is none. As of now: whoever
-  /// has claimed an epoch before he asks is seen by a migration that begins later. Replies on `executor`.
+  /// Replies on `executor` with the marker of a running or interrupted migration, or with nil. A node must claim its
+  /// epoch before this call, so that a migration that starts later sees the epoch and fails.
   public static func unfinished(
     in meta: any MetaStore, on executor: any Executor,
     reply: @escaping @Sendable (Result<MigrationMark?, CatalogDamage>) -> Void

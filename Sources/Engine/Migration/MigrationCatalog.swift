@@ -1,4 +1,4 @@
-// The target's catalog while it is filled: the mark that keeps nodes out, counters, documents, and the end.
+// Writes the target's metadata during a migration: the marker, the counters and the catalog documents.
 import Storage
 import Wire
 
@@ -8,8 +8,8 @@ extension Migration {
     case finished(MigrationMark)
   }
 
-  /// The mark of an earlier run of this migration, or nil if the target is empty; anything else is refused. Changes
-  /// nothing.
+  /// Returns the marker of an earlier run of this migration, or nil if the target is empty. Throws if the target
+  /// contains anything else. Does not change the target.
   public func lookAtTarget() async throws(MigrationFailure) -> MigrationMark? {
     guard let record = try await get(MigrationMark.bucket, MigrationMark.key) else {
       try await checkIsEmpty()
@@ -29,7 +29,7 @@ extension Migration {
     get async throws(MigrationFailure) { try await ask { $0.identity } }
   }
 
-  /// Makes sure that the target holds nothing but what an earlier run of this migration wrote, and marks it as ours.
+  /// Checks that the target is empty or belongs to this migration, and writes the marker if there is none.
   func claim(origin: String, now: Timestamp) async throws(MigrationFailure) -> Claim {
     if let mark = try await lookAtTarget() {
       return mark.isFinished ? .finished(mark) : .begun(mark)
@@ -40,7 +40,7 @@ extension Migration {
       return try await claim(origin: origin, now: now)
     }
     do throws(MigrationFailure) {
-      // A node that started meanwhile has claimed an epoch, or sees the mark as soon as it does.
+      // A node that started concurrently has either claimed an epoch already or will see the marker after it does.
       guard try await get(ShardIDBlock.bucket, CatalogContents.epochKey) == nil else {
         throw Self.isInUse
       }
@@ -62,7 +62,7 @@ extension Migration {
     guard try await shardLogs().isEmpty else { throw Self.isInUse }
   }
 
-  /// An epoch above all that wrote here or there, so that an earlier run can write nothing any more.
+  /// Claims an epoch above all those of the source and the target, which fences earlier runs.
   func claimEpoch() async throws(MigrationFailure) -> Epoch {
     let here = try await ask { Self.number(in: $0.documents, CatalogContents.epochKey) }
     while true {
@@ -86,8 +86,8 @@ extension Migration {
     documents[ShardIDBlock.bucket]?.first { $0.key == key }.flatMap(number) ?? 0
   }
 
-  /// Revisions go on above the source's, so that none that a client still knows fits another document by chance. Marks
-  /// take the numbers up to there: of those only the last is kept.
+  /// Advances the target's revisions past the source's, so that a revision that a client still holds cannot match a
+  /// different document. Placeholder messages use up the sequence numbers, and only the last one is retained.
   func passRevisions() async throws(MigrationFailure) {
     let last = try await ask { source in
       source.documents.values.joined().map(\.revision.rawValue).max() ?? 0
@@ -119,10 +119,10 @@ extension Migration {
     return try? result.get()
   }
 
-  /// Many of them share a journey.
+  /// The number of concurrent requests, which overlap their round trips.
   private static let callsAtOnce = 64
 
-  /// Everything that is there is as in the source afterwards; what an earlier run wrote of things deleted since goes.
+  /// Makes the target's catalog equal to the source's, and removes the entries that were deleted since an earlier run.
   func writeCatalog() async throws(MigrationFailure) {
     let documents = try await ask { $0.documents }
     for bucket in CatalogContents.buckets where bucket != ShardIDBlock.bucket {
@@ -132,7 +132,7 @@ extension Migration {
       for key in there.keys.sorted() where !names.contains(key) { try await delete(bucket, key) }
       try await putAll(bucket, wanted.filter { there[$0.key] != $0.value })
     }
-    // No shard's number is given twice.
+    // Copying the counter ensures that no shard ID is reused.
     let next = Self.number(in: documents, ShardIDBlock.key)
     guard next > 0 else { return }
     _ = try await put(ShardIDBlock.bucket, ShardIDBlock.key, Array(String(next).utf8), if: .always)
@@ -159,14 +159,14 @@ extension Migration {
     if let failure { throw failure }
   }
 
-  /// From now on nodes may start.
+  /// Marks the migration as finished, which allows nodes to start.
   func finish(_ mark: MigrationMark) async throws(MigrationFailure) {
     var finished = mark
     finished.isFinished = true
     _ = try await put(MigrationMark.bucket, MigrationMark.key, finished.encoded, if: .always)
   }
 
-  /// Removes logs of shards that an earlier run copied and that were deleted in the source since.
+  /// Removes the logs of shards that an earlier run copied and that have since been deleted from the source.
   func removeStrays() async throws(MigrationFailure) {
     let wanted = Set(plan.shards.map { ShardLogNames($0.id).log })
     for log in try await shardLogs() where !wanted.contains(log) {
@@ -203,7 +203,7 @@ extension Migration {
     do { return try result.get() } catch { throw broken("\(error)") }
   }
 
-  /// False if the condition did not hold.
+  /// Returns false if the condition failed.
   private func put(
     _ bucket: String, _ key: String, _ value: [UInt8], if condition: MetaCondition
   ) async throws(MigrationFailure) -> Bool {

@@ -1,22 +1,22 @@
-// What a migration reads: a data directory as its server left it, looked at under its lock and never changed.
+// Reads the data directory of a stopped server for a migration. It locks the directory and never changes it.
 import Storage
 import Wire
 
-/// Belongs to one executor, which may block.
+/// Must be confined to one executor that is allowed to block.
 public final class MigrationSource {
   public let plan: MigrationPlan
-  /// Tells this store from every other.
+  /// A unique identifier of this store.
   let identity: String
-  /// The catalog's documents and counters, as they stand.
+  /// The catalog's documents and counters, by bucket.
   let documents: [String: [MetaRecord]]
   private let directory: String
   private let inspector: StoreInspector
   private let lanes: [RecoveredLane]
-  /// The lane of each shard, by its index.
+  /// The index in `lanes` of each shard's lane.
   private let places: [ShardID: Int]
   private let reader: SegmentReader
 
-  /// Reads catalog, checkpoints and logs, and refuses a directory that a server has, or that is damaged. Blocks.
+  /// Reads the catalog, checkpoints and logs. Throws if the directory is in use or corrupt. Blocks the calling thread.
   public init(_ directory: String) throws(MigrationFailure) {
     self.directory = directory
     do throws(InspectionFailure) {
@@ -94,7 +94,7 @@ public final class MigrationSource {
         misfits.append(
           RecordLoss(shard: shard.id, offsets: entry.base..<end, bytes: Int(entry.byteCount)))
       }
-      // A trimmed one may still lie in its segment; it stays behind.
+      // A trimmed batch may remain in its segment, but it is not copied.
       misfits.removeAll { $0.shard == shard.id && $0.offsets.upperBound <= shard.earliest }
     }
     var unsplittable: [RecordLoss] = []
@@ -158,8 +158,8 @@ public final class MigrationSource {
     return (lanes[place], log)
   }
 
-  /// Checked frames from the one that holds `offset` on: one at least, about `bytesMax` bytes at most. `offset` lies
-  /// below the tail and not below the earliest.
+  /// Returns verified frames, starting with the one that contains `offset`: at least one, and about `bytesMax` bytes at
+  /// most. `offset` must be at least the earliest offset and less than the tail.
   func read(_ shard: ShardID, from offset: Offset, bytesMax: Int) throws(MigrationFailure)
     -> FrameChunk
   {
@@ -186,8 +186,8 @@ public final class MigrationSource {
     }
   }
 
-  /// Where the copy of a shard begins: with the first frame that is kept. What it must know of those before is in the
-  /// account: the stamps of batches that may be repeated.
+  /// Returns the initial state of the shard's copy, which starts at the first retained frame. The state includes the
+  /// deduplication metadata of trimmed batches, because producers may still retry them.
   func beginning(of shard: MigrationPlan.Shard, _ epoch: Epoch) throws(MigrationFailure)
     -> ShardLogState
   {
@@ -199,7 +199,7 @@ public final class MigrationSource {
     let stamps = start == .zero ? [] : try stamps(of: shard.id)
     return ShardLogState(
       shard.id, sequence: 0, epoch: epoch, earliest: start, tail: start,
-      // Frames that follow may be as old as the first of them.
+      // The frames that will be copied may have any timestamp.
       lastTimestamp: isEmpty ? shard.lastTimestamp : Timestamp(milliseconds: .min), position: 0,
       index: LogIndex(),
       stamps: DeduplicationTable(stamps.filter { $0.offsets.lowerBound < start }),
@@ -219,20 +219,17 @@ public final class MigrationSource {
   }
 }
 
-// MARK: - Shard seed
-//
-// The first message of a log that goes on where another left off: what its first owner finds as a state.
+// MARK: - Seed
 
-/// Belongs to a migration, which alone writes the log yet.
+/// Only a migration may use this, while it is the log's only writer.
 struct ShardSeed: Sendable {
   let logs: any ReplicatedLogs
   let executor: any Executor
-  /// The largest part of a state.
+  /// The maximum size of one message of the snapshot.
   let partBytesMax: Int
 
-  /// Makes the log of `account`'s shard, beginning as it says. Where there is one already nothing changes: whoever
-  /// opens it sees what it holds.
-  /// - Parameter run: a random number that no other run has.
+  /// Creates the shard's log with `state` as its first snapshot. Does not change a log that already has messages.
+  /// - Parameter run: A random number that is unique to this run.
   func plant(_ account: ShardLogState, run: UInt64) async throws(LogError) {
     let names = ShardLogNames(account.shard)
     let settings = ReplicatedLogSettings(subjects: [names.frames, names.snapshots])
@@ -258,7 +255,7 @@ struct ShardSeed: Sendable {
     }
   }
 
-  /// Asks until there is an answer; nil says that the log goes on already.
+  /// Retries `request` for up to 20 attempts. Returns nil if the log already has other messages.
   @discardableResult
   private func persist<Value: Sendable>(
     _ ask: (@escaping @Sendable (Result<Value, ReplicatedLogError>) -> Void) -> Void

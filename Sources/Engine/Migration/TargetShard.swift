@@ -1,14 +1,14 @@
-// One shard of a cluster's store as a migration fills it: frames in, with no more of them waiting than agreed.
+// Writes one shard of the cluster's store during a migration, with a limit on the bytes in flight.
 import NIOCore
 import Storage
 import Wire
 
-/// On its shard's executor.
+/// Tracks the writes that are not yet durable. Confined to the shard's executor.
 private final class ShardIntake: LogClient {
   private let progress: MigrationProgress?
   private var queuedBytes = 0
   private var isTrimming = false
-  /// What ended it; it has to be opened again.
+  /// The first write error. After an error, the shard must be reopened.
   private var failure: LogError?
   private var waiter: (bytesMax: Int, resume: () -> Void)?
 
@@ -28,9 +28,9 @@ private final class ShardIntake: LogClient {
     log.trim(shard, before: before, epoch: epoch)
   }
 
-  /// Calls `then` once no more than `bytesMax` wait and no trim does, or none of them ever will be durable.
+  /// Calls `then` once at most `bytesMax` bytes and no trim are pending, or once a write has failed.
   func wait(bytesMax: Int, then: @escaping (LogError?) -> Void) {
-    precondition(waiter == nil, "one waits at a time")
+    precondition(waiter == nil, "only one caller may wait at a time")
     waiter = (bytesMax, { [unowned self] in then(failure) })
     check()
   }
@@ -60,7 +60,7 @@ private final class ShardIntake: LogClient {
   }
 }
 
-/// Asynchronous, because a migration waits most of the time, and no request waits for it.
+/// An async/await interface to one shard of a `LogStore`.
 struct TargetShard: Sendable {
   let id: ShardID
   let epoch: Epoch
@@ -85,18 +85,18 @@ struct TargetShard: Sendable {
     return try result.get()
   }
 
-  /// Returns when no more than `bytesMax` wait to become durable.
+  /// Appends `frames`, and returns once at most `bytesMax` bytes are not yet durable.
   func append(_ frames: [Frame], bytesMax: Int) async throws(LogError) {
     try await settle(bytesMax: bytesMax) { intake, log in intake.queue(frames, in: log) }
   }
 
-  /// Moves the earliest offset up; returns when it holds, with everything before it.
+  /// Raises the earliest offset, and returns once the trim and all earlier appends are durable.
   func trim(before: Offset) async throws(LogError) {
     let (id, epoch) = (id, epoch)
     try await settle(bytesMax: 0) { $0.trim(id, before: before, epoch: epoch, in: $1) }
   }
 
-  /// Returns when everything is durable.
+  /// Returns once all appends are durable.
   func finish() async throws(LogError) { try await settle(bytesMax: 0) { _, _ in } }
 
   private func settle(
@@ -121,7 +121,7 @@ struct TargetShard: Sendable {
     }
   }
 
-  /// Leaves behind what the next owner must know.
+  /// Closes the shard and stores the state that its next owner needs.
   func release() async {
     await withCheckedContinuation { continuation in
       executor.execute { log.release(id) { continuation.resume() } }

@@ -1,4 +1,4 @@
-// Tells the cursors that are still valid after a restore from those that point at records which the backup lacked.
+// Distinguishes the cursors that are still valid after a restore from those that point past the restored records.
 import Storage
 import Wire
 

@@ -1,4 +1,4 @@
-// The catalog: names changed one at a time, what a stream's users keep from happening, and what failures leave.
+// Tests the catalog: serialized changes, streams that are in use, store failures and stored documents.
 import Testing
 import Wire
 
@@ -7,7 +7,7 @@ import Wire
 
 private let key = SigningSecret("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")!
 
-/// A catalog over a store and a metadata store in memory.
+/// A catalog on an in-memory log store and metadata store.
 private final class CatalogBench {
   let bench: StoreBench
   let meta = MemoryMeta()
@@ -23,12 +23,12 @@ private final class CatalogBench {
       try CatalogContents.load(meta), meta: meta, maker: ShardMaker(log: bench.store),
       index: nil, time: bench.turns.time, limits: limits, streamRemoved: { _ in },
       subscriptionChanged: { [changes] before, now in
-        let word = before == nil ? "made" : now == nil ? "gone" : "changed"
+        let word = before == nil ? "created" : now == nil ? "deleted" : "changed"
         changes.set((changes.value ?? []) + ["\(word) \((now ?? before)!.name)"])
       }, connectorChanged: { _, _ in })
   }
 
-  /// Begins a call and runs everything that can run; the answer is in the box once there is one.
+  /// Starts a call and runs all ready jobs. The box receives the result when the call completes.
   func begin<Value>(
     _ call: (@escaping Catalog.Reply<Value>) -> Void
   ) -> Box<Result<Value, CatalogError>> {
@@ -73,10 +73,10 @@ private final class CatalogBench {
 }
 
 extension Box where Value == Result<Directory<Subscription>.Ensured, CatalogError> {
-  /// What came of it, in a word.
+  /// A short description of the result, for comparisons.
   fileprivate var word: String {
     switch value {
-    case nil: "waits"
+    case nil: "pending"
     case .success(.created): "created"
     case .success(.exists): "exists"
     case .failure(let error): "\(error)"
@@ -87,7 +87,7 @@ extension Box where Value == Result<Directory<Subscription>.Ensured, CatalogErro
 extension Box where Value == Result<Void, CatalogError> {
   fileprivate var word: String {
     switch value {
-    case nil: "waits"
+    case nil: "pending"
     case .success: "done"
     case .failure(.inUse(let subscriptions, let connectors)):
       "used by \(subscriptions.names + connectors.names)"
@@ -97,20 +97,20 @@ extension Box where Value == Result<Void, CatalogError> {
 }
 
 struct CatalogTests {
-  @Test func `a name changes once at a time, and whoever waits sees what came before`() throws {
+  @Test func `changes of one name are serialized, and each sees the previous result`() throws {
     let bench = try CatalogBench()
     _ = try bench.makeStream("orders")
     bench.meta.plan("subscriptions", .isHeld)
     let first = bench.beginSubscription("s", "orders")
     let second = bench.beginSubscription("s", "orders")
     let other = bench.beginSubscription("t", "orders")
-    #expect((first.word, second.word, other.word) == ("waits", "waits", "created"))
+    #expect((first.word, second.word, other.word) == ("pending", "pending", "created"))
     bench.release()
     #expect((first.word, second.word) == ("created", "exists"))
-    #expect(bench.changes.value == ["made t", "made s"])
+    #expect(bench.changes.value == ["created t", "created s"])
   }
 
-  @Test func `what another node made is known after the next question, whatever failed before`()
+  @Test func `catching up loads another node's stream even after an earlier reload failed`()
     throws
   {
     let bench = try CatalogBench()
@@ -138,7 +138,7 @@ struct CatalogTests {
     #expect(catalog.streams.entry(named: "other")?.document == others)
   }
 
-  @Test func `the log of a shard that was never given out is another catalog's`() {
+  @Test func `a log with an unallocated shard ID is detected as another catalog's`() {
     let logs = ["meta", "shard_1", "shard_1000"].map { ReplicatedLogName($0) }
     var contents = CatalogContents()
     #expect(contents.stranger(among: [logs[0]]) == nil, "a first start")
@@ -149,7 +149,7 @@ struct CatalogTests {
     #expect(contents.stranger(among: logs) == logs[2])
   }
 
-  @Test func `what another node made and removed at once does not stay`() throws {
+  @Test func `a stream that another node creates and immediately deletes is not cached`() throws {
     let bench = try CatalogBench()
     let known = try bench.makeStream("known").document
     let brief = StoredStream(
@@ -160,7 +160,7 @@ struct CatalogTests {
       meta.put(bucket, "brief", brief.encoded, if: .absent, on: executor) { _ in }
       let made = MetaChange(key: "brief", value: brief.encoded, revision: Revision(1000))
       streams.heard(made, on: executor)
-      // The answer to what is asked now is under way.
+      // The reload is still in flight when the entry is deleted.
       meta.delete(bucket, "brief", if: .always, on: executor) { _ in }
       streams.heard(
         MetaChange(key: "brief", value: nil, revision: Revision(1001)), on: executor)
@@ -168,7 +168,7 @@ struct CatalogTests {
     #expect(streams.entry(named: "brief") == nil)
   }
 
-  @Test func `a stream is not deleted while a subscription that needs it is being made`() throws {
+  @Test func `a stream cannot be deleted while a subscription to it is being created`() throws {
     let bench = try CatalogBench()
     _ = try bench.makeStream("orders")
     _ = try bench.makeStream("dead")
@@ -182,20 +182,20 @@ struct CatalogTests {
     #expect(bench.beginDeletion(of: "dead").word == "used by [\"s\"]")
   }
 
-  @Test func `a stream that is being deleted takes no new subscription`() throws {
+  @Test func `a stream that is being deleted rejects new subscriptions`() throws {
     let bench = try CatalogBench()
     _ = try bench.makeStream("orders")
     bench.meta.plan("streams", .isHeld)
     let deleted = bench.beginDeletion(of: "orders")
     let made = bench.beginSubscription("s", "orders")
-    #expect((deleted.word, made.word) == ("waits", "waits"))
+    #expect((deleted.word, made.word) == ("pending", "pending"))
     bench.release()
     #expect(deleted.word == "done")
     #expect(made.word == "\(CatalogError.noStream("orders", field: "stream"))")
   }
 
   @Test(arguments: [false, true])
-  func `a stream is free again when the subscription was not made`(isUndecided: Bool) throws {
+  func `a failed subscription releases its claim on the stream`(isUndecided: Bool) throws {
     let bench = try CatalogBench()
     _ = try bench.makeStream("orders")
     bench.meta.plan("subscriptions", isUndecided ? .isUndecided(kept: false) : .fails)
@@ -208,7 +208,7 @@ struct CatalogTests {
     #expect(bench.beginDeletion(of: "orders").word == "done")
   }
 
-  @Test func `a change that nobody knew of is seen once the store can be asked`() throws {
+  @Test func `a write with an unknown outcome becomes visible once the store is readable`() throws {
     let bench = try CatalogBench()
     _ = try bench.makeStream("orders")
     bench.meta.plan("subscriptions", .isUndecided(kept: true))
@@ -224,11 +224,11 @@ struct CatalogTests {
     #expect(bench.catalog.subscriptions.entry(named: "s") == nil)
     bench.meta.setUnreadable(false)
     #expect(bench.beginSubscription("s", "orders").word == "exists")
-    #expect(bench.changes.value == ["made kept", "made s"])
+    #expect(bench.changes.value == ["created kept", "created s"])
     #expect(bench.beginDeletion(of: "orders").word == "used by [\"kept\", \"s\"]")
   }
 
-  @Test func `shard IDs are never given twice, whatever becomes of the counter`() throws {
+  @Test func `shard IDs stay unique after a counter write with an unknown outcome`() throws {
     let bench = try CatalogBench()
     bench.meta.plan("counters", .isUndecided(kept: true))
     #expect(throws: CatalogError.self) { try bench.makeStream("a") }
@@ -241,7 +241,7 @@ struct CatalogTests {
     #expect(given.allSatisfy { $0 < contents.shardsBelow })
   }
 
-  @Test func `there are only so many subscriptions`() throws {
+  @Test func `the subscription limit is enforced`() throws {
     var limits = CatalogLimits()
     limits.subscriptionsMax = 2
     let bench = try CatalogBench(limits)
@@ -249,7 +249,7 @@ struct CatalogTests {
     #expect(bench.beginSubscription("a", "orders").word == "created")
     #expect(bench.beginSubscription("b", "orders").word == "created")
     guard case .failure(.limit) = bench.beginSubscription("c", "orders").value else {
-      Issue.record("a third was made")
+      Issue.record("a third subscription was created")
       return
     }
     #expect(bench.beginSubscription("b", "orders").word == "exists")
@@ -321,7 +321,7 @@ struct StoredSubscriptionTests {
       name: "s", spec: spec, createdAt: Timestamp(milliseconds: 6), journal: ShardID(17))
   }()
 
-  /// As version 1 wrote them: they stay readable for ever.
+  /// Documents as version 1 wrote them, which must always remain readable.
   private static let stored = [
     (
       full,
@@ -348,14 +348,14 @@ struct StoredSubscriptionTests {
     ),
   ]
 
-  @Test func `documents are written as ever and read back whole`() throws {
+  @Test func `documents keep their stored format and round-trip`() throws {
     for (document, text) in Self.stored {
       #expect(String(decoding: document.encoded, as: UTF8.self) == text)
       #expect(try StoredSubscription(name: "s", decoding: Array(text.utf8)) == document)
     }
   }
 
-  @Test func `a field of a later version is passed over, a missing one is damage`() throws {
+  @Test func `an unknown field is ignored and a missing field is corruption`() throws {
     let text = Self.stored[1].1
     let later = text.replacing("{\"created_at\"", with: "{\"color\":\"red\",\"created_at\"")
     #expect(

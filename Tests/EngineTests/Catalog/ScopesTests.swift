@@ -1,14 +1,14 @@
-// What scopes mean: which texts are any, and whom they let do what.
+// Tests the parsing of scopes and the permissions that they grant.
 import Testing
 
 @testable import Engine
 
-@Suite struct `What a token may do` {
+@Suite struct ScopesTests {
   @Test(arguments: [
     "streams:read:orders.*", "streams:append:*", "subscriptions:consume:a", "connectors:admin",
     "metrics:read", "admin", "streams:read:_audit", "streams:manage:_audit",
   ])
-  func `one is written as it is read`(text: String) {
+  func `a valid scope round-trips through its text`(text: String) {
     #expect(Scope(text)?.text == text)
   }
 
@@ -17,11 +17,11 @@ import Testing
     "streams:read:-a", "streams:write:a", "streams:append:_audit", "streams:read:_a",
     "streams:read:_audit*", "admin:*", "*", " admin", "Admin",
   ])
-  func `anything else is none`(text: String) {
+  func `an invalid scope is rejected`(text: String) {
     #expect(Scope(text) == nil)
   }
 
-  @Test func `they cover a name, or all that begin so, and no other action`() throws {
+  @Test func `a scope grants only its action on an exact name or a prefix`() throws {
     let scopes = try #require(Scopes("streams:read:a.* streams:append:c"))
     #expect(scopes.allow(.readStreams, on: "a.1"))
     #expect(!scopes.allow(.readStreams, on: "a"))
@@ -33,14 +33,14 @@ import Testing
     #expect(!scopes.allow(.cluster))
   }
 
-  @Test func `admin covers everything but what is closed`() {
+  @Test func `admin grants every right, but not an empty set of rights`() {
     #expect(Scopes.everything.allowAlways(.cluster))
     #expect(Scopes.everything.allow(.consumeSubscriptions, on: "any"))
     #expect(!Scopes.everything.allow([], on: "any"))
     #expect(Scopes.everything.onlyReading.text == "streams:read:*")
   }
 
-  @Test func `the server's own stream takes a scope that names it`() throws {
+  @Test func `the audit stream requires a scope with its exact name`() throws {
     let wide = try #require(Scopes("admin streams:read:* streams:append:* streams:manage:*"))
     #expect(!wide.allow(.any, on: "_audit"))
     let named = try #require(Scopes("admin streams:read:_audit"))

@@ -1,4 +1,4 @@
-// When a shard moves because one node has more to do than the others, and which one.
+// Tests when the load balancer moves a shard, and which shard it chooses.
 import NIOCore
 import Testing
 import Wire
@@ -17,7 +17,7 @@ private let megabyte = 1 << 20
 @Suite struct LoadBalancerTests {
   private typealias Loads = [(node: NodeID, load: NodeLoad)]
 
-  /// Looks every five seconds, and returns what moves, with the second of it.
+  /// Runs the balancer every five seconds, and returns each move with its time in seconds.
   private func moves(_ seconds: Int, _ loads: (Int) -> [NodeLoad]) -> [(at: Int, move: ShardMove)] {
     var balancer = LoadBalancer(BalancingSettings())
     return stride(from: 0, through: seconds, by: 5).compactMap { second in
@@ -26,7 +26,7 @@ private let megabyte = 1 << 20
     }
   }
 
-  @Test func `half a minute of too much on one node moves the shard that evens it out best`() {
+  @Test func `thirty seconds of overload moves the shard that best evens out the load`() {
     let busy = load([1: 50 * megabyte, 2: 30 * megabyte, 3: 5 * megabyte])
     let calm = load([4: 10 * megabyte])
     let moved = moves(40) { _ in [calm, busy, load([5: 8 * megabyte])] }
@@ -35,27 +35,27 @@ private let megabyte = 1 << 20
         && moved[0].move == ShardMove(shard: ShardID(2), from: NodeID("b"), to: NodeID("c")))
   }
 
-  @Test func `a short burst moves nothing, nor one that comes and goes`() {
+  @Test func `short or intermittent bursts move nothing`() {
     let calm = load([1: 10 * megabyte, 2: 10 * megabyte])
     let busy = load([1: 50 * megabyte, 2: 10 * megabyte])
     #expect(moves(300) { [$0 % 40 < 25 ? busy : calm, calm, calm] }.isEmpty)
   }
 
-  @Test func `little to do is no reason to move`() {
+  @Test func `an imbalance at low load moves nothing`() {
     #expect(moves(300) { _ in [load([1: 500_000, 2: 500_000]), load([:]), load([:])] }.isEmpty)
   }
 
-  @Test func `a single busy shard stays: another node would fare no better`() {
+  @Test func `a single busy shard stays, because moving it would not help`() {
     #expect(moves(300) { _ in [load([1: 90 * megabyte]), load([:]), load([:])] }.isEmpty)
   }
 
-  @Test func `what cannot move counts, and moves nothing`() {
+  @Test func `load from unmovable shards causes no moves`() {
     let journals = load([1: megabyte], beside: 90 * megabyte)
     let moved = moves(300) { _ in [journals, load([:]), load([:])] }
     #expect(moved.isEmpty)
   }
 
-  @Test func `loads that follow the moves come to rest`() {
+  @Test func `repeated balancing converges`() {
     var homes: [UInt64: Int] = [:]
     for shard in 1...12 { homes[UInt64(shard)] = shard <= 10 ? 0 : 1 }
     var balancer = LoadBalancer(BalancingSettings())
@@ -80,7 +80,7 @@ private let megabyte = 1 << 20
     #expect(totals.max()! * 10 <= 78 * 13 / 3 && count < 10, "\(totals) after \(count) moves")
   }
 
-  @Test func `a node that was not heard of begins the half minute anew`() {
+  @Test func `a missing load report restarts the thirty seconds`() {
     var balancer = LoadBalancer(BalancingSettings())
     let loads = [
       (node: NodeID("a"), load: load([1: 9 * megabyte, 2: 9 * megabyte])),
@@ -92,7 +92,7 @@ private let megabyte = 1 << 20
     #expect(balancer.decide(loads, now: .seconds(62)).move != nil)
   }
 
-  @Test func `of two busy nodes each has its half minute, whichever is busier at the moment`() {
+  @Test func `each busy node has its own timer, regardless of which is busier`() {
     let moved = moves(30) { second in
       let more = second % 10 == 0 ? 1 : 0
       return [
@@ -103,7 +103,7 @@ private let megabyte = 1 << 20
     #expect(moved.map(\.at) == [30] && moved[0].move.to == NodeID("c"))
   }
 
-  @Test func `a pinned shard goes back after ten minutes with next to nothing to do`() {
+  @Test func `a pinned shard is unpinned after ten nearly idle minutes`() {
     var balancer = LoadBalancer(BalancingSettings())
     let pinned = [ShardID(1), ShardID(2)]
     var gone: [Int: Set<ShardID>] = [:]
@@ -120,7 +120,7 @@ private let megabyte = 1 << 20
 
   // MARK: Measuring
 
-  @Test func `a meter follows what shards take, and forgets those that went`() {
+  @Test func `the load meter tracks work per shard and forgets shards that left`() {
     var meter = LoadMeter()
     var work = 0
     var measured = NodeLoad()
@@ -132,12 +132,12 @@ private let megabyte = 1 << 20
     #expect((2_900_000...3_000_000).contains(measured.total), "\(measured.total)")
     #expect(measured.busiest.map(\.shard) == [ShardID(1)])
     #expect(meter.measure([], now: .seconds(65)).total == 0)
-    // Back from another stay: what it took before is none of this one's.
+    // When a shard returns from another node, its earlier work does not count as load.
     let back = meter.measure([(ShardID(1), work, true)], now: .seconds(70))
     #expect(back.total == 0)
   }
 
-  @Test func `a load comes whole to the node that asks`() throws {
+  @Test func `a node's load round-trips through its peer message`() throws {
     let completed = load([7: 70, 8: 80], beside: 5)
     #expect(try NodeLoad(completed.message) == completed)
     #expect(throws: PeerDecodingError.self) { try NodeLoad(ByteBuffer(bytes: [1, 9, 9])) }

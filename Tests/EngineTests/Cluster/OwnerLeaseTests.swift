@@ -1,4 +1,4 @@
-// When an owner may rely on being the only one, and when it has to ask.
+// Tests when an owner's lease is valid and when it needs renewal.
 import Testing
 import Wire
 
@@ -7,12 +7,12 @@ import Wire
 @Suite struct OwnerLeaseTests {
   private static func term() -> OwnerLease { OwnerLease(.milliseconds(400), requestedAt: .zero) }
 
-  @Test func `a term ends before the next owner begins, whatever was accepted last`() {
+  @Test func `a lease expires before the next owner starts, measured from when the write was sent`() {
     var term = Self.term()
     #expect(term.isValid(at: .milliseconds(349)))
     #expect(!term.isValid(at: .milliseconds(350)))
     term.sent(upTo: Offset(5), at: .milliseconds(300))
-    // Only one is measured at a time, and the first says less.
+    // The lease tracks one write at a time, so only the first of these two can extend it.
     term.sent(upTo: Offset(9), at: .milliseconds(600))
     #expect(!term.isValid(at: .milliseconds(620)))
     term.accepted(upTo: Offset(4))
@@ -23,7 +23,7 @@ import Wire
     #expect(!term.isValid(at: .milliseconds(650)))
   }
 
-  @Test func `what came to nothing proves nothing`() {
+  @Test func `a lost write does not extend the lease`() {
     var term = Self.term()
     term.sent(upTo: Offset(5), at: .milliseconds(300))
     term.lost()

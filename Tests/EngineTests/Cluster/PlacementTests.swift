@@ -1,4 +1,4 @@
-// Where shards live: evenly, the same on all nodes, and moving no more than they must.
+// Tests that shard placement is even and stable, and tests pinned shards and the quorum check.
 import Testing
 import Wire
 
@@ -14,7 +14,7 @@ import Wire
     (1...count).map { map.nodes[map.node(ShardID($0), index: 0, of: 1)] }
   }
 
-  @Test func `each node has about its part of a thousand shards`() {
+  @Test func `each node owns about an equal share of a thousand shards`() {
     let owners = owners(of: 1000, in: map("a", "b", "c"))
     for node in ["a", "b", "c"] {
       let held = owners.count { $0.text == node }
@@ -22,7 +22,7 @@ import Wire
     }
   }
 
-  @Test func `a node that comes takes its part, and nothing else moves`() {
+  @Test func `a new node takes its share, and no other shard moves`() {
     let before = owners(of: 1000, in: map("a", "b", "c"))
     let after = owners(of: 1000, in: map("a", "b", "c", "d"))
     let moved = zip(before, after).filter { $0 != $1 }
@@ -42,7 +42,7 @@ import Wire
     }
   }
 
-  @Test func `a pinned shard lives where it is pinned to, while that node is there`() {
+  @Test func `a pinned shard stays on its node while that node is a member`() {
     let shard = Shard(
       id: ShardID(7), index: 0, shardCount: 1, executor: TurnExecutor(name: "lane", turns: Turns()),
       summary: ShardSummary(earliest: .zero, tail: .zero, bytes: 0))
@@ -60,7 +60,7 @@ import Wire
     #expect(moved.nodes[moved.node(of: shard)!] == names[free])
   }
 
-  @Test func `the pins that are oldest make room, and what is no document pins nothing`() {
+  @Test func `the oldest pin is evicted at the limit, and an invalid document pins nothing`() {
     var pins = PinnedShards()
     for id in 0...UInt64(PinnedShards.countMax) { pins.pin(ShardID(id), to: NodeID("a")) }
     pins.pin(ShardID(5), to: NodeID("b"))
@@ -71,7 +71,7 @@ import Wire
     }
   }
 
-  @Test func `a view that lost half of the nodes is one's own trouble`() {
+  @Test func `a view that lost half of the nodes is rejected`() {
     var classify = QuorumCheck()
     func accepts(_ names: String..., leaving: Set<String> = []) -> Bool {
       classify.accepts(
@@ -80,7 +80,7 @@ import Wire
     }
     let results = [
       accepts("a"), accepts("a", "b", "c"), accepts("a"), accepts("a", "b"),
-      // One that says goodbye does not count afterwards.
+      // A node that leaves gracefully no longer counts towards the quorum.
       accepts("a", "b", leaving: ["b"]), accepts("a"),
     ]
     #expect(results == [true, true, false, true, true, true])

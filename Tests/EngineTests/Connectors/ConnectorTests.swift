@@ -1,4 +1,4 @@
-// Connectors in the catalog: the streams that they use, the shards that are theirs, and the right to run.
+// Tests connectors in the catalog: their streams, their own shards and their run epochs.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import Engine
 
 extension EngineBench {
-  /// Makes it, or finds that it is there.
+  /// Creates the connector, or returns the existing one.
   fileprivate func connector(
     _ name: String, _ streams: [String], settings: JSONValue = ["type": "source-test"]
   ) throws -> Connector {
@@ -70,7 +70,7 @@ extension ConnectorDraft {
 }
 
 struct ConnectorTests {
-  @Test func `a connector and what it wrote are there after a crash`() throws {
+  @Test func `a connector and its records survive a crash`() throws {
     let bench = try EngineBench()
     let stream = try bench.stream("users")
     let made = try bench.connector("items", ["users", "users"])
@@ -93,7 +93,7 @@ struct ConnectorTests {
     #expect(contents.shardNames[found.log.shards[0].id] == .log(connector: "items"))
   }
 
-  @Test func `a stream that a connector uses is deleted by force only`() throws {
+  @Test func `a stream that a connector uses can be deleted only by force`() throws {
     let bench = try EngineBench()
     try bench.stream("users")
     try bench.subscription("s", "users")
@@ -108,7 +108,7 @@ struct ConnectorTests {
     #expect(bench.engine.stream(of: connector.spec.streams[0]) == nil)
   }
 
-  @Test func `a use stays what it is, whatever has the stream's name since`() throws {
+  @Test func `a connector stays bound to a stream's incarnation when the name is reused`() throws {
     let bench = try EngineBench()
     try bench.stream("users")
     let connector = try bench.connector("items", ["users"])
@@ -123,19 +123,19 @@ struct ConnectorTests {
     #expect(changed.journal === connector.journal && changed.log === connector.log)
     #expect(bench.engine.stream(of: changed.spec.streams[0]) === orders)
     #expect(bench.engine.stream(of: changed.spec.streams[1]) == nil)
-    // The second one is not the one that it used.
+    // The connector does not use the recreated stream, so that stream can be deleted.
     try bench.deleteStream("users")
     #expect(second.shards[0].isRemoved)
     #expect(throws: CatalogError.noStream("more", field: "streams.0.stream")) {
       try bench.change(connector, ["more"])
     }
-    // What it does not use any more is free.
+    // A stream that the connector no longer uses can be deleted.
     _ = try bench.change(connector, [])
     try bench.deleteStream("orders")
     #expect(throws: CatalogError.notFound) { try bench.change(connector, [], incarnation: 1 << 40) }
   }
 
-  @Test func `a deleted connector takes its shards with it`() throws {
+  @Test func `deleting a connector deletes its shards`() throws {
     let bench = try EngineBench()
     let connector = try bench.connector("items", [])
     try bench.append("1", to: connector.log.shards[0])
@@ -165,14 +165,14 @@ struct ConnectorTests {
     #expect(throws: CatalogError.notFound) { try bench.deleteConnector("other") }
   }
 
-  @Test func `a run's epoch is above every one before, of earlier lives too`() throws {
+  @Test func `run epochs always increase, even across restarts`() throws {
     let bench = try EngineBench()
     let connector = try bench.connector("items", [])
     var epochs: [UInt64] = []
     for life in [bench, try bench.crashed()] {
       for _ in 0..<3 {
         guard case .granted(let epoch) = try life.grantRun(of: connector) else {
-          Issue.record("it was refused")
+          Issue.record("the run was rejected")
           return
         }
         epochs.append(epoch)
@@ -184,7 +184,7 @@ struct ConnectorTests {
       try bench.grantRun(of: connector) == .refused(reason: "the connector was deleted"))
   }
 
-  @Test func `log lines go after a week, checkpoints stay`() throws {
+  @Test func `log lines expire after a week, but checkpoints do not`() throws {
     var settings = EngineSettings()
     settings.retentionInterval = .seconds(86_400)
     let bench = try EngineBench(settings: settings)
@@ -197,7 +197,7 @@ struct ConnectorTests {
     #expect(connector.journal.earliest == .zero)
   }
 
-  @Test func `a document is written as ever and read back whole`() throws {
+  @Test func `a document keeps its stored format and round-trips`() throws {
     let document = StoredConnector(
       name: "items",
       spec: ConnectorSpec(

@@ -1,4 +1,4 @@
-// A whole Engine on a store in memory, run turn by turn: streams, subscriptions, consumers, crashes.
+// A complete Engine on an in-memory store, which a test runs step by step and can crash and reopen.
 import NIOCore
 import Synchronization
 import Testing
@@ -17,10 +17,10 @@ final class EngineBench {
 
   var turns: Turns { bench.turns }
   var disk: MemoryDisk { bench.disk }
-  /// Where callers live: no lane of the store.
+  /// The executor that callers run on. It is not one of the store's lanes.
   private(set) var client: TurnExecutor!
 
-  /// One record as a consumer gets it.
+  /// One record as a consumer receives it.
   struct Message: Equatable, Sendable {
     var shard: Int
     var offset: UInt64
@@ -64,20 +64,20 @@ final class EngineBench {
     engine = try #require(opened.value).get()
   }
 
-  /// What a kill -9 at this moment leaves, started again.
+  /// Returns a new Engine that has recovered from the state that `kill -9` would leave now.
   func crashed() throws -> EngineBench {
     try EngineBench(lanes: lanes, bench: bench.crashed(), meta: meta, settings: settings, change)
   }
 
-  /// Runs a call and everything that follows from it; what it replied.
+  /// Starts a call, runs all ready jobs and returns the call's result.
   func call<Value: Sendable>(_ body: (@escaping @Sendable (Value) -> Void) -> Void) throws -> Value
   {
     let box = Box<Value>()
     turns.on(client) { body { box.set($0) } }
-    return try #require(box.value, "it was not answered")
+    return try #require(box.value, "the call did not complete")
   }
 
-  /// Begins a call and runs what can run; the box has the answer once there is one.
+  /// Starts a call and runs all ready jobs. The box receives the result when the call completes.
   func begin<Value: Sendable>(
     _ body: (@escaping @Sendable (Value) -> Void) -> Void
   ) -> Box<Value> {
@@ -149,7 +149,7 @@ final class EngineBench {
     _ = try result.get()
   }
 
-  /// All values of a stream's shard.
+  /// Returns all values in one shard of a stream.
   func values(_ stream: String, shard: Int = 0) throws -> [String] {
     let stream = try #require(engine.stream(named: stream))
     return bench.values(stream.shards[shard].id.rawValue)
@@ -169,13 +169,13 @@ final class EngineBench {
     }
   }
 
-  /// What one can have at once.
+  /// Pulls the records that are available without waiting.
   func pull(
     _ name: String, as consumer: String = "c", max: Int = 100, bytesMax: Int = 1 << 20
   ) throws -> [Message] {
     let answer = try beginPull(name, as: consumer, max: max, bytesMax: bytesMax, wait: .zero)
     if answer.value == nil { turns.advance(by: .milliseconds(2)) }
-    return try #require(answer.value, "a pull was not answered").get().messages
+    return try #require(answer.value, "the pull did not complete").get().messages
   }
 
   @discardableResult
@@ -201,14 +201,14 @@ final class EngineBench {
   }
 }
 
-/// A consumer that is pushed to, and what it got.
+/// A push consumer that records the events that it receives.
 final class PushedTo: Sendable {
   private let events = Mutex<[ConsumerEvent]>([])
   let attachment = Box<Result<SubscriptionAttachment, SubscriptionError>>()
 
   func hear(_ event: ConsumerEvent) { events.withLock { $0.append(event) } }
 
-  /// What came since the last call.
+  /// Returns the messages received since the last call.
   func messages() -> [EngineBench.Message] {
     deliveries().flatMap(\.messages)
   }

@@ -1,10 +1,10 @@
-// The owner of a shard, as a test plays it: seals frames one after another and writes down what it hears.
+// A test double for a shard owner, which seals consecutive frames and records the store's callbacks.
 import Engine
 import NIOCore
 import Synchronization
 import Wire
 
-/// Everything but `heard` belongs to the shard's executor.
+/// Confined to the shard's executor, except that tests may read `events`.
 final class Owner: LogClient {
   enum Word: Sendable, Equatable {
     case committed(Range<Offset>)
@@ -31,7 +31,7 @@ final class Owner: LogClient {
     self.time = max(time, Timestamp(milliseconds: 0))
   }
 
-  /// Takes over what the store knows.
+  /// Adopts the state that the store recovered.
   func begin(_ recovery: ShardRecovery) {
     tail = recovery.summary.tail
     durable = tail
@@ -52,12 +52,12 @@ final class Owner: LogClient {
       reply: reply)
   }
 
-  /// Gives the draft the next place.
+  /// Seals the draft at the tail and appends it.
   func append(_ draft: FrameDraft) {
     append(draft.seal(shard: shard, baseOffset: tail, epoch: epoch, timestamp: time))
   }
 
-  /// Appends a frame that was sealed for this place.
+  /// Appends a frame that was already sealed at the tail.
   func append(_ frame: Frame, reply: @escaping @Sendable (LogError?) -> Void = { _ in }) {
     precondition(frame.shard == shard && frame.epoch == epoch && frame.baseOffset == tail)
     time = frame.timestamp
@@ -102,7 +102,7 @@ final class Owner: LogClient {
 }
 
 extension FrameChunk {
-  /// Its records' values from `first` on.
+  /// Returns the record values, starting at `first`.
   func values(from first: Offset? = nil) -> [String] {
     var values: [String] = []
     forEachRecord(from: first ?? start) { record in
@@ -125,7 +125,7 @@ extension FrameExtras {
 }
 
 extension ReadOutcome {
-  /// In words, to be compared.
+  /// A short description, for comparisons.
   var name: String {
     switch self {
     case .frames(let chunk): "frames \(chunk.start) to \(chunk.end)"

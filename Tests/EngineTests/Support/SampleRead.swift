@@ -1,4 +1,4 @@
-// A read of frames that are known, from anywhere and of any size, and what it must bring.
+// A read of known frames at a random offset and size, with a check of its result.
 import Engine
 import Samples
 import Testing
@@ -16,7 +16,7 @@ struct SampleRead {
     bytesMax = random.element(of: [1, 500, 3000, 1 << 20])
   }
 
-  /// Whole frames byte for byte, from the one with `offset` on; one at least, and no more than `bytesMax` of several.
+  /// Expects complete, identical frames from the one that contains `offset`. Only a single frame may exceed `bytesMax`.
   func check(_ outcome: ReadOutcome) {
     guard case .frames(let chunk) = outcome else {
       Issue.record("offset \(offset), \(bytesMax) bytes: \(outcome.name)")

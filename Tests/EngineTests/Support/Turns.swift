@@ -1,10 +1,10 @@
-// Executors and a clock for one thread: jobs run when the test says so, and time passes when it says so.
+// A deterministic single-threaded scheduler, whose jobs run and whose clock advances only when the test requests it.
 import Engine
 import Synchronization
 import Wire
 
 final class Turns: Sendable {
-  /// Jobs that were to leave the processors to others.
+  /// The number of jobs that were submitted with low priority.
   let gaveWay = Atomic<Int>(0)
   fileprivate struct Timer {
     var due: Duration
@@ -25,14 +25,14 @@ final class Turns: Sendable {
 
   func executor(_ name: String) -> TurnExecutor { TurnExecutor(name: name, turns: self) }
 
-  /// Runs `body` as a job of `executor` would run, then everything that follows from it.
+  /// Runs `body` on `executor`, and then runs all queued jobs.
   func on<T>(_ executor: any Executor, _ body: () -> T) -> T {
     let result = asCurrent(executor as? TurnExecutor, body)
     run()
     return result
   }
 
-  /// Runs `body` only; what it queued waits for `run`.
+  /// Runs `body` on `executor`, and leaves the jobs that it queues for `run`.
   func asCurrent<T>(_ executor: TurnExecutor?, _ body: () -> T) -> T {
     let before = state.withLock { state in
       defer { state.current = executor }
@@ -42,7 +42,7 @@ final class Turns: Sendable {
     return body()
   }
 
-  /// Runs queued jobs until there are none, or `jobsMax` were run.
+  /// Runs queued jobs until the queue is empty or `jobsMax` have run.
   @discardableResult
   func run(jobsMax: Int = .max) -> Int {
     var count = 0
@@ -55,7 +55,7 @@ final class Turns: Sendable {
     return count
   }
 
-  /// Lets time pass: timers run in order, each followed by what it queued.
+  /// Advances the clock and fires the due timers in order. The jobs that a timer queues run before the next timer.
   func advance(by duration: Duration) {
     let end = state.withLock { $0.elapsed + duration }
     while true {
@@ -112,7 +112,7 @@ final class TurnExecutor: Executor {
 
 struct TurnTime: TimeSource {
   let turns: Turns
-  /// Noon of the first day, and what passed since.
+  /// Starts at noon on the first day of the Unix epoch.
   var now: Timestamp { Timestamp(milliseconds: 43_200_000 + monotonic / .milliseconds(1)) }
   var monotonic: Duration { turns.state.withLock { $0.elapsed } }
 }

@@ -1,4 +1,4 @@
-// Messages as nodes of version 0.1.0 sent them: while a cluster is upgraded, nodes of two releases talk to each other.
+// Tests compatibility with the peer messages of version 0.1.0, which a cluster exchanges during a rolling upgrade.
 import NIOCore
 import Testing
 import Wire
@@ -6,10 +6,10 @@ import Wire
 @testable import Engine
 @testable import Storage
 
-/// Commit d647a56's bytes, taken down between two of its nodes. What says the same in other bytes is as bad as what is
-/// not understood, for older nodes have to read it.
-@Suite struct `Messages of version 0.1.0` {
-  /// Hexadecimal digits, with spaces and line ends among them.
+/// The bytes were captured between two nodes of commit d647a56. Each message must also re-encode to the same bytes,
+/// because older nodes have to read it.
+@Suite struct MessageCompatibilityTests {
+  /// Decodes hexadecimal digits and ignores whitespace.
   private func message(_ digits: String) throws -> ByteBuffer {
     let digits = digits.filter { !$0.isWhitespace }
     var bytes: [UInt8] = []
@@ -23,14 +23,14 @@ import Wire
 
   @Test(arguments: [
     (
-      "append behind an expected tail",
+      "append with an expected tail",
       """
       01039775 01 0101 00 4d5246315200000051989987eca5905e0300000000000000000000000000000000000000
       0000000000000000000000000100000009000000000000010000000000000000000000007b226e223a20327d0a08
       """
     ),
     (
-      "append what a producer sent",
+      "append from a producer",
       """
       01039775 01 00 01 4d52463177000000c4e7a97e540fd583030000000000000000000000000000000000000000
       0000000000000000000000010000000900000025000003000000000000000000000000
@@ -47,8 +47,8 @@ import Wire
       "settle a key",
       "01069775 08 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 00 818080808060"
     ),
-    ("facts", "01039775 09"), ("follow", "0103000a 06"), ("facts of several", "0103f403 0b 020306"),
-  ]) func `a request is understood, and asked in the same words`(
+    ("status", "01039775 09"), ("follow", "0103000a 06"), ("status of several shards", "0103f403 0b 020306"),
+  ]) func `a request decodes and re-encodes to the same bytes`(
     name: String, digits: String
   ) throws {
     let asked = try message(digits)
@@ -71,8 +71,8 @@ import Wire
     #expect(again == answer)
   }
 
-  @Test func `an answer is understood, and given in the same words`() throws {
-    // Offsets; the same as a duplicate; a tail that moved; a sequence that is missing.
+  @Test func `a response decodes and re-encodes to the same bytes`() throws {
+    // The responses are offsets, a duplicate, a moved tail, a sequence gap and a redirect to another owner.
     for digits in ["00 0102 00", "00 0203 01", "01 01 02", "01 04 01", "02"] {
       try expectSame(
         digits, { reader throws(PeerDecodingError) in try Appended(&reader) },
@@ -94,7 +94,7 @@ import Wire
       4d52463155000000c4a84df98f2f98340300000000000000060000000000000001000000000000008f5bd198a201
       00000100 00000c000000000000010000000000000000000000007b226c697665223a20317d0a0b
       """
-    // Records, and that they were trimmed up to the second.
+    // The responses are records, and a trim up to offset 2.
     for digits in ["00 00" + record, "00 02 02"] {
       try expectSame(
         digits, { reader throws(PeerDecodingError) in try ReadOutcome(&reader) },

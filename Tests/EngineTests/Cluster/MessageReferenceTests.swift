@@ -1,4 +1,4 @@
-// Records by way of another node, held against the same records on this one.
+// Compares records that pass through peer messages with the same records handled locally.
 import NIOCore
 import Samples
 import Testing
@@ -7,7 +7,7 @@ import Wire
 @testable import Engine
 @testable import Storage
 
-@Suite struct MessageTwinTests {
+@Suite struct MessageReferenceTests {
   private func expectSame(_ found: FrameChunk, _ chunk: FrameChunk) {
     #expect(found.start == chunk.start && found.end == chunk.end)
     #expect(found.byteCount == chunk.byteCount && found.hasOpaque == chunk.hasOpaque)
@@ -15,7 +15,7 @@ import Wire
     #expect(bytes(found) == bytes(chunk))
   }
 
-  @Test(arguments: seeds()) func `what another node read, or follows, is what is read here`(
+  @Test(arguments: seeds()) func `records that are read or followed through a peer equal the local records`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -28,7 +28,7 @@ import Wire
       guard case .frames(let read) = try ReadOutcome(&reader),
         case .records(let followed) = try FeedEvent(FeedEvent.records(chunk).message)
       else {
-        Issue.record("records came as something else")
+        Issue.record("the message did not decode as records")
         return
       }
       expectSame(read, chunk)
@@ -36,7 +36,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `a batch that an owner got from another node is as its own`(
+  @Test(arguments: seeds()) func `a forwarded batch seals to the same bytes as a local one`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -49,13 +49,13 @@ import Wire
         ).bytes
       }
       let carried = RetryableDraft(sample.draft.reopened())
-      // An owner here has let it go; then others there are asked, one after another.
+      // The draft may first be sealed by a local owner, and is then sent to two remote owners in turn.
       if random.oneIn(2) { #expect(sealed(carried.nextDraft()) == place.bytes) }
       for _ in 0..<2 {
         let call = PeerCall.append(carried.frame(for: place.shard), AppendCondition())
         let message = call.message(of: place.shard, within: .seconds(1))
         guard case .append(let frame, _) = try PeerCall.read(message).call else {
-          Issue.record("an append came as something else")
+          Issue.record("the message did not decode as an append")
           return
         }
         #expect(sealed(FrameDraft(reopening: frame)) == place.bytes)

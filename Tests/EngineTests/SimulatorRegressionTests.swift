@@ -1,4 +1,4 @@
-// What the simulator found once, as tests of the part that was wrong.
+// Regression tests for bugs that the simulator found.
 import NIOCore
 import Testing
 import Wire
@@ -6,9 +6,9 @@ import Wire
 @testable import Engine
 @testable import Storage
 
-@Suite struct `Found by the simulator` {
-  /// Seed 31: the group that followed was written over an acknowledged one.
-  @Test func `a group that lands after another file was removed moves its own file on`() throws {
+@Suite struct SimulatorRegressionTests {
+  /// Seed 31: the next group overwrote an acknowledged one.
+  @Test func `a group that commits after another file was removed advances the correct file`() throws {
     let disk = MemoryDisk()
     var log = LaneLog(fileBytes: 8192)
     for slot in 0..<3 {
@@ -29,8 +29,8 @@ import Wire
     #expect(log.durable == 2)
   }
 
-  /// Seed 151 of a cluster: a former owner refused an append by its own tail, on the word of an earlier proof.
-  @Test func `an owner is not confirmed by a trim that was sent before it asked`() throws {
+  /// Cluster seed 151: a former owner relied on an old confirmation and rejected an append based on its stale tail.
+  @Test func `an owner is not confirmed by a trim that was sent before its request`() throws {
     let bench = try EngineBench()
     let shard = try bench.stream("s").shards[0]
     try bench.append(["1"], to: "s")
@@ -55,8 +55,8 @@ import Wire
     #expect(second.value == false)
   }
 
-  /// Seed 1018: after a crash the number of a track that had been delivered from was another shard's.
-  @Test func `a replay that the journal did not take delivers nothing`() throws {
+  /// Seed 1018: after a crash, the ID of a delivery cursor that had delivered records was reused for another shard.
+  @Test func `a replay whose journal write failed delivers nothing`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -73,8 +73,8 @@ import Wire
     #expect((try? waiting.value?.get().messages) ?? [] == [])
   }
 
-  /// Seed 1: whoever repeated a trimmed batch after a restart was not told.
-  @Test func `a stamp outlives the trim of its frame`() {
+  /// Seed 1: after a restart, a retry of a trimmed batch was not recognized as a duplicate.
+  @Test func `deduplication metadata outlives the trim of its frame`() {
     let shard = ShardLog(new: ShardID(1))
     func commit(_ base: UInt64, _ flags: FrameFlags) {
       shard.commitRecords(
@@ -97,7 +97,7 @@ import Wire
     shard.commitTrim(before: Offset(4))
     #expect(shard.stamped.map(\.base) == [Offset(0), Offset(2), Offset(3)])
 
-    // The checkpoint fails: everything is to be stored by the next one, in order.
+    // The checkpoint fails, so the next one must store everything, in order.
     shard.undoFlush()
     #expect(shard.bytes == 0)
     #expect(
@@ -106,8 +106,8 @@ import Wire
     #expect(shard.stamped.isEmpty)
   }
 
-  /// Seed 23: the torn copy stood for the group, and an acknowledged record was lost.
-  @Test func `a start that was cut off while it wrote the last group anew loses nothing`() throws {
+  /// Seed 23: recovery preferred the torn copy of the group and lost an acknowledged record.
+  @Test func `a crash while recovery rewrites the last group loses nothing`() throws {
     var builder = FrameBuilder(extras: .none, valuesBytesHint: 8)
     Array("1".utf8).withUnsafeBytes { builder.appendPlain($0) }
     let frame = builder.finish().seal(
