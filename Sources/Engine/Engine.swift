@@ -33,7 +33,7 @@ public final class Engine: Sendable {
   let subscriptionChanges: SubscriptionChanges
   let connectorChanges: ConnectorChanges
   private let isStopping = Atomic<Bool>(false)
-  let shelfBudget = CacheBudget()
+  let chunkCacheBudget = CacheBudget()
 
   /// Nil on a single server.
   var router: ShardRouter? { services.cluster.map { ShardRouter(engine: self, cluster: $0) } }
@@ -106,7 +106,7 @@ public final class Engine: Sendable {
     let connectorChanges = ConnectorChanges(services)
     self.connectorChanges = connectorChanges
     catalog = Catalog(
-      contents, meta: meta, maker: ShardMaker(log: log), index: cluster?.shards, time: time,
+      contents, meta: meta, maker: ShardFactory(log: log), index: cluster?.shards, time: time,
       limits: settings.catalogLimits,
       streamRemoved: { stream in
         services.meters.streamsDeleted.wrappingAdd(1, ordering: .relaxed)
@@ -192,7 +192,7 @@ public final class Engine: Sendable {
   ) {
     catalog.deleteStream(name, ifRevision: ifRevision, force: force, on: executor) {
       [self] result in
-      if force, case .success = result { tellReaders(of: name) }
+      if force, case .success = result { endSubscriptions(of: name) }
       propagate(result, of: CatalogNotification(.stream, name), on: executor, reply: reply)
     }
   }

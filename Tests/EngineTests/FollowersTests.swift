@@ -8,12 +8,12 @@ import Wire
 
 struct FollowersTests {
   /// Records the end offset of each chunk that each follower receives, and -1 for the final event.
-  private final class Heard: Sendable {
+  private final class EventLog: Sendable {
     private let ends = Mutex<[Int: [Int]]>([:])
     private let events = Atomic<Int>(0)
     var count: Int { events.load(ordering: .relaxed) }
 
-    func hear(_ event: Engine.FollowEvent, _ follower: Int) {
+    func record(_ event: Engine.FollowEvent, _ follower: Int) {
       events.wrappingAdd(1, ordering: .relaxed)
       let end = if case .records(let chunk) = event { Int(chunk.end.rawValue) } else { -1 }
       ends.withLock { $0[follower, default: []].append(end) }
@@ -35,30 +35,30 @@ struct FollowersTests {
     let turns = Turns()
     let executor = turns.executor("shard")
     let followers = Followers(on: executor, Mailboxes([executor]))
-    let heard = Heard()
+    let received = EventLog()
     let leave = turns.asCurrent(executor) {
       (0..<300).map { follower in
-        followers.add(on: executor, deliver: { heard.hear($0, follower) })
+        followers.add(on: executor, deliver: { received.record($0, follower) })
       }
     }
     turns.asCurrent(executor) {
       followers.publish(.records(chunk(at: 0)))
       followers.publish(.records(chunk(at: 1)))
-      _ = followers.add(on: executor, deliver: { heard.hear($0, 300) })
+      _ = followers.add(on: executor, deliver: { received.record($0, 300) })
       leave[299]()
     }
-    #expect(heard.count == 0)
+    #expect(received.count == 0)
     var jobs = 0
     var before = 0
     while turns.run(jobsMax: 1) == 1 {
-      #expect(heard.count - before <= Followers.perJobMax)
-      before = heard.count
+      #expect(received.count - before <= Followers.perJobMax)
+      before = received.count
       jobs += 1
       if jobs == 1 { turns.asCurrent(executor) { followers.end(gone: true) } }
     }
-    #expect((0..<299).allSatisfy { heard[$0] == [1, 2, -1] })
-    #expect(heard[299] == [])
-    #expect(heard[300] == [-1])
+    #expect((0..<299).allSatisfy { received[$0] == [1, 2, -1] })
+    #expect(received[299] == [])
+    #expect(received[300] == [-1])
     #expect(followers.isEmpty)
   }
 
@@ -66,13 +66,13 @@ struct FollowersTests {
     let turns = Turns()
     let executor = turns.executor("shard")
     let followers = Followers(on: executor, Mailboxes([executor]))
-    let heard = Heard()
+    let received = EventLog()
     turns.asCurrent(executor) {
       for follower in 0..<2 {
-        _ = followers.add(on: executor, deliver: { heard.hear($0, follower) })
+        _ = followers.add(on: executor, deliver: { received.record($0, follower) })
       }
       followers.publish(.records(chunk(at: 4)))
     }
-    #expect(heard[0] == [5] && heard[1] == [5])
+    #expect(received[0] == [5] && received[1] == [5])
   }
 }

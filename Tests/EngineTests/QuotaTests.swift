@@ -130,7 +130,7 @@ private struct PlainBucket {
       Scopes(
         "streams:append:a.b streams:append:a* streams:append:a.* streams:append:c streams:read:*"))
     let names = scopes.names(.appendToStreams)
-    #expect(names.beginnings == ["a"] && names.whole == ["c"])
-    #expect(Scopes.everything.names(.manageStreams).beginnings == [""])
+    #expect(names.prefixes == ["a"] && names.exactNames == ["c"])
+    #expect(Scopes.everything.names(.manageStreams).prefixes == [""])
   }
 }

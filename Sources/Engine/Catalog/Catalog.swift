@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// Creates `Shard` handles from the state that the log store recovered.
-struct ShardMaker: Sendable {
+struct ShardFactory: Sendable {
   let log: any LogStore
 
   func shards(_ ids: [ShardID], of stream: String? = nil) -> [Shard] {
@@ -50,7 +50,7 @@ final class Catalog: Sendable {
   ///   - subscriptionChanged: Called for each change of a subscription, in order per name.
   ///   - connectorChanged: Called for each change of a connector, in order per name.
   init(
-    _ contents: CatalogContents, meta: any MetaStore, maker: ShardMaker, index: ShardIndex?,
+    _ contents: CatalogContents, meta: any MetaStore, maker: ShardFactory, index: ShardIndex?,
     time: any TimeSource, limits: CatalogLimits,
     streamRemoved: @escaping @Sendable (Stream) -> Void,
     subscriptionChanged: @escaping Directory<Subscription>.Watcher,
@@ -76,7 +76,7 @@ final class Catalog: Sendable {
       })
     // Streams are reloaded before the entries that refer to them. Otherwise a new stream would appear to be deleted.
     let knowStreams: @Sendable (any Executor, @escaping @Sendable (MetaError?) -> Void) -> Void = {
-      [streams] in streams.takeOver(on: $0, then: $1)
+      [streams] in streams.reloadStale(on: $0, then: $1)
     }
     subscriptions = Directory(
       contents.subscriptions, meta: meta, isShared: index != nil,
@@ -205,13 +205,13 @@ extension Catalog {
     // The store delivers pending watch notifications before any response, so this read acts as a barrier.
     meta.get(StoredStream.bucket, "-", on: executor) { [self] result in
       if let error = result.failure { return then(.unreadable(error)) }
-      streams.takeOver(on: executor) { [self] error in
+      streams.reloadStale(on: executor) { [self] error in
         if let error { return then(.unreadable(error)) }
-        subscriptions.takeOver(on: executor) { [self] error in
+        subscriptions.reloadStale(on: executor) { [self] error in
           if let error { return then(.unreadable(error)) }
-          connectors.takeOver(on: executor) { [self] error in
+          connectors.reloadStale(on: executor) { [self] error in
             if let error { return then(.unreadable(error)) }
-            tokens.takeOver(on: executor) { then($0.map(CatalogError.unreadable)) }
+            tokens.reloadStale(on: executor) { then($0.map(CatalogError.unreadable)) }
           }
         }
       }
@@ -280,7 +280,7 @@ extension Catalog {
 
 extension Catalog {
   /// Resolves a start position to one offset per shard of the stream.
-  typealias FindPlaces =
+  typealias StartResolver =
     @Sendable (Stream, SubscriptionStart, _ reply: @escaping Reply<[Offset]>) -> Void
 
   /// Returns the stream that the subscription reads, or nil if it was deleted, even if the name has been reused.
@@ -299,7 +299,7 @@ extension Catalog {
   /// - Parameter freshSecret: The signing secret for a webhook whose request specifies none.
   func ensureSubscription(
     _ name: String, _ fields: SubscriptionFields, createOnly: Bool, freshSecret: SigningSecret,
-    findPlaces: @escaping FindPlaces, on executor: any Executor,
+    resolveStart: @escaping StartResolver, on executor: any Executor,
     reply: @escaping Reply<Directory<Subscription>.Ensured>
   ) {
     // The claims are held until the subscription is visible or its creation has failed.
@@ -317,7 +317,7 @@ extension Catalog {
         } catch {
           return reply(.failure(error))
         }
-        bind(spec, claims, findPlaces: findPlaces, on: executor) { [self] bound in
+        bind(spec, claims, resolveStart: resolveStart, on: executor) { [self] bound in
           proceed(with: bound, or: reply) { spec in
             shardIDs.allocate(1, on: executor) { [time] taken in
               reply(
@@ -356,14 +356,14 @@ extension Catalog {
 
   /// Claims the streams that `spec` names, and fills in the source's incarnation and the start offsets.
   private func bind(
-    _ spec: SubscriptionSpec, _ claims: StreamClaims, findPlaces: @escaping FindPlaces,
+    _ spec: SubscriptionSpec, _ claims: StreamClaims, resolveStart: @escaping StartResolver,
     on executor: any Executor, reply: @escaping Reply<SubscriptionSpec>
   ) {
     claims.claim(spec.stream, field: "stream", on: executor) { [self] claimed in
       proceed(with: claimed, or: reply) { stream in
         claimDeadLetter(of: spec, claims, on: executor) { [self] claimed in
           proceed(with: claimed, or: reply) {
-            findPlaces(stream, spec.start) { found in
+            resolveStart(stream, spec.start) { found in
               reply(
                 found.map { places in
                   var bound = spec
@@ -560,24 +560,24 @@ extension Catalog {
 
   /// Resolves `remaining` one name at a time. `spec` contains the streams that are already resolved.
   private func bind(
-    _ rest: ArraySlice<(field: String, name: String)>, _ spec: ConnectorSpec,
+    _ remaining: ArraySlice<(field: String, name: String)>, _ spec: ConnectorSpec,
     to bound: [ConnectorSpec.Use], _ claims: StreamClaims, on executor: any Executor,
     reply: @escaping Reply<ConnectorSpec>
   ) {
-    var (rest, spec) = (rest, spec)
-    while let (field, name) = rest.popFirst() {
+    var (remaining, spec) = (remaining, spec)
+    while let (field, name) = remaining.popFirst() {
       if spec.streams.contains(where: { $0.name == name }) { continue }
       if let known = bound.first(where: { $0.name == name }) {
         spec.streams.append(known)
         continue
       }
-      let (behind, before) = (rest, spec)
+      let (unresolved, before) = (remaining, spec)
       return claims.claim(name, field: field, on: executor) { [self] claimed in
         proceed(with: claimed, or: reply) { stream in
           var spec = before
           spec.streams.append(
             ConnectorSpec.Use(name: stream.name, incarnation: stream.incarnation))
-          bind(behind, spec, to: bound, claims, on: executor, reply: reply)
+          bind(unresolved, spec, to: bound, claims, on: executor, reply: reply)
         }
       }
     }
@@ -607,7 +607,7 @@ final class StreamClaims: Sendable {
     _ stream: String, field: String, on executor: any Executor,
     reply: @escaping Catalog.Reply<Stream>
   ) {
-    catalog.streams.turn(of: stream, on: executor, reply: reply) { [self] finish in
+    catalog.streams.withExclusiveAccess(of: stream, on: executor, reply: reply) { [self] finish in
       guard let found = catalog.streams.entry(named: stream) else {
         return finish(.failure(.noStream(stream, field: field)))
       }
@@ -691,9 +691,9 @@ final class CatalogLedger: Sendable {
   func release(_ stream: String, for kind: StreamUserKind, _ name: String) {
     let use = Use(stream: stream, kind: kind)
     state.withLock { state in
-      guard var claims = state.claims[use], let place = claims.firstIndex(of: name)
+      guard var claims = state.claims[use], let index = claims.firstIndex(of: name)
       else { preconditionFailure("\(name) has no claim on \(stream)") }
-      claims.remove(at: place)
+      claims.remove(at: index)
       state.claims[use] = claims.isEmpty ? nil : claims
     }
   }
@@ -785,7 +785,7 @@ extension CatalogError {
 
 extension MetaError {
   /// Whether the store may now differ from the cached entry, because of a conflict or an unknown outcome.
-  var leavesDoubt: Bool {
+  var invalidatesCache: Bool {
     if case .failed = self { return false }
     return true
   }

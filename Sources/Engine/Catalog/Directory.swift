@@ -36,24 +36,24 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   /// Loads the entries that other nodes' documents may refer to, and calls `then` with an error if that failed.
   typealias Preparation =
     @Sendable (_ on: any Executor, _ then: @escaping @Sendable (MetaError?) -> Void) -> Void
-  private typealias Again = @Sendable () -> Void
+  private typealias Retry = @Sendable () -> Void
 
   private struct State {
     var entries: [String: Entry] = [:]
     var names = NameList()
     /// The names whose cached entry may differ from the store. The value identifies the latest invalidation, so that a
     /// reload does not clear one that happened after it began.
-    var doubtful: [String: UInt64] = [:]
-    private var doubts: UInt64 = 0
+    var stale: [String: UInt64] = [:]
+    private var invalidationCount: UInt64 = 0
 
-    mutating func doubt(_ name: String) {
-      doubts += 1
-      doubtful[name] = doubts
+    mutating func invalidate(_ name: String) {
+      invalidationCount += 1
+      stale[name] = invalidationCount
     }
   }
 
   private let state: Mutex<State>
-  private let turns = NameTurns()
+  private let queue = PerNameQueue()
   private let meta: any MetaStore
   private let make: Maker
   private let changed: Watcher
@@ -96,7 +96,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   var count: Int { state.withLock { $0.entries.count } }
 
   /// Rejects new changes. Those that are already queued still run.
-  func stop() { turns.stop() }
+  func stop() { queue.stop() }
 
   // MARK: Changing
 
@@ -115,7 +115,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     draft: @escaping @Sendable (_ reply: @escaping Reply<Document>) -> Void,
     reply: @escaping Reply<Ensured>
   ) {
-    turn(of: name, on: executor, reply: reply) { [self] finish in
+    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
       ensure(
         name, createOnly: createOnly, attempts: Self.attemptsMax, on: executor,
         differences: differences, draft: draft, finish: finish)
@@ -141,9 +141,9 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
         different.isEmpty
           ? .success(.exists(entry)) : .failure(.existsDifferently(fields: different)))
     }
-    let again = Self.again(attempts) { [self] rest in
+    let retry = Self.retry(attempts) { [self] remaining in
       ensure(
-        name, createOnly: createOnly, attempts: rest, on: executor, differences: differences,
+        name, createOnly: createOnly, attempts: remaining, on: executor, differences: differences,
         draft: draft, finish: finish)
     }
     draft { [self] drafted in
@@ -151,7 +151,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
       case .failure(let error): finish(.failure(error))
       case .success(let document):
         precondition(document.name == name, "a drafted document must have the requested name")
-        create(document, on: executor, again: again) { finish($0.map { .created($0) }) }
+        create(document, on: executor, retry: retry) { finish($0.map { .created($0) }) }
       }
     }
   }
@@ -160,20 +160,20 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   private static var attemptsMax: Int { 10 }
 
   /// Returns a closure that runs the next attempt, or nil if this attempt is the last.
-  private static func again(
+  private static func retry(
     _ attempts: Int, _ attempt: @escaping @Sendable (_ attempts: Int) -> Void
-  ) -> Again? {
+  ) -> Retry? {
     guard attempts > 1 else { return nil }
     return { attempt(attempts - 1) }
   }
 
   private func create(
-    _ document: Document, on executor: any Executor, again: Again?, reply: @escaping Reply<Entry>
+    _ document: Document, on executor: any Executor, retry: Retry?, reply: @escaping Reply<Entry>
   ) {
     let name = document.name
     meta.put(Document.bucket, name, document.encoded, if: .absent, on: executor) { [self] result in
       guard case .success(let revision) = result else {
-        return settle(name, result, on: executor, again: again, reply: reply) { now in
+        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: reply) { now in
           now?.incarnation == document.incarnation ? now : nil
         }
       }
@@ -189,7 +189,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     edit: @escaping @Sendable (Entry, _ reply: @escaping Reply<Document>) -> Void,
     reply: @escaping Reply<Entry>
   ) {
-    turn(of: name, on: executor, reply: reply) { [self] finish in
+    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
       change(
         name, ifRevision: ifRevision, attempts: Self.attemptsMax, on: executor, edit: edit,
         finish: finish)
@@ -208,9 +208,9 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     } catch {
       return finish(.failure(error))
     }
-    let again = Self.again(attempts) { [self] rest in
+    let retry = Self.retry(attempts) { [self] remaining in
       change(
-        name, ifRevision: ifRevision, attempts: rest, on: executor, edit: edit, finish: finish)
+        name, ifRevision: ifRevision, attempts: remaining, on: executor, edit: edit, finish: finish)
     }
     edit(entry) { [self] edited in
       switch edited {
@@ -220,20 +220,20 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
         precondition(
           document.name == name && document.incarnation == entry.incarnation,
           "a change must keep the name and incarnation of \(name)")
-        change(entry, to: document, on: executor, again: again, reply: finish)
+        change(entry, to: document, on: executor, retry: retry, reply: finish)
       }
     }
   }
 
   private func change(
-    _ entry: Entry, to document: Document, on executor: any Executor, again: Again?,
+    _ entry: Entry, to document: Document, on executor: any Executor, retry: Retry?,
     reply: @escaping Reply<Entry>
   ) {
     meta.put(
       Document.bucket, entry.name, document.encoded, if: .at(entry.revision), on: executor
     ) { [self] result in
       guard case .success(let revision) = result else {
-        return settle(entry.name, result, on: executor, again: again, reply: reply) { now in
+        return recoverFromFailedWrite(entry.name, result, on: executor, retry: retry, reply: reply) { now in
           now?.document == document ? now : nil
         }
       }
@@ -254,7 +254,7 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     allow: @escaping @Sendable (Entry) throws(CatalogError) -> Void, reply: @escaping Reply<Void>
   ) {
-    turn(of: name, on: executor, reply: reply) { [self] finish in
+    withExclusiveAccess(of: name, on: executor, reply: reply) { [self] finish in
       delete(
         name, ifRevision: ifRevision, attempts: Self.attemptsMax, on: executor, allow: allow,
         finish: finish)
@@ -273,13 +273,13 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     } catch {
       return finish(.failure(error))
     }
-    let again = Self.again(attempts) { [self] rest in
+    let retry = Self.retry(attempts) { [self] remaining in
       delete(
-        name, ifRevision: ifRevision, attempts: rest, on: executor, allow: allow, finish: finish)
+        name, ifRevision: ifRevision, attempts: remaining, on: executor, allow: allow, finish: finish)
     }
     meta.delete(Document.bucket, name, if: .at(entry.revision), on: executor) { [self] result in
       guard case .success = result else {
-        return settle(name, result, on: executor, again: again, reply: finish) { now in
+        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: finish) { now in
           now?.incarnation == entry.incarnation ? nil : ()
         }
       }
@@ -289,18 +289,18 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   }
 
   /// Runs `body` after all earlier operations on `name`. Later ones wait until `body` calls `finish`.
-  func turn<Value>(
+  func withExclusiveAccess<Value>(
     of name: String, on executor: any Executor, reply: @escaping Reply<Value>,
     _ body: @escaping @Sendable (_ finish: @escaping Reply<Value>) -> Void
   ) {
-    let isQueued = turns.enqueue(name) { [self] done in
+    let isQueued = queue.enqueue(name) { [self] done in
       let finish: Reply<Value> = { outcome in
         done()
         reply(outcome)
       }
-      guard isDoubtful(name) else { return body(finish) }
-      learn(name, on: executor) { learned in
-        guard case .failure(let error) = learned else { return body(finish) }
+      guard isStale(name) else { return body(finish) }
+      reload(name, on: executor) { reloaded in
+        guard case .failure(let error) = reloaded else { return body(finish) }
         finish(.failure(.unreadable(error)))
       }
     }
@@ -308,8 +308,8 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
   }
 
   /// Whether `name` must be reloaded before use. In a cluster, a missing entry may have just been created elsewhere.
-  private func isDoubtful(_ name: String) -> Bool {
-    state.withLock { $0.doubtful[name] != nil || isShared && $0.entries[name] == nil }
+  private func isStale(_ name: String) -> Bool {
+    state.withLock { $0.stale[name] != nil || isShared && $0.entries[name] == nil }
   }
 
   private func replace(_ before: Entry?, with now: Entry?) {
@@ -331,17 +331,17 @@ extension Directory {
   /// - Parameters:
   ///   - retry: Repeats the change after a conflict, based on the reloaded entry.
   ///   - done: Returns the operation's result if the reloaded entry shows that the write was applied.
-  private func settle<Value, Change>(
-    _ name: String, _ failed: Result<Change, MetaError>, on executor: any Executor, again: Again?,
+  private func recoverFromFailedWrite<Value, Change>(
+    _ name: String, _ failed: Result<Change, MetaError>, on executor: any Executor, retry: Retry?,
     reply: @escaping Reply<Value>, done: @escaping @Sendable (Entry?) -> Value?
   ) {
     guard case .failure(let error) = failed else { preconditionFailure("only a failed write needs recovery") }
-    guard error.leavesDoubt else { return reply(.failure(CatalogError(error))) }
-    state.withLock { $0.doubt(name) }
-    learn(name, on: executor) { [self] learned in
-      guard case .success = learned else { return reply(.failure(CatalogError(error))) }
+    guard error.invalidatesCache else { return reply(.failure(CatalogError(error))) }
+    state.withLock { $0.invalidate(name) }
+    reload(name, on: executor) { [self] reloaded in
+      guard case .success = reloaded else { return reply(.failure(CatalogError(error))) }
       guard case .undecided(let reason) = error else {
-        if let again { return again() }
+        if let retry { return retry() }
         return reply(.failure(CatalogError(error)))
       }
       if let value = done(entry(named: name)) { return reply(.success(value)) }
@@ -350,36 +350,36 @@ extension Directory {
   }
 
   /// Handles a watch notification by reloading the entry, unless the change is already cached.
-  func heard(_ change: MetaChange, on executor: any Executor) {
-    let isNews = state.withLock { state in
+  func handleChange(_ change: MetaChange, on executor: any Executor) {
+    let isNew = state.withLock { state in
       let known = state.entries[change.key]?.revision
       // The deletion of an uncached entry matters only if a pending reload could still add that entry.
-      let isNews =
+      let isNew =
         known.map { $0 < change.revision }
-        ?? (change.value != nil || state.doubtful[change.key] != nil)
-      if isNews { state.doubt(change.key) }
-      return isNews
+        ?? (change.value != nil || state.stale[change.key] != nil)
+      if isNew { state.invalidate(change.key) }
+      return isNew
     }
-    if isNews { takeOver(change.key, on: executor) }
+    if isNew { reloadStale(change.key, on: executor) }
   }
 
-  private func takeOver(_ name: String, on executor: any Executor) {
+  private func reloadStale(_ name: String, on executor: any Executor) {
     // The notification's value is not used, because it may be an old revision of an entry that has been deleted.
     resolve(name, on: executor) { [self] error in
       if error == nil { return }
-      executor.schedule(after: .seconds(1)) { self.takeOver(name, on: executor) }
+      executor.schedule(after: .seconds(1)) { self.reloadStale(name, on: executor) }
     }
   }
 
   /// Reloads all entries that are stale now. Calls `then` on `executor`, with the first error if any reload failed.
-  func takeOver(on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void) {
-    let names = Array(state.withLock { $0.doubtful.keys })
+  func reloadStale(on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void) {
+    let names = Array(state.withLock { $0.stale.keys })
     guard !names.isEmpty else { return executor.run { then(nil) } }
     let all = JoinAll<MetaError?>(names.count) { errors in
       executor.run { then(errors.lazy.compactMap { $0 }.first) }
     }
-    for (place, name) in names.enumerated() {
-      resolve(name, on: executor) { all.finish(place, $0) }
+    for (index, name) in names.enumerated() {
+      resolve(name, on: executor) { all.finish(index, $0) }
     }
   }
 
@@ -388,7 +388,7 @@ extension Directory {
     _ name: String, on executor: any Executor, then: @escaping @Sendable (MetaError?) -> Void
   ) {
     refresh(
-      name, if: { [self] in state.withLock { $0.doubtful[name] != nil } }, on: executor,
+      name, if: { [self] in state.withLock { $0.stale[name] != nil } }, on: executor,
       then: then)
   }
 
@@ -397,26 +397,26 @@ extension Directory {
     _ name: String, if isDue: @escaping @Sendable () -> Bool = { true }, on executor: any Executor,
     then: @escaping @Sendable (MetaError?) -> Void
   ) {
-    let isQueued = turns.enqueue(name) { [self] done in
+    let isQueued = queue.enqueue(name) { [self] done in
       guard isDue() else {
         done()
         return then(nil)
       }
-      learn(name, on: executor) { [self] learned in
-        if case .failure = learned { state.withLock { $0.doubt(name) } }
+      reload(name, on: executor) { [self] reloaded in
+        if case .failure = reloaded { state.withLock { $0.invalidate(name) } }
         done()
-        then(learned.failure)
+        then(reloaded.failure)
       }
     }
     if !isQueued { executor.execute { then(nil) } }
   }
 
   /// Reads `name` from the store and updates the cache. The caller has exclusive access to `name`.
-  private func learn(
+  private func reload(
     _ name: String, on executor: any Executor,
     then: @escaping @Sendable (Result<Void, MetaError>) -> Void
   ) {
-    let doubt = state.withLock { $0.doubtful[name] }
+    let invalidation = state.withLock { $0.stale[name] }
     meta.get(Document.bucket, name, on: executor) { [self] result in
       prepare(executor) { [self] error in
         do throws(MetaError) {
@@ -427,7 +427,7 @@ extension Directory {
           return then(.failure(error))
         }
         // An entry that was invalidated during the read stays stale.
-        state.withLock { if $0.doubtful[name] == doubt { $0.doubtful[name] = nil } }
+        state.withLock { if $0.stale[name] == invalidation { $0.stale[name] = nil } }
         then(.success(()))
       }
     }
@@ -466,15 +466,15 @@ struct NameList: Sendable {
   var isEmpty: Bool { names.isEmpty }
 
   mutating func insert(_ name: String) {
-    let place = names.partitionPoint { $0 < name }
-    guard place == names.count || names[place] != name else { return }
-    names.insert(name, at: place)
+    let index = names.partitionPoint { $0 < name }
+    guard index == names.count || names[index] != name else { return }
+    names.insert(name, at: index)
   }
 
   mutating func remove(_ name: String) {
-    let place = names.partitionPoint { $0 < name }
-    guard place < names.count, names[place] == name else { return }
-    names.remove(at: place)
+    let index = names.partitionPoint { $0 < name }
+    guard index < names.count, names[index] == name else { return }
+    names.remove(at: index)
   }
 
   /// Returns up to `limit` names that start with `prefix` and sort after `after`.
@@ -503,7 +503,7 @@ extension Array {
 
 // MARK: - Queue
 
-final class NameTurns: Sendable {
+final class PerNameQueue: Sendable {
   /// An operation must call `done` exactly once, when it has finished.
   typealias Operation = @Sendable (_ done: @escaping @Sendable () -> Void) -> Void
 

@@ -131,7 +131,7 @@ public struct Quota: Sendable {
       /// The size of a token's streams at the last measurement, plus the bytes that the token has appended since.
       var storedBytes: Int?
       /// The time of the last measurement. For a stream, it is the time at which other nodes were last queried.
-      var lookedAt: Duration?
+      var measuredAt: Duration?
       /// The names of streams that are being created.
       var newStreams: Set<String> = []
     }
@@ -292,10 +292,10 @@ extension Quota {
   }
 
   /// Returns true, and restarts the interval, if the stored size is due to be measured again.
-  fileprivate func isOld(at now: Duration, after interval: Duration = .seconds(1)) -> Bool {
+  fileprivate func isMeasurementDue(at now: Duration, after interval: Duration = .seconds(1)) -> Bool {
     use.state.withLock { state in
-      if let last = state.lookedAt, now - last < interval { return false }
-      state.lookedAt = now
+      if let last = state.measuredAt, now - last < interval { return false }
+      state.measuredAt = now
       return true
     }
   }
@@ -303,19 +303,19 @@ extension Quota {
 
 extension Scopes {
   /// Returns the prefixes and exact names for which one of `rights` is granted. No two results overlap.
-  func names(_ rights: Rights) -> (beginnings: [String], whole: [String]) {
+  func names(_ rights: Rights) -> (prefixes: [String], exactNames: [String]) {
     if allowAlways(rights) { return ([""], []) }
     let patterns = Set(all.filter { rights.contains($0.right) }.compactMap(\.pattern)).sorted()
-    var beginnings: [String] = []
+    var prefixes: [String] = []
     // In sorted order, a prefix comes before the longer patterns that it covers.
     for pattern in patterns where pattern.hasSuffix("*") {
-      let beginning = String(pattern.dropLast())
-      if !beginnings.contains(where: beginning.hasPrefix) { beginnings.append(beginning) }
+      let prefix = String(pattern.dropLast())
+      if !prefixes.contains(where: prefix.hasPrefix) { prefixes.append(prefix) }
     }
-    let whole = patterns.filter { name in
-      !name.hasSuffix("*") && !beginnings.contains(where: name.hasPrefix)
+    let exactNames = patterns.filter { name in
+      !name.hasSuffix("*") && !prefixes.contains(where: name.hasPrefix)
     }
-    return (beginnings, whole)
+    return (prefixes, exactNames)
   }
 }
 
@@ -324,14 +324,14 @@ extension Engine {
   private func forEachStream(
     _ scopes: Scopes, _ rights: Rights, _ body: (Stream) -> Bool
   ) {
-    let (beginnings, whole) = scopes.names(rights)
-    for name in whole {
+    let (prefixes, exactNames) = scopes.names(rights)
+    for name in exactNames {
       if let stream = stream(named: name), !body(stream) { return }
     }
-    for beginning in beginnings {
+    for prefix in prefixes {
       var after: String?
       while true {
-        let page = streams(prefix: beginning, after: after, limit: settings.retentionSlice)
+        let page = streams(prefix: prefix, after: after, limit: settings.retentionSlice)
         // A wildcard does not cover the audit stream.
         for stream in page where stream.name != ResourceName.auditStream && !body(stream) { return }
         guard page.count == settings.retentionSlice, let last = page.last else { break }
@@ -366,7 +366,7 @@ extension Engine {
     for bytes: Int, in stream: Stream, on executor: any Executor
   ) throws(Quota.Refusal) -> Quota.Hold? {
     guard let quota = stream.quota, let max = quota.limits[.storedBytes] else { return nil }
-    if services.cluster != nil, quota.isOld(at: services.time.monotonic) {
+    if services.cluster != nil, quota.isMeasurementDue(at: services.time.monotonic) {
       refresh(stream.shards, within: .seconds(5), on: executor) { _ in }
     }
     return try quota.use.state.withLock { state throws(Quota.Refusal) in
@@ -392,8 +392,8 @@ extension Engine {
   ) throws(Quota.Refusal) {
     guard let max = quota.limits[.storedBytes] else { return }
     let isShared = services.cluster != nil
-    if quota.isOld(at: services.time.monotonic, after: .seconds(isShared ? 10 : 1)) {
-      lookAtStored(quota, scopes, on: executor)
+    if quota.isMeasurementDue(at: services.time.monotonic, after: .seconds(isShared ? 10 : 1)) {
+      measureStoredBytes(quota, scopes, on: executor)
     }
     try quota.use.state.withLock { state throws(Quota.Refusal) in
       let stored = state.storedBytes ?? 0
@@ -402,7 +402,7 @@ extension Engine {
     }
   }
 
-  private func lookAtStored(_ quota: Quota, _ scopes: Scopes, on executor: any Executor) {
+  private func measureStoredBytes(_ quota: Quota, _ scopes: Scopes, on executor: any Executor) {
     let findShards: @Sendable () -> [Shard] = { [self] in
       var shards: [Shard] = []
       forEachStream(scopes, .appendToStreams) { stream in
@@ -411,19 +411,19 @@ extension Engine {
       }
       return shards
     }
-    let look: @Sendable ([Shard]) -> Void = { shards in
+    let measure: @Sendable ([Shard]) -> Void = { shards in
       let stored = shards.reduce(0) { $0 + $1.bytes }
       quota.use.state.withLock { $0.storedBytes = stored }
     }
     if services.cluster != nil {
       let shards = findShards()
-      refresh(shards, within: .seconds(5), on: executor) { _ in look(shards) }
+      refresh(shards, within: .seconds(5), on: executor) { _ in measure(shards) }
     } else if catalog.streams.count > settings.retentionSlice,
       quota.use.state.withLock({ $0.storedBytes != nil })
     {
-      settings.background { look(findShards()) }
+      settings.background { measure(findShards()) }
     } else {
-      look(findShards())
+      measure(findShards())
     }
   }
 }

@@ -57,11 +57,11 @@ final class ShardIDs: Sendable {
   private struct State {
     var block: ShardIDBlock
     /// Whether the stored counter may differ from `block`.
-    var isDoubtful = false
+    var isStale = false
   }
 
   private let state: Mutex<State>
-  private let turns = NameTurns()
+  private let queue = PerNameQueue()
   private let meta: any MetaStore
 
   init(_ block: ShardIDBlock, meta: any MetaStore) {
@@ -69,11 +69,11 @@ final class ShardIDs: Sendable {
     self.meta = meta
   }
 
-  func stop() { turns.stop() }
+  func stop() { queue.stop() }
 
   /// Allocates `count` new IDs, and reserves another block in the metadata store if necessary.
   func allocate(_ count: Int, on executor: any Executor, reply: @escaping Reply) {
-    let isQueued = turns.enqueue("") { [self] done in
+    let isQueued = queue.enqueue("") { [self] done in
       ready(on: executor) { [self] ready in
         if case .failure(let error) = ready {
           done()
@@ -107,8 +107,8 @@ final class ShardIDs: Sendable {
       ShardIDBlock.bucket, ShardIDBlock.key, larger.encoded,
       if: block.revision.map { .at($0) } ?? .absent, on: executor
     ) { [self] result in
-      if case .failure(let error) = result, error.leavesDoubt {
-        state.withLock { $0.isDoubtful = true }
+      if case .failure(let error) = result, error.invalidatesCache {
+        state.withLock { $0.isStale = true }
       }
       if case .failure(.conflict) = result, attempts > 1 {
         // Another node reserved a block first.
@@ -132,7 +132,7 @@ final class ShardIDs: Sendable {
   private func ready(
     on executor: any Executor, then: @escaping @Sendable (Result<Void, CatalogError>) -> Void
   ) {
-    guard state.withLock({ $0.isDoubtful }) else { return then(.success(())) }
+    guard state.withLock({ $0.isStale }) else { return then(.success(())) }
     meta.get(ShardIDBlock.bucket, ShardIDBlock.key, on: executor) { [self] result in
       switch result {
       case .failure(let error): then(.failure(.unreadable(error)))

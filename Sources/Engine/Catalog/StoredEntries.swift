@@ -274,7 +274,7 @@ struct StoredConnector: DirectoryDocument {
   var incarnation: UInt64 { journal.rawValue }
 
   /// - Parameter before: The connector's previous revision, whose shards are carried over.
-  func connector(revision: Revision, before: Connector?, maker: ShardMaker) -> Connector {
+  func connector(revision: Revision, before: Connector?, maker: ShardFactory) -> Connector {
     Connector(
       name: name, spec: spec, createdAt: createdAt, revision: revision,
       journal: before?.journal ?? maker.shards([journal])[0],

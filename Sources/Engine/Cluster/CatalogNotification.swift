@@ -59,12 +59,12 @@ extension Engine {
   /// Starts applying the catalog changes of other nodes.
   func followCatalog() {
     let lane = lanes[0]
-    meta.watch(StoredStream.bucket) { [catalog] in catalog.streams.heard($0, on: lane) }
+    meta.watch(StoredStream.bucket) { [catalog] in catalog.streams.handleChange($0, on: lane) }
     meta.watch(StoredSubscription.bucket) { [catalog] in
-      catalog.subscriptions.heard($0, on: lane)
+      catalog.subscriptions.handleChange($0, on: lane)
     }
-    meta.watch(StoredConnector.bucket) { [catalog] in catalog.connectors.heard($0, on: lane) }
-    meta.watch(StoredToken.bucket) { [catalog] in catalog.tokens.heard($0, on: lane) }
+    meta.watch(StoredConnector.bucket) { [catalog] in catalog.connectors.handleChange($0, on: lane) }
+    meta.watch(StoredToken.bucket) { [catalog] in catalog.tokens.handleChange($0, on: lane) }
   }
 
   /// Reloads one entry from the store, because a client may arrive with a name that it just created on another node.

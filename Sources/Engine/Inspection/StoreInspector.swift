@@ -157,11 +157,11 @@ public final class StoreInspector {
       options: options, disk: disk, time: FrozenTime(), liveShards: nil)
     var lanes: [RecoveredLane] = []
     do throws(StoreOpenError) {
-      let looked = try opening.inspect(readsLogs: server == nil) { number throws(MetaError) in
+      let inspected = try opening.inspect(readsLogs: server == nil) { number throws(MetaError) in
         try SQLiteCheckpoint(
           path: try databasePath(DatabaseCopies.checkpoint(number)), readOnly: true)
       }
-      for (number, result) in looked {
+      for (number, result) in inspected {
         switch result {
         case .success(let lane):
           lanes.append(lane)
@@ -212,23 +212,23 @@ public final class StoreInspector {
   // MARK: Missing files
 
   /// How often a missing file is rechecked, once a second. A server deletes a file before it records the deletion.
-  private static let looksMax = 10
+  private static let rechecksMax = 10
 
   /// Returns a finding for each of the `missing` segments that is not explained by a deletion in progress.
   func confirmed(_ missing: [SegmentCheckpoint]) -> [StoreFinding] {
     guard !missing.isEmpty else { return [] }
     var missing = missing
-    var unheard: [StoreFinding] = []
+    var ignored: [StoreFinding] = []
     // A deleted shard's files are removed before its checkpoint rows, and the server may have been killed in between.
-    if let live = loadCatalog(&unheard)?.liveShards {
+    if let live = loadCatalog(&ignored)?.liveShards {
       missing.removeAll { !live.contains($0.shard) }
     }
-    var looks = 0
-    while server != nil, !missing.isEmpty, looks < Self.looksMax {
-      if looks > 0 { sleep(1) }
-      looks += 1
+    var rechecks = 0
+    while server != nil, !missing.isEmpty, rechecks < Self.rechecksMax {
+      if rechecks > 0 { sleep(1) }
+      rechecks += 1
       var named: Set<String> = []
-      for lane in loadLanes(nil, &unheard) {
+      for lane in loadLanes(nil, &ignored) {
         for segment in lane.order.flatMap(\.segments) {
           named.insert(SegmentFiles.records(segment.shard, segment.baseOffset))
         }
@@ -376,7 +376,7 @@ final class DatabaseCopies {
   static let catalog = "catalog.db"
   static func checkpoint(_ lane: Int) -> String { "\(LaneFiles.directory(lane))/checkpoint.db" }
 
-  private static let pieceBytes = 1 << 20
+  private static let chunkBytes = 1 << 20
   private let source: PosixDisk
   private let directory: String
   private let target: PosixDisk
@@ -426,10 +426,10 @@ final class DatabaseCopies {
     defer { to.close() }
     var position = 0
     while true {
-      var piece = ByteBuffer()
-      let count = try from.read(at: position, count: Self.pieceBytes, into: &piece)
+      var chunk = ByteBuffer()
+      let count = try from.read(at: position, count: Self.chunkBytes, into: &chunk)
       guard count > 0 else { return }
-      try to.write([piece], at: position)
+      try to.write([chunk], at: position)
       position += count
     }
   }

@@ -81,7 +81,7 @@ public final class Migration: Sendable {
     }
     progress.enter(.finishing)
     try await removeStrays()
-    try await passRevisions()
+    try await advanceRevisions()
     try await writeCatalog()
     try await finish(mark)
     return .moved
@@ -133,7 +133,7 @@ public final class Migration: Sendable {
 
   // MARK: Copying a shard
 
-  private enum CopyFault: Error {
+  private enum CopyError: Error {
     case failure(MigrationFailure)
     case log(LogError)
     /// The target log is not a prefix of the source's current records.
@@ -143,19 +143,19 @@ public final class Migration: Sendable {
   private func copy(
     _ shard: MigrationPlan.Shard, _ epoch: Epoch, to store: JetStreamStore
   ) async throws(MigrationFailure) {
-    var vainTries = 0
+    var attemptsWithoutProgress = 0
     var reached = -1
     while true {
-      do throws(CopyFault) {
+      do throws(CopyError) {
         return try await copyOnce(shard, epoch, to: store)
       } catch {
         let written = progress.figures.written
-        vainTries = written > reached ? 1 : vainTries + 1
+        attemptsWithoutProgress = written > reached ? 1 : attemptsWithoutProgress + 1
         reached = written
         switch error {
         case .failure(let failure): throw failure
-        case .stale where vainTries < 5: try await remove(shard.id)
-        case .log(.lost) where vainTries < 5: await executor.pause(.seconds(1))
+        case .stale where attemptsWithoutProgress < 5: try await remove(shard.id)
+        case .log(.lost) where attemptsWithoutProgress < 5: await executor.pause(.seconds(1))
         case .log(let error): throw failure(error, shard.id)
         case .stale:
           throw failure(
@@ -167,23 +167,23 @@ public final class Migration: Sendable {
 
   private func copyOnce(
     _ shard: MigrationPlan.Shard, _ epoch: Epoch, to store: JetStreamStore
-  ) async throws(CopyFault) {
-    let account = try await look { source throws(MigrationFailure) in
-      try source.beginning(of: shard, epoch)
+  ) async throws(CopyError) {
+    let state = try await readSourceForCopy { source throws(MigrationFailure) in
+      try source.initialState(of: shard, epoch)
     }
     let target = TargetShard(shard.id, epoch: epoch, in: store, progress)
     let found: ShardRecovery
     do throws(LogError) {
-      if account.tail > .zero {
+      if state.tail > .zero {
         let seed = ShardSeed(logs: logs, executor: executor, partBytesMax: frameBytesMax)
-        try await seed.plant(account, run: nextRun())
+        try await seed.write(state, run: nextRun())
       }
       found = try await target.open()
     } catch {
       throw .log(error)
     }
     var next = found.summary.tail
-    guard account.tail <= next, next <= shard.tail, found.summary.earliest <= shard.earliest else {
+    guard state.tail <= next, next <= shard.tail, found.summary.earliest <= shard.earliest else {
       await target.release()
       throw .stale
     }
@@ -192,7 +192,7 @@ public final class Migration: Sendable {
     while next < shard.tail {
       guard !Task.isCancelled else { return }
       let (from, bytesMax) = (next, options.messageBytes)
-      let frames = try await look { source throws(MigrationFailure) in
+      let frames = try await readSourceForCopy { source throws(MigrationFailure) in
         try source.frames(
           shard.id, from: from, bytesMax: bytesMax, under: epoch, frameBytesMax: self.frameBytesMax)
       }
@@ -218,20 +218,20 @@ public final class Migration: Sendable {
   }
 
   /// Runs `body` on the source's executor.
-  private func look<Value: Sendable>(
-    _ question: @escaping @Sendable (MigrationSource) throws(MigrationFailure) -> Value
-  ) async throws(CopyFault) -> Value {
-    do { return try await ask(question) } catch { throw .failure(error) }
+  private func readSourceForCopy<Value: Sendable>(
+    _ body: @escaping @Sendable (MigrationSource) throws(MigrationFailure) -> Value
+  ) async throws(CopyError) -> Value {
+    do { return try await readSource(body) } catch { throw .failure(error) }
   }
 
-  func ask<Value: Sendable>(
-    _ question: @escaping @Sendable (MigrationSource) throws(MigrationFailure) -> Value
+  func readSource<Value: Sendable>(
+    _ body: @escaping @Sendable (MigrationSource) throws(MigrationFailure) -> Value
   ) async throws(MigrationFailure) -> Value {
     let source = source
     let result = await withCheckedContinuation { continuation in
       source.executor.execute {
         continuation.resume(
-          returning: Result { () throws(MigrationFailure) in try question(source.value) })
+          returning: Result { () throws(MigrationFailure) in try body(source.value) })
       }
     }
     return try result.get()
@@ -395,7 +395,7 @@ extension Migration {
     }
     for offset in samples(of: shard) {
       guard !Task.isCancelled else { break }
-      let here = try await ask { source throws(MigrationFailure) in
+      let here = try await readSource { source throws(MigrationFailure) in
         try source.frames(
           shard.id, from: offset, bytesMax: Self.sampleBytes, under: Epoch(0),
           frameBytesMax: self.frameBytesMax)

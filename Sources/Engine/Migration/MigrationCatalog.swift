@@ -16,7 +16,7 @@ extension Migration {
       return nil
     }
     let mark: MigrationMark
-    do { mark = try MigrationMark(record) } catch { throw broken("\(error)") }
+    do { mark = try MigrationMark(record) } catch { throw catalogFailure("\(error)") }
     guard mark.source == (try await identity) else {
       throw MigrationFailure(
         "the target contains a migration from a different source: \(mark.origin)",
@@ -26,7 +26,7 @@ extension Migration {
   }
 
   private var identity: String {
-    get async throws(MigrationFailure) { try await ask { $0.identity } }
+    get async throws(MigrationFailure) { try await readSource { $0.identity } }
   }
 
   /// Checks that the target is empty or belongs to this migration, and writes the marker if there is none.
@@ -64,7 +64,7 @@ extension Migration {
 
   /// Claims an epoch above all those of the source and the target, which fences earlier runs.
   func claimEpoch() async throws(MigrationFailure) -> Epoch {
-    let here = try await ask { Self.number(in: $0.documents, CatalogContents.epochKey) }
+    let here = try await readSource { Self.number(in: $0.documents, CatalogContents.epochKey) }
     while true {
       let record = try await get(ShardIDBlock.bucket, CatalogContents.epochKey)
       let there = record.map(Self.number) ?? 0
@@ -88,8 +88,8 @@ extension Migration {
 
   /// Advances the target's revisions past the source's, so that a revision that a client still holds cannot match a
   /// different document. Placeholder messages use up the sequence numbers, and only the last one is retained.
-  func passRevisions() async throws(MigrationFailure) {
-    let last = try await ask { source in
+  func advanceRevisions() async throws(MigrationFailure) {
+    let last = try await readSource { source in
       source.documents.values.joined().map(\.revision.rawValue).max() ?? 0
     }
     let run = nextRun()
@@ -104,7 +104,7 @@ extension Migration {
         for await sequence in group { highest = max(highest ?? 0, sequence ?? 0) }
         return highest
       }
-      guard let highest, highest > 0 else { throw broken("no write succeeded") }
+      guard let highest, highest > 0 else { throw catalogFailure("no write succeeded") }
       (sent, reached) = (sent + count, max(reached, highest))
     }
   }
@@ -124,7 +124,7 @@ extension Migration {
 
   /// Makes the target's catalog equal to the source's, and removes the entries that were deleted since an earlier run.
   func writeCatalog() async throws(MigrationFailure) {
-    let documents = try await ask { $0.documents }
+    let documents = try await readSource { $0.documents }
     for bucket in CatalogContents.buckets where bucket != ShardIDBlock.bucket {
       let wanted = documents[bucket] ?? []
       let there = Dictionary(uniqueKeysWithValues: try list(bucket).map { ($0.key, $0.value) })
@@ -173,7 +173,7 @@ extension Migration {
       let result = await withCheckedContinuation { continuation in
         logs.remove(log, on: executor) { continuation.resume(returning: $0) }
       }
-      if case .failure(let error) = result { throw broken("\(error)") }
+      if case .failure(let error) = result { throw catalogFailure("\(error)") }
     }
   }
 
@@ -181,26 +181,26 @@ extension Migration {
     let result = await withCheckedContinuation { continuation in
       logs.names(prefix: ShardLogNames.prefix, on: executor) { continuation.resume(returning: $0) }
     }
-    do { return try result.get() } catch { throw broken("\(error)") }
+    do { return try result.get() } catch { throw catalogFailure("\(error)") }
   }
 
   // MARK: The metadata store
 
-  private func broken(_ reason: String) -> MigrationFailure {
+  private func catalogFailure(_ reason: String) -> MigrationFailure {
     MigrationFailure(
       "the catalog of the target failed: \(reason)",
       "Check that the NATS servers are healthy, then run this command again to resume.")
   }
 
   private func list(_ bucket: String) throws(MigrationFailure) -> [MetaRecord] {
-    do { return try meta.list(bucket) } catch { throw broken("\(error)") }
+    do { return try meta.list(bucket) } catch { throw catalogFailure("\(error)") }
   }
 
   private func get(_ bucket: String, _ key: String) async throws(MigrationFailure) -> MetaRecord? {
     let result = await withCheckedContinuation { continuation in
       meta.get(bucket, key, on: executor) { continuation.resume(returning: $0) }
     }
-    do { return try result.get() } catch { throw broken("\(error)") }
+    do { return try result.get() } catch { throw catalogFailure("\(error)") }
   }
 
   /// Returns false if the condition failed.
@@ -215,7 +215,7 @@ extension Migration {
     switch result {
     case .success: return true
     case .failure(.conflict): return false
-    case .failure(let error): throw broken("\(error)")
+    case .failure(let error): throw catalogFailure("\(error)")
     }
   }
 
@@ -223,6 +223,6 @@ extension Migration {
     let result = await withCheckedContinuation { continuation in
       meta.delete(bucket, key, if: .always, on: executor) { continuation.resume(returning: $0) }
     }
-    if case .failure(let error) = result { throw broken("\(error)") }
+    if case .failure(let error) = result { throw catalogFailure("\(error)") }
   }
 }

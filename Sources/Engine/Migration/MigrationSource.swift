@@ -13,7 +13,7 @@ public final class MigrationSource {
   private let inspector: StoreInspector
   private let lanes: [RecoveredLane]
   /// The index in `lanes` of each shard's lane.
-  private let places: [ShardID: Int]
+  private let laneIndexes: [ShardID: Int]
   private let reader: SegmentReader
 
   /// Reads the catalog, checkpoints and logs. Throws if the directory is in use or corrupt. Blocks the calling thread.
@@ -54,11 +54,11 @@ public final class MigrationSource {
         "\(directory) cannot be read: \(error)", "Check the permissions of the directory.")
     }
     reader = SegmentReader(disk: inspector.disk, options: StoreOptions(salt: 0))
-    var places: [ShardID: Int] = [:]
+    var laneIndexes: [ShardID: Int] = [:]
     for (index, lane) in lanes.enumerated() {
-      for shard in lane.order { places[shard.id] = index }
+      for shard in lane.order { laneIndexes[shard.id] = index }
     }
-    self.places = places
+    self.laneIndexes = laneIndexes
     var plan = MigrationPlan()
     plan.streams = catalog.summaries.count
     plan.subscriptions = catalog.subscriptionSummaries.count
@@ -152,10 +152,10 @@ public final class MigrationSource {
   // MARK: Records
 
   private func log(_ shard: ShardID) -> (lane: RecoveredLane, log: ShardLog) {
-    guard let place = places[shard], let log = lanes[place].shards[shard] else {
+    guard let laneIndex = laneIndexes[shard], let log = lanes[laneIndex].shards[shard] else {
       preconditionFailure("shard \(shard) is not in the plan")
     }
-    return (lanes[place], log)
+    return (lanes[laneIndex], log)
   }
 
   /// Returns verified frames, starting with the one that contains `offset`: at least one, and about `bytesMax` bytes at
@@ -188,7 +188,7 @@ public final class MigrationSource {
 
   /// Returns the initial state of the shard's copy, which starts at the first retained frame. The state includes the
   /// deduplication metadata of trimmed batches, because producers may still retry them.
-  func beginning(of shard: MigrationPlan.Shard, _ epoch: Epoch) throws(MigrationFailure)
+  func initialState(of shard: MigrationPlan.Shard, _ epoch: Epoch) throws(MigrationFailure)
     -> ShardLogState
   {
     var start = shard.tail
@@ -230,18 +230,18 @@ struct ShardSeed: Sendable {
 
   /// Creates the shard's log with `state` as its first snapshot. Does not change a log that already has messages.
   /// - Parameter run: A random number that is unique to this run.
-  func plant(_ account: ShardLogState, run: UInt64) async throws(LogError) {
-    let names = ShardLogNames(account.shard)
+  func write(_ state: ShardLogState, run: UInt64) async throws(LogError) {
+    let names = ShardLogNames(state.shard)
     let settings = ReplicatedLogSettings(subjects: [names.frames, names.snapshots])
     try await persist { logs.create(names.log, settings, on: executor, reply: $0) }
     let made = CreatedLogRegistry(logs: logs, executor: executor)
-    try await persist { made.add(account.shard, reply: $0) }
+    try await persist { made.add(state.shard, reply: $0) }
     var ids = MessageIDGenerator(run: run)
     var (first, last) = (UInt64(0), UInt64(0))
-    let parts = account.parts(bytesMax: partBytesMax - SnapshotPart.headerBytes)
+    let parts = state.parts(bytesMax: partBytesMax - SnapshotPart.headerBytes)
     for (number, bytes) in parts.enumerated() {
       let part = SnapshotPart(
-        shard: account.shard, epoch: account.epoch, previous: 0, first: first, number: number,
+        shard: state.shard, epoch: state.epoch, previous: 0, first: first, number: number,
         count: parts.count, isFinal: true, bytes: bytes)
       let (id, expected) = (ids.next(), last)
       let sequence = try await persist { reply in
@@ -258,12 +258,12 @@ struct ShardSeed: Sendable {
   /// Retries `request` for up to 20 attempts. Returns nil if the log already has other messages.
   @discardableResult
   private func persist<Value: Sendable>(
-    _ ask: (@escaping @Sendable (Result<Value, ReplicatedLogError>) -> Void) -> Void
+    _ request: (@escaping @Sendable (Result<Value, ReplicatedLogError>) -> Void) -> Void
   ) async throws(LogError) -> Value? {
     var triesLeft = 20
     while true {
       let result = await withCheckedContinuation { continuation in
-        ask { continuation.resume(returning: $0) }
+        request { continuation.resume(returning: $0) }
       }
       switch result {
       case .success(let value): return value

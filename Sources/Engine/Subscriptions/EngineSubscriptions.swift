@@ -148,7 +148,7 @@ extension Engine {
   }
 
   /// Ends all subscriptions of a deleted stream, including idle ones.
-  func tellReaders(of name: String) {
+  func endSubscriptions(of name: String) {
     for subscription in subscriptions(using: name, prefix: "", after: nil, limit: .max)
     where source(of: subscription) == nil {
       services.mailboxes.post(to: subscription.journal.executor) {

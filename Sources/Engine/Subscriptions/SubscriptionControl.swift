@@ -40,7 +40,7 @@ extension Engine {
   ) {
     catalog.ensureSubscription(
       name, fields, createOnly: createOnly, freshSecret: freshSecret,
-      findPlaces: { [self] stream, start, reply in
+      resolveStart: { [self] stream, start, reply in
         findOffsets(of: start, in: stream, on: executor, reply: reply)
       }, on: executor
     ) { [self] result in

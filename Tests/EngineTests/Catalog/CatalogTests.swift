@@ -20,7 +20,7 @@ private final class CatalogBench {
     executor = bench.turns.executor("caller")
     changes.set([])
     catalog = Catalog(
-      try CatalogContents.load(meta), meta: meta, maker: ShardMaker(log: bench.store),
+      try CatalogContents.load(meta), meta: meta, maker: ShardFactory(log: bench.store),
       index: nil, time: bench.turns.time, limits: limits, streamRemoved: { _ in },
       subscriptionChanged: { [changes] before, now in
         let word = before == nil ? "created" : now == nil ? "deleted" : "changed"
@@ -60,7 +60,7 @@ private final class CatalogBench {
     return begin {
       catalog.ensureSubscription(
         name, fields, createOnly: false, freshSecret: key,
-        findPlaces: { stream, _, reply in reply(.success(stream.shards.map(\.earliest))) },
+        resolveStart: { stream, _, reply in reply(.success(stream.shards.map(\.earliest))) },
         on: executor, reply: $0)
     }
   }
@@ -129,7 +129,7 @@ struct CatalogTests {
     bench.meta.setUnreadable(true)
     bench.bench.turns.on(executor) {
       let news = MetaChange(key: "other", value: others.encoded, revision: Revision(1000))
-      catalog.streams.heard(news, on: executor)
+      catalog.streams.handleChange(news, on: executor)
     }
     #expect(ask().value == .some(.unreadable(.failed("unreadable"))))
     #expect(catalog.streams.entry(named: "other") == nil)
@@ -159,10 +159,10 @@ struct CatalogTests {
       let bucket = StoredStream.bucket
       meta.put(bucket, "brief", brief.encoded, if: .absent, on: executor) { _ in }
       let made = MetaChange(key: "brief", value: brief.encoded, revision: Revision(1000))
-      streams.heard(made, on: executor)
+      streams.handleChange(made, on: executor)
       // The reload is still in flight when the entry is deleted.
       meta.delete(bucket, "brief", if: .always, on: executor) { _ in }
-      streams.heard(
+      streams.handleChange(
         MetaChange(key: "brief", value: nil, revision: Revision(1001)), on: executor)
     }
     #expect(streams.entry(named: "brief") == nil)
@@ -265,7 +265,7 @@ struct CatalogTests {
     #expect(contents.shardNames[made.journal.id] == .journal(subscription: "s"))
     #expect(contents.shardNames[stream.shards[1].id] == .shard(stream: "orders", index: 1))
     let catalog = Catalog(
-      contents, meta: bench.meta, maker: ShardMaker(log: bench.bench.store),
+      contents, meta: bench.meta, maker: ShardFactory(log: bench.bench.store),
       index: nil, time: bench.bench.turns.time, limits: CatalogLimits(), streamRemoved: { _ in },
       subscriptionChanged: { _, _ in Issue.record("nothing changed") },
       connectorChanged: { _, _ in })
