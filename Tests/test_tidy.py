@@ -41,6 +41,15 @@ class TidyTests(unittest.TestCase):
     def test_an_unknown_room_is_caught(self):
         self.assert_caught(tidy.check_modules, {"Sources/Utils/A.swift": GOOD}, "no module")
 
+    def test_only_offline_tools_may_name_storage_implementations(self):
+        rule, use = tidy.check_storage_interfaces, "// A.\nlet lane: Lane\n"
+        for folder in ("Embedded", "JetStream"):
+            store = {f"Sources/Storage/{folder}/Lane.swift": "// A.\npackage final class Lane {}\n"}
+            self.assert_caught(rule, {**store, "Sources/Engine/Catalog/A.swift": use}, "Lane belongs")
+            self.assert_fine(rule, {**store, "Sources/Engine/A.swift": "// Lane\n"})
+            for tool in ("Inspection", "Migration"):
+                self.assert_fine(rule, {**store, f"Sources/Engine/{tool}/A.swift": use})
+
     def test_the_first_line_names_the_job(self):
         self.assert_caught(tidy.check_first_line, {"Sources/Wire/A.swift": "import Wire\n"}, "one job")
         self.assert_fine(

@@ -160,6 +160,21 @@ def check_imports(house):
                 yield f"{name}:{number}: {module} belongs to {', '.join(homes)}; wrap it there"
 
 
+def check_storage_interfaces(house):
+    """Only the Engine's offline tools may name the types of a storage implementation."""
+    declaration = r"(?m)^(?:public|package) (?:final )?(?:struct|class|enum|actor|protocol|typealias) (\w+)"
+    types = set()
+    for name, text in house.sources().items():
+        if name.startswith(("Sources/Storage/Embedded/", "Sources/Storage/JetStream/")):
+            types.update(re.findall(declaration, text))
+    offline_tools = ("Sources/Engine/Inspection/", "Sources/Engine/Migration/")
+    for name, text in house.sources().items():
+        if name.startswith("Sources/Engine/") and not name.startswith(offline_tools):
+            for number, line in enumerate(code_only(text).split("\n"), 1):
+                for found in sorted(types.intersection(re.findall(r"\w+", line))):
+                    yield f"{name}:{number}: {found} belongs to a storage implementation; use Storage/Interfaces"
+
+
 def check_modules(house):
     for name in house.sources():
         own = name.split("/")[1]
@@ -309,7 +324,7 @@ def check_orphans(house):
 
 RULES = [
     check_modules, check_imports, check_first_line, check_sizes, check_functions, check_banned,
-    check_tests_sleep, check_unfinished, check_links, check_orphans,
+    check_tests_sleep, check_unfinished, check_links, check_orphans, check_storage_interfaces,
 ]
 
 

@@ -48,7 +48,7 @@ private struct Requests {
 }
 
 struct KeyRegistryTests {
-  @Test func `a different body under the same key is rejected, during and after the first request`() throws {
+  @Test func `a different body under a used or in-progress key is rejected`() throws {
     var registry = registry()
     try registry.claim("k", one, now: at(0))
     #expect(throws: AppendError.idempotencyMismatch) {

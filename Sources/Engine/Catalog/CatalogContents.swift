@@ -101,17 +101,6 @@ public struct CatalogContents: Sendable {
   /// An exclusive upper bound on all shard IDs that have been allocated.
   public var shardsBelow: ShardID { ShardID(shardIDs.end) }
 
-  /// Returns the first of `logs` whose shard ID this catalog never allocated. Such a log shows that the logs were
-  /// written under a different catalog. List the logs before loading the catalog, or a new shard could match.
-  public func stranger(among logs: [ReplicatedLogName]) -> ReplicatedLogName? {
-    logs.first { log in
-      guard log.text.hasPrefix(ShardLogNames.prefix),
-        let number = UInt64(log.text.dropFirst(ShardLogNames.prefix.count))
-      else { return false }
-      return ShardID(number) >= shardsBelow
-    }
-  }
-
   /// Whether the catalog contains any token.
   public var hasTokens: Bool { !tokens.isEmpty }
 

@@ -7,7 +7,7 @@ import Wire
 @Suite struct OwnerLeaseTests {
   private static func term() -> OwnerLease { OwnerLease(.milliseconds(400), requestedAt: .zero) }
 
-  @Test func `a lease expires before the next owner starts, measured from when the write was sent`() {
+  @Test func `a lease runs from when a write was sent and expires before the next owner starts`() {
     var term = Self.term()
     #expect(term.isValid(at: .milliseconds(349)))
     #expect(!term.isValid(at: .milliseconds(350)))

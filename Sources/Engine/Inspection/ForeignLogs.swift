@@ -1,0 +1,16 @@
+// Detects JetStream logs that do not belong to the catalog, before a node starts serving.
+import Storage
+import Wire
+
+extension CatalogContents {
+  /// Returns the first of `logs` whose shard ID this catalog never allocated. Such a log shows that the logs were
+  /// written under a different catalog. List the logs before loading the catalog, or a new shard could match.
+  public func stranger(among logs: [ReplicatedLogName]) -> ReplicatedLogName? {
+    logs.first { log in
+      guard log.text.hasPrefix(ShardLogNames.prefix),
+        let number = UInt64(log.text.dropFirst(ShardLogNames.prefix.count))
+      else { return false }
+      return ShardID(number) >= shardsBelow
+    }
+  }
+}

@@ -1,0 +1,62 @@
+// The catalog entry that records the source and completion of a migration.
+import NIOCore
+import Storage
+import Synchronization
+import Wire
+
+/// The migration marker. A node refuses to start on a store whose marker is unfinished.
+public struct MigrationMark: Sendable, Equatable {
+  static let bucket = "migration"
+  static let key = "from"
+
+  /// A human-readable description of the source.
+  public var origin: String
+  public var begunAt: Timestamp
+  /// Whether all data has been copied. Nodes may have changed the data since.
+  public var isFinished: Bool
+  /// The identity of the source's data directory, which does not depend on its path.
+  var source: String
+
+  var encoded: [UInt8] {
+    let document: JSONValue = [
+      "source": .string(source), "origin": .string(origin),
+      "begun_at": .integer(begunAt.milliseconds), "finished": .bool(isFinished),
+    ]
+    return Array(document.text().utf8)
+  }
+
+  init(source: String, origin: String, begunAt: Timestamp, isFinished: Bool) {
+    self.source = source
+    self.origin = origin
+    self.begunAt = begunAt
+    self.isFinished = isFinished
+  }
+
+  init(_ record: MetaRecord) throws(CatalogDamage) {
+    let reader = try StoredFields(name: record.key, parsing: record.value)
+    source = try reader.text("source")
+    origin = try reader.text("origin")
+    begunAt = Timestamp(milliseconds: try reader.integer("begun_at"))
+    guard let isFinished = reader["finished"]?.asBool else { throw reader.damage("finished") }
+    self.isFinished = isFinished
+  }
+
+  /// Replies on `executor` with the marker of a running or interrupted migration, or with nil. A node must claim its
+  /// epoch before this call, so that a migration that starts later sees the epoch and fails.
+  public static func unfinished(
+    in meta: any MetaStore, on executor: any Executor,
+    reply: @escaping @Sendable (Result<MigrationMark?, CatalogDamage>) -> Void
+  ) {
+    meta.get(bucket, key, on: executor) { result in
+      reply(
+        result.mapError(CatalogDamage.store).flatMap { record in
+          Result { () throws(CatalogDamage) in try record.map(MigrationMark.read) ?? nil }
+        })
+    }
+  }
+
+  private static func read(_ record: MetaRecord) throws(CatalogDamage) -> MigrationMark? {
+    let mark = try MigrationMark(record)
+    return mark.isFinished ? nil : mark
+  }
+}

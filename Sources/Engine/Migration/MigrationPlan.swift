@@ -1,0 +1,112 @@
+// The plan, progress and errors of a migration.
+import NIOCore
+import Storage
+import Synchronization
+import Wire
+
+/// The reason that a migration cannot start or continue, and a suggested fix for the operator.
+public struct MigrationFailure: Error, Sendable, Equatable {
+  public var reason: String
+  public var remedy: String
+  public init(_ reason: String, _ remedy: String) {
+    self.reason = reason
+    self.remedy = remedy
+  }
+}
+
+public struct MigrationPlan: Sendable {
+  /// A shard that has had at least one record.
+  public struct Shard: Sendable {
+    public var id: ShardID
+    public var earliest: Offset
+    public var tail: Offset
+    /// The size of the retained frames.
+    public var bytes: Int
+    var lastTimestamp: Timestamp
+  }
+
+  public var streams = 0
+  public var subscriptions = 0
+  public var connectors = 0
+  /// Ordered by descending size, so that no large shard is left to run alone at the end.
+  public var shards: [Shard] = []
+  public var names: [ShardID: ShardName] = [:]
+
+  public var records: Int { shards.reduce(0) { $0 + $1.tail.distance(from: $1.earliest) } }
+  public var bytes: Int { shards.reduce(0) { $0 + $1.bytes } }
+}
+
+/// The progress of a migration. Thread-safe.
+public final class MigrationProgress: Sendable {
+  public enum Stage: Sendable { case copying, checking, finishing }
+  public struct Figures: Sendable {
+    public var stage = Stage.copying
+    /// The number of streams whose shards are all complete.
+    public var streams = 0
+    public var shards = 0
+    /// The records in the target, including those from earlier runs.
+    public var records = 0
+    public var bytes = 0
+    /// The bytes that this run has written.
+    public var written = 0
+  }
+  private struct State {
+    var figures = Figures()
+    /// Each shard's contribution to `figures`.
+    var copied: [ShardID: (records: Int, bytes: Int)] = [:]
+    /// The number of unfinished shards of each stream.
+    var left: [String: Int]
+  }
+  private let state: Mutex<State>
+  private let names: [ShardID: ShardName]
+
+  init(_ plan: MigrationPlan) {
+    names = plan.names
+    var left: [String: Int] = [:]
+    for shard in plan.shards {
+      if let stream = plan.names[shard.id]?.stream { left[stream, default: 0] += 1 }
+    }
+    var state = State(left: left)
+    state.figures.streams = plan.streams - left.count
+    self.state = Mutex(state)
+  }
+
+  public var figures: Figures { state.withLock { $0.figures } }
+
+  /// Records how much of the shard the target already contains.
+  func found(_ shard: ShardID, records: Int, bytes: Int) {
+    state.withLock { state in
+      let before = state.copied[shard] ?? (0, 0)
+      state.copied[shard] = (records, bytes)
+      state.figures.records += records - before.records
+      state.figures.bytes += bytes - before.bytes
+    }
+  }
+
+  func wrote(_ shard: ShardID, records: Int, bytes: Int) {
+    state.withLock { state in
+      let before = state.copied[shard] ?? (0, 0)
+      state.copied[shard] = (before.records + records, before.bytes + bytes)
+      state.figures.records += records
+      state.figures.bytes += bytes
+      state.figures.written += bytes
+    }
+  }
+
+  func finished(_ shard: ShardID) {
+    state.withLock { state in
+      state.figures.shards += 1
+      guard let stream = names[shard]?.stream, let left = state.left[stream] else { return }
+      state.left[stream] = left - 1
+      if left == 1 { state.figures.streams += 1 }
+    }
+  }
+
+  func enter(_ stage: Stage) {
+    state.withLock { state in
+      state.figures.stage = stage
+      if stage == .checking { state.figures.shards = 0 }
+    }
+  }
+}
+
