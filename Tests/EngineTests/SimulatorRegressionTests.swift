@@ -8,7 +8,9 @@ import Wire
 
 @Suite struct SimulatorRegressionTests {
   /// Seed 31: the next group overwrote an acknowledged one.
-  @Test func `a group that commits after another file was removed advances the correct file`() throws {
+  @Test func `a group that commits after another file was removed advances the correct file`()
+    throws
+  {
     let disk = MemoryDisk()
     var log = LaneLog(fileBytes: 8192)
     for slot in 0..<3 {

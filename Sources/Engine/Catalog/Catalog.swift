@@ -584,4 +584,3 @@ extension Catalog {
     reply(.success(spec))
   }
 }
-

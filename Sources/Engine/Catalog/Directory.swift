@@ -173,7 +173,8 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     let name = document.name
     meta.put(Document.bucket, name, document.encoded, if: .absent, on: executor) { [self] result in
       guard case .success(let revision) = result else {
-        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: reply) { now in
+        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: reply) {
+          now in
           now?.incarnation == document.incarnation ? now : nil
         }
       }
@@ -233,7 +234,8 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
       Document.bucket, entry.name, document.encoded, if: .at(entry.revision), on: executor
     ) { [self] result in
       guard case .success(let revision) = result else {
-        return recoverFromFailedWrite(entry.name, result, on: executor, retry: retry, reply: reply) { now in
+        return recoverFromFailedWrite(entry.name, result, on: executor, retry: retry, reply: reply)
+        { now in
           now?.document == document ? now : nil
         }
       }
@@ -275,11 +277,13 @@ final class Directory<Entry: DirectoryEntry>: Sendable {
     }
     let retry = Self.retry(attempts) { [self] remaining in
       delete(
-        name, ifRevision: ifRevision, attempts: remaining, on: executor, allow: allow, finish: finish)
+        name, ifRevision: ifRevision, attempts: remaining, on: executor, allow: allow,
+        finish: finish)
     }
     meta.delete(Document.bucket, name, if: .at(entry.revision), on: executor) { [self] result in
       guard case .success = result else {
-        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: finish) { now in
+        return recoverFromFailedWrite(name, result, on: executor, retry: retry, reply: finish) {
+          now in
           now?.incarnation == entry.incarnation ? nil : ()
         }
       }
@@ -335,7 +339,9 @@ extension Directory {
     _ name: String, _ failed: Result<Change, MetaError>, on executor: any Executor, retry: Retry?,
     reply: @escaping Reply<Value>, done: @escaping @Sendable (Entry?) -> Value?
   ) {
-    guard case .failure(let error) = failed else { preconditionFailure("only a failed write needs recovery") }
+    guard case .failure(let error) = failed else {
+      preconditionFailure("only a failed write needs recovery")
+    }
     guard error.invalidatesCache else { return reply(.failure(CatalogError(error))) }
     state.withLock { $0.invalidate(name) }
     reload(name, on: executor) { [self] reloaded in
@@ -454,4 +460,3 @@ extension Directory {
     }
   }
 }
-

@@ -46,4 +46,3 @@ extension Array {
     return low
   }
 }
-

@@ -246,7 +246,9 @@ extension Quota {
   }
 
   /// Returns true, and restarts the interval, if the stored size is due to be measured again.
-  fileprivate func isMeasurementDue(at now: Duration, after interval: Duration = .seconds(1)) -> Bool {
+  fileprivate func isMeasurementDue(at now: Duration, after interval: Duration = .seconds(1))
+    -> Bool
+  {
     use.state.withLock { state in
       if let last = state.measuredAt, now - last < interval { return false }
       state.measuredAt = now

@@ -128,7 +128,6 @@ struct StoredSubscription: DirectoryDocument {
     )
   }
 
-
   var encoded: [UInt8] {
     let document: JSONValue = [
       "created_at": .integer(createdAt.milliseconds),
@@ -290,7 +289,6 @@ struct StoredConnector: DirectoryDocument {
   }
 
   private static let logRetention = Retention(age: .seconds(7 * 86_400), bytes: 16 << 20)
-
 
   var encoded: [UInt8] {
     let document: JSONValue = [

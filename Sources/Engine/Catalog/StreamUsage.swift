@@ -129,4 +129,3 @@ extension Connector: StreamUser {
   static var kind: StreamUserKind { .connector }
   var streamsUsed: [String] { spec.streams.map(\.name) }
 }
-

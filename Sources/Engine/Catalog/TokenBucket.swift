@@ -48,4 +48,3 @@ public struct TokenBucket: Sendable {
     used += Double(count)
   }
 }
-

@@ -63,7 +63,8 @@ extension Engine {
     meta.watch(StoredSubscription.bucket) { [catalog] in
       catalog.subscriptions.handleChange($0, on: lane)
     }
-    meta.watch(StoredConnector.bucket) { [catalog] in catalog.connectors.handleChange($0, on: lane) }
+    meta.watch(StoredConnector.bucket) { [catalog] in catalog.connectors.handleChange($0, on: lane)
+    }
     meta.watch(StoredToken.bucket) { [catalog] in catalog.tokens.handleChange($0, on: lane) }
   }
 

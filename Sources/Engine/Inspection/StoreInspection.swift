@@ -117,4 +117,3 @@ public struct StoreVerification: Sendable {
 public struct InspectionFailure: Error, CustomStringConvertible {
   public var description: String
 }
-

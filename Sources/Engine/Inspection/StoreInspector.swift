@@ -252,4 +252,3 @@ private struct FrozenTime: TimeSource {
   var now: Timestamp { Timestamp(milliseconds: 0) }
   var monotonic: Duration { .zero }
 }
-

@@ -218,4 +218,3 @@ public final class MigrationSource {
     }
   }
 }
-

@@ -47,7 +47,8 @@ import Wire
       "settle a key",
       "01069775 08 076f726465722d30 cad4eba4fbf7bee8ff01 f99d98fcc3e8dc869101 00 818080808060"
     ),
-    ("status", "01039775 09"), ("follow", "0103000a 06"), ("status of several shards", "0103f403 0b 020306"),
+    ("status", "01039775 09"), ("follow", "0103000a 06"),
+    ("status of several shards", "0103f403 0b 020306"),
   ]) func `a request decodes and re-encodes to the same bytes`(
     name: String, digits: String
   ) throws {

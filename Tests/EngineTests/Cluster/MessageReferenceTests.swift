@@ -15,7 +15,8 @@ import Wire
     #expect(bytes(found) == bytes(chunk))
   }
 
-  @Test(arguments: seeds()) func `records that are read or followed through a peer equal the local records`(
+  @Test(arguments: seeds())
+  func `records that are read or followed through a peer equal the local records`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)

@@ -164,7 +164,8 @@ final class SubscriptionOwner: SubscriptionService {
     let cache =
       cache
       ?? ChunkCache(
-        shardCount: stream.shards.count, bytesMax: tuning.shelfBytes, budget: engine.chunkCacheBudget)
+        shardCount: stream.shards.count, bytesMax: tuning.shelfBytes,
+        budget: engine.chunkCacheBudget)
     self.cache = cache
     // A trim can unblock records that a consumer is waiting for.
     let (owner, mailboxes) = (confined, services.mailboxes)
