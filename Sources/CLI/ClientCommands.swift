@@ -1,11 +1,10 @@
-// What the millrace program takes from this module: its commands that talk to a server over HTTP.
+// Exports the commands that talk to a server over HTTP to the `millrace` executable.
 import ArgumentParser
 
 public enum ClientCommands {
-  /// The environment variables that they read.
+  /// The environment variables that these commands read.
   public static let variables = ["MILLRACE_URL", "MILLRACE_TOKEN", "MILLRACE_PROFILE"]
 
-  /// For records.
   public static var records: [any ParsableCommand.Type] {
     [
       AppendCommand.self, ReadCommand.self, TailCommand.self, ConsumeCommand.self,
@@ -13,18 +12,15 @@ public enum ClientCommands {
     ]
   }
 
-  /// For what a server keeps.
   public static var resources: [any ParsableCommand.Type] {
     [StreamsCommand.self, SubscriptionsCommand.self, ConnectorsCommand.self, ProfilesCommand.self]
   }
 
-  /// For those who run a server.
   public static var operation: [any ParsableCommand.Type] {
     [StatusCommand.self, BackupCommand.self]
   }
 
-  /// Beside those that work without a server.
-  /// The first lists them.
+  /// The token commands that always use HTTP. The first one, `list`, is the default.
   public static var tokens: [any ParsableCommand.Type] {
     [
       TokensList.self, ShowCommand<TokenKind>.self, TokensChange.self, TokensRotate.self,

@@ -1,4 +1,4 @@
-// The millrace command: serve, look after what is on disk, and be a member of a cluster.
+// The entry point of the `millrace` executable, and its list of commands.
 import ArgumentParser
 import CLI
 import Glibc
@@ -6,10 +6,10 @@ import IO
 
 @main
 enum Program {
-  /// Not asynchronous: what needs no tasks (a member of a cluster above all) gets along with this one thread, and runs
-  /// on it. Swift's asynchronous `main` would park it for good and keep three others.
+  /// This is synchronous so that commands without tasks, above all `member`, use a single thread. An asynchronous
+  /// `main` would block this thread and start three more.
   static func main() {
-    // Before anything else is made: each running connector has such a process beside it.
+    // Every running connector has a guard process, so it starts before anything else is allocated.
     if CommandLine.argc == 3, let name = CommandLine.unsafeArgv[1], strcmp(name, "guard") == 0,
       let folder = CommandLine.unsafeArgv[2]
     {
@@ -29,12 +29,12 @@ enum Program {
         about: CommandLine.arguments.dropFirst(), of: Millrace.self)
       Suggestion.exit(with: complaint ?? error)
     }
-    // Detached: a task of this function would wait for this thread.
+    // The task is detached, because a task on the main actor would wait for this blocked thread.
     Task.detached { await runAsynchronously() }
     while true { pause() }
   }
 
-  /// Reads the flags once more, here where they are used: a command cannot be handed from thread to thread.
+  /// Parses the arguments again, because a parsed command is not `Sendable`.
   private static func runAsynchronously() async {
     do {
       guard var command = try Millrace.parseAsRoot() as? any AsyncParsableCommand else {
@@ -45,7 +45,7 @@ enum Program {
       Suggestion.exit(with: error)
     }
     fflush(nil)
-    // Not `exit`: the destructors that it runs would meet other threads at work.
+    // `exit` would run destructors while other threads are still working.
     _exit(EXIT_SUCCESS)
   }
 }

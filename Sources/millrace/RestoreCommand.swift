@@ -1,4 +1,4 @@
-// `millrace restore`: a data directory from a backup's archive, or none of it.
+// `millrace restore`: creates a data directory from a backup, either completely or not at all.
 import ArgumentParser
 import Engine
 import Glibc
@@ -102,7 +102,7 @@ struct RestoreCommand: ParsableCommand {
     return ExitCode(EXIT_FAILURE)
   }
 
-  /// Root makes the files for the service's own user, if the directory is his.
+  /// When run as root, switches to the owner of the directory, so that the service's user owns the files.
   private func takeOwner() {
     var status = stat()
     guard geteuid() == 0, stat(data, &status) == 0, status.st_uid != 0 else { return }

@@ -1,4 +1,4 @@
-// `millrace tokens`: the first token, made by whoever may write to the data directory or the cluster's store.
+// `millrace tokens create`: creates a token over HTTP, or directly in the data directory or the cluster's store.
 import ArgumentParser
 import CLI
 import Engine
@@ -77,7 +77,7 @@ struct TokensCreate: AsyncParsableCommand {
     }
   }
 
-  /// Variables that say where a server's data lie count as they did before there was another way.
+  /// MILLRACE_DATA and MILLRACE_STORE take precedence over a server that no flag selected.
   private var isOverHTTP: Bool {
     if place.isGiven { return true }
     let beside = ["data", "store"].map { Setting.named($0).environmentName }
@@ -138,7 +138,7 @@ struct TokensCreate: AsyncParsableCommand {
     let names = ["data", "store", "store-credentials", "store-ca", "store-replicas"]
       .map { Setting.named($0).environmentName }
     var environment = Environment.all.filter { names.contains($0.key) }
-    // Whoever names a directory means it.
+    // An explicit --data overrides MILLRACE_STORE.
     if data != nil { environment["MILLRACE_STORE"] = nil }
     do throws(SettingFaults) {
       var flags = SettingLayer.flags(nodes.given)
@@ -151,9 +151,9 @@ struct TokensCreate: AsyncParsableCommand {
     }
   }
 
-  // MARK: One machine
+  // MARK: Standalone server
 
-  /// Leaves it where the server looks, and waits for that if it is running.
+  /// Writes the token to the server's inbox directory. If the server is running, waits for it to load the token.
   private func leave(_ seed: TokenSeed, in data: String) throws(StartFailure) {
     let folder = "\(data)/\(TokenInbox.folder)"
     let path = "\(folder)/\(seed.name)"
@@ -165,7 +165,7 @@ struct TokensCreate: AsyncParsableCommand {
         reason: "cannot write \(path): \(error)",
         remedy: "Run this command as the user that runs the server.")
     }
-    // Made by root, it is still the server's.
+    // The server must own the files even if root created them.
     var owner = stat()
     if stat(data, &owner) == 0 {
       for made in [folder, path] { _ = chown(made, owner.st_uid, owner.st_gid) }
@@ -195,7 +195,7 @@ struct TokensCreate: AsyncParsableCommand {
     Console.error("Token \(seed.name) was created and is now valid \(location).\n")
   }
 
-  /// Whether somebody has the directory's lock.
+  /// Whether a process holds the lock of the data directory.
   private func isRunning(in data: String) -> Bool {
     let lock = open("\(data)/lock", O_RDONLY | O_CLOEXEC)
     guard lock >= 0 else { return false }
@@ -203,7 +203,7 @@ struct TokensCreate: AsyncParsableCommand {
     return flock(lock, LOCK_SH | LOCK_NB) != 0
   }
 
-  // MARK: A cluster
+  // MARK: Cluster
 
   private func write(
     _ seed: TokenSeed, to place: NATSPlace, _ configuration: Configuration

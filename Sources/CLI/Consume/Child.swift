@@ -1,10 +1,10 @@
-// A shell command beside this process: a file as its standard input, and its end as news.
+// Runs a shell command as a child process, with its input in a temporary file.
 import CPlatform
 import Glibc
 import Synchronization
 import Wire
 
-/// It has a process group of its own, so that Ctrl-C at the terminal does not reach it.
+/// The child has its own process group, so that Ctrl-C in the terminal does not reach it.
 struct Child {
   enum End: Equatable {
     case code(CInt)
@@ -12,15 +12,15 @@ struct Child {
   }
 
   static let countMax = 256
-  /// What Linux lets an environment variable have.
+  /// Linux's limit for one environment variable.
   private static let variableBytesMax = 128 << 10
 
   let process: pid_t
   private let seat: Int
 
   /// - Parameters:
-  ///   - command: for `/bin/sh -c`.
-  ///   - variables: those that cannot be one, for a NUL or their size, are left out.
+  ///   - command: run by `/bin/sh -c`.
+  ///   - variables: any that contain a NUL or are too large are omitted.
   init(
     _ command: String, input: [UInt8], variables: [(name: String, value: String)]
   ) throws(Fault) {
@@ -61,7 +61,7 @@ struct Child {
     seat = Ends.sit(process)
   }
 
-  /// This process's variables, as they are.
+  /// This process's environment, without the variables in `names`.
   private static func inherited(without names: [String]) -> [UnsafeMutablePointer<CChar>?] {
     var entries: [UnsafeMutablePointer<CChar>?] = []
     var next = environ
@@ -76,7 +76,7 @@ struct Child {
     return entries
   }
 
-  /// A file without a name: a command may read as much of it as it likes, and when it likes.
+  /// Writes an unlinked temporary file. Unlike a pipe, it cannot block if the command does not read its input.
   private static func file(with bytes: [UInt8]) throws(Fault) -> CInt {
     let folder = Variables["TMPDIR"] ?? "/tmp"
     var path = Array("\(folder)/millrace-XXXXXX".utf8CString)
@@ -104,7 +104,7 @@ struct Child {
     return file
   }
 
-  /// How it ended; nil while it runs.
+  /// Reaps the process and returns its exit status, or returns nil while it is running.
   func end() -> End? {
     var status: CInt = 0
     guard waitpid(process, &status, WNOHANG) != 0 else { return nil }
@@ -113,15 +113,13 @@ struct Child {
     return signal == 0 ? .code(status >> 8 & 0xff) : .signal(signal)
   }
 
-  /// To it and all that it started.
+  /// Signals the command and every process that it started.
   func send(_ signal: CInt) { kill(-process, signal) }
 
-  // MARK: - Ends
-
-  /// Hears when a child ends.
+  /// Turns SIGCHLD into a readable pipe, which the HTTP client can poll.
   enum Ends {
     private static let pipeEnd = Atomic<CInt>(-1)
-    /// Readable when a child has ended, until `clear`.
+    /// Becomes readable when a child exits, and stays readable until `clear`.
     static let watched = arm()
 
     private static func arm() -> CInt {
@@ -150,7 +148,6 @@ struct Child {
       while read(watched, &bytes, 16) > 0 {}
     }
 
-    /// Whoever interrupts twice ends the commands, too.
     fileprivate static func sit(_ process: pid_t) -> Int { Interruption.groups.add(process) }
     fileprivate static func rise(_ seat: Int) { Interruption.groups.remove(seat) }
   }

@@ -1,4 +1,4 @@
-// `millrace consume`: a shell command for each message of a subscription.
+// `millrace consume`: prints the messages of a subscription, or runs a shell command for each one.
 import ArgumentParser
 import Glibc
 import Wire
@@ -162,7 +162,7 @@ struct ConsumeCommand: ClientCommand {
     }
   }
 
-  /// The subscription as the server shows it; made if that was asked for.
+  /// Returns the subscription, after creating it if it is missing and `--stream` was given.
   private func find(_ client: Client) throws(Fault) -> JSONValue {
     let path = Request.path("subscriptions", subscription)
     var found: JSONValue

@@ -1,26 +1,26 @@
-// Takes messages of a subscription, runs a command for each, and settles them by how it ended.
+// Pulls messages from a subscription, runs a command for each, and settles each according to its exit status.
 import Glibc
 import Wire
 
-/// Each worker has one message at a time, so the subscription itself keeps the order of keys.
+/// Each worker holds one message at a time, so the subscription itself keeps records with the same key in order.
 final class Consumer {
   struct Settings {
     var subscription: String
     var command: String
     var workers = 1
-    /// Of one command; nil: for ever.
+    /// The time limit for one command, or nil for no limit.
     var timeout: Duration?
-    /// The exit code of what is never to be tried again.
+    /// The exit code that dead-letters a record without a retry.
     var refusal: CInt = 65
-    /// The command gets the whole record as JSON.
+    /// Whether the command receives the complete record as JSON instead of its value.
     var givesRecord = false
-    /// How many messages are taken; nil: all that come.
+    /// The number of messages after which to exit, or nil for no limit.
     var limit: Int?
-    /// End when nothing is left.
+    /// Whether to exit when the subscription has no backlog.
     var untilEmpty = false
   }
 
-  /// How long a message is one's own without a word.
+  /// The shortest time by which a lease is extended.
   private static let deadlineMin = Duration.seconds(30)
   private static let killAfter = Duration.seconds(10)
   private static let rememberedMax = 100_000
@@ -34,14 +34,14 @@ final class Consumer {
   private(set) var succeeded = 0
   private(set) var failed = 0
   private(set) var refused = 0
-  /// A command ran at least once.
+  /// Whether the shell has found and run the command at least once.
   private var hasStarted = false
   private var isEnding = false
-  /// Why it ends before its time.
+  /// The error or signal that started the shutdown.
   private var fault: Fault?
   private var spokeAt: Duration?
-  /// Done, and the server has not yet said that it knows. If it starts anew it hands them out again, perhaps before it
-  /// hears of it: then there is nothing to do but to say so.
+  /// Records whose command succeeded but whose acknowledgement is not confirmed. A restarted server may redeliver them,
+  /// and they are then acknowledged without running the command again.
   private var done: Set<Place> = []
 
   struct Place: Hashable {
@@ -58,9 +58,9 @@ final class Consumer {
     workers = (0..<settings.workers).map { _ in Worker(patience: Patience(Patience.forever)) }
   }
 
-  // MARK: - Turns
+  // MARK: - Event loop
 
-  /// Ends when a signal asks for it or nothing is left to do; what runs is finished before.
+  /// Runs until a signal, an error, the limit or an empty backlog stops it. Running commands finish first.
   func run() throws(Fault) {
     while true {
       Child.Ends.clear()
@@ -76,13 +76,14 @@ final class Consumer {
     if let fault { throw fault }
   }
 
-  /// Takes nothing more, and waits for what runs.
+  /// Stops pulling messages and lets the running commands finish.
   private func finish(because fault: Fault) {
     guard !isEnding else { return }
     isEnding = true
     self.fault = fault
     client.isEnding = true
-    // What came in the meantime is given back by name, what has not come by going away.
+    // Collect the responses that have arrived, so that their messages get a nak. The server takes back the messages of
+    // the other pulls when they are cancelled.
     try? client.turn(for: .zero)
     let running = workers.count { $0.run != nil }
     if fault.signal != nil, running > 0 {
@@ -123,13 +124,13 @@ final class Consumer {
       }
     case .unsettled(let time, let settlement):
       if time <= now { settle(settlement, worker) } else { next = min(next, time) }
-    // Something to do at once.
+    // The next step can run immediately.
     case .answered, .settled: next = now
     default: break
     }
   }
 
-  /// Of many workers that are in the same trouble one speaks.
+  /// Reports a retry at most once a second, because all workers usually fail together.
   private func say(_ pause: Duration, because trouble: Trouble) {
     let now = Clock.now
     guard spokeAt.map({ now - $0 > .seconds(1) }) ?? true, pause >= .milliseconds(500) else {
@@ -179,7 +180,7 @@ final class Consumer {
     if done.contains(place) {
       return settle(Settlement(.ack, message.id, place), worker)
     }
-    // The server started anew and hands out again what is still being worked on.
+    // A restarted server redelivered a record that another worker is processing. That worker takes over the new ack ID.
     if let other = workers.first(where: { $0.run?.place == place }), var run = other.run {
       taken -= 1
       run.id = message.id
@@ -230,21 +231,21 @@ final class Consumer {
         "POST", Request.path("subscriptions", settings.subscription + ":ack"),
         json: ["extend": [["ack_id": .string(run.id), "by": .string(DurationText.format(by))]]],
         isRepeatable: true)
-      // If it fails, the next one comes before the deadline.
+      // A failure is ignored, because the next extension is also sent before the deadline.
       _ = client.begin(request) { _ in }
     }
     next = min(next, run.extendAt, run.endAt ?? next)
   }
 
-  /// Settles a message by how its command ended.
+  /// Settles a message according to the exit status of its command.
   private func judge(_ run: Run, _ end: Child.End, _ worker: Worker) {
     let what = "\(stream) shard \(run.place.shard) offset \(run.place.offset)"
-    // A command that cannot write is not to blame, nor its record.
+    // The command probably failed because standard output is closed, which is no fault of the record.
     if end != .code(0), Terminal.output.isUnread {
       settle(Settlement(.back, run.id, run.place), worker)
       return finish(because: .interrupted(by: SIGPIPE))
     }
-    // What a shell says when there is no such command, or it may not be run.
+    // The shell exits with these codes if the command does not exist or is not executable.
     let isMissing = end == .code(127) || end == .code(126)
     if isMissing, !hasStarted {
       settle(Settlement(.back, run.id, run.place), worker)
@@ -304,7 +305,7 @@ final class Consumer {
   private func conclude(_ settlement: Settlement, _ outcome: Client.Outcome, _ worker: Worker) {
     guard case .success(let answer) = outcome, answer.isSuccess else {
       let trouble = Trouble(outcome, client.server)
-      // On its way out it does not wait for a server that may never come.
+      // During shutdown, retries are limited, because the server may never return.
       let mayWait = !isEnding || worker.settleTries < 8
       guard mayWait, trouble.mayPass(for: Request("POST", "", isRepeatable: true)),
         let pause = worker.patience.pause(after: trouble)
@@ -340,9 +341,9 @@ final class Consumer {
 private struct Settlement {
   enum Word {
     case ack
-    /// After the subscription's back-off.
+    /// Redeliver after the subscription's backoff.
     case again
-    /// At once, to whoever comes.
+    /// Redeliver immediately, to any consumer.
     case back
     case never
   }

@@ -1,4 +1,4 @@
-// Requests to one server by libcurl: one after another, or several at once on one thread.
+// The HTTP client of the command line. It runs sequential or concurrent requests on one thread with libcurl.
 import CCurl
 import Glibc
 import NIOCore
@@ -13,16 +13,16 @@ struct Request {
   }
 
   var method = "GET"
-  /// Not to the client's server, and without its token.
+  /// Sends the request to this server instead of the client's, without the client's token.
   var elsewhere: Server?
-  /// Below the server's URL, as `Request.path` makes it.
+  /// The escaped path that follows the server's URL.
   var path: String
   var query: [(name: String, value: String)] = []
   var headers: [(name: String, value: String)] = []
   var body = Body.none
-  /// For the whole answer; nil: it may go on for ever.
+  /// The time limit for the complete response, or nil for no limit.
   var timeout: Duration? = .seconds(60)
-  /// Sent twice it does the same as sent once, so a doubt whether it arrived does no harm.
+  /// Whether the request is idempotent, so that it can be retried when its outcome is unknown.
   var isRepeatable: Bool
 
   init(
@@ -35,7 +35,7 @@ struct Request {
     self.isRepeatable = isRepeatable ?? ["GET", "PUT", "DELETE"].contains(method)
   }
 
-  /// With a JSON body.
+  /// Creates a request with a JSON body.
   init(
     _ method: String, _ path: String, json: JSONValue, type: String = "application/json",
     isRepeatable: Bool? = nil
@@ -47,7 +47,7 @@ struct Request {
     headers = [("content-type", type)]
   }
 
-  /// `/v1/streams/orders`: whatever a name holds, it is one part of the path.
+  /// Builds a path such as `/v1/streams/orders`. Each part is escaped, so a name cannot add path segments.
   static func path(_ parts: String...) -> String {
     "/v1/" + parts.map { escaped($0, keeping: ":") }.joined(separator: "/")
   }
@@ -71,27 +71,25 @@ struct Request {
 
 struct Answer {
   var status: Int
-  /// Names in lower case.
+  /// Header names are in lower case.
   var headers: [(name: String, value: String)] = []
-  /// Empty if the request's `receive` took it.
+  /// Empty if the body was streamed to a `receive` callback.
   var body: [UInt8] = []
 
   subscript(header: String) -> String? { headers.first { $0.name == header }?.value }
   var isSuccess: Bool { (200...299).contains(status) }
 }
 
-/// There is no answer, or no whole one.
+/// A request that got no response, or an incomplete one.
 struct TransferFault: Error {
   var reason: String
-  /// The request did not get as far as the server.
+  /// Whether the request certainly did not reach the server.
   var isUnsent: Bool
-  /// More tries would end the same: a certificate, say.
+  /// Whether a retry would fail in the same way, as with an invalid certificate.
   var isLasting = false
 }
 
-// MARK: - Client
-
-/// Belongs to the thread that made it. It keeps its connections.
+/// Reuses its connections. Only the thread that created it may use it.
 final class Client {
   typealias Outcome = Result<Answer, TransferFault>
 
@@ -99,11 +97,11 @@ final class Client {
   private let multi: UnsafeMutableRawPointer
   private var running: [UnsafeMutableRawPointer: Transfer] = [:]
   private var idle: [Transfer] = []
-  /// An answer has come: the server is there, whatever happens later.
+  /// Whether the server has ever responded. Until then, a connection failure suggests a wrong URL and is not retried.
   private(set) var hasAnswered = false
-  /// Called before something is said on standard error.
+  /// Called before a retry notice is written to standard error.
   var willSpeak: (() -> Void)?
-  /// A signal was heard, and what is under way is still to end.
+  /// While this is set, signals are ignored so that the requests in flight can finish.
   var isEnding = false
 
   init(_ server: Server) {
@@ -126,9 +124,9 @@ final class Client {
 
   var runningCount: Int { running.count }
 
-  /// Begins a request; `turn` calls `then` once there is an answer, or none.
-  /// - Parameter receive: takes the body of a success as it comes, and returns whether it wants more.
-  /// - Returns: what `cancel` takes, until `then` is called.
+  /// Starts a request. A later `poll` calls `then` with the response or the error.
+  /// - Parameter receive: receives the body of a successful response in chunks, and returns false to stop.
+  /// - Returns: a handle for `cancel`, which is valid until `then` is called.
   @discardableResult
   func begin(
     _ request: Request, receive: (([UInt8]) -> Bool)? = nil,
@@ -142,7 +140,7 @@ final class Client {
     return transfer
   }
 
-  /// Lets go of one request; nobody hears of it.
+  /// Aborts a request without calling its completion handler.
   func cancel(_ transfer: Transfer) {
     guard running.removeValue(forKey: transfer.easy) != nil else { return }
     curl_multi_remove_handle(multi, transfer.easy)
@@ -150,9 +148,9 @@ final class Client {
     idle.append(transfer)
   }
 
-  /// Moves all requests on, and waits for news up to `time`.
-  /// - Parameter watching: a file or pipe whose having something to read is news, too.
-  /// - Throws: when a signal asks the command to end.
+  /// Advances all requests, and waits up to `time` for an event.
+  /// - Parameter watching: a descriptor that also ends the wait when it becomes readable.
+  /// - Throws: if the process received a termination signal.
   func turn(for time: Duration = .seconds(1), watching: CInt? = nil) throws(Fault) {
     if !isEnding, let signal = Interruption.signal { throw .interrupted(by: signal) }
     var count: CInt = 0
@@ -168,7 +166,7 @@ final class Client {
     _ = finish()
   }
 
-  /// Tells of what has ended; false if nothing has.
+  /// Calls the handlers of the completed requests, and returns whether there were any.
   private func finish() -> Bool {
     var ended: [(Transfer, Outcome)] = []
     var left: CInt = 0
@@ -189,7 +187,7 @@ final class Client {
     return !ended.isEmpty
   }
 
-  /// Lets go of everything that is under way; nobody hears of it.
+  /// Aborts all requests without calling their completion handlers.
   func cancelAll() {
     for transfer in running.values {
       curl_multi_remove_handle(multi, transfer.easy)
@@ -199,9 +197,9 @@ final class Client {
     running.removeAll()
   }
 
-  // MARK: One at a time
+  // MARK: Blocking requests
 
-  /// The answer to one request, if it is a success. What may be tried again is, for as long as `patience` lasts.
+  /// Returns the response if it is successful. Transient failures are retried according to the retry policy.
   func send(
     _ request: Request, patience: Patience = Patience(),
     receive: (([UInt8]) -> Bool)? = nil
@@ -226,7 +224,7 @@ final class Client {
       guard let outcome else { continue }
       if case .success(let answer) = outcome, answer.isSuccess { return answer }
       let trouble = Trouble(outcome, server)
-      // What was given out already cannot be given out again.
+      // A retry would pass the same bytes to `receive` again.
       guard !hasReceived, trouble.mayPass(for: request),
         hasAnswered || !trouble.isUnsent, let pause = patience.pause(after: trouble)
       else { throw trouble.fault }
@@ -245,7 +243,7 @@ final class Client {
     return responses
   }
 
-  /// As `send`, for an answer that is JSON.
+  /// Like `send`, but parses the response as JSON.
   func json(_ request: Request, patience: Patience = Patience()) throws(Fault) -> JSONValue {
     let answer = try send(request, patience: patience)
     return try parsed(answer)
@@ -258,7 +256,7 @@ final class Client {
       remedy: "Check that --url (or MILLRACE_URL) has the correct host and port.")
   }
 
-  /// Every item of a list, page by page.
+  /// Fetches all pages of a list.
   func list(
     _ path: String, query: [(name: String, value: String)] = []
   ) throws(Fault) -> [JSONValue] {
@@ -273,7 +271,7 @@ final class Client {
     return items
   }
 
-  /// Says that it waits, and does, while other requests go on.
+  /// Reports a retry and waits for its delay. Other requests continue in the meantime.
   func wait(_ pause: Duration, because trouble: Trouble) throws(Fault) {
     say(pause, because: trouble)
     try wait(pause)
@@ -293,7 +291,7 @@ final class Client {
   }
 }
 
-/// Time that never goes back.
+/// The system's clocks. `now` is monotonic.
 enum Clock {
   static var now: Duration {
     var time = timespec()
@@ -301,7 +299,6 @@ enum Clock {
     return .seconds(Int64(time.tv_sec)) + .nanoseconds(Int64(time.tv_nsec))
   }
 
-  /// As calendars have it.
   static var today: Timestamp {
     var time = timespec()
     clock_gettime(CLOCK_REALTIME, &time)
@@ -309,9 +306,7 @@ enum Clock {
   }
 }
 
-// MARK: - Trouble
-
-/// Why a request has no success, whoever is to blame.
+/// A failed request: either an error response or a transport error.
 struct Trouble {
   let fault: Fault
   private let transfer: TransferFault?
@@ -335,10 +330,10 @@ struct Trouble {
     }
   }
 
-  /// Nobody took the request.
+  /// Whether the request certainly did not reach the server.
   var isUnsent: Bool { transfer?.isUnsent ?? false }
 
-  /// Whether the same request may be sent again, and might then succeed.
+  /// Whether it is safe and useful to retry `request`.
   func mayPass(for request: Request) -> Bool {
     if let transfer { return !transfer.isLasting && (transfer.isUnsent || request.isRepeatable) }
     guard let problem = fault.problem, problem.isRetryable else { return false }
@@ -348,7 +343,7 @@ struct Trouble {
   var retryAfter: Duration? { fault.problem?.retryAfter }
 }
 
-/// How long to go on trying, and how long to wait in between: longer each time, and as long as the server asks for.
+/// Limits the total time of retries. The delays increase, and are never shorter than the server's `Retry-After`.
 struct Patience {
   static let forever = Duration.seconds(100 * 365 * 86400)
   private static let pauses: [Duration] = [
@@ -363,20 +358,20 @@ struct Patience {
 
   init(_ limit: Duration = .seconds(15)) { self.limit = limit }
 
-  /// nil: it has lasted long enough.
+  /// Returns the delay before the next attempt, or nil if the time limit would be exceeded.
   mutating func pause(after trouble: Trouble) -> Duration? {
     let now = Clock.now
     let began = since ?? now
     since = began
     let longest = Self.pauses[min(attempts, Self.pauses.count - 1)]
     attempts += 1
-    // Many who were cut off at once do not come back at once.
+    // Jitter keeps clients that failed together from retrying together.
     let share = 50 + Int(random.next(upperBound: UInt64(51)))
     let pause = max(longest * share / 100, trouble.retryAfter ?? .zero)
     return now + pause - began <= limit ? pause : nil
   }
 
-  /// Something went well.
+  /// Restarts the time limit and the delays after a success.
   mutating func renew() {
     since = nil
     attempts = 0

@@ -1,25 +1,23 @@
-// Why a command did not do what it should: in words that name the way out, and as an exit code for scripts.
+// The errors and exit codes of the client commands.
 import ArgumentParser
 import Glibc
 import Wire
 
-/// How the commands that talk to a server end. `help` is what users read of it.
+/// The exit codes of the commands that talk to a server. `help` documents them for users.
 enum ExitCodes {
-  /// The server refused it, or it went wrong.
+  /// The operation failed, or the server rejected it.
   static let failed: Int32 = 1
-  /// No server answered, or it went on being in trouble.
+  /// The server did not respond, or kept returning transient errors.
   static let unreachable: Int32 = 2
-  /// There is nothing of that name.
   static let absent: Int32 = 3
-  /// The token is missing, does not hold, or does not allow it.
+  /// The token is missing or invalid, or lacks the required scope.
   static let forbidden: Int32 = 4
-  /// The flags are wrong.
   static let usage = EX_USAGE
-  /// A line of the input is wrong.
+  /// The input data is invalid.
   static let badInput = EX_DATAERR
   /// A file cannot be read.
   static let noInput = EX_NOINPUT
-  /// The file of profiles is wrong.
+  /// The profiles file is invalid.
   static let configuration = EX_CONFIG
 
   static let help = """
@@ -31,14 +29,14 @@ enum ExitCodes {
 }
 
 struct Fault: Error, CustomStringConvertible {
-  /// What is wrong, without a full stop at the end of a single clause.
+  /// The error message. A single clause has no final full stop.
   var reason: String
-  /// What to do next.
+  /// The suggested next step.
   var remedy: String?
   var code = ExitCodes.failed
-  /// The server's own words, if it was the server.
+  /// The server's error response, if there was one.
   var problem: Problem?
-  /// By Ctrl-C or `kill`: the signal.
+  /// The signal that interrupted the command, if there was one.
   var signal: CInt?
 
   init(
@@ -59,9 +57,7 @@ struct Fault: Error, CustomStringConvertible {
   var description: String { reason + (remedy.map { "\n\($0)" } ?? "") }
 }
 
-// MARK: - Commands
-
-/// A command that talks to a server, or prepares that. It says what `act` throws, and ends with its code.
+/// A command whose errors are printed on standard error and turned into exit codes.
 protocol ClientCommand: ParsableCommand {
   func act() throws(Fault)
 }
@@ -71,7 +67,7 @@ extension ClientCommand {
 }
 
 extension Fault {
-  /// Says on standard error what `body` throws, and makes an exit code of it.
+  /// Prints the error that `body` throws, and throws its exit code instead.
   static func told<Value>(_ body: () throws(Fault) -> Value) throws -> Value {
     do throws(Fault) {
       return try body()

@@ -1,22 +1,22 @@
-// Ctrl-C and `kill`: a command hears of them between two steps, and ends as the signal would have ended it.
+// Records termination signals, so that a command can stop between two steps and then exit by the same signal.
 import Glibc
 import Synchronization
 
 enum Interruption {
-  /// Where the handler writes, and what it heard last.
+  /// The write end of the self-pipe.
   private static let pipeEnd = Atomic<CInt>(-1)
   private static let heard = Atomic<CInt>(0)
-  /// Readable from the first signal on.
+  /// Becomes readable at the first signal. The first use installs the signal handlers.
   static let watched = arm()
 
-  /// The signal that came, if one did.
+  /// The signal that was received, if any.
   static var signal: CInt? {
     _ = watched
     let signal = heard.load(ordering: .acquiring)
     return signal == 0 ? nil : signal
   }
 
-  /// Commands that are not to outlive this process when somebody asks twice.
+  /// The child processes that a second signal terminates.
   static let groups = ProcessGroups()
 
   private static func arm() -> CInt {
@@ -28,7 +28,7 @@ enum Interruption {
     pipeEnd.store(ends[1], ordering: .releasing)
     var action = sigaction()
     action.__sigaction_handler.sa_handler = { signal in
-      // Whoever asks twice will not wait.
+      // A second signal exits immediately.
       if Interruption.heard.exchange(signal, ordering: .acquiringAndReleasing) != 0 {
         Interruption.groups.end()
         _exit(128 + signal)
@@ -42,7 +42,7 @@ enum Interruption {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
       var before = sigaction()
       sigaction(signal, nil, &before)
-      // `nohup` and shells' background jobs want to be left alone.
+      // Signals that `nohup` or a shell's background job ignores stay ignored.
       if before.__sigaction_handler.sa_handler == nil || !isIgnored(before) {
         sigaction(signal, &action, nil)
       }
@@ -54,7 +54,7 @@ enum Interruption {
     unsafeBitCast(action.__sigaction_handler.sa_handler, to: Int.self) == 1
   }
 
-  /// Ends the process by the signal itself, so that a shell's loop around it ends, too.
+  /// Exits by the signal itself, so that a shell loop around the command also stops.
   static func end(by signal: CInt) -> Never {
     fflush(nil)
     Glibc.signal(signal, SIG_DFL)
@@ -63,10 +63,10 @@ enum Interruption {
   }
 }
 
-/// Process groups by their leaders, where a signal's handler can read them.
+/// A fixed table of process group IDs. It uses raw memory because a signal handler cannot lock or allocate.
 struct ProcessGroups: ~Copyable, Sendable {
   private static let countMax = 256
-  /// The address of so many numbers; 0 is a free seat. They stay for the process's life.
+  /// The address of `countMax` IDs, where 0 marks a free slot. The memory is never freed.
   private let seats: UInt
 
   fileprivate init() {
@@ -82,7 +82,7 @@ struct ProcessGroups: ~Copyable, Sendable {
     return all
   }
 
-  /// - Returns: what `remove` takes.
+  /// - Returns: the slot to pass to `remove`.
   func add(_ leader: pid_t) -> Int {
     guard let seat = (0..<Self.countMax).first(where: { all[$0] == 0 }) else {
       preconditionFailure("the process group table is full")
@@ -93,7 +93,7 @@ struct ProcessGroups: ~Copyable, Sendable {
 
   func remove(_ seat: Int) { all[seat] = 0 }
 
-  /// Asks them to end.
+  /// Sends SIGTERM to every group.
   fileprivate func end() {
     for seat in 0..<Self.countMax where all[seat] != 0 { kill(-all[seat], SIGTERM) }
   }

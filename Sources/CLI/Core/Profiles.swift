@@ -1,9 +1,9 @@
-// Servers and tokens by name, in a file that only its owner may read: `millrace profiles`.
+// `millrace profiles`: named servers and tokens, stored in a file that only its owner can read.
 import ArgumentParser
 import Glibc
 import Wire
 
-/// `$XDG_CONFIG_HOME/millrace/profiles.json`: an object of `{"url": …, "token": …}` by name.
+/// The contents of `$XDG_CONFIG_HOME/millrace/profiles.json`, which maps each name to `{"url": …, "token": …}`.
 struct Profiles {
   private static let bytesMax = 1 << 20
   static let standardName = "default"
@@ -46,7 +46,7 @@ struct Profiles {
     return Profiles(path: path, members: members)
   }
 
-  /// The one that is used when nothing names another.
+  /// The profile that is used when no flag or variable selects a server.
   var standard: Server? { members[Self.standardName].map(Self.server) }
 
   func server(_ name: String) throws(Fault) -> Server {
@@ -68,7 +68,7 @@ struct Profiles {
     return server
   }
 
-  /// Changes the file while nobody else does.
+  /// Reads, changes and replaces the file while holding its lock.
   static func change(_ body: (inout JSONObject) throws(Fault) -> Void) throws(Fault) {
     let path = path
     makeDirectories(above: path)
@@ -84,7 +84,7 @@ struct Profiles {
     }
   }
 
-  /// With nothing for others in them.
+  /// Creates the missing parent directories of `path`, accessible only to the user.
   static func makeDirectories(above path: String) {
     var end = path.startIndex
     while let slash = path[path.index(after: end)...].firstIndex(of: "/") {
@@ -173,7 +173,7 @@ struct ProfilesSet: ClientCommand {
         throw Fault("--url is required to create a profile", code: ExitCodes.usage)
       }
       profile["url"] = .string(now)
-      // The token of one server is not for another.
+      // A token must not be sent to a different server.
       if let before, before != now { profile["token"] = .none }
       if let token { profile["token"] = .string(token) }
       for case (let name, let path?) in files { profile[name] = .string(Self.absolute(path)) }
@@ -181,13 +181,13 @@ struct ProfilesSet: ClientCommand {
     }
   }
 
-  /// A line that is not shown while it is typed.
+  /// Reads a line without echoing it.
   private static func ask(_ question: String) -> String? {
     var before = termios()
     guard tcgetattr(STDIN_FILENO, &before) == 0 else { return nil }
     var hidden = before
     hidden.c_lflag &= ~tcflag_t(ECHO)
-    // Before it is asked for: whoever is quick is not shown either.
+    // Echo is turned off before the prompt, so that input typed immediately is hidden too.
     tcsetattr(STDIN_FILENO, TCSAFLUSH, &hidden)
     Terminal.error.write(question)
     defer {

@@ -1,22 +1,22 @@
-// Whom a command talks to: by flags, variables or a profile; and what it shows there.
+// Selects a server and its credentials from flags, environment variables and profiles.
 import ArgumentParser
 import Glibc
 import Wire
 
-/// A server, and who one is there.
+/// A server's URL and the credentials for it.
 struct Server: Sendable {
   static let standardURL = "http://localhost:8420"
 
-  /// Without a slash at its end.
+  /// Has no trailing slash.
   var url = standardURL
   var token: String?
-  /// More authorities (PEM) that its certificate may be signed by.
+  /// The path of the CA certificates (PEM) to trust.
   var authorities: String?
-  /// This side's own certificate and its key (PEM).
+  /// The paths of the client certificate and its key (PEM).
   var certificate: String?
   var key: String?
 
-  /// The host without port and brackets.
+  /// The host name or address, without the port or IPv6 brackets.
   var host: String {
     let rest = url.split(separator: "/", maxSplits: 2, omittingEmptySubsequences: false)
     guard rest.count > 2 else { return "" }
@@ -25,10 +25,10 @@ struct Server: Sendable {
     return String(authority.prefix { $0 != ":" })
   }
 
-  /// On this machine, where no proxy is asked.
+  /// Whether the server is on this machine, in which case no proxy is used.
   var isHere: Bool { ["localhost", "::1"].contains(host) || host.hasPrefix("127.") }
 
-  /// The URL as it is used: `localhost:8420` is meant as `http://localhost:8420`.
+  /// Validates and normalizes a URL. The scheme defaults to `http`.
   static func checked(url text: String, from source: String) throws(Fault) -> String {
     var url = text
     if !url.contains("://") { url = "http://" + url }
@@ -48,7 +48,7 @@ struct Server: Sendable {
     return scheme + String(url.dropFirst(scheme.count))
   }
 
-  /// A token as a header can carry it. What is wrong with it is said without showing it.
+  /// Checks that a token is a valid header value. The error does not contain the token.
   static func checked(token text: String, from source: String) throws(Fault) -> String {
     var token = text[...]
     while let last = token.last, last.isWhitespace { token.removeLast() }
@@ -112,7 +112,7 @@ public struct ServerOptions: ParsableArguments {
 
   public init() {}
 
-  /// Whether flags name a server to talk to.
+  /// Whether a flag selects a server.
   public var isGiven: Bool { url != nil || profile != nil }
 
   /// Whether flags, environment variables or the default profile select a server.
@@ -137,7 +137,7 @@ public struct ServerOptions: ParsableArguments {
       ], because: reason)
   }
 
-  /// A token goes only where whoever gave it meant it to go: a profile's with the profile's URL.
+  /// Resolves the server. A profile's token is sent only to that profile's URL.
   func server() throws(Fault) -> Server {
     var server = Server()
     let named = profile ?? (url == nil ? Variables["MILLRACE_PROFILE"] : nil)
@@ -173,7 +173,7 @@ public struct ServerOptions: ParsableArguments {
     return server
   }
 
-  /// `--token TOKEN`, `--token @PATH`.
+  /// Reads a token that is given directly or as `@PATH`.
   static func token(_ text: String, flag: String = "--token") throws(Fault) -> String {
     guard text.hasPrefix("@") else { return try Server.checked(token: text, from: flag) }
     let path = String(text.dropFirst())

@@ -1,4 +1,4 @@
-// What the commands write: for people where they look on, for programs everywhere else.
+// Writes to standard output and standard error, with colours and escaping in a terminal.
 import Glibc
 import Wire
 
@@ -8,7 +8,6 @@ struct Terminal: Sendable {
   static let error = Terminal(STDERR_FILENO)
 
   let descriptor: CInt
-  /// Somebody looks on.
   let isTerminal: Bool
   let isColoured: Bool
 
@@ -19,7 +18,7 @@ struct Terminal: Sendable {
     isColoured = isTerminal && refusal.isEmpty && Variables["TERM"] != "dumb"
   }
 
-  /// Columns; nil if that is not known.
+  /// The number of columns, if it is known.
   var width: Int? {
     var size = winsize()
     guard isTerminal, ioctl(descriptor, UInt(TIOCGWINSZ), &size) == 0, size.ws_col > 0 else {
@@ -28,13 +27,13 @@ struct Terminal: Sendable {
     return Int(size.ws_col)
   }
 
-  /// Its descriptor, if it is a pipe: when the reader goes away, that can be seen there.
+  /// The descriptor, if it is a pipe. Polling it detects that the reader has exited.
   var pipe: CInt? {
     var status = stat()
     return fstat(descriptor, &status) == 0 && status.st_mode & S_IFMT == S_IFIFO ? descriptor : nil
   }
 
-  /// Whoever read the pipe has gone.
+  /// Whether this is a pipe whose reader has exited.
   var isUnread: Bool {
     guard let pipe else { return false }
     var state = pollfd(fd: pipe, events: 0, revents: 0)
@@ -82,9 +81,9 @@ struct Terminal: Sendable {
     write(lines.joined())
   }
 
-  // MARK: What others wrote
+  // MARK: Untrusted text
 
-  /// Text from elsewhere, without what would steer a terminal or hide what it says. Line breaks stay.
+  /// Escapes the characters that could control a terminal or hide text, optionally except for line breaks.
   func harmless(_ text: String, breakable: Bool = true) -> String {
     guard text.unicodeScalars.contains(where: { Self.steers($0) }) else { return text }
     var result = ""
@@ -101,14 +100,13 @@ struct Terminal: Sendable {
   private static func steers(_ scalar: Unicode.Scalar) -> Bool {
     switch scalar.value {
     case 0..<0x20, 0x7f..<0xa0: true
-    // Marks that turn the direction of writing.
+    // These are the bidirectional formatting characters.
     case 0x200e, 0x200f, 0x202a...0x202e, 0x2066...0x2069: true
     default: false
     }
   }
 
-  /// JSON as it came, and a line break behind it. A terminal gets escapes for the few characters that JSON allows and
-  /// that would steer it.
+  /// Writes JSON and a line break. In a terminal, the control characters that JSON allows unescaped are escaped.
   func write(json bytes: [UInt8]) {
     var bytes = bytes
     if isTerminal, let text = String(validating: bytes, as: UTF8.self),
@@ -140,7 +138,7 @@ struct Terminal: Sendable {
   }
 }
 
-/// The process's environment variables. An empty one counts as none.
+/// The process's environment variables. An empty variable counts as unset.
 enum Variables {
   static subscript(name: String) -> String? {
     guard let value = getenv(name), value.pointee != 0 else { return nil }
@@ -148,14 +146,14 @@ enum Variables {
   }
 }
 
-/// A table for people: a title above each column, columns as wide as they have to be.
+/// A table with a title row, whose columns are as wide as their longest cell.
 struct Table {
   private let titles: [String]
   private var rows: [[String]] = []
-  /// Columns of numbers, which stand to the right.
+  /// The indices of the right-aligned columns.
   private let right: Set<Int>
 
-  /// - Parameter titles: those that begin with `>` stand to the right.
+  /// - Parameter titles: a leading `>` aligns the column to the right.
   init(_ titles: [String]) {
     right = Set(titles.indices.filter { titles[$0].hasPrefix(">") })
     self.titles = titles.map { $0.hasPrefix(">") ? String($0.dropFirst()) : $0 }
@@ -185,7 +183,7 @@ struct Table {
   }
 }
 
-/// Numbers, sizes and times as people read them.
+/// Formats numbers, sizes and durations for people to read.
 enum Words {
   /// "1,234,567"
   static func number(_ number: Int) -> String {

@@ -1,27 +1,27 @@
-// One easy handle of libcurl and the request that it carries; used again for the next one.
+// Wraps a libcurl easy handle, which carries one request at a time and is reused.
 import CCurl
 import Glibc
 import NIOCore
 import Wire
 
-/// libcurl holds an unretained pointer to it while the handle lives.
+/// libcurl holds an unretained pointer to this object for as long as the handle exists.
 final class Transfer {
   private static let connectTimeout = 10_000
-  /// Of an answer that nobody takes piece by piece.
+  /// The limit for a response body that is not streamed.
   private static let bodyBytesMax = 64 << 20
 
   let easy: UnsafeMutableRawPointer
   private let home: Server
-  /// Where the request goes.
+  /// The destination of the current request.
   private var server: Server
   private var request: Request?
   private var receive: (([UInt8]) -> Bool)?
   private var then: ((Client.Outcome) -> Void)?
   private var lines: UnsafeMutablePointer<curl_slist>?
-  /// What keeps the request's bytes in place.
+  /// Keeps the request body alive while libcurl reads it.
   private var held: Unmanaged<AnyObject>?
   private var answer = Answer(status: 0)
-  /// `receive` has had enough.
+  /// Whether `receive` stopped the transfer.
   private var isSated = false
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
@@ -55,7 +55,7 @@ final class Transfer {
     precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
-  // MARK: - A request
+  // MARK: - Preparing a request
 
   func load(
     _ request: Request, receive: (([UInt8]) -> Bool)?,
@@ -66,7 +66,7 @@ final class Transfer {
     server = request.elsewhere ?? home
     answer = Answer(status: 0)
     isSated = false
-    // Its connections stay.
+    // A reset keeps the open connections.
     curl_easy_reset(easy)
     configure()
     var url = server.url + request.path
@@ -85,10 +85,10 @@ final class Transfer {
     errorText.pointee = 0
     set(CURLOPT_ERRORBUFFER, pointer: errorText)
     set(CURLOPT_PROTOCOLS_STR, "http,https")
-    // A token is for this server, not for whomever it points to.
+    // Following a redirect could send the token to another server.
     set(CURLOPT_FOLLOWLOCATION, 0)
     set(CURLOPT_NETRC, Int(CURL_NETRC_IGNORED.rawValue))
-    // Variables may name a proxy for the world; what runs here is not behind it.
+    // Proxy variables do not apply to a server on this machine.
     if server.isHere { set(CURLOPT_PROXY, "") }
     set(CURLOPT_USERAGENT, "millrace-cli")
     set(CURLOPT_TCP_NODELAY, 1)
@@ -120,14 +120,14 @@ final class Transfer {
   private func loadHeaders(_ request: Request) {
     curl_slist_free_all(lines)
     lines = nil
-    // It would wait for the server's leave before each large body.
+    // Without this, libcurl waits for 100 Continue before it sends a large body.
     var texts = ["Expect:"]
     if !request.headers.contains(where: { $0.name == "content-type" }) {
       texts.append("Content-Type:")
     }
     if let token = server.token { texts.append("Authorization: Bearer \(token)") }
     for (name, value) in request.headers {
-      // libcurl takes a line without a value for one to be left out.
+      // libcurl omits a header that ends with a colon. A semicolon sends it with an empty value.
       texts.append(value.isEmpty ? "\(name);" : "\(name): \(value)")
     }
     for text in texts {
@@ -147,7 +147,7 @@ final class Transfer {
         millrace_curl_set_size(easy, CURLOPT_POSTFIELDSIZE_LARGE, 0)
       }
     case .bytes(let bytes):
-      // libcurl reads them where they are, until `release`.
+      // libcurl reads the bytes without copying them, until `release`.
       bytes.withUnsafeReadableBytesWithStorageManagement { bytes, storage in
         held = storage.retain()
         set(CURLOPT_POSTFIELDS, pointer: bytes.baseAddress ?? UnsafeRawPointer(errorText))
@@ -165,7 +165,7 @@ final class Transfer {
     }
   }
 
-  /// Lets go of the request; libcurl must have let go of the handle.
+  /// Clears the request and returns its completion handler. The handle must have left the multi handle.
   func release() -> (Client.Outcome) -> Void {
     guard let then else { preconditionFailure("nothing to release") }
     held?.release()
@@ -173,7 +173,7 @@ final class Transfer {
     return then
   }
 
-  // MARK: - What libcurl calls
+  // MARK: - libcurl callbacks
 
   private func give(_ target: UnsafeMutableRawBufferPointer) -> Int {
     guard case .pieces(let next)? = request?.body else { return 0 }
@@ -184,7 +184,7 @@ final class Transfer {
     var text = String(decoding: line, as: UTF8.self)[...]
     while let last = text.last, last.isWhitespace { text.removeLast() }
     if text.hasPrefix("HTTP/") {
-      // After 1xx, or a proxy's word, another head begins.
+      // A new status line follows a 1xx response or a proxy's response to CONNECT.
       let status = text.split(separator: " ").dropFirst().first.flatMap { Int($0) }
       answer = Answer(status: status ?? 0)
     } else if let colon = text.firstIndex(of: ":"), answer.headers.count < 200 {
@@ -197,7 +197,7 @@ final class Transfer {
     if let receive, answer.isSuccess {
       guard receive(Array(bytes)) else {
         isSated = true
-        return 0  // an error to libcurl, which ends the transfer
+        return 0  // libcurl treats this as an error and ends the transfer.
       }
       return bytes.count
     }
@@ -206,11 +206,11 @@ final class Transfer {
     return bytes.count
   }
 
-  // MARK: - The outcome
+  // MARK: - Result
 
-  /// What `result` means, read while the handle still knows.
+  /// Interprets `result`. Call this before the handle is reused.
   func outcome(_ result: CURLcode) -> Client.Outcome {
-    // A refusal may come before the whole request was read, and the connection end with it.
+    // A server may send an error and close the connection before it has read the complete request.
     let isWhole = result == CURLE_OK || isSated || (answer.status >= 400 && !answer.body.isEmpty)
     if isWhole, answer.status >= 200 { return .success(answer) }
     var dialled = 0

@@ -1,4 +1,4 @@
-// `millrace forward`: what a subscription's webhook would get, posted from here to one's own machine.
+// `millrace forward`: posts a subscription's records to a local URL in the format of its webhook.
 import ArgumentParser
 import Glibc
 import Wire
@@ -78,7 +78,7 @@ struct ForwardCommand: ClientCommand {
       streamIncarnation: found["stream_incarnation"]?.asString.flatMap { UInt64($0) } ?? 0)
     settings.format =
       webhook?["format"]?.asString.flatMap(Forwarder.Format.init(rawValue:)) ?? .record
-    // The server does not show those that let somebody in.
+    // The server masks the values of headers that contain credentials.
     settings.headers = (webhook?["headers"]?.asObject ?? [:]).compactMap { name, value in
       value.asString.flatMap { $0 == "****" ? nil : (name, $0) }
     }
@@ -108,7 +108,7 @@ struct ForwardCommand: ClientCommand {
         }
         return true
       }, pause: { left > 0 })
-    // Those that were taken are still to be accepted.
+    // Finish delivering the records that were already read.
     while !forwarder.isIdle {
       let now = Clock.now
       let next = forwarder.step(now)
@@ -128,7 +128,7 @@ struct ForwardCommand: ClientCommand {
     }
   }
 
-  /// `localhost:3000/hook` is meant as `http://localhost:3000/hook`.
+  /// Validates the target URL. The scheme defaults to `http`.
   private static func target(_ text: String) throws(Fault) -> Server {
     let url = text.contains("://") ? text : "http://" + text
     let lower = url.lowercased()

@@ -1,4 +1,4 @@
-// Posts records to one URL as a webhook of the server would: signed, in order for each key, until they are accepted.
+// Posts records to one URL as the server's webhooks do: signed, in order for each key, and with retries.
 import Glibc
 import NIOCore
 import Wire
@@ -12,7 +12,7 @@ final class Forwarder {
     var stream: String
     var streamIncarnation: UInt64
     var format = Format.record
-    /// The subscription's own.
+    /// The subscription's additional request headers.
     var headers: [(name: String, value: String)] = []
     var timeout = Duration.seconds(15)
     var attemptsMax = 5
@@ -21,10 +21,10 @@ final class Forwarder {
   enum Format: String { case record, cloudevents, batch }
 
   private static let concurrency = 8
-  /// Records that wait here; more are read when there are fewer.
+  /// Reading pauses while this many records are queued.
   private static let waitingMax = 1000
   private static let pauses: [Duration] = [.seconds(1), .seconds(2), .seconds(5), .seconds(10)]
-  /// What a receiver may ask for at most.
+  /// The longest `Retry-After` that is honoured.
   private static let pauseMax = Duration.seconds(3600)
 
   private let client: Client
@@ -32,7 +32,7 @@ final class Forwarder {
   private let signer: WebhookSigner
   private let source: EventSource
   private var waiting: [Delivery] = []
-  /// Of those that are under way or wait to be tried again.
+  /// The keys that have a request in flight.
   private var busyKeys: Set<String> = []
   private var underWay = 0
   private(set) var accepted = 0
@@ -44,7 +44,7 @@ final class Forwarder {
     let record: StoredRecord
     let headers: [(name: String, value: String)]
     let body: ByteBuffer
-    /// Answers so far that were no success.
+    /// The number of non-2xx responses so far.
     var refusals = 0
     var attempts = 0
     var due = Duration.zero
@@ -93,7 +93,8 @@ final class Forwarder {
     waiting.append(Delivery(id: id, record, headers, body))
   }
 
-  /// The same for each attempt and each run of the command; not the server's own, which knows shards by other numbers.
+  /// The webhook ID, which is the same for every attempt and run. It differs from the server's, which is derived from
+  /// internal shard IDs.
   private func id(of record: StoredRecord) -> String {
     let place =
       "\(settings.incarnation) \(settings.streamIncarnation) \(record.shard) \(record.offset)"
@@ -101,15 +102,15 @@ final class Forwarder {
     return DeliveryText.idPrefix + digest[..<18].withUnsafeBytes { Base64.encode($0, .url) }
   }
 
-  /// Begins what may begin.
-  /// - Returns: when to come again, if nothing happens before.
+  /// Starts the deliveries that are due.
+  /// - Returns: the time at which the next retry is due, if there is one.
   func step(_ now: Duration) -> Duration? {
     var next: Duration?
     var passed: Set<String> = []
     for delivery in waiting {
       guard underWay < Self.concurrency else { break }
       if delivery.isUnderWay { continue }
-      // What has no key waits for nobody.
+      // Records without a key are not ordered.
       if let key = delivery.record.key, !key.isEmpty {
         let isFirst = passed.insert(key).inserted
         if !isFirst || busyKeys.contains(key) { continue }
@@ -171,14 +172,14 @@ final class Forwarder {
         return
       }
       report(delivery, "\(answer.status)", .red, time, "retrying in \(Words.time(pause))")
-    // Nobody is there, or stuck at a breakpoint: that uses up no attempts.
+    // The endpoint is not running or is stopped at a breakpoint, which does not use up an attempt.
     case .failure(let failure):
       report(delivery, "---", .red, time, "\(failure.reason); retrying in \(Words.time(pause))")
     }
     delivery.due = now + pause
   }
 
-  /// `12:00:00  204  12 ms  orders/0 1044  ada`
+  /// Prints a line such as `12:00:00  204  12 ms  orders shard 0 offset 1044  key ada`.
   private func report(
     _ delivery: Delivery, _ status: String, _ colour: Terminal.Colour, _ time: String,
     _ more: String? = nil
@@ -197,7 +198,7 @@ final class Forwarder {
 }
 
 extension StoredRecord {
-  /// Lends the record in the form in which the server itself has it.
+  /// Calls `body` with the record in the frame format, which the shared webhook encoders require.
   fileprivate func withView(_ body: (RecordView) -> Void) {
     var all: [UInt8] = []
     func add(_ bytes: some Collection<UInt8>) -> Range<Int> {

@@ -1,9 +1,9 @@
-// Reads streams page by page, several at once. A page is taken whole or asked for again, so each record comes once,
-// whatever becomes of connections and servers.
+// Reads several streams page by page. A page is either processed completely or requested again, so each record is
+// delivered once even if a connection or the server fails.
 import Glibc
 import Wire
 
-/// A stream, or one shard of it.
+/// The read position in a stream, or in one of its shards.
 final class Source {
   enum State {
     case due(Duration)
@@ -15,14 +15,14 @@ final class Source {
   let stream: String
   let shard: Int?
   fileprivate(set) var state = State.due(.zero)
-  /// `from`, and after the first page `cursor`.
+  /// The query parameter for the next page: `from` at first, and then `cursor`.
   fileprivate var place: (name: String, value: String)
-  /// Everything that there was has been read.
+  /// Whether the reader has reached the tail at least once.
   fileprivate(set) var isCaughtUp = false
   /// The current page contains only records that were appended after the source caught up.
   fileprivate(set) var isLive = false
   fileprivate var patience: Patience
-  /// Shards that are read up to an offset, and no further.
+  /// For each shard that is not finished yet, the offset at which to stop.
   fileprivate var ends: [Int: UInt64]
 
   init(_ stream: String, shard: Int?, from: String, patience: Duration, ends: [Int: UInt64] = [:]) {
@@ -33,7 +33,7 @@ final class Source {
     self.ends = ends
   }
 
-  /// What there was at the start has come.
+  /// Whether all records that existed at the start have been read.
   var isReadOnce: Bool { isCaughtUp || hasEnded }
   fileprivate var hasEnded: Bool { if case .ended = state { true } else { false } }
 
@@ -44,18 +44,18 @@ final class PageReader {
   struct Settings {
     var key: String?
     var until: String?
-    /// Go on with what is still to come.
+    /// Whether to wait for new records after reaching the tail.
     var follows = false
-    /// How many records are wanted in all, if that is known.
+    /// The total number of records to read, if it is known.
     var limit: Int?
-    /// How long to go on without a server.
+    /// How long to keep retrying while the server is unavailable.
     var patience = Duration.seconds(60)
   }
 
   private static let recordsMax = 10_000
   private static let bytesMax = 4 << 20
   private static let wait = Duration.seconds(20)
-  /// Of shards that are not followed; each takes a connection and memory for a page.
+  /// Limits concurrent requests when not following, because each needs a connection and memory for a page.
   private static let requestsMax = 4
 
   let client: Client
@@ -63,8 +63,8 @@ final class PageReader {
   private(set) var sources: [Source]
   private var left: Int
   private var spokeAt: Duration?
-  /// Other work on the same client: called at each turn, and says when to call it again at the latest, and whether it
-  /// has enough records for now.
+  /// Other work that shares the client, called in every iteration. It returns the time of its next step, and whether
+  /// reading should pause.
   var beside: ((_ now: Duration) -> (next: Duration?, isFull: Bool))?
   private let pipe = Terminal.output.pipe
 
@@ -75,11 +75,11 @@ final class PageReader {
     left = settings.limit ?? .max
   }
 
-  /// Takes each record, lent as the server wrote it, until that returns false.
+  /// Receives each record as the server wrote it, and returns false to stop.
   typealias Take = (Source, JSONSlice) throws(Fault) -> Bool
 
-  /// Ends when everything has been read, or enough.
-  /// - Parameter pause: called after each page; false: that was enough.
+  /// Returns when all sources have ended, the limit is reached, or a callback returns false.
+  /// - Parameter afterPage: called after each page, and returns false to stop.
   func run(_ take: Take, pause: () throws(Fault) -> Bool) throws(Fault) {
     defer {
       for source in sources {
@@ -107,14 +107,14 @@ final class PageReader {
       }
       if sources.allSatisfy(\.hasEnded) { return }
       try client.turn(for: max(.zero, next - now), watching: settings.follows ? pipe : nil)
-      // `| head` ends the command, also while there is nothing to write.
+      // Exit when the reader of the pipe does (`| head`), even if there is nothing to write.
       if settings.follows, Terminal.output.isUnread { Interruption.end(by: SIGPIPE) }
     }
   }
 
-  // MARK: - Asking
+  // MARK: - Requests
 
-  /// - Parameter taken: how many records are still to be handed out before those that this brings.
+  /// - Parameter pending: the number of records that were received but not yet counted against the limit.
   private func ask(_ source: Source, behind taken: Int = 0) {
     let path =
       source.shard.map { Request.path("streams", source.stream, "shards", String($0), "records") }
@@ -136,7 +136,7 @@ final class PageReader {
       })
   }
 
-  // MARK: - Answers
+  // MARK: - Responses
 
   private func handle(
     _ outcome: Client.Outcome, of source: Source, _ take: Take
@@ -153,7 +153,7 @@ final class PageReader {
     if page.isUpToDate, !settings.follows {
       source.state = .ended
     } else if page.records.count < left, beside == nil {
-      // The server makes the next page while this one is written.
+      // Prefetch, so that the server prepares the next page while this one is written.
       ask(source, behind: page.records.count)
     } else {
       source.state = .due(.zero)
@@ -167,7 +167,7 @@ final class PageReader {
     return true
   }
 
-  /// Whether a record was there when the command began; takes note of those shards that are through.
+  /// Returns whether the record existed when the command started, and removes finished shards from `ends`.
   private func isBeforeEnd(_ record: JSONSlice, of source: Source) -> Bool {
     guard let (shard, offset) = StoredRecord.position(of: record) else { return true }
     guard let end = source.ends[shard] else { return false }
@@ -175,7 +175,7 @@ final class PageReader {
     return offset < end
   }
 
-  // MARK: - Trouble
+  // MARK: - Errors
 
   private func handle(_ trouble: Trouble, of source: Source) throws(Fault) {
     let problem = trouble.fault.problem
@@ -200,7 +200,7 @@ final class PageReader {
       return
     default: break
     }
-    // A server that never answered is more likely a wrong URL than one that restarts.
+    // If the server has never responded, a wrong URL is more likely than a restart.
     if trouble.mayPass(for: Request("GET", "")), client.hasAnswered || !trouble.isUnsent,
       let pause = source.patience.pause(after: trouble)
     {

@@ -112,7 +112,7 @@ final class RecordPrinter {
     output.isTerminal ? Array(output.harmless(String(decoding: bytes, as: UTF8.self)).utf8) : bytes
   }
 
-  // MARK: - For people
+  // MARK: - Human-readable format
 
   /// `2026-01-01 12:00:00.123  orders  ada  {"total":12.5}`
   private func textLine(_ record: StoredRecord, of stream: String) -> String {
@@ -140,14 +140,14 @@ final class RecordPrinter {
     return colours[Int(KeyHash.xxh64(stream) % UInt64(colours.count))]
   }
 
-  /// In the time zone of whoever looks on.
+  /// Formats a timestamp in the user's time zone.
   private static func localTime(_ text: String) -> String {
     guard let moment = RFC3339.parse(text) else { return text }
     let digits = String(1000 + moment.milliseconds % 1000).dropFirst()
     return written(time_t(moment.milliseconds / 1000), "%Y-%m-%d %H:%M:%S") + "." + digits
   }
 
-  /// What clocks on the wall say.
+  /// The current local time of day.
   static var clockTime: String { written(time(nil), "%H:%M:%S") }
 
   private static func written(_ seconds: time_t, _ format: String) -> String {
@@ -159,7 +159,7 @@ final class RecordPrinter {
     return String(decoding: buffer.prefix(count).map(UInt8.init(bitPattern:)), as: UTF8.self)
   }
 
-  /// Names blue, texts green, numbers and words yellow.
+  /// Colours member names blue, strings green and other values yellow.
   private func coloured(json text: String) -> String {
     let bytes = Array(text.utf8)
     var result = ""

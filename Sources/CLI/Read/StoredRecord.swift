@@ -1,16 +1,16 @@
-// One record as the server writes it in JSON, and what its parts mean.
+// Decodes a record from the JSON that the server returns.
 import Wire
 
 struct StoredRecord {
   enum Value {
-    /// As it was sent.
+    /// The exact JSON text that was appended.
     case json(JSONSlice)
     case opaque([UInt8], type: String)
   }
 
   var shard = 0
   var offset: UInt64 = 0
-  /// RFC 3339.
+  /// An RFC 3339 timestamp.
   var time = ""
   var key: String?
   var headers: [(name: String, value: String)] = []
@@ -72,7 +72,7 @@ struct StoredRecord {
     }
   }
 
-  /// The value as people read it, if it is JSON or text: `"\u00f6"` is `"ö"`.
+  /// The value for display, or nil if it is neither JSON nor text.
   var text: String? {
     switch value {
     case .json: Self.readable(bytes)
@@ -81,7 +81,8 @@ struct StoredRecord {
     }
   }
 
-  /// A JSON text with letters in place of their numbers. Those of ASCII stay: they may be quotes, or steer a terminal.
+  /// Decodes `\u` escapes, so that `"\u00f6"` becomes `"ö"`. ASCII escapes stay, because they may be quotes or control
+  /// characters.
   private static func readable(_ json: [UInt8]) -> String {
     let backslash = UInt8(ascii: "\\")
     guard json.contains(backslash) else { return String(decoding: json, as: UTF8.self) }
@@ -104,7 +105,7 @@ struct StoredRecord {
         if UTF16.isLeadSurrogate(first), let second = unit(at: place + 6) { units.append(second) }
       }
       let letters = String(validating: units, as: UTF16.self) ?? ""
-      // `\\` and `\"` are passed over whole, so that what follows is not taken for an escape.
+      // Other escapes are copied as a pair, so that the second backslash of `\\` does not start an escape.
       result +=
         letters.isEmpty ? Array(json[place..<min(place + 2, json.count)]) : Array(letters.utf8)
       place += letters.isEmpty ? 2 : 6 * units.count

@@ -1,4 +1,4 @@
-// `millrace backup FILE`: a backup of a running server, in a file that is there once it is whole.
+// `millrace backup`: downloads a backup of a running server to a file or pipe.
 import ArgumentParser
 import Glibc
 import Wire

@@ -1,4 +1,4 @@
-// `millrace connectors`: programs that bring records into streams, or carry them out.
+// `millrace connectors`: manages the programs that import records into streams and export them.
 import ArgumentParser
 import Wire
 
@@ -78,7 +78,7 @@ struct ConnectorsList: ClientCommand {
   }
 }
 
-/// What `create` and `change` take.
+/// The flags that `create` and `change` share.
 struct ConnectorFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
@@ -131,7 +131,7 @@ struct ConnectorFields: ParsableArguments {
   }
 }
 
-/// Starting a program may take a while.
+/// Extends the timeout of a request that makes the server start a connector program.
 private func asksProgram(_ request: Request) -> Request {
   var request = request
   request.timeout = .seconds(300)
@@ -244,7 +244,7 @@ struct ConnectorsLogs: ClientCommand {
   private var json: Bool { answer.json }
 }
 
-// MARK: - Types
+// MARK: - Connector types
 
 struct ConnectorsTypes: ClientCommand {
   static let configuration = CommandConfiguration(

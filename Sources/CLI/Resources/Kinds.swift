@@ -1,16 +1,15 @@
-// What is the same for all that a server keeps under names: to show one, delete one, and tell one to do something.
+// The subcommands that work alike for every kind of resource: `show`, `delete` and actions such as `pause`.
 import ArgumentParser
 import Wire
 
-/// Streams, subscriptions, connectors, tokens.
 protocol Kind {
-  /// As paths and commands have it: "streams".
+  /// The plural name in API paths and commands, such as "streams".
   static var collection: String { get }
-  /// "stream"
+  /// The singular name, such as "stream".
   static var thing: String { get }
-  /// What `delete` does beside.
+  /// Completes the help text "Delete a stream …".
   static var loss: String { get }
-  /// What `--force` overrules; nil if there is nothing.
+  /// The help text of `--force`, or nil if the server has no check to override.
   static var protection: String? { get }
 }
 
@@ -88,12 +87,12 @@ struct DeleteCommand<K: Kind>: ClientCommand {
   }
 }
 
-/// What one can be told to do, without anything else to say.
+/// An operation that needs only the name of a resource.
 protocol Action {
   associatedtype Of: Kind
   static var name: String { get }
   static var abstract: String { get }
-  /// Twice it does the same as once.
+  /// Whether the action is idempotent.
   static var isRepeatable: Bool { get }
 }
 

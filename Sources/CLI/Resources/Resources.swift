@@ -1,9 +1,9 @@
-// What the commands for streams, subscriptions, connectors and tokens have in common: asking, and showing answers.
+// Shared flags, request bodies and output for the commands that manage resources.
 import ArgumentParser
 import Glibc
 import Wire
 
-/// The flags of a command that shows what a server answers.
+/// The flags of a command that prints a server's response.
 struct AnswerOptions: ParsableArguments {
   @Flag(help: "Print the server's response as JSON.") var json = false
   @OptionGroup(title: "Server") var place: ServerOptions
@@ -11,7 +11,7 @@ struct AnswerOptions: ParsableArguments {
   func client() throws(Fault) -> Client { Client(try place.server()) }
 }
 
-/// Fields that have no flag of their own.
+/// Sets API fields that have no flag of their own.
 struct SettingOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
@@ -22,13 +22,13 @@ struct SettingOptions: ParsableArguments {
       valueName: "JSON"))
   var settings: String?
 
-  /// What is to be sent: `--settings`, and what flags say in its place.
+  /// Returns the request body. Fields from flags override those in `--settings`.
   func merged(_ flags: JSONObject) throws(Fault) -> JSONValue {
     let given = try settings.map { text throws(Fault) in try Self.object(text, "--settings") }
     return (given ?? [:]).merging(adding: flags)
   }
 
-  /// `{"a":1}`, `@PATH`, `@-`.
+  /// Parses a JSON object that is given directly, as `@PATH`, or as `@-` for standard input.
   static func object(_ text: String, _ flag: String) throws(Fault) -> JSONValue {
     var text = text
     if text.hasPrefix("@") {
@@ -50,7 +50,7 @@ struct SettingOptions: ParsableArguments {
 }
 
 extension JSONValue {
-  /// With the members of `others`, objects within objects too; null stays, and means none.
+  /// Merges `others` recursively. Unlike in a merge patch, a null is kept, so that it reaches the server.
   func merging(adding others: JSONObject) -> JSONValue {
     var members = asObject ?? JSONObject()
     for (name, value) in others {
@@ -63,12 +63,12 @@ extension JSONValue {
     return .object(members)
   }
 
-  /// The member at `retention.age`.
+  /// Looks up a dotted path such as `retention.age`.
   func at(_ path: String) -> JSONValue? {
     path.split(separator: ".").reduce(self as JSONValue?) { $0?[String($1)] }
   }
 
-  /// For a cell of a table; nothing for what is not there.
+  /// The value as text for a table cell. Null is empty.
   var words: String {
     switch self {
     case .null: ""
@@ -83,12 +83,12 @@ extension JSONValue {
   }
 }
 
-/// A column of a table: its title, and where its cells come from.
+/// A table column and the function that computes its cells.
 struct Column {
   var title: String
   var cell: (JSONValue) -> String
 
-  /// - Parameter path: such as `retention.age`.
+  /// - Parameter path: a dotted path such as `retention.age`.
   init(_ title: String, _ path: String) {
     self.init(title) { $0.at(path)?.words ?? "" }
   }
@@ -100,7 +100,7 @@ struct Column {
 }
 
 extension AnswerOptions {
-  /// A list, whole: a table for people, and one document like a page of the server's for programs.
+  /// Prints all pages of a list as a table or, with `--json`, as a single page. `details` is called only for the table.
   func list(
     _ path: String, query: [(name: String, value: String?)] = [], _ columns: [Column],
     none: String,
@@ -121,7 +121,7 @@ extension AnswerOptions {
     if let warning = statistics.warning { Messages.warning(warning) }
   }
 
-  /// One answer, field by field.
+  /// Sends a request and prints each field of the response.
   func show(_ request: Request, none: String = "There are no results.") throws(Fault) {
     let client = try client()
     let answer = try client.send(request)
@@ -156,7 +156,7 @@ extension AnswerOptions {
     throw Fault("the webhook request failed: \(attempt["error"]?.words ?? "no reason given")")
   }
 
-  /// A table with a column for each member.
+  /// Prints a table with one column for each member of the first item.
   private static func show(_ items: [JSONValue], none: String) {
     guard let names = items.first?.asObject?.names else {
       return Terminal.error.write("\(none)\n")
@@ -166,7 +166,7 @@ extension AnswerOptions {
     table.write()
   }
 
-  /// `retention.age` and its like, each with what it is. Lists of objects give a line for each.
+  /// Flattens a document into dotted names and values. Arrays of objects are flattened by index.
   private static func fields(_ value: JSONValue, _ path: String = "") -> [(
     name: String, value: String
   )] {
@@ -181,7 +181,7 @@ extension AnswerOptions {
   }
 }
 
-/// `team=a`: labels and headers, as flags give them; `team=` takes one away.
+/// A `NAME=VALUE` argument, such as a label or a header.
 struct Pair: ExpressibleByArgument {
   var name: String
   var value: String
@@ -192,7 +192,7 @@ struct Pair: ExpressibleByArgument {
     value = String(argument[argument.index(after: sign)...])
   }
 
-  /// - Parameter isChange: an empty value means that the field goes.
+  /// - Parameter isChange: whether an empty value removes the field.
   static func object(_ pairs: [Pair], isChange: Bool) -> JSONValue {
     var object = JSONObject()
     for pair in pairs {

@@ -1,4 +1,4 @@
-// `millrace streams`: make, list, change and delete streams, and see where their records lie.
+// `millrace streams`: creates, lists, changes, trims and deletes streams.
 import ArgumentParser
 import Wire
 
@@ -40,7 +40,7 @@ struct StreamsList: ClientCommand {
   }
 }
 
-/// What `create` and `change` take.
+/// The flags that `create` and `change` share.
 struct StreamFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(

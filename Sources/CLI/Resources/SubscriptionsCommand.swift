@@ -1,4 +1,4 @@
-// `millrace subscriptions`: who gets a stream's records, how far they are, and what could not be delivered.
+// `millrace subscriptions`: manages subscriptions and shows their deliveries.
 import ArgumentParser
 import Wire
 
@@ -66,7 +66,7 @@ struct SubscriptionsList: ClientCommand {
   }
 }
 
-/// What `create` and `change` take.
+/// The flags that `create` and `change` share.
 struct SubscriptionFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
@@ -206,7 +206,7 @@ struct SubscriptionsChange: ClientCommand {
   }
 }
 
-// MARK: - Where it is
+// MARK: - Seeking and replaying
 
 /// A position as `PositionArgument` accepts it, or offsets by shard, such as `0=120,3=77`.
 struct SeekPlace: ExpressibleByArgument {
@@ -301,7 +301,7 @@ struct SubscriptionsReplay: ClientCommand {
   }
 }
 
-// MARK: - What it does
+// MARK: - Deliveries
 
 struct SubscriptionsDeadLetters: ClientCommand {
   static let configuration = CommandConfiguration(

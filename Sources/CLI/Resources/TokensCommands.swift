@@ -1,4 +1,4 @@
-// `millrace tokens` over HTTP: who may do what. The first token is made beside the server, by the program itself.
+// The `millrace tokens` subcommands that use HTTP. The executable adds `create`, which can also write to storage.
 import ArgumentParser
 import Wire
 
@@ -98,14 +98,14 @@ enum TokenEnd {
 }
 
 extension ClientCommands {
-  /// Makes a token over HTTP, and prints its secret.
+  /// Creates a token over HTTP and prints its secret.
   public static func createToken(
     _ name: String, scopes: [String], expireAfter: String?, at place: ServerOptions
   ) throws {
     try Fault.told { () throws(Fault) in
       var fields: JSONObject = ["scopes": .array(scopes.map { .string($0) })]
       if let expireAfter { fields["expires_at"] = try TokenEnd.json(after: expireAfter) }
-      // Sent again it would say that there is one, and its secret be lost.
+      // A retry would only report that the token exists, because the secret is returned once.
       var request = Request(
         "PUT", Request.path("tokens", name), json: .object(fields), isRepeatable: false)
       request.headers.append(("if-none-match", "*"))
