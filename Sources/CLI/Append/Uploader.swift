@@ -106,7 +106,7 @@ final class Uploader {
       ("content-type", "application/x-ndjson"), ("producer-id", producer), ("producer-epoch", "1"),
       ("producer-seq", String(batch.sequence)),
     ]
-    request.body = .bytes(batch.body)
+    request.body = batch.body
     request.timeout = .seconds(120)
     client.begin(request) { [unowned self] in finish(batch, request, $0) }
   }

@@ -58,7 +58,7 @@ struct Child {
       throw Fault("cannot start the command: \(String(cString: strerror(code)))")
     }
     self.process = process
-    seat = Ends.sit(process)
+    seat = Interruption.groups.add(process)
   }
 
   /// This process's environment, without the variables in `names`.
@@ -81,20 +81,11 @@ struct Child {
     let folder = Variables["TMPDIR"] ?? "/tmp"
     var path = Array("\(folder)/millrace-XXXXXX".utf8CString)
     let file = mkstemp(&path)
-    var written = 0
     if file >= 0 {
       _ = fcntl(file, F_SETFD, FD_CLOEXEC)
       unlink(path)
-      while written < bytes.count {
-        let count = bytes.withUnsafeBytes {
-          write(file, $0.baseAddress! + written, $0.count - written)
-        }
-        if count < 0, errno == EINTR { continue }
-        guard count > 0 else { break }
-        written += count
-      }
     }
-    guard file >= 0, written == bytes.count, lseek(file, 0, SEEK_SET) == 0 else {
+    guard file >= 0, Terminal.write(bytes, to: file) == nil, lseek(file, 0, SEEK_SET) == 0 else {
       let reason = String(cString: strerror(errno))
       if file >= 0 { close(file) }
       throw Fault(
@@ -108,7 +99,7 @@ struct Child {
   func end() -> End? {
     var status: CInt = 0
     guard waitpid(process, &status, WNOHANG) != 0 else { return nil }
-    Ends.rise(seat)
+    Interruption.groups.remove(seat)
     let signal = status & 0x7f
     return signal == 0 ? .code(status >> 8 & 0xff) : .signal(signal)
   }
@@ -147,8 +138,5 @@ struct Child {
       var bytes: (UInt64, UInt64) = (0, 0)
       while read(watched, &bytes, 16) > 0 {}
     }
-
-    fileprivate static func sit(_ process: pid_t) -> Int { Interruption.groups.add(process) }
-    fileprivate static func rise(_ seat: Int) { Interruption.groups.remove(seat) }
   }
 }

@@ -3,6 +3,8 @@ import Glibc
 import Wire
 
 /// Each worker holds one message at a time, so the subscription itself keeps records with the same key in order.
+///
+/// Invariants: no two commands run for the same record, and the pulled messages never exceed the limit.
 final class Consumer {
   struct Settings {
     var subscription: String
@@ -39,7 +41,6 @@ final class Consumer {
   private var isEnding = false
   /// The error or signal that started the shutdown.
   private var fault: Fault?
-  private var spokeAt: Duration?
   /// Records whose command succeeded but whose acknowledgement is not confirmed. A restarted server may redeliver them,
   /// and they are then acknowledged without running the command again.
   private var done: Set<Place> = []
@@ -66,6 +67,7 @@ final class Consumer {
       Child.Ends.clear()
       var next = Clock.now + .seconds(60)
       for worker in workers { step(worker, &next) }
+      checkInvariants()
       if workers.allSatisfy(\.hasEnded) { break }
       do throws(Fault) {
         try client.turn(for: max(.zero, next - Clock.now), watching: Child.Ends.watched)
@@ -130,14 +132,11 @@ final class Consumer {
     }
   }
 
-  /// Reports a retry at most once a second, because all workers usually fail together.
-  private func say(_ pause: Duration, because trouble: Trouble) {
-    let now = Clock.now
-    guard spokeAt.map({ now - $0 > .seconds(1) }) ?? true, pause >= .milliseconds(500) else {
-      return
-    }
-    spokeAt = now
-    client.say(pause, because: trouble)
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    let running = workers.compactMap { $0.run?.place }
+    precondition(Set(running).count == running.count, "two commands process the same record")
+    precondition(taken <= settings.limit ?? .max, "more messages were pulled than the limit allows")
   }
 
   // MARK: - Messages
@@ -152,12 +151,11 @@ final class Consumer {
     guard case .success(let answer) = outcome, answer.isSuccess else {
       taken -= 1
       let trouble = Trouble(outcome, client.server)
-      let request = Request("POST", "", isRepeatable: true)
-      guard trouble.mayPass(for: request), let pause = worker.patience.pause(after: trouble) else {
+      guard trouble.isTransient, let pause = worker.patience.pause(after: trouble) else {
         worker.state = .ended
         return finish(because: trouble.fault)
       }
-      say(pause, because: trouble)
+      client.say(pause, because: trouble)
       worker.state = .due(Clock.now + pause)
       return
     }
@@ -307,14 +305,14 @@ final class Consumer {
       let trouble = Trouble(outcome, client.server)
       // During shutdown, retries are limited, because the server may never return.
       let mayWait = !isEnding || worker.settleTries < 8
-      guard mayWait, trouble.mayPass(for: Request("POST", "", isRepeatable: true)),
+      guard mayWait, trouble.isTransient,
         let pause = worker.patience.pause(after: trouble)
       else {
         worker.state = .ended
         return finish(because: trouble.fault)
       }
       worker.settleTries += 1
-      say(pause, because: trouble)
+      client.say(pause, because: trouble)
       worker.state = .unsettled(Clock.now + pause, settlement)
       return
     }

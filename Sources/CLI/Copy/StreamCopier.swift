@@ -55,7 +55,7 @@ struct CopyEndpoint {
     request.headers = [
       ("content-type", "application/vnd.millrace.records+json"), ("if-match", "\"\(tail)\""),
     ]
-    request.body = .bytes(body)
+    request.body = body
     _ = try client.send(request, patience: patience)
   }
 

@@ -1,93 +1,7 @@
 // The HTTP client of the command line. It runs sequential or concurrent requests on one thread with libcurl.
 import CCurl
 import Glibc
-import NIOCore
 import Wire
-
-struct Request {
-  enum Body {
-    case none
-    case bytes(ByteBuffer)
-    /// As it comes: filled piece by piece until nothing is put in. It may wait, and everything else with it.
-    case pieces((UnsafeMutableRawBufferPointer) -> Int)
-  }
-
-  var method = "GET"
-  /// Sends the request to this server instead of the client's, without the client's token.
-  var elsewhere: Server?
-  /// The escaped path that follows the server's URL.
-  var path: String
-  var query: [(name: String, value: String)] = []
-  var headers: [(name: String, value: String)] = []
-  var body = Body.none
-  /// The time limit for the complete response, or nil for no limit.
-  var timeout: Duration? = .seconds(60)
-  /// Whether the request is idempotent, so that it can be retried when its outcome is unknown.
-  var isRepeatable: Bool
-
-  init(
-    _ method: String = "GET", _ path: String, query: [(name: String, value: String)] = [],
-    isRepeatable: Bool? = nil
-  ) {
-    self.method = method
-    self.path = path
-    self.query = query
-    self.isRepeatable = isRepeatable ?? ["GET", "PUT", "DELETE"].contains(method)
-  }
-
-  /// Creates a request with a JSON body.
-  init(
-    _ method: String, _ path: String, json: JSONValue, type: String = "application/json",
-    isRepeatable: Bool? = nil
-  ) {
-    self.init(method, path, isRepeatable: isRepeatable)
-    var text = ByteBuffer()
-    json.write(into: &text)
-    body = .bytes(text)
-    headers = [("content-type", type)]
-  }
-
-  /// Builds a path such as `/v1/streams/orders`. Each part is escaped, so a name cannot add path segments.
-  static func path(_ parts: String...) -> String {
-    "/v1/" + parts.map { escaped($0, keeping: ":") }.joined(separator: "/")
-  }
-
-  static func escaped(_ text: String, keeping: String = "") -> String {
-    var result: [UInt8] = []
-    let digits = Array("0123456789ABCDEF".utf8)
-    for byte in text.utf8 {
-      switch byte {
-      case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
-        UInt8(ascii: "A")...UInt8(ascii: "Z"), UInt8(ascii: "-"), UInt8(ascii: "."),
-        UInt8(ascii: "_"), UInt8(ascii: "~"):
-        result.append(byte)
-      case _ where keeping.utf8.contains(byte): result.append(byte)
-      default: result += [UInt8(ascii: "%"), digits[Int(byte >> 4)], digits[Int(byte & 15)]]
-      }
-    }
-    return String(decoding: result, as: UTF8.self)
-  }
-}
-
-struct Answer {
-  var status: Int
-  /// Header names are in lower case.
-  var headers: [(name: String, value: String)] = []
-  /// Empty if the body was streamed to a `receive` callback.
-  var body: [UInt8] = []
-
-  subscript(header: String) -> String? { headers.first { $0.name == header }?.value }
-  var isSuccess: Bool { (200...299).contains(status) }
-}
-
-/// A request that got no response, or an incomplete one.
-struct TransferFault: Error {
-  var reason: String
-  /// Whether the request certainly did not reach the server.
-  var isUnsent: Bool
-  /// Whether a retry would fail in the same way, as with an invalid certificate.
-  var isLasting = false
-}
 
 /// Reuses its connections. Only the thread that created it may use it.
 final class Client {
@@ -103,6 +17,7 @@ final class Client {
   var willSpeak: (() -> Void)?
   /// While this is set, signals are ignored so that the requests in flight can finish.
   var isEnding = false
+  private var lastNoticeAt: Duration?
 
   init(_ server: Server) {
     self.server = server
@@ -189,12 +104,7 @@ final class Client {
 
   /// Aborts all requests without calling their completion handlers.
   func cancelAll() {
-    for transfer in running.values {
-      curl_multi_remove_handle(multi, transfer.easy)
-      _ = transfer.release()
-      idle.append(transfer)
-    }
-    running.removeAll()
+    for transfer in running.values { cancel(transfer) }
   }
 
   // MARK: Blocking requests
@@ -228,7 +138,8 @@ final class Client {
       guard !hasReceived, trouble.mayPass(for: request),
         hasAnswered || !trouble.isUnsent, let pause = patience.pause(after: trouble)
       else { throw trouble.fault }
-      try wait(pause, because: trouble)
+      say(pause, because: trouble)
+      try wait(pause)
     }
   }
 
@@ -271,109 +182,22 @@ final class Client {
     return items
   }
 
-  /// Reports a retry and waits for its delay. Other requests continue in the meantime.
-  func wait(_ pause: Duration, because trouble: Trouble) throws(Fault) {
-    say(pause, because: trouble)
-    try wait(pause)
-  }
-
+  /// Waits while other requests continue.
   func wait(_ pause: Duration) throws(Fault) {
     let end = Clock.now + pause
     while Clock.now < end { try turn(for: end - Clock.now) }
   }
 
+  /// Reports a long retry delay, at most once a second, because concurrent requests usually fail together.
   func say(_ pause: Duration, because trouble: Trouble) {
-    guard pause >= .milliseconds(500) else { return }
-    willSpeak?()
-    var reason = Terminal.error.harmless(trouble.fault.reason, breakable: false)
-    if reason.hasSuffix(".") { reason.removeLast() }
-    Terminal.error.write("millrace: \(reason); retrying in \(Words.time(pause))\n")
-  }
-}
-
-/// The system's clocks. `now` is monotonic.
-enum Clock {
-  static var now: Duration {
-    var time = timespec()
-    clock_gettime(CLOCK_MONOTONIC, &time)
-    return .seconds(Int64(time.tv_sec)) + .nanoseconds(Int64(time.tv_nsec))
-  }
-
-  static var today: Timestamp {
-    var time = timespec()
-    clock_gettime(CLOCK_REALTIME, &time)
-    return Timestamp(milliseconds: Int64(time.tv_sec) * 1000 + Int64(time.tv_nsec) / 1_000_000)
-  }
-}
-
-/// A failed request: either an error response or a transport error.
-struct Trouble {
-  let fault: Fault
-  private let transfer: TransferFault?
-
-  init(_ outcome: Client.Outcome, _ server: Server) {
-    switch outcome {
-    case .success(let answer):
-      fault = Problem(answer).fault(server)
-      transfer = nil
-    case .failure(let failure):
-      transfer = failure
-      let remedy =
-        failure.isUnsent && !failure.isLasting
-        ? """
-        Check that the server is running. To use another server, set --url, MILLRACE_URL or \
-        --profile.
-        """
-        : nil
-      fault = Fault(
-        "\(server.url): \(failure.reason)", remedy: remedy, code: ExitCodes.unreachable)
-    }
-  }
-
-  /// Whether the request certainly did not reach the server.
-  var isUnsent: Bool { transfer?.isUnsent ?? false }
-
-  /// Whether it is safe and useful to retry `request`.
-  func mayPass(for request: Request) -> Bool {
-    if let transfer { return !transfer.isLasting && (transfer.isUnsent || request.isRepeatable) }
-    guard let problem = fault.problem, problem.isRetryable else { return false }
-    return problem.applied == .no || request.isRepeatable
-  }
-
-  var retryAfter: Duration? { fault.problem?.retryAfter }
-}
-
-/// Limits the total time of retries. The delays increase, and are never shorter than the server's `Retry-After`.
-struct Patience {
-  static let forever = Duration.seconds(100 * 365 * 86400)
-  private static let pauses: [Duration] = [
-    .milliseconds(100), .milliseconds(200), .milliseconds(500), .seconds(1), .seconds(2),
-    .seconds(5),
-  ]
-
-  private let limit: Duration
-  private var since: Duration?
-  private var attempts = 0
-  private var random = SystemRandomNumberGenerator()
-
-  init(_ limit: Duration = .seconds(15)) { self.limit = limit }
-
-  /// Returns the delay before the next attempt, or nil if the time limit would be exceeded.
-  mutating func pause(after trouble: Trouble) -> Duration? {
     let now = Clock.now
-    let began = since ?? now
-    since = began
-    let longest = Self.pauses[min(attempts, Self.pauses.count - 1)]
-    attempts += 1
-    // Jitter keeps clients that failed together from retrying together.
-    let share = 50 + Int(random.next(upperBound: UInt64(51)))
-    let pause = max(longest * share / 100, trouble.retryAfter ?? .zero)
-    return now + pause - began <= limit ? pause : nil
-  }
-
-  /// Restarts the time limit and the delays after a success.
-  mutating func renew() {
-    since = nil
-    attempts = 0
+    guard pause >= .milliseconds(500), lastNoticeAt.map({ now - $0 > .seconds(1) }) ?? true else {
+      return
+    }
+    lastNoticeAt = now
+    willSpeak?()
+    let reason = trouble.fault.reason
+    Messages.notice(
+      "\(reason.dropLast(reason.hasSuffix(".") ? 1 : 0)); retrying in \(Words.time(pause))")
   }
 }

@@ -195,3 +195,11 @@ extension FileFault {
     }
   }
 }
+
+/// The process's environment variables. An empty variable counts as unset.
+enum Variables {
+  static subscript(name: String) -> String? {
+    guard let value = getenv(name), value.pointee != 0 else { return nil }
+    return String(cString: value)
+  }
+}

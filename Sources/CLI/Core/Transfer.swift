@@ -14,7 +14,6 @@ final class Transfer {
   private let home: Server
   /// The destination of the current request.
   private var server: Server
-  private var request: Request?
   private var receive: (([UInt8]) -> Bool)?
   private var then: ((Client.Outcome) -> Void)?
   private var lines: UnsafeMutablePointer<curl_slist>?
@@ -62,7 +61,7 @@ final class Transfer {
     then: @escaping (Client.Outcome) -> Void
   ) {
     precondition(self.then == nil, "a transfer carries one request at a time")
-    (self.request, self.receive, self.then) = (request, receive, then)
+    (self.receive, self.then) = (receive, then)
     server = request.elsewhere ?? home
     answer = Answer(status: 0)
     isSated = false
@@ -139,14 +138,14 @@ final class Transfer {
 
   private func loadBody(_ request: Request) {
     switch request.body {
-    case .none:
+    case nil:
       if request.method == "GET" {
         set(CURLOPT_HTTPGET, 1)
       } else {
         set(CURLOPT_POSTFIELDS, pointer: errorText)
         millrace_curl_set_size(easy, CURLOPT_POSTFIELDSIZE_LARGE, 0)
       }
-    case .bytes(let bytes):
+    case let bytes?:
       // libcurl reads the bytes without copying them, until `release`.
       bytes.withUnsafeReadableBytesWithStorageManagement { bytes, storage in
         held = storage.retain()
@@ -154,14 +153,6 @@ final class Transfer {
       }
       millrace_curl_set_size(
         easy, CURLOPT_POSTFIELDSIZE_LARGE, curl_off_t(bytes.readableBytes))
-    case .pieces:
-      set(CURLOPT_POST, 1)
-      let read: curl_write_callback = { target, size, count, context in
-        let transfer = Unmanaged<Transfer>.fromOpaque(context!).takeUnretainedValue()
-        return transfer.give(UnsafeMutableRawBufferPointer(start: target, count: size * count))
-      }
-      millrace_curl_set_callback(easy, CURLOPT_READFUNCTION, read)
-      set(CURLOPT_READDATA, pointer: UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque()))
     }
   }
 
@@ -169,16 +160,11 @@ final class Transfer {
   func release() -> (Client.Outcome) -> Void {
     guard let then else { preconditionFailure("nothing to release") }
     held?.release()
-    (request, receive, self.then, held) = (nil, nil, nil, nil)
+    (receive, self.then, held) = (nil, nil, nil)
     return then
   }
 
   // MARK: - libcurl callbacks
-
-  private func give(_ target: UnsafeMutableRawBufferPointer) -> Int {
-    guard case .pieces(let next)? = request?.body else { return 0 }
-    return next(target)
-  }
 
   private func takeHead(_ line: UnsafeRawBufferPointer) {
     var text = String(decoding: line, as: UTF8.self)[...]
@@ -213,8 +199,6 @@ final class Transfer {
     // A server may send an error and close the connection before it has read the complete request.
     let isWhole = result == CURLE_OK || isSated || (answer.status >= 400 && !answer.body.isEmpty)
     if isWhole, answer.status >= 200 { return .success(answer) }
-    var dialled = 0
-    millrace_curl_get_long(easy, CURLINFO_NUM_CONNECTS, &dialled)
     let unsent = [
       CURLE_COULDNT_CONNECT, CURLE_COULDNT_RESOLVE_HOST, CURLE_COULDNT_RESOLVE_PROXY,
       CURLE_SSL_CONNECT_ERROR, CURLE_PEER_FAILED_VERIFICATION, CURLE_SSL_CACERT_BADFILE,

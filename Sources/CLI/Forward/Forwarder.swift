@@ -35,8 +35,6 @@ final class Forwarder {
   /// The keys that have a request in flight.
   private var busyKeys: Set<String> = []
   private var underWay = 0
-  private(set) var accepted = 0
-  private(set) var givenUp = 0
   private let output = Terminal.output
 
   private final class Delivery {
@@ -133,7 +131,7 @@ final class Forwarder {
     var request = Request("POST", "")
     request.elsewhere = settings.target
     request.timeout = settings.timeout
-    request.body = .bytes(delivery.body)
+    request.body = delivery.body
     request.headers = delivery.headers.map { name, value in
       (name, name == "millrace-delivery" ? String(delivery.attempts) : value)
     }
@@ -156,7 +154,6 @@ final class Forwarder {
     var pause = Self.pauses[min(delivery.attempts, Self.pauses.count) - 1]
     switch outcome {
     case .success(let answer) where answer.isSuccess:
-      accepted += 1
       report(delivery, "\(answer.status)", .green, time)
       waiting.removeAll { $0 === delivery }
       return
@@ -166,7 +163,6 @@ final class Forwarder {
         pause = min(.seconds(min(seconds, 1 << 20)), Self.pauseMax)
       }
       if delivery.refusals >= settings.attemptsMax {
-        givenUp += 1
         report(delivery, "\(answer.status)", .red, time, "skipped after the last attempt")
         waiting.removeAll { $0 === delivery }
         return

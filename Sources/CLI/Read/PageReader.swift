@@ -62,7 +62,6 @@ final class PageReader {
   private let settings: Settings
   private(set) var sources: [Source]
   private var left: Int
-  private var spokeAt: Duration?
   /// Other work that shares the client, called in every iteration. It returns the time of its next step, and whether
   /// reading should pause.
   var beside: ((_ now: Duration) -> (next: Duration?, isFull: Bool))?
@@ -201,15 +200,11 @@ final class PageReader {
     default: break
     }
     // If the server has never responded, a wrong URL is more likely than a restart.
-    if trouble.mayPass(for: Request("GET", "")), client.hasAnswered || !trouble.isUnsent,
+    if trouble.isTransient, client.hasAnswered || !trouble.isUnsent,
       let pause = source.patience.pause(after: trouble)
     {
-      let now = Clock.now
-      if spokeAt.map({ now - $0 > .seconds(1) }) ?? true, pause >= .milliseconds(500) {
-        client.say(pause, because: trouble)
-        spokeAt = now
-      }
-      source.state = .due(now + pause)
+      client.say(pause, because: trouble)
+      source.state = .due(Clock.now + pause)
       return
     }
     source.state = .ended

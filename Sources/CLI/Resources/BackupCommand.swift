@@ -28,7 +28,7 @@ struct BackupCommand: ClientCommand {
     let server = try place.server()
     if [".gz", ".tgz", ".zst", ".xz", ".bz2", ".lz4", ".zip"].contains(where: file.hasSuffix) {
       Messages.warning(
-        "\(file) will not be compressed; for that, use: millrace backup - | gzip > FILE"
+        "\(file) will not be compressed; use `millrace backup - | gzip > FILE`"
       )
     }
     let (descriptor, target) = try openOutput()

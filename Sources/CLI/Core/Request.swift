@@ -1,0 +1,81 @@
+// HTTP requests and responses as values.
+import NIOCore
+import Wire
+
+struct Request {
+  var method = "GET"
+  /// Sends the request to this server instead of the client's, without the client's token.
+  var elsewhere: Server?
+  /// The escaped path that follows the server's URL.
+  var path: String
+  var query: [(name: String, value: String)] = []
+  var headers: [(name: String, value: String)] = []
+  var body: ByteBuffer?
+  /// The time limit for the complete response, or nil for no limit.
+  var timeout: Duration? = .seconds(60)
+  /// Whether the request is idempotent, so that it can be retried when its outcome is unknown.
+  var isRepeatable: Bool
+
+  init(
+    _ method: String = "GET", _ path: String, query: [(name: String, value: String)] = [],
+    isRepeatable: Bool? = nil
+  ) {
+    self.method = method
+    self.path = path
+    self.query = query
+    self.isRepeatable = isRepeatable ?? ["GET", "PUT", "DELETE"].contains(method)
+  }
+
+  /// Creates a request with a JSON body.
+  init(
+    _ method: String, _ path: String, json: JSONValue, type: String = "application/json",
+    isRepeatable: Bool? = nil
+  ) {
+    self.init(method, path, isRepeatable: isRepeatable)
+    var text = ByteBuffer()
+    json.write(into: &text)
+    body = text
+    headers = [("content-type", type)]
+  }
+
+  /// Builds a path such as `/v1/streams/orders`. Each part is escaped, so a name cannot add path segments.
+  static func path(_ parts: String...) -> String {
+    "/v1/" + parts.map { escaped($0, keeping: ":") }.joined(separator: "/")
+  }
+
+  static func escaped(_ text: String, keeping: String = "") -> String {
+    var result: [UInt8] = []
+    let digits = Array("0123456789ABCDEF".utf8)
+    for byte in text.utf8 {
+      switch byte {
+      case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
+        UInt8(ascii: "A")...UInt8(ascii: "Z"), UInt8(ascii: "-"), UInt8(ascii: "."),
+        UInt8(ascii: "_"), UInt8(ascii: "~"):
+        result.append(byte)
+      case _ where keeping.utf8.contains(byte): result.append(byte)
+      default: result += [UInt8(ascii: "%"), digits[Int(byte >> 4)], digits[Int(byte & 15)]]
+      }
+    }
+    return String(decoding: result, as: UTF8.self)
+  }
+}
+
+struct Answer {
+  var status: Int
+  /// Header names are in lower case.
+  var headers: [(name: String, value: String)] = []
+  /// Empty if the body was streamed to a `receive` callback.
+  var body: [UInt8] = []
+
+  subscript(header: String) -> String? { headers.first { $0.name == header }?.value }
+  var isSuccess: Bool { (200...299).contains(status) }
+}
+
+/// A request that got no response, or an incomplete one.
+struct TransferFault: Error {
+  var reason: String
+  /// Whether the request certainly did not reach the server.
+  var isUnsent: Bool
+  /// Whether a retry would fail in the same way, as with an invalid certificate.
+  var isLasting = false
+}
