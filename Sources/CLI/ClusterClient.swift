@@ -3,7 +3,7 @@ import ArgumentParser
 import Wire
 
 public struct ClusterClientOptions: ParsableArguments {
-  @OptionGroup(title: "Server (any node of the cluster)") var place: ServerOptions
+  @OptionGroup(title: "Server (any node of the cluster)") var serverOptions: ServerOptions
   // The names that these commands had for --client-cert and --client-key.
   @Option(help: .hidden) var cert: String?
   @Option(help: .hidden) var key: String?
@@ -18,41 +18,43 @@ public struct ClusterClient {
 
   /// - Parameter isOperation: false for `cluster status`, whose exit code 1 means that the cluster has a problem.
   public init(_ options: ClusterClientOptions, isOperation: Bool) throws {
-    var place = options.place
-    place.clientCert = place.clientCert ?? options.cert
-    place.clientKey = place.clientKey ?? options.key
+    var serverOptions = options.serverOptions
+    serverOptions.clientCert = serverOptions.clientCert ?? options.cert
+    serverOptions.clientKey = serverOptions.clientKey ?? options.key
     self.isOperation = isOperation
-    client = Client(try Self.reporting(isOperation: false, place.server))
+    client = Client(try Self.reporting(isOperation: false, serverOptions.server))
   }
 
   public func cluster() throws -> JSONValue {
-    try reporting { () throws(Fault) in try client.json(Request("GET", Request.path("cluster"))) }
+    try reporting { () throws(CommandError) in
+      try client.json(Request("GET", Request.path("cluster")))
+    }
   }
 
   public func nodes() throws -> [JSONValue] {
-    try reporting { () throws(Fault) in try client.list(Request.path("cluster", "nodes")) }
+    try reporting { () throws(CommandError) in try client.list(Request.path("cluster", "nodes")) }
   }
 
   public func send(_ action: String, to node: String) throws {
     let path = Request.path("cluster", "nodes", "\(node):\(action)")
-    _ = try reporting { () throws(Fault) in
-      try client.json(Request("POST", path, isRepeatable: true))
+    _ = try reporting { () throws(CommandError) in
+      try client.json(Request("POST", path, isIdempotent: true))
     }
   }
 
   public func wait(_ duration: Duration) throws {
-    try reporting { () throws(Fault) in try client.wait(duration) }
+    try reporting { () throws(CommandError) in try client.wait(duration) }
   }
 
-  private func reporting<Value>(_ body: () throws(Fault) -> Value) throws -> Value {
+  private func reporting<Value>(_ body: () throws(CommandError) -> Value) throws -> Value {
     try Self.reporting(isOperation: isOperation, body)
   }
 
   private static func reporting<Value>(
-    isOperation: Bool, _ body: () throws(Fault) -> Value
+    isOperation: Bool, _ body: () throws(CommandError) -> Value
   ) throws -> Value {
-    try Fault.told { () throws(Fault) in
-      do throws(Fault) {
+    try CommandError.reportingErrors { () throws(CommandError) in
+      do throws(CommandError) {
         return try body()
       } catch var error {
         let isRejected = isOperation && error.problem?.code.isEmpty == false

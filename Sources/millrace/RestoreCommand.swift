@@ -40,7 +40,7 @@ struct RestoreCommand: ParsableCommand {
       throw failure(error.reason)
     }
     let isNew = access(data, F_OK) != 0
-    takeOwner()
+    switchToDirectoryOwner()
     var progress = Progress(isQuiet: quiet)
     do throws(RestoreFailure) {
       var restorer = try BackupRestorer(input.descriptor, to: data) {
@@ -69,9 +69,9 @@ struct RestoreCommand: ParsableCommand {
         rmdir(data)
       }
       if case .cutOff = error, let reason = input.failure {
-        throw failure(words(.unreadable(reason)))
+        throw failure(message(.unreadable(reason)))
       }
-      throw failure(words(error))
+      throw failure(message(error))
     }
     try verifyRestoredData()
   }
@@ -103,16 +103,16 @@ struct RestoreCommand: ParsableCommand {
   }
 
   /// When run as root, switches to the owner of the directory, so that the service's user owns the files.
-  private func takeOwner() {
+  private func switchToDirectoryOwner() {
     var status = stat()
     guard geteuid() == 0, stat(data, &status) == 0, status.st_uid != 0 else { return }
     _ = setegid(status.st_gid)
     _ = seteuid(status.st_uid)
   }
 
-  private func words(_ failure: RestoreFailure) -> String {
+  private func message(_ failure: RestoreFailure) -> String {
     let source = archive == "-" ? "the archive" : archive
-    let nothing = "Nothing was restored."
+    let unchanged = "Nothing was restored."
     switch failure {
     case .directory(let error): return "\(StartFailure(error, data: data))"
     case .notEmpty:
@@ -124,22 +124,22 @@ struct RestoreCommand: ParsableCommand {
     case .cutOff(let bytes):
       return """
         \(source) is truncated after \(bytes) bytes, or is not a Millrace backup.
-        \(nothing) Check that you specified the right file, and that the backup finished and was \
+        \(unchanged) Check that you specified the right file, and that the backup finished and was \
         copied completely.
         """
     case .foreign(let byte):
       return """
         \(source) is not in a backup format that this version supports (at byte \(byte)).
-        \(nothing) Create a backup with `millrace backup` or GET /v1/backup. To extract other tar \
+        \(unchanged) Create a backup with `millrace backup` or GET /v1/backup. To extract other tar \
         archives, use `tar x`.
         """
     case .damaged:
       return """
         \(source) is corrupt: its checksum does not match.
-        \(nothing) Copy it again, or use another backup. To find out which data is corrupt, \
+        \(unchanged) Copy it again, or use another backup. To find out which data is corrupt, \
         extract it with `tar x` and run `millrace verify`.
         """
-    case .unreadable(let reason): return "cannot read \(source): \(reason)\n\(nothing)"
+    case .unreadable(let reason): return "cannot read \(source): \(reason)\n\(unchanged)"
     }
   }
 }

@@ -65,32 +65,32 @@ struct TokensCreate: AsyncParsableCommand {
     help: ArgumentHelp(
       "Time from now until the token expires, such as 30d. By default, the token never expires.",
       valueName: "DURATION")) var expireAfter: String?
-  @OptionGroup(title: "NATS connection") var nodes: StoreAccessOptions
-  @OptionGroup(title: "Server (to create the token over HTTP)") var place: ServerOptions
+  @OptionGroup(title: "NATS connection") var storeAccess: StoreAccessOptions
+  @OptionGroup(title: "Server (to create the token over HTTP)") var serverOptions: ServerOptions
 
   func validate() throws {
     if name != nil, id != nil {
       throw ValidationError("Specify the token name only once, as NAME or with --id.")
     }
-    if place.isGiven, data != nil || store != nil {
+    if serverOptions.isGiven, data != nil || store != nil {
       throw ValidationError("--url and --profile cannot be combined with --data or --store.")
     }
   }
 
   /// MILLRACE_DATA and MILLRACE_STORE take precedence over a server that no flag selected.
   private var isOverHTTP: Bool {
-    if place.isGiven { return true }
-    let beside = ["data", "store"].map { Setting.named($0).environmentName }
-    return data == nil && store == nil && place.namesServer
-      && beside.allSatisfy { Environment.all[$0] == nil }
+    if serverOptions.isGiven { return true }
+    let storageVariables = ["data", "store"].map { Setting.named($0).environmentName }
+    return data == nil && store == nil && serverOptions.namesServer
+      && storageVariables.allSatisfy { Environment.all[$0] == nil }
   }
 
   func run() async throws {
     let scopes = try scope.map { text throws(ValidationError) in
       guard let scope = Scope(text) else {
-        let words = Rights.words.map { $0.isNamed ? "\($0.word):NAME" : $0.word }
+        let names = Rights.words.map { $0.isNamed ? "\($0.word):NAME" : $0.word }
         throw ValidationError(
-          "\"\(text)\" is not a valid scope. Valid scopes: \(words.joined(separator: ", ")). "
+          "\"\(text)\" is not a valid scope. Valid scopes: \(names.joined(separator: ", ")). "
             + "NAME may end with *."
         )
       }
@@ -101,31 +101,31 @@ struct TokensCreate: AsyncParsableCommand {
       throw ValidationError("Invalid token name. \(ResourceName.rule)")
     }
     if isOverHTTP {
-      for (setting, _) in nodes.given {
+      for (setting, _) in storeAccess.given {
         Messages.warning("--\(setting) is ignored, because the token is created over HTTP")
       }
       return try ClientCommands.createToken(
-        name, scopes: scope, expireAfter: expireAfter, at: place)
+        name, scopes: scope, expireAfter: expireAfter, at: serverOptions)
     }
-    place.warnUnused(because: "the token is created directly in the server's storage")
-    var end: Duration?
+    serverOptions.warnUnused(because: "the token is created directly in the server's storage")
+    var lifetime: Duration?
     if let expireAfter {
       guard let time = DurationArgument.parse(expireAfter), time > .zero else {
         throw ValidationError("--expire-after must be a duration such as 12h or 30d.")
       }
-      end = time
+      lifetime = time
     }
     let secret = TokenSecret.generate()
     let now = SystemTime().now
     let seed = TokenSeed(
       name, Scopes(scopes),
-      expiresAt: end.map { Timestamp(milliseconds: now.milliseconds + $0.milliseconds) },
+      expiresAt: lifetime.map { Timestamp(milliseconds: now.milliseconds + $0.milliseconds) },
       hash: secret.hash, createdAt: now)
     let configuration = try settings()
     do throws(StartFailure) {
       switch configuration.storePlace {
-      case .file: try leave(seed, in: configuration.data)
-      case .nats(let place): try await write(seed, to: place, configuration)
+      case .file: try writeToInbox(seed, in: configuration.data)
+      case .nats(let location): try await write(seed, to: location, configuration)
       }
     } catch {
       Console.error("millrace: \(error)\n")
@@ -141,7 +141,7 @@ struct TokensCreate: AsyncParsableCommand {
     // An explicit --data overrides MILLRACE_STORE.
     if data != nil { environment["MILLRACE_STORE"] = nil }
     do throws(SettingFaults) {
-      var flags = SettingLayer.flags(nodes.given)
+      var flags = SettingLayer.flags(storeAccess.given)
       if let data { flags.texts["data"] = (data, "--data") }
       if let store { flags.texts["store"] = (store, "--store") }
       return try Configuration(layers: [flags, .environment(environment)])
@@ -154,7 +154,7 @@ struct TokensCreate: AsyncParsableCommand {
   // MARK: Standalone server
 
   /// Writes the token to the server's inbox directory. If the server is running, waits for it to load the token.
-  private func leave(_ seed: TokenSeed, in data: String) throws(StartFailure) {
+  private func writeToInbox(_ seed: TokenSeed, in data: String) throws(StartFailure) {
     let folder = "\(data)/\(TokenInbox.folder)"
     let path = "\(folder)/\(seed.name)"
     for directory in [data, folder] { mkdir(directory, 0o700) }
@@ -168,7 +168,7 @@ struct TokensCreate: AsyncParsableCommand {
     // The server must own the files even if root created them.
     var owner = stat()
     if stat(data, &owner) == 0 {
-      for made in [folder, path] { _ = chown(made, owner.st_uid, owner.st_gid) }
+      for created in [folder, path] { _ = chown(created, owner.st_uid, owner.st_gid) }
     }
     let directory = realpath(data, nil)
     defer { free(directory) }
@@ -179,9 +179,9 @@ struct TokensCreate: AsyncParsableCommand {
           + "valid when the server next starts.\n")
     }
     for _ in 0..<150 where access(path, F_OK) == 0 { usleep(100_000) }
-    let refusal = path + TokenInbox.refused
-    if let reason = try? SmallFile.read(refusal, bytesMax: 4096) {
-      unlink(refusal)
+    let rejectionPath = path + TokenInbox.refused
+    if let reason = try? SmallFile.read(rejectionPath, bytesMax: 4096) {
+      unlink(rejectionPath)
       throw StartFailure(
         reason: "cannot create the token \"\(seed.name)\": "
           + String(decoding: reason, as: UTF8.self),
@@ -206,9 +206,9 @@ struct TokensCreate: AsyncParsableCommand {
   // MARK: Cluster
 
   private func write(
-    _ seed: TokenSeed, to place: NATSPlace, _ configuration: Configuration
+    _ seed: TokenSeed, to location: NATSPlace, _ configuration: Configuration
   ) async throws(StartFailure) {
-    let logs = try configuration.connect(to: place)
+    let logs = try configuration.connect(to: location)
     let thread = ThreadExecutor(name: "catalog")
     var random = SystemRandomNumberGenerator()
     let names = Random(seed: random.next())
@@ -227,7 +227,8 @@ struct TokensCreate: AsyncParsableCommand {
     thread.stop()
     guard let error else {
       return Console.error(
-        "Token \(seed.name) was created and is valid on every node of the cluster \(place.name).\n")
+        "Token \(seed.name) was created and is valid on every node of the cluster \(location.name).\n"
+      )
     }
     throw StartFailure(
       reason: "cannot save the token: \(error)",

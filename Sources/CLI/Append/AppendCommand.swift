@@ -110,9 +110,9 @@ struct AppendCommand: ClientCommand {
     return text.utf8.count == 1 && text != "\"" && text != "\n" ? text.utf8.first : nil
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let paths = files.isEmpty ? ["-"] : files
-    let sizes = try paths.map { path throws(Fault) in try Self.size(path) }
+    let sizes = try paths.map { path throws(CommandError) in try Self.size(path) }
     if paths == ["-"], isatty(STDIN_FILENO) == 1 {
       Terminal.error.write("millrace: reading records from the terminal; press Ctrl-D to finish\n")
     }
@@ -137,19 +137,19 @@ struct AppendCommand: ClientCommand {
   }
 
   /// nil of what is no file.
-  private static func size(_ path: String) throws(Fault) -> Int? {
+  private static func size(_ path: String) throws(CommandError) -> Int? {
     var status = stat()
     guard (path == "-" ? fstat(STDIN_FILENO, &status) : stat(path, &status)) == 0 else {
-      throw Fault(
+      throw CommandError(
         "cannot read \(path): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
     }
     return status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
   }
 
   /// Which stream of the name it is.
-  private func find(_ client: Client) throws(Fault) -> String {
+  private func find(_ client: Client) throws(CommandError) -> String {
     let path = Request.path("streams", stream)
-    do throws(Fault) {
+    do throws(CommandError) {
       return try client.json(Request("GET", path))["incarnation"]?.asString ?? ""
     } catch {
       guard create, error.problem?.code == "stream_not_found" else { throw error }
@@ -186,21 +186,21 @@ struct AppendCommand: ClientCommand {
     return text.withUTF8 { String(CRC32C.checksum(UnsafeRawBufferPointer($0)), radix: 16) }
   }
 
-  private func look(at resumption: Resumption, _ incarnation: String) throws(Fault) {
+  private func look(at resumption: Resumption, _ incarnation: String) throws(CommandError) {
     guard let place = resumption.place else { return }
     let hasSentNothing = place.start.records == 0 && place.ends.isEmpty
     if restart || place.incarnation != incarnation || hasSentNothing { return resumption.forget() }
     guard place.options == fingerprint else {
-      throw Fault(
+      throw CommandError(
         "an earlier run with different options was interrupted after "
-          + Words.count(place.start.records, "record"),
-        remedy:
+          + Readable.count(place.start.records, "record"),
+        hint:
           "Use the same options to resume. Or use --restart to append everything, which "
           + "duplicates the records that were already appended.")
     }
     let late = resumption.age > .seconds(86_000) && !place.ends.isEmpty
     Terminal.error.write(
-      "millrace: resuming an interrupted run after record \(Words.number(place.start.records))"
+      "millrace: resuming an interrupted run after record \(Readable.number(place.start.records))"
         + (late
           ? "; that run is too old for deduplication, so the next few records may be duplicated\n"
           : "\n"))
@@ -209,7 +209,7 @@ struct AppendCommand: ClientCommand {
   private func report(_ appender: Appender) {
     if appender.damagedLines > 0 {
       Terminal.error.write(
-        "millrace: \(Words.count(appender.damagedLines, "line")) contained invalid UTF-8; the "
+        "millrace: \(Readable.count(appender.damagedLines, "line")) contained invalid UTF-8; the "
           + "invalid bytes were replaced with \u{fffd}\n")
     }
     if appender.hasCommaNumbers {
@@ -219,8 +219,8 @@ struct AppendCommand: ClientCommand {
     }
     if let column = appender.mixedColumn {
       Terminal.error.write(
-        "millrace: column \"\(Terminal.error.harmless(column))\" contains both numbers and "
-          + "strings such as 007; use --text '\(Terminal.error.harmless(column))' to keep the "
+        "millrace: column \"\(Terminal.error.escaped(column))\" contains both numbers and "
+          + "strings such as 007; use --text '\(Terminal.error.escaped(column))' to keep the "
           + "whole column as strings\n")
     }
     if json {
@@ -230,7 +230,7 @@ struct AppendCommand: ClientCommand {
       ]
       return Terminal.output.write(json: Array(counts.text().utf8))
     }
-    let count = Words.count(appender.appended, "record")
-    Terminal.output.write("\(count) appended to \(Terminal.output.harmless(stream))\n")
+    let count = Readable.count(appender.appended, "record")
+    Terminal.output.write("\(count) appended to \(Terminal.output.escaped(stream))\n")
   }
 }

@@ -40,7 +40,7 @@ final class Appender {
   private var isPrepared = false
   private var bytesOfEarlierFiles = 0
   /// What is wrong with the input; what comes before it is appended first.
-  private var fault: Fault?
+  private var fault: CommandError?
   private(set) var damagedLines = 0
   private(set) var hasCommaNumbers = false
   private(set) var mixedColumn: String?
@@ -68,17 +68,17 @@ final class Appender {
     recordsBefore = mark.records
     planned = place?.ends ?? []
     batch = Batch(after: mark)
-    client.willSpeak = { [progress] in progress.clear() }
+    client.willPrint = { [progress] in progress.clear() }
   }
 
   // MARK: Running
 
-  func run() throws(Fault) {
+  func run() throws(CommandError) {
     defer {
       progress.clear()
-      client.willSpeak = nil
+      client.willPrint = nil
     }
-    do throws(Fault) {
+    do throws(CommandError) {
       try goOn()
       try move()
     } catch {
@@ -89,7 +89,7 @@ final class Appender {
     resumption?.remove()
   }
 
-  private func move() throws(Fault) {
+  private func move() throws(CommandError) {
     while true {
       let news = fault == nil && uploader.failure == nil ? build() : .finished
       let isDue =
@@ -132,8 +132,8 @@ final class Appender {
   }
 
   /// After Ctrl-C: what was read from a pipe is not lost, if the server takes it soon. Files keep what was not sent.
-  private func end(after signal: Fault) throws(Fault) {
-    client.isEnding = true
+  private func end(after signal: CommandError) throws(CommandError) {
+    client.isShuttingDown = true
     let deadline = Clock.now + .seconds(5)
     var isRead = resumption != nil
     if isRead { batch = Batch(after: batch.start) }
@@ -146,18 +146,18 @@ final class Appender {
     progress.clear()
     if uploader.isIdle, uploader.failure == nil { save(batch.start) }
     Terminal.error.write(
-      "millrace: interrupted: \(Words.count(appended, "record")) appended"
+      "millrace: interrupted: \(Readable.count(appended, "record")) appended"
         + (resumption == nil ? "\n" : "; run the same command again to resume\n"))
     throw signal
   }
 
   /// With how far it got, and how to go on.
-  private func noted(_ fault: Fault) -> Fault {
+  private func noted(_ fault: CommandError) -> CommandError {
     var fault = fault
     if fault.problem?.code == "sequence_reused" {
-      return Fault(
+      return CommandError(
         "cannot resume: the files or options have changed since the interrupted run",
-        remedy:
+        hint:
           "Use --restart to append everything, which duplicates the records that were already "
           + "appended.")
     }
@@ -175,9 +175,9 @@ final class Appender {
     let count = uploader.confirmed + recordsBefore
     guard count > 0 else { return fault }
     var note =
-      "\(Words.count(count, "record")) \(count == 1 ? "was" : "were") appended before this error."
+      "\(Readable.count(count, "record")) \(count == 1 ? "was" : "were") appended before this error."
     if resumption != nil { note += " Fix the problem, then run the same command again to resume." }
-    fault.remedy = (fault.remedy.map { $0 + "\n" } ?? "") + note
+    fault.hint = (fault.hint.map { $0 + "\n" } ?? "") + note
     return fault
   }
 
@@ -185,7 +185,7 @@ final class Appender {
 
   /// Reads records into the batch until it is full, nothing is there, or all is read.
   private func build() -> News {
-    do throws(Fault) {
+    do throws(CommandError) {
       while true {
         if isFull { return .full }
         guard let text = try opened() else { return .finished }
@@ -217,10 +217,12 @@ final class Appender {
     return batch.body.readableBytes >= Self.batchBytes || batch.count >= Self.batchRecords
   }
 
-  private func add(_ text: InputText, _ reader: any RecordReader, from start: Int) throws(Fault) {
+  private func add(_ text: InputText, _ reader: any RecordReader, from start: Int)
+    throws(CommandError)
+  {
     let bytes = batch.body.writerIndex - start
     if let key = settings.key {
-      do throws(Fault) { try check(key, text, reader, from: start) } catch {
+      do throws(CommandError) { try check(key, text, reader, from: start) } catch {
         batch.body.moveWriterIndex(to: start)
         throw error
       }
@@ -238,7 +240,7 @@ final class Appender {
   /// What the server would refuse, together with all that is in the same request.
   private func check(
     _ key: JSONPointer, _ text: InputText, _ reader: any RecordReader, from start: Int
-  ) throws(Fault) {
+  ) throws(CommandError) {
     let isKey = batch.body.withUnsafeReadableBytes { all in
       let record = all[slice: (start - batch.body.readerIndex)..<(all.count - 1)]
       guard let place = JSONScanner.locate(key, in: record) else { return false }
@@ -248,12 +250,12 @@ final class Appender {
     let field = "\(key)".split(separator: "/").joined(separator: ".")
     throw text.fault(
       "the --key field \"\(field)\" is missing or invalid", line: reader.line,
-      remedy:
+      hint:
         "Every record must have this field or column. Its value must be a string, a number or a "
         + "boolean.")
   }
 
-  private func opened() throws(Fault) -> InputText? {
+  private func opened() throws(CommandError) -> InputText? {
     if let text { return text }
     guard mark.file < settings.files.count else { return nil }
     let opened = try InputText(settings.files[mark.file], encoding: settings.encoding)
@@ -261,7 +263,7 @@ final class Appender {
     return opened
   }
 
-  private func prepared(_ text: InputText) throws(Fault) -> (any RecordReader)? {
+  private func prepared(_ text: InputText) throws(CommandError) -> (any RecordReader)? {
     if isPrepared { return reader }
     if reader == nil {
       if text.isEmpty, !text.isEnded { return nil }
@@ -310,7 +312,7 @@ final class Appender {
   // MARK: Going on
 
   /// Opens the file in which the run before broke off, and goes where that was.
-  private func goOn() throws(Fault) {
+  private func goOn() throws(CommandError) {
     let place = mark
     guard place.offset > 0, let text = try opened() else { return }
     while try prepared(text) == nil { if try text.fill() == .ended, text.isEmpty { break } }
@@ -318,9 +320,9 @@ final class Appender {
       text.offset <= place.offset
       ? try text.skip(to: place.offset, line: place.line) : false
     guard isThere, text.checksum == place.checksum else {
-      throw Fault(
+      throw CommandError(
         "cannot resume: \(text.name) has changed since the interrupted run",
-        remedy:
+        hint:
           "Use --restart to append everything, which duplicates the records that were already "
           + "appended.")
     }

@@ -48,7 +48,7 @@ final class InputText {
   private var raw: [UInt8] = []
 
   /// - Parameter path: `-` is standard input.
-  init(_ path: String, encoding: TextEncoding?) throws(Fault) {
+  init(_ path: String, encoding: TextEncoding?) throws(CommandError) {
     given = encoding
     if path == "-" {
       name = "standard input"
@@ -59,12 +59,12 @@ final class InputText {
     }
     var status = stat()
     guard descriptor >= 0, fstat(descriptor, &status) == 0 else {
-      throw Fault(
+      throw CommandError(
         "cannot read \(path): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
     }
     guard status.st_mode & S_IFMT != S_IFDIR else {
-      throw Fault(
-        "\(path) is a directory", remedy: "Specify the files in it: \(path)/*",
+      throw CommandError(
+        "\(path) is a directory", hint: "Specify the files in it: \(path)/*",
         code: ExitCodes.noInput)
     }
     fileBytes = status.st_mode & S_IFMT == S_IFREG ? Int(status.st_size) : nil
@@ -85,14 +85,14 @@ final class InputText {
     line += lines
   }
 
-  func fault(_ reason: String, line: Int? = nil, remedy: String? = nil) -> Fault {
-    Fault("\(name):\(line ?? self.line): \(reason)", remedy: remedy, code: ExitCodes.badInput)
+  func fault(_ reason: String, line: Int? = nil, hint: String? = nil) -> CommandError {
+    CommandError("\(name):\(line ?? self.line): \(reason)", hint: hint, code: ExitCodes.badInput)
   }
 
   // MARK: Reading
 
   /// Puts more into the window. Of a pipe only what has come.
-  func fill() throws(Fault) -> News {
+  func fill() throws(CommandError) -> News {
     if isEnded { return .ended }
     while true {
       makeRoom()
@@ -130,7 +130,7 @@ final class InputText {
     text = larger
   }
 
-  private func readPiece() throws(Fault) {
+  private func readPiece() throws(CommandError) {
     guard !rawIsEnded else {
       // Too short to tell what it is by the first few bytes.
       if !isOpened { return try open(takeRaw()) }
@@ -160,12 +160,12 @@ final class InputText {
     return raw
   }
 
-  private func read(into target: UnsafeMutableRawBufferPointer) throws(Fault) -> Int {
+  private func read(into target: UnsafeMutableRawBufferPointer) throws(CommandError) -> Int {
     while true {
       let count = Glibc.read(descriptor, target.baseAddress, target.count)
       if count < 0, errno == EINTR { continue }
       guard count >= 0 else {
-        throw Fault(
+        throw CommandError(
           "cannot read \(name): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
       }
       rawIsEnded = count == 0
@@ -176,15 +176,15 @@ final class InputText {
 
   // MARK: What it is
 
-  private func open(_ bytes: [UInt8]) throws(Fault) {
+  private func open(_ bytes: [UInt8]) throws(CommandError) {
     if gunzip == nil, bytes.starts(with: [0x1f, 0x8b]) {
       let gunzip = Gunzip()
       self.gunzip = gunzip
       bytes.withUnsafeBytes { gunzip.give($0) }
       return
     }
-    if let (kind, remedy) = Self.foreign(bytes) {
-      throw Fault("\(name) is \(kind)", remedy: remedy, code: ExitCodes.badInput)
+    if let (kind, hint) = Self.foreign(bytes) {
+      throw CommandError("\(name) is \(kind)", hint: hint, code: ExitCodes.badInput)
     }
     isOpened = true
     encoding = given ?? Self.encoding(of: bytes)
@@ -231,7 +231,7 @@ final class InputText {
     return .utf8
   }
 
-  private func inflate(_ gunzip: Gunzip) throws(Fault) {
+  private func inflate(_ gunzip: Gunzip) throws(CommandError) {
     do throws(GzipFault) {
       if isOpened, encoding == .utf8 {
         end += try gunzip.open(
@@ -244,7 +244,7 @@ final class InputText {
       if isOpened { return decode(UnsafeRawBufferPointer(rebasing: piece[..<count])) }
       raw += piece[..<count]
     } catch {
-      throw Fault(
+      throw CommandError(
         "\(name) is corrupt and cannot be decompressed", code: ExitCodes.badInput)
     }
     if raw.count >= 4 { try open(takeRaw()) }
@@ -323,7 +323,7 @@ final class InputText {
 
   /// Goes to a place in the text that an earlier run has reached.
   /// - Returns: false if the text is shorter.
-  func skip(to place: Int, line: Int) throws(Fault) -> Bool {
+  func skip(to place: Int, line: Int) throws(CommandError) -> Bool {
     let before = max(0, place - Self.knownBytes)
     let isPlain = isOpened && gunzip == nil && encoding == .utf8 && fileBytes != nil
     if isPlain, before > offset + (end - start) {

@@ -25,13 +25,13 @@ final class Progress {
     guard let first = samples.first, now - first.time >= .milliseconds(400) else { return }
     let seconds = Double((now - first.time).milliseconds) / 1000
     let rate = Double(records - first.records) / seconds
-    var parts = [Words.count(before + records, "record"), "\(Words.number(Int(rate)))/s"]
+    var parts = [Readable.count(before + records, "record"), "\(Readable.number(Int(rate)))/s"]
     if let bytesTotal, bytesTotal > 0 {
       parts.insert("\(min(100, bytes * 100 / bytesTotal)) %", at: 0)
       let speed = Double(bytes - first.bytes) / seconds
       if speed > 0 {
         let left = Double(max(0, bytesTotal - bytes)) / speed
-        parts.append("\(Words.time(.milliseconds(Int64(min(left, 1e9) * 1000)))) left")
+        parts.append("\(Readable.time(.milliseconds(Int64(min(left, 1e9) * 1000)))) left")
       }
     }
     let text = parts.joined(separator: ", ").prefix(max(10, (terminal.width ?? 80) - 1))

@@ -34,19 +34,19 @@ protocol RecordReader: AnyObject {
   var line: Int { get }
   /// Reads what stands before the records.
   /// - Returns: false if the input has to be filled first.
-  func prepare(_ text: InputText) throws(Fault) -> Bool
+  func prepare(_ text: InputText) throws(CommandError) -> Bool
   /// After `prepare`, and a leap to a place behind some record.
   func leap()
   /// Writes the next record, and a line break behind it.
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> Reading
 }
 
 extension RecordReader {
-  func prepare(_ text: InputText) throws(Fault) -> Bool { true }
+  func prepare(_ text: InputText) throws(CommandError) -> Bool { true }
   func leap() {}
 
   /// What to say to a window that holds no whole record: that more is wanted, unless it is too much already.
-  func wait(_ text: InputText, for what: String) throws(Fault) -> Reading {
+  func wait(_ text: InputText, for what: String) throws(CommandError) -> Reading {
     guard text.window.count <= InputText.windowBytesMax else {
       throw text.fault(
         "\(what) exceeds the size limit of \(ByteCount.format(InputText.windowBytesMax))")
@@ -111,11 +111,11 @@ extension InputText {
   /// The mark that Windows puts before text.
   func skipMark() { take(UTF8Check.markLength(window), lines: 0) }
 
-  func notUTF8(_ byte: UInt8, line: Int) -> Fault {
+  func notUTF8(_ byte: UInt8, line: Int) -> CommandError {
     let digits = String(byte, radix: 16, uppercase: true)
     return fault(
       "byte 0x\(digits) is not valid UTF-8", line: line,
-      remedy: "If the file was created on Windows, try --encoding windows-1252.")
+      hint: "If the file was created on Windows, try --encoding windows-1252.")
   }
 }
 
@@ -124,7 +124,7 @@ extension InputText {
 enum FormatGuess {
   /// What an input without a telling name holds; nil: more of it is needed.
   /// - Parameter isNamedLines: its name says that each line is a record.
-  static func format(_ text: InputText, isNamedLines: Bool) throws(Fault) -> InputFormat? {
+  static func format(_ text: InputText, isNamedLines: Bool) throws(CommandError) -> InputFormat? {
     let window = text.window
     guard let first = window.firstIndex(where: { $0 > 0x20 }) else {
       return text.isEnded ? .ndjson : nil
@@ -144,7 +144,7 @@ enum FormatGuess {
       if line.first == UInt8(ascii: "{") || line.first == UInt8(ascii: "[") { return .ndjson }
       throw text.fault(
         "the input is not valid JSON",
-        remedy:
+        hint:
           "Use --format csv for CSV input, or --lines to append each line of text as one record.")
     }
     guard line.first == UInt8(ascii: "["), let lineEnd else {
@@ -164,7 +164,7 @@ final class LineValueReader: RecordReader {
   /// Looked through already, and no line ends there.
   private var seen = 0
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> Reading {
     while true {
       let window = text.window
       guard !window.isEmpty else { return text.isEnded ? .ended : .wantsMore }
@@ -208,7 +208,7 @@ final class ValueReader: RecordReader {
   private var isClosed = false
   private var wantsComma = false
 
-  func prepare(_ text: InputText) throws(Fault) -> Bool {
+  func prepare(_ text: InputText) throws(CommandError) -> Bool {
     skipSpace(text)
     guard let first = text.window.first else { return text.isEnded }
     isArray = first == UInt8(ascii: "[")
@@ -224,7 +224,7 @@ final class ValueReader: RecordReader {
     text.take(space, lines: window.lineBreaks(in: 0..<space))
   }
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> Reading {
     while true {
       skipSpace(text)
       let window = text.window
@@ -238,7 +238,7 @@ final class ValueReader: RecordReader {
       if isClosed {
         throw text.fault(
           "unexpected data after the end of the JSON array",
-          remedy: "If each line is one record, use --format ndjson.")
+          hint: "If each line is one record, use --format ndjson.")
       }
       if isArray, first == UInt8(ascii: "]") {
         isClosed = true
@@ -288,7 +288,7 @@ final class TextLineReader: RecordReader {
   /// Lines with bytes that are no text.
   private(set) var damagedCount = 0
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> Reading {
     let window = text.window
     guard !window.isEmpty else { return text.isEnded ? .ended : .wantsMore }
     let found = window.place(of: 0x0a, from: seen)

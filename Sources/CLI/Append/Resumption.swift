@@ -28,7 +28,7 @@ final class Resumption {
   private(set) var place: Place?
 
   /// - Throws: if another command is at it.
-  init?(server: Server, stream: String, files: [String]) throws(Fault) {
+  init?(server: Server, stream: String, files: [String]) throws(CommandError) {
     let names = files.map { file in
       guard let whole = realpath(file, nil) else { return file }
       defer { free(whole) }
@@ -39,8 +39,8 @@ final class Resumption {
     let name = digest.prefix(16).map { byte in
       (byte < 16 ? "0" : "") + String(byte, radix: 16)
     }.joined()
-    let home = Variables["HOME"] ?? "."
-    let above = Variables["XDG_STATE_HOME"] ?? "\(home)/.local/state"
+    let home = EnvironmentVariables["HOME"] ?? "."
+    let above = EnvironmentVariables["XDG_STATE_HOME"] ?? "\(home)/.local/state"
     path = "\(above)/millrace/append/\(name).json"
     Profiles.makeDirectories(above: path)
     descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0o600)
@@ -52,9 +52,9 @@ final class Resumption {
       return nil
     }
     guard flock(descriptor, LOCK_EX | LOCK_NB) == 0 else {
-      throw Fault(
+      throw CommandError(
         "another process is already appending the same files to \(stream)",
-        remedy: "Wait for that process to finish, or stop it and run this command again.")
+        hint: "Wait for that process to finish, or stop it and run this command again.")
     }
     read()
   }

@@ -55,7 +55,7 @@ final class TableReader: RecordReader {
 
   // MARK: The header
 
-  func prepare(_ text: InputText) throws(Fault) -> Bool {
+  func prepare(_ text: InputText) throws(CommandError) -> Bool {
     while skipped < options.skipped {
       guard let end = text.window.place(of: 0x0a) else {
         if text.isEnded {
@@ -90,7 +90,7 @@ final class TableReader: RecordReader {
   }
 
   /// The one of the usual separators that the first line has most of. Excel may name it there: `sep=;`.
-  private func findSeparator(_ text: InputText) throws(Fault) -> Bool {
+  private func findSeparator(_ text: InputText) throws(CommandError) -> Bool {
     let window = text.window
     var start = 0
     while true {
@@ -124,11 +124,11 @@ final class TableReader: RecordReader {
   }
 
   /// Names come once: a second `a` is `a_2`.
-  private func name(_ names: [String], _ text: InputText) throws(Fault) {
+  private func name(_ names: [String], _ text: InputText) throws(CommandError) {
     if names.count > 2, names.count(where: { !$0.isEmpty }) == 1 {
       throw text.fault(
         "only one of the \(names.count) columns in the header has a name",
-        remedy:
+        hint:
           "If the header is on a later line, skip the lines before it, for example with --skip 1.")
     }
     var taken = Set<String>()
@@ -153,13 +153,13 @@ final class TableReader: RecordReader {
     }
     for name in options.text where name != "*" && !taken.contains(name) {
       let meant = Spelling.nearest(to: name, among: taken).map { "Did you mean \"\($0)\"?" }
-      throw text.fault("--text refers to column \"\(name)\", which does not exist", remedy: meant)
+      throw text.fault("--text refers to column \"\(name)\", which does not exist", hint: meant)
     }
   }
 
   // MARK: Rows
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> Reading {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> Reading {
     while true {
       if text.isEmpty { return text.isEnded ? .ended : .wantsMore }
       guard let (length, breaks) = try row(text) else { return try wait(text, for: "the row") }
@@ -180,14 +180,14 @@ final class TableReader: RecordReader {
 
   private func write(
     _ window: UnsafeRawBufferPointer, _ text: InputText, into body: inout ByteBuffer
-  ) throws(Fault) {
+  ) throws(CommandError) {
     if cells.count > columns.count,
       cells[columns.count...].contains(where: { !window[slice: $0.range].isBlank })
     {
       let place = headerLine > 0 ? "the header on line \(headerLine)" : "the header"
       throw text.fault(
-        "the row has \(Words.count(cells.count, "cell")), but \(place) has \(columns.count)",
-        remedy: """
+        "the row has \(Readable.count(cells.count, "cell")), but \(place) has \(columns.count)",
+        hint: """
           Put quotes around cells that contain the separator. If the header is on a later line, \
           skip the lines before it (--skip 1). If the file uses another separator, specify it \
           (--separator ';').
@@ -284,7 +284,7 @@ final class TableReader: RecordReader {
 
   /// Finds the cells of the row at the start of the window.
   /// - Returns: its bytes and line breaks; nil if it is not whole yet.
-  private func row(_ text: InputText) throws(Fault) -> (length: Int, breaks: Int)? {
+  private func row(_ text: InputText) throws(CommandError) -> (length: Int, breaks: Int)? {
     let window = text.window
     let end = window.count
     let quote = UInt8(ascii: "\"")
@@ -321,7 +321,7 @@ final class TableReader: RecordReader {
   /// - Returns: the cell whose opening quote is at `start`, and what follows it; nil if it is not whole yet.
   private func quoted(
     _ text: InputText, _ window: UnsafeRawBufferPointer, _ start: Int
-  ) throws(Fault) -> (Cell, next: Int)? {
+  ) throws(CommandError) -> (Cell, next: Int)? {
     let quote = UInt8(ascii: "\"")
     var cell = Cell(range: (start + 1)..<(start + 1))
     var at = start + 1
@@ -346,7 +346,7 @@ final class TableReader: RecordReader {
       throw text.fault(
         "unexpected text between a closing quote and the separator",
         line: text.line + window.lineBreaks(in: 0..<at),
-        remedy: "To include a quote in a cell, write it twice: \"5\"\" pipe\".")
+        hint: "To include a quote in a cell, write it twice: \"5\"\" pipe\".")
     }
     return (cell, at)
   }

@@ -44,7 +44,7 @@ final class Uploader {
   private(set) var nextSequence: Int
   /// Without an answer, and those with one that came before others did, in order.
   private(set) var underWay: [Batch] = []
-  private(set) var failure: Fault?
+  private(set) var failure: CommandError?
   /// The batch that was refused, if nothing behind it was appended: whoever goes on begins there.
   var refused: Batch? {
     guard let batch = refusedFirst, batch.sequence > lastConfirmed else { return nil }
@@ -59,7 +59,7 @@ final class Uploader {
   private let client: Client
   private let stream: String
   private let key: JSONPointer?
-  private var patience: Patience
+  private var patience: RetryPolicy
   private var trialAt = Duration.zero
   /// What was taken before: as much is taken again, unless the server's settings change.
   private var proven = (bytes: 0, count: 0, record: 0)
@@ -72,7 +72,7 @@ final class Uploader {
     self.stream = stream
     self.key = key
     self.producer = producer
-    self.patience = Patience(patience)
+    self.patience = RetryPolicy(patience)
     nextSequence = sequence
   }
 
@@ -100,7 +100,7 @@ final class Uploader {
 
   private func begin(_ batch: Batch) {
     batch.state = .sent
-    var request = Request("POST", Request.path("streams", stream, "records"), isRepeatable: true)
+    var request = Request("POST", Request.path("streams", stream, "records"), isIdempotent: true)
     if let key { request.query = [("key_pointer", key.description)] }
     request.headers = [
       ("content-type", "application/x-ndjson"), ("producer-id", producer), ("producer-epoch", "1"),
@@ -113,14 +113,14 @@ final class Uploader {
 
   private func finish(_ batch: Batch, _ request: Request, _ outcome: Client.Outcome) {
     if case .success(let answer) = outcome, answer.isSuccess { return confirm(batch) }
-    let trouble = Trouble(outcome, client.server)
+    let trouble = RequestFailure(outcome, client.server)
     let code = trouble.fault.problem?.code
     // No later request than the fifth after it is sent before it is confirmed: so it was, only the answer was lost.
     if code == "sequence_too_old" { return confirm(batch) }
     // One before it is late; that one says why.
     if code == "sequence_gap" {
       batch.state = .due(Clock.now + .milliseconds(50))
-    } else if trouble.mayPass(for: request), let moment = nextTrial(after: trouble) {
+    } else if trouble.canRetry(for: request), let moment = nextTrial(after: trouble) {
       batch.state = .due(moment)
     } else {
       if failure == nil, trouble.fault.problem?.applied == .no { refusedFirst = batch }
@@ -130,17 +130,17 @@ final class Uploader {
   }
 
   /// The same one for all that fail together; nil: it has lasted long enough.
-  private func nextTrial(after trouble: Trouble) -> Duration? {
+  private func nextTrial(after trouble: RequestFailure) -> Duration? {
     let now = Clock.now
     if trialAt > now { return trialAt }
     guard let pause = patience.pause(after: trouble) else { return nil }
-    client.say(pause, because: trouble)
+    client.reportRetry(pause, because: trouble)
     trialAt = now + pause
     return trialAt
   }
 
   private func confirm(_ batch: Batch) {
-    patience.renew()
+    patience.reset()
     lastConfirmed = max(lastConfirmed, batch.sequence)
     // Whoever sets a limit chooses a round one, so a little more is taken as well.
     func rounded(_ number: Int, _ step: Int) -> Int { (number + step - 1) / step * step }
@@ -156,7 +156,7 @@ final class Uploader {
   }
 
   /// Sends again what is due, moves all on, and waits for news up to `time`.
-  func turn(for time: Duration, watching: CInt? = nil) throws(Fault) {
+  func turn(for time: Duration, watching: CInt? = nil) throws(CommandError) {
     let now = Clock.now
     var time = time
     for batch in underWay {
@@ -169,6 +169,6 @@ final class Uploader {
         time = min(time, moment - now)
       }
     }
-    try client.turn(for: time, watching: watching)
+    try client.poll(for: time, watching: watching)
   }
 }

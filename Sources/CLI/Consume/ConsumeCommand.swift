@@ -76,11 +76,11 @@ struct ConsumeCommand: ClientCommand {
   var limit: Int?
   @Flag(help: "Exit when the subscription has no backlog.") var untilEmpty = false
   @OptionGroup(title: "Output (without --exec)") var output: OutputOptions
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
   func validate() throws {
-    if !(1...Child.countMax).contains(parallel) {
-      throw ValidationError("--parallel must be between 1 and \(Child.countMax).")
+    if !(1...ChildProcess.countMax).contains(parallel) {
+      throw ValidationError("--parallel must be between 1 and \(ChildProcess.countMax).")
     }
     if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
     if !(1...255).contains(refusalCode) {
@@ -94,13 +94,13 @@ struct ConsumeCommand: ClientCommand {
     }
   }
 
-  func act() throws(Fault) {
-    let client = Client(try place.server())
+  func execute() throws(CommandError) {
+    let client = Client(try serverOptions.server())
     guard let exec else { return try printRecords(client) }
     for flag in output.given { Messages.ignored([flag: true], because: "--exec prints no records") }
     let settings = Consumer.Settings(
       subscription: subscription, command: exec, workers: parallel,
-      timeout: DurationArgument.parse(timeout), refusal: refusalCode, givesRecord: record,
+      timeout: DurationArgument.parse(timeout), deadLetterCode: refusalCode, passesRecord: record,
       limit: limit,
       untilEmpty: untilEmpty)
     let found = try find(client)
@@ -110,19 +110,21 @@ struct ConsumeCommand: ClientCommand {
       deadline: deadline ?? .seconds(30))
     defer {
       if Terminal.error.isTerminal {
-        var words = ["\(Words.number(consumer.succeeded)) acknowledged"]
+        var counts = ["\(Readable.number(consumer.succeeded)) acknowledged"]
         if consumer.failed > 0 {
-          words.append("\(Words.number(consumer.failed)) returned for retry")
+          counts.append("\(Readable.number(consumer.failed)) returned for retry")
         }
-        if consumer.refused > 0 { words.append("\(Words.number(consumer.refused)) dead-lettered") }
-        Terminal.error.write("millrace: \(words.joined(separator: ", "))\n")
+        if consumer.deadLettered > 0 {
+          counts.append("\(Readable.number(consumer.deadLettered)) dead-lettered")
+        }
+        Terminal.error.write("millrace: \(counts.joined(separator: ", "))\n")
       }
     }
     try consumer.run()
   }
 
   /// Acknowledges records only after they are written, so a failure causes redelivery rather than loss.
-  private func printRecords(_ client: Client) throws(Fault) {
+  private func printRecords(_ client: Client) throws(CommandError) {
     Messages.ignored(
       [
         "--parallel": parallel != 1, "--timeout": timeout != "1h", "--record": record,
@@ -133,11 +135,14 @@ struct ConsumeCommand: ClientCommand {
     let ackPath = Request.path("subscriptions", subscription + ":ack")
     var remaining = limit ?? .max
     while remaining > 0 {
-      let pull = Pulled.request(subscription, count: min(remaining, 100), untilEmpty: untilEmpty)
-      let response = try client.send(pull, patience: Patience(Patience.forever))
-      guard let pulled = Pulled(response.body) else { throw Problem(response).fault(client.server) }
+      let pull = PullResponse.request(
+        subscription, count: min(remaining, 100), untilEmpty: untilEmpty)
+      let response = try client.send(pull, retryPolicy: RetryPolicy(RetryPolicy.forever))
+      guard let pulled = PullResponse(response.body) else {
+        throw Problem(response).fault(client.server)
+      }
       let ids = pulled.messages.map { JSONValue.string($0.id) }
-      if Terminal.output.isUnread {
+      if Terminal.output.isPipeClosed {
         let naks = JSONValue.array(ids.map { ["ack_id": $0, "delay": "0s"] })
         if !ids.isEmpty { _ = try client.send(Request("POST", ackPath, json: ["nak": naks])) }
         throw .interrupted(by: SIGPIPE)
@@ -150,48 +155,49 @@ struct ConsumeCommand: ClientCommand {
       }
       remaining -= ids.count
       // Records that were printed are acknowledged even after Ctrl-C.
-      client.isEnding = true
-      let ack = Request("POST", ackPath, json: ["ack": .array(ids)], isRepeatable: true)
-      let results = try client.json(ack, patience: Patience(.seconds(60)))["results"]?.asArray
-      client.isEnding = false
+      client.isShuttingDown = true
+      let ack = Request("POST", ackPath, json: ["ack": .array(ids)], isIdempotent: true)
+      let results = try client.json(ack, retryPolicy: RetryPolicy(.seconds(60)))["results"]?.asArray
+      client.isShuttingDown = false
       if let stale = results?.count(where: { $0["status"] == "stale" }), stale > 0 {
         Messages.warning(
-          "\(Words.count(stale, "record")) could not be acknowledged in time and will be "
+          "\(Readable.count(stale, "record")) could not be acknowledged in time and will be "
             + "redelivered")
       }
     }
   }
 
   /// Returns the subscription, after creating it if it is missing and `--stream` was given.
-  private func find(_ client: Client) throws(Fault) -> JSONValue {
+  private func find(_ client: Client) throws(CommandError) -> JSONValue {
     let path = Request.path("subscriptions", subscription)
     var found: JSONValue
-    do throws(Fault) {
+    do throws(CommandError) {
       found = try client.json(Request("GET", path))
     } catch {
       guard error.problem?.code == "subscription_not_found" else { throw error }
       guard let stream else {
-        throw Fault(
+        throw CommandError(
           "subscription \"\(subscription)\" does not exist",
-          remedy:
+          hint:
             "Add --stream STREAM to create it, starting at the earliest record of that stream.",
           code: ExitCodes.absent)
       }
       found = try client.json(Request("PUT", path, json: ["stream": .string(stream)]))
       Terminal.error.write("millrace: created subscription \(subscription) on stream \(stream)\n")
     }
-    let reads = found["stream"]?.asString ?? ""
-    if let stream, reads != stream {
-      throw Fault(
-        "subscription \"\(subscription)\" reads stream \"\(reads)\", not \"\(stream)\"",
-        remedy: "Omit --stream, or use another subscription.")
+    let actualStream = found["stream"]?.asString ?? ""
+    if let stream, actualStream != stream {
+      throw CommandError(
+        "subscription \"\(subscription)\" reads stream \"\(actualStream)\", not \"\(stream)\"",
+        hint: "Omit --stream, or use another subscription.")
     }
     if found["delivery"]?["type"]?.asString == "webhook" {
-      throw Fault(
+      throw CommandError(
         "subscription \"\(subscription)\" delivers its records to a webhook, so you cannot "
           + "consume from it",
-        remedy:
-          "Use a new subscription name, and add --stream \(reads) to create that subscription.")
+        hint:
+          "Use a new subscription name, and add --stream \(actualStream) to create that subscription."
+      )
     }
     return found
   }

@@ -13,9 +13,9 @@ final class Consumer {
     /// The time limit for one command, or nil for no limit.
     var timeout: Duration?
     /// The exit code that dead-letters a record without a retry.
-    var refusal: CInt = 65
+    var deadLetterCode: CInt = 65
     /// Whether the command receives the complete record as JSON instead of its value.
-    var givesRecord = false
+    var passesRecord = false
     /// The number of messages after which to exit, or nil for no limit.
     var limit: Int?
     /// Whether to exit when the subscription has no backlog.
@@ -23,29 +23,29 @@ final class Consumer {
   }
 
   /// The shortest time by which a lease is extended.
-  private static let deadlineMin = Duration.seconds(30)
+  private static let extensionMin = Duration.seconds(30)
   private static let killAfter = Duration.seconds(10)
-  private static let rememberedMax = 100_000
+  private static let unconfirmedAcksMax = 100_000
 
   private let client: Client
   private let settings: Settings
   private let stream: String
   private let deadline: Duration
   private let workers: [Worker]
-  private var taken = 0
+  private var pulledCount = 0
   private(set) var succeeded = 0
   private(set) var failed = 0
-  private(set) var refused = 0
+  private(set) var deadLettered = 0
   /// Whether the shell has found and run the command at least once.
   private var hasStarted = false
-  private var isEnding = false
+  private var isShuttingDown = false
   /// The error or signal that started the shutdown.
-  private var fault: Fault?
+  private var fault: CommandError?
   /// Records whose command succeeded but whose acknowledgement is not confirmed. A restarted server may redeliver them,
   /// and they are then acknowledged without running the command again.
-  private var done: Set<Place> = []
+  private var unconfirmedAcks: Set<Position> = []
 
-  struct Place: Hashable {
+  struct Position: Hashable {
     var shard: Int
     var offset: UInt64
   }
@@ -56,45 +56,47 @@ final class Consumer {
     self.settings = settings
     self.stream = stream
     self.deadline = deadline
-    workers = (0..<settings.workers).map { _ in Worker(patience: Patience(Patience.forever)) }
+    workers = (0..<settings.workers).map { _ in
+      Worker(retryPolicy: RetryPolicy(RetryPolicy.forever))
+    }
   }
 
   // MARK: - Event loop
 
   /// Runs until a signal, an error, the limit or an empty backlog stops it. Running commands finish first.
-  func run() throws(Fault) {
+  func run() throws(CommandError) {
     while true {
-      Child.Ends.clear()
+      ChildProcess.ExitPipe.clear()
       var next = Clock.now + .seconds(60)
       for worker in workers { step(worker, &next) }
       checkInvariants()
       if workers.allSatisfy(\.hasEnded) { break }
-      do throws(Fault) {
-        try client.turn(for: max(.zero, next - Clock.now), watching: Child.Ends.watched)
+      do throws(CommandError) {
+        try client.poll(for: max(.zero, next - Clock.now), watching: ChildProcess.ExitPipe.watched)
       } catch {
-        finish(because: error)
+        shutDown(because: error)
       }
     }
     if let fault { throw fault }
   }
 
   /// Stops pulling messages and lets the running commands finish.
-  private func finish(because fault: Fault) {
-    guard !isEnding else { return }
-    isEnding = true
+  private func shutDown(because fault: CommandError) {
+    guard !isShuttingDown else { return }
+    isShuttingDown = true
     self.fault = fault
-    client.isEnding = true
+    client.isShuttingDown = true
     // Collect the responses that have arrived, so that their messages get a nak. The server takes back the messages of
     // the other pulls when they are cancelled.
-    try? client.turn(for: .zero)
+    try? client.poll(for: .zero)
     let running = workers.count { $0.run != nil }
     if fault.signal != nil, running > 0 {
       Messages.notice(
-        "waiting for \(Words.count(running, "command")) to finish; interrupt again to exit "
+        "waiting for \(Readable.count(running, "command")) to finish; interrupt again to exit "
           + "immediately")
     }
     for worker in workers {
-      if case .asking(let transfer) = worker.state {
+      if case .requesting(let transfer) = worker.state {
         client.cancel(transfer)
         worker.state = .ended
       }
@@ -102,70 +104,72 @@ final class Consumer {
   }
 
   private func step(_ worker: Worker, _ next: inout Duration) {
-    if case .answered(let outcome) = worker.state { take(outcome, worker) }
+    if case .responded(let outcome) = worker.state { handlePull(outcome, worker) }
     if case .running(var run) = worker.state {
       if let end = run.child.end() {
-        judge(run, end, worker)
+        handleExit(run, end, worker)
       } else {
-        look(after: &run, &next)
+        supervise(after: &run, &next)
         worker.state = .running(run)
       }
     }
     if case .settled(let outcome, let settlement) = worker.state {
-      conclude(settlement, outcome, worker)
+      handleSettlement(settlement, outcome, worker)
     }
     let now = Clock.now
     switch worker.state {
     case .due(let time):
-      if isEnding || taken >= settings.limit ?? .max {
+      if isShuttingDown || pulledCount >= settings.limit ?? .max {
         worker.state = .ended
       } else if time <= now {
-        ask(worker)
+        pull(worker)
       } else {
         next = min(next, time)
       }
     case .unsettled(let time, let settlement):
       if time <= now { settle(settlement, worker) } else { next = min(next, time) }
     // The next step can run immediately.
-    case .answered, .settled: next = now
+    case .responded, .settled: next = now
     default: break
     }
   }
 
   private func checkInvariants() {
     guard Invariants.isEnabled else { return }
-    let running = workers.compactMap { $0.run?.place }
+    let running = workers.compactMap { $0.run?.position }
     precondition(Set(running).count == running.count, "two commands process the same record")
-    precondition(taken <= settings.limit ?? .max, "more messages were pulled than the limit allows")
+    precondition(
+      pulledCount <= settings.limit ?? .max, "more messages were pulled than the limit allows")
   }
 
   // MARK: - Messages
 
-  private func ask(_ worker: Worker) {
-    taken += 1
-    let request = Pulled.request(settings.subscription, count: 1, untilEmpty: settings.untilEmpty)
-    worker.state = .asking(client.begin(request) { worker.state = .answered($0) })
+  private func pull(_ worker: Worker) {
+    pulledCount += 1
+    let request = PullResponse.request(
+      settings.subscription, count: 1, untilEmpty: settings.untilEmpty)
+    worker.state = .requesting(client.begin(request) { worker.state = .responded($0) })
   }
 
-  private func take(_ outcome: Client.Outcome, _ worker: Worker) {
-    guard case .success(let answer) = outcome, answer.isSuccess else {
-      taken -= 1
-      let trouble = Trouble(outcome, client.server)
-      guard trouble.isTransient, let pause = worker.patience.pause(after: trouble) else {
+  private func handlePull(_ outcome: Client.Outcome, _ worker: Worker) {
+    guard case .success(let response) = outcome, response.isSuccess else {
+      pulledCount -= 1
+      let failure = RequestFailure(outcome, client.server)
+      guard failure.isTransient, let pause = worker.retryPolicy.pause(after: failure) else {
         worker.state = .ended
-        return finish(because: trouble.fault)
+        return shutDown(because: failure.fault)
       }
-      client.say(pause, because: trouble)
+      client.reportRetry(pause, because: failure)
       worker.state = .due(Clock.now + pause)
       return
     }
-    worker.patience.renew()
-    guard let pulled = Pulled(answer.body) else {
+    worker.retryPolicy.reset()
+    guard let pulled = PullResponse(response.body) else {
       worker.state = .ended
-      return finish(because: Problem(answer).fault(client.server))
+      return shutDown(because: Problem(response).fault(client.server))
     }
     guard let message = pulled.messages.first else {
-      taken -= 1
+      pulledCount -= 1
       let isEmpty = settings.untilEmpty && pulled.backlog == 0
       worker.state = isEmpty ? .ended : .due(.zero)
       return
@@ -174,22 +178,22 @@ final class Consumer {
   }
 
   private func begin(_ message: Message, _ worker: Worker) {
-    let place = Place(shard: message.record.shard, offset: message.record.offset)
-    if done.contains(place) {
-      return settle(Settlement(.ack, message.id, place), worker)
+    let position = Position(shard: message.record.shard, offset: message.record.offset)
+    if unconfirmedAcks.contains(position) {
+      return settle(Settlement(.ack, message.id, position), worker)
     }
     // A restarted server redelivered a record that another worker is processing. That worker takes over the new ack ID.
-    if let other = workers.first(where: { $0.run?.place == place }), var run = other.run {
-      taken -= 1
+    if let other = workers.first(where: { $0.run?.position == position }), var run = other.run {
+      pulledCount -= 1
       run.id = message.id
       run.extendAt = Clock.now
       other.state = .running(run)
       worker.state = .due(.zero)
       return
     }
-    if isEnding || Terminal.output.isUnread {
-      settle(Settlement(.back, message.id, place), worker)
-      return finish(because: .interrupted(by: SIGPIPE))
+    if isShuttingDown || Terminal.output.isPipeClosed {
+      settle(Settlement(.release, message.id, position), worker)
+      return shutDown(because: .interrupted(by: SIGPIPE))
     }
     let record = message.record
     var variables = [
@@ -199,23 +203,23 @@ final class Consumer {
       ("MILLRACE_CONTENT_TYPE", record.contentType), ("MILLRACE_KEY", record.key ?? ""),
     ]
     variables.append(("MILLRACE_HEADERS", record.headersJSON))
-    let input = settings.givesRecord ? Array(message.json.bytes) + [0x0a] : record.bytes
-    do throws(Fault) {
-      let child = try Child(settings.command, input: input, variables: variables)
+    let input = settings.passesRecord ? Array(message.json.bytes) + [0x0a] : record.bytes
+    do throws(CommandError) {
+      let child = try ChildProcess(settings.command, input: input, variables: variables)
       let now = Clock.now
       worker.state = .running(
         Run(
-          child: child, id: message.id, place: place, delivery: message.delivery,
+          child: child, id: message.id, position: position, delivery: message.delivery,
           extendAt: now + deadline / 3, endAt: settings.timeout.map { now + $0 }))
     } catch {
-      settle(Settlement(.back, message.id, place), worker)
-      finish(because: error)
+      settle(Settlement(.release, message.id, position), worker)
+      shutDown(because: error)
     }
   }
 
   // MARK: - Commands
 
-  private func look(after run: inout Run, _ next: inout Duration) {
+  private func supervise(after run: inout Run, _ next: inout Duration) {
     let now = Clock.now
     if let end = run.endAt, end <= now {
       run.child.send(run.isTimedOut ? SIGKILL : SIGTERM)
@@ -223,12 +227,12 @@ final class Consumer {
       run.endAt = now + Self.killAfter
     }
     if run.extendAt <= now {
-      let by = max(deadline, Self.deadlineMin)
+      let by = max(deadline, Self.extensionMin)
       run.extendAt = now + by / 3
       let request = Request(
         "POST", Request.path("subscriptions", settings.subscription + ":ack"),
         json: ["extend": [["ack_id": .string(run.id), "by": .string(DurationText.format(by))]]],
-        isRepeatable: true)
+        isIdempotent: true)
       // A failure is ignored, because the next extension is also sent before the deadline.
       _ = client.begin(request) { _ in }
     }
@@ -236,44 +240,45 @@ final class Consumer {
   }
 
   /// Settles a message according to the exit status of its command.
-  private func judge(_ run: Run, _ end: Child.End, _ worker: Worker) {
-    let what = "\(stream) shard \(run.place.shard) offset \(run.place.offset)"
+  private func handleExit(_ run: Run, _ end: ChildProcess.Exit, _ worker: Worker) {
+    let subject = "\(stream) shard \(run.position.shard) offset \(run.position.offset)"
     // The command probably failed because standard output is closed, which is no fault of the record.
-    if end != .code(0), Terminal.output.isUnread {
-      settle(Settlement(.back, run.id, run.place), worker)
-      return finish(because: .interrupted(by: SIGPIPE))
+    if end != .code(0), Terminal.output.isPipeClosed {
+      settle(Settlement(.release, run.id, run.position), worker)
+      return shutDown(because: .interrupted(by: SIGPIPE))
     }
     // The shell exits with these codes if the command does not exist or is not executable.
     let isMissing = end == .code(127) || end == .code(126)
     if isMissing, !hasStarted {
-      settle(Settlement(.back, run.id, run.place), worker)
-      return finish(
-        because: Fault(
+      settle(Settlement(.release, run.id, run.position), worker)
+      return shutDown(
+        because: CommandError(
           "cannot run the command: \(settings.command)",
-          remedy:
+          hint:
             "The record was returned to the subscription. Check that the file exists and is "
             + "executable."))
     }
     hasStarted = true
     switch end {
     case .code(0):
-      if done.count < Self.rememberedMax { done.insert(run.place) }
-      settle(Settlement(.ack, run.id, run.place), worker)
-    case .code(settings.refusal):
+      if unconfirmedAcks.count < Self.unconfirmedAcksMax { unconfirmedAcks.insert(run.position) }
+      settle(Settlement(.ack, run.id, run.position), worker)
+    case .code(settings.deadLetterCode):
       Messages.notice(
-        "\(what): the command rejected the record (exit code \(settings.refusal)); "
+        "\(subject): the command rejected the record (exit code \(settings.deadLetterCode)); "
           + "dead-lettering it")
-      settle(Settlement(.never, run.id, run.place), worker)
+      settle(Settlement(.deadLetter, run.id, run.position), worker)
     default:
-      let words =
+      let outcome =
         switch end {
         case _ where run.isTimedOut: "exceeded --timeout"
         case .code(let code): "exited with code \(code)"
         case .signal(let signal): "was terminated by signal \(signal)"
         }
       Messages.notice(
-        "\(what): the command \(words) on delivery \(run.delivery); returning the record for retry")
-      settle(Settlement(.again, run.id, run.place), worker)
+        "\(subject): the command \(outcome) on delivery \(run.delivery); returning the record for retry"
+      )
+      settle(Settlement(.retry, run.id, run.position), worker)
     }
   }
 
@@ -282,53 +287,58 @@ final class Consumer {
   private func settle(_ settlement: Settlement, _ worker: Worker) {
     let id = JSONValue.string(settlement.id)
     let body: JSONValue =
-      switch settlement.word {
+      switch settlement.kind {
       case .ack: ["ack": [id]]
-      case .again: ["nak": [["ack_id": id]]]
-      case .back: ["nak": [["ack_id": id, "delay": "0s"]]]
-      case .never:
+      case .retry: ["nak": [["ack_id": id]]]
+      case .release: ["nak": [["ack_id": id, "delay": "0s"]]]
+      case .deadLetter:
         [
           "term": [
-            ["ack_id": id, "reason": .string("the command exited with code \(settings.refusal)")]
+            [
+              "ack_id": id,
+              "reason": .string("the command exited with code \(settings.deadLetterCode)"),
+            ]
           ]
         ]
       }
     let request = Request(
       "POST", Request.path("subscriptions", settings.subscription + ":ack"), json: body,
-      isRepeatable: true)
+      isIdempotent: true)
     worker.state = .settling
     _ = client.begin(request) { worker.state = .settled($0, settlement) }
   }
 
-  private func conclude(_ settlement: Settlement, _ outcome: Client.Outcome, _ worker: Worker) {
-    guard case .success(let answer) = outcome, answer.isSuccess else {
-      let trouble = Trouble(outcome, client.server)
+  private func handleSettlement(
+    _ settlement: Settlement, _ outcome: Client.Outcome, _ worker: Worker
+  ) {
+    guard case .success(let response) = outcome, response.isSuccess else {
+      let failure = RequestFailure(outcome, client.server)
       // During shutdown, retries are limited, because the server may never return.
-      let mayWait = !isEnding || worker.settleTries < 8
-      guard mayWait, trouble.isTransient,
-        let pause = worker.patience.pause(after: trouble)
+      let mayWait = !isShuttingDown || worker.settleTries < 8
+      guard mayWait, failure.isTransient,
+        let pause = worker.retryPolicy.pause(after: failure)
       else {
         worker.state = .ended
-        return finish(because: trouble.fault)
+        return shutDown(because: failure.fault)
       }
       worker.settleTries += 1
-      client.say(pause, because: trouble)
+      client.reportRetry(pause, because: failure)
       worker.state = .unsettled(Clock.now + pause, settlement)
       return
     }
-    worker.patience.renew()
+    worker.retryPolicy.reset()
     worker.settleTries = 0
-    let results = JSONValue.parsing(answer.body)?["results"]
+    let results = JSONValue.parsing(response.body)?["results"]
     let isStale = results?[0]?["status"]?.asString == "stale"
-    switch settlement.word {
+    switch settlement.kind {
     case .ack:
       if !isStale {
-        done.remove(settlement.place)
+        unconfirmedAcks.remove(settlement.position)
         succeeded += 1
       }
-    case .again: failed += 1
-    case .never: refused += 1
-    case .back: break
+    case .retry: failed += 1
+    case .deadLetter: deadLettered += 1
+    case .release: break
     }
     worker.state = .due(.zero)
   }
@@ -337,28 +347,28 @@ final class Consumer {
 // MARK: - Workers
 
 private struct Settlement {
-  enum Word {
+  enum Kind {
     case ack
     /// Redeliver after the subscription's backoff.
-    case again
+    case retry
     /// Redeliver immediately, to any consumer.
-    case back
-    case never
+    case release
+    case deadLetter
   }
 
-  var word: Word
+  var kind: Kind
   var id: String
-  var place: Consumer.Place
+  var position: Consumer.Position
 
-  init(_ word: Word, _ id: String, _ place: Consumer.Place) {
-    (self.word, self.id, self.place) = (word, id, place)
+  init(_ kind: Kind, _ id: String, _ position: Consumer.Position) {
+    (self.kind, self.id, self.position) = (kind, id, position)
   }
 }
 
 private struct Run {
-  var child: Child
+  var child: ChildProcess
   var id: String
-  var place: Consumer.Place
+  var position: Consumer.Position
   var delivery: Int
   var extendAt: Duration
   var endAt: Duration?
@@ -368,8 +378,8 @@ private struct Run {
 private final class Worker {
   enum State {
     case due(Duration)
-    case asking(Transfer)
-    case answered(Client.Outcome)
+    case requesting(Transfer)
+    case responded(Client.Outcome)
     case running(Run)
     case settling
     case settled(Client.Outcome, Settlement)
@@ -378,10 +388,10 @@ private final class Worker {
   }
 
   var state = State.due(.zero)
-  var patience: Patience
+  var retryPolicy: RetryPolicy
   var settleTries = 0
 
-  init(patience: Patience) { self.patience = patience }
+  init(retryPolicy: RetryPolicy) { self.retryPolicy = retryPolicy }
 
   var hasEnded: Bool { if case .ended = state { true } else { false } }
   var run: Run? { if case .running(let run) = state { run } else { nil } }

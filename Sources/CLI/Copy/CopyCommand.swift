@@ -36,7 +36,7 @@ struct StreamsCopy: ClientCommand {
       "How long to keep retrying while a server is unavailable.", valueName: "DURATION"))
   var retryFor = "10m"
   @Flag(help: "Print the number of copied records as JSON.") var json = false
-  @OptionGroup(title: "Source server") var place: ServerOptions
+  @OptionGroup(title: "Source server") var serverOptions: ServerOptions
   @OptionGroup(title: "Destination server (by default, the source server)")
   var target: DestinationOptions
 
@@ -46,34 +46,36 @@ struct StreamsCopy: ClientCommand {
     }
   }
 
-  func act() throws(Fault) {
-    let reader = Client(try place.server())
+  func execute() throws(CommandError) {
+    let reader = Client(try serverOptions.server())
     let writer = Client(try target.server(source: reader.server))
     let original = try reader.json(Request("GET", Request.path("streams", source)))
     let sourceShards = try reader.shards(of: source)
     let file = try CopyStateFile(for: [reader.server.url, source, writer.server.url, destination])
     let copy = try findOrCreate(like: original, writer)
     let streams = [original, copy].map { stream in
-      ["name", "incarnation", "created_at"].map { stream[$0]?.words ?? "" }.joined(separator: " ")
+      ["name", "incarnation", "created_at"].map { stream[$0]?.displayText ?? "" }.joined(
+        separator: " ")
     }
     guard streams[0] != streams[1] else {
-      throw Fault(
+      throw CommandError(
         "the source and the destination are the same stream",
-        remedy: "Choose another name, or select another server with --to-url or --to-profile.",
+        hint: "Choose another name, or select another server with --to-url or --to-profile.",
         code: ExitCodes.usage)
     }
     let state = try startingState(
       saved: restart ? nil : try file.read(), streams: streams, sourceShards,
       try writer.shards(of: destination))
-    let patience = Patience(DurationArgument.parse(retryFor) ?? .zero)
+    let retryPolicy = RetryPolicy(DurationArgument.parse(retryFor) ?? .zero)
     let copier = StreamCopier(
-      from: CopyEndpoint(reader, original, patience), to: CopyEndpoint(writer, copy, patience),
+      from: CopyEndpoint(reader, original, retryPolicy),
+      to: CopyEndpoint(writer, copy, retryPolicy),
       state: state, file: file, allowsOtherRecords: append)
-    do throws(Fault) {
+    do throws(CommandError) {
       try copier.run(upTo: sourceShards.map(\.tail))
     } catch {
       Messages.notice(
-        "\(Words.count(copier.copied, "record")) copied; run the same command again to resume")
+        "\(Readable.count(copier.copied, "record")) copied; run the same command again to resume")
       throw error
     }
     if json {
@@ -82,13 +84,15 @@ struct StreamsCopy: ClientCommand {
       ]
       return Terminal.output.write(json: Array(counts.text().utf8))
     }
-    Terminal.output.write("\(Words.count(copier.copied, "record")) copied to \(destination)\n")
+    Terminal.output.write("\(Readable.count(copier.copied, "record")) copied to \(destination)\n")
   }
 
-  private func findOrCreate(like original: JSONValue, _ writer: Client) throws(Fault) -> JSONValue {
+  private func findOrCreate(like original: JSONValue, _ writer: Client) throws(CommandError)
+    -> JSONValue
+  {
     let path = Request.path("streams", destination)
     let existing: JSONValue
-    do throws(Fault) {
+    do throws(CommandError) {
       existing = try writer.json(Request("GET", path))
     } catch {
       guard error.problem?.code == "stream_not_found" else { throw error }
@@ -98,35 +102,35 @@ struct StreamsCopy: ClientCommand {
       return try writer.json(Request("PUT", path, json: .object(settings)))
     }
     if let shards, let count = existing["shards"]?.asInteger, count != shards {
-      throw Fault(
-        "the stream \"\(destination)\" already exists with \(Words.count(Int(count), "shard")), "
-          + "not \(shards)", remedy: "Omit --shards, or copy to a new stream.")
+      throw CommandError(
+        "the stream \"\(destination)\" already exists with \(Readable.count(Int(count), "shard")), "
+          + "not \(shards)", hint: "Omit --shards, or copy to a new stream.")
     }
     return existing
   }
 
   private func startingState(
     saved: CopyState?, streams: [String], _ sources: [ShardInfo], _ destinations: [ShardInfo]
-  ) throws(Fault) -> CopyState {
+  ) throws(CommandError) -> CopyState {
     let tails = destinations.map(\.tail)
     guard var state = saved, state.streams == streams, state.positions.count == sources.count,
       state.tails.count == tails.count
     else {
       let records = destinations.reduce(0) { $0 + $1.records }
       guard records == 0 || append else {
-        throw Fault(
-          "the stream \"\(destination)\" already contains \(Words.count(records, "record")), and "
+        throw CommandError(
+          "the stream \"\(destination)\" already contains \(Readable.count(records, "record")), and "
             + "there is no saved progress to resume from",
-          remedy: "Copy to a new stream, or use --append to add all records after them.")
+          hint: "Copy to a new stream, or use --append to add all records after them.")
       }
       return CopyState(streams: streams, positions: sources.map(\.earliest), tails: tails)
     }
     guard zip(state.tails, tails).allSatisfy(<=),
       zip(state.positions, sources.map(\.tail)).allSatisfy(<=)
     else {
-      throw Fault(
+      throw CommandError(
         "cannot resume: one of the streams is shorter than it was during the earlier copy, for "
-          + "example because it was restored from a backup", remedy: "Copy to a new stream.")
+          + "example because it was restored from a backup", hint: "Copy to a new stream.")
     }
     // With no page pending, everything after the saved tails is from other clients.
     if state.pending == nil, append { state.tails = tails }
@@ -152,7 +156,7 @@ struct DestinationOptions: ParsableArguments {
     }
   }
 
-  func server(source: Server) throws(Fault) -> Server {
+  func server(source: Server) throws(CommandError) -> Server {
     var server = source
     if let toProfile { server = try Profiles.read().server(toProfile) }
     if let toUrl {
@@ -160,7 +164,7 @@ struct DestinationOptions: ParsableArguments {
       if url != source.url { server = Server(url: url) }
     }
     if let toToken { server.token = try ServerOptions.token(toToken, flag: "--to-token") }
-    server.authorities = toCacert ?? server.authorities ?? Variables["SSL_CERT_FILE"]
+    server.caFile = toCacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]
     return server
   }
 }

@@ -19,29 +19,31 @@ final class CopyStateFile {
   private let lock: CInt
 
   /// - Parameter names: the servers and streams of the copy.
-  init(for names: [String]) throws(Fault) {
-    let home = Variables["XDG_STATE_HOME"] ?? "\(Variables["HOME"] ?? ".")/.local/state"
+  init(for names: [String]) throws(CommandError) {
+    let home =
+      EnvironmentVariables["XDG_STATE_HOME"]
+      ?? "\(EnvironmentVariables["HOME"] ?? ".")/.local/state"
     let name = String(KeyHash.xxh64(names.joined(separator: "\n")), radix: 16)
     path = "\(home)/millrace/copy/\(name).json"
     Profiles.makeDirectories(above: path)
     lock = open(path + ".lock", O_RDWR | O_CREAT | O_CLOEXEC, 0o600)
     guard lock >= 0 else { throw failure("write", String(cString: strerror(errno))) }
     guard flock(lock, LOCK_EX | LOCK_NB) == 0 else {
-      throw Fault(
+      throw CommandError(
         "another process is already running the same copy",
-        remedy: "Wait for that process to finish, or stop it and run this command again.")
+        hint: "Wait for that process to finish, or stop it and run this command again.")
     }
   }
 
   deinit { if lock >= 0 { close(lock) } }
 
-  func read() throws(Fault) -> CopyState? {
+  func read() throws(CommandError) -> CopyState? {
     let json: JSONValue?
     do throws(FileFault) {
       json = JSONValue.parsing(try SmallFile.read(path, bytesMax: 1 << 20))
     } catch {
       if case .system(_, ENOENT) = error { return nil }
-      throw failure("read", error.words)
+      throw failure("read", error.displayText)
     }
     func numbers(_ name: String) -> [Int] {
       (json?[name]?.asArray ?? []).compactMap { $0.asInteger.map(Int.init) }
@@ -50,17 +52,17 @@ final class CopyStateFile {
     guard json?["version"] == 1, let streams = json?["streams"]?.asArray,
       pending.isEmpty || (pending.count == 2 && positions.indices.contains(pending[0]))
     else {
-      throw Fault(
+      throw CommandError(
         "the saved progress in \(path) is not valid",
-        remedy: "Use --restart to copy from the beginning.")
+        hint: "Use --restart to copy from the beginning.")
     }
     return CopyState(
-      streams: streams.map(\.words), positions: positions, tails: numbers("tails"),
+      streams: streams.map(\.displayText), positions: positions, tails: numbers("tails"),
       pending: pending.isEmpty ? nil : (pending[0], pending[1]))
   }
 
   /// The state is durable when this returns.
-  func write(_ state: CopyState) throws(Fault) {
+  func write(_ state: CopyState) throws(CommandError) {
     func array(_ numbers: [Int]) -> JSONValue { .array(numbers.map { .integer(Int64($0)) }) }
     let json: JSONValue = [
       "version": 1, "streams": .array(state.streams.map { .string($0) }),
@@ -70,13 +72,13 @@ final class CopyStateFile {
     do throws(FileFault) {
       try SmallFile.replace(path, with: json.text().utf8, mode: 0o600)
     } catch {
-      throw failure("write", error.words)
+      throw failure("write", error.displayText)
     }
   }
 
-  private func failure(_ action: String, _ reason: String) -> Fault {
-    Fault(
+  private func failure(_ action: String, _ reason: String) -> CommandError {
+    CommandError(
       "cannot \(action) the progress file \(path): \(reason)",
-      remedy: "Set XDG_STATE_HOME to a writable directory.")
+      hint: "Set XDG_STATE_HOME to a writable directory.")
   }
 }

@@ -7,25 +7,27 @@ struct CopyEndpoint {
   let name: String
   private let client: Client
   private let incarnation: String
-  private let patience: Patience
+  private let retryPolicy: RetryPolicy
 
-  init(_ client: Client, _ stream: JSONValue, _ patience: Patience) {
-    (self.client, self.patience) = (client, patience)
-    name = stream["name"]?.words ?? ""
-    incarnation = stream["incarnation"]?.words ?? ""
+  init(_ client: Client, _ stream: JSONValue, _ retryPolicy: RetryPolicy) {
+    (self.client, self.retryPolicy) = (client, retryPolicy)
+    name = stream["name"]?.displayText ?? ""
+    incarnation = stream["incarnation"]?.displayText ?? ""
   }
 
   /// Reads the first page of `offsets`, skipping trimmed records.
   /// - Returns: the records, and the offset at which the next page starts.
-  func read(shard: Int, _ offsets: Range<Int>) throws(Fault) -> (records: [CopiedRecord], end: Int)
-  {
+  func read(shard: Int, _ offsets: Range<Int>) throws(CommandError) -> (
+    records: [CopiedRecord], end: Int
+  ) {
     let query = [
       ("from", String(offsets.lowerBound)), ("until", String(offsets.upperBound)),
       ("incarnation", incarnation), ("limit", "10000"), ("max_bytes", String(4 << 20)),
     ]
-    let response: Answer
-    do throws(Fault) {
-      response = try client.send(Request("GET", path(shard), query: query), patience: patience)
+    let response: Response
+    do throws(CommandError) {
+      response = try client.send(
+        Request("GET", path(shard), query: query), retryPolicy: retryPolicy)
     } catch {
       guard error.problem?.code == "trimmed",
         let earliest = error.problem?.document["earliest"]?.asCount, earliest > offsets.lowerBound
@@ -36,7 +38,7 @@ struct CopyEndpoint {
       let offset = StoredRecord.position(of: last)?.offset, let end = Int(exactly: offset),
       offsets.contains(end)
     else {
-      throw Fault(
+      throw CommandError(
         "shard \(shard) of \(name) returned no records at offset \(offsets.lowerBound)"
       )
     }
@@ -44,19 +46,19 @@ struct CopyEndpoint {
   }
 
   /// Appends only if the shard's tail is `tail`, which makes the request safe to retry.
-  func append(_ records: ArraySlice<CopiedRecord>, shard: Int, tail: Int) throws(Fault) {
+  func append(_ records: ArraySlice<CopiedRecord>, shard: Int, tail: Int) throws(CommandError) {
     var body = ByteBuffer(string: "{\"records\":[")
     for index in records.indices {
       if index > records.startIndex { body.writeString(",") }
       body.writeBytes(records[index].json)
     }
     body.writeString("]}")
-    var request = Request("POST", path(shard), isRepeatable: true)
+    var request = Request("POST", path(shard), isIdempotent: true)
     request.headers = [
       ("content-type", "application/vnd.millrace.records+json"), ("if-match", "\"\(tail)\""),
     ]
     request.body = body
-    _ = try client.send(request, patience: patience)
+    _ = try client.send(request, retryPolicy: retryPolicy)
   }
 
   private func path(_ shard: Int) -> String {
@@ -114,13 +116,13 @@ final class StreamCopier {
   }
 
   /// - Parameter ends: for each source shard, the offset at which to stop.
-  func run(upTo ends: [Int]) throws(Fault) {
+  func run(upTo ends: [Int]) throws(CommandError) {
     let terminal = Terminal.error
     defer {
       if terminal.isTerminal { terminal.write("\r\u{1b}[K") }
       if missed > 0 {
         Messages.warning(
-          "\(Words.count(missed, "record")) of \(source.name) were deleted by retention or "
+          "\(Readable.count(missed, "record")) of \(source.name) were deleted by retention or "
             + "trimming before they could be copied")
       }
     }
@@ -130,14 +132,14 @@ final class StreamCopier {
         try copyPage(of: shard, state.positions[shard]..<end)
         guard terminal.isTerminal else { continue }
         let left = zip(ends, state.positions).reduce(0) { $0 + max(0, $1.0 - $1.1) }
-        terminal.write("\r\u{1b}[K\(Words.number(copied)) copied, \(Words.number(left)) left")
+        terminal.write("\r\u{1b}[K\(Readable.number(copied)) copied, \(Readable.number(left)) left")
       }
       state.pending = nil
     }
     try file.write(state)
   }
 
-  private func copyPage(of shard: Int, _ offsets: Range<Int>) throws(Fault) {
+  private func copyPage(of shard: Int, _ offsets: Range<Int>) throws(CommandError) {
     let (records, end) = try source.read(shard: shard, offsets)
     // A resumed range can take several pages, and stays pending until the last of them.
     state.pending = (shard, max(end, state.pending?.end ?? 0))
@@ -157,7 +159,7 @@ final class StreamCopier {
     return Int(KeyHash.xxh64(key).multipliedFullWidth(by: UInt64(count)).high)
   }
 
-  private func write(_ records: ArraySlice<CopiedRecord>, to shard: Int) throws(Fault) {
+  private func write(_ records: ArraySlice<CopiedRecord>, to shard: Int) throws(CommandError) {
     var rest = records
     var conflicts = 0
     while !rest.isEmpty {
@@ -166,7 +168,7 @@ final class StreamCopier {
         defer { bytes += record.json.count }
         return bytes == 0 || bytes + record.json.count <= Self.batchBytesMax
       }
-      do throws(Fault) {
+      do throws(CommandError) {
         try destination.append(batch, shard: shard, tail: state.tails[shard])
         state.tails[shard] += batch.count
         copied += batch.count
@@ -192,7 +194,7 @@ final class StreamCopier {
   /// Removes the leading records that the destination already contains after the expected tail.
   private func skipAppended(
     _ records: inout ArraySlice<CopiedRecord>, in shard: Int, upTo tail: Int
-  ) throws(Fault) {
+  ) throws(CommandError) {
     while state.tails[shard] < tail, !records.isEmpty {
       let (found, end) = try destination.read(shard: shard, state.tails[shard]..<tail)
       guard !found.isEmpty || allowsOtherRecords else { throw conflict(in: shard) }
@@ -209,10 +211,10 @@ final class StreamCopier {
     }
   }
 
-  private func conflict(in shard: Int) -> Fault {
-    Fault(
+  private func conflict(in shard: Int) -> CommandError {
+    CommandError(
       "another client has changed shard \(shard) of \(destination.name) at offset "
         + "\(state.tails[shard])",
-      remedy: "Stop the other client, and add --append to continue after its records.")
+      hint: "Stop the other client, and add --append to continue after its records.")
   }
 }

@@ -44,16 +44,16 @@ enum SizeArgument {
 
 enum PositionArgument {
   /// Converts a timestamp, a date or a relative time such as `10m` to the API's `@TIMESTAMP`.
-  static func time(_ text: String, _ flag: String) throws(Fault) -> String {
+  static func time(_ text: String, _ flag: String) throws(CommandError) -> String {
     if let ago = DurationArgument.parse(text) {
       let milliseconds = max(0, Clock.today.milliseconds - ago.milliseconds)
       return "@" + RFC3339.text(Timestamp(milliseconds: milliseconds))
     }
     let time = text.hasPrefix("@") ? String(text.dropFirst()) : text
     guard let timestamp = RFC3339.parse(time) ?? RFC3339.parse("\(time)T00:00:00Z") else {
-      throw Fault(
+      throw CommandError(
         "\(flag): \"\(text)\" is not a valid duration or timestamp",
-        remedy: "Use a value such as 10m, 2h, 7d, 2026-01-01 or 2026-01-01T12:00:00Z.",
+        hint: "Use a value such as 10m, 2h, 7d, 2026-01-01 or 2026-01-01T12:00:00Z.",
         code: ExitCodes.usage)
     }
     return "@" + RFC3339.text(timestamp)
@@ -61,20 +61,21 @@ enum PositionArgument {
 
   /// Converts `earliest`, `tail`, `latest` or a time to the API's form.
   /// - Parameter alternatives: other forms that the flag accepts, for the error message.
-  static func parse(_ text: String, _ flag: String, or alternatives: String = "") throws(Fault)
+  static func parse(_ text: String, _ flag: String, or alternatives: String = "")
+    throws(CommandError)
     -> String
   {
     if text == "earliest" { return text }
     if text == "tail" || text == "latest" { return "tail" }
     if let time = try? time(text, flag) { return time }
-    throw Fault(
+    throw CommandError(
       "\(flag): \"\(text)\" is not a valid position",
-      remedy: "Use earliest, latest, \(alternatives)a relative time such as 2h, or a timestamp "
+      hint: "Use earliest, latest, \(alternatives)a relative time such as 2h, or a timestamp "
         + "with a time zone such as 2026-01-01T12:00:00Z.")
   }
 
   /// Like `parse`, but also accepts an offset or a negative count.
-  static func start(_ text: String) throws(Fault) -> String {
+  static func start(_ text: String) throws(CommandError) -> String {
     if UInt64(text.hasPrefix("-") ? text.dropFirst() : text[...]) != nil { return text }
     return try parse(text, "--from", or: "an offset, a negative count such as -100, ")
   }

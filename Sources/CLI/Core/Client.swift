@@ -5,18 +5,18 @@ import Wire
 
 /// Reuses its connections. Only the thread that created it may use it.
 final class Client {
-  typealias Outcome = Result<Answer, TransferFault>
+  typealias Outcome = Result<Response, TransferError>
 
   let server: Server
   private let multi: UnsafeMutableRawPointer
   private var running: [UnsafeMutableRawPointer: Transfer] = [:]
   private var idle: [Transfer] = []
   /// Whether the server has ever responded. Until then, a connection failure suggests a wrong URL and is not retried.
-  private(set) var hasAnswered = false
+  private(set) var hasResponded = false
   /// Called before a retry notice is written to standard error.
-  var willSpeak: (() -> Void)?
+  var willPrint: (() -> Void)?
   /// While this is set, signals are ignored so that the requests in flight can finish.
-  var isEnding = false
+  var isShuttingDown = false
   private var lastNoticeAt: Duration?
 
   init(_ server: Server) {
@@ -66,17 +66,17 @@ final class Client {
   /// Advances all requests, and waits up to `time` for an event.
   /// - Parameter watching: a descriptor that also ends the wait when it becomes readable.
   /// - Throws: if the process received a termination signal.
-  func turn(for time: Duration = .seconds(1), watching: CInt? = nil) throws(Fault) {
-    if !isEnding, let signal = Interruption.signal { throw .interrupted(by: signal) }
+  func poll(for time: Duration = .seconds(1), watching: CInt? = nil) throws(CommandError) {
+    if !isShuttingDown, let signal = Interruption.signal { throw .interrupted(by: signal) }
     var count: CInt = 0
     curl_multi_perform(multi, &count)
     guard !finish() else { return }
-    var watched = [isEnding ? nil : Interruption.watched, watching].compactMap(\.self).map {
+    var watched = [isShuttingDown ? nil : Interruption.watched, watching].compactMap(\.self).map {
       curl_waitfd(fd: $0, events: Int16(CURL_WAIT_POLLIN), revents: 0)
     }
     let milliseconds = max(0, min(time.milliseconds, 60_000))
     curl_multi_poll(multi, &watched, UInt32(watched.count), CInt(milliseconds), nil)
-    if !isEnding, let signal = Interruption.signal { throw .interrupted(by: signal) }
+    if !isShuttingDown, let signal = Interruption.signal { throw .interrupted(by: signal) }
     curl_multi_perform(multi, &count)
     _ = finish()
   }
@@ -91,7 +91,7 @@ final class Client {
       else { continue }
       let outcome = transfer.outcome(millrace_curl_message_result(message))
       curl_multi_remove_handle(multi, easy)
-      if case .success = outcome { hasAnswered = true }
+      if case .success = outcome { hasResponded = true }
       ended.append((transfer, outcome))
     }
     for (transfer, outcome) in ended {
@@ -111,71 +111,73 @@ final class Client {
 
   /// Returns the response if it is successful. Transient failures are retried according to the retry policy.
   func send(
-    _ request: Request, patience: Patience = Patience(),
+    _ request: Request, retryPolicy: RetryPolicy = RetryPolicy(),
     receive: (([UInt8]) -> Bool)? = nil
-  ) throws(Fault) -> Answer {
-    var patience = patience
+  ) throws(CommandError) -> Response {
+    var retryPolicy = retryPolicy
     while true {
       var outcome: Outcome?
-      var hasReceived = false
-      let taking = receive.map { receive in
+      var hasStreamed = false
+      let tracking = receive.map { receive in
         { (bytes: [UInt8]) in
-          hasReceived = true
+          hasStreamed = true
           return receive(bytes)
         }
       }
-      begin(request, receive: taking) { outcome = $0 }
+      begin(request, receive: tracking) { outcome = $0 }
       while outcome == nil {
-        do throws(Fault) { try turn() } catch {
+        do throws(CommandError) { try poll() } catch {
           cancelAll()
           throw error
         }
       }
       guard let outcome else { continue }
-      if case .success(let answer) = outcome, answer.isSuccess { return answer }
-      let trouble = Trouble(outcome, server)
+      if case .success(let response) = outcome, response.isSuccess { return response }
+      let failure = RequestFailure(outcome, server)
       // A retry would pass the same bytes to `receive` again.
-      guard !hasReceived, trouble.mayPass(for: request),
-        hasAnswered || !trouble.isUnsent, let pause = patience.pause(after: trouble)
-      else { throw trouble.fault }
-      say(pause, because: trouble)
+      guard !hasStreamed, failure.canRetry(for: request),
+        hasResponded || !failure.isUnsent, let pause = retryPolicy.pause(after: failure)
+      else { throw failure.fault }
+      reportRetry(pause, because: failure)
       try wait(pause)
     }
   }
 
   /// Sends all requests at once, without retries. Returns nil for each request that failed.
-  func sendConcurrently(_ requests: [Request]) throws(Fault) -> [Answer?] {
-    var responses = [Answer?](repeating: nil, count: requests.count)
+  func sendConcurrently(_ requests: [Request]) throws(CommandError) -> [Response?] {
+    var responses = [Response?](repeating: nil, count: requests.count)
     for (index, request) in requests.enumerated() {
       begin(request) { responses[index] = (try? $0.get()).flatMap { $0.isSuccess ? $0 : nil } }
     }
     defer { cancelAll() }
-    while runningCount > 0 { try turn() }
+    while runningCount > 0 { try poll() }
     return responses
   }
 
   /// Like `send`, but parses the response as JSON.
-  func json(_ request: Request, patience: Patience = Patience()) throws(Fault) -> JSONValue {
-    let answer = try send(request, patience: patience)
-    return try parsed(answer)
+  func json(_ request: Request, retryPolicy: RetryPolicy = RetryPolicy()) throws(CommandError)
+    -> JSONValue
+  {
+    let response = try send(request, retryPolicy: retryPolicy)
+    return try parsed(response)
   }
 
-  func parsed(_ answer: Answer) throws(Fault) -> JSONValue {
-    if let document = JSONValue.parsing(answer.body) { return document }
-    throw Fault(
+  func parsed(_ response: Response) throws(CommandError) -> JSONValue {
+    if let document = JSONValue.parsing(response.body) { return document }
+    throw CommandError(
       "the response from \(server.url) is not from a Millrace server",
-      remedy: "Check that --url (or MILLRACE_URL) has the correct host and port.")
+      hint: "Check that --url (or MILLRACE_URL) has the correct host and port.")
   }
 
   /// Fetches all pages of a list.
   func list(
     _ path: String, query: [(name: String, value: String)] = []
-  ) throws(Fault) -> [JSONValue] {
+  ) throws(CommandError) -> [JSONValue] {
     var items: [JSONValue] = []
     var token: String?
     repeat {
-      let place = token.map { [(name: "page_token", value: $0)] } ?? []
-      let page = try json(Request("GET", path, query: query + [("page_size", "1000")] + place))
+      let pageToken = token.map { [(name: "page_token", value: $0)] } ?? []
+      let page = try json(Request("GET", path, query: query + [("page_size", "1000")] + pageToken))
       items += page["items"]?.asArray ?? []
       token = page["next_page_token"]?.asString
     } while !(token ?? "").isEmpty
@@ -183,21 +185,21 @@ final class Client {
   }
 
   /// Waits while other requests continue.
-  func wait(_ pause: Duration) throws(Fault) {
+  func wait(_ pause: Duration) throws(CommandError) {
     let end = Clock.now + pause
-    while Clock.now < end { try turn(for: end - Clock.now) }
+    while Clock.now < end { try poll(for: end - Clock.now) }
   }
 
   /// Reports a long retry delay, at most once a second, because concurrent requests usually fail together.
-  func say(_ pause: Duration, because trouble: Trouble) {
+  func reportRetry(_ pause: Duration, because failure: RequestFailure) {
     let now = Clock.now
     guard pause >= .milliseconds(500), lastNoticeAt.map({ now - $0 > .seconds(1) }) ?? true else {
       return
     }
     lastNoticeAt = now
-    willSpeak?()
-    let reason = trouble.fault.reason
+    willPrint?()
+    let reason = failure.fault.reason
     Messages.notice(
-      "\(reason.dropLast(reason.hasSuffix(".") ? 1 : 0)); retrying in \(Words.time(pause))")
+      "\(reason.dropLast(reason.hasSuffix(".") ? 1 : 0)); retrying in \(Readable.time(pause))")
   }
 }

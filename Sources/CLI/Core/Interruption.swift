@@ -5,14 +5,14 @@ import Synchronization
 enum Interruption {
   /// The write end of the self-pipe.
   private static let pipeEnd = Atomic<CInt>(-1)
-  private static let heard = Atomic<CInt>(0)
+  private static let received = Atomic<CInt>(0)
   /// Becomes readable at the first signal. The first use installs the signal handlers.
   static let watched = arm()
 
   /// The signal that was received, if any.
   static var signal: CInt? {
     _ = watched
-    let signal = heard.load(ordering: .acquiring)
+    let signal = received.load(ordering: .acquiring)
     return signal == 0 ? nil : signal
   }
 
@@ -29,7 +29,7 @@ enum Interruption {
     var action = sigaction()
     action.__sigaction_handler.sa_handler = { signal in
       // A second signal exits immediately.
-      if Interruption.heard.exchange(signal, ordering: .acquiringAndReleasing) != 0 {
+      if Interruption.received.exchange(signal, ordering: .acquiringAndReleasing) != 0 {
         Interruption.groups.end()
         _exit(128 + signal)
       }
@@ -67,16 +67,16 @@ enum Interruption {
 struct ProcessGroups: ~Copyable, Sendable {
   private static let countMax = 256
   /// The address of `countMax` IDs, where 0 marks a free slot. The memory is never freed.
-  private let seats: UInt
+  private let slotsAddress: UInt
 
   fileprivate init() {
-    let seats = UnsafeMutablePointer<pid_t>.allocate(capacity: Self.countMax)
-    seats.initialize(repeating: 0, count: Self.countMax)
-    self.seats = UInt(bitPattern: seats)
+    let slotsAddress = UnsafeMutablePointer<pid_t>.allocate(capacity: Self.countMax)
+    slotsAddress.initialize(repeating: 0, count: Self.countMax)
+    self.slotsAddress = UInt(bitPattern: slotsAddress)
   }
 
   private var all: UnsafeMutablePointer<pid_t> {
-    guard let all = UnsafeMutablePointer<pid_t>(bitPattern: seats) else {
+    guard let all = UnsafeMutablePointer<pid_t>(bitPattern: slotsAddress) else {
       preconditionFailure("the process group table must have an address")
     }
     return all
@@ -84,17 +84,17 @@ struct ProcessGroups: ~Copyable, Sendable {
 
   /// - Returns: the slot to pass to `remove`.
   func add(_ leader: pid_t) -> Int {
-    guard let seat = (0..<Self.countMax).first(where: { all[$0] == 0 }) else {
+    guard let slot = (0..<Self.countMax).first(where: { all[$0] == 0 }) else {
       preconditionFailure("the process group table is full")
     }
-    all[seat] = leader
-    return seat
+    all[slot] = leader
+    return slot
   }
 
-  func remove(_ seat: Int) { all[seat] = 0 }
+  func remove(_ slot: Int) { all[slot] = 0 }
 
   /// Sends SIGTERM to every group.
   fileprivate func end() {
-    for seat in 0..<Self.countMax where all[seat] != 0 { kill(-all[seat], SIGTERM) }
+    for slot in 0..<Self.countMax where all[slot] != 0 { kill(-all[slot], SIGTERM) }
   }
 }

@@ -13,7 +13,7 @@ public enum Messages {
   }
 
   private static func line(_ text: String) {
-    Terminal.error.write(Terminal.error.harmless(text, breakable: false) + "\n")
+    Terminal.error.write(Terminal.error.escaped(text, keepingLineBreaks: false) + "\n")
   }
 }
 
@@ -24,13 +24,14 @@ struct ConfirmationOptions: ParsableArguments {
   /// Asks a yes-or-no question in a terminal, and returns at once in scripts.
   /// Call it before creating a `Client`, whose signal handler would keep Ctrl-C from ending the prompt.
   /// - Throws: unless the user answers yes.
-  func confirm(_ question: String) throws(Fault) {
+  func confirm(_ question: String) throws(CommandError) {
     let terminal = Terminal.error
     guard !yes, isatty(STDIN_FILENO) == 1, terminal.isTerminal else { return }
-    terminal.write("\(terminal.harmless(question, breakable: false)) [y/N] ")
+    terminal.write("\(terminal.escaped(question, keepingLineBreaks: false)) [y/N] ")
     let reply = readLine()?.lowercased().filter { !$0.isWhitespace }
     guard reply == "y" || reply == "yes" else {
-      throw Fault("cancelled; nothing was deleted", remedy: "To skip this question, use --yes.")
+      throw CommandError(
+        "cancelled; nothing was deleted", hint: "To skip this question, use --yes.")
     }
   }
 }

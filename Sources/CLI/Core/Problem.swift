@@ -15,30 +15,32 @@ struct Problem: Sendable {
   /// The complete response body.
   var document: JSONValue
 
-  init(_ answer: Answer) {
-    status = answer.status
-    document = JSONValue.parsing(answer.body) ?? .null
+  init(_ response: Response) {
+    status = response.status
+    document = JSONValue.parsing(response.body) ?? .null
     code = document["code"]?.asString ?? ""
     detail =
       document["detail"]?.asString ?? document["title"]?.asString
-      ?? answer["location"].map { "the server responded with a redirect to \($0)" }
-      ?? "received HTTP status \(answer.status), but the response is not from a Millrace server"
+      ?? response["location"].map { "the server responded with a redirect to \($0)" }
+      ?? "received HTTP status \(response.status), but the response is not from a Millrace server"
     // A proxy reports an unavailable server with the status alone.
     isRetryable = document["retryable"]?.asBool ?? [429, 502, 503, 504].contains(status)
     applied = document["applied"]?.asString.flatMap(Applied.init) ?? (status < 500 ? .no : .maybe)
-    retryAfter = answer["retry-after"].flatMap { Int64($0) }.map { .seconds(max(0, min($0, 3600))) }
+    retryAfter = response["retry-after"].flatMap { Int64($0) }.map {
+      .seconds(max(0, min($0, 3600)))
+    }
   }
 
-  func fault(_ server: Server) -> Fault {
+  func fault(_ server: Server) -> CommandError {
     let exitCode =
       switch status {
       case 401, 403: ExitCodes.forbidden
       case 404: ExitCodes.absent
       default: isRetryable ? ExitCodes.unreachable : ExitCodes.failed
       }
-    let (reason, remedy) = explanation(hasToken: server.token != nil)
-    return Fault(
-      reason, remedy: document["hint"]?.asString ?? remedy, code: exitCode, problem: self)
+    let (reason, hint) = explanation(hasToken: server.token != nil)
+    return CommandError(
+      reason, hint: document["hint"]?.asString ?? hint, code: exitCode, problem: self)
   }
 
   /// Replaces the details that advise HTTP clients about routes, headers and parameters.
@@ -85,7 +87,7 @@ struct Problem: Sendable {
     case "stream_in_use":
       let users = ["subscription", "connector"].compactMap { kind -> String? in
         guard let count = document["\(kind)_count"]?.asInteger, count > 0 else { return nil }
-        return "\(Words.count(Int(count), kind)) (\(text(kind + "s"))\(count > 10 ? ", …" : ""))"
+        return "\(Readable.count(Int(count), kind)) (\(text(kind + "s"))\(count > 10 ? ", …" : ""))"
       }
       return (
         "The stream is used by \(users.joined(separator: " and ")).",
@@ -107,7 +109,7 @@ struct Problem: Sendable {
     }
   }
 
-  private func text(_ field: String) -> String { document[field]?.words ?? "" }
+  private func text(_ field: String) -> String { document[field]?.displayText ?? "" }
 
   /// The flags whose names differ from the last part of the API field that they set.
   private static let flagsByField: [String: String] = [

@@ -5,17 +5,18 @@ import Wire
 /// The contents of `$XDG_CONFIG_HOME/millrace/profiles.json`, which maps each name to `{"url": …, "token": …}`.
 struct Profiles {
   private static let bytesMax = 1 << 20
-  static let standardName = "default"
+  static let defaultName = "default"
 
   let path: String
   var members: JSONObject
 
   static var path: String {
-    let home = Variables["HOME"] ?? "."
-    return (Variables["XDG_CONFIG_HOME"] ?? "\(home)/.config") + "/millrace/profiles.json"
+    let home = EnvironmentVariables["HOME"] ?? "."
+    return (EnvironmentVariables["XDG_CONFIG_HOME"] ?? "\(home)/.config")
+      + "/millrace/profiles.json"
   }
 
-  static func read() throws(Fault) -> Profiles {
+  static func read() throws(CommandError) -> Profiles {
     let path = path
     let bytes: [UInt8]
     do throws(PrivateFileFault) {
@@ -24,21 +25,22 @@ struct Profiles {
       switch error {
       case .file(.system(_, ENOENT)), .file(.system(_, ENOTDIR)):
         return Profiles(path: path, members: [:])
-      case .file(let fault):
-        throw Fault("cannot read \(path): \(fault.words)", code: ExitCodes.configuration)
+      case .file(let cause):
+        throw CommandError(
+          "cannot read \(path): \(cause.displayText)", code: ExitCodes.configuration)
       case .exposed:
-        throw Fault(
+        throw CommandError(
           "\(path) contains tokens, but other users have access to it",
-          remedy: "Restrict its permissions: chmod 600 '\(path)'",
+          hint: "Restrict its permissions: chmod 600 '\(path)'",
           code: ExitCodes.configuration)
       }
     }
     let document = JSONValue.parsing(bytes)
     guard let members = document?.asObject, members.allSatisfy({ $0.value["url"]?.asString != nil })
     else {
-      throw Fault(
+      throw CommandError(
         "\(path) is not a valid profiles file",
-        remedy:
+        hint:
           "Fix the file, or delete it and recreate the profiles with `millrace profiles set`.",
         code: ExitCodes.configuration)
     }
@@ -46,14 +48,16 @@ struct Profiles {
   }
 
   /// The profile that is used when no flag or variable selects a server.
-  var standard: Server? { members[Self.standardName].map(Self.server) }
+  var defaultServer: Server? { members[Self.defaultName].map(Self.server) }
 
-  func server(_ name: String) throws(Fault) -> Server {
+  func server(_ name: String) throws(CommandError) -> Server {
     if let profile = members[name] { return Self.server(profile) }
-    let meant = Spelling.nearest(to: name, among: members.names).map { "Did you mean \"\($0)\"?" }
-    throw Fault(
+    let suggestion = Spelling.nearest(to: name, among: members.names).map {
+      "Did you mean \"\($0)\"?"
+    }
+    throw CommandError(
       "profile \"\(name)\" does not exist",
-      remedy: meant ?? "Create it with: millrace profiles set \(name) --url URL",
+      hint: suggestion ?? "Create it with: millrace profiles set \(name) --url URL",
       code: ExitCodes.configuration)
   }
 
@@ -61,24 +65,25 @@ struct Profiles {
     var server = Server()
     server.url = profile["url"]?.asString ?? server.url
     server.token = profile["token"]?.asString
-    server.authorities = profile["cacert"]?.asString
+    server.caFile = profile["cacert"]?.asString
     server.certificate = profile["client_cert"]?.asString
     server.key = profile["client_key"]?.asString
     return server
   }
 
   /// Reads, changes and replaces the file while holding its lock.
-  static func change(_ body: (inout JSONObject) throws(Fault) -> Void) throws(Fault) {
+  static func change(_ body: (inout JSONObject) throws(CommandError) -> Void) throws(CommandError) {
     let path = path
     makeDirectories(above: path)
-    try SmallFile.whileLocked(path) { () throws(Fault) in
+    try SmallFile.whileLocked(path) { () throws(CommandError) in
       var profiles = try read()
       try body(&profiles.members)
       do throws(FileFault) {
         let text = JSONValue.object(profiles.members).text() + "\n"
         try SmallFile.replace(path, with: text.utf8, mode: 0o600)
       } catch {
-        throw Fault("cannot write \(path): \(error.words)", code: ExitCodes.configuration)
+        throw CommandError(
+          "cannot write \(path): \(error.displayText)", code: ExitCodes.configuration)
       }
     }
   }

@@ -1,20 +1,20 @@
 // Formats numbers, sizes and durations for people to read.
 import Wire
 
-enum Words {
+enum Readable {
   /// "1,234,567"
   static func number(_ number: Int) -> String {
     var text = ""
-    for (place, digit) in String(number.magnitude).reversed().enumerated() {
-      if place > 0, place % 3 == 0 { text.append(",") }
+    for (index, digit) in String(number.magnitude).reversed().enumerated() {
+      if index > 0, index % 3 == 0 { text.append(",") }
       text.append(digit)
     }
     return (number < 0 ? "-" : "") + String(text.reversed())
   }
 
   /// "1 record", "2,000 records"
-  static func count(_ count: Int, _ thing: String) -> String {
-    "\(number(count)) \(thing)\(count == 1 ? "" : "s")"
+  static func count(_ count: Int, _ noun: String) -> String {
+    "\(number(count)) \(noun)\(count == 1 ? "" : "s")"
   }
 
   /// "940 B", "1.2 GB"

@@ -5,7 +5,7 @@ import Wire
 struct Request {
   var method = "GET"
   /// Sends the request to this server instead of the client's, without the client's token.
-  var elsewhere: Server?
+  var destination: Server?
   /// The escaped path that follows the server's URL.
   var path: String
   var query: [(name: String, value: String)] = []
@@ -14,24 +14,24 @@ struct Request {
   /// The time limit for the complete response, or nil for no limit.
   var timeout: Duration? = .seconds(60)
   /// Whether the request is idempotent, so that it can be retried when its outcome is unknown.
-  var isRepeatable: Bool
+  var isIdempotent: Bool
 
   init(
     _ method: String = "GET", _ path: String, query: [(name: String, value: String)] = [],
-    isRepeatable: Bool? = nil
+    isIdempotent: Bool? = nil
   ) {
     self.method = method
     self.path = path
     self.query = query
-    self.isRepeatable = isRepeatable ?? ["GET", "PUT", "DELETE"].contains(method)
+    self.isIdempotent = isIdempotent ?? ["GET", "PUT", "DELETE"].contains(method)
   }
 
   /// Creates a request with a JSON body.
   init(
     _ method: String, _ path: String, json: JSONValue, type: String = "application/json",
-    isRepeatable: Bool? = nil
+    isIdempotent: Bool? = nil
   ) {
-    self.init(method, path, isRepeatable: isRepeatable)
+    self.init(method, path, isIdempotent: isIdempotent)
     var text = ByteBuffer()
     json.write(into: &text)
     body = text
@@ -60,7 +60,7 @@ struct Request {
   }
 }
 
-struct Answer {
+struct Response {
   var status: Int
   /// Header names are in lower case.
   var headers: [(name: String, value: String)] = []
@@ -72,10 +72,10 @@ struct Answer {
 }
 
 /// A request that got no response, or an incomplete one.
-struct TransferFault: Error {
+struct TransferError: Error {
   var reason: String
   /// Whether the request certainly did not reach the server.
   var isUnsent: Bool
   /// Whether a retry would fail in the same way, as with an invalid certificate.
-  var isLasting = false
+  var isPermanent = false
 }

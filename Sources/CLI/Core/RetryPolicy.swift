@@ -2,26 +2,26 @@
 import Wire
 
 /// A failed request: either an error response or a transport error.
-struct Trouble {
-  let fault: Fault
-  private let transfer: TransferFault?
+struct RequestFailure {
+  let fault: CommandError
+  private let transfer: TransferError?
 
   init(_ outcome: Client.Outcome, _ server: Server) {
     switch outcome {
-    case .success(let answer):
-      fault = Problem(answer).fault(server)
+    case .success(let response):
+      fault = Problem(response).fault(server)
       transfer = nil
     case .failure(let failure):
       transfer = failure
-      let remedy =
-        failure.isUnsent && !failure.isLasting
+      let hint =
+        failure.isUnsent && !failure.isPermanent
         ? """
         Check that the server is running. To use another server, set --url, MILLRACE_URL or \
         --profile.
         """
         : nil
-      fault = Fault(
-        "\(server.url): \(failure.reason)", remedy: remedy, code: ExitCodes.unreachable)
+      fault = CommandError(
+        "\(server.url): \(failure.reason)", hint: hint, code: ExitCodes.unreachable)
     }
   }
 
@@ -29,18 +29,18 @@ struct Trouble {
   var isUnsent: Bool { transfer?.isUnsent ?? false }
 
   /// Whether a retry might succeed.
-  var isTransient: Bool { transfer.map { !$0.isLasting } ?? (fault.problem?.isRetryable == true) }
+  var isTransient: Bool { transfer.map { !$0.isPermanent } ?? (fault.problem?.isRetryable == true) }
 
   /// Whether a retry might succeed and cannot apply `request` twice.
-  func mayPass(for request: Request) -> Bool {
-    isTransient && (request.isRepeatable || isUnsent || fault.problem?.applied == .no)
+  func canRetry(for request: Request) -> Bool {
+    isTransient && (request.isIdempotent || isUnsent || fault.problem?.applied == .no)
   }
 
   var retryAfter: Duration? { fault.problem?.retryAfter }
 }
 
 /// Limits the total time of retries. The delays increase, and are never shorter than the server's `Retry-After`.
-struct Patience {
+struct RetryPolicy {
   static let forever = Duration.seconds(100 * 365 * 86400)
   private static let pauses: [Duration] = [
     .milliseconds(100), .milliseconds(200), .milliseconds(500), .seconds(1), .seconds(2),
@@ -55,7 +55,7 @@ struct Patience {
   init(_ limit: Duration = .seconds(15)) { self.limit = limit }
 
   /// Returns the delay before the next attempt, or nil if the time limit would be exceeded.
-  mutating func pause(after trouble: Trouble) -> Duration? {
+  mutating func pause(after failure: RequestFailure) -> Duration? {
     let now = Clock.now
     let began = since ?? now
     since = began
@@ -63,12 +63,12 @@ struct Patience {
     attempts += 1
     // Jitter keeps clients that failed together from retrying together.
     let share = 50 + Int(random.next(upperBound: UInt64(51)))
-    let pause = max(longest * share / 100, trouble.retryAfter ?? .zero)
+    let pause = max(longest * share / 100, failure.retryAfter ?? .zero)
     return now + pause - began <= limit ? pause : nil
   }
 
   /// Restarts the time limit and the delays after a success.
-  mutating func renew() {
+  mutating func reset() {
     since = nil
     attempts = 0
   }

@@ -15,7 +15,8 @@ struct Table {
 
   mutating func add(_ row: [String]) {
     precondition(row.count == titles.count, "a row has a cell for each column")
-    rows.append(row.map { Terminal.output.harmless($0.isEmpty ? "-" : $0, breakable: false) })
+    rows.append(
+      row.map { Terminal.output.escaped($0.isEmpty ? "-" : $0, keepingLineBreaks: false) })
   }
 
   func write(to terminal: Terminal = .output) {

@@ -14,8 +14,8 @@ struct Terminal: Sendable {
   init(_ descriptor: CInt) {
     self.descriptor = descriptor
     isTerminal = isatty(descriptor) == 1
-    let refusal = Variables["NO_COLOR"] ?? ""
-    isColoured = isTerminal && refusal.isEmpty && Variables["TERM"] != "dumb"
+    let noColor = EnvironmentVariables["NO_COLOR"] ?? ""
+    isColoured = isTerminal && noColor.isEmpty && EnvironmentVariables["TERM"] != "dumb"
   }
 
   /// The number of columns, if it is known.
@@ -34,7 +34,7 @@ struct Terminal: Sendable {
   }
 
   /// Whether this is a pipe whose reader has exited.
-  var isUnread: Bool {
+  var isPipeClosed: Bool {
     guard let pipe else { return false }
     var state = pollfd(fd: pipe, events: 0, revents: 0)
     return poll(&state, 1, 0) == 1 && state.revents & Int16(POLLERR) != 0
@@ -75,8 +75,8 @@ struct Terminal: Sendable {
     let width = fields.map(\.name.count).max() ?? 0
     let lines = fields.map { name, value in
       let padding = String(repeating: " ", count: width - name.count + 2)
-      return coloured(harmless(name, breakable: false), .dim) + padding
-        + harmless(value.isEmpty ? "-" : value, breakable: false) + "\n"
+      return coloured(escaped(name, keepingLineBreaks: false), .dim) + padding
+        + escaped(value.isEmpty ? "-" : value, keepingLineBreaks: false) + "\n"
     }
     write(lines.joined())
   }
@@ -84,11 +84,11 @@ struct Terminal: Sendable {
   // MARK: Untrusted text
 
   /// Escapes the characters that could control a terminal or hide text, optionally except for line breaks.
-  func harmless(_ text: String, breakable: Bool = true) -> String {
-    guard text.unicodeScalars.contains(where: { Self.steers($0) }) else { return text }
+  func escaped(_ text: String, keepingLineBreaks: Bool = true) -> String {
+    guard text.unicodeScalars.contains(where: { Self.isControl($0) }) else { return text }
     var result = ""
     for scalar in text.unicodeScalars {
-      if Self.steers(scalar), !(breakable && scalar == "\n") {
+      if Self.isControl(scalar), !(keepingLineBreaks && scalar == "\n") {
         result += "\\u{\(String(scalar.value, radix: 16))}"
       } else {
         result.unicodeScalars.append(scalar)
@@ -97,7 +97,7 @@ struct Terminal: Sendable {
     return result
   }
 
-  private static func steers(_ scalar: Unicode.Scalar) -> Bool {
+  private static func isControl(_ scalar: Unicode.Scalar) -> Bool {
     switch scalar.value {
     case 0..<0x20, 0x7f..<0xa0: true
     // These are the bidirectional formatting characters.
@@ -110,11 +110,11 @@ struct Terminal: Sendable {
   func write(json bytes: [UInt8]) {
     var bytes = bytes
     if isTerminal, let text = String(validating: bytes, as: UTF8.self),
-      text.unicodeScalars.contains(where: { Self.steers($0) && $0.value >= 0x7f })
+      text.unicodeScalars.contains(where: { Self.isControl($0) && $0.value >= 0x7f })
     {
       var safe = ""
       for scalar in text.unicodeScalars {
-        if scalar.value >= 0x7f, Self.steers(scalar) {
+        if scalar.value >= 0x7f, Self.isControl(scalar) {
           let digits = String(scalar.value, radix: 16)
           safe += "\\u" + String(repeating: "0", count: 4 - digits.count) + digits
         } else {

@@ -11,17 +11,17 @@ final class Transfer {
   private static let bodyBytesMax = 64 << 20
 
   let easy: UnsafeMutableRawPointer
-  private let home: Server
+  private let defaultServer: Server
   /// The destination of the current request.
   private var server: Server
   private var receive: (([UInt8]) -> Bool)?
   private var then: ((Client.Outcome) -> Void)?
-  private var lines: UnsafeMutablePointer<curl_slist>?
+  private var headerList: UnsafeMutablePointer<curl_slist>?
   /// Keeps the request body alive while libcurl reads it.
-  private var held: Unmanaged<AnyObject>?
-  private var answer = Answer(status: 0)
+  private var bodyStorage: Unmanaged<AnyObject>?
+  private var response = Response(status: 0)
   /// Whether `receive` stopped the transfer.
-  private var isSated = false
+  private var isStopped = false
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
   init(_ server: Server) {
@@ -29,13 +29,13 @@ final class Transfer {
       preconditionFailure("libcurl could not allocate memory")
     }
     self.easy = easy
-    (home, self.server) = (server, server)
+    (defaultServer, self.server) = (server, server)
   }
 
   /// Frees the handle; it must not be in use.
   func close() {
     curl_easy_cleanup(easy)
-    curl_slist_free_all(lines)
+    curl_slist_free_all(headerList)
     errorText.deallocate()
   }
 
@@ -62,15 +62,15 @@ final class Transfer {
   ) {
     precondition(self.then == nil, "a transfer carries one request at a time")
     (self.receive, self.then) = (receive, then)
-    server = request.elsewhere ?? home
-    answer = Answer(status: 0)
-    isSated = false
+    server = request.destination ?? defaultServer
+    response = Response(status: 0)
+    isStopped = false
     // A reset keeps the open connections.
     curl_easy_reset(easy)
     configure()
     var url = server.url + request.path
-    for (place, (name, value)) in request.query.enumerated() {
-      url += (place == 0 ? "?" : "&") + Request.escaped(name) + "=" + Request.escaped(value)
+    for (index, (name, value)) in request.query.enumerated() {
+      url += (index == 0 ? "?" : "&") + Request.escaped(name) + "=" + Request.escaped(value)
     }
     set(CURLOPT_URL, url)
     set(CURLOPT_TIMEOUT_MS, Int(request.timeout?.milliseconds ?? 0))
@@ -80,7 +80,7 @@ final class Transfer {
   }
 
   private func configure() {
-    let me = UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque())
+    let context = UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque())
     errorText.pointee = 0
     set(CURLOPT_ERRORBUFFER, pointer: errorText)
     set(CURLOPT_PROTOCOLS_STR, "http,https")
@@ -88,7 +88,7 @@ final class Transfer {
     set(CURLOPT_FOLLOWLOCATION, 0)
     set(CURLOPT_NETRC, Int(CURL_NETRC_IGNORED.rawValue))
     // Proxy variables do not apply to a server on this machine.
-    if server.isHere { set(CURLOPT_PROXY, "") }
+    if server.isLocal { set(CURLOPT_PROXY, "") }
     set(CURLOPT_USERAGENT, "millrace-cli")
     set(CURLOPT_TCP_NODELAY, 1)
     set(CURLOPT_TCP_KEEPALIVE, 1)
@@ -96,29 +96,29 @@ final class Transfer {
     set(CURLOPT_HTTP_VERSION, CURL_HTTP_VERSION_2TLS)
     set(CURLOPT_BUFFERSIZE, 256 << 10)
     set(CURLOPT_UPLOAD_BUFFERSIZE, 512 << 10)
-    if let file = server.authorities { set(CURLOPT_CAINFO, file) }
+    if let file = server.caFile { set(CURLOPT_CAINFO, file) }
     if let file = server.certificate {
       set(CURLOPT_SSLCERT, file)
       set(CURLOPT_SSLKEY, server.key ?? file)
     }
     let write: curl_write_callback = { bytes, size, count, context in
       let transfer = Unmanaged<Transfer>.fromOpaque(context!).takeUnretainedValue()
-      return transfer.take(UnsafeRawBufferPointer(start: bytes, count: size * count))
+      return transfer.receiveBody(UnsafeRawBufferPointer(start: bytes, count: size * count))
     }
     millrace_curl_set_callback(easy, CURLOPT_WRITEFUNCTION, write)
-    set(CURLOPT_WRITEDATA, pointer: me)
+    set(CURLOPT_WRITEDATA, pointer: context)
     let head: curl_write_callback = { bytes, size, count, context in
       let transfer = Unmanaged<Transfer>.fromOpaque(context!).takeUnretainedValue()
-      transfer.takeHead(UnsafeRawBufferPointer(start: bytes, count: size * count))
+      transfer.receiveHeader(UnsafeRawBufferPointer(start: bytes, count: size * count))
       return size * count
     }
     millrace_curl_set_callback(easy, CURLOPT_HEADERFUNCTION, head)
-    set(CURLOPT_HEADERDATA, pointer: me)
+    set(CURLOPT_HEADERDATA, pointer: context)
   }
 
   private func loadHeaders(_ request: Request) {
-    curl_slist_free_all(lines)
-    lines = nil
+    curl_slist_free_all(headerList)
+    headerList = nil
     // Without this, libcurl waits for 100 Continue before it sends a large body.
     var texts = ["Expect:"]
     if !request.headers.contains(where: { $0.name == "content-type" }) {
@@ -131,9 +131,9 @@ final class Transfer {
     }
     for text in texts {
       precondition(!text.utf8.contains { $0 == 0x0a || $0 == 0x0d }, "a header is one line")
-      lines = curl_slist_append(lines, text)
+      headerList = curl_slist_append(headerList, text)
     }
-    if let lines { millrace_curl_set_list(easy, CURLOPT_HTTPHEADER, lines) }
+    if let headerList { millrace_curl_set_list(easy, CURLOPT_HTTPHEADER, headerList) }
   }
 
   private func loadBody(_ request: Request) {
@@ -148,7 +148,7 @@ final class Transfer {
     case let bytes?:
       // libcurl reads the bytes without copying them, until `release`.
       bytes.withUnsafeReadableBytesWithStorageManagement { bytes, storage in
-        held = storage.retain()
+        bodyStorage = storage.retain()
         set(CURLOPT_POSTFIELDS, pointer: bytes.baseAddress ?? UnsafeRawPointer(errorText))
       }
       millrace_curl_set_size(
@@ -159,36 +159,36 @@ final class Transfer {
   /// Clears the request and returns its completion handler. The handle must have left the multi handle.
   func release() -> (Client.Outcome) -> Void {
     guard let then else { preconditionFailure("nothing to release") }
-    held?.release()
-    (receive, self.then, held) = (nil, nil, nil)
+    bodyStorage?.release()
+    (receive, self.then, bodyStorage) = (nil, nil, nil)
     return then
   }
 
   // MARK: - libcurl callbacks
 
-  private func takeHead(_ line: UnsafeRawBufferPointer) {
+  private func receiveHeader(_ line: UnsafeRawBufferPointer) {
     var text = String(decoding: line, as: UTF8.self)[...]
     while let last = text.last, last.isWhitespace { text.removeLast() }
     if text.hasPrefix("HTTP/") {
       // A new status line follows a 1xx response or a proxy's response to CONNECT.
       let status = text.split(separator: " ").dropFirst().first.flatMap { Int($0) }
-      answer = Answer(status: status ?? 0)
-    } else if let colon = text.firstIndex(of: ":"), answer.headers.count < 200 {
+      response = Response(status: status ?? 0)
+    } else if let colon = text.firstIndex(of: ":"), response.headers.count < 200 {
       let value = text[text.index(after: colon)...].drop { $0 == " " || $0 == "\t" }
-      answer.headers.append((text[..<colon].lowercased(), String(value)))
+      response.headers.append((text[..<colon].lowercased(), String(value)))
     }
   }
 
-  private func take(_ bytes: UnsafeRawBufferPointer) -> Int {
-    if let receive, answer.isSuccess {
+  private func receiveBody(_ bytes: UnsafeRawBufferPointer) -> Int {
+    if let receive, response.isSuccess {
       guard receive(Array(bytes)) else {
-        isSated = true
+        isStopped = true
         return 0  // libcurl treats this as an error and ends the transfer.
       }
       return bytes.count
     }
-    guard answer.body.count + bytes.count <= Self.bodyBytesMax else { return 0 }
-    answer.body += bytes
+    guard response.body.count + bytes.count <= Self.bodyBytesMax else { return 0 }
+    response.body += bytes
     return bytes.count
   }
 
@@ -197,14 +197,15 @@ final class Transfer {
   /// Interprets `result`. Call this before the handle is reused.
   func outcome(_ result: CURLcode) -> Client.Outcome {
     // A server may send an error and close the connection before it has read the complete request.
-    let isWhole = result == CURLE_OK || isSated || (answer.status >= 400 && !answer.body.isEmpty)
-    if isWhole, answer.status >= 200 { return .success(answer) }
+    let isComplete =
+      result == CURLE_OK || isStopped || (response.status >= 400 && !response.body.isEmpty)
+    if isComplete, response.status >= 200 { return .success(response) }
     let unsent = [
       CURLE_COULDNT_CONNECT, CURLE_COULDNT_RESOLVE_HOST, CURLE_COULDNT_RESOLVE_PROXY,
       CURLE_SSL_CONNECT_ERROR, CURLE_PEER_FAILED_VERIFICATION, CURLE_SSL_CACERT_BADFILE,
       CURLE_SSL_CERTPROBLEM, CURLE_URL_MALFORMAT,
     ]
-    let lasting = unsent.dropFirst(4)
+    let permanent = unsent.dropFirst(4)
     var reason = String(cString: errorText)
     if reason.isEmpty { reason = String(cString: curl_easy_strerror(result)) }
     if result == CURLE_WRITE_ERROR { reason = "the response is too large" }
@@ -213,8 +214,8 @@ final class Transfer {
       reason = "the TLS handshake failed. If the server does not use TLS, use http:// in the URL"
     }
     return .failure(
-      TransferFault(
+      TransferError(
         reason: reason, isUnsent: unsent.contains(result),
-        isLasting: isPlainHTTP || lasting.contains(result)))
+        isPermanent: isPlainHTTP || permanent.contains(result)))
   }
 }

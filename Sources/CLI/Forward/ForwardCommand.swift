@@ -53,7 +53,7 @@ struct ForwardCommand: ClientCommand {
     help: ArgumentHelp(
       "Exit after this many records have been delivered or skipped.", valueName: "N"))
   var limit: Int?
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
   func validate() throws {
     if attempts < 1 { throw ValidationError("--attempts must be at least 1.") }
@@ -63,11 +63,13 @@ struct ForwardCommand: ClientCommand {
     }
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let target = try Self.target(to)
-    let given = try secret.map { text throws(Fault) in try Self.secret(text) }
-    let begin = try since.map { text throws(Fault) in try PositionArgument.time(text, "--since") }
-    let client = Client(try place.server())
+    let given = try secret.map { text throws(CommandError) in try Self.secret(text) }
+    let begin = try since.map { text throws(CommandError) in
+      try PositionArgument.time(text, "--since")
+    }
+    let client = Client(try serverOptions.server())
     let found = try find(client)
     let stream = found["stream"]?.asString ?? ""
     let webhook = found["delivery"]
@@ -93,43 +95,45 @@ struct ForwardCommand: ClientCommand {
       Verify signatures with the secret \(secret.text)
 
       """)
-    let source = Source(stream, shard: nil, from: begin ?? "tail", patience: Patience.forever)
-    let reader = PageReader(client, [source], .init(follows: true, patience: Patience.forever))
-    reader.beside = { now in
+    let source = ReadSource(
+      stream, shard: nil, from: begin ?? "tail", retryPolicy: RetryPolicy.forever)
+    let reader = PageReader(
+      client, [source], .init(follows: true, retryPolicy: RetryPolicy.forever))
+    reader.otherWork = { now in
       let next = forwarder.step(now)
       return (next, forwarder.isFull)
     }
     var left = limit ?? .max
     try reader.run(
-      { _, text throws(Fault) in
+      { _, text throws(CommandError) in
         if left > 0, let record = StoredRecord(text) {
           forwarder.add(record)
           left -= 1
         }
         return true
-      }, pause: { left > 0 })
+      }, afterPage: { left > 0 })
     // Finish delivering the records that were already read.
     while !forwarder.isIdle {
       let now = Clock.now
       let next = forwarder.step(now)
-      try client.turn(for: max(.zero, (next ?? now + .seconds(10)) - now))
+      try client.poll(for: max(.zero, (next ?? now + .seconds(10)) - now))
     }
   }
 
-  private func find(_ client: Client) throws(Fault) -> JSONValue {
-    do throws(Fault) {
+  private func find(_ client: Client) throws(CommandError) -> JSONValue {
+    do throws(CommandError) {
       return try client.json(Request("GET", Request.path("subscriptions", subscription)))
     } catch {
       guard error.problem?.code == "subscription_not_found" else { throw error }
-      throw Fault(
+      throw CommandError(
         "subscription \"\(subscription)\" does not exist",
-        remedy: "Run `millrace subscriptions list` to see the existing subscriptions.",
+        hint: "Run `millrace subscriptions list` to see the existing subscriptions.",
         code: ExitCodes.absent)
     }
   }
 
   /// Validates the target URL. The scheme defaults to `http`.
-  private static func target(_ text: String) throws(Fault) -> Server {
+  private static func target(_ text: String) throws(CommandError) -> Server {
     let url = text.contains("://") ? text : "http://" + text
     let lower = url.lowercased()
     let scheme = ["http://", "https://"].first { lower.hasPrefix($0) }
@@ -137,28 +141,29 @@ struct ForwardCommand: ClientCommand {
     guard scheme != nil, !authority.isEmpty, !authority.contains("@"), !url.contains("#"),
       url.utf8.allSatisfy({ $0 > 0x20 && $0 < 0x7f })
     else {
-      throw Fault(
+      throw CommandError(
         "--to: \(text) is not a valid HTTP or HTTPS URL",
-        remedy: "Use a URL such as http://localhost:3000/hook", code: ExitCodes.usage)
+        hint: "Use a URL such as http://localhost:3000/hook", code: ExitCodes.usage)
     }
     return Server(url: url)
   }
 
-  private static func secret(_ text: String) throws(Fault) -> SigningSecret {
+  private static func secret(_ text: String) throws(CommandError) -> SigningSecret {
     var text = text
     if text.hasPrefix("@") {
       let path = String(text.dropFirst())
       do throws(FileFault) {
         text = String(decoding: try SmallFile.read(path, bytesMax: 4096), as: UTF8.self)
       } catch {
-        throw Fault("--secret: cannot read \(path): \(error.words)", code: ExitCodes.noInput)
+        throw CommandError(
+          "--secret: cannot read \(path): \(error.displayText)", code: ExitCodes.noInput)
       }
     }
     while text.last?.isWhitespace == true { text.removeLast() }
     guard let secret = SigningSecret(text) else {
-      throw Fault(
+      throw CommandError(
         "--secret must be whsec_ followed by 24 to 64 bytes encoded in base64",
-        remedy: "Omit --secret to generate a new secret and print it.", code: ExitCodes.usage)
+        hint: "Omit --secret to generate a new secret and print it.", code: ExitCodes.usage)
     }
     return secret
   }

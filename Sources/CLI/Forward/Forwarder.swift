@@ -34,7 +34,7 @@ final class Forwarder {
   private var waiting: [Delivery] = []
   /// The keys that have a request in flight.
   private var busyKeys: Set<String> = []
-  private var underWay = 0
+  private var inFlight = 0
   private let output = Terminal.output
 
   private final class Delivery {
@@ -43,10 +43,10 @@ final class Forwarder {
     let headers: [(name: String, value: String)]
     let body: ByteBuffer
     /// The number of non-2xx responses so far.
-    var refusals = 0
+    var rejections = 0
     var attempts = 0
     var due = Duration.zero
-    var isUnderWay = false
+    var isInFlight = false
 
     init(
       id: String, _ record: StoredRecord, _ headers: [(name: String, value: String)],
@@ -94,9 +94,9 @@ final class Forwarder {
   /// The webhook ID, which is the same for every attempt and run. It differs from the server's, which is derived from
   /// internal shard IDs.
   private func id(of record: StoredRecord) -> String {
-    let place =
+    let position =
       "\(settings.incarnation) \(settings.streamIncarnation) \(record.shard) \(record.offset)"
-    let digest = Array(place.utf8).withUnsafeBytes { Digest.sha256($0) }
+    let digest = Array(position.utf8).withUnsafeBytes { Digest.sha256($0) }
     return DeliveryText.idPrefix + digest[..<18].withUnsafeBytes { Base64.encode($0, .url) }
   }
 
@@ -104,13 +104,13 @@ final class Forwarder {
   /// - Returns: the time at which the next retry is due, if there is one.
   func step(_ now: Duration) -> Duration? {
     var next: Duration?
-    var passed: Set<String> = []
+    var seenKeys: Set<String> = []
     for delivery in waiting {
-      guard underWay < Self.concurrency else { break }
-      if delivery.isUnderWay { continue }
+      guard inFlight < Self.concurrency else { break }
+      if delivery.isInFlight { continue }
       // Records without a key are not ordered.
       if let key = delivery.record.key, !key.isEmpty {
-        let isFirst = passed.insert(key).inserted
+        let isFirst = seenKeys.insert(key).inserted
         if !isFirst || busyKeys.contains(key) { continue }
       }
       if delivery.due > now {
@@ -124,12 +124,12 @@ final class Forwarder {
 
   private func begin(_ delivery: Delivery, _ now: Duration) {
     delivery.attempts += 1
-    delivery.isUnderWay = true
-    underWay += 1
+    delivery.isInFlight = true
+    inFlight += 1
     if let key = delivery.record.key, !key.isEmpty { busyKeys.insert(key) }
     let seconds = Clock.today.milliseconds / 1000
     var request = Request("POST", "")
-    request.elsewhere = settings.target
+    request.destination = settings.target
     request.timeout = settings.timeout
     request.body = delivery.body
     request.headers = delivery.headers.map { name, value in
@@ -146,31 +146,31 @@ final class Forwarder {
   }
 
   private func finish(_ delivery: Delivery, _ outcome: Client.Outcome, since start: Duration) {
-    underWay -= 1
-    delivery.isUnderWay = false
+    inFlight -= 1
+    delivery.isInFlight = false
     if let key = delivery.record.key { busyKeys.remove(key) }
     let now = Clock.now
     let time = "\((now - start).milliseconds) ms"
     var pause = Self.pauses[min(delivery.attempts, Self.pauses.count) - 1]
     switch outcome {
-    case .success(let answer) where answer.isSuccess:
-      report(delivery, "\(answer.status)", .green, time)
+    case .success(let response) where response.isSuccess:
+      report(delivery, "\(response.status)", .green, time)
       waiting.removeAll { $0 === delivery }
       return
-    case .success(let answer):
-      delivery.refusals += 1
-      if let seconds = answer["retry-after"].flatMap({ Int64($0) }), seconds > 0 {
+    case .success(let response):
+      delivery.rejections += 1
+      if let seconds = response["retry-after"].flatMap({ Int64($0) }), seconds > 0 {
         pause = min(.seconds(min(seconds, 1 << 20)), Self.pauseMax)
       }
-      if delivery.refusals >= settings.attemptsMax {
-        report(delivery, "\(answer.status)", .red, time, "skipped after the last attempt")
+      if delivery.rejections >= settings.attemptsMax {
+        report(delivery, "\(response.status)", .red, time, "skipped after the last attempt")
         waiting.removeAll { $0 === delivery }
         return
       }
-      report(delivery, "\(answer.status)", .red, time, "retrying in \(Words.time(pause))")
+      report(delivery, "\(response.status)", .red, time, "retrying in \(Readable.time(pause))")
     // The endpoint is not running or is stopped at a breakpoint, which does not use up an attempt.
     case .failure(let failure):
-      report(delivery, "---", .red, time, "\(failure.reason); retrying in \(Words.time(pause))")
+      report(delivery, "---", .red, time, "\(failure.reason); retrying in \(Readable.time(pause))")
     }
     delivery.due = now + pause
   }
@@ -185,10 +185,10 @@ final class Forwarder {
       "\(settings.stream) shard \(delivery.record.shard) offset \(delivery.record.offset)",
     ]
     if let key = delivery.record.key, !key.isEmpty {
-      parts.append("key " + output.coloured(output.harmless(key, breakable: false), .cyan))
+      parts.append("key " + output.coloured(output.escaped(key, keepingLineBreaks: false), .cyan))
     }
     if delivery.attempts > 1 { parts.append("attempt \(delivery.attempts)") }
-    if let more { parts.append(output.harmless(more, breakable: false)) }
+    if let more { parts.append(output.escaped(more, keepingLineBreaks: false)) }
     output.write(parts.joined(separator: "  ") + "\n")
   }
 }

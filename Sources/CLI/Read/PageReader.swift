@@ -4,11 +4,11 @@ import Glibc
 import Wire
 
 /// The read position in a stream, or in one of its shards.
-final class Source {
+final class ReadSource {
   enum State {
     case due(Duration)
-    case asking(Transfer)
-    case answered(Client.Outcome)
+    case requesting(Transfer)
+    case responded(Client.Outcome)
     case ended
   }
 
@@ -16,25 +16,27 @@ final class Source {
   let shard: Int?
   fileprivate(set) var state = State.due(.zero)
   /// The query parameter for the next page: `from` at first, and then `cursor`.
-  fileprivate var place: (name: String, value: String)
+  fileprivate var start: (name: String, value: String)
   /// Whether the reader has reached the tail at least once.
   fileprivate(set) var isCaughtUp = false
   /// The current page contains only records that were appended after the source caught up.
   fileprivate(set) var isLive = false
-  fileprivate var patience: Patience
+  fileprivate var retryPolicy: RetryPolicy
   /// For each shard that is not finished yet, the offset at which to stop.
   fileprivate var ends: [Int: UInt64]
 
-  init(_ stream: String, shard: Int?, from: String, patience: Duration, ends: [Int: UInt64] = [:]) {
+  init(
+    _ stream: String, shard: Int?, from: String, retryPolicy: Duration, ends: [Int: UInt64] = [:]
+  ) {
     self.stream = stream
     self.shard = shard
-    place = ("from", from)
-    self.patience = Patience(patience)
+    start = ("from", from)
+    self.retryPolicy = RetryPolicy(retryPolicy)
     self.ends = ends
   }
 
   /// Whether all records that existed at the start have been read.
-  var isReadOnce: Bool { isCaughtUp || hasEnded }
+  var hasReadExisting: Bool { isCaughtUp || hasEnded }
   fileprivate var hasEnded: Bool { if case .ended = state { true } else { false } }
 
   var name: String { shard.map { "\(stream)/\($0)" } ?? stream }
@@ -49,7 +51,7 @@ final class PageReader {
     /// The total number of records to read, if it is known.
     var limit: Int?
     /// How long to keep retrying while the server is unavailable.
-    var patience = Duration.seconds(60)
+    var retryPolicy = Duration.seconds(60)
   }
 
   private static let recordsMax = 10_000
@@ -60,68 +62,70 @@ final class PageReader {
 
   let client: Client
   private let settings: Settings
-  private(set) var sources: [Source]
-  private var left: Int
+  private(set) var sources: [ReadSource]
+  private var remaining: Int
   /// Other work that shares the client, called in every iteration. It returns the time of its next step, and whether
   /// reading should pause.
-  var beside: ((_ now: Duration) -> (next: Duration?, isFull: Bool))?
+  var otherWork: ((_ now: Duration) -> (next: Duration?, isFull: Bool))?
   private let pipe = Terminal.output.pipe
 
-  init(_ client: Client, _ sources: [Source], _ settings: Settings) {
+  init(_ client: Client, _ sources: [ReadSource], _ settings: Settings) {
     self.client = client
     self.sources = sources
     self.settings = settings
-    left = settings.limit ?? .max
+    remaining = settings.limit ?? .max
   }
 
   /// Receives each record as the server wrote it, and returns false to stop.
-  typealias Take = (Source, JSONSlice) throws(Fault) -> Bool
+  typealias RecordHandler = (ReadSource, JSONSlice) throws(CommandError) -> Bool
 
   /// Returns when all sources have ended, the limit is reached, or a callback returns false.
   /// - Parameter afterPage: called after each page, and returns false to stop.
-  func run(_ take: Take, pause: () throws(Fault) -> Bool) throws(Fault) {
+  func run(_ handler: RecordHandler, afterPage: () throws(CommandError) -> Bool)
+    throws(CommandError)
+  {
     defer {
       for source in sources {
-        if case .asking(let transfer) = source.state { client.cancel(transfer) }
+        if case .requesting(let transfer) = source.state { client.cancel(transfer) }
       }
     }
     while true {
       let now = Clock.now
       var next = now + .seconds(60)
       for source in sources {
-        if case .answered(let outcome) = source.state {
-          let goesOn = try handle(outcome, of: source, take)
-          guard try pause(), goesOn else { return }
+        if case .responded(let outcome) = source.state {
+          let shouldContinue = try handle(outcome, of: source, handler)
+          guard try afterPage(), shouldContinue else { return }
         }
       }
-      let other = beside?(now)
+      let other = otherWork?(now)
       next = min(next, other?.next ?? next)
       for source in sources where other?.isFull != true {
         guard case .due(let time) = source.state else { continue }
         if time > now {
           next = min(next, time)
         } else if settings.follows || client.runningCount < Self.requestsMax {
-          ask(source)
+          request(source)
         }
       }
       if sources.allSatisfy(\.hasEnded) { return }
-      try client.turn(for: max(.zero, next - now), watching: settings.follows ? pipe : nil)
+      try client.poll(for: max(.zero, next - now), watching: settings.follows ? pipe : nil)
       // Exit when the reader of the pipe does (`| head`), even if there is nothing to write.
-      if settings.follows, Terminal.output.isUnread { Interruption.end(by: SIGPIPE) }
+      if settings.follows, Terminal.output.isPipeClosed { Interruption.end(by: SIGPIPE) }
     }
   }
 
   // MARK: - Requests
 
   /// - Parameter pending: the number of records that were received but not yet counted against the limit.
-  private func ask(_ source: Source, behind taken: Int = 0) {
+  private func request(_ source: ReadSource, pending: Int = 0) {
     let path =
       source.shard.map { Request.path("streams", source.stream, "shards", String($0), "records") }
       ?? Request.path("streams", source.stream, "records")
-    var query = [source.place]
+    var query = [source.start]
     if let key = settings.key { query.append(("key", key)) }
     if let until = settings.until { query.append(("until", until)) }
-    query.append(("limit", String(min(left - taken, Self.recordsMax))))
+    query.append(("limit", String(min(remaining - pending, Self.recordsMax))))
     query.append(("max_bytes", String(Self.bytesMax)))
     var request = Request("GET", path, query: query)
     if settings.follows, source.isCaughtUp {
@@ -129,45 +133,45 @@ final class PageReader {
       request.timeout = Self.wait + .seconds(20)
     }
     request.headers = [("accept", "application/json")]
-    source.state = .asking(
+    source.state = .requesting(
       client.begin(request) { outcome in
-        if !source.hasEnded { source.state = .answered(outcome) }
+        if !source.hasEnded { source.state = .responded(outcome) }
       })
   }
 
   // MARK: - Responses
 
   private func handle(
-    _ outcome: Client.Outcome, of source: Source, _ take: Take
-  ) throws(Fault) -> Bool {
-    guard case .success(let answer) = outcome, answer.isSuccess else {
-      try handle(Trouble(outcome, client.server), of: source)
+    _ outcome: Client.Outcome, of source: ReadSource, _ handler: RecordHandler
+  ) throws(CommandError) -> Bool {
+    guard case .success(let response) = outcome, response.isSuccess else {
+      try handle(RequestFailure(outcome, client.server), of: source)
       return true
     }
-    source.patience.renew()
-    guard let page = Page(answer.body) else { throw Problem(answer).fault(client.server) }
-    source.place = ("cursor", page.cursor)
+    source.retryPolicy.reset()
+    guard let page = Page(response.body) else { throw Problem(response).fault(client.server) }
+    source.start = ("cursor", page.cursor)
     source.isLive = source.isCaughtUp
     if page.isUpToDate { source.isCaughtUp = true }
     if page.isUpToDate, !settings.follows {
       source.state = .ended
-    } else if page.records.count < left, beside == nil {
+    } else if page.records.count < remaining, otherWork == nil {
       // Prefetch, so that the server prepares the next page while this one is written.
-      ask(source, behind: page.records.count)
+      request(source, pending: page.records.count)
     } else {
       source.state = .due(.zero)
     }
-    let hadEnds = !source.ends.isEmpty
-    for record in page.records where !hadEnds || isBeforeEnd(record, of: source) {
-      left -= 1
-      guard try take(source, record), left > 0 else { return false }
+    let isBounded = !source.ends.isEmpty
+    for record in page.records where !isBounded || isBeforeEnd(record, of: source) {
+      remaining -= 1
+      guard try handler(source, record), remaining > 0 else { return false }
     }
-    if hadEnds, source.ends.isEmpty { source.state = .ended }
+    if isBounded, source.ends.isEmpty { source.state = .ended }
     return true
   }
 
   /// Returns whether the record existed when the command started, and removes finished shards from `ends`.
-  private func isBeforeEnd(_ record: JSONSlice, of source: Source) -> Bool {
+  private func isBeforeEnd(_ record: JSONSlice, of source: ReadSource) -> Bool {
     guard let (shard, offset) = StoredRecord.position(of: record) else { return true }
     guard let end = source.ends[shard] else { return false }
     if offset + 1 >= end { source.ends[shard] = nil }
@@ -176,48 +180,48 @@ final class PageReader {
 
   // MARK: - Errors
 
-  private func handle(_ trouble: Trouble, of source: Source) throws(Fault) {
-    let problem = trouble.fault.problem
+  private func handle(_ failure: RequestFailure, of source: ReadSource) throws(CommandError) {
+    let problem = failure.fault.problem
     switch problem?.code {
     case "trimmed":
-      guard let cursor = problem?.document["cursor"]?.asString else { throw trouble.fault }
+      guard let cursor = problem?.document["cursor"]?.asString else { throw failure.fault }
       Messages.notice(
         "\(source.name): some records were deleted by retention or trimming before they could be "
           + "read")
-      source.place = ("cursor", cursor)
+      source.start = ("cursor", cursor)
       source.state = .due(.zero)
       return
     case "too_many_shards":
-      guard let count = problem?.document["shard_count"]?.asInteger else { throw trouble.fault }
+      guard let count = problem?.document["shard_count"]?.asInteger else { throw failure.fault }
       split(source, into: Int(count))
       return
     case "stream_replaced" where settings.follows:
       Messages.notice(
         "\(source.name) was deleted and recreated; reading the new stream from the beginning")
-      source.place = ("from", "earliest")
+      source.start = ("from", "earliest")
       source.state = .due(.zero)
       return
     default: break
     }
     // If the server has never responded, a wrong URL is more likely than a restart.
-    if trouble.isTransient, client.hasAnswered || !trouble.isUnsent,
-      let pause = source.patience.pause(after: trouble)
+    if failure.isTransient, client.hasResponded || !failure.isUnsent,
+      let pause = source.retryPolicy.pause(after: failure)
     {
-      client.say(pause, because: trouble)
+      client.reportRetry(pause, because: failure)
       source.state = .due(Clock.now + pause)
       return
     }
     source.state = .ended
-    guard source.isCaughtUp, !sources.allSatisfy(\.hasEnded) else { throw trouble.fault }
-    Messages.notice("\(source.name): \(trouble.fault.reason)")
+    guard source.isCaughtUp, !sources.allSatisfy(\.hasEnded) else { throw failure.fault }
+    Messages.notice("\(source.name): \(failure.fault.reason)")
   }
 
-  private func split(_ source: Source, into count: Int) {
+  private func split(_ source: ReadSource, into count: Int) {
     source.state = .ended
     sources += (0..<count).map { shard in
       let end = source.ends[shard]
-      return Source(
-        source.stream, shard: shard, from: source.place.value, patience: settings.patience,
+      return ReadSource(
+        source.stream, shard: shard, from: source.start.value, retryPolicy: settings.retryPolicy,
         ends: end.map { [shard: $0] } ?? [:])
     }
   }

@@ -32,20 +32,20 @@ struct ReadCommand: ClientCommand {
   var limit: Int?
   @OptionGroup var selection: FilterOptions
   @OptionGroup(title: "Output") var output: OutputOptions
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
   func validate() throws {
     if let limit, limit < 1 { throw ValidationError("--limit must be at least 1.") }
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let from = try start.position() ?? "earliest"
-    let end = try until.map { text throws(Fault) in
+    let end = try until.map { text throws(CommandError) in
       UInt64(text) != nil ? text : try PositionArgument.time(text, "--until")
     }
     let filter = try selection.filter(for: output)
     let printer = try RecordPrinter(output)
-    let client = Client(try place.server())
+    let client = Client(try serverOptions.server())
     let shards = try client.shards(of: stream)
     let shard = try start.shard(of: stream, count: shards.count, until: end)
     // Stop at the current tails. Otherwise the command would never end while appends outpace it.
@@ -55,16 +55,17 @@ struct ReadCommand: ClientCommand {
     }
     var settings = PageReader.Settings(key: selection.key, until: end)
     if filter.patterns.isEmpty { settings.limit = limit }
-    let source = Source(stream, shard: shard, from: from, patience: settings.patience, ends: ends)
+    let source = ReadSource(
+      stream, shard: shard, from: from, retryPolicy: settings.retryPolicy, ends: ends)
     var remaining = limit ?? .max
     try PageReader(client, [source], settings).run(
-      { source, record throws(Fault) in
+      { source, record throws(CommandError) in
         guard filter.matches(record) else { return true }
         try printer.add(record, of: source.stream)
         remaining -= 1
         return remaining > 0
       },
-      pause: {
+      afterPage: {
         printer.flush()
         return true
       })
@@ -100,19 +101,19 @@ struct StartOptions: ParsableArguments {
   }
 
   /// The API's `from` parameter, or nil if no start was given.
-  func position() throws(Fault) -> String? {
+  func position() throws(CommandError) -> String? {
     if let since { return try PositionArgument.time(since, "--since") }
     return try from.map(PositionArgument.start)
   }
 
   /// The shard to read, or nil for all. An offset needs no `--shard` if the stream has only one.
-  func shard(of stream: String, count: Int, until: String? = nil) throws(Fault) -> Int? {
+  func shard(of stream: String, count: Int, until: String? = nil) throws(CommandError) -> Int? {
     guard shard == nil, isOffset || until.flatMap({ UInt64($0) }) != nil else { return shard }
     guard count > 1 else { return 0 }
-    throw Fault(
+    throw CommandError(
       "\(isOffset ? "--from" : "--until"): an offset requires --shard, because the stream "
         + "\"\(stream)\" has \(count) shards",
-      remedy: "Add --shard with a number from 0 to \(count - 1), or use a time such as 5m.",
+      hint: "Add --shard with a number from 0 to \(count - 1), or use a time such as 5m.",
       code: isOffset ? ExitCodes.failed : ExitCodes.usage)
   }
 }

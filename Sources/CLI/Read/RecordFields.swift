@@ -11,7 +11,7 @@ enum RecordField {
     "stream, shard, offset, timestamp, key, content_type, headers, headers.NAME, value and "
     + "value.FIELD"
 
-  init(_ name: Substring, flag: String) throws(Fault) {
+  init(_ name: Substring, flag: String) throws(CommandError) {
     switch name {
     case "stream": self = .stream
     case "shard": self = .shard
@@ -24,8 +24,8 @@ enum RecordField {
     case _ where name == "value" || name.hasPrefix("value."):
       self = .value(path: name.split(separator: ".").dropFirst().map(String.init))
     default:
-      throw Fault(
-        "\(flag): \"\(name)\" is not a field of a record", remedy: "The fields are \(Self.names).",
+      throw CommandError(
+        "\(flag): \"\(name)\" is not a field of a record", hint: "The fields are \(Self.names).",
         code: ExitCodes.usage)
     }
   }
@@ -60,7 +60,7 @@ enum RecordField {
 struct RecordTemplate {
   private var parts: [(literal: [UInt8], field: RecordField?)] = []
 
-  init(_ template: String) throws(Fault) {
+  init(_ template: String) throws(CommandError) {
     let escapes = ["{{": "{", "}}": "}", "\\t": "\t", "\\n": "\n", "\\\\": "\\"]
     var rest = template[...]
     var literal = ""
@@ -74,16 +74,16 @@ struct RecordTemplate {
         literal = ""
         rest = rest[end...].dropFirst()
       } else if first == "{" || first == "}" {
-        throw Fault(
+        throw CommandError(
           "--template has an unmatched \(first)",
-          remedy: "Write a field as {key}, and a literal brace as {{ or }}.", code: ExitCodes.usage)
+          hint: "Write a field as {key}, and a literal brace as {{ or }}.", code: ExitCodes.usage)
       } else {
         literal.append(rest.removeFirst())
       }
     }
     guard !parts.isEmpty else {
-      throw Fault(
-        "--template contains no field", remedy: "Use a template such as '{key}\\t{value.total}'.",
+      throw CommandError(
+        "--template contains no field", hint: "Use a template such as '{key}\\t{value.total}'.",
         code: ExitCodes.usage)
     }
     parts.append((Array(literal.utf8), nil))
@@ -102,10 +102,10 @@ struct RecordCSV {
   private var hasWarned = false
 
   /// - Parameter columns: field names, separated by commas.
-  init(columns: String) throws(Fault) {
+  init(columns: String) throws(CommandError) {
     let names = columns.split(separator: ",", omittingEmptySubsequences: false)
       .map { $0.drop(while: \.isWhitespace) }
-    fields = try names.map { name throws(Fault) in try RecordField(name, flag: "--columns") }
+    fields = try names.map { name throws(CommandError) in try RecordField(name, flag: "--columns") }
     header = names.map { Self.cell(String($0)) }.joined(separator: ",")
   }
 

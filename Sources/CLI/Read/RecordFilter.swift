@@ -15,11 +15,12 @@ struct FilterOptions: ParsableArguments {
   @Flag(name: [.short, .long], help: "Make --grep case-insensitive.")
   var ignoreCase = false
 
-  func filter(for output: OutputOptions) throws(Fault) -> RecordFilter {
+  func filter(for output: OutputOptions) throws(CommandError) -> RecordFilter {
     Messages.ignored(
       ["--ignore-case": ignoreCase && grep.isEmpty], because: "it applies only to --grep")
     return RecordFilter(
-      patterns: try grep.map { text throws(Fault) in try TextPattern(text, ignoresCase: ignoreCase)
+      patterns: try grep.map { text throws(CommandError) in
+        try TextPattern(text, ignoresCase: ignoreCase)
       }, matchesQuoted: !output.raw)
   }
 }
@@ -47,7 +48,7 @@ struct RecordFilter {
 final class TextPattern {
   private var expression = regex_t()
 
-  init(_ text: String, ignoresCase: Bool) throws(Fault) {
+  init(_ text: String, ignoresCase: Bool) throws(CommandError) {
     // Patterns match characters rather than bytes, whatever the user's locale is.
     setlocale(LC_CTYPE, "C.UTF-8")
     let flags = REG_EXTENDED | REG_NOSUB | (ignoresCase ? REG_ICASE : 0)
@@ -57,9 +58,9 @@ final class TextPattern {
       regerror(code, &expression, &buffer, buffer.count)
       let reason = String(
         decoding: buffer.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
-      throw Fault(
+      throw CommandError(
         "--grep: \(text) is not a valid regular expression: \(reason)",
-        remedy: "To match a special character literally, escape it with a backslash: \\(, \\[, \\+",
+        hint: "To match a special character literally, escape it with a backslash: \\(, \\[, \\+",
         code: ExitCodes.usage)
     }
   }

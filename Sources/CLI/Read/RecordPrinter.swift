@@ -62,7 +62,7 @@ final class RecordPrinter {
   private let output = Terminal.output
   private var lines: [UInt8] = []
 
-  init(_ options: OutputOptions, namesStreams: Bool = false) throws(Fault) {
+  init(_ options: OutputOptions, namesStreams: Bool = false) throws(CommandError) {
     self.namesStreams = namesStreams
     if let template = options.template {
       format = .template(try RecordTemplate(template))
@@ -78,8 +78,8 @@ final class RecordPrinter {
     }
   }
 
-  func add(_ json: JSONSlice, of stream: String) throws(Fault) {
-    func record() throws(Fault) -> StoredRecord { try StoredRecord.checked(json) }
+  func add(_ json: JSONSlice, of stream: String) throws(CommandError) {
+    func record() throws(CommandError) -> StoredRecord { try StoredRecord.checked(json) }
     switch format {
     case .json where output.isTerminal:
       return output.write(json: jsonPrefix(stream) + json.bytes.dropFirst())
@@ -109,7 +109,7 @@ final class RecordPrinter {
 
   /// Escapes control characters for a terminal. Pipes and files get the exact bytes.
   private func escaped(_ bytes: [UInt8]) -> [UInt8] {
-    output.isTerminal ? Array(output.harmless(String(decoding: bytes, as: UTF8.self)).utf8) : bytes
+    output.isTerminal ? Array(output.escaped(String(decoding: bytes, as: UTF8.self)).utf8) : bytes
   }
 
   // MARK: - Human-readable format
@@ -119,18 +119,20 @@ final class RecordPrinter {
     var parts = [output.coloured(Self.localTime(record.time), .dim)]
     if namesStreams { parts.append(output.coloured(stream, colour(of: stream))) }
     if let key = record.key, !key.isEmpty {
-      parts.append(output.coloured(output.harmless(key, breakable: false), .cyan))
+      parts.append(output.coloured(output.escaped(key, keepingLineBreaks: false), .cyan))
     }
     for (name, value) in record.headers {
-      parts.append(output.coloured(output.harmless("\(name)=\(value)", breakable: false), .dim))
+      parts.append(
+        output.coloured(output.escaped("\(name)=\(value)", keepingLineBreaks: false), .dim))
     }
     switch record.value {
     case .json:
-      let text = output.harmless(record.text ?? "", breakable: false)
+      let text = output.escaped(record.text ?? "", keepingLineBreaks: false)
       parts.append(output.isColoured ? coloured(json: text) : text)
     case .opaque(let bytes, let type):
-      let size = "(\(Words.bytes(bytes.count)) of \(output.harmless(type, breakable: false)))"
-      parts.append(record.text.map { output.harmless($0) } ?? output.coloured(size, .dim))
+      let size =
+        "(\(Readable.bytes(bytes.count)) of \(output.escaped(type, keepingLineBreaks: false)))"
+      parts.append(record.text.map { output.escaped($0) } ?? output.coloured(size, .dim))
     }
     return parts.joined(separator: "  ")
   }
@@ -144,13 +146,13 @@ final class RecordPrinter {
   private static func localTime(_ text: String) -> String {
     guard let moment = RFC3339.parse(text) else { return text }
     let digits = String(1000 + moment.milliseconds % 1000).dropFirst()
-    return written(time_t(moment.milliseconds / 1000), "%Y-%m-%d %H:%M:%S") + "." + digits
+    return formatted(time_t(moment.milliseconds / 1000), "%Y-%m-%d %H:%M:%S") + "." + digits
   }
 
   /// The current local time of day.
-  static var clockTime: String { written(time(nil), "%H:%M:%S") }
+  static var clockTime: String { formatted(time(nil), "%H:%M:%S") }
 
-  private static func written(_ seconds: time_t, _ format: String) -> String {
+  private static func formatted(_ seconds: time_t, _ format: String) -> String {
     var seconds = seconds
     var parts = tm()
     localtime_r(&seconds, &parts)
@@ -163,11 +165,11 @@ final class RecordPrinter {
   private func coloured(json text: String) -> String {
     let bytes = Array(text.utf8)
     var result = ""
-    var place = 0
-    func part(_ end: Int) -> String { String(decoding: bytes[place..<end], as: UTF8.self) }
-    while place < bytes.count {
-      var end = place + 1
-      switch bytes[place] {
+    var index = 0
+    func part(_ end: Int) -> String { String(decoding: bytes[index..<end], as: UTF8.self) }
+    while index < bytes.count {
+      var end = index + 1
+      switch bytes[index] {
       case UInt8(ascii: "\""):
         while end < bytes.count, bytes[end] != UInt8(ascii: "\"") {
           end += bytes[end] == UInt8(ascii: "\\") ? 2 : 1
@@ -183,7 +185,7 @@ final class RecordPrinter {
         while end < bytes.count, " ,:{}[]\t".utf8.contains(bytes[end]) { end += 1 }
         result += part(end)
       }
-      place = end
+      index = end
     }
     return result
   }

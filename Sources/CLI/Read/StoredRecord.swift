@@ -44,9 +44,9 @@ struct StoredRecord {
     if let opaque { value = .opaque(opaque, type: type) }
   }
 
-  static func checked(_ json: JSONSlice) throws(Fault) -> StoredRecord {
+  static func checked(_ json: JSONSlice) throws(CommandError) -> StoredRecord {
     if let record = StoredRecord(json) { return record }
-    throw Fault(
+    throw CommandError(
       "the server returned a record without a valid shard and offset", code: ExitCodes.unreachable)
   }
 
@@ -86,29 +86,29 @@ struct StoredRecord {
   private static func readable(_ json: [UInt8]) -> String {
     let backslash = UInt8(ascii: "\\")
     guard json.contains(backslash) else { return String(decoding: json, as: UTF8.self) }
-    func unit(at place: Int) -> UInt16? {
-      guard place + 6 <= json.count, json[place] == backslash, json[place + 1] == UInt8(ascii: "u")
+    func unit(at index: Int) -> UInt16? {
+      guard index + 6 <= json.count, json[index] == backslash, json[index + 1] == UInt8(ascii: "u")
       else { return nil }
-      return UInt16(String(decoding: json[place + 2..<place + 6], as: UTF8.self), radix: 16)
+      return UInt16(String(decoding: json[index + 2..<index + 6], as: UTF8.self), radix: 16)
     }
     var result: [UInt8] = []
-    var place = 0
-    while place < json.count {
-      guard json[place] == backslash else {
-        result.append(json[place])
-        place += 1
+    var index = 0
+    while index < json.count {
+      guard json[index] == backslash else {
+        result.append(json[index])
+        index += 1
         continue
       }
       var units: [UInt16] = []
-      if let first = unit(at: place), first >= 0x80 {
+      if let first = unit(at: index), first >= 0x80 {
         units.append(first)
-        if UTF16.isLeadSurrogate(first), let second = unit(at: place + 6) { units.append(second) }
+        if UTF16.isLeadSurrogate(first), let second = unit(at: index + 6) { units.append(second) }
       }
-      let letters = String(validating: units, as: UTF16.self) ?? ""
+      let decoded = String(validating: units, as: UTF16.self) ?? ""
       // Other escapes are copied as a pair, so that the second backslash of `\\` does not start an escape.
       result +=
-        letters.isEmpty ? Array(json[place..<min(place + 2, json.count)]) : Array(letters.utf8)
-      place += letters.isEmpty ? 2 : 6 * units.count
+        decoded.isEmpty ? Array(json[index..<min(index + 2, json.count)]) : Array(decoded.utf8)
+      index += decoded.isEmpty ? 2 : 6 * units.count
     }
     return String(decoding: result, as: UTF8.self)
   }

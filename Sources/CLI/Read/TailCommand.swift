@@ -29,7 +29,7 @@ struct TailCommand: ClientCommand {
   @Flag(name: [.customShort("f"), .customLong("follow")], help: .hidden) var follow = false
   @OptionGroup var selection: FilterOptions
   @OptionGroup(title: "Output") var output: OutputOptions
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
   private static let lastMax = 10_000
   /// How many records of each shard are searched for `--grep` alone, which has to download them all.
@@ -49,39 +49,39 @@ struct TailCommand: ClientCommand {
     }
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let from = try start.position()
     let filter = try selection.filter(for: output)
     let printer = try RecordPrinter(output, namesStreams: streams.count > 1)
-    let client = Client(try place.server())
+    let client = Client(try serverOptions.server())
     let last = last ?? 10
-    var sources: [Source] = []
+    var sources: [ReadSource] = []
     for stream in streams {
       let position =
         if let from { from } else { try findStart(ofLast: last, in: stream, filter, client) }
       let count = start.isOffset ? try client.shards(of: stream).count : 0
       sources.append(
-        Source(
+        ReadSource(
           stream, shard: try start.shard(of: stream, count: count),
           from: position,
-          patience: Patience.forever))
+          retryPolicy: RetryPolicy.forever))
     }
     let reader = PageReader(
-      client, sources, .init(key: selection.key, follows: true, patience: Patience.forever))
+      client, sources, .init(key: selection.key, follows: true, retryPolicy: RetryPolicy.forever))
     var remaining = limit ?? .max
     var backlog: Backlog? = Backlog(last: from == nil ? last : nil)
-    func write(_ record: JSONSlice, _ stream: String) throws(Fault) {
+    func write(_ record: JSONSlice, _ stream: String) throws(CommandError) {
       try printer.add(record, of: stream)
       remaining -= 1
     }
     try reader.run(
-      { source, record throws(Fault) in
+      { source, record throws(CommandError) in
         guard filter.matches(record) else { return true }
         if backlog?.add(record, from: source) == nil { try write(record, source.stream) }
         return remaining > 0
       },
-      pause: { () throws(Fault) in
-        if backlog?.isFull == true || reader.sources.allSatisfy(\.isReadOnce) {
+      afterPage: { () throws(CommandError) in
+        if backlog?.isFull == true || reader.sources.allSatisfy(\.hasReadExisting) {
           for entry in (backlog.take()?.sorted ?? []).prefix(remaining) {
             try write(entry.record, entry.stream)
           }
@@ -96,7 +96,7 @@ struct TailCommand: ClientCommand {
   /// filters, so this tries ever larger windows before the tail.
   private func findStart(
     ofLast last: Int, in stream: String, _ filter: RecordFilter, _ client: Client
-  ) throws(Fault) -> String {
+  ) throws(CommandError) -> String {
     guard last > 0 else { return "tail" }
     guard selection.key != nil || !filter.patterns.isEmpty else { return "-\(last)" }
     let longest = try client.shards(of: stream).map(\.records).max() ?? 0
@@ -104,18 +104,18 @@ struct TailCommand: ClientCommand {
     while window < longest {
       var matches = 0
       let settings = PageReader.Settings(key: selection.key)
-      let source = Source(
-        stream, shard: start.shard, from: "-\(window)", patience: settings.patience)
+      let source = ReadSource(
+        stream, shard: start.shard, from: "-\(window)", retryPolicy: settings.retryPolicy)
       try PageReader(client, [source], settings).run(
         { _, record in
           if filter.matches(record) { matches += 1 }
           return matches < last
-        }, pause: { true })
+        }, afterPage: { true })
       // The margin covers records that were appended during the search.
       if matches >= last { return "-\(2 * window)" }
       if selection.key == nil, window >= Self.searchMax {
         Messages.warning(
-          "only the last \(Words.number(window)) records of each shard of \(stream) were "
+          "only the last \(Readable.number(window)) records of each shard of \(stream) were "
             + "searched; use --from earliest to search all")
         return "-\(window)"
       }
@@ -147,7 +147,7 @@ private struct Backlog {
   /// The sort is stable, so records of one shard that have the same time stay in order.
   var sorted: [Entry] { existing.sorted { $0.time < $1.time }.suffix(last ?? .max) + live }
 
-  mutating func add(_ record: JSONSlice, from source: Source) {
+  mutating func add(_ record: JSONSlice, from source: ReadSource) {
     let time = record["timestamp"].flatMap { RFC3339.parse($0.text)?.milliseconds } ?? 0
     // The copy lets the page be freed.
     let entry = (time, source.stream, JSONSlice(Array(record.bytes)))

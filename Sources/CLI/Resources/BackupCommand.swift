@@ -22,10 +22,10 @@ struct BackupCommand: ClientCommand {
 
   @Argument(help: ArgumentHelp("Output file, or - for standard output.")) var file: String
   @Flag(help: "Complete the backup even if it contains corrupt data.") var allowCorrupt = false
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
-  func act() throws(Fault) {
-    let server = try place.server()
+  func execute() throws(CommandError) {
+    let server = try serverOptions.server()
     if [".gz", ".tgz", ".zst", ".xz", ".bz2", ".lz4", ".zip"].contains(where: file.hasSuffix) {
       Messages.warning(
         "\(file) will not be compressed; use `millrace backup - | gzip > FILE`"
@@ -34,17 +34,17 @@ struct BackupCommand: ClientCommand {
     let (descriptor, target) = try openOutput()
     defer { close(descriptor) }
     guard isatty(descriptor) != 1 else {
-      throw Fault(
+      throw CommandError(
         "cannot write a binary backup to a terminal",
-        remedy: "Specify a file name, or redirect standard output.", code: ExitCodes.usage)
+        hint: "Specify a file name, or redirect standard output.", code: ExitCodes.usage)
     }
     var writeError: CInt?
-    do throws(Fault) {
-      try take(Client(server)) { chunk in
+    do throws(CommandError) {
+      try download(Client(server)) { chunk in
         writeError = Terminal.write(chunk, to: descriptor)
         return writeError == nil
       }
-      if writeError == EPIPE, file == "-" { throw Fault.interrupted(by: SIGPIPE) }
+      if writeError == EPIPE, file == "-" { throw CommandError.interrupted(by: SIGPIPE) }
       if let writeError { throw failure("written", writeError) }
       guard let target else { return }
       guard fsync(descriptor) == 0, rename(target + ".part", target) == 0 else {
@@ -59,7 +59,7 @@ struct BackupCommand: ClientCommand {
 
   /// A regular file is written as `target.part` and renamed at the end, so that a failure keeps the previous backup.
   /// - Returns: no target if the output is written directly.
-  private func openOutput() throws(Fault) -> (descriptor: CInt, target: String?) {
+  private func openOutput() throws(CommandError) -> (descriptor: CInt, target: String?) {
     if file == "-" || file == "/dev/stdout" { return (STDOUT_FILENO, nil) }
     var status = stat()
     let isSpecial = stat(file, &status) == 0 && status.st_mode & S_IFMT != S_IFREG
@@ -74,7 +74,7 @@ struct BackupCommand: ClientCommand {
 
   /// Follows symbolic links. Unlike `realpath`, this works for a link to a file that does not exist yet.
   /// - Returns: nil for the link to an open descriptor, whose file must not be replaced.
-  private func resolvedPath() throws(Fault) -> String? {
+  private func resolvedPath() throws(CommandError) -> String? {
     var path = file
     var buffer = [UInt8](repeating: 0, count: Int(PATH_MAX))
     for _ in 0..<40 {
@@ -88,30 +88,30 @@ struct BackupCommand: ClientCommand {
     throw failure("created", ELOOP)
   }
 
-  private func failure(_ what: String, _ code: CInt) -> Fault {
-    Fault(
+  private func failure(_ what: String, _ code: CInt) -> CommandError {
+    CommandError(
       "\(file == "-" ? "standard output" : file) cannot be \(what): \(String(cString: strerror(code)))"
     )
   }
 
-  private func take(
+  private func download(
     _ client: Client, _ receive: @escaping ([UInt8]) -> Bool
-  ) throws(Fault) {
+  ) throws(CommandError) {
     var request = Request("GET", Request.path("backup"))
     request.timeout = nil
     if allowCorrupt { request.query = [("allow_corrupt", "true")] }
     var bytes = 0
-    var told = Clock.now
+    var lastProgressAt = Clock.now
     let terminal = Terminal.error
     defer { if terminal.isTerminal { terminal.write("\r\u{1b}[K") } }
-    do throws(Fault) {
-      _ = try client.send(request) { piece in
-        bytes += piece.count
-        if terminal.isTerminal, Clock.now - told >= .milliseconds(200) {
-          told = Clock.now
-          terminal.write("\r\u{1b}[K\(Words.bytes(bytes))")
+    do throws(CommandError) {
+      _ = try client.send(request) { chunk in
+        bytes += chunk.count
+        if terminal.isTerminal, Clock.now - lastProgressAt >= .milliseconds(200) {
+          lastProgressAt = Clock.now
+          terminal.write("\r\u{1b}[K\(Readable.bytes(bytes))")
         }
-        return receive(piece)
+        return receive(chunk)
       }
     } catch {
       let isAborted = bytes > 0 && error.signal == nil && !allowCorrupt
@@ -119,9 +119,9 @@ struct BackupCommand: ClientCommand {
         error.problem?.code == "damaged"
         ? error.problem?.detail : isAborted ? knownCorruption(client) : nil
       guard let corruption else { throw error }
-      throw Fault(
+      throw CommandError(
         "the backup failed, and the server reports corrupt data: \(corruption)",
-        remedy: """
+        hint: """
           Keep your earlier backups, and see docs/troubleshooting.md#repair-corrupt-data. To save \
           the intact data, back up to another file with --allow-corrupt.
           """)
@@ -132,8 +132,8 @@ struct BackupCommand: ClientCommand {
   /// /readyz, which lists its warnings in `detail` while the server is not ready.
   private func knownCorruption(_ client: Client) -> String? {
     let texts: [String]
-    do throws(Fault) {
-      let status = try client.json(Request("GET", "/readyz"), patience: Patience(.zero))
+    do throws(CommandError) {
+      let status = try client.json(Request("GET", "/readyz"), retryPolicy: RetryPolicy(.zero))
       texts = status["warnings"]?.asArray?.compactMap(\.asString) ?? []
     } catch {
       texts = error.problem.map { [$0.detail] } ?? []

@@ -27,32 +27,32 @@ struct ConnectorsCommand: ParsableCommand {
     ], defaultSubcommand: ConnectorsList.self)
 }
 
-enum PauseConnector: Action {
-  typealias Of = ConnectorKind
+enum PauseConnector: ResourceAction {
+  typealias Resource = ConnectorKind
   static let name = "pause"
   static let abstract =
     "Stop the current run, and start no new runs until the connector is resumed."
 }
 
-enum ResumeConnector: Action {
-  typealias Of = ConnectorKind
+enum ResumeConnector: ResourceAction {
+  typealias Resource = ConnectorKind
   static let name = "resume"
   static let abstract = "Resume a paused connector from its last checkpoint."
 }
 
-enum RestartConnector: Action {
-  typealias Of = ConnectorKind
+enum RestartConnector: ResourceAction {
+  typealias Resource = ConnectorKind
   static let name = "restart"
   static let abstract = "Start a new run immediately."
 }
 
-enum ResetConnector: Action {
-  typealias Of = ConnectorKind
+enum ResetConnector: ResourceAction {
+  typealias Resource = ConnectorKind
   static let name = "reset"
   static let abstract =
     "Make a connector copy all data again. Earlier copies are not deleted, so this can create "
     + "duplicates."
-  static let isRepeatable = false
+  static let isIdempotent = false
 }
 
 struct ConnectorsList: ClientCommand {
@@ -64,10 +64,10 @@ struct ConnectorsList: ClientCommand {
     help: ArgumentHelp(
       "List only connectors whose names start with this prefix.", valueName: "TEXT"))
   var prefix: String?
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("connectors"), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column("TYPE", "type"), Column("STATE", "state"),
@@ -92,7 +92,7 @@ struct ConnectorFields: ParsableArguments {
       STREAM. Can be repeated.
       """,
       valueName: "NAME=STREAM"))
-  var read: [Pair] = []
+  var read: [NameValue] = []
   @Option(help: ArgumentHelp("Destinations: the stream to export.", valueName: "NAME"))
   var stream: String?
   @Option(
@@ -111,9 +111,9 @@ struct ConnectorFields: ParsableArguments {
       """,
       valueName: "TEXT"))
   var schedule: String?
-  @OptionGroup var others: SettingOptions
+  @OptionGroup var extra: SettingOptions
 
-  func body(_ more: JSONObject = [:]) throws(Fault) -> JSONValue {
+  func body(_ more: JSONObject = [:]) throws(CommandError) -> JSONValue {
     var fields = more
     if let config { fields["config"] = try SettingOptions.object(config, "--config") }
     if !read.isEmpty {
@@ -125,14 +125,14 @@ struct ConnectorFields: ParsableArguments {
     if let schedule {
       let interval = schedule.hasPrefix("every ") ? String(schedule.dropFirst(6)) : nil
       fields["schedule"] = .string(
-        interval.map { "every " + DurationArgument.json($0).words } ?? schedule)
+        interval.map { "every " + DurationArgument.json($0).displayText } ?? schedule)
     }
-    return try others.merged(fields)
+    return try extra.merged(fields)
   }
 }
 
 /// Extends the timeout of a request that makes the server start a connector program.
-private func asksProgram(_ request: Request) -> Request {
+private func withConnectorTimeout(_ request: Request) -> Request {
   var request = request
   request.timeout = .seconds(300)
   return request
@@ -150,11 +150,12 @@ struct ConnectorsCreate: ClientCommand {
       "Connector type, as listed by `millrace connectors types`.", valueName: "NAME")) var type:
     String
   @OptionGroup var fields: ConnectorFields
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body = try fields.body(["type": .string(type)])
-    try answer.show(asksProgram(Request("PUT", Request.path("connectors", name), json: body)))
+    try response.show(
+      withConnectorTimeout(Request("PUT", Request.path("connectors", name), json: body)))
   }
 }
 
@@ -165,11 +166,11 @@ struct ConnectorsChange: ClientCommand {
 
   @Argument(help: "Connector name.") var name: String
   @OptionGroup var fields: ConnectorFields
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let path = Request.path("connectors", name)
-    try answer.change(path, try fields.body(), timeout: .seconds(300))
+    try response.change(path, try fields.body(), timeout: .seconds(300))
   }
 }
 
@@ -179,12 +180,12 @@ struct ConnectorsState: ClientCommand {
     discussion: ExitCodes.help)
 
   @Argument(help: "Connector name.") var name: String
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
-  func act() throws(Fault) {
-    let client = Client(try place.server())
-    let answer = try client.send(Request("GET", Request.path("connectors", name, "state")))
-    Terminal.output.write(json: answer.body)
+  func execute() throws(CommandError) {
+    let client = Client(try serverOptions.server())
+    let response = try client.send(Request("GET", Request.path("connectors", name, "state")))
+    Terminal.output.write(json: response.body)
   }
 }
 
@@ -195,13 +196,13 @@ struct ConnectorsLogs: ClientCommand {
   @Argument(help: "Connector name.") var name: String
   @Option(help: ArgumentHelp("Number of recent lines to print.", valueName: "N")) var last = 100
   @Flag(help: "Keep printing new lines until you press Ctrl-C.") var follow = false
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
   func validate() throws {
     if last < 0 { throw ValidationError("--last must be 0 or greater.") }
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     var request = Request("GET", Request.path("connectors", name, "logs"))
     request.query = [("from", last == 0 ? "tail" : "-\(last)")]
     request.headers = [("accept", "application/x-ndjson")]
@@ -210,7 +211,7 @@ struct ConnectorsLogs: ClientCommand {
       request.timeout = nil
     }
     var rest: [UInt8] = []
-    let client = try answer.client()
+    let client = try response.client()
     _ = try client.send(request) { bytes in
       rest += bytes
       while let end = rest.firstIndex(of: 0x0a) {
@@ -227,21 +228,21 @@ struct ConnectorsLogs: ClientCommand {
     guard !json, let record = JSONValue.parsing(line) else {
       return output.write(json: line)
     }
-    let level = record.at("value.level")?.words ?? ""
+    let level = record.at("value.level")?.displayText ?? ""
     let colour: Terminal.Colour =
       switch level {
       case "error", "fatal": .red
       case "warn", "warning": .yellow
       default: .dim
       }
-    let words = record.at("value.message")?.words ?? record["value"]?.words ?? ""
+    let displayText = record.at("value.message")?.displayText ?? record["value"]?.displayText ?? ""
     output.write(
-      output.coloured(record["timestamp"]?.words ?? "", .dim) + " "
-        + output.coloured(output.harmless(level, breakable: false), colour) + " "
-        + output.harmless(words) + "\n")
+      output.coloured(record["timestamp"]?.displayText ?? "", .dim) + " "
+        + output.coloured(output.escaped(level, keepingLineBreaks: false), colour) + " "
+        + output.escaped(displayText) + "\n")
   }
 
-  private var json: Bool { answer.json }
+  private var json: Bool { response.json }
 }
 
 // MARK: - Connector types
@@ -251,10 +252,10 @@ struct ConnectorsTypes: ClientCommand {
     commandName: "types", abstract: "List the connector types that are registered on the server.",
     discussion: ExitCodes.help)
 
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("connector_types"), [Column("NAME", "name"), Column("KIND", "kind")],
       none:
         "No connector types are registered. Start the server with --connectors to register them.")
@@ -267,10 +268,10 @@ struct ConnectorsType: ClientCommand {
     discussion: ExitCodes.help)
 
   @Argument(help: "Connector type.") var name: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.show(asksProgram(Request("GET", Request.path("connector_types", name))))
+  func execute() throws(CommandError) {
+    try response.show(withConnectorTimeout(Request("GET", Request.path("connector_types", name))))
   }
 }
 
@@ -284,19 +285,20 @@ struct ConnectorsCheck: ClientCommand {
     help: ArgumentHelp(
       "Connector configuration. Use @PATH to read it from a file.", valueName: "JSON"))
   var config: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body: JSONValue = ["config": try SettingOptions.object(config, "--config")]
-    let client = try answer.client()
+    let client = try response.client()
     let path = Request.path("connector_types", type + ":check")
-    let said = try client.send(asksProgram(Request("POST", path, json: body, isRepeatable: true)))
-    let document = try client.parsed(said)
-    if answer.json { Terminal.output.write(json: said.body) }
+    let result = try client.send(
+      withConnectorTimeout(Request("POST", path, json: body, isIdempotent: true)))
+    let document = try client.parsed(result)
+    if response.json { Terminal.output.write(json: result.body) }
     guard document["status"] == "succeeded" else {
-      throw Fault(document["message"]?.words ?? "the configuration check failed")
+      throw CommandError(document["message"]?.displayText ?? "the configuration check failed")
     }
-    if !answer.json { Terminal.output.write("The configuration check succeeded.\n") }
+    if !response.json { Terminal.output.write("The configuration check succeeded.\n") }
   }
 }
 
@@ -311,13 +313,14 @@ struct ConnectorsDiscover: ClientCommand {
     help: ArgumentHelp(
       "Connector configuration. Use @PATH to read it from a file.", valueName: "JSON"))
   var config: String
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body: JSONValue = ["config": try SettingOptions.object(config, "--config")]
     let path = Request.path("connector_types", type + ":discover")
-    let client = Client(try place.server())
-    let said = try client.send(asksProgram(Request("POST", path, json: body, isRepeatable: true)))
-    Terminal.output.write(json: said.body)
+    let client = Client(try serverOptions.server())
+    let result = try client.send(
+      withConnectorTimeout(Request("POST", path, json: body, isIdempotent: true)))
+    Terminal.output.write(json: result.body)
   }
 }

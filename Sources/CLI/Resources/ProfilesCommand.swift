@@ -22,7 +22,7 @@ struct ProfilesList: ClientCommand {
   static let configuration = CommandConfiguration(
     commandName: "list", abstract: "List the profiles. Tokens are not shown.", aliases: ["ls"])
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let profiles = try Profiles.read()
     var table = Table(["NAME", "URL", "TOKEN"])
     for (name, profile) in profiles.members {
@@ -58,26 +58,27 @@ struct ProfilesSet: ClientCommand {
   @Option(help: ArgumentHelp("Private key (PEM) of the client certificate.", valueName: "PATH"))
   var clientKey: String?
 
-  func act() throws(Fault) {
-    let url = try self.url.map { text throws(Fault) in try Server.checked(url: text, from: "--url")
+  func execute() throws(CommandError) {
+    let url = try self.url.map { text throws(CommandError) in
+      try Server.checked(url: text, from: "--url")
     }
-    var token = try self.token.map { text throws(Fault) in try ServerOptions.token(text) }
-    if token == nil, let variable = Variables["MILLRACE_TOKEN"] {
+    var token = try self.token.map { text throws(CommandError) in try ServerOptions.token(text) }
+    if token == nil, let variable = EnvironmentVariables["MILLRACE_TOKEN"] {
       token = try Server.checked(token: variable, from: "MILLRACE_TOKEN")
     }
     if token == nil, isatty(STDIN_FILENO) == 1,
-      let line = Self.ask("Token (leave empty for none): ")
+      let line = Self.readSecret("Token (leave empty for none): ")
     {
       token = line.isEmpty ? nil : try Server.checked(token: line, from: "the token")
     }
     let files = [
       ("cacert", cacert), ("client_cert", clientCert), ("client_key", clientKey),
     ]
-    try Profiles.change { members throws(Fault) in
+    try Profiles.change { members throws(CommandError) in
       var profile = members[name]?.asObject ?? JSONObject()
       let before = profile["url"]?.asString
       guard let now = url ?? before else {
-        throw Fault("--url is required to create a profile", code: ExitCodes.usage)
+        throw CommandError("--url is required to create a profile", code: ExitCodes.usage)
       }
       profile["url"] = .string(now)
       // A token must not be sent to a different server.
@@ -89,7 +90,7 @@ struct ProfilesSet: ClientCommand {
   }
 
   /// Reads a line without echoing it.
-  private static func ask(_ question: String) -> String? {
+  private static func readSecret(_ question: String) -> String? {
     var before = termios()
     guard tcgetattr(STDIN_FILENO, &before) == 0 else { return nil }
     var hidden = before
@@ -105,9 +106,9 @@ struct ProfilesSet: ClientCommand {
   }
 
   private static func absolute(_ path: String) -> String {
-    guard let whole = realpath(path, nil) else { return path }
-    defer { free(whole) }
-    return String(cString: whole)
+    guard let resolved = realpath(path, nil) else { return path }
+    defer { free(resolved) }
+    return String(cString: resolved)
   }
 }
 
@@ -118,11 +119,11 @@ struct ProfilesDelete: ClientCommand {
   @Argument(help: "Profile name.") var name: String
   @OptionGroup var confirmation: ConfirmationOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     try confirmation.confirm("Delete profile \"\(name)\" and its saved token?")
-    try Profiles.change { members throws(Fault) in
+    try Profiles.change { members throws(CommandError) in
       guard members[name] != nil else {
-        throw Fault("profile \"\(name)\" does not exist", code: ExitCodes.absent)
+        throw CommandError("profile \"\(name)\" does not exist", code: ExitCodes.absent)
       }
       members[name] = .none
     }

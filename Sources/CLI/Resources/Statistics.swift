@@ -19,7 +19,7 @@ struct ShardInfo {
 }
 
 extension Client {
-  func shards(of stream: String) throws(Fault) -> [ShardInfo] {
+  func shards(of stream: String) throws(CommandError) -> [ShardInfo] {
     try list(Request.path("streams", stream, "shards")).compactMap(ShardInfo.init)
   }
 }
@@ -36,13 +36,13 @@ struct SubscriptionHealth {
     let state = subscription["state"]?.asString
     let failures = Int(subscription.at("webhook.consecutive_failures")?.asInteger ?? 0)
     if state == "disabled" {
-      problem = "disabled (\(subscription.at("disabled.reason")?.words ?? "no reason given"))"
+      problem = "disabled (\(subscription.at("disabled.reason")?.displayText ?? "no reason given"))"
     } else if state == "stream_replaced" {
       problem = "stream deleted"
     } else if let reason = subscription.at("status.blocked_by.reason")?.asString {
       problem = "blocked (\(reason))"
     } else if failures > 0, state != "paused" {
-      problem = "failing (\(Words.count(failures, "consecutive failure")))"
+      problem = "failing (\(Readable.count(failures, "consecutive failure")))"
     } else {
       problem = nil
     }
@@ -59,18 +59,18 @@ struct Statistics {
 
   private let client: Client
   private var missing = 0
-  private var firstError: Fault?
+  private var firstError: CommandError?
 
   init(_ client: Client) { self.client = client }
 
   /// Adds `records` and `bytes` to each stream.
-  mutating func addSizes(to streams: [JSONValue]) throws(Fault) -> [JSONValue] {
+  mutating func addSizes(to streams: [JSONValue]) throws(CommandError) -> [JSONValue] {
     try fetch(streams, path: { Request.path("streams", $0, "shards") }) {
-      [client] stream, page throws(Fault) in
+      [client] stream, page throws(CommandError) in
       var shards = (page["items"]?.asArray ?? []).compactMap(ShardInfo.init)
       guard !shards.isEmpty else { return nil }
       if shards.count < stream["shards"]?.asInteger ?? 0 {
-        shards = try client.shards(of: stream["name"]?.words ?? "")
+        shards = try client.shards(of: stream["name"]?.displayText ?? "")
       }
       return stream.merging(adding: [
         "records": .string(String(shards.reduce(0) { $0 + $1.records })),
@@ -80,7 +80,7 @@ struct Statistics {
   }
 
   /// Adds `lag`, `health` and, if something is wrong, `problem` to each subscription.
-  mutating func addHealth(to subscriptions: [JSONValue]) throws(Fault) -> [JSONValue] {
+  mutating func addHealth(to subscriptions: [JSONValue]) throws(CommandError) -> [JSONValue] {
     try fetch(subscriptions, path: { Request.path("subscriptions", $0) }) { subscription, details in
       guard details["state"] != nil else { return nil }
       let health = SubscriptionHealth(details)
@@ -93,25 +93,28 @@ struct Statistics {
 
   /// Describes the details that could not be fetched, if there are any.
   var warning: String? {
-    firstError.map { "the statistics of \(Words.count(missing, "item")) are missing: \($0.reason)" }
+    firstError.map {
+      "the statistics of \(Readable.count(missing, "item")) are missing: \($0.reason)"
+    }
   }
 
   /// - Parameter merge: combines an item with its response. Returns nil if the response has the wrong form.
   private mutating func fetch(
     _ items: [JSONValue], path: (String) -> String,
-    merge: (JSONValue, JSONValue) throws(Fault) -> JSONValue?
-  ) throws(Fault) -> [JSONValue] {
+    merge: (JSONValue, JSONValue) throws(CommandError) -> JSONValue?
+  ) throws(CommandError) -> [JSONValue] {
     var items = items
     for start in stride(from: 0, to: items.count, by: Self.concurrency) {
       let indices = start..<min(start + Self.concurrency, items.count)
-      let requests = indices.map { Request("GET", path(items[$0]["name"]?.words ?? "")) }
+      let requests = indices.map { Request("GET", path(items[$0]["name"]?.displayText ?? "")) }
       for (index, response) in zip(indices, try client.sendConcurrently(requests)) {
-        do throws(Fault) {
+        do throws(CommandError) {
           // A request that failed is repeated alone, with the usual retries and error handling.
           let response =
             if let response { response } else { try client.send(requests[index - start]) }
           guard let merged = try merge(items[index], try client.parsed(response)) else {
-            throw Fault("the response is not from a Millrace server", code: ExitCodes.unreachable)
+            throw CommandError(
+              "the response is not from a Millrace server", code: ExitCodes.unreachable)
           }
           items[index] = merged
         } catch {

@@ -14,13 +14,13 @@ struct StatusCommand: ClientCommand {
       """, aliases: ["info"])
 
   @Flag(help: "Print the summary as JSON.") var json = false
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
-  func act() throws(Fault) {
-    let client = Client(try place.server())
+  func execute() throws(CommandError) {
+    let client = Client(try serverOptions.server())
     var (isReady, problems) = try readiness(client)
-    func list(_ path: String) throws(Fault) -> [JSONValue]? {
-      do throws(Fault) {
+    func list(_ path: String) throws(CommandError) -> [JSONValue]? {
+      do throws(CommandError) {
         return try client.list("/v1/" + path)
       } catch {
         // The token lacks the scope for this list, or the server has already explained that it is not ready.
@@ -29,24 +29,24 @@ struct StatusCommand: ClientCommand {
       }
     }
     var statistics = Statistics(client)
-    let streams = try list("streams").map { items throws(Fault) in
+    let streams = try list("streams").map { items throws(CommandError) in
       try statistics.addSizes(to: items)
     }
-    let subscriptions = try list("subscriptions").map { items throws(Fault) in
+    let subscriptions = try list("subscriptions").map { items throws(CommandError) in
       try statistics.addHealth(to: items)
     }
     let (connectors, nodes) = (try list("connectors"), try list("cluster/nodes"))
     func report(_ kind: String, _ item: JSONValue, _ text: String?) {
-      problems.append("\(kind) \((item["name"] ?? item["id"])?.words ?? ""): \(text ?? "")")
+      problems.append("\(kind) \((item["name"] ?? item["id"])?.displayText ?? ""): \(text ?? "")")
     }
     for item in subscriptions ?? [] where item["problem"] == true {
-      report("subscription", item, item["health"]?.words)
+      report("subscription", item, item["health"]?.displayText)
     }
     for item in connectors ?? [] where item["state"] == "failed" || item["state"] == "backoff" {
-      report("connector", item, (item.at("last_error.message") ?? item["state"])?.words)
+      report("connector", item, (item.at("last_error.message") ?? item["state"])?.displayText)
     }
     for item in nodes ?? [] where item["status"] == "dead" || item["status"] == "suspect" {
-      report("node", item, item["status"]?.words)
+      report("node", item, item["status"]?.displayText)
     }
     let versions = Set((nodes ?? []).compactMap { $0["version"]?.asString }).sorted()
     let summary: JSONObject = [
@@ -63,13 +63,13 @@ struct StatusCommand: ClientCommand {
       write(summary, problems)
     }
     if let warning = statistics.warning { Messages.warning(warning) }
-    if !isReady { throw Fault("the server is not ready") }
+    if !isReady { throw CommandError("the server is not ready") }
   }
 
-  private func readiness(_ client: Client) throws(Fault) -> (Bool, [String]) {
-    do throws(Fault) {
-      let status = try client.json(Request("GET", "/readyz"), patience: Patience(.zero))
-      return (true, status["warnings"]?.asArray?.map(\.words) ?? [])
+  private func readiness(_ client: Client) throws(CommandError) -> (Bool, [String]) {
+    do throws(CommandError) {
+      let status = try client.json(Request("GET", "/readyz"), retryPolicy: RetryPolicy(.zero))
+      return (true, status["warnings"]?.asArray?.map(\.displayText) ?? [])
     } catch {
       guard error.problem?.code == "not_ready" else { throw error }
       return (false, [error.reason])
@@ -88,9 +88,10 @@ struct StatusCommand: ClientCommand {
     let output = Terminal.output
     output.write(
       fields: summary.filter { $0.name != "problems" }.map { name, value in
-        name == "bytes" ? ("size", value.asCount.map(Words.bytes) ?? "") : (name, value.words)
+        name == "bytes"
+          ? ("size", value.asCount.map(Readable.bytes) ?? "") : (name, value.displayText)
       })
-    let lines = problems.map { "! " + output.harmless($0, breakable: false) + "\n" }
+    let lines = problems.map { "! " + output.escaped($0, keepingLineBreaks: false) + "\n" }
     output.write("\n" + (lines.isEmpty ? "No problems found.\n" : lines.joined()))
   }
 }

@@ -24,19 +24,19 @@ struct StreamsList: ClientCommand {
   @Option(
     help: ArgumentHelp("List only streams whose names start with this prefix.", valueName: "TEXT"))
   var prefix: String?
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("streams"), query: [("prefix", prefix)],
       [
         Column("NAME", "name"), Column(">SHARDS", "shards"),
         Column("RETENTION") { $0.at("retention.age")?.asString ?? "forever" },
         Column("MAX BYTES") { $0.at("retention.bytes")?.asString ?? "unlimited" },
         Column("LABELS", "labels"), Column("CREATED", "created_at"), Column(">RECORDS", "records"),
-        Column(">SIZE") { $0["bytes"]?.asCount.map(Words.bytes) ?? "" },
+        Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },
       ], none: "There are no streams. Create one with: millrace streams create NAME"
-    ) { statistics, streams throws(Fault) in try statistics.addSizes(to: streams) }
+    ) { statistics, streams throws(CommandError) in try statistics.addSizes(to: streams) }
   }
 }
 
@@ -62,10 +62,10 @@ struct StreamFields: ParsableArguments {
     help: ArgumentHelp(
       "Label to set. Use NAME= with `change` to remove a label. Can be repeated.",
       valueName: "NAME=VALUE"))
-  var label: [Pair] = []
-  @OptionGroup var others: SettingOptions
+  var label: [NameValue] = []
+  @OptionGroup var extra: SettingOptions
 
-  func body(_ more: JSONObject = [:], isChange: Bool) throws(Fault) -> JSONValue {
+  func body(_ more: JSONObject = [:], isChange: Bool) throws(CommandError) -> JSONValue {
     var fields = more
     var retention = JSONObject()
     if let keep { retention["age"] = .some(keep == "none" ? .null : DurationArgument.json(keep)) }
@@ -73,8 +73,8 @@ struct StreamFields: ParsableArguments {
       retention["bytes"] = .some(keepBytes == "none" ? .null : SizeArgument.json(keepBytes))
     }
     if !retention.isEmpty { fields["retention"] = .object(retention) }
-    if !label.isEmpty { fields["labels"] = Pair.object(label, isChange: isChange) }
-    return try others.merged(fields)
+    if !label.isEmpty { fields["labels"] = NameValue.object(label, isChange: isChange) }
+    return try extra.merged(fields)
   }
 }
 
@@ -100,12 +100,12 @@ struct StreamsCreate: ClientCommand {
   )
   var shards: Int?
   @OptionGroup var fields: StreamFields
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let more: JSONObject = shards.map { ["shards": .integer(Int64($0))] } ?? [:]
     let body = try fields.body(more, isChange: false)
-    try answer.show(Request("PUT", Request.path("streams", name), json: body))
+    try response.show(Request("PUT", Request.path("streams", name), json: body))
   }
 }
 
@@ -122,11 +122,11 @@ struct StreamsChange: ClientCommand {
 
   @Argument(help: "Stream name.") var name: String
   @OptionGroup var fields: StreamFields
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body = try fields.body(isChange: true)
-    try answer.change(Request.path("streams", name), body)
+    try response.change(Request.path("streams", name), body)
   }
 }
 
@@ -152,9 +152,9 @@ struct StreamsTrim: ClientCommand {
   var before: String
   @Option(help: ArgumentHelp("Trim only this shard.", valueName: "N")) var shard: Int?
   @OptionGroup var confirmation: ConfirmationOptions
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let isOffset = UInt64(before) != nil
     let position =
       ["tail", "latest"].contains(before)
@@ -165,8 +165,8 @@ struct StreamsTrim: ClientCommand {
     let path =
       shard.map { Request.path("streams", name, "shards", "\($0):trim") }
       ?? Request.path("streams", name + ":trim")
-    try answer.show(
-      Request("POST", path, json: ["before": .string(position)], isRepeatable: position != "tail"))
+    try response.show(
+      Request("POST", path, json: ["before": .string(position)], isIdempotent: position != "tail"))
   }
 }
 
@@ -177,17 +177,17 @@ struct StreamsShards: ClientCommand {
     discussion: ExitCodes.help)
 
   @Argument(help: "Stream name.") var name: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("streams", name, "shards"),
       [
         Column(">SHARD", "shard"), Column(">EARLIEST", "earliest"), Column(">TAIL", "tail"),
-        Column(">SIZE") { $0["bytes"]?.asCount.map(Words.bytes) ?? "" },
+        Column(">SIZE") { $0["bytes"]?.asCount.map(Readable.bytes) ?? "" },
         Column("OWNER", "owner"),
         Column("KEYS") { item in
-          (item["key_range"]?.asArray ?? []).map(\.words).joined(separator: "…")
+          (item["key_range"]?.asArray ?? []).map(\.displayText).joined(separator: "…")
         },
       ], none: "The stream has no shards.")
   }

@@ -24,14 +24,14 @@ struct SubscriptionsCommand: ParsableCommand {
     ], defaultSubcommand: SubscriptionsList.self)
 }
 
-enum PauseSubscription: Action {
-  typealias Of = SubscriptionKind
+enum PauseSubscription: ResourceAction {
+  typealias Resource = SubscriptionKind
   static let name = "pause"
   static let abstract = "Pause delivery."
 }
 
-enum ResumeSubscription: Action {
-  typealias Of = SubscriptionKind
+enum ResumeSubscription: ResourceAction {
+  typealias Resource = SubscriptionKind
   static let name = "resume"
   static let abstract =
     "Resume delivery after a pause, or after the server disabled a failing webhook."
@@ -48,21 +48,25 @@ struct SubscriptionsList: ClientCommand {
   var prefix: String?
   @Option(help: ArgumentHelp("List only subscriptions on this stream.", valueName: "NAME"))
   var stream: String?
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("subscriptions"), query: [("prefix", prefix), ("stream", stream)],
       [
         Column("NAME", "name"), Column("STREAM", "stream"), Column("STATE", "state"),
         Column("ORDERING", "ordering"),
-        Column("DELIVERY") { $0.at("delivery.url")?.words ?? $0.at("delivery.type")?.words ?? "" },
+        Column("DELIVERY") {
+          $0.at("delivery.url")?.displayText ?? $0.at("delivery.type")?.displayText ?? ""
+        },
         Column(">LAG", "lag"), Column("HEALTH", "health"),
       ],
       none:
         "There are no subscriptions. Create one with: millrace subscriptions create NAME "
         + "--stream STREAM"
-    ) { statistics, subscriptions throws(Fault) in try statistics.addHealth(to: subscriptions) }
+    ) { statistics, subscriptions throws(CommandError) in
+      try statistics.addHealth(to: subscriptions)
+    }
   }
 }
 
@@ -117,10 +121,10 @@ struct SubscriptionFields: ParsableArguments {
   @Option(
     help: ArgumentHelp(
       "Webhooks: an additional request header. Can be repeated.", valueName: "NAME=VALUE"))
-  var header: [Pair] = []
-  @OptionGroup var others: SettingOptions
+  var header: [NameValue] = []
+  @OptionGroup var extra: SettingOptions
 
-  func body(_ more: JSONObject = [:], isChange: Bool) throws(Fault) -> JSONValue {
+  func body(_ more: JSONObject = [:], isChange: Bool) throws(CommandError) -> JSONValue {
     var fields = more
     if let ackDeadline { fields["ack_deadline"] = DurationArgument.json(ackDeadline) }
     if let maxInFlight { fields["max_in_flight"] = .integer(Int64(maxInFlight)) }
@@ -136,9 +140,9 @@ struct SubscriptionFields: ParsableArguments {
     }
     if let format { delivery["format"] = .string(format) }
     if let concurrency { delivery["concurrency"] = .integer(Int64(concurrency)) }
-    if !header.isEmpty { delivery["headers"] = Pair.object(header, isChange: isChange) }
+    if !header.isEmpty { delivery["headers"] = NameValue.object(header, isChange: isChange) }
     if !delivery.isEmpty { fields["delivery"] = .object(delivery) }
-    return try others.merged(fields)
+    return try extra.merged(fields)
   }
 }
 
@@ -174,14 +178,14 @@ struct SubscriptionsCreate: ClientCommand {
       valueName: "ORDERING"))
   var ordering: String?
   @OptionGroup var fields: SubscriptionFields
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     var more: JSONObject = ["stream": .string(stream)]
     if let start { more["start"] = .string(try PositionArgument.parse(start, "--start")) }
     if let ordering { more["ordering"] = .string(ordering) }
     let body = try fields.body(more, isChange: false)
-    try answer.show(Request("PUT", Request.path("subscriptions", name), json: body))
+    try response.show(Request("PUT", Request.path("subscriptions", name), json: body))
   }
 }
 
@@ -198,32 +202,32 @@ struct SubscriptionsChange: ClientCommand {
 
   @Argument(help: "Subscription name.") var name: String
   @OptionGroup var fields: SubscriptionFields
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body = try fields.body(isChange: true)
-    try answer.change(Request.path("subscriptions", name), body)
+    try response.change(Request.path("subscriptions", name), body)
   }
 }
 
 // MARK: - Seeking and replaying
 
 /// A position as `PositionArgument` accepts it, or offsets by shard, such as `0=120,3=77`.
-struct SeekPlace: ExpressibleByArgument {
+struct SeekPosition: ExpressibleByArgument {
   private let text: String
-  private var offsets: [Pair] = []
+  private var offsets: [NameValue] = []
 
   init?(argument: String) {
     text = argument
     guard argument.contains("=") else { return }
     for part in argument.split(separator: ",") {
-      guard let pair = Pair(argument: String(part)) else { return nil }
+      guard let pair = NameValue(argument: String(part)) else { return nil }
       offsets.append(pair)
     }
   }
 
-  func json(_ flag: String) throws(Fault) -> JSONValue {
-    guard offsets.isEmpty else { return Pair.object(offsets, isChange: false) }
+  func json(_ flag: String) throws(CommandError) -> JSONValue {
+    guard offsets.isEmpty else { return NameValue.object(offsets, isChange: false) }
     return .string(try PositionArgument.parse(text, flag, or: "SHARD=OFFSET pairs such as 0=120, "))
   }
 }
@@ -247,11 +251,11 @@ struct SubscriptionsSeek: ClientCommand {
       (ten minutes ago), or SHARD=OFFSET pairs.
       """,
       valueName: "POSITION"))
-  var to: SeekPlace
-  @OptionGroup var answer: AnswerOptions
+  var to: SeekPosition
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.show(
+  func execute() throws(CommandError) {
+    try response.show(
       Request(
         "POST", Request.path("subscriptions", name + ":seek"), json: ["to": try to.json("--to")]))
   }
@@ -280,22 +284,22 @@ struct SubscriptionsReplay: ClientCommand {
       starts at `earliest` by default.
       """,
       valueName: "POSITION"))
-  var from: SeekPlace?
+  var from: SeekPosition?
   @Option(help: ArgumentHelp("End position. (default: tail)", valueName: "POSITION")) var to:
-    SeekPlace?
+    SeekPosition?
   @Flag(help: "Redeliver only dead-lettered records.") var failed = false
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
   func validate() throws {
     if from == nil, !failed { throw ValidationError("Specify --from or --failed.") }
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     var body: JSONObject = [
       "from": try from?.json("--from") ?? "earliest", "only": failed ? "failed" : "all",
     ]
     if let to { body["to"] = try to.json("--to") }
-    try answer.show(
+    try response.show(
       Request("POST", Request.path("subscriptions", name + ":replay"), json: .object(body)),
       none: "There are no \(failed ? "dead-lettered " : "")records to redeliver.")
   }
@@ -309,10 +313,10 @@ struct SubscriptionsDeadLetters: ClientCommand {
     discussion: "Use `replay --failed` to redeliver them.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Subscription name.") var name: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("subscriptions", name, "dead_letters"),
       [
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERIES", "deliveries"),
@@ -326,10 +330,10 @@ struct SubscriptionsConsumers: ClientCommand {
     commandName: "consumers", abstract: "List the active consumers.", discussion: ExitCodes.help)
 
   @Argument(help: "Subscription name.") var name: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("subscriptions", name, "consumers"),
       [
         Column("CONSUMER", "consumer"), Column("KIND", "kind"), Column(">IN FLIGHT", "in_flight"),
@@ -345,10 +349,10 @@ struct SubscriptionsInFlight: ClientCommand {
     discussion: ExitCodes.help)
 
   @Argument(help: "Subscription name.") var name: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("subscriptions", name, "in_flight"),
       [
         Column(">SHARD", "shard"), Column(">OFFSET", "offset"), Column(">DELIVERY", "delivery"),
@@ -367,10 +371,10 @@ struct SubscriptionsAttempts: ClientCommand {
     help: ArgumentHelp(
       "List only attempts with this status: succeeded or failed.", valueName: "STATUS"))
   var status: String?
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("subscriptions", name, "attempts"), query: [("status", status)],
       [
         Column("ID", "id"), Column("TIME", "started_at"), Column("STATUS", "status"),
@@ -386,9 +390,11 @@ struct SubscriptionsTest: ClientCommand {
     discussion: "The command exits with 1 if the endpoint fails.\n\n\(ExitCodes.help)")
 
   @Argument(help: "Subscription name.") var name: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) { try answer.showAttempt(Request.path("subscriptions", name + ":test")) }
+  func execute() throws(CommandError) {
+    try response.showAttempt(Request.path("subscriptions", name + ":test"))
+  }
 }
 
 struct SubscriptionsResend: ClientCommand {
@@ -399,10 +405,10 @@ struct SubscriptionsResend: ClientCommand {
 
   @Argument(help: "Subscription name.") var name: String
   @Argument(help: "Attempt ID, as listed by `millrace subscriptions attempts`.") var attempt: String
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.showAttempt(Request.path("subscriptions", name, "attempts", "\(attempt):resend"))
+  func execute() throws(CommandError) {
+    try response.showAttempt(Request.path("subscriptions", name, "attempts", "\(attempt):resend"))
   }
 }
 
@@ -421,11 +427,11 @@ struct SubscriptionsRotateSecret: ClientCommand {
       """,
       valueName: "DURATION"))
   var expireAfter: String?
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
-    try answer.show(
+    try response.show(
       Request("POST", Request.path("subscriptions", name, "secrets:rotate"), json: body))
   }
 }

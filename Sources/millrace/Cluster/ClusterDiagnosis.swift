@@ -26,7 +26,7 @@ struct ClusterDiagnosis {
   /// Empty if the cluster already cannot accept appends.
   var nextLosses: [NextLoss] {
     guard cluster["unready"]?.isNull ?? true else { return [] }
-    return isAlone
+    return isStandalone
       ? [
         NextLoss(
           of: "node", spare: 0,
@@ -86,11 +86,11 @@ struct ClusterDiagnosis {
     return NextLoss(of: "nats_server", spare: spare, text: text)
   }
 
-  private static func more(_ count: Int, _ thing: String) -> String {
-    count == 1 ? "One more \(thing)" : "\(count) more \(thing)s"
+  private static func more(_ count: Int, _ noun: String) -> String {
+    count == 1 ? "One more \(noun)" : "\(count) more \(noun)s"
   }
 
-  private var isAlone: Bool { cluster["store"]?.asString == "file" }
+  private var isStandalone: Bool { cluster["store"]?.asString == "file" }
 
   private var placement: [Finding] {
     var findings: [Finding] = []
@@ -102,17 +102,17 @@ struct ClusterDiagnosis {
           + "to a running node, that its gossip port is reachable over UDP and TCP, and that all "
           + "nodes have the same --cluster-key.")
     }
-    let nobody = Self.things(cluster["without_owner"])
-    if !nobody.isEmpty {
+    let withoutOwner = Self.resourceCounts(cluster["without_owner"])
+    if !withoutOwner.isEmpty {
       let reason = cluster["reason"]?.asString.map { ": \($0)" } ?? ""
       wrong(
-        "No node owns \(nobody)\(reason). After a node fails, failover completes within 15 "
+        "No node owns \(withoutOwner)\(reason). After a node fails, failover completes within 15 "
           + "seconds. If this persists, start the missing nodes.")
     }
     if let reason = cluster["unready"]?.asString {
       wrong(
         "\(node) cannot accept appends: \(reason). "
-          + (isAlone
+          + (isStandalone
             ? "Check its log and its disk."
             : "Check its log, and check that a majority of the NATS servers are running."))
     }
@@ -145,14 +145,14 @@ struct ClusterDiagnosis {
             "\(id) has stopped responding. It will be marked alive or dead within a few seconds.")
       ]
     case "leaving":
-      let left = Self.things(node)
+      let remaining = Self.resourceCounts(node)
       return [
         Finding(
           isWrong: false,
-          text: left.isEmpty
+          text: remaining.isEmpty
             ? "\(id) is drained and can be stopped. To return it to service, run `millrace "
               + "cluster resume \(id)`."
-            : "\(id) is draining and still owns \(left).")
+            : "\(id) is draining and still owns \(remaining).")
       ]
     case "alive" where node["reaches_store"]?.asBool == false:
       return [
@@ -180,7 +180,7 @@ struct ClusterDiagnosis {
   }
 
   /// Returns text such as "3 shards and 1 subscription", or an empty string if all counts are zero.
-  private static func things(_ counts: JSONValue?) -> String {
+  private static func resourceCounts(_ counts: JSONValue?) -> String {
     let parts = ["shards", "subscriptions", "connectors"].compactMap { name -> String? in
       guard let count = counts?[name]?.asInteger, count > 0 else { return nil }
       return "\(count) \(count == 1 ? String(name.dropLast()) : name)"
@@ -192,7 +192,7 @@ struct ClusterDiagnosis {
   var text: String {
     let node = cluster["node"]?.asString ?? "?"
     let name = cluster["id"]?.asString.map { "Cluster \($0)" } ?? "Single server"
-    let store = isAlone ? "on the local disk" : "in NATS JetStream"
+    let store = isStandalone ? "on the local disk" : "in NATS JetStream"
     var table = TextTable([
       "NODE", "STATUS", "SHARDS", "SUBSCRIPTIONS", "CONNECTORS", "ZONE", "VERSION", "SINCE",
       "ADDRESS",

@@ -28,11 +28,11 @@ enum ExitCodes {
     """
 }
 
-struct Fault: Error, CustomStringConvertible {
+struct CommandError: Error, CustomStringConvertible {
   /// The error message. A single clause has no final full stop.
   var reason: String
   /// The suggested next step.
-  var remedy: String?
+  var hint: String?
   var code = ExitCodes.failed
   /// The server's error response, if there was one.
   var problem: Problem?
@@ -40,40 +40,40 @@ struct Fault: Error, CustomStringConvertible {
   var signal: CInt?
 
   init(
-    _ reason: String, remedy: String? = nil, code: Int32 = ExitCodes.failed, problem: Problem? = nil
+    _ reason: String, hint: String? = nil, code: Int32 = ExitCodes.failed, problem: Problem? = nil
   ) {
     self.reason = reason
-    self.remedy = remedy
+    self.hint = hint
     self.code = code
     self.problem = problem
   }
 
-  static func interrupted(by signal: CInt) -> Fault {
-    var fault = Fault("interrupted", code: 128 + signal)
+  static func interrupted(by signal: CInt) -> CommandError {
+    var fault = CommandError("interrupted", code: 128 + signal)
     fault.signal = signal
     return fault
   }
 
-  var description: String { reason + (remedy.map { "\n\($0)" } ?? "") }
+  var description: String { reason + (hint.map { "\n\($0)" } ?? "") }
 }
 
 /// A command whose errors are printed on standard error and turned into exit codes.
 protocol ClientCommand: ParsableCommand {
-  func act() throws(Fault)
+  func execute() throws(CommandError)
 }
 
 extension ClientCommand {
-  func run() throws { try Fault.told(act) }
+  func run() throws { try CommandError.reportingErrors(execute) }
 }
 
-extension Fault {
+extension CommandError {
   /// Prints the error that `body` throws, and throws its exit code instead.
-  static func told<Value>(_ body: () throws(Fault) -> Value) throws -> Value {
-    do throws(Fault) {
+  static func reportingErrors<Value>(_ body: () throws(CommandError) -> Value) throws -> Value {
+    do throws(CommandError) {
       return try body()
     } catch {
       if let signal = error.signal { Interruption.end(by: signal) }
-      Terminal.error.write("millrace: \(Terminal.error.harmless(error.description))\n")
+      Terminal.error.write("millrace: \(Terminal.error.escaped(error.description))\n")
       throw ExitCode(error.code)
     }
   }

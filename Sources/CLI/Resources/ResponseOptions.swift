@@ -4,11 +4,11 @@ import Glibc
 import Wire
 
 /// The flags of a command that prints a server's response.
-struct AnswerOptions: ParsableArguments {
+struct ResponseOptions: ParsableArguments {
   @Flag(help: "Print the server's response as JSON.") var json = false
-  @OptionGroup(title: "Server") var place: ServerOptions
+  @OptionGroup(title: "Server") var serverOptions: ServerOptions
 
-  func client() throws(Fault) -> Client { Client(try place.server()) }
+  func client() throws(CommandError) -> Client { Client(try serverOptions.server()) }
 }
 
 /// Sets API fields that have no flag of their own.
@@ -23,37 +23,40 @@ struct SettingOptions: ParsableArguments {
   var settings: String?
 
   /// Returns the request body. Fields from flags override those in `--settings`.
-  func merged(_ flags: JSONObject) throws(Fault) -> JSONValue {
-    let given = try settings.map { text throws(Fault) in try Self.object(text, "--settings") }
+  func merged(_ flags: JSONObject) throws(CommandError) -> JSONValue {
+    let given = try settings.map { text throws(CommandError) in try Self.object(text, "--settings")
+    }
     return (given ?? [:]).merging(adding: flags)
   }
 
   /// Parses a JSON object that is given directly, as `@PATH`, or as `@-` for standard input.
-  static func object(_ text: String, _ flag: String) throws(Fault) -> JSONValue {
+  static func object(_ text: String, _ flag: String) throws(CommandError) -> JSONValue {
     var text = text
     if text.hasPrefix("@") {
       let path = text == "@-" ? "/dev/stdin" : String(text.dropFirst())
       do throws(FileFault) {
         text = String(decoding: try SmallFile.read(path, bytesMax: 16 << 20), as: UTF8.self)
       } catch {
-        throw Fault("\(flag): cannot read \(path): \(error.words)", code: ExitCodes.noInput)
+        throw CommandError(
+          "\(flag): cannot read \(path): \(error.displayText)", code: ExitCodes.noInput)
       }
     }
     do throws(JSONFault) {
       let value = try JSONValue.parse(text)
       if value.asObject != nil { return value }
     } catch {
-      throw Fault("\(flag): \(error)", code: ExitCodes.usage)
+      throw CommandError("\(flag): \(error)", code: ExitCodes.usage)
     }
-    throw Fault("\(flag) must be a JSON object, such as '{\"labels\":{}}'", code: ExitCodes.usage)
+    throw CommandError(
+      "\(flag) must be a JSON object, such as '{\"labels\":{}}'", code: ExitCodes.usage)
   }
 }
 
 extension JSONValue {
-  /// Merges `others` recursively. Unlike in a merge patch, a null is kept, so that it reaches the server.
-  func merging(adding others: JSONObject) -> JSONValue {
+  /// Merges `extra` recursively. Unlike in a merge patch, a null is kept, so that it reaches the server.
+  func merging(adding extra: JSONObject) -> JSONValue {
     var members = asObject ?? JSONObject()
-    for (name, value) in others {
+    for (name, value) in extra {
       if let inner = value.asObject, let before = members[name], before.asObject != nil {
         members[name] = before.merging(adding: inner)
       } else {
@@ -69,15 +72,15 @@ extension JSONValue {
   }
 
   /// The value as text for a table cell. Null is empty.
-  var words: String {
+  var displayText: String {
     switch self {
     case .null: ""
     case .string(let text): text
     case .bool(let value): value ? "yes" : "no"
     case .integer(let number): String(number)
-    case .array(let elements): elements.map(\.words).joined(separator: ", ")
+    case .array(let elements): elements.map(\.displayText).joined(separator: ", ")
     case .object(let object):
-      object.map { "\($0.name)=\($0.value.words)" }.joined(separator: ", ")
+      object.map { "\($0.name)=\($0.value.displayText)" }.joined(separator: ", ")
     case .real: text()
     }
   }
@@ -90,7 +93,7 @@ struct Column {
 
   /// - Parameter path: a dotted path such as `retention.age`.
   init(_ title: String, _ path: String) {
-    self.init(title) { $0.at(path)?.words ?? "" }
+    self.init(title) { $0.at(path)?.displayText ?? "" }
   }
 
   init(_ title: String, cell: @escaping (JSONValue) -> String) {
@@ -99,13 +102,13 @@ struct Column {
   }
 }
 
-extension AnswerOptions {
+extension ResponseOptions {
   /// Prints all pages of a list as a table or, with `--json`, as a single page. `details` is called only for the table.
   func list(
     _ path: String, query: [(name: String, value: String?)] = [], _ columns: [Column],
     none: String,
-    details: (inout Statistics, [JSONValue]) throws(Fault) -> [JSONValue] = { $1 }
-  ) throws(Fault) {
+    details: (inout Statistics, [JSONValue]) throws(CommandError) -> [JSONValue] = { $1 }
+  ) throws(CommandError) {
     let given = query.compactMap { name, value in value.map { (name: name, value: $0) } }
     let client = try client()
     let items = try client.list(path, query: given)
@@ -122,16 +125,16 @@ extension AnswerOptions {
   }
 
   /// Sends a request and prints each field of the response.
-  func show(_ request: Request, none: String = "There are no results.") throws(Fault) {
+  func show(_ request: Request, none: String = "There are no results.") throws(CommandError) {
     let client = try client()
-    let answer = try client.send(request)
-    try show(answer, client, none: none)
+    let response = try client.send(request)
+    try show(response, client, none: none)
   }
 
-  func show(_ answer: Answer, _ client: Client, none: String) throws(Fault) {
-    guard !answer.body.isEmpty else { return }
-    if json { return Terminal.output.write(json: answer.body) }
-    let document = try client.parsed(answer)
+  func show(_ response: Response, _ client: Client, none: String) throws(CommandError) {
+    guard !response.body.isEmpty else { return }
+    if json { return Terminal.output.write(json: response.body) }
+    let document = try client.parsed(response)
     if let items = document["items"]?.asArray, document.asObject?.count == 1 {
       return Self.show(items, none: none)
     }
@@ -139,21 +142,24 @@ extension AnswerOptions {
   }
 
   /// Applies a merge patch to a resource and shows the result.
-  func change(_ path: String, _ patch: JSONValue, timeout: Duration = .seconds(60)) throws(Fault) {
+  func change(_ path: String, _ patch: JSONValue, timeout: Duration = .seconds(60))
+    throws(CommandError)
+  {
     if patch == [:] { Messages.warning("no setting was given, so nothing is changed") }
-    var request = Request("PATCH", path, json: patch, isRepeatable: true)
+    var request = Request("PATCH", path, json: patch, isIdempotent: true)
     request.timeout = timeout
     try show(request)
   }
 
   /// Makes the server call a webhook, shows the attempt, and fails if the endpoint did.
-  func showAttempt(_ path: String) throws(Fault) {
+  func showAttempt(_ path: String) throws(CommandError) {
     let client = try client()
     let response = try client.send(Request("POST", path))
     try show(response, client, none: "")
     let attempt = try client.parsed(response)
     guard attempt["status"] == "failed" else { return }
-    throw Fault("the webhook request failed: \(attempt["error"]?.words ?? "no reason given")")
+    throw CommandError(
+      "the webhook request failed: \(attempt["error"]?.displayText ?? "no reason given")")
   }
 
   /// Prints a table with one column for each member of the first item.
@@ -162,7 +168,7 @@ extension AnswerOptions {
       return Terminal.error.write("\(none)\n")
     }
     var table = Table(names.map { $0.uppercased() })
-    for item in items { table.add(names.map { item[$0]?.words ?? "" }) }
+    for item in items { table.add(names.map { item[$0]?.displayText ?? "" }) }
     table.write()
   }
 
@@ -176,13 +182,13 @@ extension AnswerOptions {
       return object.flatMap { fields($0.value, prefix + $0.name) }
     case .array(let elements) where elements.contains { $0.asObject != nil }:
       return elements.enumerated().flatMap { fields($0.element, prefix + String($0.offset)) }
-    default: return [(path, value.words)]
+    default: return [(path, value.displayText)]
     }
   }
 }
 
 /// A `NAME=VALUE` argument, such as a label or a header.
-struct Pair: ExpressibleByArgument {
+struct NameValue: ExpressibleByArgument {
   var name: String
   var value: String
 
@@ -193,7 +199,7 @@ struct Pair: ExpressibleByArgument {
   }
 
   /// - Parameter isChange: whether an empty value removes the field.
-  static func object(_ pairs: [Pair], isChange: Bool) -> JSONValue {
+  static func object(_ pairs: [NameValue], isChange: Bool) -> JSONValue {
     var object = JSONObject()
     for pair in pairs {
       object[pair.name] = isChange && pair.value.isEmpty ? .some(.null) : .string(pair.value)

@@ -7,10 +7,10 @@ struct TokensList: ClientCommand {
     commandName: "list", abstract: "List the tokens. Secrets are not shown.",
     discussion: ExitCodes.help, aliases: ["ls"])
 
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
-    try answer.list(
+  func execute() throws(CommandError) {
+    try response.list(
       Request.path("tokens"),
       [
         Column("NAME", "id"), Column("SCOPES", "scopes"),
@@ -49,20 +49,20 @@ struct TokensChange: ClientCommand {
   @Option(
     help: ArgumentHelp(
       "Label to set, or NAME= to remove a label. Can be repeated.", valueName: "NAME=VALUE"))
-  var label: [Pair] = []
-  @OptionGroup var others: SettingOptions
-  @OptionGroup var answer: AnswerOptions
+  var label: [NameValue] = []
+  @OptionGroup var extra: SettingOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     var fields = JSONObject()
     if !scope.isEmpty { fields["scopes"] = .array(scope.map { .string($0) }) }
     if let expireAfter {
       fields["expires_at"] = .some(
-        expireAfter == "none" ? .null : try TokenEnd.json(after: expireAfter))
+        expireAfter == "none" ? .null : try TokenExpiry.json(after: expireAfter))
     }
-    if !label.isEmpty { fields["labels"] = Pair.object(label, isChange: true) }
-    let body = try others.merged(fields)
-    try answer.change(Request.path("tokens", name), body)
+    if !label.isEmpty { fields["labels"] = NameValue.object(label, isChange: true) }
+    let body = try extra.merged(fields)
+    try response.change(Request.path("tokens", name), body)
   }
 }
 
@@ -76,22 +76,23 @@ struct TokensRotate: ClientCommand {
     help: ArgumentHelp(
       "How long the old secret remains valid. (default: 24h)", valueName: "DURATION"))
   var expireAfter: String?
-  @OptionGroup var answer: AnswerOptions
+  @OptionGroup var response: ResponseOptions
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
-    let client = try answer.client()
-    let said = try client.send(
+    let client = try response.client()
+    let result = try client.send(
       Request("POST", Request.path("tokens", name, "secrets:rotate"), json: body))
-    if answer.json { return Terminal.output.write(json: said.body) }
-    Terminal.output.write((try client.parsed(said)["secret"]?.words ?? "") + "\n")
+    if response.json { return Terminal.output.write(json: result.body) }
+    Terminal.output.write((try client.parsed(result)["secret"]?.displayText ?? "") + "\n")
   }
 }
 
-enum TokenEnd {
-  static func json(after text: String) throws(Fault) -> JSONValue {
+enum TokenExpiry {
+  static func json(after text: String) throws(CommandError) -> JSONValue {
     guard let duration = DurationArgument.parse(text), duration > .zero else {
-      throw Fault("--expire-after must be a duration such as 12h or 30d.", code: ExitCodes.usage)
+      throw CommandError(
+        "--expire-after must be a duration such as 12h or 30d.", code: ExitCodes.usage)
     }
     return .string(RFC3339.text(Clock.today + duration))
   }
@@ -100,17 +101,17 @@ enum TokenEnd {
 extension ClientCommands {
   /// Creates a token over HTTP and prints its secret.
   public static func createToken(
-    _ name: String, scopes: [String], expireAfter: String?, at place: ServerOptions
+    _ name: String, scopes: [String], expireAfter: String?, at serverOptions: ServerOptions
   ) throws {
-    try Fault.told { () throws(Fault) in
+    try CommandError.reportingErrors { () throws(CommandError) in
       var fields: JSONObject = ["scopes": .array(scopes.map { .string($0) })]
-      if let expireAfter { fields["expires_at"] = try TokenEnd.json(after: expireAfter) }
+      if let expireAfter { fields["expires_at"] = try TokenExpiry.json(after: expireAfter) }
       // A retry would only report that the token exists, because the secret is returned once.
       var request = Request(
-        "PUT", Request.path("tokens", name), json: .object(fields), isRepeatable: false)
+        "PUT", Request.path("tokens", name), json: .object(fields), isIdempotent: false)
       request.headers.append(("if-none-match", "*"))
-      let client = Client(try place.server())
-      let secret = try client.json(request)["secret"]?.words ?? ""
+      let client = Client(try serverOptions.server())
+      let secret = try client.json(request)["secret"]?.displayText ?? ""
       Terminal.error.write("Token \(name) was created and is now valid on \(client.server.url).\n")
       Terminal.output.write(secret + "\n")
     }

@@ -5,13 +5,13 @@ import Wire
 
 /// A server's URL and the credentials for it.
 struct Server: Sendable {
-  static let standardURL = "http://localhost:8420"
+  static let defaultURL = "http://localhost:8420"
 
   /// Has no trailing slash.
-  var url = standardURL
+  var url = defaultURL
   var token: String?
   /// The path of the CA certificates (PEM) to trust.
-  var authorities: String?
+  var caFile: String?
   /// The paths of the client certificate and its key (PEM).
   var certificate: String?
   var key: String?
@@ -26,10 +26,10 @@ struct Server: Sendable {
   }
 
   /// Whether the server is on this machine, in which case no proxy is used.
-  var isHere: Bool { ["localhost", "::1"].contains(host) || host.hasPrefix("127.") }
+  var isLocal: Bool { ["localhost", "::1"].contains(host) || host.hasPrefix("127.") }
 
   /// Validates and normalizes a URL. The scheme defaults to `http`.
-  static func checked(url text: String, from source: String) throws(Fault) -> String {
+  static func checked(url text: String, from source: String) throws(CommandError) -> String {
     var url = text
     if !url.contains("://") { url = "http://" + url }
     while url.last == "/" { url.removeLast() }
@@ -39,21 +39,21 @@ struct Server: Sendable {
     guard ["http", "https"].contains(scheme), !authority.isEmpty, !authority.contains("@"),
       url.utf8.allSatisfy({ $0 > 0x20 && $0 != 0x7f }), !url.contains("?"), !url.contains("#")
     else {
-      throw Fault(
+      throw CommandError(
         "\(source): invalid server URL",
-        remedy:
-          "Use a URL such as \(standardURL) or https://streams.example.com.",
+        hint:
+          "Use a URL such as \(defaultURL) or https://streams.example.com.",
         code: ExitCodes.usage)
     }
     return scheme + String(url.dropFirst(scheme.count))
   }
 
   /// Checks that a token is a valid header value. The error does not contain the token.
-  static func checked(token text: String, from source: String) throws(Fault) -> String {
+  static func checked(token text: String, from source: String) throws(CommandError) -> String {
     var token = text[...]
     while let last = token.last, last.isWhitespace { token.removeLast() }
     guard !token.isEmpty, token.utf8.allSatisfy({ $0 > 0x20 && $0 < 0x7f }) else {
-      throw Fault(
+      throw CommandError(
         "\(source): a token must be one non-empty line of printable ASCII characters without "
           + "spaces",
         code: ExitCodes.usage)
@@ -68,7 +68,7 @@ public struct ServerOptions: ParsableArguments {
     help: ArgumentHelp(
       """
       Server URL. Defaults to the first of these that is set: the selected profile, MILLRACE_URL, \
-      the profile named "default", \(Server.standardURL).
+      the profile named "default", \(Server.defaultURL).
       """,
       valueName: "URL"))
   var url: String?
@@ -117,12 +117,14 @@ public struct ServerOptions: ParsableArguments {
 
   /// Whether flags, environment variables or the default profile select a server.
   public var namesServer: Bool {
-    if isGiven || Variables["MILLRACE_URL"] != nil || Variables["MILLRACE_PROFILE"] != nil {
+    if isGiven || EnvironmentVariables["MILLRACE_URL"] != nil
+      || EnvironmentVariables["MILLRACE_PROFILE"] != nil
+    {
       return true
     }
     // An invalid profiles file may contain a default profile, so `server()` gets to report it.
-    do throws(Fault) {
-      return try Profiles.read().standard != nil
+    do throws(CommandError) {
+      return try Profiles.read().defaultServer != nil
     } catch {
       return access(Profiles.path, F_OK) == 0
     }
@@ -138,14 +140,14 @@ public struct ServerOptions: ParsableArguments {
   }
 
   /// Resolves the server. A profile's token is sent only to that profile's URL.
-  func server() throws(Fault) -> Server {
+  func server() throws(CommandError) -> Server {
     var server = Server()
-    let named = profile ?? (url == nil ? Variables["MILLRACE_PROFILE"] : nil)
-    let variable = url == nil ? Variables["MILLRACE_URL"] : nil
+    let named = profile ?? (url == nil ? EnvironmentVariables["MILLRACE_PROFILE"] : nil)
+    let variable = url == nil ? EnvironmentVariables["MILLRACE_URL"] : nil
     if let named {
       server = try Profiles.read().server(named)
     } else if url == nil, variable == nil {
-      server = try Profiles.read().standard ?? server
+      server = try Profiles.read().defaultServer ?? server
     }
     if let url {
       let given = try Server.checked(url: url, from: "--url")
@@ -156,10 +158,10 @@ public struct ServerOptions: ParsableArguments {
     }
     if let token {
       server.token = try Self.token(token)
-    } else if named == nil, let token = Variables["MILLRACE_TOKEN"] {
+    } else if named == nil, let token = EnvironmentVariables["MILLRACE_TOKEN"] {
       server.token = try Server.checked(token: token, from: "MILLRACE_TOKEN")
     }
-    server.authorities = cacert ?? server.authorities ?? Variables["SSL_CERT_FILE"]
+    server.caFile = cacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]
     server.certificate = clientCert ?? server.certificate
     server.key = clientKey ?? (clientCert == nil ? server.key : nil)
     if server.url.hasPrefix("http://") {
@@ -174,21 +176,22 @@ public struct ServerOptions: ParsableArguments {
   }
 
   /// Reads a token that is given directly or as `@PATH`.
-  static func token(_ text: String, flag: String = "--token") throws(Fault) -> String {
+  static func token(_ text: String, flag: String = "--token") throws(CommandError) -> String {
     guard text.hasPrefix("@") else { return try Server.checked(token: text, from: flag) }
     let path = String(text.dropFirst())
     let bytes: [UInt8]
     do throws(FileFault) {
       bytes = try SmallFile.read(path, bytesMax: 64 << 10)
     } catch {
-      throw Fault("\(flag): cannot read \(path): \(error.words)", code: ExitCodes.noInput)
+      throw CommandError(
+        "\(flag): cannot read \(path): \(error.displayText)", code: ExitCodes.noInput)
     }
     return try Server.checked(token: String(decoding: bytes, as: UTF8.self), from: path)
   }
 }
 
 extension FileFault {
-  var words: String {
+  var displayText: String {
     switch self {
     case .system(_, let code): String(cString: strerror(code))
     case .tooLarge: "the file is too large"
@@ -197,7 +200,7 @@ extension FileFault {
 }
 
 /// The process's environment variables. An empty variable counts as unset.
-enum Variables {
+enum EnvironmentVariables {
   static subscript(name: String) -> String? {
     guard let value = getenv(name), value.pointee != 0 else { return nil }
     return String(cString: value)

@@ -19,7 +19,7 @@ struct Message {
   }
 }
 
-struct Pulled {
+struct PullResponse {
   let messages: [Message]
   /// The number of unsettled records, or nil if the server does not know it.
   let backlog: UInt64?
@@ -39,7 +39,7 @@ struct Pulled {
       json: [
         "max_messages": .integer(Int64(count)), "wait": .string(DurationText.format(wait)),
         "consumer": .string("\(host):\(getpid())"),
-      ], isRepeatable: true)
+      ], isIdempotent: true)
     request.timeout = wait + .seconds(20)
     return request
   }

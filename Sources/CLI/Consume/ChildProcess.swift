@@ -5,8 +5,8 @@ import Synchronization
 import Wire
 
 /// The child has its own process group, so that Ctrl-C in the terminal does not reach it.
-struct Child {
-  enum End: Equatable {
+struct ChildProcess {
+  enum Exit: Equatable {
     case code(CInt)
     case signal(CInt)
   }
@@ -16,15 +16,15 @@ struct Child {
   private static let variableBytesMax = 128 << 10
 
   let process: pid_t
-  private let seat: Int
+  private let slot: Int
 
   /// - Parameters:
   ///   - command: run by `/bin/sh -c`.
   ///   - variables: any that contain a NUL or are too large are omitted.
   init(
     _ command: String, input: [UInt8], variables: [(name: String, value: String)]
-  ) throws(Fault) {
-    _ = Ends.watched
+  ) throws(CommandError) {
+    _ = ExitPipe.watched
     let file = try Self.file(with: input)
     defer { close(file) }
     var actions = posix_spawn_file_actions_t()
@@ -46,19 +46,19 @@ struct Child {
       Int16(POSIX_SPAWN_SETSIGDEF | POSIX_SPAWN_SETSIGMASK | POSIX_SPAWN_SETPGROUP))
 
     var arguments = ["/bin/sh", "-c", command].map { (text: String) in strdup(text) } + [nil]
-    let own = variables.compactMap { name, value in
+    let added = variables.compactMap { name, value in
       value.utf8.contains(0) || value.utf8.count + 100 > Self.variableBytesMax
         ? nil : strdup("\(name)=\(value)")
     }
-    defer { for text in arguments + own { free(text) } }
-    var all = Self.inherited(without: variables.map(\.name)) + own + [nil]
+    defer { for text in arguments + added { free(text) } }
+    var all = Self.inherited(without: variables.map(\.name)) + added + [nil]
     var process: pid_t = 0
     let code = posix_spawn(&process, "/bin/sh", &actions, &attributes, &arguments, &all)
     guard code == 0 else {
-      throw Fault("cannot start the command: \(String(cString: strerror(code)))")
+      throw CommandError("cannot start the command: \(String(cString: strerror(code)))")
     }
     self.process = process
-    seat = Interruption.groups.add(process)
+    slot = Interruption.groups.add(process)
   }
 
   /// This process's environment, without the variables in `names`.
@@ -66,20 +66,20 @@ struct Child {
     var entries: [UnsafeMutablePointer<CChar>?] = []
     var next = environ
     while let entry = next.pointee {
-      let isOwn = names.contains { name in
+      let isOverridden = names.contains { name in
         strncmp(entry, name, name.utf8.count) == 0
           && entry[name.utf8.count] == CChar(bitPattern: UInt8(ascii: "="))
       }
-      if !isOwn { entries.append(entry) }
+      if !isOverridden { entries.append(entry) }
       next += 1
     }
     return entries
   }
 
   /// Writes an unlinked temporary file. Unlike a pipe, it cannot block if the command does not read its input.
-  private static func file(with bytes: [UInt8]) throws(Fault) -> CInt {
-    let folder = Variables["TMPDIR"] ?? "/tmp"
-    var path = Array("\(folder)/millrace-XXXXXX".utf8CString)
+  private static func file(with bytes: [UInt8]) throws(CommandError) -> CInt {
+    let directory = EnvironmentVariables["TMPDIR"] ?? "/tmp"
+    var path = Array("\(directory)/millrace-XXXXXX".utf8CString)
     let file = mkstemp(&path)
     if file >= 0 {
       _ = fcntl(file, F_SETFD, FD_CLOEXEC)
@@ -88,18 +88,18 @@ struct Child {
     guard file >= 0, Terminal.write(bytes, to: file) == nil, lseek(file, 0, SEEK_SET) == 0 else {
       let reason = String(cString: strerror(errno))
       if file >= 0 { close(file) }
-      throw Fault(
-        "cannot write a temporary file for the command's input in \(folder): \(reason)",
-        remedy: "Set TMPDIR to a writable directory.")
+      throw CommandError(
+        "cannot write a temporary file for the command's input in \(directory): \(reason)",
+        hint: "Set TMPDIR to a writable directory.")
     }
     return file
   }
 
   /// Reaps the process and returns its exit status, or returns nil while it is running.
-  func end() -> End? {
+  func end() -> Exit? {
     var status: CInt = 0
     guard waitpid(process, &status, WNOHANG) != 0 else { return nil }
-    Interruption.groups.remove(seat)
+    Interruption.groups.remove(slot)
     let signal = status & 0x7f
     return signal == 0 ? .code(status >> 8 & 0xff) : .signal(signal)
   }
@@ -108,7 +108,7 @@ struct Child {
   func send(_ signal: CInt) { kill(-process, signal) }
 
   /// Turns SIGCHLD into a readable pipe, which the HTTP client can poll.
-  enum Ends {
+  enum ExitPipe {
     private static let pipeEnd = Atomic<CInt>(-1)
     /// Becomes readable when a child exits, and stays readable until `clear`.
     static let watched = arm()
@@ -126,7 +126,7 @@ struct Child {
       action.__sigaction_handler.sa_handler = { _ in
         let saved = errno
         var byte: UInt8 = 0
-        _ = write(Ends.pipeEnd.load(ordering: .acquiring), &byte, 1)
+        _ = write(ExitPipe.pipeEnd.load(ordering: .acquiring), &byte, 1)
         errno = saved
       }
       action.sa_flags = SA_RESTART | SA_NOCLDSTOP

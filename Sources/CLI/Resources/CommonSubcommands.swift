@@ -1,0 +1,120 @@
+// The subcommands that work alike for every kind of resource: `show`, `delete` and actions such as `pause`.
+import ArgumentParser
+import Wire
+
+protocol ResourceKind {
+  /// The plural name in API paths and commands, such as "streams".
+  static var collection: String { get }
+  /// The singular name, such as "stream".
+  static var singular: String { get }
+  /// Completes the help text "Delete a stream …".
+  static var deletionEffect: String { get }
+  /// The help text of `--force`, or nil if the server has no check to override.
+  static var forceHelp: String? { get }
+}
+
+extension ResourceKind {
+  static var forceHelp: String? { nil }
+}
+
+enum StreamKind: ResourceKind {
+  static let collection = "streams"
+  static let singular = "stream"
+  static let deletionEffect = "and all its records"
+  static let forceHelp: String? = "Delete the stream even if subscriptions or connectors use it."
+}
+
+enum SubscriptionKind: ResourceKind {
+  static let collection = "subscriptions"
+  static let singular = "subscription"
+  static let deletionEffect = "and its position. The stream's records are kept"
+}
+
+enum ConnectorKind: ResourceKind {
+  static let collection = "connectors"
+  static let singular = "connector"
+  static let deletionEffect = "with its checkpoints and logs. The records in streams are kept"
+}
+
+enum TokenKind: ResourceKind {
+  static let collection = "tokens"
+  static let singular = "token"
+  static let deletionEffect = "immediately. Requests that use it are then rejected"
+  static let forceHelp: String? =
+    "Delete the token even if it is the last one that can create other tokens."
+}
+
+struct ShowCommand<K: ResourceKind>: ClientCommand {
+  static var configuration: CommandConfiguration {
+    CommandConfiguration(
+      commandName: "show", abstract: "Show a \(K.singular).", discussion: ExitCodes.help,
+      aliases: ["info"])
+  }
+
+  @Argument(help: "Name of the \(K.singular).") var name: String
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    try response.show(Request("GET", Request.path(K.collection, name)))
+  }
+}
+
+struct DeleteCommand<K: ResourceKind>: ClientCommand {
+  static var configuration: CommandConfiguration {
+    CommandConfiguration(
+      commandName: "delete", abstract: "Delete a \(K.singular) \(K.deletionEffect).",
+      discussion: ExitCodes.help, aliases: ["rm"])
+  }
+
+  @Argument(help: "Name of the \(K.singular).") var name: String
+  @Flag(
+    help: ArgumentHelp(K.forceHelp ?? "", visibility: K.forceHelp == nil ? .private : .default))
+  var force = false
+  @OptionGroup var confirmation: ConfirmationOptions
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    let server = try response.serverOptions.server()
+    if !force { try confirmation.confirm("Delete \(K.singular) \"\(name)\" on \(server.url)?") }
+    let query = force && K.forceHelp != nil ? [(name: "force", value: "true")] : []
+    // A repeated request would report that the resource does not exist.
+    let request = Request(
+      "DELETE", Request.path(K.collection, name), query: query, isIdempotent: false)
+    let result = try Client(server).send(request)
+    if !response.json {
+      Terminal.output.write(Terminal.output.escaped("Deleted \(K.singular) \(name)") + "\n")
+    } else if !result.body.isEmpty {
+      Terminal.output.write(json: result.body)
+    }
+  }
+}
+
+/// An operation that needs only the name of a resource.
+protocol ResourceAction {
+  associatedtype Resource: ResourceKind
+  static var name: String { get }
+  static var abstract: String { get }
+  /// Whether the action is idempotent.
+  static var isIdempotent: Bool { get }
+}
+
+extension ResourceAction {
+  static var isIdempotent: Bool { true }
+}
+
+struct ActionCommand<A: ResourceAction>: ClientCommand {
+  static var configuration: CommandConfiguration {
+    CommandConfiguration(
+      commandName: A.name, abstract: A.abstract, discussion: ExitCodes.help)
+  }
+
+  @Argument(help: "Name of the \(A.Resource.singular).") var name: String
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    try response.show(
+      Request(
+        "POST", Request.path(A.Resource.collection, "\(name):\(A.name)"),
+        isIdempotent: A.isIdempotent))
+  }
+}
