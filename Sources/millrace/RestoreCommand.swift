@@ -130,8 +130,8 @@ struct RestoreCommand: ParsableCommand {
     case .foreign(let byte):
       return """
         \(source) is not in a backup format that this version supports (at byte \(byte)).
-        \(unchanged) Create a backup with `millrace backup` or GET /v1/backup. To extract other tar \
-        archives, use `tar x`.
+        \(unchanged) Create a backup with `millrace backup` or GET /v1/backup. To extract other \
+        tar archives, use `tar x`.
         """
     case .damaged:
       return """

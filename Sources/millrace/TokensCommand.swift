@@ -227,7 +227,8 @@ struct TokensCreate: AsyncParsableCommand {
     thread.stop()
     guard let error else {
       return Console.error(
-        "Token \(seed.name) was created and is valid on every node of the cluster \(location.name).\n"
+        "Token \(seed.name) was created and is valid on every node of the cluster "
++ "\(location.name).\n"
       )
     }
     throw StartFailure(

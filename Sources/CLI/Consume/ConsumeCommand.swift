@@ -196,7 +196,8 @@ struct ConsumeCommand: ClientCommand {
         "subscription \"\(subscription)\" delivers its records to a webhook, so you cannot "
           + "consume from it",
         hint:
-          "Use a new subscription name, and add --stream \(actualStream) to create that subscription."
+          "Use a new subscription name, and add --stream \(actualStream) to create that "
++ "subscription."
       )
     }
     return found

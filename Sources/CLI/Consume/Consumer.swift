@@ -276,7 +276,8 @@ final class Consumer {
         case .signal(let signal): "was terminated by signal \(signal)"
         }
       Messages.notice(
-        "\(subject): the command \(outcome) on delivery \(run.delivery); returning the record for retry"
+        "\(subject): the command \(outcome) on delivery \(run.delivery); returning the record "
++ "for retry"
       )
       settle(Settlement(.retry, run.id, run.position), worker)
     }

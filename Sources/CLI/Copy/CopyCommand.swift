@@ -119,7 +119,8 @@ struct StreamsCopy: ClientCommand {
       let records = destinations.reduce(0) { $0 + $1.records }
       guard records == 0 || append else {
         throw CommandError(
-          "the stream \"\(destination)\" already contains \(Readable.count(records, "record")), and "
+          "the stream \"\(destination)\" already contains "
++ "\(Readable.count(records, "record")), and "
             + "there is no saved progress to resume from",
           hint: "Copy to a new stream, or use --append to add all records after them.")
       }

@@ -90,7 +90,8 @@ struct BackupCommand: ClientCommand {
 
   private func failure(_ what: String, _ code: CInt) -> CommandError {
     CommandError(
-      "\(file == "-" ? "standard output" : file) cannot be \(what): \(String(cString: strerror(code)))"
+      "\(file == "-" ? "standard output" : file) cannot be \(what): "
++ String(cString: strerror(code))
     )
   }
 
