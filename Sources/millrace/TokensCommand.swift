@@ -228,7 +228,7 @@ struct TokensCreate: AsyncParsableCommand {
     guard let error else {
       return Console.error(
         "Token \(seed.name) was created and is valid on every node of the cluster "
-+ "\(location.name).\n"
+          + "\(location.name).\n"
       )
     }
     throw StartFailure(

@@ -197,7 +197,7 @@ struct ConsumeCommand: ClientCommand {
           + "consume from it",
         hint:
           "Use a new subscription name, and add --stream \(actualStream) to create that "
-+ "subscription."
+          + "subscription."
       )
     }
     return found

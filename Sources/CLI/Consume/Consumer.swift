@@ -277,7 +277,7 @@ final class Consumer {
         }
       Messages.notice(
         "\(subject): the command \(outcome) on delivery \(run.delivery); returning the record "
-+ "for retry"
+          + "for retry"
       )
       settle(Settlement(.retry, run.id, run.position), worker)
     }

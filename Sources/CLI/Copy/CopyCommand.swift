@@ -120,7 +120,7 @@ struct StreamsCopy: ClientCommand {
       guard records == 0 || append else {
         throw CommandError(
           "the stream \"\(destination)\" already contains "
-+ "\(Readable.count(records, "record")), and "
+            + "\(Readable.count(records, "record")), and "
             + "there is no saved progress to resume from",
           hint: "Copy to a new stream, or use --append to add all records after them.")
       }

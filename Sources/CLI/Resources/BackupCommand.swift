@@ -91,7 +91,7 @@ struct BackupCommand: ClientCommand {
   private func failure(_ what: String, _ code: CInt) -> CommandError {
     CommandError(
       "\(file == "-" ? "standard output" : file) cannot be \(what): "
-+ String(cString: strerror(code))
+        + String(cString: strerror(code))
     )
   }
 

@@ -1,19 +1,19 @@
-// The Engine's control of subscriptions: looked up, made, changed, paused, deleted.
+// The Engine's API for managing subscriptions: look up, create, change, pause and delete.
 import Storage
 import Wire
 
 extension Engine {
-  /// The subscription of this name, as of now. Cheap; from any thread.
+  /// Returns the current subscription with this name. The call is cheap and safe on any thread.
   public func subscription(named name: String) -> Subscription? {
     catalog.subscriptions.entry(named: name)
   }
 
-  /// Up to `limit` subscriptions in name order that start with `prefix` and come after the name `after`.
+  /// Returns up to `limit` subscriptions, in name order, whose names start with `prefix` and sort after `after`.
   public func subscriptions(prefix: String, after: String?, limit: Int) -> [Subscription] {
     catalog.subscriptions.entries(prefix: prefix, after: after, limit: limit)
   }
 
-  /// Of those only such as read from the stream of this name, or have it for dead letters.
+  /// Lists only the subscriptions that use `stream` as their source or dead-letter stream.
   public func subscriptions(
     using stream: String, prefix: String, after: String?, limit: Int
   ) -> [Subscription] {
@@ -21,7 +21,7 @@ extension Engine {
       .compactMap { catalog.subscriptions.entry(named: $0) }
   }
 
-  /// The stream that the subscription reads; nil once it is gone, whatever has its name since.
+  /// Returns the subscription's source stream, or nil if it was deleted, even if a new stream has the same name.
   public func source(of subscription: Subscription) -> Stream? { catalog.source(of: subscription) }
 
   public enum SubscriptionOutcome: Sendable {
@@ -29,10 +29,10 @@ extension Engine {
     case exists(Subscription)
   }
 
-  /// Creates the subscription, or finds that it is as `fields` say (only those present are compared).
+  /// Creates the subscription, or verifies that the existing one matches the fields that are present.
   /// - Parameters:
-  ///   - createOnly: refuse with `.alreadyExists` instead of comparing.
-  ///   - freshSecret: what a webhook is signed with that was given no secret.
+  ///   - createOnly: Whether an existing subscription causes `.alreadyExists` instead of being compared.
+  ///   - freshSecret: The signing key for a webhook if `fields` contains none.
   public func ensureSubscription(
     _ name: String, _ fields: SubscriptionFields, createOnly: Bool, freshSecret: SigningSecret,
     on executor: any Executor,
@@ -41,7 +41,7 @@ extension Engine {
     catalog.ensureSubscription(
       name, fields, createOnly: createOnly, freshSecret: freshSecret,
       findPlaces: { [self] stream, start, reply in
-        findPlaces(of: start, in: stream, on: executor, reply: reply)
+        findOffsets(of: start, in: stream, on: executor, reply: reply)
       }, on: executor
     ) { [self] result in
       let outcome: Result<SubscriptionOutcome, CatalogError> = result.map {
@@ -57,7 +57,7 @@ extension Engine {
     }
   }
 
-  /// Changes the subscription as a merge patch would; `ifRevision` refuses a lost race.
+  /// Applies `fields` as a merge patch. The call fails if `ifRevision` is not the current revision.
   public func changeSubscription(
     _ name: String, _ fields: SubscriptionFields, ifRevision: Revision?, freshSecret: SigningSecret,
     on executor: any Executor,
@@ -70,8 +70,8 @@ extension Engine {
     }
   }
 
-  /// Pauses, resumes or disables this very subscription: `.notFound` if another has its name since. Setting the state
-  /// that it has changes nothing.
+  /// Pauses, resumes or disables the subscription. Fails with `.notFound` if another subscription has replaced it.
+  /// Setting the current state again has no effect.
   public func setState(
     of subscription: Subscription, to state: SubscriptionSpec.State, on executor: any Executor,
     reply: @escaping @Sendable (Result<Subscription, CatalogError>) -> Void
@@ -83,8 +83,8 @@ extension Engine {
     }
   }
 
-  /// Signs with `key` from now on, and with the newest key before it as well, until it is rotated again or
-  /// `expireAfter` is over. The key that is the newest already changes nothing.
+  /// Makes `key` the newest signing key. The previous key also stays in use until the next rotation or until
+  /// `expireAfter` has passed. Rotating to the newest key again has no effect.
   public func rotateSecret(
     of subscription: Subscription, to key: SigningSecret, expireAfter: Duration?,
     ifRevision: Revision?, on executor: any Executor,
@@ -104,7 +104,7 @@ extension Engine {
     }
   }
 
-  /// Deletes the subscription and what it knows of its place; the records stay.
+  /// Deletes the subscription and its journal. The stream's records are not affected.
   public func deleteSubscription(
     _ name: String, ifRevision: Revision?, on executor: any Executor,
     reply: @escaping @Sendable (Result<Void, CatalogError>) -> Void
@@ -114,7 +114,7 @@ extension Engine {
     }
   }
 
-  private func findPlaces(
+  private func findOffsets(
     of start: SubscriptionStart, in stream: Stream, on executor: any Executor,
     reply: @escaping @Sendable (Result<[Offset], CatalogError>) -> Void
   ) {
@@ -127,7 +127,7 @@ extension Engine {
         find(time, in: stream.shards, on: executor) { found in
           reply(
             Result { () throws(LogError) in
-              try found.map { place throws(LogError) in try place.get() }
+              try found.map { offset throws(LogError) in try offset.get() }
             }
             .mapError { error in
               error == .gone
@@ -136,63 +136,5 @@ extension Engine {
         }
       }
     }
-  }
-}
-
-// MARK: - Who hears of changes
-//
-// Who hears that a subscription was made, changed or deleted: its owner, its journal, and one who watches them all.
-
-public enum SubscriptionChange: Sendable {
-  case created(Subscription)
-  case changed(Subscription)
-  case deleted(Subscription)
-
-  init?(_ before: Subscription?, _ now: Subscription?) {
-    switch (before, now) {
-    case (nil, let now?): self = .created(now)
-    case (_?, let now?): self = .changed(now)
-    case (let before?, nil): self = .deleted(before)
-    case (nil, nil): return nil
-    }
-  }
-}
-
-final class SubscriptionChanges: Sendable {
-  typealias Watcher = @Sendable (SubscriptionChange) -> Void
-  private let services: OwnerServices
-  private let box = WatcherBox<Watcher>()
-
-  init(_ services: OwnerServices) { self.services = services }
-
-  func watch(_ watcher: @escaping Watcher) { box.watcher = watcher }
-
-  /// To be called once the change is durable; those of one subscription in order. From any thread.
-  func announce(_ change: SubscriptionChange) {
-    switch change {
-    case .created: break
-    case .changed(let subscription):
-      // The owner minds the revision: two changes from different threads may come the other way round.
-      services.mailboxes.queue(to: subscription.journal.executor) {
-        subscription.local.owner?.changed(to: subscription)
-      }
-    case .deleted(let subscription):
-      let journal = subscription.journal
-      journal.publishRemoved()
-      services.mailboxes.queue(to: journal.executor) { [services] in
-        subscription.local.owner?.delete()
-        subscription.local.owner = nil
-        services.end(journal)
-      }
-    }
-    box.watcher?(change)
-  }
-}
-
-extension Engine {
-  /// Calls `watcher`, from any thread, with every subscription that is created, changed or deleted from now on, after
-  /// it is; those of one name in order. One watcher: a later one takes the place of the earlier.
-  public func watchSubscriptions(_ watcher: @escaping @Sendable (SubscriptionChange) -> Void) {
-    subscriptionChanges.watch(watcher)
   }
 }

@@ -1,45 +1,45 @@
-// Fetching what can only wait: judged by what consumers take, slowed down, never stopped.
+// Tests that prefetching slows down, but never stops, when most fetched records are blocked by their keys.
 import Testing
 
 @testable import Engine
 
 struct PrefetchGateTests {
-  private func asked(_ prefetch: inout PrefetchGate, at time: Duration) -> Bool {
+  private func allowsFetch(_ prefetch: inout PrefetchGate, at time: Duration) -> Bool {
     prefetch.allows(time)
   }
 
-  @Test func `as long as an eighth of what comes is taken at once, fetching goes on`() {
+  @Test func `fetching continues while an eighth of the scanned records is leased`() {
     var prefetch = PrefetchGate()
     for _ in 0..<100 {
-      prefetch.learn(offered: 256, taken: 32)
-      #expect(asked(&prefetch, at: .zero))
+      prefetch.observe(scanned: 256, leased: 32)
+      #expect(allowsFetch(&prefetch, at: .zero))
     }
     #expect(prefetch.resumesAt == nil)
   }
 
-  @Test func `when nearly all waits it pauses, goes on for once, and pauses again`() {
+  @Test func `when most records are blocked, one fetch is allowed after each pause`() {
     var prefetch = PrefetchGate()
-    prefetch.learn(offered: 256, taken: 31)
-    #expect(!asked(&prefetch, at: .seconds(1)))
-    #expect(!asked(&prefetch, at: .seconds(1) + .milliseconds(49)))
+    prefetch.observe(scanned: 256, leased: 31)
+    #expect(!allowsFetch(&prefetch, at: .seconds(1)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(49)))
     #expect(prefetch.resumesAt == .seconds(1) + .milliseconds(50))
     prefetch.tick(.seconds(1) + .milliseconds(49))
-    #expect(!asked(&prefetch, at: .seconds(1) + .milliseconds(49)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(49)))
     prefetch.tick(.seconds(1) + .milliseconds(50))
     #expect(prefetch.resumesAt == nil)
-    #expect(asked(&prefetch, at: .seconds(1) + .milliseconds(50)))
-    #expect(!asked(&prefetch, at: .seconds(1) + .milliseconds(51)))
+    #expect(allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(50)))
+    #expect(!allowsFetch(&prefetch, at: .seconds(1) + .milliseconds(51)))
   }
 
-  @Test func `what is taken again counts again`() {
+  @Test func `fetching resumes when records are leased again`() {
     var prefetch = PrefetchGate()
-    prefetch.learn(offered: 256, taken: 0)
-    #expect(!asked(&prefetch, at: .zero))
-    prefetch.learn(offered: 256, taken: 200)
-    #expect(asked(&prefetch, at: .zero))
+    prefetch.observe(scanned: 256, leased: 0)
+    #expect(!allowsFetch(&prefetch, at: .zero))
+    prefetch.observe(scanned: 256, leased: 200)
+    #expect(allowsFetch(&prefetch, at: .zero))
   }
 
-  @Test func `of many small records it keeps about what was asked for, for a while`() throws {
+  @Test func `a small pull keeps few records in memory, and the cache expires`() throws {
     let bench = try EngineBench()
     try bench.stream("s")
     let subscription = try bench.subscription("sub", "s")
@@ -47,8 +47,10 @@ struct PrefetchGateTests {
     func kept() throws -> (slots: Int, bytes: Int) {
       let owner = Box<(slots: Int, bytes: Int)>()
       bench.turns.on(subscription.journal.executor) {
-        guard let found = subscription.local.owner as? SubscriptionOwner else { return }
-        owner.set((found.core!.tracks[0].slots.count, found.cachedChunks!.byteCount))
+        guard let found = (subscription.local.owner as? SubscriptionOwner)?.active?.session else {
+          return
+        }
+        owner.set((found.dispatcher.scheduler.cursors[0].slots.count, found.cache.byteCount))
       }
       return try #require(owner.value)
     }
@@ -60,14 +62,14 @@ struct PrefetchGateTests {
     #expect(try bench.pull("sub", max: 900).map(\.value) == (1..<901).map(String.init))
     var next = 901
     while next < 20_000 {
-      let got = try bench.pull("sub", max: 1000)
-      #expect(got.first?.value == String(next % 1000))
-      try bench.ack("sub", got)
-      next += got.count
+      let messages = try bench.pull("sub", max: 1000)
+      #expect(messages.first?.value == String(next % 1000))
+      try bench.ack("sub", messages)
+      next += messages.count
     }
   }
 
-  @Test func `a key that is stuck does not stop the others, however much of it there is`() throws {
+  @Test func `a blocked key with a large backlog does not stop other keys`() throws {
     var settings = EngineSettings()
     settings.subscriptions.shelfBytes = 64 << 10
     let bench = try EngineBench(settings: settings)

@@ -1,9 +1,10 @@
-// Chunks that a subscription fetched lately, so that delivering them, and delivering them again, needs no read.
+// Caches the chunks that a subscription fetched recently, so that deliveries and redeliveries need no further read.
+import DequeModule
 import Storage
 import Synchronization
 import Wire
 
-/// Bytes that all shelves of a node hold together.
+/// Counts the bytes in the chunk caches of all subscriptions on a node.
 final class CacheBudget: Sendable {
   static let bytesMax = 256 << 20
   private let bytes = Atomic<Int>(0)
@@ -11,127 +12,110 @@ final class CacheBudget: Sendable {
   var isExceeded: Bool { bytes.load(ordering: .relaxed) > Self.bytesMax }
 }
 
-/// A few chunks of each shard, by offset; the ones put there longest ago go first. What was delivered holds its own
-/// chunks, so that anything may leave at any time.
-struct ChunkCache {
+/// Holds chunks by shard and offset, and evicts the oldest first. A delivery retains its own chunks, so any entry can
+/// be evicted at any time.
+final class ChunkCache {
+  private typealias Insertion = (shard: Int, start: Offset, serial: UInt64)
   private struct Entry {
     var chunk: FrameChunk
-    /// When it came, in puts.
-    var age: UInt64
-  }
-  private struct Row {
-    /// By start; they do not overlap.
-    var entries: [Entry] = []
+    /// The value of `lastSerial` when the chunk was inserted.
+    var serial: UInt64
   }
 
   private let budget: CacheBudget
   private let bytesMax: Int
-  private var rows: [Row]
-  /// The order in which chunks came; those that are gone are passed over.
-  private var arrivals: [(shard: Int, start: Offset, age: UInt64)] = []
-  private var arrivalsDone = 0
-  private var puts: UInt64 = 0
+  /// The entries of each shard, which are sorted by offset and do not overlap.
+  private var rows: [[Entry]]
+  /// The eviction order. Items whose entry was already removed are skipped.
+  private var insertions = Deque<Insertion>()
+  private var lastSerial: UInt64 = 0
   private var entryCount = 0
   private(set) var byteCount = 0
 
   init(shardCount: Int, bytesMax: Int, budget: CacheBudget) {
-    rows = Array(repeating: Row(), count: shardCount)
+    rows = Array(repeating: [], count: shardCount)
     self.bytesMax = bytesMax
     self.budget = budget
   }
 
-  /// The chunk that holds the record at `offset`.
+  /// Returns the chunk that contains the record at `offset`.
   func chunk(_ shard: Int, at offset: Offset) -> FrameChunk? {
-    let entries = rows[shard].entries
+    let entries = rows[shard]
     let index = entries.partitionPoint { $0.chunk.end <= offset }
     guard index < entries.count, entries[index].chunk.start <= offset else { return nil }
     return entries[index].chunk
   }
 
-  mutating func put(_ chunk: FrameChunk, _ shard: Int) {
+  func put(_ chunk: FrameChunk, _ shard: Int) {
     guard !chunk.isEmpty else { return }
-    let entries = rows[shard].entries
-    // One that overlaps others takes their place: reads of the same records may cut them otherwise.
+    let entries = rows[shard]
+    // The chunk replaces all chunks that it overlaps, because two reads can split the same records differently.
     let first = entries.partitionPoint { $0.chunk.end <= chunk.start }
     var last = first
     while last < entries.count, entries[last].chunk.start < chunk.end { last += 1 }
     for entry in entries[first..<last] { count(-entry.chunk.byteCount) }
     entryCount += 1 - (last - first)
-    puts += 1
-    rows[shard].entries.replaceSubrange(
-      first..<last, with: CollectionOfOne(Entry(chunk: chunk, age: puts)))
-    arrivals.append((shard, chunk.start, puts))
+    lastSerial += 1
+    rows[shard].replaceSubrange(
+      first..<last, with: CollectionOfOne(Entry(chunk: chunk, serial: lastSerial)))
+    insertions.append((shard, chunk.start, lastSerial))
     count(chunk.byteCount)
     while byteCount > bytesMax || budget.isExceeded && byteCount > chunk.byteCount {
-      guard dropOldest(but: puts) else { break }
+      guard dropOldest(but: lastSerial) else { break }
     }
-    if arrivals.count > 2 * entryCount + 64 { forgetGone() }
+    if insertions.count > 2 * entryCount + 64 { insertions.removeAll { index(of: $0) == nil } }
   }
 
-  /// Gives everything back if all shelves together hold too much: what is needed is read again.
-  mutating func yieldToOthers() {
+  /// Empties the cache if the node's budget is exceeded. Chunks that are still needed are read again.
+  func yieldToOthers() {
     if byteCount > 0, budget.isExceeded { clear() }
   }
 
-  /// Another `bytes` would push out what may still be needed.
+  /// Returns whether inserting `bytes` more bytes would evict a chunk.
   func isFull(for bytes: Int) -> Bool { byteCount + bytes > bytesMax }
 
-  /// Lets everything below `offset` go.
-  mutating func drop(_ shard: Int, below offset: Offset) {
-    let gone = rows[shard].entries.partitionPoint { $0.chunk.end <= offset }
-    guard gone > 0 else { return }
-    for entry in rows[shard].entries[..<gone] { count(-entry.chunk.byteCount) }
-    rows[shard].entries.removeFirst(gone)
-    entryCount -= gone
+  /// Removes the chunks that end at or below `offset`.
+  func drop(_ shard: Int, below offset: Offset) {
+    let expired = rows[shard].partitionPoint { $0.chunk.end <= offset }
+    guard expired > 0 else { return }
+    for entry in rows[shard][..<expired] { count(-entry.chunk.byteCount) }
+    rows[shard].removeFirst(expired)
+    entryCount -= expired
   }
 
-  mutating func clear() {
-    for index in rows.indices { rows[index].entries = [] }
-    arrivals = []
-    arrivalsDone = 0
+  func clear() {
+    for index in rows.indices { rows[index] = [] }
+    insertions = []
     entryCount = 0
     count(-byteCount)
   }
 
-  private mutating func dropOldest(but newest: UInt64) -> Bool {
-    while arrivalsDone < arrivals.count {
-      let (shard, start, age) = arrivals[arrivalsDone]
-      guard age != newest else { return false }
-      arrivalsDone += 1
-      if arrivalsDone > 64, arrivalsDone * 2 > arrivals.count {
-        arrivals.removeFirst(arrivalsDone)
-        arrivalsDone = 0
-      }
-      let entries = rows[shard].entries
-      let index = entries.partitionPoint { $0.chunk.start < start }
-      guard index < entries.count, entries[index].age == age else { continue }
-      count(-entries[index].chunk.byteCount)
-      rows[shard].entries.remove(at: index)
+  private func dropOldest(but newest: UInt64) -> Bool {
+    while let insertion = insertions.first, insertion.serial != newest {
+      insertions.removeFirst()
+      guard let index = index(of: insertion) else { continue }
+      count(-rows[insertion.shard].remove(at: index).chunk.byteCount)
       entryCount -= 1
       return true
     }
     return false
   }
 
-  /// Arrivals of what is there no more, once they are the most.
-  private mutating func forgetGone() {
-    arrivals.removeFirst(arrivalsDone)
-    arrivalsDone = 0
-    arrivals.removeAll { [rows] arrival in
-      let entries = rows[arrival.shard].entries
-      let index = entries.partitionPoint { $0.chunk.start < arrival.start }
-      return index == entries.count || entries[index].age != arrival.age
-    }
+  /// Returns the index of the inserted entry, or nil if it no longer exists.
+  private func index(of insertion: Insertion) -> Int? {
+    let entries = rows[insertion.shard]
+    let index = entries.partitionPoint { $0.chunk.start < insertion.start }
+    return index < entries.count && entries[index].serial == insertion.serial ? index : nil
   }
 
-  private mutating func count(_ bytes: Int) {
+  private func count(_ bytes: Int) {
     byteCount += bytes
     budget.add(bytes)
   }
 }
 
 extension FrameChunk {
-  /// The XXH64 of the keys of these records, all of them in the chunk; 0 for a record without one.
+  /// Returns the XXH64 hash of each record's key, or 0 for a record without a key. The chunk must contain `offsets`.
   func keyHashes(of offsets: Range<Offset>) -> [UInt64] {
     var hashes: [UInt64] = []
     hashes.reserveCapacity(offsets.upperBound.distance(from: offsets.lowerBound))
@@ -144,7 +128,7 @@ extension FrameChunk {
       }
       _ = header.forEachRecord(in: frame, from: part.lowerBound) { record in
         guard record.offset < part.upperBound else { return false }
-        // 0 stands for no key: the one key in 2^64 that has this hash shares another's line.
+        // Zero means no key, so a key that hashes to 0 shares the queue of the keys that hash to 1.
         hashes.append(record.key.map { max(1, KeyHash.xxh64($0)) } ?? 0)
         return true
       }

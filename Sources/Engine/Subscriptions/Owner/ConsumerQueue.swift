@@ -1,72 +1,23 @@
-// Who waits for records, and whose turn it is.
+// The round-robin queue of consumers that are waiting for records.
+import DequeModule
 import Storage
 import Synchronization
 import Wire
 
-/// A consumer as its owner knows it: everybody who pulls under one name, or one that is attached. On the journal's
-/// executor.
-final class OwnerConsumer {
-  /// In the order of coming.
-  let number: UInt64
-  let name: String
-  let since: Timestamp
-  var lastSeen: Timestamp
-  var lastSeenMonotonic: Duration
-  /// In the dispatcher; nil while there is none.
-  var id: ConsumerID?
-  /// Pulls that wait.
-  var pullsWaiting = 0
-  /// nil: it pulls.
-  let push: Push?
-  /// Deliveries leased for it that did not reach it yet: they are being read, or stored.
-  var underWay = 0
-  /// Until when a batch that is not full waits for more.
-  var lingersUntil: Duration?
-  var isGone = false
-
-  struct Push {
-    var options: ConsumerOptions
-    var executor: any Executor
-    var deliver: @Sendable (ConsumerEvent) -> Void
-  }
-  /// Deliveries that an attached one may still be given beside those under way. Below zero it asked for fewer than are
-  /// under way.
-  var credit: Int
-  /// What was never given out goes to it before what is due again.
-  var wantsNewFirst = false
-  /// Since it was last given credit.
-  var hasSoughtNew = false
-
-  init(number: UInt64, name: String, push: Push?, now: Instants) {
-    self.number = number
-    self.name = name
-    self.push = push
-    since = now.wall
-    lastSeen = now.wall
-    lastSeenMonotonic = now.monotonic
-    credit = push?.options.credit ?? 0
-  }
-
-  var kind: ConsumerOptions.Kind { push?.options.kind ?? .pull }
-  var share: Int? { push?.options.share }
-  /// It would take records if there were some.
-  var isWaiting: Bool { push == nil ? pullsWaiting > 0 : credit > 0 }
-}
-
-/// A pull on its way. On the journal's executor, but for its ticket.
+/// A pull request that has no response yet. Except for `ticket`, it is confined to the journal's executor.
 final class WaitingPull {
-  let consumer: OwnerConsumer
+  let consumer: RegisteredConsumer
   let countMax: Int
   let bytesMax: Int
   let expiry: Duration
   let executor: any Executor
   let ticket: PullState
   let reply: @Sendable (Result<Pulled, SubscriptionError>) -> Void
-  /// For a read that was under way when it could have been given less than it asks for.
+  /// Whether the request has already waited once for a read in progress instead of accepting fewer records.
   var hasWaited = false
 
   init(
-    _ consumer: OwnerConsumer, countMax: Int, bytesMax: Int, expiry: Duration,
+    _ consumer: RegisteredConsumer, countMax: Int, bytesMax: Int, expiry: Duration,
     executor: any Executor, ticket: PullState,
     reply: @escaping @Sendable (Result<Pulled, SubscriptionError>) -> Void
   ) {
@@ -80,10 +31,10 @@ final class WaitingPull {
   }
 }
 
-/// Whether a pull was answered or given up, whichever came first.
+/// Decides the race between the response to a pull request and its cancellation.
 final class PullState: Sendable {
   private let decided = Atomic<Bool>(false)
-  /// True for the first who asks.
+  /// Returns true for the first caller only.
   func decide() -> Bool {
     decided.compareExchange(expected: false, desired: true, ordering: .acquiringAndReleasing)
       .exchanged
@@ -91,80 +42,81 @@ final class PullState: Sendable {
   var isDecided: Bool { decided.load(ordering: .acquiring) }
 }
 
-/// Pulls, each until it is answered, and attached consumers, each as long as it would take something: in one line,
-/// where whoever was served goes to the end.
+/// Holds each pull request until it is served, and each attached consumer while it has credit. An attached consumer
+/// moves to the back after each delivery.
 struct ConsumerQueue {
-  enum Place {
+  enum Entry {
     case pull(WaitingPull)
-    case push(OwnerConsumer)
+    case push(RegisteredConsumer, RegisteredConsumer.Push)
+
+    var consumer: RegisteredConsumer {
+      switch self {
+      case .pull(let pull): pull.consumer
+      case .push(let consumer, _): consumer
+      }
+    }
+
+    var bytesMax: Int {
+      switch self {
+      case .pull(let pull): pull.bytesMax
+      case .push(_, let push): push.options.bytesMax
+      }
+    }
   }
-  private var places: [Place?] = []
-  private var first = 0
-  private(set) var count = 0
+  private var entries = Deque<Entry>()
   private(set) var pullCount = 0
-  /// Pulls that nobody waits for any more may be among them.
-  var hasAbandoned = false
-  /// No pull's time is over before this.
+  /// No pull request expires before this time.
   private(set) var nextExpiry: Duration?
 
-  var isEmpty: Bool { count == 0 }
+  var count: Int { entries.count }
+  var isEmpty: Bool { entries.isEmpty }
 
-  /// How many records they would take now; of a long line the first ones speak for all.
-  var recordsAsked: Int {
+  /// The number of records that the consumers would accept now. Only the first 100 entries are counted.
+  var requestedRecords: Int {
     var sum = 0
-    for case let place? in places[first...].prefix(100) {
-      switch place {
+    for entry in entries.prefix(100) {
+      switch entry {
       case .pull(let pull): sum += pull.countMax
-      case .push(let consumer):
-        let options = consumer.push!.options
+      case .push(let consumer, let push):
+        let options = push.options
         sum += (options.units?.recordsMax ?? options.recordsMax) * min(consumer.credit, 100)
       }
     }
     return sum
   }
 
-  mutating func append(_ place: Place) {
-    if case .pull(let pull) = place {
+  mutating func append(_ entry: Entry) {
+    if case .pull(let pull) = entry {
       pullCount += 1
-      nextExpiry = min(nextExpiry ?? pull.expiry, pull.expiry)
+      nextExpiry.lower(to: pull.expiry)
     }
-    places.append(place)
-    count += 1
+    entries.append(entry)
   }
 
-  /// Whoever lost what he was about to be given is the next again.
+  /// Returns a pull request to the front after its delivery was abandoned.
   mutating func prepend(_ pull: WaitingPull) {
-    if first == 0 { places.insert(nil, at: 0) } else { first -= 1 }
-    places[first] = .pull(pull)
-    count += 1
+    entries.prepend(.pull(pull))
     pullCount += 1
-    nextExpiry = min(nextExpiry ?? pull.expiry, pull.expiry)
+    nextExpiry.lower(to: pull.expiry)
   }
 
-  mutating func next() -> Place? {
-    guard first < places.count, let place = places[first] else { return nil }
-    places[first] = nil
-    first += 1
-    count -= 1
-    if case .pull = place { pullCount -= 1 }
-    if first > 64, first * 2 > places.count {
-      places.removeFirst(first)
-      first = 0
-    }
-    return place
+  mutating func next() -> Entry? {
+    let entry = entries.popFirst()
+    if case .pull = entry { pullCount -= 1 }
+    return entry
   }
 
-  /// Takes out the pulls for which `isOver` holds.
-  mutating func remove(where isOver: (WaitingPull) -> Bool) -> [WaitingPull] {
+  /// Removes and returns the pull requests for which `matches` returns true.
+  mutating func remove(where matches: (WaitingPull) -> Bool) -> [WaitingPull] {
     var removed: [WaitingPull] = []
     var earliest: Duration?
-    filter { place in
-      guard case .pull(let pull) = place else { return true }
-      if isOver(pull) {
+    entries = entries.filter { entry in
+      guard case .pull(let pull) = entry else { return true }
+      if matches(pull) {
         removed.append(pull)
         return false
       }
-      earliest = min(earliest ?? pull.expiry, pull.expiry)
+      earliest.lower(to: pull.expiry)
       return true
     }
     nextExpiry = earliest
@@ -172,65 +124,7 @@ struct ConsumerQueue {
     return removed
   }
 
-  mutating func remove(_ consumer: OwnerConsumer) {
-    filter { place in
-      if case .push(let other) = place { return other !== consumer }
-      return true
-    }
+  mutating func remove(_ consumer: RegisteredConsumer) {
+    entries.removeAll { $0.consumer === consumer }
   }
-
-  private mutating func filter(_ keeps: (Place) -> Bool) {
-    var kept: [Place?] = []
-    kept.reserveCapacity(count)
-    for index in first..<places.count {
-      if let place = places[index], keeps(place) { kept.append(place) }
-    }
-    places = kept
-    first = 0
-    count = kept.count
-  }
-}
-
-// MARK: - Consumer roster
-//
-// Everybody who consumes from a subscription, or did so a moment ago.
-
-/// On the journal's executor.
-struct ConsumerRoster {
-  /// In the order of coming.
-  private(set) var all: [OwnerConsumer] = []
-  private var byName: [String: OwnerConsumer] = [:]
-  private var byID: [ConsumerID: OwnerConsumer] = [:]
-  private var lastNumber: UInt64 = 0
-
-  var isEmpty: Bool { all.isEmpty }
-  var count: Int { all.count }
-  var hasPullers: Bool { !byName.isEmpty }
-
-  /// The one that pulls under this name.
-  func puller(named name: String) -> OwnerConsumer? { byName[name] }
-
-  /// Whom the dispatcher calls so.
-  func consumer(_ id: ConsumerID) -> OwnerConsumer? { byID[id] }
-
-  mutating func add(_ name: String, push: OwnerConsumer.Push?, now: Instants) -> OwnerConsumer {
-    lastNumber += 1
-    let consumer = OwnerConsumer(number: lastNumber, name: name, push: push, now: now)
-    all.append(consumer)
-    if push == nil { byName[name] = consumer }
-    return consumer
-  }
-
-  /// It has its `id` now.
-  mutating func joined(_ consumer: OwnerConsumer) { byID[consumer.id!] = consumer }
-
-  mutating func remove(_ consumer: OwnerConsumer) {
-    let place = all.partitionPoint { $0.number < consumer.number }
-    guard place < all.count, all[place] === consumer else { return }
-    all.remove(at: place)
-    if consumer.push == nil { byName[consumer.name] = nil }
-    if let id = consumer.id { byID[id] = nil }
-  }
-
-  mutating func forgetDispatcher() { byID = [:] }
 }
