@@ -245,8 +245,7 @@ final class TableReader: RecordReader {
       text.warn(
         once: "extra cells",
         "the row has \(Readable.count(count, "cell")), unlike the first row; if a cell contains "
-          + "the "
-          + "separator, as in 1,200, put quotes around it")
+          + "the separator, as in 1,200, put quotes around it")
     }
     if row.hasStrayQuote {
       text.warn(
