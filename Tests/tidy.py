@@ -17,9 +17,7 @@ LINE_COLUMNS_MAX = 100  # of Swift, as `swift format` breaks them
 COLUMNS_MAX = 120  # of comments, scripts and C, which no formatter here looks after
 
 # What is longer, because it cannot be understood apart.
-LONG_FILES = {
-    "Sources/Storage/Embedded/Lane.swift": "one lane: what is written, synced, stored and read shares its state",
-}
+LONG_FILES = {}
 
 # Who may import whom among the house's own modules (docs/architecture.md).
 MODULES = {

@@ -1,24 +1,23 @@
-// A SwiftNIO event loop as the Engine's seam for places where code runs.
+// Adapts a SwiftNIO event loop to the Engine's `Executor` protocol.
 import Engine
-import Glibc
 import NIOCore
-import NIOPosix
 import Synchronization
 
 public final class EventLoopExecutor: Executor {
   private struct Jobs {
     var waiting = CircularBuffer<@Sendable () -> Void>()
-    /// The loop was asked for a turn, which is not over.
+    /// Whether `runJobs` is scheduled or running.
     var isScheduled = false
   }
-  /// A loop looks at its sockets only once it knows of no job. So after a while it is told of none for a moment.
+  /// An event loop polls its sockets only when no task is ready. The executor therefore pauses briefly after running
+  /// jobs for this long.
   private static let sliceMilliseconds: Int64 = 4
   private static let pause = TimeAmount.microseconds(100)
 
   public let eventLoop: any EventLoop
   private let watch: LoopWatch?
   private let jobs = Mutex(Jobs())
-  /// The address of what was noted by the job that runs, as a C string; 0: nothing.
+  /// The address of the C string that the running job passed to `note`, or 0.
   private let currentWork = Atomic<UInt>(0)
 
   public init(_ eventLoop: any EventLoop) {
@@ -86,78 +85,5 @@ public final class EventLoopExecutor: Executor {
       String(cString: $0)
     }
       ?? "work of shards and readers"
-  }
-}
-
-// MARK: - Loop watch
-//
-// Notes when an event loop stands still, and what it was doing: every other connection on it waits meanwhile.
-
-/// Whoever works on a loop looks at the clock before and after; only what took too long is looked at any further. The
-/// coarse clock costs 5 ns, and its steps are added to the limit.
-public final class LoopWatch: NIOEventLoopMetricsDelegate {
-  private struct Stall {
-    var count = 0
-    var longest: Int64 = 0
-  }
-  private static let limit: Int64 = 10
-  /// Above it the log says so, the 1st, 2nd, 4th, 8th … time.
-  private static let logThreshold: Int64 = 100
-
-  private let clockResolution: Int64
-  private let stalls = Mutex<[String: Stall]>([:])
-  private let notice: @Sendable (String) -> Void
-
-  public init(notice: @escaping @Sendable (String) -> Void = { _ in }) {
-    self.notice = notice
-    var time = timespec()
-    clock_getres(CLOCK_MONOTONIC_COARSE, &time)
-    clockResolution = Int64(time.tv_nsec / 1_000_000)
-  }
-
-  /// Milliseconds.
-  static var now: Int64 {
-    var time = timespec()
-    clock_gettime(CLOCK_MONOTONIC_COARSE, &time)
-    return Int64(time.tv_sec) * 1000 + Int64(time.tv_nsec) / 1_000_000
-  }
-
-  /// What began at `start` is over.
-  func ended(_ work: @autoclosure () -> String, since start: Int64) {
-    let elapsed = Self.now - start
-    if elapsed > Self.limit + clockResolution { recordStall(milliseconds: elapsed, by: work()) }
-  }
-
-  /// Many small things in a row keep others waiting, too.
-  public func processedTick(info: NIOEventLoopTickInfo) {
-    let elapsed = (info.endTime - info.startTime).nanoseconds / 1_000_000
-    if elapsed > Self.limit { recordStall(milliseconds: elapsed, by: "a whole turn") }
-  }
-
-  private func recordStall(milliseconds time: Int64, by work: String) {
-    let count = stalls.withLock { stalls in
-      stalls[work, default: Stall()].count += 1
-      stalls[work]!.longest = max(stalls[work]!.longest, time)
-      return stalls[work]!.count
-    }
-    guard time >= Self.logThreshold, count.nonzeroBitCount == 1 else { return }
-    notice("an event loop stalled for \(time) ms, or the machine was overloaded: \(work)")
-  }
-
-  public var samples: [MetricSample] {
-    let stalls = stalls.withLock { $0 }.sorted { $0.key < $1.key }
-    return stalls.flatMap { work, stall in
-      let labels = [("work", work)]
-      return [
-        MetricSample(
-          "millrace_loop_stalls_total", .counter,
-          "Event loop stalls longer than 10 ms, by type of work.",
-          labels: labels, value: Double(stall.count)),
-        MetricSample(
-          "millrace_loop_stall_longest_seconds", .gauge,
-          "Longest event loop stall since the server started, by type of work.",
-          labels: labels, value: Double(stall.longest) / 1000),
-      ]
-    }
   }
 }

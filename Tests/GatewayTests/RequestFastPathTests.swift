@@ -1,4 +1,4 @@
-// Parts of requests that are taken as they lie, held against the same parts with escapes to undo.
+// Checks that the fast paths for unescaped request text match the paths that decode escapes.
 import NIOCore
 import Samples
 import Testing
@@ -7,7 +7,7 @@ import Wire
 @testable import Gateway
 
 @Suite struct RequestFastPathTests {
-  /// The text as it is, or with some or all of its bytes percent-encoded.
+  /// Returns the text with none, some or all of its bytes percent-encoded.
   private func encoded(_ text: String, _ random: inout Random) -> String {
     let share = random.element(of: [0, 1, 4])
     if share == 0 { return text }
@@ -21,7 +21,7 @@ import Wire
     }.joined()
   }
 
-  @Test(arguments: seeds()) func `text without escapes is as with them`(seed: UInt64) {
+  @Test(arguments: seeds()) func `unescaped text decodes like percent-encoded text`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<60 {
       let text = String(random.jsonString().dropFirst().dropLast())
@@ -49,7 +49,9 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `ids are read as they lie and with escapes`(seed: UInt64) throws {
+  @Test(arguments: seeds()) func `ack IDs are parsed identically with and without escapes`(
+    seed: UInt64
+  ) throws {
     var random = Random(seed: seed)
     let salt = random.next()
     let ids = (0..<50).map { _ in

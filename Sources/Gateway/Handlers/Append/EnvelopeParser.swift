@@ -1,4 +1,4 @@
-// `application/vnd.millrace.records+json`: a list of records, each with key, headers and value.
+// Parses `application/vnd.millrace.records+json`: a list of records, each with a key, headers and a value.
 import Engine
 import NIOCore
 import Wire
@@ -8,7 +8,7 @@ struct EnvelopeParser {
   private let hasLineBreaks: Bool
   private let limits: RequestLimits
   private var parts: RecordParts
-  /// The record's value when it does not lie in the body as a frame wants it.
+  /// A reusable buffer for values whose line breaks must be removed.
   private var scratch = ByteBuffer()
 
   /// - Throws: `bad_json`.
@@ -26,7 +26,7 @@ struct EnvelopeParser {
       guard name == "records" else {
         throw JSONFields.unknown(JSONFields.pointer("", name), known: ["records"])
       }
-      guard records == nil else { throw Self.duplicate("/records") }
+      guard records == nil else { throw JSONFields.duplicate("/records") }
       records = range
       return true
     }
@@ -59,7 +59,7 @@ struct EnvelopeParser {
         throw JSONFields.unknown(
           JSONFields.pointer("/records/\(index)", name), known: Self.known)
       }
-      guard members[field] == nil else { throw Self.duplicate("/records/\(index)/\(name)") }
+      guard members[field] == nil else { throw JSONFields.duplicate("/records/\(index)/\(name)") }
       members[field] = range
       return true
     }
@@ -86,7 +86,7 @@ struct EnvelopeParser {
       let text = try Self.string(value, index, "headers" + JSONFields.pointer("", name))
       try parts.addHeader(
         name.utf8, text, record: index,
-        repeated: Self.duplicate("/records/\(index)/headers" + JSONFields.pointer("", name)))
+        repeated: JSONFields.duplicate("/records/\(index)/headers" + JSONFields.pointer("", name)))
       return true
     }
     guard isObject else {
@@ -125,7 +125,7 @@ struct EnvelopeParser {
     }
     var type = Array(AppendBody.unknownType.utf8)
     if let contentType { type = try Self.string(contentType, index, "content_type") }
-    // It goes out again as a header's value.
+    // The content type is later sent as a header value, so it must be printable ASCII.
     guard !type.isEmpty, type.allSatisfy({ (0x20...0x7e).contains($0) }) else {
       throw JSONFields.badValue(pointer + "/content_type", "the value must be a media type.")
     }
@@ -144,8 +144,4 @@ struct EnvelopeParser {
     return JSONScanner.unescaped(value)
   }
 
-  private static func duplicate(_ pointer: String) -> Problem {
-    Problem(
-      .badJSON, "\(pointer) appears more than once.", facts: [("pointer", .text(pointer))])
-  }
 }

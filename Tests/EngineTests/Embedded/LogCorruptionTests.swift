@@ -1,15 +1,15 @@
-// Damage in a write-ahead log: refused, told beforehand in full, and cut exactly as it was told.
+// Tests that a corrupt write-ahead log is rejected with a full report, and is truncated exactly as reported.
 import Engine
 import Samples
 import Testing
 import Wire
 
-@Suite struct `Damaged logs` {
+@Suite struct `Corrupt write-ahead logs` {
   private func value(_ shard: UInt64, _ number: Int) -> String {
     "\"\(shard) \(number) " + String(repeating: "z", count: 100 + number % 3 * 90) + "\""
   }
 
-  /// Two shards that took turns, nothing of it in segments yet but for the first few.
+  /// Creates two shards with interleaved appends, of which only the first few are in segments.
   private func filled() throws -> (StoreBench, [UInt64: [String]]) {
     let bench = try StoreBench.opened()
     var written: [UInt64: [String]] = [1: [], 2: []]
@@ -37,24 +37,24 @@ import Wire
     }
   }
 
-  @Test func `the log is cut exactly as it was told, and the cut holds`() throws {
+  @Test func `truncation drops exactly the reported records and is durable`() throws {
     let (bench, written) = try filled()
     var cuts = 0
     for path in bench.disk.logs() {
       for position in stride(from: 3, to: bench.disk.bytes(of: path).count, by: isLong ? 97 : 397) {
         let crashed = bench.crashed()
         crashed.disk.spoil(path, at: position)
-        let told = damages(crashed)
-        guard let damage = told.first else { continue }
+        let reported = damages(crashed)
+        guard let damage = reported.first else { continue }
         cuts += 1
         let untouched = bench.crashed()
         untouched.disk.spoil(path, at: position)
         for path in bench.disk.paths(below: "") {
           let (one, other) = (crashed.disk.bytes(of: path), untouched.disk.bytes(of: path))
-          #expect(one == other, "refused, so nothing was changed: \(path)")
+          #expect(one == other, "a failed startup changes nothing: \(path)")
         }
         try crashed.open { $0.truncatesDamaged = true }
-        #expect(crashed.store.report.dropped == told)
+        #expect(crashed.store.report.dropped == reported)
         for shard in [1, 2] as [UInt64] {
           let loss = damage.losses.first { $0.shard == ShardID(shard) }
           let all = written[shard]!
@@ -62,19 +62,19 @@ import Wire
           #expect(left == Array(all.prefix(left.count)), "\(path) \(position)")
           let tail = loss.map { Int($0.offsets.lowerBound.rawValue) } ?? all.count
           let end = loss.map { Int($0.offsets.upperBound.rawValue) } ?? all.count
-          // A head that cannot be read hides a batch of two; everything else is told to the last record.
+          // A corrupt header hides one batch of two records. All other losses are reported exactly.
           let hidden = damage.unknownBytes > 0 ? 2 : 0
           #expect(left.count == tail || loss == nil && left.count == all.count - hidden)
           #expect(end == all.count || end == all.count - hidden)
         }
-        try goesOn(crashed, told)
+        try checkAppendsAfterTruncation(crashed, reported)
       }
     }
     #expect(cuts > (isLong ? 40 : 10))
   }
 
-  /// After a cut: new records take the place of the lost ones, and those never come back.
-  private func goesOn(_ bench: StoreBench, _ told: [LogDamage]) throws {
+  /// Checks that after a truncation, new records reuse the lost offsets and the lost records never reappear.
+  private func checkAppendsAfterTruncation(_ bench: StoreBench, _ reported: [LogDamage]) throws {
     let before = [bench.values(1), bench.values(2)]
     let (one, other) = (try bench.owner(1, epoch: 2), try bench.owner(2, epoch: 2))
     #expect(bench.append(one, ["\"new\""]) == nil)
@@ -87,9 +87,7 @@ import Wire
     #expect(crashed.values(2) == before[1] + ["0", "1", "2", "3"])
   }
 
-  @Test func `a file of the log that lost its beginning is named, and what is before it kept`()
-    throws
-  {
+  @Test func `a log file with a zeroed first block is reported and can be truncated`() throws {
     let (bench, written) = try filled()
     let paths = bench.disk.logs()
     var found = 0
@@ -109,23 +107,23 @@ import Wire
     #expect(found >= 1)
   }
 
-  @Test func `segments that held what was cut do not spoil what takes its place`() throws {
+  @Test func `stale segments do not corrupt the records written after a truncation`() throws {
     let (bench, _) = try filled()
-    // A checkpoint lays everything down and is killed before it is recorded.
+    // A checkpoint writes all segments, and the process crashes before it is recorded.
     bench.checkpoint(of: 0).setFailure(.failed("killed"))
     bench.makeCheckpoint()
     let crashed = bench.crashed()
     crashed.checkpoint(of: 0).setFailure(nil)
     let log = try #require(
       crashed.disk.logs().first {
-        damages(spoiled(crashed, $0, at: 600)).first?.losses.isEmpty == false
+        damages(corrupted(crashed, $0, at: 600)).first?.losses.isEmpty == false
       })
-    let cut = spoiled(crashed, log, at: 600)
+    let cut = corrupted(crashed, log, at: 600)
     try cut.open { $0.truncatesDamaged = true }
     let owner = try cut.owner(1, epoch: 2)
     var expected = cut.values(1)
     for number in 0..<30 {
-      // Of other sizes than before, so that frames begin elsewhere.
+      // The sizes differ from the earlier records, so that frames start at other positions.
       expected.append("\"\(number)" + String(repeating: "w", count: 37 * (number % 4)) + "\"")
       #expect(cut.append(owner, [expected.last!]) == nil)
       if number % 10 == 9 { cut.makeCheckpoint() }
@@ -136,13 +134,13 @@ import Wire
     }
   }
 
-  private func spoiled(_ bench: StoreBench, _ path: String, at position: Int) -> StoreBench {
+  private func corrupted(_ bench: StoreBench, _ path: String, at position: Int) -> StoreBench {
     let copy = bench.crashed()
     copy.disk.spoil(path, at: position)
     return copy
   }
 
-  @Test func `damage in two lanes is told and cut in both`() throws {
+  @Test func `corruption in two lanes is reported and truncated in both`() throws {
     let bench = StoreBench()
     try bench.open(lanes: 2)
     for shard in [4, 5] as [UInt64] {

@@ -1,26 +1,26 @@
-// How a store comes up: the manifest, each lane's log and checkpoints, and the move to another number of lanes.
+// Recovers the embedded store at startup, and migrates its shards if the number of lanes has changed.
 import NIOCore
 import Wire
 
-/// A lane as it stands after recovery, before it runs.
+/// The state of a lane after recovery, before it runs.
 package struct RecoveredLane {
   package let number: Int
   package let checkpointer: Checkpointer
   package var shards: [ShardID: ShardLog] = [:]
-  /// In the order of their rows and of the log: nothing depends on a dictionary's.
+  /// The shards in a deterministic order: by checkpoint row, then by first appearance in the log.
   package var order: [ShardLog] = []
   var dirty: [ShardLog] = []
   var removed: [ShardLog] = []
   package var log: LaneLog
   /// See `CheckpointState.isNew`.
-  var isWithoutCheckpoints = false
+  var hasNoCheckpoints = false
   /// The last group of the log, which may never have been synced.
   var last: WALRecovery.LastGroup?
-  /// Where the log is damaged: nothing behind it counts.
+  /// The first corruption in the log. Nothing after it was replayed.
   package var damage: LogDamage?
 }
 
-package struct StoreOpening {
+package struct StoreRecovery {
   let options: StoreOptions
   let disk: any Disk
   let time: any TimeSource
@@ -37,7 +37,7 @@ package struct StoreOpening {
     self.liveShards = liveShards
   }
 
-  /// - Returns: the lanes in order, ready to run.
+  /// Recovers all lanes and returns them in order, ready to run.
   mutating func run(
     laneCount: Int, _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [RecoveredLane] {
@@ -49,16 +49,16 @@ package struct StoreOpening {
     }
     let damages = lanes.compactMap(\.damage)
     guard damages.isEmpty || options.truncatesDamaged else { throw .damaged(damages) }
-    // Up to here nothing was changed.
-    let lanesThatHold = manifest.lanes
-    try onDisk { () throws(DiskError) in try settleNames(lanesThatHold) }
-    for index in lanes.indices where lanes[index].damage != nil { try cut(&lanes[index]) }
+    // Everything above only reads an existing store.
+    let currentLanes = manifest.lanes
+    try onDisk { () throws(DiskError) in try syncDirectories(currentLanes) }
+    for index in lanes.indices where lanes[index].damage != nil { try truncate(&lanes[index]) }
     if manifest.laneCount != laneCount {
       report.lanesBefore = manifest.laneCount
       for index in lanes.indices { try flush(&lanes[index]) }
-      lanes = try move(lanes, to: laneCount, &manifest, checkpoints)
+      lanes = try repartition(lanes, to: laneCount, &manifest, checkpoints)
     }
-    for index in lanes.indices { try secureLast(&lanes[index]) }
+    for index in lanes.indices { try rewriteLastGroup(&lanes[index]) }
     try onDisk { () throws(DiskError) in
       for lane in lanes {
         let slots = Set(lane.log.files.map(\.slot))
@@ -67,7 +67,7 @@ package struct StoreOpening {
       }
     }
     if !manifest.isReady {
-      for lane in lanes where lane.isWithoutCheckpoints {
+      for lane in lanes where lane.hasNoCheckpoints {
         do throws(MetaError) {
           try lane.checkpointer.store.commit(CheckpointChange())
         } catch {
@@ -80,9 +80,9 @@ package struct StoreOpening {
     return lanes
   }
 
-  /// Reads what there is and changes nothing: each lane as it would come up, or why it would not.
-  /// - Parameter readsLogs: false beside a running server, whose logs change while they are read.
-  package mutating func look(
+  /// Recovers each lane in memory only, for inspection.
+  /// - Parameter readsLogs: pass false while a server is running, because its logs would change during the read.
+  package mutating func inspect(
     readsLogs: Bool, _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [(number: Int, lane: Result<RecoveredLane, StoreOpenError>)] {
     guard let manifest = try StoreManifest.read(disk) else {
@@ -106,13 +106,13 @@ package struct StoreOpening {
     return lanes
   }
 
-  /// Names that a killed process left may not be durable yet, and what comes next relies on them.
-  private func settleNames(_ lanes: Range<Int>) throws(DiskError) {
+  /// Syncs the directory entries that a crashed process created, because the following steps rely on them.
+  private func syncDirectories(_ lanes: Range<Int>) throws(DiskError) {
     for number in lanes { try disk.syncDirectory(LaneFiles.directory(number)) }
     try disk.remove(BackupFiles.root)
     try disk.syncDirectory(LaneFiles.root)
     try disk.syncDirectory("")
-    // What an interrupted move to another number of lanes left behind.
+    // Delete the lanes that an interrupted change of the lane count left behind.
     for name in try disk.list(LaneFiles.root) {
       if let number = Int(name), !lanes.contains(number) {
         try disk.remove(LaneFiles.directory(number))
@@ -140,8 +140,6 @@ package struct StoreOpening {
     return manifest
   }
 
-  // MARK: A lane
-
   private mutating func recover(
     _ number: Int, of manifest: StoreManifest,
     _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
@@ -153,13 +151,13 @@ package struct StoreOpening {
       throw .mismatched(file: LaneFiles.directory(number), "the write-ahead log files are missing")
     }
     var lane = try load(number, checkpoints)
-    guard !manifest.isReady || !lane.isWithoutCheckpoints else {
+    guard !manifest.isReady || !lane.hasNoCheckpoints else {
       throw .mismatched(
         file: "\(LaneFiles.directory(number))/checkpoint.db",
         "the file is missing or empty, so the contents of the segments are unknown")
     }
     for shard in lane.order {
-      if let error = strange(shard.id) { throw error }
+      if let error = unallocatedShardError(shard.id) { throw error }
     }
     let recovery = WALRecovery(
       disk: disk, lane: number, salt: salt, block: options.walBlockBytes,
@@ -168,7 +166,7 @@ package struct StoreOpening {
     var unknown: StoreOpenError?
     let outcome = try recovery.run { frames in
       for frame in frames where isLive(frame.header.shard) && frame.header.kind == .records {
-        unknown = unknown ?? strange(frame.header.shard)
+        unknown = unknown ?? unallocatedShardError(frame.header.shard)
         let tail = tails[frame.header.shard] ?? .zero
         guard frame.header.baseOffset == tail else {
           return
@@ -182,7 +180,7 @@ package struct StoreOpening {
       replay(frame, into: &lane)
     }
     if let unknown { throw unknown }
-    lane.damage = outcome.damage.map { tell($0, tails) }
+    lane.damage = outcome.damage.map { describe($0, tails) }
     lane.last = outcome.last
     lane.log.nextSequence =
       outcome.damage == nil ? outcome.nextSequence : outcome.sequenceCeiling
@@ -194,8 +192,8 @@ package struct StoreOpening {
 
   private func isLive(_ shard: ShardID) -> Bool { liveShards?.contains(shard) ?? true }
 
-  /// Why this shard's records cannot be this catalog's, or nil.
-  private func strange(_ shard: ShardID) -> StoreOpenError? {
+  /// Returns an error if the catalog cannot have allocated `shard`.
+  private func unallocatedShardError(_ shard: ShardID) -> StoreOpenError? {
     guard let bound = options.shardsBelow, shard >= bound else { return nil }
     return .mismatched(
       file: "catalog.db",
@@ -203,12 +201,14 @@ package struct StoreOpening {
         + "records in this directory")
   }
 
-  /// What goes with the damage, shard by shard; `tails` are what will be left.
-  private func tell(_ damage: WALRecovery.Damage, _ tails: [ShardID: Offset]) -> LogDamage {
+  /// Describes the records that truncation would drop from each shard. `tails` are the tails after truncation.
+  private func describe(_ damage: WALRecovery.CorruptLocation, _ tails: [ShardID: Offset])
+    -> LogDamage
+  {
     var losses: [ShardID: RecordLoss] = [:]
     for frame in damage.lost where frame.kind == .records && isLive(frame.shard) {
       let tail = tails[frame.shard] ?? .zero
-      // Of a former life of the file.
+      // Skip stale frames from an earlier generation of the file.
       guard frame.endOffset > tail else { continue }
       var loss =
         losses[frame.shard] ?? RecordLoss(shard: frame.shard, offsets: tail..<tail, bytes: 0)
@@ -245,7 +245,7 @@ package struct StoreOpening {
       number: number, checkpointer: Checkpointer(store: store, disk: disk, options: options),
       log: LaneLog(fileBytes: options.walFileBytes))
     lane.log.checkpointed = state.logSequence
-    lane.isWithoutCheckpoints = state.isNew
+    lane.hasNoCheckpoints = state.isNew
     let stamped = Set(state.stampedShards)
     var segments = state.segments[...]
     for row in state.shards {
@@ -257,7 +257,7 @@ package struct StoreOpening {
     return lane
   }
 
-  /// The frame continues its shard: recovery was told to refuse those that do not.
+  /// The frame is known to continue its shard, because `recover` validates each group first.
   private mutating func replay(_ frame: ReplayedFrame, into lane: inout RecoveredLane) {
     let header = frame.header
     guard isLive(header.shard) else { return }
@@ -276,11 +276,11 @@ package struct StoreOpening {
     case .trim: shard.commitTrim(before: header.baseOffset)
     case .epoch: break
     }
-    shard.unwind()
+    shard.resetStaged()
     lane.markDirty(shard)
   }
 
-  /// Opens the log's files: those with groups wait for a checkpoint, the others are free.
+  /// Opens the log files. Those with groups after the checkpoint are sealed, and the others are free.
   private func openFiles(_ outcome: WALRecovery.Outcome, of lane: inout RecoveredLane)
     throws(StoreOpenError)
   {
@@ -291,7 +291,7 @@ package struct StoreOpening {
         return (handle, try handle.file.size())
       }
       var file = LaneLog.File(slot: slot, path: path, handle: handle, state: .free)
-      file.isOdd = size != options.walFileBytes
+      file.isIrregular = size != options.walFileBytes
       if let index = outcome.files.firstIndex(where: { $0.slot == slot }) {
         file.generation = outcome.files[index].generation
         let next = outcome.files[(index + 1)...].map(\.first).min() ?? lane.log.nextSequence
@@ -314,30 +314,28 @@ package struct StoreOpening {
     report.removedShards.sort()
   }
 
-  // MARK: The last group
-
   private mutating func replayLast(_ lane: inout RecoveredLane) {
     guard let last = lane.last else { return }
     lane.last = nil
     for frame in last.frames { replay(frame, into: &lane) }
   }
 
-  /// The last group may be no more than a page in the kernel's memory that never reached the disk, and that a failed
-  /// sync marked clean. Readers will see it, so it is written anew, to another file, and synced.
-  private mutating func secureLast(_ lane: inout RecoveredLane) throws(StoreOpenError) {
+  /// Rewrites the last group to another file and syncs it before readers can see it. The group may exist only in the
+  /// page cache, in pages that a failed sync marked clean.
+  private mutating func rewriteLastGroup(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     let options = options
     let size = GroupHeader.groupBytes(
       payloadBytes: lane.last?.payload.readableBytes ?? 0, block: options.walBlockBytes)
     if lane.log.free == nil, lane.log.files.count > options.walFilesPerLane, hasSpaceToFlush(lane) {
-      // Killed again before its log lay in segments: the log does not grow with every kill.
+      // The previous startup already added a file. Checkpoint now, so that the log does not grow with every crash.
       try flush(&lane)
     }
     if lane.log.free == nil {
-      // One file beyond the limit makes it ready at once, not once a full log lies in segments.
+      // Exceeding the file limit by one avoids waiting for a checkpoint of the full log.
       do throws(StoreOpenError) {
         try addFile(to: &lane, bytes: max(options.walFileBytes, size))
       } catch {
-        // No room for one more file: what the others hold goes into segments first.
+        // There is no space for another file, so free the existing ones with a checkpoint.
         guard case .disk(let cause) = error, cause.kind == .full else { throw error }
         if hasSpaceToFlush(lane) { try flush(&lane) }
         if lane.log.free == nil { try addEmergencyFile(to: &lane) }
@@ -370,7 +368,7 @@ package struct StoreOpening {
   private func addFile(to lane: inout RecoveredLane, bytes: Int) throws(StoreOpenError) {
     let slot = lane.log.unusedSlot
     do {
-      let handle = try LaneLog.makeFile(disk, lane: lane.number, slot: slot, bytes: bytes)
+      let handle = try LaneLog.createFile(disk, lane: lane.number, slot: slot, bytes: bytes)
       lane.log.addFile(lane: lane.number, slot: slot, handle)
     } catch {
       throw .disk(error)
@@ -380,7 +378,7 @@ package struct StoreOpening {
   private func addEmergencyFile(to lane: inout RecoveredLane) throws(StoreOpenError) {
     let slot = lane.log.unusedSlot
     do {
-      let handle = try LaneLog.makeEmergencyFile(disk, lane: lane.number, slot: slot, options)
+      let handle = try LaneLog.createEmergencyFile(disk, lane: lane.number, slot: slot, options)
       lane.log.addFile(lane: lane.number, slot: slot, handle, isEmergency: true)
     } catch {
       throw .disk(error)
@@ -396,39 +394,34 @@ package struct StoreOpening {
     return ((try? disk.freeBytes()) ?? .max) >= needed
   }
 
-  // MARK: Damage
-
-  /// Gives up what lies behind the damage: all that is whole goes into segments, and a checkpoint says that the log's
-  /// numbers count no more.
-  private mutating func cut(_ lane: inout RecoveredLane) throws(StoreOpenError) {
+  /// Truncates the log at the corruption: checkpoints the intact frames, and marks all sequence numbers as covered.
+  private mutating func truncate(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     guard let damage = lane.damage else { return }
     let shards = lane.order
-    // Before the cut counts: whoever is killed in between finds the damage again, and comes here again.
+    // Do this before the checkpoint, so that after a crash the next startup finds the corruption and repeats it.
     try onDisk { () throws(DiskError) in
-      for shard in shards where !shard.isRemoved { try removeStrays(of: shard) }
+      for shard in shards where !shard.isRemoved { try removeOrphanFiles(of: shard) }
     }
     try flush(&lane)
     report.dropped.append(damage)
   }
 
-  /// A checkpoint may have laid down what was cut just now: its files would be taken for those of the records that get
-  /// the same offsets next. An index that is gone is made anew.
-  private func removeStrays(of shard: ShardLog) throws(DiskError) {
+  /// Deletes files that an unrecorded checkpoint wrote for the truncated records. They would otherwise be mistaken for
+  /// the files of new records with the same offsets. Deleted indexes are rebuilt.
+  private func removeOrphanFiles(of shard: ShardLog) throws(DiskError) {
     var kept = Set(shard.segments.map { SegmentFiles.name(of: $0.baseOffset) })
     for segment in shard.segments.dropLast() {
       kept.insert(SegmentFiles.indexName(of: segment.baseOffset))
       kept.insert(SegmentFiles.keysName(of: segment.baseOffset))
     }
     let directory = SegmentFiles.directory(shard.id)
-    let strays = try disk.list(directory).filter { !kept.contains($0) }
-    guard !strays.isEmpty else { return }
-    for name in strays { try disk.remove("\(directory)/\(name)") }
+    let orphans = try disk.list(directory).filter { !kept.contains($0) }
+    guard !orphans.isEmpty else { return }
+    for name in orphans { try disk.remove("\(directory)/\(name)") }
     try disk.syncDirectory(directory)
   }
 
-  // MARK: Checkpoints at start
-
-  /// Lays all that the lane's log holds into segments.
+  /// Runs a checkpoint of the whole log.
   private mutating func flush(_ lane: inout RecoveredLane) throws(StoreOpenError) {
     replayLast(&lane)
     var plan = CheckpointPlan(logSequence: lane.log.durable, log: lane.log.reader, now: time.now)
@@ -463,11 +456,9 @@ package struct StoreOpening {
     lane.log.checkpointed(upTo: plan.logSequence)
   }
 
-  // MARK: Another number of lanes
-
-  /// All records are in segments; only what the checkpoint stores say has to move. The manifest's change is the
-  /// moment when it counts: before it, the next start begins the move anew.
-  private mutating func move(
+  /// Redistributes the checkpoint rows to new lanes. All records must be in segments. Writing the manifest commits the
+  /// change, and after an earlier crash the next startup starts over.
+  private mutating func repartition(
     _ old: [RecoveredLane], to laneCount: Int, _ manifest: inout StoreManifest,
     _ checkpoints: (Int) throws(MetaError) -> any CheckpointStore
   ) throws(StoreOpenError) -> [RecoveredLane] {
@@ -482,7 +473,7 @@ package struct StoreOpening {
     do {
       for index in lanes.indices {
         var change = CheckpointChange()
-        // A checkpoint store that is not below the lane's directory may remember an interrupted move.
+        // A checkpoint store outside the lane's directory may still have rows from an interrupted attempt.
         change.removedShards = lanes[index].order.map(\.id)
         lanes[index].order = []
         lanes[index].shards = [:]
@@ -490,7 +481,7 @@ package struct StoreOpening {
           for shard in former.order where shard.id.rawValue % UInt64(laneCount) == UInt64(index) {
             lanes[index].add(shard)
             change.shards.append(shard.row)
-            change.segments += shard.segments + shard.doomed
+            change.segments += shard.segments + shard.trimmedSegments
             if shard.hasStoredStamps {
               change.stamps += try former.checkpointer.store.stamps(of: shard.id).map {
                 (shard.id, $0)
@@ -504,7 +495,7 @@ package struct StoreOpening {
     } catch {
       throw .checkpoint(lane: manifest.firstLane, error)
     }
-    for index in lanes.indices { try secureLast(&lanes[index]) }
+    for index in lanes.indices { try rewriteLastGroup(&lanes[index]) }
     let moved = manifest
     try onDisk { () throws(DiskError) in try moved.write(disk) }
     for lane in old { lane.checkpointer.store.close() }
@@ -525,113 +516,5 @@ extension RecoveredLane {
     guard !shard.isDirty else { return }
     shard.isDirty = true
     dirty.append(shard)
-  }
-}
-
-extension Lane {
-  convenience init(_ parts: Parts, taking recovered: RecoveredLane) {
-    self.init(parts, log: recovered.log)
-    shards = recovered.shards
-    dirty = recovered.dirty
-    removed = recovered.removed
-    for shard in recovered.order where !shard.doomed.isEmpty && !shard.isDirty {
-      shard.isDirty = true
-      dirty.append(shard)
-    }
-    counters.shards.set(shards.count)
-    counters.logFiles.set(log.files.count)
-    counters.logBytesInUse.set(log.bytesInUse)
-    if let free = try? parts.disk.freeBytes() {
-      isFull = free < parts.reserveBytes
-      counters.freeBytes.set(free)
-    }
-    counters.isFull.set(isFull ? 1 : 0)
-  }
-}
-
-// MARK: - Store manifest
-//
-// The one small file that says what a data directory is: its format, its salt, and which lanes hold its logs.
-
-package struct StoreManifest: Equatable {
-  package static let path = "millrace.store"
-  private static let draftPath = "millrace.store.new"
-  private static let title = "millrace store 1"
-
-  package var salt: UInt64
-  var firstLane: Int
-  var laneCount: Int
-  /// The lanes' files were made; from then on a missing one is a loss, not a beginning.
-  var isReady: Bool
-
-  var lanes: Range<Int> { firstLane..<(firstLane + laneCount) }
-
-  /// nil when there is none: the directory is new, or holds something else.
-  package static func read(_ disk: any Disk) throws(StoreOpenError) -> StoreManifest? {
-    var bytes = ByteBuffer()
-    do {
-      guard try disk.exists(path) else { return nil }
-      let file = try disk.open(path, create: false)
-      defer { file.close() }
-      _ = try file.read(at: 0, count: 4096, into: &bytes)
-    } catch {
-      throw .disk(error)
-    }
-    let lines = String(decoding: bytes.readableBytesView, as: UTF8.self)
-      .split(separator: "\n", omittingEmptySubsequences: false)
-    guard lines.count == 6, lines[0].hasPrefix("millrace store ") else {
-      throw .foreign(file: path, "the file is not a Millrace store manifest")
-    }
-    guard lines[0] == title else {
-      throw .foreign(
-        file: path,
-        "this version supports the format \"\(title)\", but the file has \"\(lines[0])\"")
-    }
-    func value<T>(_ line: Int, _ name: String, _ parse: (Substring) -> T?) throws(StoreOpenError)
-      -> T
-    {
-      guard lines[line].hasPrefix(name + " "),
-        let value = parse(lines[line].dropFirst(name.count + 1))
-      else { throw .foreign(file: path, "line \(line + 1) must contain \(name)") }
-      return value
-    }
-    let manifest = StoreManifest(
-      salt: try value(1, "salt") { UInt64($0, radix: 16) },
-      firstLane: try value(2, "first-lane") { Int($0).flatMap { $0 >= 0 ? $0 : nil } },
-      laneCount: try value(3, "lanes") { Int($0).flatMap { $0 > 0 ? $0 : nil } },
-      isReady: try value(4, "ready") { Bool(String($0)) })
-    guard manifest.text == lines.joined(separator: "\n") else {
-      throw .mismatched(file: path, "checksum mismatch: the file was edited or is corrupt")
-    }
-    return manifest
-  }
-
-  /// Replaces the manifest; durable when it returns, and never half of it.
-  func write(_ disk: any Disk) throws(DiskError) {
-    try writeDraft(disk)
-    try disk.rename(Self.draftPath, to: Self.path)
-    try disk.syncDirectory("")
-  }
-
-  private func writeDraft(_ disk: any Disk) throws(DiskError) {
-    let file = try disk.open(Self.draftPath, create: true)
-    defer { file.close() }
-    try file.truncate(to: 0)
-    try file.write([ByteBuffer(string: text)], at: 0)
-    try file.sync()
-  }
-
-  private var text: String {
-    let body = """
-      \(Self.title)
-      salt \(String(salt, radix: 16))
-      first-lane \(firstLane)
-      lanes \(laneCount)
-      ready \(isReady)
-
-      """
-    var checked = body
-    let checksum = checked.withUTF8 { CRC32C.checksum(UnsafeRawBufferPointer($0)) }
-    return body + "crc \(String(checksum, radix: 16))"
   }
 }
