@@ -3,7 +3,7 @@
 
 nameOverride: ""
 fullnameOverride: ""
-# Labels and annotations added to every resource that the chart creates.
+# Labels and annotations added to every resource and pod that the chart creates.
 commonLabels: {}
 commonAnnotations: {}
 
@@ -18,6 +18,9 @@ image:
   pullPolicy: IfNotPresent
   # Image pull secrets, for example [{name: registry}].
   pullSecrets: []
+  # Each install and upgrade first pulls the image in a Job, and fails if that takes longer than this. Keep the value
+  # below Helm's --timeout (5 minutes by default).
+  pullTimeoutSeconds: 240
 
 # Server settings from docs/configuration.md, for example `heartbeat: 5s` or `record-bytes-max: 2MiB`. The chart manages
 # the listen address, data directory, TLS, tokens and store. Configure those with the dedicated values below.
@@ -53,9 +56,11 @@ nats:
     tag: 2.15.1-alpine
   persistence:
     # The size of each server's volume. Every server stores a full replica, so this is also the total capacity. NATS is
-    # limited to 90% of the volume, because it does not recover automatically from a full disk.
+    # limited to 90% of the volume, because it does not recover automatically from a full disk. Increasing the size
+    # expands the volumes if their storage class supports expansion.
     size: 50Gi
     storageClass: ""
+  # Requests and limits that are not set here are taken from the top-level `resources`.
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 2Gi}
@@ -72,7 +77,7 @@ store:
 # them. They never appear in templates, values or the Helm release. Like the data, they are kept when you uninstall the
 # release.
 keys:
-  # The name of an existing Secret to use instead. If it is set, the Job does not run. The Secret must contain:
+  # The name of an existing Secret to use instead. If it is set, no keys are generated. The Secret must contain:
   # - always: `admin-token` (at least 32 characters)
   # - in cluster mode: `cluster.key` (from `millrace member keys generate`) and `connector.key` (32 bytes in base64)
   # - with the chart's NATS servers: `nats-password`, `nats-cluster-password`, `nats-system-password` (letters and
@@ -80,7 +85,7 @@ keys:
   existingSecret: ""
 
 # The data volume of a single server. Cluster nodes have no volume. The volume is kept when you uninstall the release.
-# Increasing the size expands the volume if its storage class supports expansion.
+# Increasing the size expands the volume if its storage class supports expansion. A volume never shrinks.
 persistence:
   size: 20Gi
   # Defaults to the default storage class. The storage must honor fsync, so use block storage and not NFS.
@@ -103,9 +108,12 @@ backup:
   # The name of an existing PersistentVolumeClaim to use instead of creating one, such as a claim on a remote file
   # server.
   existingClaim: ""
-  # The file name of a backup to restore, for example millrace-20260101T031700Z.tar. The server restores it once. Clear
-  # this value afterwards.
+  # The file name of a backup to restore, for example millrace-20260101T031700Z.tar. The server restores it once, and
+  # does not start until the restore succeeds or this value is cleared. Clear this value afterwards.
   restore: ""
+  # Identifies a restore request. Set a new value to restore the same backup again with a tool that only renders the
+  # chart, such as Argo CD. Helm itself does not need this value.
+  restoreId: ""
 
 # Serves HTTPS instead of HTTP. The certificate comes from a Secret of type kubernetes.io/tls or from cert-manager. The
 # server loads a renewed certificate without a restart.
@@ -175,6 +183,7 @@ networkPolicy:
   # NetworkPolicy peers, for example [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}].
   from: []
 
+# The resources of the server and, unless jobs.resources is set, of the Jobs.
 resources:
   requests: {cpu: 250m, memory: 512Mi}
   limits: {memory: 2Gi}
@@ -193,13 +202,23 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
+# These labels, annotations and scheduling values apply to every pod, including NATS and the Jobs.
 podLabels: {}
 podAnnotations: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
-# By default, the pods of a cluster prefer different machines. An even spread across zones is always preferred.
+# By default, the pods of a cluster prefer different machines. An even spread across zones is always preferred. Jobs
+# ignore podAntiAffinity, so that they can run when every machine already has a server.
 affinity: {}
+
+# Overrides for the pods of Jobs and of `helm test`.
+jobs:
+  # Replaces `resources`. The Jobs need about {requests: {cpu: 50m, memory: 64Mi}, limits: {memory: 256Mi}}.
+  resources: {}
+  # Added to podLabels and podAnnotations, for example to disable a service mesh sidecar that would keep a Job running.
+  podLabels: {}
+  podAnnotations: {}
 
 # Must be at least 15 s longer than `settings.stop-timeout` (25 s), so that the server can finish in-flight requests and
 # then close its store.

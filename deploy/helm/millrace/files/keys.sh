@@ -12,7 +12,7 @@ rm -f cluster.key
 millrace member keys generate --key-file cluster.key >/dev/null
 cat >secret.json <<END
 {"apiVersion": "v1", "kind": "Secret", "type": "Opaque",
- "metadata": {"name": "$SECRET", "labels": $LABELS},
+ "metadata": {"name": "$SECRET", "labels": $LABELS, "annotations": $ANNOTATIONS},
  "data": {
   "admin-token": "$(random)",
   "cluster.key": "$(base64 -w0 cluster.key)",

@@ -25,34 +25,7 @@ if [ -n "${MILLRACE_STORE:-}" ]; then
   exec millrace serve
 fi
 
-# A backup that was put there, or that the values name, takes the place of what is there, which is kept until the next
-# one comes. What the values name does so once, for pods are restarted.
-backup=
-if [ -f /data/restore.tar ]; then
-  backup=/data/restore.tar
-elif [ -n "${RESTORE:-}" ] && [ "$RESTORE" != "$(cat /data/restored-from 2>/dev/null)" ]; then
-  backup=/backups/$RESTORE
-fi
-if [ -n "$backup" ]; then
-  rm -rf /data/restored
-  if millrace restore "$backup" --data /data/restored; then
-    if [ -e "$MILLRACE_DATA" ]; then
-      rm -rf /data/replaced
-      mv "$MILLRACE_DATA" /data/replaced
-    fi
-    mv /data/restored "$MILLRACE_DATA"
-    rm -f /data/restore.tar
-  else
-    echo "Cannot restore $backup. The server is starting with its existing data." >&2
-    rm -rf /data/restored
-    [ ! -f /data/restore.tar ] || mv /data/restore.tar /data/restore.refused
-  fi
-fi
-if [ -z "${RESTORE:-}" ]; then
-  rm -f /data/restored-from
-elif [ -n "$backup" ]; then
-  echo "$RESTORE" >/data/restored-from
-fi
+restore_if_requested
 
 # Kubernetes lets the pod's group read a volume that it mounts, and the server refuses a key that others can read.
 if [ -f "$MILLRACE_DATA/connector.key" ]; then

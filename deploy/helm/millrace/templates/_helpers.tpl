@@ -10,8 +10,8 @@
 {{- end }}
 
 {{- define "millrace.selector" -}}
-app.kubernetes.io/name: {{ include "millrace.name" . }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/name: {{ include "millrace.name" . | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
 {{/* Of the secret with the keys, which outlives the release. Argo CD takes what has the label `instance` for its own, and
@@ -33,8 +33,8 @@ removes it when no template has it. */}}
 {{- define "millrace.metadata" -}}
 {{- $labels := merge (include "millrace.labels" .root | fromYaml) (default dict .labels) -}}
 {{- $annotations := merge (dict) (default dict .annotations) .root.Values.commonAnnotations -}}
-name: {{ include "millrace.fullname" .root }}{{ .suffix }}
-namespace: {{ .root.Release.Namespace }}
+name: {{ print (include "millrace.fullname" .root) .suffix | quote }}
+namespace: {{ .root.Release.Namespace | quote }}
 labels: {{- toYaml $labels | nindent 2 }}
 {{- with $annotations }}
 annotations: {{- toYaml . | nindent 2 }}
@@ -44,28 +44,12 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- define "millrace.image" -}}
 {{- with .Values.image -}}
 {{- if .digest }}{{ .repository }}@{{ .digest }}
-{{- else }}{{ .repository }}:{{ default $.Chart.AppVersion .tag }}{{ end }}
+{{- else }}{{ .repository }}:{{ include "millrace.text" (default $.Chart.AppVersion .tag) }}{{ end }}
 {{- end }}
 {{- end }}
 
 {{- define "millrace.keys" -}}
 {{- default (printf "%s-keys" (include "millrace.fullname" .)) .Values.keys.existingSecret }}
-{{- end }}
-
-{{/* A claim that outlives the release: (dict "root" $ "suffix" "-data" "of" VALUES). */}}
-{{- define "millrace.claim" -}}
-{{- $keep := dict "helm.sh/resource-policy" "keep" "argocd.argoproj.io/sync-options" "Prune=false,Delete=false" }}
-{{- $annotations := merge (dict) (default dict .of.annotations) $keep -}}
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata:
-  {{- include "millrace.metadata" (dict "root" .root "suffix" .suffix "annotations" $annotations) | nindent 2 }}
-spec:
-  accessModes: [{{ default "ReadWriteOnce" .of.accessMode }}]
-  {{- with .of.storageClass }}
-  storageClassName: {{ . | quote }}
-  {{- end }}
-  resources: {requests: {storage: {{ .of.size | quote }}}}
 {{- end }}
 
 {{- define "millrace.backups" -}}
@@ -82,53 +66,41 @@ spec:
 {{- range until 3 }}{{ if . }} {{ end }}{{ $name }}-{{ . }}.{{ $name }}.{{ $.Release.Namespace }}.svc{{ end }}
 {{- end }}
 
-{{/* MiB of a size such as 50Gi: (list "50Gi" PERCENT). */}}
+{{/* The value of a Kubernetes quantity, such as 1.5Gi, 500m or 2e9, as a decimal number. */}}
+{{- define "millrace.amount" -}}
+{{- $text := include "millrace.text" . }}
+{{- $number := regexFind "^[0-9.]+([eE][-+]?[0-9]+)?" $text }}
+{{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 }}
+{{- range $power, $unit := list "Ki" "Mi" "Gi" "Ti" "Pi" "Ei" }}
+{{- $factor := 1024 }}
+{{- range until $power }}{{ $factor = mul $factor 1024 }}{{ end }}
+{{- $_ := set $units $unit $factor }}
+{{- end }}
+{{- $unit := trimPrefix $number $text }}
+{{- if not (and $number (hasKey $units $unit)) }}
+{{- fail (printf "%q is not a Kubernetes quantity. Use a value such as 500m, 2 or 4Gi" $text) }}
+{{- end }}
+{{- printf "%.3f" (mulf $number (get $units $unit)) }}
+{{- end }}
+
+{{/* Nonempty if the first quantity is less than the second: (list "1G" "1Gi"). */}}
+{{- define "millrace.isLess" -}}
+{{- if lt (include "millrace.amount" (first .) | float64) (include "millrace.amount" (last .) | float64) }}yes{{ end }}
+{{- end }}
+
+{{/* A percentage of a quantity, in whole MiB: (list "50Gi" 90). */}}
 {{- define "millrace.mebibytes" -}}
-{{- $size := index . 0 }}
-{{- $number := regexFind "^[0-9]+" $size | int64 }}
-{{- $mebibytes := mul $number (get (dict "Mi" 1 "Gi" 1024 "Ti" 1048576) (regexFind "[A-Z]i$" $size)) }}
-{{- div (mul $mebibytes (index . 1)) 100 }}
+{{- divf (mulf (include "millrace.amount" (first .)) (last .)) 100 1048576 | int64 }}
 {{- end }}
 
-{{/* What no schema can see: values that do not go together. */}}
-{{- define "millrace.check" -}}
-{{- $stop := default "25s" (index .Values.settings "stop-timeout") }}
-{{- $units := dict "ms" 0 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
-{{- $seconds := mul (regexFind "^[0-9]+" $stop | int64) (get $units (regexFind "[a-z]+$" $stop)) }}
-{{- if gt (add $seconds 15) (int64 .Values.terminationGracePeriodSeconds) }}
-{{- fail (printf "settings.stop-timeout is %s, so Kubernetes could kill the server before it has shut down. Set terminationGracePeriodSeconds to %d or more" $stop (add $seconds 15)) }}
-{{- end }}
-{{- $size := .Values.persistence.size }}
-{{- $loops := index .Values.settings "loops" }}
-{{- if and $loops (regexMatch "^[0-9]+[MGT]i$" $size) (not .Values.cluster.enabled) (not .Values.persistence.existingClaim) }}
-{{- $needed := mul 600 (int64 $loops) }}
-{{- if lt (include "millrace.mebibytes" (list $size 100) | int64) $needed }}
-{{- fail (printf "persistence.size is %s, but with settings.loops=%d the server needs %dMi to accept appends. Increase persistence.size or reduce settings.loops" $size (int64 $loops) $needed) }}
-{{- end }}
-{{- end }}
+{{/* Nonempty if `lookup` can read the cluster. It cannot in `helm template`, which Argo CD uses. */}}
+{{- define "millrace.isConnected" -}}
+{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}yes{{ end }}
 {{- end }}
 
-{{/* Keeps the pods of a component apart: (dict "root" $ "component" "server"). */}}
-{{- define "millrace.apart" -}}
-{{- $labels := merge (include "millrace.selector" .root | fromYaml) (dict "app.kubernetes.io/component" .component) }}
-affinity:
-  {{- if .root.Values.affinity }}
-  {{- toYaml .root.Values.affinity | nindent 2 }}
-  {{- else }}
-  podAntiAffinity:
-    preferredDuringSchedulingIgnoredDuringExecution:
-      - weight: 100
-        podAffinityTerm:
-          topologyKey: kubernetes.io/hostname
-          labelSelector:
-            matchLabels: {{- toYaml $labels | nindent 14 }}
-  {{- end }}
-topologySpreadConstraints:
-  - maxSkew: 1
-    topologyKey: topology.kubernetes.io/zone
-    whenUnsatisfiable: ScheduleAnyway
-    labelSelector:
-      matchLabels: {{- toYaml $labels | nindent 8 }}
+{{/* JSON for an environment variable, in which Kubernetes would otherwise expand $(NAME). */}}
+{{- define "millrace.json" -}}
+{{- toJson . | replace "$" "\\u0024" }}
 {{- end }}
 
 {{- define "millrace.certificate" -}}
@@ -141,35 +113,5 @@ topologySpreadConstraints:
 
 {{/* Numbers as people write them: those of YAML come as 1e+06. */}}
 {{- define "millrace.text" -}}
-{{- if kindIs "float64" . }}{{ int64 . }}{{ else if kindIs "slice" . }}{{ join "," . }}{{ else }}{{ toString . }}{{ end }}
-{{- end }}
-
-{{/* What every pod of the chart has. */}}
-{{- define "millrace.pod" -}}
-# Else every service of the namespace becomes variables, and one called `millrace` some that begin with MILLRACE_.
-enableServiceLinks: false
-securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
-{{- with .Values.image.pullSecrets }}
-imagePullSecrets: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.nodeSelector }}
-nodeSelector: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with .Values.tolerations }}
-tolerations: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- end }}
-
-{{/* A container that runs one of our scripts and ends: (dict "root" $ "script" "keys"). */}}
-{{- define "millrace.script" -}}
-image: {{ include "millrace.image" .root | quote }}
-imagePullPolicy: {{ .root.Values.image.pullPolicy }}
-command: [/bin/sh, -euc]
-args:
-  - |
-    {{- .root.Files.Get (printf "files/%s.sh" .script) | trim | nindent 4 }}
-securityContext: {{- toYaml .root.Values.securityContext | nindent 2 }}
-resources:
-  requests: {cpu: 50m, memory: 64Mi}
-  limits: {memory: 256Mi}
+{{- if kindIs "float64" . }}{{ toJson . }}{{ else if kindIs "slice" . }}{{ join "," . }}{{ else }}{{ toString . }}{{ end }}
 {{- end }}

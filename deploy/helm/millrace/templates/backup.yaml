@@ -1,13 +1,6 @@
 {{- with .Values.backup }}
 {{- if .enabled }}
-{{- if $.Values.cluster.enabled }}
-{{- fail "backup.enabled is supported only for a single server. A cluster stores its data in NATS, so back up NATS instead (docs/cluster.md)" }}
-{{- end }}
 {{- $fullname := include "millrace.fullname" $ }}
-{{- if not .existingClaim }}
-{{ include "millrace.claim" (dict "root" $ "suffix" "-backups" "of" .) }}
----
-{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -18,31 +11,25 @@ spec:
   successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 3
   jobTemplate:
+    metadata:
+      labels: {{- include "millrace.labels" $ | nindent 8 }}
+      {{- with $.Values.commonAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       backoffLimit: 2
       template:
         metadata:
-          labels:
-            {{- include "millrace.selector" $ | nindent 12 }}
-            app.kubernetes.io/component: backup
+          {{- include "millrace.jobMetadata" (dict "root" $ "component" "backup" "isClient" true) | nindent 10 }}
         spec:
-          restartPolicy: Never
           automountServiceAccountToken: false
-          # So that the server can go back to a backup: disks belong to a zone.
-          affinity:
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-                - weight: 100
-                  podAffinityTerm:
-                    topologyKey: topology.kubernetes.io/zone
-                    labelSelector:
-                      matchLabels:
-                        {{- include "millrace.selector" $ | nindent 24 }}
-                        app.kubernetes.io/component: server
-          {{- include "millrace.pod" $ | nindent 10 }}
+          {{- /* Volumes belong to a zone, and the server must be able to mount this one for a restore. */}}
+          {{- $server := merge (include "millrace.selector" $ | fromYaml) (dict "app.kubernetes.io/component" "server") }}
+          {{- $near := dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" (dict "matchLabels" $server) }}
+          {{- include "millrace.jobPod" (dict "root" $ "near" $near) | nindent 10 }}
           containers:
             - name: backup
-              {{- include "millrace.script" (dict "root" $ "script" "backup") | nindent 14 }}
+              {{- include "millrace.script" (dict "root" $ "scripts" (list "backup")) | nindent 14 }}
               env:
                 - {name: SERVER, value: "{{ include "millrace.scheme" $ }}://{{ $fullname }}:{{ $.Values.service.port }}"}
                 - {name: KEEP, value: {{ .keep | quote }}}
@@ -53,12 +40,12 @@ spec:
                 - {name: keys, mountPath: /etc/millrace/keys, readOnly: true}
                 {{- end }}
           volumes:
-            - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" $ }}}}
+            - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" $ | quote }}}}
             - {name: run, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
             {{- if $.Values.auth.enabled }}
             - name: keys
               secret:
-                secretName: {{ include "millrace.keys" $ }}
+                secretName: {{ include "millrace.keys" $ | quote }}
                 defaultMode: 0440
                 items: [{key: admin-token, path: admin-token}]
             {{- end }}

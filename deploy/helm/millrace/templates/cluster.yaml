@@ -21,6 +21,7 @@ metadata:
   {{- include "millrace.metadata" (dict "root" . "suffix" "") | nindent 2 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       {{- $selector | nindent 6 }}

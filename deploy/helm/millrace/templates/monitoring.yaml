@@ -17,7 +17,7 @@ spec:
         - {sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
         - {sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_service_name], separator: /, targetLabel: job}
       {{- if include "millrace.certificate" $ }}
-      tlsConfig: {serverName: {{ include "millrace.fullname" $ }}.{{ $.Release.Namespace }}.svc, insecureSkipVerify: true}
+      tlsConfig: {serverName: "{{ include "millrace.fullname" $ }}.{{ $.Release.Namespace }}.svc", insecureSkipVerify: true}
       {{- end }}
       {{- if .tokenSecret }}
       authorization:

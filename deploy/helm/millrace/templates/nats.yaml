@@ -2,11 +2,14 @@
 {{- $name := printf "%s-nats" (include "millrace.fullname" .) }}
 {{- $labels := merge (include "millrace.selector" . | fromYaml) (dict "app.kubernetes.io/component" "nats") }}
 {{- $configuration := .Files.Get "files/nats-server.conf" }}
-{{- $keys := include "millrace.keys" . }}
+{{- $keys := include "millrace.keys" . | quote }}
+{{- $resources := include "millrace.natsResources" . | fromYaml }}
+{{- $template := (include "millrace.natsVolumes" . | fromJson).template }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- include "millrace.metadata" (dict "root" . "suffix" "-nats") | nindent 2 }}
+  {{- $annotations := dict "millrace/claim-template-size" $template.size }}
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-nats" "annotations" $annotations) | nindent 2 }}
 data:
   nats-server.conf: |
     {{- $configuration | trim | nindent 4 }}
@@ -30,13 +33,15 @@ metadata:
   {{- include "millrace.metadata" (dict "root" . "suffix" "-nats") | nindent 2 }}
 spec:
   maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- toYaml $labels | nindent 6 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "millrace.metadata" (dict "root" . "suffix" "-nats") | nindent 2 }}
+  {{- $rollout := dict "millrace/rollout" (include "millrace.rollout" .) }}
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-nats" "annotations" $rollout) | nindent 2 }}
 spec:
   replicas: 3
   serviceName: {{ $name }}
@@ -47,27 +52,26 @@ spec:
     matchLabels: {{- toYaml $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- toYaml (merge (dict) $labels .Values.podLabels .Values.commonLabels) | nindent 8 }}
-      annotations:
-        {{- $checksum := dict "checksum/configuration" (sha256sum $configuration) }}
-        {{- toYaml (merge $checksum .Values.podAnnotations .Values.commonAnnotations) | nindent 8 }}
+      {{- $checksum := dict "checksum/configuration" (sha256sum $configuration) }}
+      {{- include "millrace.podMetadata" (dict "root" . "labels" $labels "annotations" $checksum) | nindent 6 }}
     spec:
       automountServiceAccountToken: false
       # It hands over for half a minute.
       terminationGracePeriodSeconds: 60
       {{- include "millrace.pod" . | nindent 6 }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
       {{- include "millrace.apart" (dict "root" . "component" "nats") | nindent 6 }}
       containers:
         - name: nats
-          image: "{{ .Values.nats.image.repository }}:{{ .Values.nats.image.tag }}"
+          image: "{{ .Values.nats.image.repository }}:{{ include "millrace.text" .Values.nats.image.tag }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command: [nats-server, --config, /etc/nats/nats-server.conf, --pid, /run/nats/nats.pid]
+          command: [/bin/sh, -euc]
+          args:
+            - |
+              {{- .Files.Get "files/nats.sh" | trim | nindent 14 }}
           # In quotes, as the configuration has texts: digits alone would be a number.
           env:
-            - {name: NATS_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NATS_NAME_TEXT, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: NATS_NAME, value: '"$(NATS_NAME_TEXT)"'}
             - {name: NATS_LISTEN, value: '"0.0.0.0:4222"'}
             - {name: NATS_CLUSTER_LISTEN, value: '"0.0.0.0:6222"'}
             # Its figures take no password, so nobody else sees them.
@@ -81,11 +85,9 @@ spec:
             {{- end }}
             - name: NATS_ROUTES
               value: '["nats://route:$(NATS_CLUSTER_PASSWORD_TEXT)@{{ include "millrace.natsHosts" . | replace " " ":6222\", \"nats://route:$(NATS_CLUSTER_PASSWORD_TEXT)@" }}:6222"]'
-            {{- with dig "limits" "memory" "" .Values.nats.resources }}
-            {{- if regexMatch "^[0-9]+[MGT]i$" . }}
+            {{- with dig "limits" "memory" "" $resources }}
             # Go's collector has to know, or the server grows until it is killed.
             - {name: GOMEMLIMIT, value: {{ include "millrace.mebibytes" (list . 80) }}MiB}
-            {{- end }}
             {{- end }}
           ports:
             - {name: nats, containerPort: 4222}
@@ -109,7 +111,7 @@ spec:
           # Hands over what it leads. A SIGTERM that comes meanwhile does not cut that short.
           lifecycle: {preStop: {exec: {command: [/bin/sh, -c, 'kill -USR2 "$(cat /run/nats/nats.pid)"']}}}
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
-          resources: {{- toYaml .Values.nats.resources | nindent 12 }}
+          resources: {{- toYaml $resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: configuration, mountPath: /etc/nats, readOnly: true}
@@ -121,10 +123,10 @@ spec:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with .Values.nats.persistence.storageClass }}
+        {{- with $template.storageClass }}
         storageClassName: {{ . | quote }}
         {{- end }}
-        resources: {requests: {storage: {{ .Values.nats.persistence.size }}}}
+        resources: {requests: {storage: {{ $template.size | quote }}}}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -26,7 +26,7 @@ metadata:
   {{- include "millrace.metadata" (dict "root" $ "suffix" "" "annotations" $annotations) | nindent 2 }}
 spec:
   {{- with .className }}
-  ingressClassName: {{ . }}
+  ingressClassName: {{ . | quote }}
   {{- end }}
   {{- with .tls }}
   tls: {{- toYaml . | nindent 4 }}
@@ -38,7 +38,7 @@ spec:
         paths:
           - path: /
             pathType: Prefix
-            backend: {service: {name: {{ $fullname }}, port: {name: http}}}
+            backend: {service: {name: {{ $fullname | quote }}, port: {name: http}}}
     {{- end }}
 {{- end }}
 {{- end }}
@@ -58,7 +58,7 @@ spec:
     - matches: [{path: {type: PathPrefix, value: /}}]
       # 0s is none: a live stream is one request without an end.
       timeouts: {request: 0s, backendRequest: 0s}
-      backendRefs: [{name: {{ $fullname }}, port: {{ $.Values.service.port }}}]
+      backendRefs: [{name: {{ $fullname | quote }}, port: {{ $.Values.service.port }}}]
 {{- end }}
 {{- end }}
 {{- with .Values.networkPolicy }}
@@ -93,15 +93,15 @@ kind: Certificate
 metadata:
   {{- include "millrace.metadata" (dict "root" . "suffix" "") | nindent 2 }}
 spec:
-  secretName: {{ include "millrace.certificate" . }}
+  secretName: {{ include "millrace.certificate" . | quote }}
   issuerRef: {{- toYaml .Values.tls.certManager.issuerRef | nindent 4 }}
   privateKey: {rotationPolicy: Always}
   dnsNames:
     {{- with .Values.tls.certManager.dnsNames }}
     {{- toYaml . | nindent 4 }}
     {{- else }}
-    - {{ $fullname }}
-    - {{ $fullname }}.{{ .Release.Namespace }}
+    - {{ $fullname | quote }}
+    - "{{ $fullname }}.{{ .Release.Namespace }}"
     - {{ $fullname }}.{{ .Release.Namespace }}.svc
     {{- end }}
 {{- end }}

@@ -1,18 +1,16 @@
-{{- include "millrace.check" . }}
+{{- include "millrace.checkValues" . }}
+{{- include "millrace.checkUpgrade" . }}
 {{- $fullname := include "millrace.fullname" . }}
 {{- $certificate := include "millrace.certificate" . }}
 {{- $health := dict "port" "http" "scheme" (include "millrace.scheme" . | upper) }}
 {{- $cluster := .Values.cluster.enabled }}
 {{- $restore := .Values.backup.restore }}
-{{- if not (or $cluster .Values.persistence.existingClaim) }}
-{{ include "millrace.claim" (dict "root" . "suffix" "-data" "of" .Values.persistence) }}
----
-{{- end }}
 # Of a StatefulSet there is never a second pod before the first one has gone: only one server can have the data.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "millrace.metadata" (dict "root" . "suffix" "") | nindent 2 }}
+  {{- $rollout := ternary (dict "millrace/rollout" (include "millrace.rollout" .)) (dict) $cluster }}
+  {{- include "millrace.metadata" (dict "root" . "suffix" "" "annotations" $rollout) | nindent 2 }}
 spec:
   replicas: {{ ternary .Values.cluster.nodes 1 $cluster }}
   # By the other policy a pod that never gets ready, as of a wrong setting, would hold up the release that mends it.
@@ -22,7 +20,7 @@ spec:
   # Shards come back to a node that was restarted; the next one waits for that.
   minReadySeconds: 5
   {{- else }}
-  serviceName: {{ $fullname }}
+  serviceName: {{ $fullname | quote }}
   {{- end }}
   selector:
     matchLabels:
@@ -30,22 +28,15 @@ spec:
       app.kubernetes.io/component: server
   template:
     metadata:
-      labels:
-        {{- $own := merge (include "millrace.selector" . | fromYaml) (dict "app.kubernetes.io/component" "server") }}
-        {{- toYaml (merge $own .Values.podLabels .Values.commonLabels) | nindent 8 }}
-      {{- with merge (dict) .Values.podAnnotations .Values.commonAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- $labels := merge (include "millrace.selector" . | fromYaml) (dict "app.kubernetes.io/component" "server") }}
+      {{- include "millrace.podMetadata" (dict "root" . "labels" $labels) | nindent 6 }}
     spec:
       {{- with .Values.serviceAccount.name }}
-      serviceAccountName: {{ . }}
+      serviceAccountName: {{ . | quote }}
       {{- end }}
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- include "millrace.pod" . | nindent 6 }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
       {{- if $cluster }}
       {{- include "millrace.apart" (dict "root" . "component" "server") | nindent 6 }}
       {{- else if .Values.affinity }}
@@ -61,7 +52,9 @@ spec:
           command: [/bin/sh, -euc]
           args:
             - |
+              {{- .Files.Get "files/restore.sh" | trim | nindent 14 }}
               {{- .Files.Get "files/start.sh" | trim | nindent 14 }}
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             # Not the volume's root, which has a lost+found and belongs to the kubelet.
@@ -69,6 +62,7 @@ spec:
             - {name: TMPDIR, value: /tmp}
             {{- if $restore }}
             - {name: RESTORE, value: {{ $restore | quote }}}
+            - {name: RESTORE_REQUEST, value: {{ include "millrace.restoreRequest" . | quote }}}
             {{- end }}
             {{- if $cluster }}
             - {name: MILLRACE_NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
@@ -78,13 +72,13 @@ spec:
             - {name: MILLRACE_CONNECTOR_KEY, value: /run/millrace/connector.key}
             {{- if include "millrace.hasNats" . }}
             - name: NATS_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ include "millrace.keys" . }}, key: nats-password}}
+              valueFrom: {secretKeyRef: {name: {{ include "millrace.keys" . | quote }}, key: nats-password}}
             - {name: NATS_HOSTS, value: {{ include "millrace.natsHosts" . }}}
             - name: MILLRACE_STORE
               value: nats://millrace:$(NATS_PASSWORD)@{{ include "millrace.natsHosts" . | replace " " ":4222," }}:4222/{{ .Values.cluster.name }}
             {{- else }}
             - name: MILLRACE_STORE
-              valueFrom: {secretKeyRef: {name: {{ .Values.store.urlSecret.name }}, key: {{ .Values.store.urlSecret.key }}}}
+              valueFrom: {secretKeyRef: {name: {{ .Values.store.urlSecret.name | quote }}, key: {{ .Values.store.urlSecret.key | quote }}}}
             {{- if .Values.store.credentialsSecret }}
             - {name: MILLRACE_STORE_CREDENTIALS, value: /etc/millrace/store-credentials/file}
             {{- end }}
@@ -180,23 +174,23 @@ spec:
         {{- range $volume, $secret := dict "store-credentials" .Values.store.credentialsSecret "store-ca" .Values.store.caSecret }}
         {{- if $secret }}
         - name: {{ $volume }}
-          secret: {secretName: {{ $secret.name }}, defaultMode: 0440, items: [{key: {{ $secret.key }}, path: file}]}
+          secret: {secretName: {{ $secret.name | quote }}, defaultMode: 0440, items: [{key: {{ $secret.key | quote }}, path: file}]}
         {{- end }}
         {{- end }}
         {{- end }}
         {{- else }}
         - name: data
           persistentVolumeClaim:
-            claimName: {{ default (printf "%s-data" $fullname) .Values.persistence.existingClaim }}
+            claimName: {{ default (printf "%s-data" $fullname) .Values.persistence.existingClaim | quote }}
         {{- end }}
         - {name: tmp, emptyDir: {}}
         {{- if $restore }}
-        - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" . }}}}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ include "millrace.backups" . | quote }}}}
         {{- end }}
         {{- if or $cluster .Values.auth.enabled }}
         - name: keys
           secret:
-            secretName: {{ include "millrace.keys" . }}
+            secretName: {{ include "millrace.keys" . | quote }}
             defaultMode: 0440
             items:
               {{- if .Values.auth.enabled }}
@@ -208,7 +202,7 @@ spec:
               {{- end }}
         {{- end }}
         {{- with $certificate }}
-        - {name: tls, secret: {secretName: {{ . }}, defaultMode: 0440}}
+        - {name: tls, secret: {secretName: {{ . | quote }}, defaultMode: 0440}}
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -1,45 +1,28 @@
 {{- $fullname := include "millrace.fullname" . }}
 {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
-{{- $metadata := include "millrace.metadata" (dict "root" . "suffix" "-test" "annotations" $hook) }}
 {{- if .Values.tests.killPod }}
-apiVersion: v1
-kind: ServiceAccount
-metadata: {{- $metadata | nindent 2 }}
-automountServiceAccountToken: false
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata: {{- $metadata | nindent 2 }}
-rules:
-  - {apiGroups: [""], resources: [pods], resourceNames: [{{ $fullname }}-0], verbs: [get, delete]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata: {{- $metadata | nindent 2 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $fullname }}-test}
-subjects:
-  - {kind: ServiceAccount, name: {{ $fullname }}-test, namespace: {{ .Release.Namespace }}}
+{{- $rule := dict "apiGroups" (list "") "resources" (list "pods") "resourceNames" (list (print $fullname "-0")) "verbs" (list "get" "delete") }}
+{{ include "millrace.account" (dict "root" . "suffix" "-test" "annotations" $hook "rules" (list $rule)) }}
 ---
 {{- end }}
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- $labels := dict "app.kubernetes.io/component" "test" }}
-  {{- $later := merge (dict "helm.sh/hook-weight" "1") $hook }}
-  {{- include "millrace.metadata" (dict "root" . "suffix" "-test" "annotations" $later "labels" $labels) | nindent 2 }}
+  {{- $pod := include "millrace.jobMetadata" (dict "root" . "component" "test" "isClient" true) | fromYaml }}
+  {{- $annotations := merge (dict "helm.sh/hook-weight" "1") $hook (default dict $pod.annotations) }}
+  {{- include "millrace.metadata" (dict "root" . "suffix" "-test" "annotations" $annotations "labels" $pod.labels) | nindent 2 }}
 spec:
-  restartPolicy: Never
   {{- if .Values.tests.killPod }}
   serviceAccountName: {{ $fullname }}-test
   {{- end }}
   automountServiceAccountToken: {{ .Values.tests.killPod }}
-  {{- include "millrace.pod" . | nindent 2 }}
+  {{- include "millrace.jobPod" (dict "root" .) | nindent 2 }}
   containers:
     - name: test
-      {{- include "millrace.script" (dict "root" . "script" "test") | nindent 6 }}
+      {{- include "millrace.script" (dict "root" . "scripts" (list "test")) | nindent 6 }}
       env:
         - {name: SERVER, value: "{{ include "millrace.scheme" . }}://{{ $fullname }}:{{ .Values.service.port }}"}
-        - {name: NAMESPACE, value: {{ .Release.Namespace }}}
+        - {name: NAMESPACE, value: {{ .Release.Namespace | quote }}}
         - {name: POD, value: {{ ternary (printf "%s-0" $fullname) "" .Values.tests.killPod | quote }}}
       volumeMounts:
         - {name: run, mountPath: /run/millrace}
@@ -51,7 +34,7 @@ spec:
     {{- if .Values.auth.enabled }}
     - name: keys
       secret:
-        secretName: {{ include "millrace.keys" . }}
+        secretName: {{ include "millrace.keys" . | quote }}
         defaultMode: 0440
         items: [{key: admin-token, path: admin-token}]
     {{- end }}

@@ -1,0 +1,56 @@
+{{/* Checks that reject an install or upgrade while the chart is rendered, before Helm changes anything. */}}
+
+{{/* Rejects combinations of values that the schema cannot express. */}}
+{{- define "millrace.checkValues" -}}
+{{- if and .Values.backup.enabled .Values.cluster.enabled }}
+{{- fail "backup.enabled is supported only for a single server. A cluster stores its data in NATS, so back up NATS instead (docs/cluster.md)" }}
+{{- end }}
+{{- $stop := default "25s" (index .Values.settings "stop-timeout") }}
+{{- $units := dict "ms" 0 "s" 1 "m" 60 "h" 3600 "d" 86400 }}
+{{- $seconds := mul (regexFind "^[0-9]+" $stop | int64) (get $units (regexFind "[a-z]+$" $stop)) }}
+{{- if gt (add $seconds 15) (int64 .Values.terminationGracePeriodSeconds) }}
+{{- fail (printf "settings.stop-timeout is %s, so Kubernetes could kill the server before it has shut down. Set terminationGracePeriodSeconds to %d or more" $stop (add $seconds 15)) }}
+{{- end }}
+{{- $size := include "millrace.text" .Values.persistence.size }}
+{{- $loops := index .Values.settings "loops" }}
+{{- if and $loops (not .Values.cluster.enabled) (not .Values.persistence.existingClaim) }}
+{{- $needed := mul 600 (int64 $loops) }}
+{{- if lt (include "millrace.mebibytes" (list $size 100) | int64) $needed }}
+{{- fail (printf "persistence.size is %s, but with settings.loops=%d the server needs %dMi to accept appends. Increase persistence.size or reduce settings.loops" $size (int64 $loops) $needed) }}
+{{- end }}
+{{- end }}
+{{- range $path, $resources := dict "resources" .Values.resources "nats.resources" .Values.nats.resources "jobs.resources" (default dict .Values.jobs).resources }}
+{{- range $name, $limit := (default dict $resources).limits }}
+{{- $request := default 0 (get (default dict $resources.requests) $name) }}
+{{- if and $limit (include "millrace.isLess" (list $limit $request)) }}
+{{- fail (printf "%s.requests.%s is %s, which exceeds the limit of %s. Lower the request or raise the limit" $path $name (include "millrace.text" $request) (include "millrace.text" $limit)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Rejects changes that Kubernetes would reject halfway through, or that would leave the data behind. */}}
+{{- define "millrace.checkUpgrade" -}}
+{{- $fullname := include "millrace.fullname" . }}
+{{- /* Kubernetes 1.36 allows a leading digit. */}}
+{{- $pattern := ternary "^[a-z][a-z0-9-]*$" "^[a-z0-9-]+$" (semverCompare "<1.36.0-0" .Capabilities.KubeVersion.Version) }}
+{{- if and (not (regexMatch $pattern $fullname)) (include "millrace.isConnected" .) (not (lookup "v1" "Service" .Release.Namespace $fullname)) }}
+{{- fail (printf "%q is not a valid Service name. Set fullnameOverride to a name that starts with a letter and contains no dots" $fullname) }}
+{{- end }}
+{{- $hasVolumes := or (include "millrace.hasNats" .) (not (or .Values.cluster.enabled .Values.persistence.existingClaim)) }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $selector := default dict .spec.selector.matchLabels }}
+{{- $isOfChart := regexMatch (printf "^%s-[0-9]" $.Chart.Name) (dig "labels" "helm.sh/chart" "" .metadata) }}
+{{- if and $isOfChart (eq (get $selector "app.kubernetes.io/instance") $.Release.Name) (eq (get $selector "app.kubernetes.io/component") "server") (not .metadata.deletionTimestamp) }}
+{{- $wasCluster := ne .spec.serviceName .metadata.name }}
+{{- $name := get $selector "app.kubernetes.io/name" }}
+{{- if ne $wasCluster $.Values.cluster.enabled }}
+{{- fail (printf "cluster.enabled cannot change from %t to %t in an upgrade. Install a second release and copy the streams to it (docs/guides/kubernetes.md)" $wasCluster $.Values.cluster.enabled) }}
+{{- else if and (ne .metadata.name $fullname) $hasVolumes }}
+{{- fail (printf "This upgrade would rename the StatefulSet %s to %s and start it with empty volumes. Restore the previous nameOverride and fullnameOverride" .metadata.name $fullname) }}
+{{- else if and (eq .metadata.name $fullname) (ne $name (include "millrace.name" $)) }}
+{{- fail (printf "nameOverride cannot change the name from %s to %s, because a StatefulSet's selector is immutable. Restore the previous value" $name (include "millrace.name" $)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
