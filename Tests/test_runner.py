@@ -177,6 +177,15 @@ def test_a_file_that_nobody_imports_finds_its_tests(file, test):
     assert test in [path.stem for path in selection.python_tests(file)]
 
 
+@pytest.mark.parametrize("file", ["deploy/helm/millrace/values.yaml", "deploy/nats/nats-server.conf"])
+def test_deployment_tests_run_after_a_change_and_in_the_long_suite_only(file):
+    changed = [str(path.relative_to(tests.ROOT)) for path in selection.python_tests(file)]
+    [stage] = [stage for stage in tests.selected(selection.Selection(python=changed)) if stage.name == "deploy"]
+    assert "Tests/deploy/test_helm_release.py" in stage.command and stage.environment["MILLRACE_LONG"] == "1"
+    assert any("Tests/deploy" in stage.command for stage in tests.long_stages())
+    assert not any("Tests/deploy" in stage.command for stage in tests.stages())
+
+
 def test_the_tests_in_swift_are_read_from_their_own_report(folder):
     stage = tests.Stage("swift", tests.SWIFT_TEST)
 

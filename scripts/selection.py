@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 ACCEPTANCE = "Tests/AcceptanceTests"
+HELM = "Tests/deploy/test_helm*.py"
+TERRAFORM = "Tests/deploy/test_terraform*.py"
 OTHERS = ("connectors/tests", "clients/python/tests")
 """Where there are tests in Python beside those under Tests."""
 TOUCHED = {
@@ -46,14 +48,15 @@ TOUCHED = {
     "scripts/ports.py": ["Tests/test_runner.py", f"{ACCEPTANCE}/test_start.py", "Tests/faults/test_alone.py"],
     **dict.fromkeys(
         ["deploy/packages/", "deploy/systemd/", "Dockerfile", "scripts/package.py", "scripts/manual.py"],
-        ["Tests/packages/test_*.py"]),
-    "deploy/terraform/": ["Tests/packages/test_terraform.py"],
-    "deploy/helm/": [f"{ACCEPTANCE}/test_helm.py"],
-    "deploy/nats/": [f"{ACCEPTANCE}/cluster/test_*.py", f"{ACCEPTANCE}/test_helm.py"],
+        ["Tests/packages/test_*.py", TERRAFORM]),
+    **dict.fromkeys(["deploy/terraform/", "Tests/deploy/terraform_"], [TERRAFORM]),
+    "deploy/helm/": [HELM, f"{ACCEPTANCE}/test_chart_values.py"],
+    "deploy/nats/": [f"{ACCEPTANCE}/cluster/test_*.py", HELM, TERRAFORM],
     # The chart ships both.
     **dict.fromkeys(
         ["deploy/prometheus/", "deploy/grafana/"],
-        [f"{ACCEPTANCE}/{name}.py" for name in ("test_helm", "test_alerts", "cluster/test_dashboard")]),
+        [HELM, *(f"{ACCEPTANCE}/{name}.py" for name in ("test_alerts", "cluster/test_dashboard"))]),
+    **dict.fromkeys(["deploy/", "Tests/deploy/"], [HELM, TERRAFORM]),
 }
 """The Python tests of what does not name its tests itself: the first line that fits a changed file counts."""
 

@@ -256,6 +256,11 @@ def stages() -> list[Stage]:
     ]
 
 
+def deploy_stage() -> Stage:
+    """The Helm and Terraform tests. They install programs with micromamba, so `make test` leaves them out."""
+    return Stage("deploy", [*PYTEST, "Tests/deploy"], needs=["release", "tools"], environment={"MILLRACE_LONG": "1"})
+
+
 def long_stages() -> list[Stage]:
     """One after the other, for some measure seconds, or what a whole machine can do."""
     everything = {"MILLRACE_LONG": "1"}
@@ -288,6 +293,7 @@ def long_stages() -> list[Stage]:
         Stage("compat", [".venv/bin/python", "scripts/compat/compare.py"], needs=["release", "tools"]),
         Stage("faults", [*PYTEST, "Tests/faults"], needs=["release", "tools"], environment=everything),
         Stage("packages", [*PYTEST, "Tests/packages"], needs=["release", "tools"], environment=everything),
+        deploy_stage(),
         Stage("contract", [".venv/bin/python", "scripts/contract.py", "--seconds", "600"], needs=["release", "tools"]),
     ]
     for before, stage in zip([first[-1], *plan], plan):
@@ -443,9 +449,9 @@ def selected(found: Selection) -> list[Stage]:
     """The stages with the found tests alone, and what those need."""
     plan = []
     chosen = {stage: [name for name in found.python if name.startswith(f"Tests/{stage}/")]
-              for stage in ("faults", "packages")}
+              for stage in ("faults", "packages", "deploy")}
     chosen["tests"] = [name for name in found.python if not any(name in several for several in chosen.values())]
-    for stage in stages():
+    for stage in [*stages(), deploy_stage()]:
         if stage.name == "swift" and found.swift:
             stage.command = [*stage.command, *(word for one in found.swift for word in ("--filter", one))]
             plan.append(stage)

@@ -8,7 +8,6 @@ import http.client
 import json
 import os
 import random
-import re
 import subprocess
 import threading
 import time
@@ -20,9 +19,9 @@ import pytest
 from kubernetes_validate import utils as schemas
 
 from pods import CHART, Kubernetes, Pod, broken_policies, helm, objects, rendered, run_helm
-from server import BINARY, LONG, PATIENCE, ROOT, free_port, release
+from server import LONG, PATIENCE, ROOT, free_port, release
 
-pytestmark = pytest.mark.single
+pytestmark = pytest.mark.long
 
 VERSIONS = ("1.27", "1.37")
 """Of Kubernetes: the oldest that the chart takes, and the newest whose schemas are there."""
@@ -202,22 +201,6 @@ def test_nonsense_is_refused_by_its_name(values: dict[str, Any], said: str) -> N
     done = run_helm("template", "shop", str(CHART), values=values)
     assert done.returncode != 0
     assert said in done.stderr
-
-
-def test_the_chart_names_the_image_of_its_release() -> None:
-    said = subprocess.run([BINARY, "--version"], capture_output=True, text=True, check=True).stdout
-    assert f"\nappVersion: {said.split()[-1]}\n" in (CHART / "Chart.yaml").read_text()
-
-
-def test_every_setting_of_the_server_is_a_value_or_the_charts_own() -> None:
-    known = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]["properties"]
-    own = {
-        "data", "listen", "tls-cert", "tls-key", "tls-client-ca", "tls-client-tokens", "admin-token-file", "insecure",
-        "store", "store-credentials", "store-ca", "node", "gossip", "advertise", "join", "cluster-key", "zone",
-        "connector-key"}
-    said = subprocess.run([BINARY, "help", "serve"], capture_output=True, text=True, check=True).stdout
-    settings = set(re.findall(r"^  --([a-z-]+)", said.partition("SETTINGS:")[2], re.MULTILINE))
-    assert set(known) | own == settings - {"config", "print-config", "help", "version"}
 
 
 @pytest.fixture
