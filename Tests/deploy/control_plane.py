@@ -58,7 +58,7 @@ class ControlPlane:
             "tls-cert-file": "api.crt", "tls-private-key-file": "api.key", "token-auth-file": "tokens.csv",
             "authorization-mode": "RBAC", "service-account-issuer": url, "service-account-key-file": "api.crt",
             "service-account-signing-key-file": "api.key", "service-cluster-ip-range": "10.96.0.0/16"})
-        self._wait_for("/api/v1/namespaces/default", "kube-apiserver")
+        self._wait_for("/readyz", "kube-apiserver")
         self._spawn("kube-controller-manager", {
             "kubeconfig": "kubeconfig", "secure-port": 0, "leader-elect": "false",
             "controllers": ",".join(CONTROLLERS)})
@@ -87,7 +87,7 @@ class ControlPlane:
             content = response.read()
         if response.status >= 300:
             raise ApiError(response.status, content)
-        return json.loads(content)
+        return json.loads(content) if response.headers.get_content_type() == "application/json" else content
 
     def create_namespace(self, name: str) -> None:
         """Creates a namespace that enforces the `restricted` Pod Security Standard."""

@@ -25,10 +25,9 @@ KINDS = "statefulsets,services,configmaps,serviceaccounts,roles,rolebindings,cro
 class Release:
     """Values are given in the syntax of `--set`. A command that fails raises AssertionError with its output."""
 
-    def __init__(self, plane: ControlPlane, folder: pathlib.Path) -> None:
+    def __init__(self, plane: ControlPlane, namespace: str, folder: pathlib.Path) -> None:
         self.helm_major = 4
-        # A namespace of digits checks that every template quotes it.
-        self.namespace = str(uuid.uuid4().int)[:8]
+        self.namespace = namespace
         self.plane = plane
         plane.create_namespace(self.namespace)
         self.kubelet = Kubelet(plane, self.namespace, FULLNAME, folder)

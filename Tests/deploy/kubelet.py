@@ -82,8 +82,8 @@ class Kubelet:
             try:
                 self._sync()
             except Exception:
-                self.errors.append(traceback.format_exc())
-                return
+                if (error := traceback.format_exc()) not in self.errors:
+                    self.errors.append(error)
 
     def _sync(self) -> None:
         pods = {pod["metadata"]["uid"]: pod for pod in self._request("GET", "pods")["items"]}

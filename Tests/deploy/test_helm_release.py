@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import pathlib
 import random
@@ -17,6 +18,7 @@ from pods import CHART, ROOT, until
 pytestmark = [pytest.mark.long, pytest.mark.tools("openssl", "curl", "wget")]
 
 PREVIOUS_RELEASE = "2cacb39"
+NAMESPACE_NUMBERS = itertools.count(1)
 SERVER = f"{FULLNAME}-0"
 both_helms = pytest.mark.parametrize("release", [3, 4], indirect=True, ids=["helm3", "helm4"])
 
@@ -33,7 +35,9 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
 
 @pytest.fixture
 def release(plane: ControlPlane, tmp_path: pathlib.Path, request: pytest.FixtureRequest) -> Iterator[Release]:
-    release = Release(plane, tmp_path)
+    # A namespace of digits checks that every template quotes it. The previous chart did not.
+    prefix = "shop-" if "previous_chart" in request.fixturenames else ""
+    release = Release(plane, f"{prefix}{next(NAMESPACE_NUMBERS)}", tmp_path)
     release.helm_major = getattr(request, "param", 4)
     yield release
     release.kubelet.close()
@@ -237,7 +241,8 @@ def test_an_upgrade_repairs_a_cluster_that_never_started_under_a_quota(release, 
     until(lambda: release.get("quota")["team"]["status"], release.logs)
     release.install("cluster.enabled=true", "resources.limits.cpu=2", broken, wait=False)
     until(lambda: {f"{FULLNAME}-2", f"{FULLNAME}-nats-2"} <= release.get("pods").keys(), release.logs)
-    release.upgrade(repaired, flags=("--wait",))
+    # Helm 4 stops waiting as soon as it sees a pod in a crash loop.
+    release.upgrade(repaired, flags=("--wait",) if broken.startswith("nats") else ())
     release.append(1)
     assert release.read() == [1]
 
