@@ -234,7 +234,7 @@ class Pod:
                 wanted = source["secretKeyRef"]
                 value = self.cluster.secrets[wanted["name"]][wanted["key"]].decode()
             else:
-                text = self.translated(variable["value"])
+                text = self.translated(variable.get("value", ""))
                 value = re.sub(r"\$\((\w+)\)", lambda name: found.get(name[1], name[0]), text)
             found[variable["name"]] = value
         return found

@@ -187,6 +187,8 @@ def test_an_image_that_cannot_be_pulled_is_reported(release):
     output = release.install("image.repository=missing", "image.pullTimeoutSeconds=3", fails=True)
     assert "check-image-pull" in output
     assert set(release.get(KINDS)) == {"ServiceAccount/default"}
+    release.upgrade("image.repository=millrace", "image.pullTimeoutSeconds=240")
+    release.append(1)
 
 
 @both_helms

@@ -112,7 +112,7 @@ backup:
   # does not start until the restore succeeds or this value is cleared. Clear this value afterwards.
   restore: ""
   # Identifies a restore request. Set a new value to restore the same backup again with a tool that only renders the
-  # chart, such as Argo CD. Helm itself does not need this value.
+  # chart, such as Argo CD. Helm itself does not need this value. While it is set, only a new value repeats a restore.
   restoreId: ""
 
 # Serves HTTPS instead of HTTP. The certificate comes from a Secret of type kubernetes.io/tls or from cert-manager. The
