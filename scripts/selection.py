@@ -49,7 +49,8 @@ TOUCHED = {
     **dict.fromkeys(
         ["deploy/packages/", "deploy/systemd/", "Dockerfile", "scripts/package.py", "scripts/manual.py"],
         ["Tests/packages/test_*.py", TERRAFORM]),
-    **dict.fromkeys(["deploy/terraform/", "Tests/deploy/terraform_"], [TERRAFORM]),
+    "deploy/terraform/": ["Tests/packages/test_terraform.py", TERRAFORM],
+    "Tests/deploy/terraform_": [TERRAFORM],
     "deploy/helm/": [HELM, f"{ACCEPTANCE}/test_chart_values.py"],
     "deploy/nats/": [f"{ACCEPTANCE}/cluster/test_*.py", HELM, TERRAFORM],
     # The chart ships both.
