@@ -179,6 +179,7 @@ def test_a_rejected_upgrade_changes_nothing(release):
     release.upgrade("backup.enabled=true", "persistence.size=40Gi", fails=True)
     assert "must support resize" in release.logs()
     assert release.identities() == before and release.sizes() == ["20Gi"]
+    release.upgrade("persistence.storageClass=")
     assert release.read() == [1]
 
 

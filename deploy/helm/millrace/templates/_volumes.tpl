@@ -67,7 +67,13 @@ A plan is JSON with `steps` for files/volumes.sh and `notes` for the user. A ste
 {{- else if $isOtherMode }}
 {{- fail (printf "%s.accessMode is %s, but the PersistentVolumeClaim %s has the mode %s, which cannot change. Restore the previous value" $path (first $claim.spec.accessModes) $name (join "," .spec.accessModes)) }}
 {{- else }}
-{{- with $class }}{{ $_ := set $claim.spec "storageClassName" . }}{{ end }}
+{{- /* An apply removes the fields that it owned and now omits. It must keep a class that it owns, and must not take over a
+default class, which the manifest of an earlier chart omits. */}}
+{{- range .metadata.managedFields }}
+{{- if and (eq .manager "helm") (eq .operation "Apply") (hasKey (dig "fieldsV1" "f:spec" dict .) "f:storageClassName") }}
+{{- $_ := set $claim.spec "storageClassName" $class }}
+{{- end }}
+{{- end }}
 {{- if $isLarger }}
 {{- $_ := set $claim.spec.resources.requests "storage" $size }}
 {{- $notes = append $notes (printf "%s.size is %s, but %s stays at %s, because a volume cannot shrink." $path $wanted $name $size) }}
