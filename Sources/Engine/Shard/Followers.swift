@@ -1,8 +1,8 @@
-// Who follows a shard, and how they hear what comes: a few at once, many in turns.
+// Delivers a shard's events to its followers, in batches if there are many.
 import DequeModule
 import Storage
 
-/// On the shard's executor.
+/// Confined to the shard's executor.
 final class Followers {
   private final class Follower {
     let id: UInt64
@@ -18,21 +18,21 @@ final class Followers {
       self.deliver = deliver
     }
   }
-  /// An event on its way to those who followed when it came.
+  /// An event and the followers that had joined when it occurred.
   private struct Round {
     var event: Engine.FollowEvent
     var followers: [Follower]
     var next = 0
   }
 
-  /// One append may go to a thousand shards in a row, each with as many followers: so no shard tells more at once.
-  private static let atOnce = 2
-  /// Told in one job of the executor; others have their turn between two.
-  static let inOneJob = 64
+  /// The most followers to notify synchronously. One append can reach a thousand shards, each with many followers.
+  private static let synchronousMax = 2
+  /// The most followers to notify in one executor job, so that other work can run in between.
+  static let perJobMax = 64
 
   private let executor: any Executor
   private let mailboxes: Mailboxes
-  /// In the order of ids.
+  /// Sorted by ID.
   private var all: [Follower] = []
   private var lastID: UInt64 = 0
   private var rounds = Deque<Round>()
@@ -44,7 +44,7 @@ final class Followers {
 
   var isEmpty: Bool { all.isEmpty }
 
-  /// Adds one, who hears of what comes from now on; how it leaves, from any thread.
+  /// Adds a follower for all future events. Returns a function that removes it, which any thread may call.
   func add(
     on executor: any Executor, deliver: @escaping @Sendable (Engine.FollowEvent) -> Void,
     left: @escaping @Sendable () -> Void = {}
@@ -65,45 +65,45 @@ final class Followers {
 
   private func remove(_ follower: Follower) {
     follower.hasLeft = true
-    let place = all.partitionPoint { $0.id < follower.id }
-    if place < all.count, all[place] === follower { all.remove(at: place) }
+    let index = all.partitionPoint { $0.id < follower.id }
+    if index < all.count, all[index] === follower { all.remove(at: index) }
   }
 
-  /// Tells everybody, each after what was told before.
-  func tell(_ event: Engine.FollowEvent) { tell(event, all) }
+  /// Delivers `event` to every follower, after all earlier events.
+  func publish(_ event: Engine.FollowEvent) { publish(event, all) }
 
-  /// Tells everybody that nothing follows, and forgets them. Whoever comes again at once has a new place.
+  /// Delivers the final event and removes all followers. One that rejoins immediately counts as a new follower.
   func end(gone: Bool) {
     let ended = all
     all = []
-    tell(.ended(gone: gone), ended)
+    publish(.ended(gone: gone), ended)
   }
 
-  private func tell(_ event: Engine.FollowEvent, _ followers: [Follower]) {
+  private func publish(_ event: Engine.FollowEvent, _ followers: [Follower]) {
     guard !followers.isEmpty else { return }
-    if rounds.isEmpty, followers.count <= Self.atOnce {
-      for follower in followers { tell(event, to: follower) }
+    if rounds.isEmpty, followers.count <= Self.synchronousMax {
+      for follower in followers { publish(event, to: follower) }
       return
     }
     rounds.append(Round(event: event, followers: followers))
-    if rounds.count == 1 { goOnLater() }
+    if rounds.count == 1 { scheduleNextBatch() }
   }
 
-  private func goOnLater() {
+  private func scheduleNextBatch() {
     let followers = Confined(self, to: executor)
     executor.execute { followers.value.proceed() }
   }
 
   private func proceed() {
     guard var round = rounds.first else { return }
-    let end = min(round.next + Self.inOneJob, round.followers.count)
-    for follower in round.followers[round.next..<end] { tell(round.event, to: follower) }
+    let end = min(round.next + Self.perJobMax, round.followers.count)
+    for follower in round.followers[round.next..<end] { publish(round.event, to: follower) }
     round.next = end
     if end < round.followers.count { rounds[0] = round } else { rounds.removeFirst() }
-    if !rounds.isEmpty { goOnLater() }
+    if !rounds.isEmpty { scheduleNextBatch() }
   }
 
-  private func tell(_ event: Engine.FollowEvent, to follower: Follower) {
+  private func publish(_ event: Engine.FollowEvent, to follower: Follower) {
     guard !follower.hasLeft else { return }
     let deliver = follower.deliver
     mailboxes.post(to: follower.executor) { deliver(event) }

@@ -1,0 +1,164 @@
+%% @doc Reads a stream page by page, and provides a cursor from which to resume.
+%%
+%% To call a function for each record, use {@link millrace:fold/5} instead. A reader is a value, not a process, so you
+%% do not have to close it.
+-module(millrace_reader).
+
+-export([new/3, next/1, cursor/1, cursor/2, is_up_to_date/1]).
+-export_type([reader/0, options/0]).
+
+-record(reader, {
+    client :: term(), path :: binary(), query :: [{binary(), binary()}], from :: binary(),
+    place = none :: none | binary(), follows :: boolean(), gaps :: stop | skip | fun((millrace:failure()) -> term()),
+    values :: terms | json, page :: pos_integer(), first :: pos_integer(),
+    %% By shard, the offset after the last record that was had before the place's own page ended.
+    had = #{} :: #{non_neg_integer() => non_neg_integer()},
+    is_up_to_date = false :: boolean()}).
+
+-opaque reader() :: #reader{} | {invalid, millrace:failure()}.
+
+-type options() :: #{
+    from => earliest | tail | integer() | binary(),
+    cursor => none | binary(),
+    shard => non_neg_integer(),
+    key => binary(),
+    follow => boolean(),
+    gaps => stop | skip | fun((millrace:failure()) -> term()),
+    values => terms | json,
+    page => 1..10000,
+    first => 1..10000}.
+%% The options of a reader.
+%% <ul>
+%% <li>`from': the start position. Use `earliest' (the default), `tail', a negative number -N for the last N records of
+%% each shard, a time such as `<<"@2026-01-01T00:00:00Z">>', or an offset if `shard' is set.</li>
+%% <li>`cursor': resume from the cursor of an earlier reader.</li>
+%% <li>`shard', `key': read only this shard, or only the records with this key.</li>
+%% <li>`follow': wait for new records indefinitely, and keep retrying while the server is unreachable.</li>
+%% <li>`gaps': what to do if the next records were trimmed. `stop' (the default) returns the error `trimmed', and `skip'
+%% skips the gap. A function is called with the error, and then the gap is skipped.</li>
+%% <li>`values': with `json', values are returned undecoded, as `{json, Text}'.</li>
+%% <li>`page': the maximum number of records per page (1,000 by default).</li>
+%% <li>`first': the maximum number of records in the first page.</li>
+%% </ul>
+
+-define(WAIT_MS, 20000).
+
+%% @doc Creates a reader at the start position. No request is sent until {@link next/1} is called.
+%% That function also returns the error for invalid options.
+-spec new(term(), binary(), options()) -> reader().
+new(Client, Stream, Options) ->
+    case {millrace_options:argument(stream, text, Stream), millrace_options:check(reader, Options)} of
+        {ok, ok} -> create(Client, Stream, Options);
+        {{error, Failure}, _} -> {invalid, Failure};
+        {_, {error, Failure}} -> {invalid, Failure}
+    end.
+
+create(Client, Stream, Options) ->
+    Shard = case Options of
+        #{shard := Number} -> [<<"/shards/">>, integer_to_binary(Number)];
+        _ -> []
+    end,
+    {Place, Had} = case Options of
+        #{cursor := Cursor} when Cursor =/= none -> parse(Cursor);
+        _ -> {none, #{}}
+    end,
+    Page = maps:get(page, Options, 1000),
+    #reader{
+        client = Client, path = iolist_to_binary([<<"/v1/streams/">>, uri_string:quote(Stream), Shard, <<"/records">>]),
+        query = [{<<"key">>, Key} || #{key := Key} <- [Options]], from = from(maps:get(from, Options, earliest)),
+        place = Place, had = Had, follows = maps:get(follow, Options, false), gaps = maps:get(gaps, Options, stop),
+        values = maps:get(values, Options, terms), page = Page, first = maps:get(first, Options, Page)}.
+
+from(Word) when is_atom(Word) -> atom_to_binary(Word);
+from(Offset) when is_integer(Offset) -> integer_to_binary(Offset);
+from(Time) -> Time.
+
+%% @doc Returns the next page, which contains at least one record. Returns `done' at the end of the stream, unless the
+%% option `follow' is set.
+-spec next(reader()) -> {ok, [millrace:stored(), ...], reader()} | {done, reader()} | {error, millrace:failure()}.
+next({invalid, Failure}) -> {error, Failure};
+next(#reader{is_up_to_date = true, follows = false} = Reader) -> {done, Reader};
+next(#reader{client = Client, place = Place, follows = Follows} = Reader) ->
+    Waits = Follows andalso Place =/= none,
+    Begin = case Place of
+        none -> [{<<"from">>, Reader#reader.from}, {<<"limit">>, integer_to_binary(Reader#reader.first)}];
+        _ -> [{<<"cursor">>, Place}, {<<"limit">>, integer_to_binary(Reader#reader.page)}]
+    end,
+    Query = uri_string:compose_query(
+        Begin ++ Reader#reader.query ++ [{<<"wait">>, millrace_record:duration(?WAIT_MS)} || Waits]),
+    Request = #{method => <<"GET">>, path => [Reader#reader.path, $?, Query]},
+    Options = case Follows of
+        true when Waits -> #{wait => ?WAIT_MS, kind => own};
+        true -> #{kind => own};
+        false -> #{deadline => millrace:deadline(Client)}
+    end,
+    case millrace_client:request(Client, Request, Options) of
+        {ok, #{body := Body}} ->
+            taken(millrace_json:decode(Body, millrace_record:level(records, Reader#reader.values)), Reader);
+        {error, #{code := trimmed, document := #{<<"cursor">> := After}} = Failure} when Reader#reader.gaps =/= stop ->
+            _ = case Reader#reader.gaps of
+                skip -> ok;
+                Tell -> Tell(Failure)
+            end,
+            next(Reader#reader{place = After});
+        {error, Failure} -> {error, Failure}
+    end.
+
+taken({ok, #{<<"records">> := Documents, <<"cursor">> := After, <<"up_to_date">> := IsUpToDate}}, Reader) ->
+    {Records, Left} = fresh([millrace_record:decode(Document) || Document <- Documents], Reader#reader.had),
+    Next = Reader#reader{place = After, had = Left, is_up_to_date = IsUpToDate},
+    case Records of
+        [] -> next(Next);
+        _ -> {ok, Records, Next}
+    end;
+taken(_, _) -> {error, millrace_client:failure(unexpected_answer, <<"the response is not from Millrace">>, no)}.
+
+%% Without those that an earlier reader had of this page. Once a shard is past them there are none left.
+fresh(Records, Had) when map_size(Had) =:= 0 -> {Records, Had};
+fresh(Records, Had) ->
+    lists:foldr(fun(#{shard := Shard, offset := Offset} = Record, {Fresh, Left}) ->
+        case Had of
+            #{Shard := After} when Offset < After -> {Fresh, Left};
+            _ -> {[Record | Fresh], maps:remove(Shard, Left)}
+        end
+    end, {[], Had}, Records).
+
+%% @doc Returns the cursor after the last page, or `none' before the first page. Any process can resume from it.
+-spec cursor(reader()) -> none | binary().
+cursor({invalid, _}) -> none;
+cursor(#reader{place = none}) -> none;
+cursor(#reader{place = Place, had = Had}) -> compose(Place, Had).
+
+%% @doc Returns the cursor for a partly processed page. `Before' is the reader that was passed to {@link next/1}, and
+%% `Records' are the records of that page that you have processed.
+-spec cursor(Before :: reader(), Records :: [millrace:stored()]) -> none | binary().
+cursor(#reader{place = none}, _) -> none;
+cursor(#reader{place = Place, had = Had}, Records) ->
+    compose(Place, lists:foldl(fun(#{shard := Shard, offset := Offset}, Known) ->
+        Known#{Shard => max(Offset + 1, maps:get(Shard, Known, 0))}
+    end, Had, Records)).
+
+compose(Place, Had) when map_size(Had) =:= 0 -> Place;
+compose(Place, Had) ->
+    Parts = [[integer_to_binary(Shard), $., integer_to_binary(After)]
+             || {Shard, After} <- lists:sort(maps:to_list(Had))],
+    iolist_to_binary([Place, $+, lists:join($_, Parts)]).
+
+parse(Cursor) ->
+    case binary:split(Cursor, <<"+">>) of
+        [Place] -> {Place, #{}};
+        [Place, Parts] ->
+            try {Place, maps:from_list([
+                begin
+                    [Shard, After] = binary:split(Part, <<".">>),
+                    {binary_to_integer(Shard), binary_to_integer(After)}
+                end || Part <- binary:split(Parts, <<"_">>, [global])])}
+            catch
+                error:_ -> {Cursor, #{}} % the server says what it thinks of it
+            end
+    end.
+
+%% @doc Returns whether the last response reached the end of the stream.
+-spec is_up_to_date(reader()) -> boolean().
+is_up_to_date({invalid, _}) -> false;
+is_up_to_date(#reader{is_up_to_date = Is}) -> Is.
