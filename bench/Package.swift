@@ -1,5 +1,5 @@
 // swift-tools-version: 6.2
-// The load programs: a package of their own, so that the product never depends on them nor they on it.
+// The load generators. They are a separate package, so that they and the product do not depend on each other.
 import PackageDescription
 
 let package = Package(

@@ -1,4 +1,4 @@
-// Whole nodes over replicated logs keep their promises while they crash, stand still and lose each other.
+// Tests that a simulated cluster keeps its invariants while nodes crash, pause and are partitioned.
 import Glibc
 import Samples
 import Simulator
@@ -24,7 +24,7 @@ import Testing
     #expect(traces[0] == traces[1])
   }
 
-  /// In a process of its own: a bug may also be found by a precondition of the Engine.
+  /// Runs in a child process, because a precondition in the Engine may be what detects the bug.
   @Test(arguments: isLong ? ClusterBug.allCases : [.twoOwners])
   func `with a planted bug is found out within a few seeds`(bug: ClusterBug) async {
     await #expect(processExitsWith: .failure) { [bug] in

@@ -1,6 +1,7 @@
-// The Engine over the embedded store keeps its promises under crashes and faults, and a seed always plays the same.
+// Tests that a simulated single server keeps its invariants under crashes and faults, and that runs are deterministic.
 //
-// A few seeds in a debug build, for what only that checks; `make simulations` plays many more, and the planted bugs.
+// These tests run a few seeds with the assertions of a debug build. `make simulations` runs many more seeds and the
+// planted bugs.
 import Samples
 import Simulator
 import Testing
@@ -11,7 +12,7 @@ import Testing
     TrapReport.install()
     let outcome = Simulation(seed: seed, trace: Trace()).run(turns: Simulation.turnsInTests)
     #expect(outcome.violation == nil, "\(outcome.report)")
-    // A run in which nothing happened would find nothing either.
+    // An idle run would also find no violation, so check that work was done.
     #expect(outcome.counts.acknowledged > 0 && outcome.counts.crashes > 1, "\(outcome.report)")
   }
 

@@ -2,7 +2,8 @@
 import Engine
 import Wire
 
-/// Runs scripted scenarios on a machine of their own. The seed chooses the sizes, the restarts and the scheduling.
+/// Runs scripted scenarios on a separate simulated machine. The seed chooses the sizes, the restarts and the
+/// scheduling.
 final class Accidents {
   /// Ends a scenario after a violation.
   private struct Violated: Error {}
@@ -47,7 +48,7 @@ final class Accidents {
   // MARK: Scenarios
 
   private func stepClock() throws {
-    // A record that is stamped while the clock is behind is protected by the records before it.
+    // Earlier records keep retention from deleting a record that is written while the clock is behind.
     try append()
     let size = Int64(2 + random.below(400)) * Self.day * (random.oneIn(3) ? -1 : 1)
     try step(by: size)

@@ -1,11 +1,11 @@
-// One run of the server: opened from what the disk kept, and ended by a crash or a stop.
+// One process of the simulated server, from its start to its crash or shutdown, and the machine that it runs on.
 import Engine
 import Wire
 
 final class Life {
   let number: Int
   let disk: DiskState
-  /// Event loops: the lanes first, then one that is no lane.
+  /// One event loop for each WAL lane, followed by one that has no lane.
   let loops: [SimExecutor]
   private let opener: SimExecutor
   private(set) var started: Engine?
@@ -13,7 +13,7 @@ final class Life {
   private(set) var isStopped = false
   private let places: Held<Places>
 
-  /// Everything that runs for this life, so that a crash can end it.
+  /// All threads of the process, so that a crash can kill them.
   private final class Places {
     var all: [Place] = []
     let world: World
@@ -42,7 +42,7 @@ final class Life {
 
   var engine: Engine { started! }
 
-  /// Starts the server as the executable does; `started` or `refusal` says what came of it.
+  /// Starts the server in the same way as the executable. Later sets either `started` or `startError`.
   func open(_ machine: Machine, _ settings: Settings, _ time: SimTime) {
     let life = Held(self)
     let machine = Held(machine)
@@ -106,7 +106,7 @@ final class Life {
     engine.stop(on: loops[loops.count - 1]) { life.value.isStopped = true }
   }
 
-  /// The machine stops between two instructions.
+  /// Kills the process without a graceful shutdown.
   func end() {
     disk.isDead = true
     let doomed = places.value.all
@@ -115,7 +115,7 @@ final class Life {
   }
 }
 
-/// What survives a life: the platter, and the databases on it.
+/// The state that survives a restart: the file system, the catalog and the checkpoint databases.
 final class Machine {
   let medium: Medium
   let catalog: MetaRows
@@ -126,7 +126,7 @@ final class Machine {
     catalog = MetaRows()
   }
 
-  /// The same in another place, to be damaged.
+  /// Creates an independent copy, to corrupt or to use as a backup.
   init(copying other: Machine) {
     medium = other.medium.copy()
     catalog = other.catalog.copy()

@@ -1,14 +1,14 @@
-// How a simulation ended, and what is printed of it: a line when all went well, all one needs to look into it when not.
+// The result of a simulation, printed as one line on success and with the end of the trace on a violation.
 
 public struct Outcome: Sendable {
   public var seed: UInt64
-  /// What `make sim` has to be told beside the seed, each behind a space.
+  /// The `make sim` arguments other than the seed that reproduce the run, each preceded by a space.
   public var options: String
   public var violation: Violation?
   public var turns: Int
   public var traceHash: UInt64
   public var traceLines: Int
-  /// The last lines of the trace, for whoever looks into a violation.
+  /// The last lines of the trace, for debugging a violation.
   public var lastLines: [String]
   public var counts: Counts
 
@@ -25,12 +25,12 @@ public struct Outcome: Sendable {
   }
 }
 
-/// What simulations went through: so that a run that tested nothing is seen.
+/// Counts of what happened in one or more simulations. They reveal a run that exercised nothing.
 public struct Counts: Sendable, CustomStringConvertible {
   public var acknowledged = 0
   public var duplicates = 0
   public var refused = 0
-  /// Answered with nobody knowing whether it took effect, or cut off by a crash.
+  /// Appends that ended with an unknown outcome.
   public var undecided = 0
   public var recordsRead = 0
   public var recordsFollowed = 0
@@ -41,28 +41,27 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var opensRefused = 0
   public var streamsDeleted = 0
   public var subscriptions = 0
-  /// Records that consumers were given, and those of them that were not given for the first time.
+  /// Records delivered to consumers, and how many of those were redeliveries.
   public var delivered = 0
   public var redelivered = 0
   public var settled = 0
   public var stale = 0
-  /// Pulls whose client went away, answers that did not reach theirs, connections closed.
+  /// Cancelled pulls, deliveries returned because their response was lost, and closed connections.
   public var cancelled = 0
   public var givenBack = 0
   public var closed = 0
-  /// A webhook's.
+  /// Webhook delivery attempts.
   public var attempts = 0
   public var deadLetters = 0
   public var seeks = 0
   public var replays = 0
   public var looks = 0
-  /// Of connectors: runs that began, and records that became durable with their state.
+  /// Connector runs that started, and records that were committed together with their state.
   public var runs = 0
   public var committed = 0
   public var damagedOpened = 0
   public var damagedRefused = 0
-  /// Of a cluster: nodes that were drained or stood still, cuts between them, answers that never came, and nodes that
-  /// heard of shards that moved for the sake of load.
+  /// Cluster events: drains, pauses, partitions, lost responses, and notifications of shard moves.
   public var drains = 0
   public var pauses = 0
   public var cuts = 0

@@ -1,8 +1,8 @@
-// Says every few seconds how far many seeds are.
+// Prints the progress of a multi-seed run every few seconds.
 import Engine
 import Glibc
 
-/// Of one seed it says nothing.
+/// Prints nothing if there is only one seed.
 public struct SeedProgress<Totals: CustomStringConvertible> {
   private static var interval: Duration { .seconds(5) }
   private let count: UInt64
@@ -16,7 +16,7 @@ public struct SeedProgress<Totals: CustomStringConvertible> {
     self.totals = totals
   }
 
-  /// One more seed is done.
+  /// Counts a completed seed, and lets `change` update the totals.
   public mutating func add(_ change: (inout Totals) -> Void) {
     done += 1
     change(&totals)

@@ -1,4 +1,4 @@
-// What a simulation is like: drawn from its seed, tiny, so that files roll, fill and are recycled all the time.
+// The configuration of a simulated server, drawn from the seed. Sizes are tiny, so that files roll over frequently.
 import Engine
 import Wire
 
@@ -11,10 +11,10 @@ struct Settings {
   var appenders: Int
   var followers: Int
   var visitors: Int
-  /// Bytes of a usual record; some are larger.
+  /// The typical record size in bytes. Some records are larger.
   var recordBytes: Int
   var recordsMax: Int
-  /// The longest of a client's usual pauses.
+  /// The upper bound of a client's usual delay between actions.
   var pauseMicroseconds: Int
   var subscriptions: Int
   var pullers: Int
@@ -22,10 +22,10 @@ struct Settings {
   var hasSeeks: Bool
   var hasFaults: Bool
   var hasClockJumps: Bool
-  /// Where connectors write and read; none: there are no connectors.
+  /// The streams that connectors use. It is empty in runs without connectors.
   var connectorStreams: [String] = []
   var connectorShards = 1
-  /// To be found.
+  /// The bug to plant, if any.
   var bug: PlantedBug?
 
   static func draw(_ random: inout Random) -> Settings {
@@ -67,7 +67,7 @@ struct Settings {
       hasClockJumps: random.oneIn(2))
   }
 
-  /// Makes room for connectors: a run takes many turns to begin.
+  /// Adds connectors, and reduces the other clients because a connector run takes many turns to start.
   mutating func addConnectors(_ random: inout Random) {
     connectorStreams = (0...random.below(3)).map { "io\($0)" }
     connectorShards = 1 + random.below(2)
@@ -77,7 +77,7 @@ struct Settings {
     subscriptions = 0
   }
 
-  /// Bytes of the values of one batch; it fits a log file.
+  /// Draws the value sizes of one batch, in bytes. The batch fits into a WAL file.
   func drawSizes(_ random: inout Random) -> [Int] {
     let count = 1 + random.below(recordsMax)
     var left = store.frameBytesMax - 600 - 40 * count

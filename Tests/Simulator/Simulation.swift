@@ -1,23 +1,23 @@
-// A whole simulation from one seed: the server lives, crashes and lives again under clients that remember everything.
+// Simulates one server from one seed: it repeatedly crashes and restarts while clients check every response.
 import Engine
 import Wire
 
 public final class Simulation {
-  /// Turns of a usual run: several lives of the server, a second of the machine's time or less.
+  /// The default run length, which covers several restarts and takes at most about a second.
   public static let turnsUsual = 6_000
-  /// Of a run that many others share two cores with.
+  /// The shorter run length used by unit tests.
   public static let turnsInTests = 2_500
-  /// One seed of so many is about connectors.
+  /// Seeds that are a multiple of this number test connectors.
   private static let connectorsEvery: UInt64 = 4
 
   let world: World
   let settings: Settings
   let model: Model
   private(set) var keeper: Keeper!
-  /// Nil if this simulation is without subscriptions.
+  /// The subscription client, or nil in runs without subscriptions.
   private(set) var registrar: Registrar?
   private(set) var undertaker: Undertaker!
-  /// No new work is begun; what was begun is finished.
+  /// Whether clients should only finish their operations and start no new ones.
   private(set) var isWindingDown = false
 
   private let seed: UInt64
@@ -32,24 +32,24 @@ public final class Simulation {
   private var crash = Crash.never
   private var isCrashDue = false
 
-  /// When power goes.
+  /// The trigger of the next power loss.
   private enum Crash {
     case never
-    /// After so many turns with clients.
+    /// After this many turns of client activity.
     case turns(Int)
-    /// Before the disk operation after so many.
+    /// After this many disk operations.
     case operations(Int)
-    /// The same, counted from the first sync that fails: what it should have written is not on the disk.
+    /// This many disk operations after the first failed sync, while the data of that sync is missing from the disk.
     case failedSync(Int)
-    /// As soon as so many answers were given: what they said must hold at that very moment.
+    /// Right after this many acknowledgements, each of which must already be durable.
     case acknowledged(Int)
-    /// As soon as so many chunks were shown.
+    /// Right after this many chunks were delivered to readers.
     case shown(Int)
-    /// As soon as so many dead letters were found: they are appended, and the journal may not know.
+    /// Right after this many dead letters were read, when the journal may not have recorded them yet.
     case buried(Int)
-    /// As soon as a seek was answered: the journal must know, and nothing was delivered again yet.
+    /// Right after a seek succeeded. It must already be journaled, although nothing has been redelivered.
     case sought
-    /// As soon as a connector's run made something durable after one whose last append nobody knows of.
+    /// Right after the first connector commit that follows an append with an unknown outcome.
     case resumed
 
     var takesFailedSync: Bool {
@@ -62,10 +62,10 @@ public final class Simulation {
 
   enum Happening { case acknowledged, shown, buried, sought, resumed }
 
-  /// Seeks are few: when power is to go after one, there is to be one, back over what is settled.
+  /// Whether the next crash waits for a seek. Seeks are rare, so the client then seeks back over settled records.
   var awaitsSeek: Bool { if case .sought = crash { true } else { false } }
 
-  /// - Parameter bug: put in on purpose, to see whether it is found.
+  /// - Parameter bug: A bug to plant, to prove that the simulation detects it.
   public init(seed: UInt64, trace: Trace, bug: PlantedBug? = nil) {
     self.seed = seed
     random = Random(seed: seed)
@@ -130,7 +130,7 @@ public final class Simulation {
     }
   }
 
-  // MARK: What clients ask
+  // MARK: Client interface
 
   func pickShard(_ random: inout Random) -> ShardModel? {
     let shards = keeper.streams.flatMap(\.shards)
@@ -153,15 +153,15 @@ public final class Simulation {
     }
   }
 
-  // MARK: The whole
+  // MARK: Running
 
-  /// Runs about `turns` turns with clients and faults, then checks that everything completes without faults.
+  /// Runs clients and faults for about `turns` turns. Then stops the faults, and checks that every operation completes.
   public func run(turns: Int) -> Outcome {
     world.note("seed \(seed)")
     scheduleWeather()
     let turnsMax = 400 + turns / 5
     while world.turns < turns && world.violation == nil { live(turnsMax, drawCrash(turnsMax)) }
-    // Seeks are few, and power seldom goes right after one: a life is kept for that.
+    // A crash right after a seek is rare, so one extra process is dedicated to it.
     if registrar != nil, settings.hasSeeks, world.violation == nil { live(2 * turnsMax, .sought) }
     if settings.hasFaults, world.violation == nil { liveOnFullDisk() }
     if world.violation == nil { finish() }
@@ -179,11 +179,11 @@ public final class Simulation {
     return outcome
   }
 
-  /// One life in bad weather, up to its crash or its stop.
+  /// Runs one server process with faults, until it crashes or shuts down.
   private func live(_ turnsMax: Int, _ end: Crash) {
     crash = end
     guard let life = open() else { return }
-    // Attempts to open that failed are no life.
+    // A failed start resets the trigger, so set it again.
     if case .sought = end { crash = end }
     let isStopped = random.oneIn(5)
     if end.takesFailedSync {
@@ -225,13 +225,14 @@ public final class Simulation {
     Weather.draw(&random, usedBytes: machine.medium.usedBytes(open: []))
   }
 
-  /// Opens the server until it opens, checks everything it has, and lets the clients in. Returns nil after a crash.
+  /// Starts the server, retrying after faults, audits its data, and connects the clients. Returns nil after a crash or
+  /// a violation.
   private func open() -> Life? {
     for attempt in 0... {
       lifeCount += 1
       model.life = lifeCount
       model.isStopping = false
-      // Bad weather may strike before anything is counted: a store that sees little space is full from the start.
+      // Active faults count from the start, because low disk space affects the store before any fault is injected.
       model.faultsBefore = climate.faultCount - (climate.weather.isFair ? 0 : 1)
       if !settings.hasFaults || attempt > 2 { climate.change(.fair, world) }
       let disk = DiskState(machine.medium, climate, world)
@@ -297,7 +298,7 @@ public final class Simulation {
     machine.medium.crash(mercy)
   }
 
-  /// Takes turns until `isOver`, a crash or a broken promise.
+  /// Runs turns until `isOver` returns true, a crash is due, or an invariant is violated.
   private func advance(until isOver: () -> Bool) {
     while world.violation == nil && !isCrashDue && !isOver() {
       guard world.turn() else {
@@ -355,14 +356,14 @@ public final class Simulation {
 
   // MARK: Liveness
 
-  /// Without faults everything that was begun completes, and a stop leaves nothing to replay wrongly.
+  /// Checks that every operation completes once faults stop, and that data is intact after a graceful shutdown.
   private func finish() {
     climate.change(.fair, world)
     crash = .never
     guard let life = open() else { return }
     let end = world.turns + 1000
     advance { self.world.turns >= end }
-    // Faults, then their end, within one life: it recovers by itself.
+    // Inject faults and then stop them, to check that the server recovers without a restart.
     if settings.hasFaults {
       climate.change(drawWeather(), world)
       let end = world.turns + 1500
@@ -376,7 +377,7 @@ public final class Simulation {
     for client in clients where !client.isSettled {
       world.violate("everything completes", "\(client.name) waits for \(client.waitsFor)")
     }
-    // Whether the disk has space again is looked at from time to time.
+    // The server only checks periodically whether the disk has space again.
     advance { life.engine.unready == nil || self.world.turns > maxWait }
     if let reason = life.engine.unready {
       world.violate("everything completes", "not ready: \(reason)")
@@ -392,7 +393,7 @@ public final class Simulation {
     let maxWait = world.turns + 100_000
     advance { life.isStopped || self.world.turns > maxWait }
     if !life.isStopped { world.violate("everything completes", "the stop") }
-    // Reads that were under way end after it.
+    // Reads that were in flight may finish after the shutdown.
     let last = world.turns + 2_000
     advance { life.disk.open.isEmpty || self.world.turns > last }
     if !life.disk.open.isEmpty {
@@ -407,10 +408,10 @@ public final class Simulation {
     life.stop()
   }
 
-  // MARK: Damage
+  // MARK: Corruption
 
-  /// Runs as `run` does, up to a stop; then turns over one bit, or cuts a file off, in a copy of everything stored,
-  /// and checks that whoever opens and reads that is told, or shown what is right; as often as `trials` says.
+  /// Calls `run`, and then `trials` times flips a bit or truncates a file in a copy of the stored data. Checks that the
+  /// server either reports the corruption or returns correct data.
   public func runDamaging(turns: Int, trials: Int) -> Outcome {
     let outcome = run(turns: turns)
     guard outcome.violation == nil else { return outcome }
@@ -462,7 +463,7 @@ public final class Simulation {
     end(life)
   }
 
-  // MARK: Weather
+  // MARK: Fault schedule
 
   private func scheduleWeather() {
     let simulation = Held(self)

@@ -1,4 +1,4 @@
-// `millrace-sim --seed 42 --seeds 1000`: plays simulations from that seed on, and says what came of them.
+// The `millrace-sim` command, which runs simulations for a range of seeds and reports the results.
 import Glibc
 import Simulator
 import Wire
@@ -7,7 +7,7 @@ import Wire
 struct Main {
   private var seed: UInt64 = 42
   private var count: UInt64 = 1
-  /// nil: as many as usual.
+  /// The length of each run, or nil for the default.
   private var turns: Int?
   private var trials = 0
   private var isCluster = false
@@ -42,7 +42,7 @@ struct Main {
     }
   }
 
-  /// - Returns: true if no promise was broken.
+  /// Returns true if no seed violated an invariant.
   private func run() -> Bool {
     var progress = SeedProgress(count: count, totals: Counts())
     for seed in seed..<(seed + count) {

@@ -1,5 +1,5 @@
 // swift-tools-version: 6.2
-// The HTTP/1.1 parser beside SwiftNIO's decoder: `bench/http1/run.sh`; figures in docs/decisions/003-http1-parser.md.
+// Compares our HTTP/1.1 parser with SwiftNIO's. Run `bench/http1/run.sh`; results: docs/decisions/003-http1-parser.md.
 import PackageDescription
 
 let package = Package(

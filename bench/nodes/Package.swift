@@ -1,5 +1,5 @@
 // swift-tools-version: 6.2
-// What messages between two nodes cost on this machine: `swift run -c release --package-path bench/nodes`.
+// Measures the cost of messages between two nodes. Run `swift run -c release --package-path bench/nodes`.
 import PackageDescription
 
 let package = Package(

@@ -1,5 +1,5 @@
 // swift-tools-version: 6.2
-// What hot paths of Wire and of packets between members cost on this machine:
+// Measures the hot paths of Wire and of membership packets. Run
 // `swift run -c release --package-path bench/wire`.
 import PackageDescription
 

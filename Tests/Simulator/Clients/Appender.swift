@@ -1,18 +1,17 @@
-// Clients that append: without stamps, as producers with sequences in flight, or with idempotency keys; they send again
-// until they know.
+// A client that appends with or without deduplication, and retries deduplicated batches until it knows their outcome.
 import Engine
 import Wire
 
 final class Appender: Client {
   enum Mode {
     case plain
-    /// Up to `window` sequences in flight.
+    /// An idempotent producer with up to `window` batches in flight.
     case producer(window: Int)
     case keyed
   }
 
   private let mode: Mode
-  /// Its state in each shard it wrote to.
+  /// The client's state for each shard that it has written to.
   private var sessions: [ShardID: Session] = [:]
   private var keyCount = 0
 
@@ -20,12 +19,12 @@ final class Appender: Client {
     let shard: ShardModel
     var epoch: UInt64 = 1
     var nextSequence: UInt64 = 0
-    /// Not known to be appended, in order.
+    /// Requests that have not been acknowledged yet, oldest first.
     var undecided: [Request] = []
-    /// One of its epoch was acknowledged.
+    /// Whether a batch of the current producer epoch has been acknowledged.
     var isKnown = false
     var inFlight: Set<Int> = []
-    /// Acknowledged, still remembered by the server.
+    /// Recently acknowledged requests, which the server should still deduplicate.
     var done: [Request] = []
     init(_ shard: ShardModel) { self.shard = shard }
   }
@@ -66,7 +65,8 @@ final class Appender: Client {
       sendNew(in: session, .none, AppendCondition(expectedTail: guessTail(of: shard)))
     case .producer(let window):
       if !session.done.isEmpty && random.oneIn(6) { return challenge(session) }
-      // Who is not known may begin at any sequence: until one of the epoch is known, they go one by one.
+      // The server accepts any first sequence from a new producer, so batches go one at a time until one is
+      // acknowledged.
       guard session.undecided.count < (session.isKnown ? window : 1) else { return }
       if session.undecided.isEmpty && random.oneIn(25) { raiseEpoch(session) }
       let stamp = ProducerStamp(id: name, epoch: session.epoch, sequence: session.nextSequence)
@@ -87,7 +87,8 @@ final class Appender: Client {
     session.done = []
   }
 
-  /// With several in flight a gap must be refused, or a failure in the middle could never be made good.
+  /// A pipelining producer needs gaps to be rejected. Otherwise it could not retry a batch that failed before a later
+  /// one succeeded.
   private func condition(in session: Session) -> AppendCondition {
     if case .producer(let window) = mode, window > 1 {
       return AppendCondition(expectedTail: nil, refusesGap: true)
@@ -114,12 +115,12 @@ final class Appender: Client {
     send(request, in: session, condition)
   }
 
-  /// Sends what is undecided and not in flight; now and then also what is in flight.
+  /// Retries one pending request, occasionally one that is still in flight. Returns true if it sent one.
   private func sendAgain() -> Bool {
     if case .plain = mode { return false }
     for id in sessions.keys.sorted() {
       let session = sessions[id]!
-      // Too old to be sent again: nobody will ever know.
+      // Once the idempotency key may have expired, a retry is unsafe and the outcome stays unknown.
       session.undecided.removeAll { model.mayHaveForgotten($0) }
       for request in session.undecided {
         if session.inFlight.contains(request.number) && !random.oneIn(40) { continue }
@@ -172,7 +173,7 @@ final class Appender: Client {
     }
   }
 
-  /// A gap may only be seen behind a sequence that is not decided yet.
+  /// Checks that the sequence that the server reports as missing has not been acknowledged.
   private func checkGap(_ request: Request, in session: Session, _ expected: UInt64) {
     guard let producer = request.extras.producer, producer.epoch == session.epoch else { return }
     let first = session.undecided.first?.extras.producer?.sequence ?? session.nextSequence
@@ -192,9 +193,9 @@ final class Appender: Client {
     if session.done.count > 5 { session.done.removeFirst() }
   }
 
-  // MARK: Sending what is known already
+  // MARK: Testing deduplication
 
-  /// Repeats something acknowledged, or takes its stamp for another body.
+  /// Resends an acknowledged batch, or sends a different body with its sequence or idempotency key.
   private func challenge(_ session: Session) {
     guard let handle = handle(of: session.shard), session.undecided.isEmpty else { return }
     let old = session.done[random.below(session.done.count)]
@@ -230,7 +231,7 @@ final class Appender: Client {
     }
   }
 
-  /// Takes a key for another body once its time is over; it may still be remembered.
+  /// Reuses an expired idempotency key for a different body. The server may still remember the key.
   private func reuse(_ old: Request, in session: Session) {
     let request = model.makeRequest(
       in: session.shard, sizes: simulation.settings.drawSizes(&random),

@@ -1,4 +1,4 @@
-// Reads every shard whole after a restart, so that the model knows what is there and what never will be.
+// A client that reads every shard completely after a restart, which resolves all appends with unknown outcomes.
 import Engine
 import Wire
 
@@ -6,10 +6,10 @@ final class Auditor: Client {
   private var rest: [ShardModel] = []
   private(set) var isDone = false
   private var failures = 0
-  /// Some files are damaged on purpose: saying so is right, anything else wrong.
+  /// Set when files were corrupted on purpose, so that corruption errors are acceptable.
   var expectsDamage = false
 
-  /// Nothing is read yet in the life that begins.
+  /// Prepares for the audit of a new server process.
   func reset() {
     isDone = false
     failures = 0
@@ -47,7 +47,7 @@ final class Auditor: Client {
           self.rest.removeLast()
           self.next()
         case .trimmed(let earliest):
-          // Retention goes on meanwhile.
+          // Retention keeps running during the audit.
           self.model.checkEarliest(earliest, of: shard, since: shard.trimDone)
           self.read(shard, handle, began: earliest, from: earliest)
         case .beyondTail(let tail):

@@ -1,4 +1,4 @@
-// What every client of the simulated server has in common: it outlives the server, and lives on one of its loops.
+// The base class of simulated clients, which survive server crashes and run on one of the server's event loops.
 import Engine
 import Wire
 
@@ -6,7 +6,7 @@ class Client {
   let name: String
   unowned let simulation: Simulation
   var random: Random
-  /// The server it talks to; nil while that is down.
+  /// The current server process, or nil while the server is down.
   private(set) var life: Life?
   private(set) var executor: SimExecutor!
 
@@ -19,27 +19,27 @@ class Client {
   var model: Model { simulation.model }
   var isWindingDown: Bool { simulation.isWindingDown }
 
-  /// The server is up: go on from what is known.
+  /// Connects to a server process that has just started.
   final func begin(_ life: Life) {
     self.life = life
     executor = life.loops[random.below(life.loops.count)]
     later(.milliseconds(random.below(3))) { self.start() }
   }
 
-  /// The server is gone, and with it everything in flight.
+  /// Disconnects from the server. Requests in flight never get a response.
   final func end() {
     guard life != nil else { return }
     life = nil
     dropped()
   }
 
-  /// Called on the client's loop in each life.
+  /// Called on the client's event loop after each server start.
   func start() {}
-  /// Called when the server is gone.
+  /// Called when the server process has ended.
   func dropped() {}
-  /// True when nothing that it began waits for an end.
+  /// Whether all of the client's operations have completed.
   var isSettled: Bool { true }
-  /// What it waits for.
+  /// Describes the incomplete operations, for the report of a liveness violation.
   var waitsFor: String { "" }
 
   func note(_ text: @autoclosure () -> String) { simulation.world.note("\(name) \(text())") }
@@ -52,19 +52,19 @@ class Client {
     executor.schedule(after: delay) { job.value() }
   }
 
-  /// A pause between two things a client does.
+  /// Draws the delay before the client's next action.
   func pause() -> Duration {
     let longest = simulation.settings.pauseMicroseconds
     return .microseconds(random.below(random.oneIn(40) ? 100 * longest : longest))
   }
 
-  /// A reply that may cross threads, for a body that does not.
+  /// Wraps a non-Sendable closure as a reply handler. This is safe because only one turn runs at a time.
   func reply<Answer>(_ body: @escaping (Answer) -> Void) -> @Sendable (Answer) -> Void {
     let held = Held(body)
     return { held.value($0) }
   }
 
-  /// The server's handle of a shard that the model knows; nil if its stream is gone.
+  /// Returns the Engine's shard for a modelled one, or nil if its stream was deleted.
   func handle(of shard: ShardModel) -> Shard? {
     guard let stream = life?.engine.stream(named: shard.stream.name),
       stream.incarnation == shard.stream.incarnation
@@ -77,7 +77,7 @@ class Client {
     return stream.shards[shard.index]
   }
 
-  /// The server's handle of a subscription that the model knows; nil if it is gone.
+  /// Returns the Engine's subscription for a modelled one, or nil if it was deleted.
   func handle(of known: SubscriptionModel) -> Subscription? {
     guard let subscription = life?.engine.subscription(named: known.name),
       subscription.incarnation == known.incarnation

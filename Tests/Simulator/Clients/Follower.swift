@@ -1,4 +1,4 @@
-// A client that reads a shard from some place on, joins the live tail, falls behind, and must see every record once.
+// A client that alternates between catch-up reads and live tailing of a shard, and must see every record exactly once.
 import Engine
 import Wire
 
@@ -6,7 +6,7 @@ final class Follower: Client {
   private var shard: ShardModel?
   private var position = Offset.zero
   private var following: Following?
-  /// Counts the times it joined or left, to know what is meant for an earlier time.
+  /// Incremented on each join and leave, so that events from an earlier live read can be ignored.
   private var joined = 0
   private var isBusy = false
 
@@ -113,7 +113,7 @@ final class Follower: Client {
     isBusy = true
     joined += 1
     let ticket = joined
-    // The hand-over is the owner's, and no seam lies before it: this bug is planted in the question.
+    // The switch to live reading has no interface to wrap, so this bug is planted in the request.
     let isCareless = simulation.settings.bug == .gapAtHandover
     life!.engine.follow(
       handle, from: isCareless ? nil : position, on: executor,
@@ -136,7 +136,7 @@ final class Follower: Client {
   }
 
   private func delivered(_ event: Engine.FollowEvent, _ shard: ShardModel, _ ticket: Int) {
-    // What was on its way when it left.
+    // Ignore events that were in flight when the client left.
     guard ticket == joined else { return }
     switch event {
     case .records(let chunk):

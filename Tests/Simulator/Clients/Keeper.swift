@@ -1,19 +1,19 @@
-// The client that makes, changes and deletes streams, one change at a time, until it knows what became of each.
+// A client that creates, updates and deletes streams one at a time, and retries until it knows each outcome.
 import Engine
 import Wire
 
 final class Keeper: Client {
-  /// What it knows of a name.
+  /// What the client knows about a stream name.
   private enum Entry {
     case absent
     case present(StreamModel)
-    /// Creation or deletion was asked for and nobody knows.
+    /// A creation (nil) or a deletion was requested, and its outcome is unknown.
     case unknown(StreamModel?)
   }
   private let names: [String]
   private var entries: [String: Entry] = [:]
   private var isBusy = false
-  /// Deleted next, ahead of any random change.
+  /// A stream to delete next, ahead of any random change.
   var streamToDelete: StreamModel?
 
   init(_ name: String, _ simulation: Simulation, seed: UInt64, names: [String]) {
@@ -22,7 +22,7 @@ final class Keeper: Client {
     for name in names { entries[name] = .absent }
   }
 
-  /// Streams that are there for certain.
+  /// The streams that certainly exist.
   var streams: [StreamModel] {
     names.compactMap {
       guard case .present(let model) = entries[$0]!, !model.mayBeDeleted else { return nil }
@@ -47,7 +47,7 @@ final class Keeper: Client {
     guard !isBusy else { return }
     for name in names {
       if case .unknown(let model) = entries[name]! {
-        // What is asked again is decided sooner or later.
+        // Retry until the outcome is known.
         if let model { delete(name, model) } else { create(name) }
         return
       }
@@ -69,7 +69,7 @@ final class Keeper: Client {
     }
   }
 
-  // MARK: Making
+  // MARK: Creating
 
   private func create(_ name: String) {
     isBusy = true
@@ -88,7 +88,7 @@ final class Keeper: Client {
           self.note("hears that \(name) is \(stream.incarnation)")
           self.found(stream)
         case .failure(.alreadyExists):
-          // An earlier attempt of ours, which nobody answered.
+          // An earlier attempt succeeded, but its response was lost.
           if let stream = self.life?.engine.stream(named: name) { self.found(stream) }
         case .failure(let error):
           self.failed("create \(name)", error)
@@ -159,7 +159,7 @@ final class Keeper: Client {
 
   // MARK: After a restart
 
-  /// Compares the server's streams with what is known, and learns what was unknown.
+  /// Checks the server's streams against the model, and resolves unknown outcomes.
   func compare(_ engine: Engine) {
     for name in names {
       let stream = engine.stream(named: name)
@@ -185,7 +185,7 @@ final class Keeper: Client {
 }
 
 extension CatalogError {
-  /// It says that nothing changed, and is held to it.
+  /// Whether the error guarantees that nothing changed. The model enforces that guarantee.
   var hadNoEffect: Bool {
     switch self {
     case .failed(_, let applied): applied == .no

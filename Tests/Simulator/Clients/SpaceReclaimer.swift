@@ -1,4 +1,4 @@
-// The operator of a server whose disk another program has filled: trims a shard, deletes a stream, and expects space.
+// A client that trims a shard and deletes a stream on a full disk, and checks that space is freed.
 import Engine
 import Wire
 

@@ -1,4 +1,4 @@
-// A client that reads and searches at places of its whim, and trims.
+// A client that reads at random offsets, searches by timestamp, and trims.
 import Engine
 import Wire
 
@@ -75,11 +75,11 @@ final class Visitor: Client {
       })
   }
 
-  /// Whatever is known before the place found is earlier, and what is known from there on is not.
+  /// Checks that known records before `found` are older than `time`, and that the remaining ones are not.
   private func check(
     _ found: Offset, for time: Timestamp, in shard: ShardModel, _ earliest: Offset, _ tail: Offset
   ) {
-    // What a trim under way may have dropped before the search is out of question; so with retention.
+    // Skip records that a concurrent trim or retention may have removed before the search.
     var offset = max(earliest, shard.trimAsked)
     if shard.stream.mayExpire { offset = max(offset, found) }
     while offset < tail {

@@ -1,31 +1,30 @@
-// Clients that append through any node: plainly, as producers with sequences in flight, or with idempotency keys; they
-// send again until they know.
+// A client that appends through random nodes, and retries deduplicated batches until it knows their outcome.
 import Engine
 import Wire
 
 final class ClusterAppender: ClusterClient {
   enum Mode {
-    /// Sent once; now and then only if the tail is where it was last seen.
+    /// Sends each batch once without deduplication, sometimes with an expected tail.
     case plain
-    /// Up to `window` sequences in flight.
+    /// An idempotent producer with up to `window` batches in flight.
     case producer(window: Int)
     case keyed
   }
 
   private let mode: Mode
-  /// Its state in each shard it wrote to.
+  /// The client's state for each shard that it has written to.
   private var sessions: [ShardID: Session] = [:]
 
   private final class Session {
     let shard: ShardModel
     var nextSequence: UInt64 = 0
-    /// Not known to be appended, in order.
+    /// Requests that have not been acknowledged yet, oldest first.
     var undecided: [Request] = []
     var inFlight: Set<Int> = []
-    /// The last one that was acknowledged.
+    /// The most recently acknowledged request.
     var done: Request?
     var isKnown: Bool { done != nil }
-    /// Every sequence below was acknowledged.
+    /// The lowest sequence that has not been acknowledged.
     var firstOpen: UInt64 { undecided.first?.extras.producer?.sequence ?? nextSequence }
     init(_ shard: ShardModel) { self.shard = shard }
   }
@@ -53,7 +52,8 @@ final class ClusterAppender: ClusterClient {
     switch mode {
     case .plain: guard session.inFlight.count < 4 else { return }
     case .producer(let window):
-      // Who is not known may begin at any sequence: until one is known, they go one by one.
+      // The server accepts any first sequence from a new producer, so batches go one at a time until one is
+      // acknowledged.
       let open = session.nextSequence - session.firstOpen
       guard open < (session.isKnown ? window : 1) else { return }
       extras.producer = ProducerStamp(id: name, epoch: 1, sequence: session.nextSequence)
@@ -72,7 +72,7 @@ final class ClusterAppender: ClusterClient {
     send(request, in: session)
   }
 
-  /// Sends what is undecided and not in flight, now and then also what is in flight or was acknowledged.
+  /// Retries one pending request, or occasionally one that is in flight or acknowledged. Returns true if it sent one.
   private func sendAgain() -> Bool {
     if case .plain = mode { return false }
     for id in sessions.keys.sorted() {
@@ -94,7 +94,8 @@ final class ClusterAppender: ClusterClient {
 
   private func send(_ request: Request, in session: Session) {
     var condition = AppendCondition(expectedTail: request.expectedTail)
-    // With several in flight a gap must be refused, or a failure in the middle could never be made good.
+    // A pipelining producer needs gaps to be rejected. Otherwise it could not retry a batch that failed before a later
+    // one succeeded.
     if case .producer(let window) = mode { condition.refusesGap = window > 1 }
     session.inFlight.insert(request.number)
     let (firstOpen, overlaps) = (session.firstOpen, request.overlaps)
@@ -135,9 +136,10 @@ final class ClusterAppender: ClusterClient {
     session.done = request
   }
 
+  /// Checks that an append error is justified.
   /// - Parameters:
-  ///   - firstOpen: every sequence below was acknowledged when it was sent.
-  ///   - wasAlone: no other attempt was in flight at any time since it was sent. Answers overtake one another.
+  ///   - firstUnacknowledged: The lowest unacknowledged sequence when the attempt was sent.
+  ///   - wasAlone: Whether no other attempt overlapped this one. Responses can be reordered.
   private func refused(
     _ request: Request, _ error: AppendError, _ firstOpen: UInt64, wasAlone: Bool
   ) {
@@ -147,16 +149,16 @@ final class ClusterAppender: ClusterClient {
     case .unavailable(_, .no), .device(_, .no), .busy, .stopping, .diskFull: break
     case .unavailable, .device: return model.lost(request)
     case .idempotencyInProgress where !wasAlone || request.mayBeThere,
-      // What it hears late, or asks of old.
+      // These errors can be a delayed response, or the response to a retry of an old batch.
       .idempotencyInProgress where request.isAcknowledged,
       .sequenceTooOld where request.isAcknowledged:
       break
     case .tailMoved(let tail):
       if tail == request.expectedTail { violate("a moved tail has moved", facts) }
-      // It may have been another node's, and is told of an older tail by one that has not heard so.
+      // A former owner that has not yet noticed the failover must not report its outdated tail.
       if tail < request.expectedTail! { violate("a tail never falls", facts) }
     case .sequenceGap(let expected):
-      // Only behind a sequence that was not decided yet.
+      // The missing sequence must be one that was not yet acknowledged.
       if expected < firstOpen { violate("producers are remembered", "\(facts), not \(firstOpen)") }
     default: violate("an error has its reason", facts)
     }

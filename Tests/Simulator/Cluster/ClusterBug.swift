@@ -1,17 +1,17 @@
-// Bugs put in on purpose between the nodes of the simulated cluster and their stores, to see that they are found.
+// Bugs that can be planted between cluster nodes and their stores, to prove that the simulator detects them.
 import Engine
 
 public enum ClusterBug: String, CaseIterable, Codable, Sendable {
-  /// An owner that lost its shard goes on writing: the fence is left out.
+  /// Fencing is disabled, so a former owner keeps writing to its shard.
   case twoOwners
-  /// A message that may have been appended is sent again under another name.
+  /// A message that may have been appended is retried with a different message ID.
   case retryRenamed
   /// Two nodes write under the same epoch.
   case epochGivenTwice
-  /// What a subscription leaves behind says that one more record is settled than is.
+  /// A subscription's snapshot marks one record too many as settled.
   case floorOneTooFar
 
-  /// The bug between the store and the servers.
+  /// The part of the bug that sits between the store and the replicated logs.
   var inLogs: LogSabotage? {
     switch self {
     case .twoOwners: .noExpectation
@@ -20,7 +20,7 @@ public enum ClusterBug: String, CaseIterable, Codable, Sendable {
     }
   }
 
-  /// The bug between the Engine and its stores.
+  /// The part of the bug that sits between the Engine and its stores.
   var inStores: PlantedBug? {
     switch self {
     case .epochGivenTwice: .epochNotClaimed

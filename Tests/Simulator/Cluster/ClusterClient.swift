@@ -1,4 +1,4 @@
-// What every client of the simulated cluster has in common: it outlives the nodes, and asks any of them.
+// The base class of simulated cluster clients, which survive node crashes and send requests to any node.
 import Engine
 import Wire
 
@@ -29,11 +29,11 @@ class ClusterClient {
     later(.microseconds(random.below(random.oneIn(40) ? 20 * longest : longest))) { self.proceed() }
   }
 
-  /// Does the next thing, if there is one to do.
+  /// Performs the client's next action, if it has one.
   func act() {}
-  /// True when nothing that it began waits for an end.
+  /// Whether all of the client's operations have completed.
   var isSettled: Bool { true }
-  /// What it waits for.
+  /// Describes the incomplete operations, for the report of a liveness violation.
   var waitsFor: String { "" }
 
   func note(_ text: @autoclosure () -> String) { simulation.world.note(text()) }
@@ -48,7 +48,7 @@ class ClusterClient {
 
   func pickNode() -> SimNode { cluster.nodes[random.below(cluster.nodes.count)] }
 
-  /// Asks one node, any unless it is given.
+  /// Sends a request to `node`, or to a random node if it is nil.
   func ask<Answer: Sendable>(
     _ node: SimNode? = nil,
     serve: @escaping (NodeLife, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
@@ -61,7 +61,7 @@ class ClusterClient {
 }
 
 extension NodeLife {
-  /// Looks for a shard as the gateway does: in the catalog as this node has it, then in the one that all share.
+  /// Looks up a shard as the gateway does: first in this node's copy of the catalog, then in the shared catalog.
   func find(_ shard: ShardModel, on loop: SimExecutor, then: @escaping (Shard?) -> Void) {
     let held = Held((life: self, shard: shard, then: then))
     func look() -> Shard? { engine.stream(named: shard.stream.name)?.shards[shard.index] }

@@ -1,8 +1,8 @@
-// A consumer that pulls and acknowledges through one node after another; each passes it on to where the owner is.
+// A consumer that pulls and acknowledges through random nodes, following redirects to the subscription's owner.
 import Engine
 import Wire
 
-/// What consumers know of a subscription together.
+/// The settlement state of one subscription, shared by all consumers.
 final class SettledModel {
   struct Place: Hashable {
     var shard: Int
@@ -11,11 +11,11 @@ final class SettledModel {
 
   let name: String
   let stream: StreamModel
-  /// When an `ok` was heard, in nanoseconds.
+  /// The time in nanoseconds at which each record's acknowledgement returned `ok`.
   private(set) var settled: [Place: Int64] = [:]
-  /// An ack was sent, so that it may be settled.
+  /// Records for which an acknowledgement was sent, and which may therefore be settled.
   var acked: Set<Place> = []
-  /// As the owner said last: everything before is settled.
+  /// For each shard, the highest offset below which the owner has reported everything as settled.
   private(set) var floors: [Offset]
 
   init(_ name: String, _ stream: StreamModel) {
@@ -24,13 +24,13 @@ final class SettledModel {
     floors = stream.shards.map { _ in .zero }
   }
 
-  /// - Returns: false if it was settled before.
+  /// Marks a record as settled. Returns false if it was already settled.
   func settle(_ place: Place, at time: Int64) -> Bool {
     defer { settled[place] = settled[place] ?? time }
     return settled[place] == nil
   }
 
-  /// Takes over how far everything is settled; returns a record that nobody acknowledged below that.
+  /// Advances a shard's floor. Returns an offset below the new floor that was never acknowledged, if there is one.
   func learn(floor: Offset, of shard: Int) -> Offset? {
     let before = floors[shard]
     floors[shard] = max(before, floor)
@@ -42,10 +42,10 @@ final class SettledModel {
 }
 
 final class ClusterConsumer: ClusterClient {
-  /// What a node says to a request about a subscription.
+  /// A node's response to a subscription request.
   private enum Answer<Value: Sendable>: Sendable {
     case done(Result<Value, SubscriptionError>)
-    /// The node whose it is, as far as this one knows.
+    /// The responding node believes that this other node owns the subscription.
     case elsewhere(NodeID)
     case nowhere
   }
@@ -74,9 +74,9 @@ final class ClusterConsumer: ClusterClient {
     if !isPulling, held.count < 40 { pull(from: subscription) }
   }
 
-  // MARK: Asking the owner
+  // MARK: Routing to the owner
 
-  /// Asks any node, and then the one that it names, as the gateways do among themselves.
+  /// Sends a request to any node and follows up to `hops` redirects, as gateways do when they forward.
   private func use<Value: Sendable>(
     _ subscription: SettledModel, by node: SimNode? = nil, hops: Int = 2,
     _ call:
@@ -155,7 +155,7 @@ final class ClusterConsumer: ClusterClient {
     let subscription = held[0].subscription
     var some = held.filter { $0.subscription === subscription }
     held.removeAll { $0.subscription === subscription }
-    // Some it forgets: they come again.
+    // Drop some acknowledgements, so that those records are redelivered.
     if !isWindingDown { some = some.filter { _ in !random.oneIn(12) } }
     guard !some.isEmpty else { return }
     isSettling = true

@@ -1,12 +1,12 @@
-// A client that reads a shard and follows its tail through one node after another, and must see every record once.
+// A client that reads and tails a shard through random nodes, and must see every record exactly once.
 import Engine
 import Wire
 
 final class ClusterFollower: ClusterClient {
-  /// What a node sends to who follows.
+  /// A message from a node to a live reader.
   private enum Word: Sendable {
     case records(FrameChunk)
-    /// There is something to read first.
+    /// The reader must catch up to this tail first.
     case behind(Offset)
     case ended
   }
@@ -14,7 +14,7 @@ final class ClusterFollower: ClusterClient {
   private let shard: ShardModel
   private var position = Offset.zero
   private var live: PeerStream?
-  /// Counts the times it joined or left, to know what is meant for an earlier time.
+  /// Incremented on each join and leave, so that events from an earlier live read can be ignored.
   private var joined = 0
   private var isReading = false
 

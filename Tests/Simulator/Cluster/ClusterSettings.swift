@@ -1,18 +1,19 @@
-// What a simulated cluster is like: drawn from its seed. Sizes are tiny, and times a fiftieth of what they really are.
+// The configuration of a simulated cluster, drawn from the seed. Sizes are tiny, and timeouts are 1/50 of the real
+// ones.
 import Engine
 import Wire
 
 struct ClusterSettings {
   var nodes: Int
-  /// Event loops of each node that have shards.
+  /// The number of event loops per node that own shards.
   var lanes: Int
   var store: JetStreamOptions
   var engine: EngineSettings
-  /// How long a node looks for an owner.
+  /// How long a node waits for a shard to have an owner.
   var maxWait = Duration.milliseconds(300)
   var ownerTerm = Duration.milliseconds(12)
   var balancing = BalancingSettings()
-  /// How long a client waits for an answer.
+  /// How long a client waits for a response.
   var clientPatience = Duration.milliseconds(700)
   var streams: Int
   var shardsMax: Int
@@ -20,10 +21,10 @@ struct ClusterSettings {
   var followers: Int
   var subscriptions: Int
   var consumers: Int
-  /// The longest of a client's usual pauses.
+  /// The upper bound of a client's usual delay between actions.
   var pauseMax: Duration
   var recordBytes: Int
-  /// The most time between two troubles; nil: there are none.
+  /// The maximum time between two injected faults, or nil for a run without faults.
   var troubleEvery: Duration?
   var bug: ClusterBug?
 
@@ -59,7 +60,7 @@ struct ClusterSettings {
       troubleEvery: random.oneIn(8) ? nil : .milliseconds(20 << random.below(4)))
   }
 
-  /// Bytes of the values of one batch.
+  /// Draws the value sizes of one batch, in bytes.
   func drawSizes(_ random: inout Random) -> [Int] {
     (0...random.below(4)).map { _ in
       RecordContent.bytesMin + random.below(random.oneIn(20) ? 500 : 2 * recordBytes)

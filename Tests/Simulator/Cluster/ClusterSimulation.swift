@@ -1,19 +1,19 @@
-// A whole cluster from one seed: nodes crash, stand still and lose each other under clients that remember everything.
+// Simulates a cluster from one seed: nodes crash, pause and are partitioned while clients check every response.
 import Engine
 import Wire
 
 public final class ClusterSimulation {
-  /// Turns of a usual run with troubles.
+  /// The default number of turns during which faults are injected.
   public static let turnsUsual = 20_000
-  /// Of a run that many others share two cores with.
+  /// The shorter run length used by unit tests.
   public static let turnsInTests = 8_000
-  /// When troubles are over, everything that was begun ends within this time.
+  /// The time within which every operation must complete once faults have stopped.
   private static let recovery = Duration.seconds(30)
 
   let world: World
   let cluster: SimCluster
   let model: Model
-  /// No new work is begun; what was begun is finished.
+  /// Whether clients should only finish their operations and start no new ones.
   private(set) var isWindingDown = false
 
   private let seed: UInt64
@@ -23,7 +23,7 @@ public final class ClusterSimulation {
   private var subscriptions: [SettledModel] = []
   private var clients: [ClusterClient] = []
 
-  /// - Parameter bug: put in on purpose, to see whether it is found.
+  /// - Parameter bug: A bug to plant, to prove that the simulation detects it.
   public init(seed: UInt64, trace: Trace, bug: ClusterBug? = nil) {
     self.seed = seed
     random = Random(seed: seed)
@@ -43,10 +43,10 @@ public final class ClusterSimulation {
     return shards[random.below(shards.count)]
   }
 
-  // MARK: The whole
+  // MARK: Running
 
-  /// Runs about `turns` turns with clients and troubles, then checks that everything completes without them, and that
-  /// all nodes tell the same.
+  /// Runs clients and faults for about `turns` turns. Then stops the faults, and checks that every operation completes
+  /// and that all nodes return the same data.
   public func run(turns: Int) -> Outcome {
     world.note("seed \(seed): \(cluster.settings.nodes) nodes")
     for node in cluster.nodes { cluster.start(node) }
@@ -61,7 +61,7 @@ public final class ClusterSimulation {
     isWindingDown = true
     advance("all nodes come back") { self.trouble.isCalm }
     advance("everything completes") { self.clients.allSatisfy(\.isSettled) }
-    // What clients gave up may still be on its way.
+    // Requests that clients have abandoned may still be in flight.
     let quiet = world.nanoseconds + Duration.seconds(2).nanoseconds
     advance("time passes") { self.world.nanoseconds > quiet }
     for node in cluster.nodes { audit(node) }
@@ -74,7 +74,7 @@ public final class ClusterSimulation {
     cluster.doWhatIsDue()
   }
 
-  /// Takes turns until `isOver`, which has to be soon.
+  /// Runs turns until `isOver` returns true. Reports a violation of `invariant` if that takes longer than `recovery`.
   private func advance(_ promise: String, until isOver: () -> Bool) {
     let deadline = world.nanoseconds + Self.recovery.nanoseconds
     while world.violation == nil, !isOver() {
@@ -102,9 +102,9 @@ public final class ClusterSimulation {
     return outcome
   }
 
-  // MARK: Making
+  // MARK: Setup
 
-  /// Has the first node do something, and waits for its answer.
+  /// Sends a request to the first node and runs turns until the response arrives.
   private func settle<Answer: Sendable>(
     _ what: String, _ ask: (Engine, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void
   ) -> Answer? {
@@ -174,9 +174,9 @@ public final class ClusterSimulation {
     }
   }
 
-  // MARK: The end
+  // MARK: Final checks
 
-  /// Reads everything through one node: what all others showed is there, and nothing else.
+  /// Reads every shard through `node`, and checks that it returns exactly the records in the model.
   private func audit(_ node: SimNode) {
     for shard in streams.flatMap(\.shards) where world.violation == nil {
       let auditor = ClusterAuditor("audit", self, seed: random.next(), shard, by: node)
@@ -195,7 +195,7 @@ public final class ClusterSimulation {
 
 private final class Awaited<Answer> { var answer: Answer? }
 
-/// Reads one shard whole through one node.
+/// Reads one shard completely through one node.
 private final class ClusterAuditor: ClusterClient {
   private let shard: ShardModel
   private let node: SimNode

@@ -1,4 +1,4 @@
-// What goes wrong in a simulated cluster, one thing after another and several at a time; and its end.
+// Injects random, overlapping node, network and store faults into a simulated cluster.
 import Engine
 import Wire
 
@@ -6,7 +6,7 @@ final class ClusterTrouble {
   private let cluster: SimCluster
   private var random: Random
   private var isOver = false
-  /// What happened, for the report.
+  /// Counts of injected faults, for the report.
   private(set) var crashes = 0
   private(set) var drains = 0
   private(set) var pauses = 0
@@ -33,7 +33,7 @@ final class ClusterTrouble {
     }
   }
 
-  /// Everything is mended: nodes come back, and all see each other soon.
+  /// Stops injecting faults, restarts and resumes all nodes, and heals all partitions.
   func end() {
     isOver = true
     note("troubles end")
@@ -48,7 +48,7 @@ final class ClusterTrouble {
     cluster.tellViews()
   }
 
-  /// Whether every node is up and left alone.
+  /// Whether every node is serving and has no fault in progress.
   var isCalm: Bool { cluster.nodes.allSatisfy { $0.life?.isServing ?? false && !$0.isInTrouble } }
 
   private func strike() {
@@ -67,7 +67,7 @@ final class ClusterTrouble {
     }
   }
 
-  /// Marks the node, unless something happens to it already.
+  /// Reserves a node for a fault. Returns nil if it is not serving or already has a fault in progress.
   private func take(_ node: SimNode) -> NodeLife? {
     guard !node.isInTrouble, let life = node.life, life.isServing else { return nil }
     node.isInTrouble = true
@@ -88,7 +88,7 @@ final class ClusterTrouble {
     after(1..<200) { [self] in restart(node) }
   }
 
-  /// As an operator does before an upgrade: it gives everything away, stops, and comes back.
+  /// Simulates a rolling upgrade: the node hands off its shards, stops and restarts.
   private func drain(_ node: SimNode) {
     guard cluster.running.filter({ !$0.isDraining }).count > 2, let life = take(node) else {
       return
@@ -120,7 +120,7 @@ final class ClusterTrouble {
     }
   }
 
-  /// It stands still, for the others as if it were dead, and goes on where it was.
+  /// Pauses the node's process and resumes it later. The other nodes may declare it dead in between.
   private func hold(up node: SimNode) {
     guard let life = take(node) else { return }
     pauses += 1
@@ -137,12 +137,12 @@ final class ClusterTrouble {
       life.stand(still: false)
       node.isMissed = false
       node.isInTrouble = false
-      // The others hear at once that it lives, and it hears late that it was held for dead.
+      // The other nodes soon see that it is alive, while it learns only late that it was declared dead.
       cluster.tellViews()
     }
   }
 
-  /// It holds wrong nodes for those that are there, for a while.
+  /// Temporarily gives the node a wrong member list.
   private func mislead(_ node: SimNode) {
     guard let life = node.life, life.isServing else { return }
     let some = cluster.nodes.filter { $0 === node || random.oneIn(2) }
@@ -151,7 +151,7 @@ final class ClusterTrouble {
     after(5..<250) { [self] in cluster.tellViews() }
   }
 
-  // MARK: Ways
+  // MARK: Network and store
 
   private func cut(_ ways: Set<SimNetwork.Way>, _ what: String) {
     cuts += 1

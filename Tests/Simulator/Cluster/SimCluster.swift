@@ -1,4 +1,4 @@
-// The machines of a simulated cluster: nodes, their network and stores, and what each node is told of the others.
+// The nodes, network and stores of a simulated cluster, and the member list that each node sees.
 import Engine
 import NIOCore
 import Wire
@@ -11,7 +11,7 @@ final class SimCluster {
   let servers: Confined<SimLogServers>
   let witness: EpochWitness
   private(set) var nodes: [SimNode]
-  /// On every node's way to the store.
+  /// The faults on every node's connection to the store.
   private(set) var storeFaults = SimLogFaults()
   private var random: Random
   private let director: SimExecutor
@@ -32,9 +32,9 @@ final class SimCluster {
 
   func drawRandom() -> Random { Random(seed: random.next()) }
 
-  // MARK: What happens between turns
+  // MARK: Actions between turns
 
-  /// Calls `body` then, between two turns: only there nodes may end.
+  /// Calls `body` after `delay`, between two turns. A node can only be killed between turns.
   func later(_ delay: Duration, _ body: @escaping () -> Void) {
     let held = Held((cluster: self, body: body))
     director.schedule(after: delay) { held.value.cluster.due.append(held.value.body) }
@@ -48,7 +48,7 @@ final class SimCluster {
 
   var running: [SimNode] { nodes.filter { $0.life?.isServing ?? false } }
 
-  /// Starts a node, again and again until it has come up.
+  /// Starts a node, and retries until it is serving.
   func start(_ node: SimNode) {
     world.note("\(node.name) starts")
     node.start(self)
@@ -69,7 +69,7 @@ final class SimCluster {
     }
   }
 
-  /// The process of `node` is gone from now on.
+  /// Kills the process of `node`.
   func end(_ node: SimNode) {
     guard let life = node.life else { return }
     world.note("\(life.name) ends")
@@ -83,7 +83,7 @@ final class SimCluster {
     for node in nodes { node.life?.change(faults) }
   }
 
-  /// Shards that moved for the sake of load, counted at each node that heard of it.
+  /// The number of shard moves for load balancing, counted once for each node that was notified.
   private(set) var moves = 0
 
   func moved(_ shard: MovedShard, seenBy name: String) {
@@ -93,7 +93,7 @@ final class SimCluster {
 
   // MARK: Views
 
-  /// Tells each node who is there, as it sees that by then: some hear it late.
+  /// Sends each node its current member list, after a random delay.
   func tellViews() {
     for node in nodes {
       later(.microseconds(random.below(random.oneIn(4) ? 150_000 : 20_000))) { [self] in
@@ -117,7 +117,7 @@ final class SimCluster {
       }.map { ClusterNode(id: $0.id, isDraining: $0.isDraining) })
   }
 
-  /// Nodes ask for each other: only who is cut off from all is not seen, and sees nobody.
+  /// Nodes probe indirectly through each other, so only a fully isolated node is invisible or sees no others.
   private func sees(_ node: SimNode, _ other: SimNode) -> Bool { !isAlone(node) && !isAlone(other) }
 
   private func isAlone(_ node: SimNode) -> Bool {
@@ -131,14 +131,14 @@ final class SimCluster {
   }
 }
 
-/// Sees every frame that nodes write, and that nobody else writes under the same epoch.
+/// Observes every frame that nodes write, and checks that each epoch has only one writer.
 final class EpochWitness {
   private let world: World
   private var writers: [Epoch: String] = [:]
 
   init(_ world: World) { self.world = world }
 
-  /// - Parameter writer: the node, and which of its lives.
+  /// - Parameter writer: The name of the node's process, which differs after each restart.
   func sees(_ payload: [ByteBuffer], to subject: String, by writer: String) {
     guard subject.hasSuffix(".log"), let bytes = payload.first,
       let frame = try? Frame(checking: bytes)

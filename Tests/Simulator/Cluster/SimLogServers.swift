@@ -1,9 +1,9 @@
-// Replicated logs in memory: what the servers of a cluster have, decided one request after another.
+// In-memory replicated logs that stand in for a JetStream cluster and apply requests one at a time.
 import Engine
 import NIOCore
 import Wire
 
-/// Outlives every node. Belongs to a place of its own, which is the network and the servers in one.
+/// Survives all node crashes. It is confined to one executor, which represents both the servers and their network.
 package final class SimLogServers {
   struct Watcher {
     var executor: any Executor
@@ -12,10 +12,10 @@ package final class SimLogServers {
 
   struct Log {
     var settings: ReplicatedLogSettings
-    /// Ascending; gaps are what was purged.
+    /// Sorted by sequence. Purged messages leave gaps.
     var messages: [LoggedMessage] = []
     var last: UInt64 = 0
-    /// Names of messages and their numbers.
+    /// The sequence of each message ID, for deduplication.
     var known: [String: UInt64] = [:]
     var watchers: [Watcher] = []
 
@@ -39,12 +39,13 @@ package final class SimLogServers {
 
   package init(seed: UInt64) { random = Random(seed: seed) }
 
-  /// All that a log holds, for checks.
+  /// Returns all messages of a log, for assertions.
   package func messages(of log: ReplicatedLogName) -> [LoggedMessage] {
     logs[log.text]?.messages ?? []
   }
 
-  /// - Parameter knowsNames: a log with a single replica looks at the expectation first.
+  /// - Parameter deduplicatesFirst: Whether the message ID is checked before the expectation. A log with a single
+  ///   replica checks the expectation first.
   func append(
     _ message: LoggedMessage, to name: String, if expectation: AppendExpectation, knowsNames: Bool
   ) -> Result<UInt64, ReplicatedLogError> {

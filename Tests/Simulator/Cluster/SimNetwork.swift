@@ -1,19 +1,18 @@
-// The network of a simulated cluster: questions with one answer, and streams, between ends that crash, stand still or
-// are cut off from each other.
+// The simulated network, which carries requests and streams from clients to nodes and between nodes.
 //
-// It carries whatever it is given: what nodes ask each other, and what clients ask nodes.
+// Messages can be delayed or lost, and endpoints can crash, pause or be partitioned.
 import Engine
 import Wire
 
 final class SimNetwork {
-  /// Each is a chance, once in so many; 0 is never.
+  /// Fault rates. A value of n means one in n, and 0 means never.
   struct Weather {
-    /// The question never gets there.
+    /// The request never arrives.
     var lostQuestions = 0
-    /// What was asked is done, and nobody hears so.
+    /// The request is executed, but its response is lost.
     var lostAnswers = 0
     var brokenStreams = 0
-    /// One way.
+    /// The maximum one-way delay.
     var delayMax = Duration.microseconds(400)
 
     static let fair = Weather()
@@ -21,13 +20,13 @@ final class SimNetwork {
       lostQuestions: 25, lostAnswers: 25, brokenStreams: 40, delayMax: .milliseconds(4))
   }
 
-  /// From one end to another, by their names.
+  /// One direction between two named endpoints.
   struct Way: Hashable {
     var from: String
     var to: String
   }
 
-  /// Whoever hears nothing for so long gives a connection up.
+  /// How long it takes to detect that a connection has gone silent.
   static let silence = Duration.milliseconds(40)
 
   let world: World
@@ -35,9 +34,9 @@ final class SimNetwork {
   private(set) var cuts: Set<Way> = []
   private var random: Random
   private var connections: [Connection] = []
-  /// For times that nobody in particular waits for.
+  /// Runs timers that belong to no endpoint.
   private let clock: SimExecutor
-  /// Questions whose fate was open when their askers gave them up, or that were never heard of again.
+  /// The number of requests and streams that ended with an unknown outcome.
   private(set) var lostCount = 0
 
   init(_ world: World, seed: UInt64) {
@@ -46,16 +45,16 @@ final class SimNetwork {
     clock = SimExecutor(world.makePlace("network", mayBlock: false))
   }
 
-  /// One question, or one stream, between two ends.
+  /// One request or stream between two endpoints.
   final class Connection {
     let way: Way
     fileprivate let life: NodeLife
-    /// Tells who asked; nil once that one was told.
+    /// Reports a failure to the caller. It is nil once the connection has ended.
     fileprivate var fail: ((PeerError) -> Void)?
     fileprivate var deadline: ScheduledJob?
-    /// Lets go of what a node sends.
+    /// Cancels the stream on the serving node.
     fileprivate var cancel: (() -> Void)?
-    /// Until then the last message is on its way.
+    /// When the last message sent will arrive, in nanoseconds, or `.max` if the stream is broken.
     fileprivate var due: Int64 = 0
 
     fileprivate init(_ way: Way, _ life: NodeLife, fail: @escaping (PeerError) -> Void) {
@@ -67,7 +66,7 @@ final class SimNetwork {
     var isOver: Bool { fail == nil }
   }
 
-  // MARK: Trouble
+  // MARK: Faults
 
   private func strikes(_ chance: Int) -> Bool { chance > 0 && random.oneIn(chance) }
 
@@ -77,27 +76,27 @@ final class SimNetwork {
 
   private func back(_ way: Way) -> Way { Way(from: way.to, to: way.from) }
 
-  /// Nothing gets through these ways from now on, and through all others everything.
+  /// Blocks exactly these links, and restores all others.
   func cut(_ ways: Set<Way>) {
     cuts = ways
     fall(silent: { ways.contains($0.way) || ways.contains(self.back($0.way)) })
   }
 
-  /// A process ended: whoever waits for it hears so soon.
+  /// Fails all connections to a process that has ended.
   func broke(_ life: NodeLife) {
     for connection in connections where connection.life === life {
       end(connection, .lost("the connection broke"))
     }
   }
 
-  /// A node answers nothing for a while.
+  /// Times out all connections to a process that has paused.
   func fellSilent(_ life: NodeLife) { fall { $0.life === life } }
 
   private func fall(silent isSilent: (Connection) -> Bool) {
     for connection in connections.filter(isSilent) { giveUp(connection) }
   }
 
-  /// Nothing will be heard any more, which takes a while to notice.
+  /// Fails a connection with `error` after the time that it takes to detect silence.
   private func giveUp(_ connection: Connection, _ error: PeerError = .lost("silence")) {
     connection.cancel?()
     connection.cancel = nil
@@ -120,10 +119,10 @@ final class SimNetwork {
     return connection.fail
   }
 
-  // MARK: Questions
+  // MARK: Requests
 
-  /// Asks `node` something; replies on `executor`, once.
-  /// - Parameter serve: runs on one of the node's loops, and answers from any place.
+  /// Sends a request to `node`, and calls `reply` exactly once on `executor`.
+  /// - Parameter serve: Runs on one of the node's event loops, and may respond from any executor.
   func ask<Answer: Sendable>(
     _ node: SimNode, from asker: String, within maxWait: Duration, on executor: any Executor,
     serve: @escaping (NodeLife, SimExecutor, @escaping @Sendable (Answer) -> Void) -> Void,
@@ -148,7 +147,7 @@ final class SimNetwork {
     if life.standsStill { giveUp(connection) }
     let loop = life.pickLoop(&random)
     let served = Held(serve)
-    // It arrives also when its asker has given up by then.
+    // The request arrives even if the caller has already timed out.
     loop.schedule(after: delay()) {
       served.value(held.value.1.life, loop) { answer in
         held.value.0.bring(back: held.value.1, on: executor) { reply.value(.success(answer)) }
@@ -172,13 +171,13 @@ final class SimNetwork {
 
   enum Event<Message: Sendable>: Sendable {
     case message(Message)
-    /// Nothing follows. nil: the other side ended it in order.
+    /// The final event. The error is nil if the serving node ended the stream normally.
     case ended(PeerError?)
   }
 
-  /// Asks `node` for a stream of messages, which come on `executor` in order and without a hole, and at last `.ended`.
-  /// - Parameter serve: runs on one of the node's loops, and sends from any place, nil at the end; returns what lets
-  ///   go.
+  /// Opens a stream from `node`. Messages arrive on `executor` in order and without gaps, followed by `.ended`.
+  /// - Parameter serve: Runs on one of the node's event loops, and returns a closure that cancels the stream. It may
+  ///   send from any executor, and sends nil to end the stream.
   func stream<Message: Sendable>(
     _ node: SimNode, from asker: String, on executor: any Executor,
     serve:
@@ -217,14 +216,14 @@ final class SimNetwork {
     return PeerStream { _ = held.value.0.close(held.value.1) }
   }
 
-  /// Brings one message, behind those before it.
-  /// - Parameter hear: returns true if it is the last one.
+  /// Delivers one stream message after all earlier ones.
+  /// - Parameter deliver: Returns true if this was the last message.
   private func carry(
     _ connection: Connection, on executor: any Executor, _ hear: @escaping () -> Bool
   ) {
     guard !connection.isOver, connection.due < .max else { return }
     if isCut(back(connection.way)) || strikes(weather.brokenStreams) {
-      // What is sent from now on would come behind a hole.
+      // Drop all later messages too, because they would follow a gap.
       connection.due = .max
       return giveUp(connection)
     }

@@ -1,16 +1,16 @@
-// A node of the simulated cluster, and one run of it: a whole Engine over the replicated logs, up to its crash or stop.
+// A simulated cluster node and its process, which runs a complete Engine on the replicated logs.
 import Engine
 import Wire
 
 final class SimNode {
   let id: NodeID
-  /// It was told to give everything away.
+  /// Whether the node is handing off its shards.
   var isDraining = false
-  /// The others hold it for dead.
+  /// Whether the other nodes consider this one dead.
   var isMissed = false
-  /// Something happens to it that has to end before anything else does.
+  /// Whether a crash, drain or pause is in progress. Only one can be at a time.
   var isInTrouble = false
-  /// nil while it is down.
+  /// The running process, or nil while the node is down.
   private(set) var life: NodeLife?
   private var lifeCount = 0
 
@@ -25,7 +25,7 @@ final class SimNode {
     life = NodeLife(self, number: lifeCount, cluster)
   }
 
-  /// The process ends between two instructions.
+  /// Kills the process without a graceful shutdown.
   func end() {
     life?.end()
     life = nil
@@ -33,16 +33,16 @@ final class SimNode {
 }
 
 final class NodeLife {
-  /// The node's name and which of its lives it is.
+  /// The node's name and the number of this start.
   let name: String
   private(set) var started: Engine?
   private(set) var refusal: String?
   private(set) var isStopped = false
-  /// Nothing that lives elsewhere is open here any more.
+  /// Whether the process has released all shards that now belong to other nodes.
   var hasLetGo = false
-  /// Nothing of it moves.
+  /// Whether all threads of the process are paused.
   private(set) var standsStill = false
-  /// Who is there, as it was told last.
+  /// The member list that the process last received.
   private(set) var view: ClusterView?
   private let logs: SimReplicatedLogs
   private let lanes: [SimExecutor]
@@ -66,7 +66,7 @@ final class NodeLife {
   }
 
   var engine: Engine { started! }
-  /// It takes requests.
+  /// Whether the process accepts requests.
   var isServing: Bool { started != nil && !isStopped }
 
   func pickLoop(_ random: inout Random) -> SimExecutor {
@@ -74,9 +74,9 @@ final class NodeLife {
     return index == lanes.count ? gateway : lanes[index]
   }
 
-  // MARK: Its end and its beginning
+  // MARK: Lifecycle
 
-  /// Opens the store and the Engine as the executable does.
+  /// Opens the store and the Engine in the same way as the executable.
   private func open(_ node: SimNode, _ cluster: SimCluster) {
     let witness = Held(cluster.witness)
     let seen = WatchedLogs(logs, cluster.settings.bug?.inLogs) { [name] subject, payload in
@@ -129,7 +129,7 @@ final class NodeLife {
     gateway.execute { [engine] in engine.apply(view) }
   }
 
-  /// Finishes what it has begun, and ends.
+  /// Begins a graceful shutdown.
   func stop() {
     let life = Held(self)
     gateway.execute {
@@ -138,13 +138,13 @@ final class NodeLife {
     }
   }
 
-  /// Calls `then` once nothing is open here that lives elsewhere.
+  /// Calls `then` once the process has released all shards that belong to other nodes.
   func whenLetGo(_ then: @escaping () -> Void) {
     let then = Held(then)
     engine.whenLetGo(on: gateway) { then.value() }
   }
 
-  /// Every thread stops, or goes on where it was; what comes meanwhile waits.
+  /// Pauses or resumes every thread. Jobs are queued during the pause.
   func stand(still standsStill: Bool) {
     self.standsStill = standsStill
     for place in places { place.standsStill = standsStill }

@@ -1,4 +1,4 @@
-// One node's way to the others, over the simulated network.
+// Implements `PeerNetwork` for one node on the simulated network.
 import Engine
 import NIOCore
 import Wire
@@ -7,7 +7,7 @@ final class SimPeers: PeerNetwork {
   private let held: Held<(network: SimNetwork, nodes: [SimNode])>
   private let name: String
 
-  /// - Parameter nodes: all of the cluster's, whether they run or not.
+  /// - Parameter nodes: All nodes of the cluster, including those that are down.
   init(_ network: SimNetwork, from name: String, to nodes: [SimNode]) {
     held = Held((network, nodes))
     self.name = name

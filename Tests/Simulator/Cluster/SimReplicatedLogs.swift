@@ -1,31 +1,30 @@
-// One node's way to the simulated servers, where requests and answers get lost, come late, or come from a replica that
-// is behind.
+// One node's connection to the simulated log servers, with lost and delayed messages and stale replica reads.
 import Engine
 import NIOCore
 import Wire
 
-/// Each is a chance: once in so many; 0 is never.
+/// Fault rates. A value of n means one in n, and 0 means never.
 package struct SimLogFaults: Sendable {
   /// The request never arrives.
   package var lostRequests = 0
-  /// It takes effect, and nobody says so.
+  /// The request takes effect, but its response is lost.
   package var lostAnswers = 0
-  /// An append that was given up arrives later all the same.
+  /// An append that has timed out takes effect later.
   package var lateAppends = 0
-  /// A replica answers that has not got the last messages.
+  /// A read is served by a replica that lacks the latest messages.
   package var laggingReads = 0
-  /// A replica answers that has lost some messages in the middle.
+  /// A read is served by a replica that has lost messages in the middle of the log.
   package var holedReads = 0
   package var full = 0
-  /// The servers look at what is expected before they look at a message's name.
+  /// The servers check the expected sequence before they deduplicate by message ID.
   package var forgetfulServers = 0
-  /// How long a request takes at most, each way.
+  /// The maximum one-way delay.
   package var delayMax = Duration.zero
   /// No request arrives.
   package var isCutOff = false
   package init() {}
 
-  /// Everything that can go wrong does, now and then.
+  /// A mix of faults, each at a moderate rate.
   package static let rough: SimLogFaults = {
     var faults = SimLogFaults()
     faults.lostRequests = 15
@@ -66,8 +65,8 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     place.execute { [way] in way.value.faults = faults }
   }
 
-  /// Asks the servers, and brings the answer back; either may get lost.
-  /// - Parameter isLate: tries again later what was lost on its way there.
+  /// Sends a request to the servers and returns the response. Either may be lost.
+  /// - Parameter isLate: Whether the request may take effect after its failure has been reported.
   private func ask<Value: Sendable>(
     on executor: any Executor, isLate: Bool = false,
     reply: @escaping Reply<Value>,
@@ -103,7 +102,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
     if delay == .zero { place.execute(job) } else { place.schedule(after: delay, job) }
   }
 
-  // MARK: The seam
+  // MARK: ReplicatedLogs
 
   package func create(
     _ log: ReplicatedLogName, _ settings: ReplicatedLogSettings, on executor: any Executor,
@@ -169,7 +168,7 @@ package final class SimReplicatedLogs: ReplicatedLogs {
   ) {
     ask(on: executor, reply: reply) { servers, faults in
       guard let found = servers.logs[log.text] else { return .failure(.noLog) }
-      // A leader that was cut off goes on answering for a while.
+      // A partitioned leader keeps serving stale reads for a while.
       let isBehind = faults.laggingReads > 0 && servers.random.oneIn(faults.laggingReads)
       let end = isBehind ? found.last - min(found.last, UInt64(servers.random.below(12))) : .max
       return .success(found.last(of: subject, upTo: end))

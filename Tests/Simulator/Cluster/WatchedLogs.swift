@@ -1,20 +1,20 @@
-// What lies between a node's stores and the simulated servers: one who sees every message, and bugs put in on purpose.
+// A wrapper around the simulated replicated logs that observes every append and can plant bugs.
 import Engine
 import NIOCore
 import Wire
 
-/// The store is right, and what it asks for is changed on the way.
+/// Bugs that are planted by altering the requests of a correct store.
 package enum LogSabotage: Sendable, CaseIterable {
-  /// An attempt after the first goes under another name.
+  /// Each retry uses a different message ID.
   case renamedRetries
-  /// Nothing is expected of the log's end: no fence.
+  /// The expected last sequence is dropped, which disables fencing.
   case noExpectation
-  /// A message counts as appended once it is sent, so that two are on their way.
+  /// An append is confirmed as soon as it is sent, so that several are in flight.
   case pipeline
 }
 
 package final class WatchedLogs: ReplicatedLogs {
-  /// Hears the subject and the payload of each message, as often as it is sent.
+  /// Receives the subject and payload of every append, including retries.
   package typealias Watcher = @Sendable (String, [ByteBuffer]) -> Void
   private final class Attempts { var count = 0 }
 

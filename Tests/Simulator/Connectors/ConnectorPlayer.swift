@@ -1,4 +1,4 @@
-// What the players of connectors have in common: streams and a connector of their own, which stay once they are made.
+// The base class of simulated connectors, which creates a connector and its streams and never deletes them.
 import Engine
 import IO
 import Wire
@@ -8,7 +8,7 @@ class ConnectorPlayer: Client {
   private var isMaking = false
   private var hasConnector = false
 
-  /// - Parameter name: the connector's too.
+  /// - Parameter name: The name of both the client and its connector.
   init(_ name: String, _ simulation: Simulation, seed: UInt64, streamNames: [String]) {
     self.streamNames = streamNames
     super.init(name, simulation, seed: seed)
@@ -16,7 +16,7 @@ class ConnectorPlayer: Client {
 
   override func dropped() { isMaking = false }
 
-  /// The connector with its streams; nil while they are being made.
+  /// Returns the connector and its streams, or nil while they are still being created.
   func findConnector() -> (connector: Connector, streams: [Stream])? {
     guard !isMaking, let engine = life?.engine else { return nil }
     if let connector = engine.connector(named: name) {
@@ -64,8 +64,8 @@ class ConnectorPlayer: Client {
     }
   }
 
-  /// Checks that there was a reason for `failure`.
-  /// - Parameter isOld: a later run of the connector was begun.
+  /// Checks that `failure` is justified.
+  /// - Parameter isOld: Whether a later run of the connector has started.
   func justify(_ failure: CheckpointFailure, isOld: Bool) {
     note("hears: \(failure)")
     let hasReason =

@@ -1,4 +1,4 @@
-// Plays a sink: reads a stream, confirms some of it later, and begins again behind what it confirmed.
+// A simulated sink connector, which reads a stream, checkpoints its progress, and resumes from the checkpoint.
 import Engine
 import IO
 import Wire
@@ -9,9 +9,9 @@ final class SinkPlayer: ConnectorPlayer {
     let journal: ConnectorJournal
     let feed: StreamFeed
     var commit: UInt64
-    /// Everything before was read or told as a gap, by the shard's index.
+    /// For each shard, the offset below which everything was read or reported as a gap.
     var places: [Offset]
-    /// What its last note says.
+    /// The offsets in the run's latest checkpoint.
     var noted: [Offset]
     var isNoting = false
 
@@ -25,10 +25,10 @@ final class SinkPlayer: ConnectorPlayer {
     }
   }
 
-  /// Confirmed, and durable so.
+  /// The offsets in the latest durable checkpoint.
   private var confirmed: [Offset] = []
   private var runCount = 0
-  /// The newest that was opened; what older ones write is refused.
+  /// The most recently opened run. Writes from older runs must be rejected.
   private var openedRun = 0
   private var isOpening = false
   private var runs: [Run] = []
@@ -56,7 +56,7 @@ final class SinkPlayer: ConnectorPlayer {
     }
   }
 
-  // MARK: Beginning
+  // MARK: Starting a run
 
   private func begin(_ connector: Connector, _ stream: Stream) {
     isOpening = true

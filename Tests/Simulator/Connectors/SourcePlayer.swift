@@ -1,4 +1,5 @@
-// Plays a source that can be read again from any of its states; its runs end in every way, and overlap.
+// A simulated source connector that can resume from any state. Its runs overlap, and they finish, fail or are
+// abandoned.
 import Engine
 import IO
 import NIOCore
@@ -9,9 +10,9 @@ final class SourcePlayer: ConnectorPlayer {
     let number: Int
     let generation: Int
     let streams: [Stream]
-    /// Where its source stands.
+    /// The source's current position.
     var state: SourceState
-    /// nil while it is being opened.
+    /// The writer, or nil while the run is being opened.
     var writer: SourceWriter?
     var isWriting = false
     var isFinishing = false
@@ -27,11 +28,11 @@ final class SourcePlayer: ConnectorPlayer {
   private let targets: TargetModel
   private var generation = 0
   private var runCount = 0
-  /// Of those that are not over the last is the newest; what older ones write is refused.
+  /// The active runs, oldest first. Writes from all but the newest must be rejected.
   private var runs: [Run] = []
-  /// The newest run that was opened, and where it began.
+  /// The most recently opened run, and the state from which it resumed.
   private var opened: (run: Int, generation: Int, state: SourceState)?
-  /// An append ended with nobody knowing whether it took effect; no later run has written since.
+  /// Whether an append ended with an unknown outcome and nothing has been committed since.
   private var isInDoubt = false
   private var isDone = false
 
@@ -64,7 +65,7 @@ final class SourcePlayer: ConnectorPlayer {
     if !isBusy || !isWindingDown && random.oneIn(60) { begin(connector, streams) }
   }
 
-  // MARK: Beginning
+  // MARK: Starting a run
 
   private func begin(_ connector: Connector, _ streams: [Stream]) {
     if !isWindingDown && random.oneIn(12) { generation += 1 }
@@ -93,7 +94,7 @@ final class SourcePlayer: ConnectorPlayer {
     note("goes on from \(run.state) in run \(run.number)")
     model.counts.runs += 1
     makeWriter(of: run, found)
-    // Who has lost its place meanwhile will hear so.
+    // A run that has been superseded finds out when its next write is fenced.
     guard run.number == runCount else { return run.isWriting = true }
     let told = targets.told(run.generation)
     if run.state.isBehind(told) {
@@ -120,7 +121,7 @@ final class SourcePlayer: ConnectorPlayer {
     if case .append(.device(_, applied: .maybe)) = failure { isInDoubt = true }
   }
 
-  /// What its writer calls durable now.
+  /// Records the state that the run's writer now reports as durable.
   private func told(_ run: Run) {
     guard let state = run.writer?.place.flatMap(SourceState.init) else { return }
     note("hears that \(state) is durable in run \(run.number)")
@@ -135,9 +136,9 @@ final class SourcePlayer: ConnectorPlayer {
     isInDoubt = false
   }
 
-  // MARK: Looking at the targets
+  // MARK: Verifying the target streams
 
-  /// Reads what came since the last look; nobody may write until `run` does.
+  /// Reads and checks the records appended since the last verification. No run may write before `run` does.
   private func look(_ run: Run, at index: Int) {
     guard run.number == runCount else { return run.isWriting = true }
     let all = run.streams.enumerated().flatMap { stream in
@@ -156,7 +157,7 @@ final class SourcePlayer: ConnectorPlayer {
     life!.engine.read(
       shard, from: from, bytesMax: 100_000, on: executor,
       reply: reply { (outcome: ReadOutcome) in
-        // A later run looks by itself.
+        // A later run does its own verification.
         guard run.number == self.runCount else { return run.isWriting = true }
         switch outcome {
         case .frames(let chunk):
@@ -181,7 +182,7 @@ final class SourcePlayer: ConnectorPlayer {
       writer.abandon()
       return runs.removeAll { $0 === run }
     }
-    // A state of all streams or of one.
+    // A state covers either all streams or a single one.
     let scope = random.oneIn(2) ? nil : random.below(run.streams.count)
     var frames: [TargetFrame] = []
     for stream in run.streams.indices where scope == nil || scope == stream {
@@ -235,7 +236,7 @@ final class SourcePlayer: ConnectorPlayer {
     }
   }
 
-  /// The state outlives the frames that it came in.
+  /// Trims the target shards, to check that the state survives the frames that carried it.
   private func trim(_ run: Run) {
     for shard in run.streams.flatMap(\.shards) {
       let place = targets.place(in: shard.id)

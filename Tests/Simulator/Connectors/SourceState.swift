@@ -1,9 +1,9 @@
-// A source that can be played again: what each of its records holds, and the state that says how many there were.
+// The deterministic records of the simulated source, and the state that counts them.
 import NIOCore
 import Wire
 
 extension [Int] {
-  /// As JSON.
+  /// The array encoded as JSON.
   var document: ByteBuffer { ByteBuffer(string: description) }
 
   init?(document: ByteBuffer) {
@@ -14,9 +14,9 @@ extension [Int] {
 }
 
 struct SourceState: Equatable, CustomStringConvertible {
-  /// Records of each of the source's streams.
+  /// The number of records emitted to each stream.
   var counts: [Int]
-  /// States that came without records.
+  /// The number of states emitted without records.
   var ticks = 0
 
   var document: ByteBuffer { (counts + [ticks]).document }
@@ -30,14 +30,14 @@ struct SourceState: Equatable, CustomStringConvertible {
     ticks = last
   }
 
-  /// Something that `other` knows is not known here.
+  /// Returns true if `other` is ahead in any counter.
   func isBehind(_ other: SourceState) -> Bool {
     ticks < other.ticks || zip(counts, other.counts).contains { $0 < $1 }
   }
 }
 
 struct SourceRecord {
-  /// Of the connector's settings: after each reset the source is read from the beginning.
+  /// The number of connector resets. After each reset, the source starts from the beginning.
   var generation: Int
   var stream: Int
   var index: Int
@@ -47,7 +47,7 @@ struct SourceRecord {
   var value: [UInt8] {
     Array("\"\(generation).\(stream).\(index).\(Self.pad.prefix(index * 37 % 90))\"".utf8)
   }
-  /// Of every other stream's records; few enough to meet again soon.
+  /// Records of even-numbered streams have keys. There are few keys, so that they repeat often.
   var key: [UInt8]? { stream % 2 == 0 ? Array("key\(index * 5 % 7)".utf8) : nil }
 
   init(generation: Int, stream: Int, index: Int) {
@@ -56,7 +56,7 @@ struct SourceRecord {
     self.index = index
   }
 
-  /// nil: no source's record holds this.
+  /// Returns nil if `value` was not produced by the source.
   init?(_ value: UnsafeRawBufferPointer) {
     let numbers = value.split { !(48...57).contains($0) }
       .compactMap { Int(String(decoding: $0, as: UTF8.self)) }

@@ -1,22 +1,22 @@
-// What a source's targets must hold: every record up to its state, each once, in order in its shard.
+// Checks that a source's target streams hold every record up to its state exactly once, in order within each shard.
 import Engine
 import Wire
 
-/// Hears every record of the targets once, and what runs were told.
+/// Receives each record of the target streams once, and every state that was reported as durable.
 final class TargetModel {
   private let streams: Int
-  /// Of each shard: read up to here.
+  /// The offset up to which each shard has been read.
   private var places: [ShardID: Offset] = [:]
   private var last: [ShardID: SourceRecord] = [:]
-  /// By generation.
+  /// Indexed by generation.
   private var readings: [Reading] = []
 
   private struct Reading {
-    /// The newest state that was said to be durable.
+    /// The newest state that was reported as durable.
     var told: SourceState
-    /// Records of each stream that were found to be there without a hole.
+    /// For each stream, the number of records that were verified to be contiguous.
     var whole: [Int]
-    /// Found behind those, in the order of shards.
+    /// For each stream, the indices of the records read since then, in shard order.
     var found: [[Int]]
   }
 
@@ -38,7 +38,7 @@ final class TargetModel {
     if reading(generation).told.isBehind(state) { readings[generation].told = state }
   }
 
-  /// Takes a shard's next records. Returns what is wrong with them.
+  /// Consumes a shard's next records. Returns a description of the first wrong one, if any.
   func read(_ chunk: FrameChunk, from: Offset, in shard: Shard, of stream: Int) -> String? {
     var flaw: String?
     chunk.forEachRecord(from: from) { record in
@@ -64,7 +64,8 @@ final class TargetModel {
     return nil
   }
 
-  /// Everything was read, and nobody writes: says what is too much or missing if a source goes on from `state`.
+  /// Describes the records that would be duplicated or lost if the source resumed from `state`, or returns nil. Call
+  /// this only when all records have been read and no run is writing.
   func compare(with state: SourceState, _ generation: Int) -> String? {
     _ = reading(generation)
     for known in readings.indices {

@@ -1,26 +1,26 @@
-// The platter: what files hold, what of it would outlive a loss of power, and what is left after one.
+// An in-memory file system that models the page cache and what survives a power loss.
 import Wire
 
-/// Files and directories below one root, each in two states: as programs see them, and as a crash would leave them.
+/// Tracks each file and directory in two states: as programs see it, and as it is on the disk.
 ///
-/// Data is lost by pages of 4 KiB, torn at sectors of 512 B. Names are lost by directory operations. A failed sync
-/// marks pages clean that never arrived, as Linux does: they read back as written until they are dropped from memory.
+/// A crash loses data in pages of 4 KiB, tears pages at sectors of 512 B, and undoes unsynced directory operations. As
+/// on Linux, a failed sync marks unwritten pages clean, and they read back as written until they are evicted.
 final class Medium {
   static let pageBytes = 4096
   static let sectorBytes = 512
 
   final class File {
     let number: Int
-    /// What a crash leaves for certain.
+    /// The bytes on the disk.
     var durable: [UInt8] = []
-    /// What reads see.
+    /// The bytes that reads return.
     var cached: [UInt8] = []
-    /// Pages written since they last arrived.
+    /// Pages that were modified since they were last written to the disk.
     var dirty: Set<Int> = []
-    /// Pages that a failed sync gave up: clean, yet different on the platter.
+    /// Pages that a failed sync marked clean without writing them.
     var lost: Set<Int> = []
-    /// Failed syncs so far. Whoever has the file open hears of each once, at their next sync; so does who opens it
-    /// next if nobody heard (Linux's errseq_t).
+    /// The number of failed syncs. Like Linux's `errseq_t`, each open handle reports a failure once, at its next sync.
+    /// A new handle also reports it if no other handle has.
     var failures = 0
     var isFailureHeard = true
     init(number: Int) { self.number = number }
@@ -31,13 +31,13 @@ final class Medium {
     case file(Int)
   }
 
-  /// A change of names that a crash may undo.
+  /// A directory operation that a crash may undo.
   private enum NameChange {
     case create(String, Node)
     case remove(String)
     case rename(String, to: String, Node)
 
-    /// The directory whose sync makes it durable.
+    /// The directory that must be synced to make the operation durable.
     var directory: String {
       switch self {
       case .create(let path, _), .remove(let path), .rename(_, let path, _):
@@ -51,14 +51,14 @@ final class Medium {
   private var durableNames: [String: Node] = [:]
   private var changes: [NameChange] = []
   private var fileCount = 0
-  /// Failed syncs of any file so far.
+  /// The number of failed syncs across all files.
   private(set) var failures = 0
-  /// Draws what a crash keeps.
+  /// Decides which unsynced data survives.
   private var random: Random
 
   init(seed: UInt64) { random = Random(seed: seed ^ 0x6469_736b) }
 
-  /// The same bytes under the same names, all of it durable.
+  /// Returns a copy in which all current files and names are durable.
   func copy() -> Medium {
     let copy = Medium(seed: 0)
     copy.random = random
@@ -126,7 +126,7 @@ final class Medium {
     forgetUnnamedFiles()
   }
 
-  /// Files that are nowhere any more, not in what a crash may bring back either. Open handles keep their own.
+  /// Drops files that have no name and that a crash cannot bring back. Open handles keep their own references.
   private func forgetUnnamedFiles() {
     guard changes.isEmpty else { return }
     var named: Set<Int> = []
@@ -175,7 +175,7 @@ final class Medium {
     let old = file.cached.count
     if size < old {
       file.cached.removeLast(old - size)
-      // A page cut in two is zero behind the cut, should the file grow again.
+      // The remainder of a partly truncated page must read as zeros if the file grows again.
       if size % Self.pageBytes != 0 { touch(size - 1..<size, of: file) }
     } else if size > old {
       file.cached.append(contentsOf: repeatElement(0, count: size - old))
@@ -191,10 +191,10 @@ final class Medium {
     }
   }
 
-  /// Everything written arrives.
+  /// Writes all dirty pages to the disk.
   func sync(_ file: File) {
     guard file.lost.isEmpty else {
-      // The size and the dirty pages arrive; pages given up before stay behind.
+      // Pages that an earlier failed sync lost are not written again.
       for page in file.dirty.sorted() { deliver(page, of: file) }
       file.dirty = []
       resizeDurable(file, to: file.cached.count)
@@ -204,7 +204,7 @@ final class Medium {
     file.dirty = []
   }
 
-  /// The sync fails: some pages arrived, the others never will, and all count as clean.
+  /// Simulates a failed sync: only some dirty pages reach the disk, but all are marked clean.
   func failSync(_ file: File) {
     for page in file.dirty.sorted() {
       if random.oneIn(3) { deliver(page, of: file) } else { file.lost.insert(page) }
@@ -241,7 +241,7 @@ final class Medium {
     }
   }
 
-  /// Memory runs short: pages that a failed sync gave up are read from the platter again.
+  /// Simulates cache eviction: pages that a failed sync lost revert to their contents on the disk.
   func dropCleanPages(of file: File) {
     for page in file.lost.sorted() {
       let start = page * Self.pageBytes
@@ -253,7 +253,7 @@ final class Medium {
     file.lost = []
   }
 
-  /// Bytes that files take, by whole pages.
+  /// Returns the space used by named and open files, rounded up to pages.
   func usedBytes(open: [File]) -> Int {
     var numbers: Set<Int> = []
     for node in names.values { if case .file(let number) = node { numbers.insert(number) } }
@@ -267,14 +267,14 @@ final class Medium {
 
   static func pages(_ bytes: Int) -> Int { (bytes + pageBytes - 1) / pageBytes }
 
-  // MARK: Loss of power
+  // MARK: Power loss
 
-  /// How kind a crash is, in percent of what was not synced.
+  /// The percentages of unsynced changes that survive a crash.
   struct Mercy {
     var pagesKept: Int
     var pagesTorn: Int
     var namesKept: Int
-    /// Name changes are kept up to a point in time, as a journal does, instead of one by one.
+    /// Whether a prefix of the directory operations survives, as with a journal, instead of a random subset.
     var namesInOrder: Bool
 
     static func draw(_ random: inout Random) -> Mercy {
@@ -284,7 +284,7 @@ final class Medium {
     }
   }
 
-  /// Power goes: what was synced stays, the rest by chance.
+  /// Simulates a power loss. Synced data survives, and unsynced data survives at random.
   func crash(_ mercy: Mercy) {
     var isKeeping = true
     for change in changes {
@@ -299,7 +299,7 @@ final class Medium {
     forgetUnnamedFiles()
   }
 
-  /// A name is gone if a directory above it is.
+  /// Removes entries whose parent directory did not survive.
   private func dropOrphans() {
     for path in durableNames.keys.sorted() {
       let parent = Self.parent(path)
@@ -318,7 +318,7 @@ final class Medium {
         tear(page, of: file)
       }
     }
-    // The size may be the old one, the new one, or as far as pages came.
+    // The file may have its old size, its new size, or end at the last page that was written.
     if !file.dirty.isEmpty || newSize != oldSize {
       switch random.below(3) {
       case 0: resizeDurable(file, to: newSize)
@@ -329,7 +329,7 @@ final class Medium {
     file.dirty = []
     file.lost = []
     file.cached = file.durable
-    // The kernel that knew of failed syncs is gone.
+    // The kernel forgets failed syncs when it restarts.
     file.isFailureHeard = true
   }
 
@@ -342,13 +342,13 @@ final class Medium {
     }
   }
 
-  /// One bit of what is stored turns over.
+  /// Flips one stored bit.
   func rot(_ file: File, bit: Int) {
     file.durable[bit / 8] ^= 1 << (bit % 8)
     file.cached[bit / 8] = file.durable[bit / 8]
   }
 
-  /// Whatever was from `size` on is gone.
+  /// Durably truncates a file, to simulate corruption.
   func cutOff(_ file: File, at size: Int) {
     resizeDurable(file, to: size)
     file.cached = file.durable

@@ -1,8 +1,8 @@
-// The checkpoint seam: a lane's rows in memory that outlive a crash, each commit whole or not at all.
+// An in-memory `CheckpointStore` whose commits are atomic and survive crashes.
 import Engine
 import Wire
 
-/// What a lane's checkpoints hold, over all lives.
+/// The checkpoint data of one WAL lane, which persists across restarts.
 final class CheckpointRows {
   var shards: [ShardID: ShardCheckpoint] = [:]
   var segments: [ShardID: [Offset: SegmentCheckpoint]] = [:]
@@ -29,7 +29,7 @@ final class CheckpointRows {
     return state
   }
 
-  /// Removals go first: a shard may be removed and appear again in the same change.
+  /// Applies removals first, because one change may remove a shard and add it again.
   func apply(_ change: CheckpointChange) {
     for shard in change.removedShards {
       shards[shard] = nil
@@ -39,7 +39,7 @@ final class CheckpointRows {
     for (shard, base) in change.removedSegments { segments[shard]?[base] = nil }
     for row in change.shards { shards[row.shard] = row }
     for row in change.segments { segments[row.shard, default: [:]][row.baseOffset] = row }
-    // What was kept although nobody knew is recorded again.
+    // A commit that succeeded with an unknown outcome is retried, so skip entries that already exist.
     for (shard, stamp) in change.stamps
     where !stamps[shard, default: []].contains(where: { $0.offsets == stamp.offsets }) {
       stamps[shard, default: []].append(stamp)
@@ -51,7 +51,7 @@ final class CheckpointRows {
     logSequence = change.logSequence
   }
 
-  /// Of each producer the last five, of keys all, but for those too old.
+  /// Keeps the last five batches of each producer and all idempotency keys, except for expired entries.
   private func needed(_ stamps: [StampedRange], _ change: CheckpointChange) -> [StampedRange] {
     var seen: [String: Int] = [:]
     var kept: [StampedRange] = []

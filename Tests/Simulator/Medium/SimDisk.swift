@@ -1,4 +1,4 @@
-// The disk seam over the medium, for one life of the server: slow calls, faults, and silence after the crash.
+// Implements `Disk` on the simulated file system for one server process, with slow calls and injected faults.
 import Engine
 import NIOCore
 import Wire
@@ -116,7 +116,7 @@ final class SimWitness: DiskWitness {
   }
 }
 
-/// What one life of the server has open, and whether that life is over.
+/// The disk state of one server process: its open files, and when it is due to crash.
 final class DiskState {
   let medium: Medium
   let climate: Climate
@@ -124,9 +124,9 @@ final class DiskState {
   var open: [(file: Medium.File, path: String)] = []
   var openMax = 0
   var isDead = false
-  /// Operations until the crash that was asked for; negative is never.
+  /// The number of operations until a scheduled crash, or a negative value if none is scheduled.
   var operationsLeft = -1
-  /// The same from the first sync on that fails.
+  /// The value that `operationsLeft` takes at the first failed sync.
   var operationsAfterFailedSync = -1
   var onLastOperation: () -> Void = {}
 
@@ -140,7 +140,7 @@ final class DiskState {
 
   func note(_ text: @autoclosure () -> String) { world.note(text()) }
 
-  /// Lets others take turns, as a slow device would; then the operation happens at once, or fails.
+  /// Starts a disk operation. Yields to other threads as a slow device would, and then throws if a fault is injected.
   func begin(_ operation: String, _ path: String, faults: Int) throws(DiskError) {
     if let place = world.current, !isDead {
       if place.mayBlock {
@@ -237,7 +237,7 @@ final class SimFile: DiskFile {
       try disk.begin("write", handle.path, faults: disk.weather.writeFaults)
       try disk.takeSpace(growth, "write", handle.path)
     } catch {
-      // What a failed write leaves behind: some of it.
+      // A failed write may still write a prefix of its data.
       if !disk.isDead { write(buffers, at: position, bytesMax: disk.climate.below(total + 1)) }
       throw error
     }
@@ -278,7 +278,7 @@ final class SimFile: DiskFile {
     }
   }
 
-  /// True if a sync of the file failed and this handle was not told.
+  /// Returns true if the file has had a failed sync that this handle has not yet reported.
   @discardableResult
   private func hearFailures() -> Bool {
     let handle = handle

@@ -1,8 +1,8 @@
-// The catalog seam: buckets in memory that outlive a crash, changed one key at a time by compare-and-set.
+// An in-memory `MetaStore` that survives crashes and updates one key at a time by compare-and-set.
 import Engine
 import Wire
 
-/// What the catalog holds, over all lives.
+/// The catalog data, which persists across restarts.
 final class MetaRows {
   var buckets: [String: [String: MetaRecord]] = [:]
   var revision: UInt64 = 0
@@ -19,7 +19,7 @@ final class SimMeta: MetaStore {
   private final class State {
     let rows: MetaRows
     let disk: DiskState
-    /// Where changes wait for the device.
+    /// The thread on which catalog operations block.
     let place: SimExecutor
     let reserve: DiskReserve?
     init(_ rows: MetaRows, _ disk: DiskState, _ place: SimExecutor, _ reserve: DiskReserve?) {
@@ -143,6 +143,6 @@ final class SimMeta: MetaStore {
     throw .undecided("catalog")
   }
 
-  /// Replies after everything queued before.
+  /// Replies after all previously queued operations.
   func close(reply: @escaping @Sendable () -> Void) { state.value.place.execute(reply) }
 }

@@ -1,22 +1,22 @@
-// Which troubles may happen for a while, and how often.
+// The rates of storage faults, and the injector that applies them.
 import Wire
 
-/// Each number is "one in n operations"; 0 is never.
+/// Fault rates. A value of n means one in n operations, and 0 means never.
 struct Weather {
   var writeFaults = 0
   var syncFaults = 0
   var readFaults = 0
-  /// Of opening, creating, renaming, removing and syncing of directories.
+  /// Failures to open, create, rename or remove a file or directory.
   var nameFaults = 0
-  /// Of checkpoint commits: failed, or nobody knows.
+  /// Checkpoint commits that fail or have an unknown outcome.
   var checkpointFaults = 0
-  /// Of changes of the catalog.
+  /// Catalog operations that fail or have an unknown outcome.
   var metaFaults = 0
-  /// Pages given up by a failed sync are read from the platter again.
+  /// Evictions of the pages that a failed sync lost.
   var pageDrops = 0
-  /// Only files with this in their path have trouble; empty is all.
+  /// Limits faults to paths that contain this text. An empty string matches all paths.
   var only = ""
-  /// Bytes that files may take; nil is no end.
+  /// The size of the disk in bytes, or nil for no limit.
   var capacity: Int?
   /// Another program has taken all free space, and the databases need space as well. See `DiskState.writeDatabase`.
   var isFilled = false
@@ -28,7 +28,7 @@ struct Weather {
       && checkpointFaults + metaFaults == 0
   }
 
-  /// A spell of bad weather.
+  /// Draws a random combination of faults.
   static func draw(_ random: inout Random, usedBytes: Int) -> Weather {
     var weather = Weather(pageDrops: [0, 3][random.below(2)])
     weather.only = ["", "", "lanes", "shards", ".idx"][random.below(5)]
@@ -51,10 +51,10 @@ struct Weather {
   }
 }
 
-/// The troubles of one simulation, shared by its disk, checkpoints and catalog, over all restarts.
+/// Injects faults into the disk, checkpoints and catalog of one simulation, across restarts.
 final class Climate {
   private(set) var weather = Weather.fair
-  /// Faults that happened so far.
+  /// The number of faults injected so far.
   var faultCount = 0
   /// While set, `change` does nothing.
   private var isHeld = false
@@ -65,12 +65,12 @@ final class Climate {
   func change(_ weather: Weather, _ world: World) {
     if isHeld || weather.isFair && self.weather.isFair { return }
     self.weather = weather
-    // A store that sees little space refuses before it runs out.
+    // Low space counts as a fault, because the store rejects writes before the disk is actually full.
     if weather.capacity != nil { faultCount += 1 }
     world.note(weather.isFair ? "fair weather" : "\(weather)")
   }
 
-  /// Changes the weather and keeps it until the next call. nil returns to fair weather that may change again.
+  /// Sets the fault rates and pins them until the next call. Passing nil disables faults and unpins the rates.
   func hold(_ weather: Weather?, _ world: World) {
     isHeld = false
     change(weather ?? .fair, world)

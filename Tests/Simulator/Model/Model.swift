@@ -1,4 +1,4 @@
-// The oracle: hears everything that clients are told and shown, and says when it cannot all be true.
+// The test oracle, which receives every response that clients get and reports contradictions between them.
 import Engine
 import Wire
 
@@ -7,24 +7,24 @@ final class Model {
   private let climate: Climate
   private let time: SimTime
   private let keysKept: Duration
-  /// The wall clock and the monotonic one go alike.
+  /// Whether the wall clock always advances in step with the monotonic clock.
   let clockNeverJumps: Bool
   private(set) var requests: [Request] = []
   private(set) var shards: [ShardID: ShardModel] = [:]
-  /// Every incarnation and shard ID ever given.
+  /// Every incarnation and shard ID that the server has assigned.
   private var incarnationsSeen: Set<UInt64> = []
   private var shardIDsSeen: Set<ShardID> = []
-  /// Which life of the server wrote under an epoch, as far as known.
+  /// The server process that wrote under each epoch, where known.
   private var lifeOfEpoch: [Epoch: Int] = [:]
-  /// The life that runs.
+  /// The number of the current server process.
   var life = 0
-  /// Faults counted when this life began.
+  /// The fault count when the current process started.
   var faultsBefore = 0
-  /// It was told to stop.
+  /// Whether the server is shutting down gracefully.
   var isStopping = false
   var counts = Counts()
 
-  /// - Parameter keysKept: how long idempotency keys are remembered at least.
+  /// - Parameter keysKept: The minimum time for which the server remembers idempotency keys.
   init(
     _ world: World, _ climate: Climate, _ time: SimTime, keysKept: Duration, clockNeverJumps: Bool
   ) {
@@ -38,13 +38,13 @@ final class Model {
   private func violate(_ invariant: String, _ detail: String) { world.violate(invariant, detail) }
 
   var hadFaults: Bool { climate.faultCount > faultsBefore }
-  /// All that ever happened.
+  /// The number of faults across all restarts.
   var faultCount: Int { climate.faultCount }
   var monotonic: Duration { time.monotonic }
 
   // MARK: Errors
 
-  /// Checks that there was a reason for `error`.
+  /// Checks that `error` is justified by a fault, a deletion or a shutdown.
   func justify(_ error: LogError, of shard: ShardModel) {
     let facts = "\(shard.label): \(error)"
     switch error {
@@ -76,7 +76,7 @@ final class Model {
     }
   }
 
-  /// True when its idempotency key may be too old to be remembered.
+  /// Returns true if the request's idempotency key may have expired.
   func mayHaveForgotten(_ request: Request) -> Bool {
     guard request.extras.idempotencyKey != nil, let sent = request.firstSent else { return false }
     return .milliseconds(time.age - sent + 1) > keysKept
@@ -170,7 +170,7 @@ final class Model {
     switch error {
     case .device(_, let applied) where applied != .no: lost(request)
     case .gone:
-      // It went with its stream; somebody may have read it before.
+      // The batch may have been appended and read before its stream was deleted.
       request.mayBeThere = true
       refused(request)
     default: refused(request)
@@ -182,14 +182,14 @@ final class Model {
     }
   }
 
-  /// Nobody knows what became of an attempt.
+  /// Records that an attempt has an unknown outcome.
   func lost(_ request: Request) {
     request.attemptsInFlight -= 1
     request.mayBeThere = true
     counts.undecided += 1
   }
 
-  /// An attempt certainly had no effect. If all say so, it will never be seen.
+  /// Records that an attempt had no effect. If that is true of all attempts, the batch must never be read.
   func refused(_ request: Request) {
     request.attemptsInFlight -= 1
     counts.refused += 1
@@ -197,7 +197,7 @@ final class Model {
     request.shard.open[request.number] = nil
   }
 
-  /// The server stopped dead: what was in flight may have happened.
+  /// Records a crash. Every request in flight may have taken effect.
   func crashed() {
     counts.crashes += 1
     for request in requests where request.attemptsInFlight > 0 {
@@ -219,7 +219,7 @@ final class Model {
 
   // MARK: Reads
 
-  /// A record that somebody was shown. It is durable, or the store lied.
+  /// Checks a record that a client received. From now on, the record must be durable.
   func seen(_ record: RecordView, in shard: ShardModel, by reader: String) {
     let at = "\(reader): \(shard.label) offset \(record.offset)"
     guard let (number, index) = RecordContent.origin(of: record.value), number < requests.count
@@ -261,7 +261,7 @@ final class Model {
     }
   }
 
-  /// Frames that somebody was shown: checks that one writer wrote under each epoch.
+  /// Checks a frame that a client received: each epoch must have only one writer.
   func seen(_ header: FrameHeader, in shard: ShardModel, by reader: String) {
     guard header.shard == shard.id else {
       return violate("frames stay in their shard", "\(reader): \(header.shard) in \(shard.label)")
@@ -280,7 +280,7 @@ final class Model {
     }
   }
 
-  /// Everything from `earliest` to `tail` was read: what was not there is nowhere.
+  /// Records that the shard was read from `earliest` to `tail`. Batches that were not found must never appear.
   func readWhole(_ shard: ShardModel, earliest: Offset, tail: Offset) {
     if tail < shard.durableTail {
       violate(
@@ -296,8 +296,8 @@ final class Model {
     checkEarliest(earliest, of: shard, since: shard.trimDone)
   }
 
-  /// Checks that nothing was dropped that nobody asked to drop.
-  /// - Parameter trimmed: where the shard was known to begin when the question was asked.
+  /// Checks that records were removed only by a trim or by retention, and that no trim was undone.
+  /// - Parameter trimmed: The shard's known earliest offset when the request was sent.
   func checkEarliest(_ earliest: Offset, of shard: ShardModel, since trimmed: Offset) {
     if earliest < trimmed {
       violate("a trim holds", "\(shard.label): \(earliest), was \(trimmed)")

@@ -1,4 +1,4 @@
-// One batch that a client wants appended: the same bytes however often it is sent, each record naming its source.
+// A batch that a client appends. Every retry has the same bytes, and each record identifies its request.
 import Engine
 import NIOCore
 import Wire
@@ -6,32 +6,32 @@ import Wire
 final class Request {
   let number: Int
   let shard: ShardModel
-  /// Bytes of each record's value.
+  /// The size of each record's value, in bytes.
   let sizes: [Int]
-  /// nil: nothing tells a repetition from a new batch, so it is sent once.
+  /// The deduplication metadata. A batch without any is sent only once.
   let extras: FrameExtras
   let expectedTail: Offset?
 
-  /// Where it is, once anyone was told or saw it.
+  /// The batch's offsets, once an acknowledgement or a read has revealed them.
   var place: Range<Offset>?
-  /// An attempt was answered with success.
+  /// Whether any attempt succeeded, possibly as a duplicate.
   var isAcknowledged = false
-  /// Its idempotency key was another request's, which may still be remembered.
+  /// Whether it reuses another request's idempotency key, which the server may still remember.
   var reusesKey = false
-  /// An attempt was answered as the first that took effect.
+  /// Whether an attempt succeeded and was not reported as a duplicate.
   var wasAppended = false
-  /// Some attempt may have taken effect although nobody saw it.
+  /// Whether an attempt may have taken effect without being acknowledged.
   var mayBeThere = false
   var attemptsInFlight = 0
-  /// How many attempts were sent while another was in flight.
+  /// The number of attempts that were sent while another was in flight.
   var overlaps = 0
-  /// Lives of the server in which it was sent.
+  /// The server processes to which it was sent.
   var lives: Set<Int> = []
-  /// It was not found when everything from here on was read; it may have been trimmed before that.
+  /// The start of a complete read that did not find the batch. The batch may have been trimmed below this offset.
   var missedAboveEarliest: Offset?
-  /// The shard's durable tail when it was last sent.
+  /// The shard's durable tail when the latest attempt was sent.
   var tailWhenSent = Offset.zero
-  /// `SimTime.age` when it was first sent.
+  /// The value of `SimTime.age` when the first attempt was sent.
   var firstSent: Int64?
 
   init(
@@ -66,14 +66,14 @@ final class Request {
   }
 }
 
-/// What a record holds; follows from its request's number, its index and its size.
+/// The contents of a record, derived from its request number, index and size.
 struct RecordContent {
   let value: [UInt8]
   let key: [UInt8]?
   let header: (name: [UInt8], value: [UInt8])?
   let contentType: [UInt8]?
 
-  /// Bytes of any value at least: a quote, 8 and 4 hexadecimal digits with a hyphen after each, a quote.
+  /// The minimum value size: two quotes around 8 and 4 hexadecimal digits, each followed by a hyphen.
   static let bytesMin = 16
   private static let pad: [UInt8] = {
     var random = Random(seed: 7)
@@ -97,7 +97,7 @@ struct RecordContent {
     header = request % 5 == 2 ? (Array("from".utf8), Array("\(request)".utf8)) : nil
   }
 
-  /// Two of three batches have keys, few enough to meet again soon.
+  /// Two of every three batches have keys. There are few keys, so that they repeat often.
   static func key(of request: Int, index: Int) -> [UInt8]? {
     request % 3 == 0 ? nil : Array("key\((request &+ index / 2) % 5)".utf8)
   }
@@ -128,7 +128,7 @@ struct RecordContent {
     }
   }
 
-  /// What differs between a record read and this; nil if nothing does.
+  /// Returns the name of the first field in which `record` differs, or nil if it matches.
   func difference(from record: RecordView) -> String? {
     guard record.value.elementsEqual(value) else { return "value" }
     guard Self.equal(record.key, key) else { return "key" }
@@ -141,7 +141,7 @@ struct RecordContent {
     return isSame ? nil : "header"
   }
 
-  /// True if `record` has this value, key and type, whatever its headers.
+  /// Returns true if `record` has this value, key and content type. Headers are ignored.
   func isBody(of record: RecordView) -> Bool {
     record.value.elementsEqual(value) && Self.equal(record.key, key)
       && Self.equal(record.contentType, contentType)
@@ -152,7 +152,7 @@ struct RecordContent {
     return read.elementsEqual(expected)
   }
 
-  /// Which request and index a value names, if it is one of ours.
+  /// Returns the request number and index encoded in `value`, or nil if `RecordContent` did not produce it.
   static func origin(of value: UnsafeRawBufferPointer) -> (request: Int, index: Int)? {
     guard value.count >= bytesMin, let request = readHex(value[1..<9]),
       let index = readHex(value[10..<14])

@@ -1,4 +1,4 @@
-// What must be true of one shard: who holds each offset, how far it is known durable, what may have been dropped.
+// The expected state of a shard: the request at each offset, the durable tail, and what may have been trimmed.
 import Engine
 import Wire
 
@@ -6,17 +6,17 @@ final class ShardModel {
   let id: ShardID
   let stream: StreamModel
   let index: Int
-  /// The request that holds each offset, or -1 while nobody knows.
+  /// The request number at each offset, or -1 if it is unknown.
   private var holders: [Int] = []
-  /// When each record was stamped, or Int64.min while nobody knows.
+  /// The timestamp at each offset, or `Int64.min` if it is unknown.
   private var times: [Int64] = []
-  /// Everything below was acknowledged, read or published: it stays.
+  /// Every record below this offset was acknowledged or read, and must survive crashes.
   private(set) var durableTail = Offset.zero
-  /// The highest offset that any trim named.
+  /// The highest offset that any trim has requested.
   var trimAsked = Offset.zero
-  /// Where the shard starts at least: answered by a trim, or seen.
+  /// A lower bound for the shard's earliest offset, from trim responses and reads.
   var trimDone = Offset.zero
-  /// Requests not yet known to be anywhere.
+  /// Requests that may have been appended but whose offsets are unknown.
   var open: [Int: Request] = [:]
 
   init(id: ShardID, stream: StreamModel, index: Int) {
@@ -48,7 +48,7 @@ final class ShardModel {
     times.append(contentsOf: repeatElement(.min, count: missing))
   }
 
-  /// Says that `request` holds `range`. Returns who does instead, if somebody does.
+  /// Assigns `range` to `request`. Returns the number of another request that already holds one of the offsets, if any.
   func settle(_ request: Int, in range: Range<Offset>) -> Int? {
     grow(to: range.upperBound)
     for offset in Int(range.lowerBound.rawValue)..<Int(range.upperBound.rawValue) {
@@ -58,7 +58,7 @@ final class ShardModel {
     return nil
   }
 
-  /// Says when the record at `offset` was stamped. Returns another time it was seen with.
+  /// Records the timestamp at `offset`. Returns the previously seen timestamp if it differs.
   func stamp(_ offset: Offset, _ time: Int64) -> Int64? {
     grow(to: offset + 1)
     let known = times[Int(offset.rawValue)]
@@ -69,14 +69,14 @@ final class ShardModel {
   func raiseDurableTail(to offset: Offset) { durableTail = max(durableTail, offset) }
 }
 
-/// A stream as it was created, until it is deleted.
+/// The expected state of one incarnation of a stream.
 final class StreamModel {
   let name: String
   let incarnation: UInt64
   var shards: [ShardModel] = []
-  /// What may drop records without a trim; both if a change is undecided.
+  /// Every retention policy that was ever requested, because any of them may have removed records.
   var retentions: [Retention]
-  /// Somebody asked for its deletion; whether it happened may be unknown.
+  /// Whether a deletion was requested. Its outcome may be unknown.
   var mayBeDeleted = false
 
   var mayExpire: Bool { retentions.contains { $0.age != nil || $0.bytes != nil } }

@@ -1,9 +1,9 @@
-// Frames whose description does not fit their records, under good checksums: what a mistake of their builder leaves.
+// Builds frames with valid checksums but wrong record lengths, as a bug in the frame builder would.
 import NIOCore
 import Wire
 
 public enum MisdescribedFrame {
-  /// `frame`, which is plain and has no annex, saying that its values have these lengths. Nothing checks it.
+  /// Returns `frame` with its value lengths replaced, without validation. The frame must be plain and have no annex.
   public static func make(_ frame: Frame, lengths: [Int]) -> Frame {
     precondition(frame.flags.contains(.plain) && frame.annex == nil, "it would have more to say")
     var (valuesStart, metaStart) = (0, 0)
@@ -12,7 +12,7 @@ public enum MisdescribedFrame {
     }
     var bytes = ByteBuffer(bytes: frame.bytes.readableBytesView.prefix(metaStart))
     for length in lengths { Varint.write(UInt64(length), into: &bytes) }
-    // docs/formats.md, "Header".
+    // The field positions are specified under "Header" in docs/formats.md.
     bytes.setInteger(UInt32(bytes.readableBytes), at: 4, endianness: .little)
     func put(checksumOf range: Range<Int>, at place: Int) {
       let checksum = bytes.withUnsafeReadableBytes {
@@ -25,7 +25,7 @@ public enum MisdescribedFrame {
     return Frame(unchecked: bytes)
   }
 
-  /// The lengths of its values.
+  /// Returns the lengths of the frame's values.
   public static func lengths(of frame: Frame) -> [Int] {
     var lengths: [Int] = []
     FrameChunk([frame]).forEachRecord(from: frame.baseOffset) { record in
@@ -35,7 +35,7 @@ public enum MisdescribedFrame {
     return lengths
   }
 
-  /// The planted bug: the first two lengths are exchanged.
+  /// Swaps the first two lengths, for `PlantedBug.lengthsExchanged`.
   static func exchanged(_ frame: Frame) -> Frame {
     guard frame.kind == .records, frame.flags.contains(.plain), frame.annex == nil else {
       return frame

@@ -1,60 +1,61 @@
-// Bugs put in on purpose, each between the Engine and one of its seams, to see that the simulator finds them.
+// Bugs that can be planted between the Engine and its interfaces, to prove that the simulator detects them.
 import Engine
 import Wire
 
-/// No switch for them is in the Engine: a seam that lies makes it behave as if its code were wrong.
+/// The Engine has no switches for these bugs. A faulty wrapper around an interface makes it behave as if it had them.
 public enum PlantedBug: String, CaseIterable, Codable, Sendable {
-  /// A commit is answered first and synced a moment later.
+  /// A commit is acknowledged before it is synced.
   case answerBeforeSync
-  /// A sync that failed is tried again, and its success believed.
+  /// A failed sync is retried, and the success of the retry is trusted.
   case syncTriedAgain
-  /// A checkpoint lets go of log files before the segments are synced.
+  /// A checkpoint releases WAL files before the segments are synced.
   case segmentsNotSynced
-  /// New files are synced, the directories that name them are not.
+  /// New files are synced, but their directories are not.
   case namesNotSynced
-  /// Recovery takes any whole group for the next one, also one that a recycled file held before.
+  /// Recovery accepts any intact commit group as the next one, even a stale group in a recycled WAL file.
   case staleGroupTaken
-  /// A checkpoint says that one more group is in segments than there is.
+  /// A checkpoint claims to cover one more commit group than it does.
   case checkpointOneTooFar
-  /// A new owner hears nothing of what producers sent before.
+  /// A shard's new owner loses the producers' deduplication state.
   case producersForgotten
-  /// Idempotency keys are lost when their frames go from the log into segments.
+  /// Idempotency keys are lost when their frames move from the WAL into segments.
   case keysForgotten
-  /// Readers are shown what is staged and not synced.
+  /// Reads return records that are staged but not yet synced.
   case shownBeforeDurable
-  /// A follower is let in wherever the tail stands by then.
+  /// A live read starts at the current tail instead of at the reader's position.
   case gapAtHandover
-  /// A batch that may have been written is said to have had no effect.
+  /// A batch that may have been written is reported as not applied.
   case maybeToldAsNo
-  /// A new term is begun without saying so durably: two lives of the server write under one epoch.
+  /// A new epoch is not stored, so two server processes write under the same epoch.
   case epochNotClaimed
   /// The files of the emergency reserve are created but take no space, so deleting them frees none.
   case reserveNotAllocated
-  /// A deleted stream's document stays.
+  /// A deleted stream's catalog entry is not removed.
   case deletedStreamStays
-  /// What a subscription journals is answered first and written a moment later: acks hold, and keys go on, too early.
+  /// Subscription journal writes are confirmed before they are durable, so acks succeed and keys are released too
+  /// early.
   case journalAnsweredEarly
   /// Some acks are never written to a subscription's journal.
   case acksNotWritten
-  /// That a subscription was sent back is forgotten with the owner that heard it.
+  /// A seek is not written to the journal, so it is lost on a restart.
   case seekNotJournaled
-  /// A snapshot says that one more record is settled than is.
+  /// A snapshot marks one record too many as settled.
   case floorOneTooFar
-  /// A snapshot knows only the lowest unsettled record, not what is settled above it.
+  /// A snapshot omits the settled ranges above the lowest unsettled record.
   case rangesForgotten
-  /// A journal is trimmed before the snapshot that takes its place is there.
+  /// A journal trim removes part of the snapshot that replaces the trimmed entries.
   case journalTrimmedTooFar
-  /// A dead letter is appended without a number that tells a repetition.
+  /// Dead letters lose the sequence numbers that deduplicate them.
   case burialsUnnumbered
-  /// Deadlines never pass.
+  /// Leases never expire.
   case leasesNeverEnd
-  /// A subscription by key delivers as one without order.
+  /// A subscription that is ordered by key delivers without ordering.
   case orderForgotten
-  /// Some of what a connector notes in its journal is never written.
+  /// Some connector checkpoints are never written to the journal.
   case notesNotWritten
-  /// Frames say wrong lengths of their records, and everything that checks them on their way believes it.
+  /// Frames have wrong record lengths but valid checksums.
   case lengthsExchanged
-  /// Which of a connector's frames a shard has is forgotten for the last one: a part of a group is copied again.
+  /// A shard forgets the last frame that a connector appended, so part of a commit is appended twice.
   case lastCopyForgotten
   /// After the clock was far ahead, records keep getting that time.
   case futureTimeSticks
@@ -66,14 +67,14 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
   case ackIDsReused
 }
 
-/// A clock with a bug in it.
+/// A time source whose monotonic clock never advances.
 struct SabotagedTime: TimeSource {
   let base: SimTime
   var now: Timestamp { base.now }
   var monotonic: Duration { .zero }
 }
 
-/// The catalog with a bug in it.
+/// A catalog with a planted bug.
 final class SabotagedMeta: MetaStore {
   private let base: any MetaStore
   private let bug: PlantedBug
@@ -124,7 +125,7 @@ final class SabotagedMeta: MetaStore {
   func close(reply: @escaping @Sendable () -> Void) { base.close(reply: reply) }
 }
 
-/// Checkpoints with a bug in them.
+/// A checkpoint store with a planted bug.
 final class SabotagedCheckpoint: CheckpointStore {
   private let base: any CheckpointStore
   private let bug: PlantedBug

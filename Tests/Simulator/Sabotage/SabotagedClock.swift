@@ -3,7 +3,7 @@ import Engine
 import Wire
 
 struct SabotagedClock: TimeSource {
-  /// Only `Accidents` moves the clock this far.
+  /// Only `OperationalScenarios` moves the clock this far.
   private static let largeStep = Duration.seconds(3600)
 
   let base: SimTime

@@ -1,4 +1,4 @@
-// The disk with a bug between it and the store: syncs that come late or not at all, and logs read too trustingly.
+// A disk with planted bugs: delayed or omitted syncs, and stale WAL data that passes for current.
 import Engine
 import NIOCore
 import Wire
@@ -58,7 +58,7 @@ private final class SabotagedFile: DiskFile {
   private let base: any DiskFile
   private let bug: PlantedBug
   private let options: StoreOptions
-  /// The lane whose log it is; nil for other files.
+  /// The lane number if this is a WAL file, otherwise nil.
   private let lane: Int?
   private let isSegment: Bool
   private let state = Held(State())
@@ -92,14 +92,14 @@ private final class SabotagedFile: DiskFile {
 
   func read(at position: Int, count: Int, into buffer: inout ByteBuffer) throws(DiskError) -> Int {
     let got = try base.read(at: position, count: count, into: &buffer)
-    // Only recovery reads a log from its first byte, and more than the first header.
+    // Only recovery reads more than one header from the start of a WAL file.
     if bug == .staleGroupTaken, let lane, position == 0, count > GroupHeader.bytes {
       renumberGroups(in: &buffer, of: lane)
     }
     return got
   }
 
-  /// Makes of every whole group that stands where the next one would the next one, whatever its numbers say.
+  /// Rewrites the header of each intact stale commit group so that it appears to be the next one in sequence.
   private func renumberGroups(in file: inout ByteBuffer, of lane: Int) {
     let (block, salt) = (options.walBlockBytes, options.salt)
     guard let first = GroupHeader(in: file, at: 0, lane: lane, salt: salt) else { return }

@@ -1,21 +1,21 @@
-// Bugs in what subscriptions journal: their records, changed between the owner and the log.
+// Plants bugs in subscription and connector journals by rewriting their records before they reach the log.
 import Engine
 import NIOCore
 import Wire
 
 struct SabotagedJournal {
-  /// What the journal's records say of its first track: where it stood last, and all that was settled.
+  /// The latest floor and the settled offsets of the journal's first delivery cursor.
   private var floor: UInt64?
   private var settled: Set<UInt64> = []
   private var heardTo = Offset.zero
 
   private static let changesKind: UInt8 = 1
   private static let snapshotKind: UInt8 = 2
-  /// The version, the kind, and none of anything.
+  /// An empty change record: the version, the kind, and a count of zero.
   private static let noChanges: [UInt8] = [1, changesKind, 0]
 
-  /// The journal of a subscription holds records of its own making, without stamps: everything else here was made by a
-  /// client or a connector.
+  /// Returns true if the frame belongs to a subscription journal, which means that it has no producer and that no
+  /// simulated client created its records.
   static func isJournal(_ frame: Frame) -> Bool {
     guard frame.extras.producer == nil else { return false }
     var isOurs = true
@@ -26,7 +26,7 @@ struct SabotagedJournal {
     return isOurs
   }
 
-  /// What an owner reads when it takes over, piece by piece.
+  /// Tracks the journal's state from the chunks that a new owner reads during recovery.
   mutating func heard(_ chunk: FrameChunk, from: Offset) {
     if from != heardTo { (floor, settled) = (nil, []) }
     heardTo = chunk.end
@@ -63,7 +63,7 @@ struct SabotagedJournal {
     }
   }
 
-  /// A seek back is a snapshot in which less is settled than before: it is written as if it had not been.
+  /// Undoes a backward seek, which appears as a snapshot with fewer settled records than before.
   private mutating func withoutSeek(_ value: [UInt8]) -> [UInt8] {
     let before = self
     learn(value)
@@ -99,7 +99,7 @@ struct SabotagedJournal {
     }
   }
 
-  /// Of ranges, each by its distance from the one before and its length.
+  /// Expands ranges, each encoded as its distance from the previous range and its length.
   private static func offsets(_ ranges: [UInt64]) -> [UInt64] {
     var end: UInt64 = 0
     return stride(from: 0, to: ranges.count, by: 2).flatMap { index in
@@ -123,15 +123,15 @@ struct SabotagedJournal {
     return ranges
   }
 
-  /// A snapshot's track, as far as bugs are interested.
+  /// The fields of a snapshot's delivery cursor that the planted bugs change.
   private struct Track {
     var head: [UInt8]
     var floor: UInt64
-    /// The first settled offset after what is before, and how many, in turn.
+    /// The settled ranges, as alternating distances and lengths.
     var settled: [UInt64]
   }
 
-  /// A snapshot in one part with its first track changed.
+  /// Applies `change` to the first delivery cursor of a single-part snapshot. Other snapshots are returned unchanged.
   private static func withTrack(_ value: [UInt8], _ change: (inout Track) -> Void) -> [UInt8] {
     value.withUnsafeBytes { bytes in
       var position = 2
@@ -160,14 +160,14 @@ struct SabotagedJournal {
   }
 }
 
-/// Bugs in what connectors journal.
+/// Plants bugs in connector journals.
 enum SabotagedNotes {
-  /// A connector appended the frame.
+  /// Returns true if a connector appended the frame.
   static func areIn(_ extras: FrameExtras) -> Bool {
     extras.producer?.id.hasPrefix("_connector.") ?? false
   }
 
-  /// Without its note, if it has nothing else, now and then.
+  /// Occasionally strips the checkpoint from a frame that contains nothing else.
   static func rewritten(_ frame: Frame) -> Frame {
     var isNote = areIn(frame.extras) && frame.baseOffset.rawValue % 4 == 1
     FrameChunk([frame]).forEachRecord(from: frame.baseOffset) { record in

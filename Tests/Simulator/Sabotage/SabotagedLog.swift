@@ -1,4 +1,4 @@
-// The log store with a bug between it and the owners of its shards.
+// A log store wrapper that plants bugs between the store and the owners of its shards.
 import Engine
 import Wire
 
@@ -69,7 +69,7 @@ final class SabotagedLog: LogStore {
         return base.trim(shard, before: before + 1, epoch: epoch)
       }
       if client.hasAnsweredEarly {
-        // The store knows better than to trim what is not there.
+        // Delay the trim, because the store cannot trim frames that are not yet committed.
         executor(of: shard).schedule(after: .milliseconds(1)) { [self] in
           trim(shard, before: before, epoch: epoch)
         }
@@ -130,11 +130,11 @@ final class SabotagedLog: LogStore {
 private final class SabotagedClient: LogClient {
   let base: any LogClient
   private let bug: PlantedBug
-  /// Appended and not answered.
+  /// Frames that were appended and are not yet committed.
   var staged: [Frame] = []
-  /// It owns a subscription's journal.
+  /// Whether the shard is a subscription's journal.
   var isJournal = false
-  /// Of the frames that are staged those that were called committed already.
+  /// The number of staged frames that were already reported as committed.
   private var early = 0
 
   init(_ base: any LogClient, _ bug: PlantedBug) {

@@ -1,4 +1,4 @@
-// A consumer that is pushed to, as server-sent events are: it has a share, and its connection may close at any moment.
+// A simulated server-sent events consumer, which has a limit on records in flight and may disconnect at any time.
 import Engine
 import Wire
 
@@ -7,9 +7,9 @@ final class Attacher: Consumer {
     let subscription: SubscriptionModel
     let asked: SubscriptionModel.Asked
     let share: Int?
-    /// Deliveries that may still come.
+    /// The number of deliveries that the server may still send.
     var credit: Int
-    /// Those that came and are not made up for.
+    /// The number of deliveries received since credit was last granted.
     var taken = 0
     var attachment: Attachment?
     var isOver = false
@@ -40,7 +40,7 @@ final class Attacher: Consumer {
       return connect(to: subscription)
     }
     guard let attachment = connection.attachment else { return }
-    // What a seek may have overtaken is not told apart from what came after: begin anew.
+    // Deliveries from before and after a seek cannot be distinguished, so reconnect.
     let isStale = !connection.subscription.holds(connection.asked)
     if isStale || random.oneIn(isWindingDown ? 400 : 40) { return close(connection, attachment) }
     guard connection.taken > 0, isWindingDown || random.oneIn(3) else { return }
@@ -74,7 +74,7 @@ final class Attacher: Consumer {
   }
 
   private func received(_ event: ConsumerEvent, _ connection: Connection) {
-    // What was on its way when it left.
+    // Ignore events that were in flight when the connection closed.
     guard !connection.isOver else { return }
     let subscription = connection.subscription
     switch event {
@@ -109,7 +109,7 @@ final class Attacher: Consumer {
   private func over(_ connection: Connection) {
     connection.isOver = true
     self.connection = nil
-    // Also of those that it keeps silent about.
+    // This includes the leases of records that the consumer has already dropped.
     for lease in connection.leases { connection.subscription.loosen(lease) }
     lose { $0.subscription === connection.subscription }
   }

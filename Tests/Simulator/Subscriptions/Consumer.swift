@@ -1,28 +1,29 @@
-// What every consumer of subscriptions has in common: it holds what it was given, and settles it in every way there is.
+// The base class of simulated consumers, which holds delivered records and randomly acks, naks, extends or terminates
+// them.
 import Engine
 import Wire
 
 class Consumer: Client {
-  /// One record that it was given.
+  /// A delivered record.
   struct Message {
     var subscription: SubscriptionModel
     var id: AckID
     var asked: SubscriptionModel.Asked
-    /// An ok was heard for it.
+    /// Whether settling it returned `ok`.
     var isSettled = false
-    /// It was sent to be settled, and nobody knows.
+    /// Whether a request to settle it has an unknown outcome.
     var isDoubtful = false
   }
-  /// Not yet dealt with.
+  /// Records that the consumer has not settled yet.
   private(set) var held: [Message] = []
-  /// Dealt with: for acks that come late or again.
+  /// Records that the consumer no longer holds, kept to send late and duplicate acks.
   private var old: [Message] = []
   private var settlesInFlight = 0
 
   override func dropped() {
     held = []
     settlesInFlight = 0
-    // Their ids are from before the restart, and must stay without effect.
+    // Keep a few ack IDs from before the restart, which must have no effect.
     old = old.suffix(8)
   }
 
@@ -45,7 +46,7 @@ class Consumer: Client {
     simulation.happened(.shown)
   }
 
-  /// Those of a connection that is closed: theirs no more.
+  /// Releases the matching records, because their connection has closed.
   func lose(where isLost: (Message) -> Bool) {
     for message in held where isLost(message) { remember(message) }
     held.removeAll(where: isLost)
@@ -58,7 +59,7 @@ class Consumer: Client {
 
   // MARK: Settling
 
-  /// One request that settles some of what it holds, now and then also what it does not hold any more.
+  /// Sends one request that settles some held records, and occasionally a record that is no longer held.
   func settleSome() {
     guard settlesInFlight < 4 else { return }
     guard let first = held.randomElement(&random) ?? lateOne() else { return }
@@ -115,7 +116,7 @@ class Consumer: Client {
       request.extensions.append((message, .milliseconds(1 + random.below(60))))
       kept.append(message)
     case 18: request.terms.append((message, "\(name) has no use for it"))
-    case 19, 20: remember(message)  // An ack that got lost.
+    case 19, 20: remember(message)  // Simulates a lost ack.
     default: kept.append(message)
     }
   }
@@ -217,7 +218,7 @@ class Consumer: Client {
     for (message, reason) in request.terms {
       request.subscription.settled(message.id, end, asked: asked, givesUp: reason)
     }
-    // It may be tried again while its deadline lasts.
+    // The ack may be retried until its deadline.
     for message in request.acks where !isWindingDown && random.oneIn(2) { remember(message) }
     if case .notFound = error {
     } else if case .streamReplaced = error {

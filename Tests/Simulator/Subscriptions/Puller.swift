@@ -1,4 +1,4 @@
-// A consumer that asks for records with long polls, sometimes several at once, and sometimes goes away meanwhile.
+// A simulated consumer that long-polls, sometimes concurrently, and sometimes cancels a pull.
 import Engine
 import Wire
 
@@ -50,7 +50,7 @@ final class Puller: Consumer {
       })
     guard !isWindingDown, random.oneIn(10) else { return }
     later(.microseconds(random.below(4000))) {
-      // After the reply this is nothing.
+      // Cancelling after the reply has no effect.
       ticket.cancel()
       guard !pull.hasReply else { return }
       pull.isCancelled = true
@@ -59,7 +59,7 @@ final class Puller: Consumer {
     }
   }
 
-  /// Nobody is there any more to be told.
+  /// Returns the records of a cancelled pull to the subscription.
   private func giveBack(_ result: Result<Pulled, SubscriptionError>, _ handle: Subscription) {
     guard case .success(let pulled) = result, let delivery = pulled.delivery else { return }
     life?.engine.giveBack(handle, delivery.lease)
@@ -76,7 +76,7 @@ final class Puller: Consumer {
       model.counts.givenBack += 1
       return life!.engine.giveBack(handle, delivery.lease)
     }
-    // What was asked for before a seek may be from before or after it: left to its deadline.
+    // A pull that overlaps a seek may hold records from before or after it, so let its lease expire.
     guard subscription.holds(pull.asked) else { return }
     hold(delivery, of: subscription, asked: pull.asked)
   }

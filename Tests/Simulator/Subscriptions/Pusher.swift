@@ -1,4 +1,4 @@
-// A consumer as webhooks are: each delivery is one attempt with one verdict, alone or as a unit that stays together.
+// A simulated webhook consumer, which reports one result for each delivery of a single record or a batch.
 import Engine
 import Wire
 
@@ -41,7 +41,7 @@ final class Pusher: Client {
       return over(line)
     }
     if random.oneIn(3) || isWindingDown {
-      // It takes the place of what was left.
+      // The new credit replaces the remaining credit.
       attachment.credit(random.oneIn(6) && !isWindingDown ? 0 : 1 + random.below(6))
     }
     if !line.held.isEmpty { judge(line, attachment) }
@@ -102,7 +102,7 @@ final class Pusher: Client {
     lines.removeAll { $0 === line }
   }
 
-  // MARK: Verdicts
+  // MARK: Delivery results
 
   private func judge(_ line: Line, _ attachment: Attachment) {
     guard isWindingDown || random.oneIn(2) else { return }
@@ -117,7 +117,7 @@ final class Pusher: Client {
     case .delivered:
       for id in ids { subscription.settles(id) }
     case .exhausted(let why):
-      // A unit is split first: nothing is settled by it.
+      // An exhausted batch is split, so no record is settled yet.
       guard ids.count == 1 else {
         subscription.mayBeSplit(lease)
         break

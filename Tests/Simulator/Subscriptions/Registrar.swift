@@ -1,15 +1,15 @@
-// The client that makes, changes, moves and deletes subscriptions, one change at a time, until it knows of each.
+// A client that creates, updates, seeks, inspects and deletes subscriptions, and retries until it knows each outcome.
 import Engine
 import Wire
 
 final class Registrar: Client {
-  /// What it knows of a name.
+  /// What the client knows about a subscription name.
   private enum Entry {
     case absent
     case present(SubscriptionModel)
-    /// Creation was asked for and nobody knows.
+    /// A creation was requested, and its outcome is unknown.
     case asked(StreamModel, SubscriptionPlan)
-    /// Deletion was asked for and nobody knows.
+    /// A deletion was requested, and its outcome is unknown.
     case doomed(SubscriptionModel)
 
     var isOpen: Bool {
@@ -22,11 +22,11 @@ final class Registrar: Client {
   private let names: [String]
   private var entries: [String: Entry] = [:]
   private var isBusy = false
-  /// Not looked at since the server came back: what it knows is checked before it is told anything new.
+  /// Subscriptions whose status has not been checked since the restart. They are checked before any new change.
   private var unseen: [String] = []
-  /// Every subscription that there ever was.
+  /// Every subscription that has existed, including deleted ones.
   private(set) var all: [SubscriptionModel] = []
-  /// Those of which everything was seen to be settled, once no more came.
+  /// The incarnations of the subscriptions that were seen fully settled while winding down.
   private var drained: Set<UInt64> = []
   private let secret = SigningSecret("whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3")!
 
@@ -36,7 +36,7 @@ final class Registrar: Client {
     for name in names { entries[name] = .absent }
   }
 
-  /// Subscriptions that are there for certain, and whose streams are.
+  /// The subscriptions that certainly exist and whose streams certainly exist.
   var subscriptions: [SubscriptionModel] {
     names.compactMap {
       guard case .present(let known) = entries[$0]!, known.isUsable else { return nil }
@@ -87,7 +87,7 @@ final class Registrar: Client {
     let name = names[random.below(names.count)]
     switch entries[name]! {
     case .present(let known):
-      // Of a stream that is gone nothing more can be had.
+      // A subscription whose stream was deleted can only be deleted.
       if !known.isUsable { return random.oneIn(8) && !isWindingDown ? delete(known) : () }
       isWindingDown ? windDown(known) : change(known)
     case .absent:
@@ -123,7 +123,7 @@ final class Registrar: Client {
 
   private func handle(_ known: SubscriptionModel) -> Subscription? { handle(of: known) }
 
-  // MARK: Making
+  // MARK: Creating
 
   private func create(_ name: String, _ stream: StreamModel, _ plan: SubscriptionPlan) {
     isBusy = true
@@ -143,13 +143,13 @@ final class Registrar: Client {
           self.found(subscription, stream, plan)
           self.checkStart(subscription, plan, tails)
         case .failure(.alreadyExists):
-          // An earlier attempt of ours, which nobody answered.
+          // An earlier attempt succeeded, but its response was lost.
           guard let subscription = self.life!.engine.subscription(named: name) else { return }
           self.found(subscription, stream, plan)
         case .failure(.noStream(_, _)) where stream.mayBeDeleted: self.entries[name] = .absent
         case .failure(let error):
           self.failed("subscribe \(name)", error)
-          // An earlier attempt may have had one.
+          // Restore the previous entry, because an earlier attempt may have taken effect.
           if error.hadNoEffect { self.entries[name] = before }
         }
       })
@@ -171,7 +171,7 @@ final class Registrar: Client {
     entries[subscription.name] = .present(known)
   }
 
-  /// It was made on a later stream of the same name than the one that was thought of.
+  /// Handles a subscription that was created on a later incarnation of the intended stream.
   private func adopt(_ subscription: Subscription, _ plan: SubscriptionPlan) {
     let streams = simulation.keeper.streams
     guard
@@ -261,7 +261,7 @@ final class Registrar: Client {
       })
   }
 
-  // MARK: Moving
+  // MARK: Seeking and replaying
 
   private func seek(_ known: SubscriptionModel, to target: SeekTarget) {
     guard let handle = handle(known) else { return }
@@ -336,7 +336,7 @@ final class Registrar: Client {
       })
   }
 
-  // MARK: Looking
+  // MARK: Checking the status
 
   private func look(_ known: SubscriptionModel) {
     guard let handle = handle(known) else { return }
@@ -393,7 +393,7 @@ final class Registrar: Client {
     }
     let backlog = status.backlog.records
     let facts = "\(known.label): \(status)"
-    // What was trimmed below the floor counts no more, though the floor may be told of it later.
+    // Trimmed records leave the backlog immediately, but the floor may advance past them only later.
     let isTrimmed = known.mayExpire { status.shards[$0.index].floor }
     if isTrimmed ? backlog > open : backlog != open {
       violate("a record is settled or is not", "\(facts), \(open) by the floors")
@@ -442,7 +442,7 @@ final class Registrar: Client {
 
   // MARK: After a restart
 
-  /// Compares the server's subscriptions with what is known, and learns what was unknown.
+  /// Checks the server's subscriptions against the model, and resolves unknown outcomes.
   func compare(_ engine: Engine) {
     for name in names {
       let subscription = engine.subscription(named: name)
@@ -468,14 +468,14 @@ final class Registrar: Client {
 }
 
 extension SubscriptionStatus {
-  /// As long as the journal cannot be had it says what was known before.
+  /// Whether the status is stale because the journal is unavailable.
   fileprivate var isOutOfDate: Bool {
     if case .journal = blockedBy { true } else { false }
   }
 }
 
 extension SubscriptionError {
-  /// It says that nothing changed, and is held to it.
+  /// Whether the error guarantees that nothing changed. The model enforces that guarantee.
   var hadNoEffect: Bool {
     switch self {
     case .storage(_, let applied): applied == .no

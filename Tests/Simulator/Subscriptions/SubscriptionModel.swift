@@ -1,4 +1,5 @@
-// What must be true of one subscription: who was given what under which lease, what was settled, and what is owed.
+// The expected state of a subscription: its deliveries and leases, the settled records, and those still to be
+// delivered.
 import Engine
 import Wire
 
@@ -8,29 +9,29 @@ final class SubscriptionModel {
   let stream: StreamModel
   private(set) var plan: SubscriptionPlan
   let model: Model
-  /// Somebody asked for its deletion; whether it happened may be unknown.
+  /// Whether a deletion was requested. Its outcome may be unknown.
   var mayBeDeleted = false
-  /// Grows when a seek is asked for and when it is answered: what was asked under another says nothing for certain.
+  /// Incremented when a seek starts and when it ends. Responses to requests from another generation are not checked.
   private(set) var generation = 0
   private(set) var seeksInDoubt = 0
   private var seeksDone = 0
-  /// Ways to be given up once more: seeks and replays asked for.
+  /// The number of seeks and replays requested. Each allows a record to be dead-lettered once more.
   var revivals = 0
-  /// Told to be paused, and nobody asked for the contrary since.
+  /// Whether a pause succeeded and no resume has been requested since.
   var isPaused = false
-  /// Not known to be active.
+  /// Whether the subscription is not known to be active.
   var mayBePaused = false
-  /// Grows when it may be active again.
+  /// Incremented whenever the subscription may have been resumed.
   private(set) var pauses = 0
-  /// What the server last said of it.
+  /// The latest status, for the report of a liveness violation.
   var lastSeen = "nothing"
   private var tracks: [UInt32: TrackModel] = [:]
   private var leases: [LeaseID: LeaseModel] = [:]
 
-  /// What is asked of the server, and what was true when it was.
+  /// A snapshot of the model at the time when a request was sent.
   struct Asked {
     var generation: Int
-    /// Seeks that were answered.
+    /// The number of completed seeks.
     var seeks: Int
     var isDoubtful: Bool
     var isPaused: Bool
@@ -58,7 +59,7 @@ final class SubscriptionModel {
   }
 
   var label: String { "\(name) (\(incarnation))" }
-  /// Somebody could use it now.
+  /// Whether both the subscription and its stream certainly exist.
   var isUsable: Bool { !mayBeDeleted && !stream.mayBeDeleted }
   func violate(_ invariant: String, _ detail: String) {
     model.world.violate(invariant, "\(label): \(detail)")
@@ -71,7 +72,7 @@ final class SubscriptionModel {
       at: model.monotonic, life: model.life, faults: model.faultCount)
   }
 
-  /// True if no seek came between, or may have.
+  /// Returns true if no seek can have overlapped the request.
   func holds(_ asked: Asked) -> Bool { asked.generation == generation && !asked.isDoubtful }
 
   func changePlan(_ random: inout Random) -> SubscriptionFields { plan.change(&random) }
@@ -105,7 +106,7 @@ final class SubscriptionModel {
     violate("a fault is answered only to a fault", "\(error)")
   }
 
-  // MARK: Tracks
+  // MARK: Delivery cursors
 
   func track(_ id: UInt32, shard index: Int) -> TrackModel? {
     if let known = tracks[id] {
@@ -129,7 +130,7 @@ final class SubscriptionModel {
 
   // MARK: Deliveries
 
-  /// Takes note of a delivery that reached a consumer, and checks that all of it may be.
+  /// Records a delivery that reached a consumer, and checks that each of its records was allowed to be delivered.
   func heard(_ delivery: Delivery, asked: Asked, by reader: String) {
     guard !delivery.pieces.isEmpty, delivery.pieces.allSatisfy({ !$0.picks.isEmpty }) else {
       return violate("a delivery holds records", "\(reader): \(delivery.lease)")
@@ -169,7 +170,7 @@ final class SubscriptionModel {
     return asked.at + plan.ackDeadlineMin
   }
 
-  /// Which records must wait for one another; nil: this one waits for nobody.
+  /// Returns the key that groups records that must be delivered in order, or nil if the record is unordered.
   private func line(of record: RecordView) -> String? {
     switch plan.ordering {
     case .none: nil
@@ -190,7 +191,8 @@ final class SubscriptionModel {
     let fate = track.fate(of: pick.offset)
     if let ok = fate.ok, ok < lease.id { violate("nothing is delivered after its ok", at) }
     if pick.delivery < 1 { violate("deliveries are counted from 1", at) }
-    // In a line the loss of an earlier one is not its own failure; nor is that of all that a consumer had.
+    // The limit is not exact: a record is not charged for the failure of an earlier record with its key, or for the
+    // loss of all of a consumer's records.
     if !plan.isWebhook, plan.ordering == .none, pick.delivery > plan.maxDeliveriesMax + 2 {
       violate("after max_deliveries it is given up", at)
     }
@@ -212,7 +214,7 @@ final class SubscriptionModel {
     checkOrder(pick.offset, line, track, id: piece.track, lease, at)
   }
 
-  /// Later leases have higher numbers, as long as nothing forgot any.
+  /// Checks that later leases have higher delivery counts, unless a restart or a fault may have reset the count.
   private func checkAgain(
     _ before: Fate.Heard, _ other: LeaseModel, number: UInt32, _ lease: LeaseModel, _ at: String
   ) {
@@ -225,7 +227,7 @@ final class SubscriptionModel {
     }
   }
 
-  /// True if a lease cannot be over yet.
+  /// Returns true if the lease `other` on this record cannot have ended yet.
   private func isAlive(
     _ other: LeaseModel, _ offset: Offset, on track: UInt32, for lease: LeaseModel
   ) -> Bool {
@@ -238,7 +240,8 @@ final class SubscriptionModel {
 
   // MARK: Order
 
-  /// What was passed over is settled: it never comes after, and is settled or being settled now.
+  /// Checks that records with the same ordering key are delivered in offset order, and only after the earlier ones may
+  /// have been settled.
   private func checkOrder(
     _ offset: Offset, _ line: String, _ track: TrackModel, id: UInt32, _ lease: LeaseModel,
     _ at: String
@@ -270,7 +273,7 @@ final class SubscriptionModel {
     }
   }
 
-  /// The line of a record that the model knows; nil if it does not.
+  /// Returns the ordering key of the record at `offset`, or nil if it has none or the model does not know it.
   private func lineKnown(of offset: Offset, _ track: TrackModel) -> String? {
     guard plan.ordering == .key else { return plan.ordering == .shard ? "" : nil }
     guard let number = track.shard.holder(at: offset), let place = model.requests[number].place,
@@ -280,9 +283,9 @@ final class SubscriptionModel {
       .map { String(decoding: $0, as: UTF8.self) }
   }
 
-  // MARK: Units
+  // MARK: Webhook batches
 
-  /// The members of a unit are the same at every attempt, but for those that were trimmed meanwhile.
+  /// Checks that a batch has the same records in every attempt, unless some may have been trimmed.
   private func checkUnit(_ lease: LeaseModel, by reader: String) {
     for member in lease.members {
       let fate = tracks[member.track]!.fate(of: member.offset)
@@ -299,15 +302,15 @@ final class SubscriptionModel {
     stream.mayExpire || track.shard.trimAsked > .zero
   }
 
-  /// True if records at or above these places may have been trimmed.
+  /// Returns true if records at or above the given offsets may have been trimmed.
   func mayExpire(from places: (ShardModel) -> Offset) -> Bool {
     stream.mayExpire || stream.shards.contains { $0.trimAsked > places($0) }
   }
 
-  /// The whole lease may be taken back from now on: it was refused, or its consumer leaves.
+  /// Records that the lease may end at any time, because of a nak or a disconnect.
   func loosen(_ lease: LeaseID) { leases[lease]?.isLoose = true }
 
-  /// Its records may come one by one from now on.
+  /// Records that the batch's records may be delivered individually from now on.
   func mayBeSplit(_ lease: LeaseID) {
     for member in leases[lease]?.members ?? [] {
       tracks[member.track]?.fate(of: member.offset).unit = nil
@@ -322,24 +325,25 @@ final class SubscriptionModel {
 
   // MARK: Settling
 
-  /// Asks for a later deadline, or an earlier one.
+  /// Records a request to move a deadline, which may make it earlier or later.
   func extends(_ id: AckID, until: Duration) {
     leases[id.leaseID]?.extend(id.offset, on: id.track, until: until)
   }
 
-  /// The last one asked for holds.
+  /// Records that an extension succeeded. The most recently requested deadline applies.
   func extended(_ id: AckID, until: Duration) {
     leases[id.leaseID]?.extended(id.offset, on: id.track, until: until)
   }
 
-  /// Of a record not delivered since a seek, too: what is counted here is what `settled` takes off.
+  /// Records that a settlement was sent. It counts even records not delivered since a seek, because `settled`
+  /// decrements the same count.
   func settles(_ id: AckID) { tracks[id.track]?.fate(of: id.offset).settlesInFlight += 1 }
 
-  /// What came of `settles`.
+  /// Records the outcome of a settlement that `willSettle` announced.
   func settled(_ id: AckID, _ end: SettleEnd, asked: Asked, givesUp reason: String? = nil) {
     guard let fate = fate(of: id) else { return }
     guard asked.seeks == seeksDone else {
-      // Counted for the fate that it had before a seek; the server may have done the seek first all the same.
+      // The settlement was counted before a seek, but the server may still have applied it after the seek.
       if end != .refused { fate.mayBeSettled = true }
       if let reason, end != .refused { fate.reasons.insert(reason) }
       return
@@ -370,7 +374,7 @@ final class SubscriptionModel {
 
   enum SettleEnd { case ok, refused, unknown }
 
-  /// The server stopped dead: what was in flight may have happened.
+  /// Records a crash. Every request in flight may have taken effect.
   func crashed() {
     for id in tracks.keys.sorted() { tracks[id]!.crashed() }
     if seeksInDoubt > 0 {
@@ -401,14 +405,15 @@ final class SubscriptionModel {
     }
   }
 
-  /// - Parameter certainly: it had no effect.
+  /// Records a failed seek.
+  /// - Parameter hadNoEffect: Whether the error guarantees that the seek was not applied.
   func soughtInVain(certainly: Bool) {
     generation += 1
     seeksInDoubt -= 1
     if !certainly { doubtPlaces() }
   }
 
-  /// Nobody knows where it stands: anything may come again, and only what nobody appended yet is owed.
+  /// Marks the positions as unknown: any record may be redelivered, and only future records must be delivered.
   private func doubtPlaces() {
     for shard in stream.shards {
       let track = tracks[UInt32(shard.index)]!
@@ -417,14 +422,14 @@ final class SubscriptionModel {
     }
   }
 
-  /// What was settled may come again, and in any order beside what came before.
+  /// Allows settled records to be redelivered, in any order relative to earlier deliveries.
   private func forgetOrder() {
     for id in tracks.keys.sorted() { tracks[id]!.loosen() }
   }
 
-  // MARK: What is owed
+  // MARK: Backlog
 
-  /// True if there is a reason for this record not to be delivered any more.
+  /// Returns true if the record may legitimately never be delivered again.
   func mayBeSettled(_ offset: Offset, _ track: TrackModel) -> Bool {
     plan.mayGiveUp || isExplained(offset, track)
   }
@@ -434,7 +439,7 @@ final class SubscriptionModel {
       || track.fates[offset]?.isExplained == true
   }
 
-  /// Checks a floor: everything below it is settled, or may be.
+  /// Checks that every record below `floor` may be settled.
   func checkFloor(_ floor: Offset, of shard: Int, by reader: String) {
     let track = mainTrack(of: shard)
     track.learnTail()
@@ -450,7 +455,7 @@ final class SubscriptionModel {
     }
   }
 
-  /// How many records are certainly not settled, and how many may be at most not, below `tail`.
+  /// Returns the number of records below `tail` that are certainly unsettled.
   func unsettledLeast(_ shard: Int, below tail: Offset) -> Int {
     let track = mainTrack(of: shard)
     var count = 0
@@ -462,16 +467,16 @@ final class SubscriptionModel {
     return count
   }
 
-  /// How many records from the first that is owed on were settled for certain.
+  /// Returns the number of records from `requiredFrom` onwards that are certainly settled.
   func settledLeast(_ shard: Int) -> Int {
     let track = mainTrack(of: shard)
-    // What is given up counts until it is buried.
+    // A terminated record stays in the backlog until its dead letter is appended.
     return track.fates.values.count {
       $0.ok != nil && $0.offset >= track.owedFrom && !($0.isGivenUp && plan.buries)
     }
   }
 
-  /// How many records were settled for certain and would come again after a seek to the earliest.
+  /// The number of certainly settled records that a seek to the earliest offset would redeliver.
   var settledAndKept: Int {
     stream.shards.reduce(0) { sum, shard in
       sum
@@ -481,13 +486,13 @@ final class SubscriptionModel {
     }
   }
 
-  /// How many records may be unsettled below `tail` if none was settled.
+  /// Returns the backlog below `tail` if no record had been settled.
   func owed(_ shard: Int, below tail: Offset) -> Int {
     let track = mainTrack(of: shard)
     return tail.distance(from: min(tail, track.start))
   }
 
-  /// Places of records that were settled for certain.
+  /// The certainly settled records, each as `cursor:offset`.
   var okPlaces: Set<String> {
     var places: Set<String> = []
     for (id, track) in tracks {
@@ -496,7 +501,7 @@ final class SubscriptionModel {
     return places
   }
 
-  /// Everything is settled: what nobody settled was dropped, and counted.
+  /// Checks, once the backlog is empty, that every record that no consumer settled was counted as dropped.
   func checkDropped(_ dropped: Int) {
     var unexplained = 0
     for shard in stream.shards {
@@ -512,7 +517,7 @@ final class SubscriptionModel {
     }
   }
 
-  /// Records that were given up for certain and are not found among the dead letters yet.
+  /// Records that were certainly terminated but have not been found in the dead-letter stream.
   var missingDeadLetters: [(shard: ShardModel, offset: Offset)] {
     guard plan.buries, !stream.mayBeDeleted, !stream.mayExpire else { return [] }
     var missing: [(ShardModel, Offset)] = []

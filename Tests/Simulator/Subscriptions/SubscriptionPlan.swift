@@ -1,4 +1,4 @@
-// What a simulated subscription is like: drawn tiny, so that deadlines pass, windows fill and records are given up.
+// The settings of a simulated subscription. They are tiny, so that leases expire and limits are reached frequently.
 import Engine
 import Wire
 
@@ -8,7 +8,7 @@ struct SubscriptionPlan {
   var isWebhook: Bool
   var buries: Bool
   var backoff: [Duration]
-  /// The settings that a change may alter, and the bounds of all that were asked for.
+  /// The settings that can be updated, followed by the extremes of all values that were ever requested.
   private(set) var ackDeadline: Duration
   private(set) var maxDeliveries: Int
   private(set) var maxInFlight: Int
@@ -16,7 +16,7 @@ struct SubscriptionPlan {
   private(set) var maxDeliveriesMax: Int
   private(set) var maxDeliveriesMin: Int
   private(set) var maxInFlightMax: Int
-  /// Records of a webhook's unit at most; nil: each by itself.
+  /// The maximum size of a webhook batch, or nil if records are delivered individually.
   var unitRecordsMax: Int?
 
   init(drawing random: inout Random) {
@@ -45,10 +45,10 @@ struct SubscriptionPlan {
     [1 + random.below(8), 1 + random.below(60), 1000][random.below(3)]
   }
 
-  /// Records may be given up although nobody asked for it.
+  /// Whether records may reach `max_deliveries` and be dropped or dead-lettered without a `term`.
   var mayGiveUp: Bool { !isWebhook && maxDeliveriesMin < 100 }
 
-  /// - Parameter bug: the order is the dispatcher's own, and no seam lies before it: it is planted in the question.
+  /// - Parameter bug: Ordering has no interface to wrap, so `orderForgotten` is planted in these settings.
   func fields(stream: String, deadLetter: String, _ bug: PlantedBug?) -> SubscriptionFields {
     var fields = SubscriptionFields()
     fields.stream = .set(stream)
@@ -69,7 +69,7 @@ struct SubscriptionPlan {
     return fields
   }
 
-  /// Draws other settings for those that may change.
+  /// Draws new values for the settings that can be updated.
   mutating func change(_ random: inout Random) -> SubscriptionFields {
     var fields = SubscriptionFields()
     maxInFlight = Self.drawInFlight(&random)

@@ -1,25 +1,25 @@
-// One way of a subscription through a shard, and what is known of the fate of each of its records.
+// The expected state of one delivery cursor of a subscription, of each of its records, and of their leases.
 import Engine
 import Wire
 
 final class TrackModel {
   let shard: ShardModel
   let isReplay: Bool
-  /// Nothing below is delivered.
+  /// No record below this offset may be delivered.
   var start: Offset
-  /// Everything from here on is delivered until somebody settles it.
+  /// Every record from this offset onwards must be delivered until it is settled.
   private(set) var owedFrom: Offset
-  /// Nobody knows that place but that it is at most the shard's tail.
+  /// Whether the position is unknown, except that it is at most the shard's tail.
   var owedFromTail = false {
     didSet { learnTail() }
   }
-  /// Everything below was settled for certain: looked at, and not to be looked at again.
+  /// Records below this offset have been verified as settled and need no further checks.
   private(set) var explainedBelow: Offset
   private(set) var fates: [Offset: Fate] = [:]
-  /// Who was given what of each line.
+  /// The deliveries for each ordering key.
   private(set) var lines: [String: [Span]] = [:]
 
-  /// The records of one line that one lease holds, in order.
+  /// The offsets with one ordering key that one lease holds, in delivery order.
   struct Span {
     var lease: LeaseID
     var offsets: [Offset]
@@ -75,28 +75,28 @@ final class TrackModel {
   }
 }
 
-/// What is known of one record on one track.
+/// What the model knows about one record of one delivery cursor.
 final class Fate {
   struct Heard {
     var lease: LeaseID
     var number: UInt32
   }
   let offset: Offset
-  /// Of the deliveries that reached somebody, the one of the latest lease.
+  /// The received delivery that has the latest lease.
   var newest: Heard?
-  /// An ok was heard for this lease.
+  /// The lease whose settlement returned `ok`.
   var ok: LeaseID?
-  /// Attempts to settle it that nobody answered yet.
+  /// The number of settlements that await a response.
   var settlesInFlight = 0
-  /// One ended without anybody knowing, or was overtaken by a seek.
+  /// Whether a settlement had an unknown outcome or overlapped a seek.
   var mayBeSettled = false
-  /// An ok was heard for giving it up.
+  /// Whether a request to terminate the record returned `ok`.
   var isGivenUp = false
-  /// Why it was given up, of all who asked for it.
+  /// The reasons given by all requests to terminate the record.
   var reasons: Set<String> = []
-  /// How often it was found among the dead letters.
+  /// The number of times that the record was found in the dead-letter stream.
   var deadLetters = 0
-  /// The members of the unit that it belongs to.
+  /// The webhook batch that the record belongs to.
   var unit: LeaseModel?
 
   init(_ offset: Offset) { self.offset = offset }
@@ -110,21 +110,21 @@ final class Fate {
   }
 }
 
-/// What one consumer was given together.
+/// The records of one delivery.
 final class LeaseModel {
   struct Member {
     var track: UInt32
     var offset: Offset
     var line: String?
     var aliveUntil: Duration
-    /// What was asked for last.
+    /// The most recently requested deadline.
     var extendedUntil: Duration?
   }
   let id: LeaseID
   let asked: SubscriptionModel.Asked
   private let aliveUntil: Duration
   private(set) var members: [Member] = []
-  /// It may be over, or parts of it, for another reason than its deadline.
+  /// Whether all or part of the lease may have ended before its deadline.
   var isLoose = false
 
   init(_ id: LeaseID, aliveUntil: Duration, asked: SubscriptionModel.Asked) {
@@ -143,7 +143,8 @@ final class LeaseModel {
 
   func holds(_ offset: Offset, on track: UInt32) -> Bool { member(offset, on: track) != nil }
 
-  /// Until when it is certainly not lost at a deadline, its own or that of one before it in its line.
+  /// Returns the earliest time at which the record's lease can expire, by its own deadline or that of an earlier record
+  /// with the same ordering key.
   func aliveUntil(_ offset: Offset, on track: UInt32) -> Duration? {
     guard let own = member(offset, on: track) else { return nil }
     guard let line = own.line else { return own.aliveUntil }
@@ -157,7 +158,7 @@ final class LeaseModel {
   }
 
   func extended(_ offset: Offset, on track: UInt32, until: Duration) {
-    // Of several at once nobody knows which came last.
+    // The order in which the server applies concurrent extensions is unknown.
     guard let index = index(offset, on: track), members[index].extendedUntil == until else {
       return
     }
@@ -168,6 +169,6 @@ final class LeaseModel {
     members.firstIndex { $0.offset == offset && $0.track == track }
   }
 
-  /// Its members, as a unit is known by.
+  /// The lease's records as text, which identifies a batch.
   var text: String { members.map { "\($0.track):\($0.offset)" }.joined(separator: " ") }
 }

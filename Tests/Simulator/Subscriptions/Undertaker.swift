@@ -1,17 +1,17 @@
-// The client that keeps the stream of dead letters and reads all of it: each is there once, and with a reason.
+// A client that creates and reads the dead-letter stream, and checks that each dead letter is unique and justified.
 import Engine
 import Wire
 
 final class Undertaker: Client {
   let streamName = "dead"
   private var shardIDs: [ShardID] = []
-  /// Read up to here; it stays, whatever crashes.
+  /// The offset up to which each shard has been read. Those records must survive crashes.
   private var positions: [Offset] = []
   private var isBusy = false
-  /// How often each record was buried, by whom.
+  /// The number of dead letters for each subscription, shard and offset.
   private var burials: [String: Int] = [:]
 
-  /// The stream stands.
+  /// Whether the dead-letter stream has been created.
   var hasStream: Bool { !shardIDs.isEmpty }
 
   override func start() { act() }
@@ -19,7 +19,7 @@ final class Undertaker: Client {
 
   override var isSettled: Bool { !hasStream || hasReadAll && missing.isEmpty }
 
-  /// Every dead letter that there is was looked at.
+  /// Whether every existing dead letter has been checked.
   var hasReadAll: Bool {
     guard let stream = life?.engine.stream(named: streamName) else { return false }
     return stream.shards.allSatisfy { positions[$0.index] >= $0.tail }
@@ -36,7 +36,7 @@ final class Undertaker: Client {
   }
 
   private func act() {
-    // Often: a crash right after a letter was seen finds it appended and not journaled.
+    // Poll often, so that a crash can hit after a dead letter is appended and before it is journaled.
     defer { later(.microseconds(random.below(1500))) { self.act() } }
     guard !isBusy else { return }
     guard hasStream else { return create() }
@@ -99,7 +99,7 @@ final class Undertaker: Client {
       })
   }
 
-  // MARK: What is found
+  // MARK: Checking dead letters
 
   private func found(_ record: RecordView, in shard: Shard) {
     var headers: [String: String] = [:]
@@ -139,7 +139,7 @@ final class Undertaker: Client {
     }
     let key = "\(name) \(shard.id) \(offset)"
     burials[key, default: 0] += 1
-    // One whose creation nobody answered is not known yet.
+    // There is no candidate yet if the response to the subscription's creation was lost.
     let most = candidates.reduce(0) { $0 + 1 + $1.revivals }
     guard !candidates.isEmpty else { return }
     if burials[key]! > most {

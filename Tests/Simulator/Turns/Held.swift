@@ -1,7 +1,7 @@
-// The simulator's own state: touched by one turn at a time, so it needs no lock and belongs nowhere in particular.
+// A wrapper for the simulator's own state, which needs no lock because only one turn runs at a time.
 import Engine
 
-/// The place of everything that the turn-taker guards by running one thing at a time.
+/// An executor that is always current, so that state confined to it is accessible from every turn.
 final class Anywhere: Executor {
   var isCurrent: Bool { true }
   func execute(_ job: @escaping @Sendable () -> Void) {
@@ -12,7 +12,7 @@ final class Anywhere: Executor {
   }
 }
 
-/// State that any turn may touch.
+/// State that any turn may access.
 typealias Held<Value> = Confined<Value>
 
 extension Confined {

@@ -1,4 +1,4 @@
-// One place of the simulation: a queue of jobs, run here if they never block, else on a thread that can be held up.
+// A simulated thread: a job queue that runs inline if it never blocks, and on a real thread otherwise.
 import Dispatch
 
 #if canImport(Glibc)
@@ -10,15 +10,15 @@ import Dispatch
 final class Place {
   let name: String
   unowned let world: World
-  /// True for a thread of its own, which may wait in disk calls; false for an event loop, which must not.
+  /// True for a worker thread, which may block in disk calls. False for an event loop, which must not.
   let mayBlock: Bool
   var weight = 16
   var isDead = false
-  /// It takes no turns for a while; what comes waits.
+  /// While set, the thread gets no turns and its jobs stay queued.
   var standsStill = false
   private var jobs: [@Sendable () -> Void] = []
   private var jobsStart = 0
-  /// Its job waits in a blocking call for its next turn.
+  /// Whether the current job is suspended in a blocking call.
   private var isHeldUp = false
   private var thread: TurnThread?
 
@@ -37,7 +37,7 @@ final class Place {
 
   private func nextJob() -> (@Sendable () -> Void) {
     let job = jobs[jobsStart]
-    // What it holds is let go of with it, however long the queue lasts.
+    // Release the job's captures now, instead of when the queue is compacted.
     jobs[jobsStart] = {}
     jobsStart += 1
     if jobsStart == jobs.count {
@@ -50,7 +50,7 @@ final class Place {
     return job
   }
 
-  /// Runs the next job, up to its end or its next blocking call.
+  /// Runs or resumes one job until it finishes or makes a blocking call.
   func takeTurn() {
     guard mayBlock else { return nextJob()() }
     if isHeldUp {
@@ -62,7 +62,7 @@ final class Place {
     }
   }
 
-  /// Called by a blocking call: others take turns before it goes on.
+  /// Suspends the current job in a blocking call, so that other threads can take turns.
   func holdUp() {
     guard !isDead else { return }
     precondition(mayBlock, "a loop cannot be held up")
@@ -70,7 +70,7 @@ final class Place {
     thread!.holdUp()
   }
 
-  /// Lets a held up job run out (its calls fail from now on) and ends the thread.
+  /// Lets a suspended job finish, with all of its calls failing, and ends the thread.
   func end() {
     precondition(isDead)
     jobs = []
@@ -84,7 +84,7 @@ final class Place {
   }
 }
 
-/// A thread that runs only while the turn-taker waits for it.
+/// A real thread that runs only while the scheduler waits for it.
 private final class TurnThread: Sendable {
   private let go = DispatchSemaphore(value: 0)
   private let done = DispatchSemaphore(value: 0)
@@ -119,7 +119,7 @@ private final class TurnThread: Sendable {
     }
   }
 
-  /// What the job held is let go of before the turn is given back.
+  /// Runs the pending job, if any. As a separate function, it releases the job's captures before the turn ends.
   private func runJob() -> Bool {
     guard let next = job.value.take() else { return false }
     next()
@@ -138,7 +138,7 @@ private final class TurnThread: Sendable {
     }
   }
 
-  /// On this thread: gives the turn back and waits for the next.
+  /// Returns control to the scheduler and waits for the next turn. Must be called on this thread.
   func holdUp() {
     done.signal()
     go.wait()

@@ -1,4 +1,4 @@
-// The executor seam over a place of the simulation, and the clock seam over its virtual time.
+// Implements `Executor` on a simulated thread, and `TimeSource` on virtual time.
 import Engine
 import Wire
 
@@ -30,7 +30,7 @@ public final class SimTime: TimeSource {
   private final class State {
     let world: World
     var skewMilliseconds: Int64 = 0
-    /// How far it was ever turned forward, all jumps together.
+    /// The sum of all forward jumps, in milliseconds.
     var turnedForward: Int64 = 0
     var highestSkewMilliseconds: Int64 = 0
     init(_ world: World) { self.world = world }
@@ -49,7 +49,7 @@ public final class SimTime: TimeSource {
 
   public var monotonic: Duration { .nanoseconds(state.value.world.nanoseconds) }
 
-  /// In milliseconds; grows by at least as much as the wall clock does between any two moments.
+  /// A time in milliseconds that advances at least as much as the wall clock between any two moments.
   var age: Int64 { state.value.world.nanoseconds / 1_000_000 + state.value.turnedForward }
 
   /// How far the wall clock is ahead of the real time, and the largest value that this has had.
@@ -60,7 +60,7 @@ public final class SimTime: TimeSource {
     )
   }
 
-  /// Moves the wall clock, either way.
+  /// Moves the wall clock forwards or backwards.
   func jump(milliseconds: Int64) {
     state.value.skewMilliseconds += milliseconds
     state.value.highestSkewMilliseconds = max(

@@ -1,17 +1,17 @@
-// What happened, in order: hashed whole, the last lines kept, and all of it kept when a test compares two runs.
+// The event log of a simulation. It hashes all lines and keeps the latest ones, or all of them on request.
 
 public final class Trace {
-  /// Of every byte of every line so far.
+  /// The hash of all lines so far.
   public private(set) var hash: UInt64 = 0xcbf2_9ce4_8422_2325
   public private(set) var lineCount = 0
-  /// Every line, if asked for.
+  /// All lines, if `keepsText` is set.
   public private(set) var text: [UInt8] = []
   private let keepsText: Bool
   private let echoes: Bool
   private var recent: [String] = []
   private let recentMax = 40
 
-  /// - Parameter echoes: print each line at once.
+  /// - Parameter echoes: Whether to print each line immediately.
   public init(keepsText: Bool = false, echoes: Bool = false) {
     self.keepsText = keepsText
     self.echoes = echoes
@@ -31,7 +31,7 @@ public final class Trace {
     if echoes { print(line) }
   }
 
-  /// Counts a number as part of what happened, without a line of its own.
+  /// Mixes a number into the hash without adding a line.
   package func mix(_ word: UInt64) {
     hash = (hash ^ word) &* 0x0000_0100_0000_01b3
     hash ^= hash >> 29

@@ -1,4 +1,4 @@
-// A trap ends the process before anyone can say from which seed it came: this says it from the signal's handler.
+// Prints the end of the trace from a signal handler when the process traps.
 import Synchronization
 
 #if canImport(Glibc)
@@ -7,13 +7,13 @@ import Synchronization
   import Musl
 #endif
 
-/// The last trace lines in memory that a signal handler may read.
+/// A ring buffer of the latest trace lines that is safe to read from a signal handler.
 public enum TrapReport {
   private static let bytesMax = 16_384
   private static let address = Atomic<UInt>(0)
   private static let end = Atomic<Int>(0)
 
-  /// From now on a trap prints the last lines noted, then ends the process as it would have.
+  /// Installs handlers that print the buffered lines and then raise the signal again.
   public static func install() {
     guard address.load(ordering: .relaxed) == 0 else { return }
     let memory = UnsafeMutableRawPointer.allocate(byteCount: bytesMax, alignment: 8)
@@ -28,7 +28,7 @@ public enum TrapReport {
     }
   }
 
-  /// Keeps `line` as the newest, over the oldest.
+  /// Appends `line` to the buffer, overwriting the oldest bytes.
   public static func note(_ line: String) {
     guard let memory = UnsafeMutableRawPointer(bitPattern: address.load(ordering: .acquiring))
     else { return }

@@ -1,10 +1,10 @@
-// The turn-taker: virtual time, and places that each run one job at a time in an order drawn from the seed.
+// The deterministic scheduler, which keeps virtual time and runs simulated threads in an order drawn from the seed.
 import Engine
 import Wire
 
-/// Everything that runs in one simulation. Only one thing runs at a time, on whichever thread.
+/// Runs all threads of one simulation, one turn at a time. A turn runs one job until it finishes or blocks.
 final class World {
-  /// Draws the order of turns and nothing else, so that other choices do not move it.
+  /// Used only for scheduling, so that other random choices do not change the schedule.
   private var random: Random
   private(set) var nanoseconds: Int64 = 0
   private(set) var turns = 0
@@ -13,7 +13,7 @@ final class World {
   private(set) var current: Place?
   private var timers: [Timer] = []
   private var timerCount: UInt64 = 0
-  /// The first broken promise; nothing runs after it.
+  /// The first violation, which ends the simulation.
   private(set) var violation: Violation?
 
   private struct Timer {
@@ -28,7 +28,7 @@ final class World {
     self.trace = trace
   }
 
-  // MARK: What happened
+  // MARK: Tracing
 
   func note(_ text: @autoclosure () -> String) {
     guard violation == nil else { return }
@@ -48,7 +48,7 @@ final class World {
     violation = Violation(invariant: invariant, detail: detail, turn: turns)
   }
 
-  // MARK: Places and timers
+  // MARK: Threads and timers
 
   func makePlace(_ name: String, mayBlock: Bool) -> Place {
     let place = Place(name: name, world: self, mayBlock: mayBlock)
@@ -56,8 +56,8 @@ final class World {
     return place
   }
 
-  /// Stops every place that `isDoomed` names for good: what is queued there is forgotten, and what waits in a blocking
-  /// call returns from it with an error and runs out unheard.
+  /// Kills the matching threads and discards their jobs and timers. A job that is suspended in a blocking call gets an
+  /// error and runs to its end.
   func kill(_ isDoomed: (Place) -> Bool) {
     let doomed = places.filter(isDoomed)
     for place in doomed { place.isDead = true }
@@ -86,8 +86,8 @@ final class World {
 
   // MARK: Turns
 
-  /// Runs one job, or one blocking call of a job, or lets time pass to the next timer.
-  /// - Returns: false if there is nothing left to wait for.
+  /// Runs one turn, or advances the time to the next timer if no thread is runnable.
+  /// - Returns: False if there are no jobs or timers left.
   func turn() -> Bool {
     queueDueTimers()
     var total = 0
@@ -120,13 +120,13 @@ final class World {
     timers.removeFirst(dueCount)
   }
 
-  /// Makes some places slow for a while: a disk that takes its time, a loop that is held up.
+  /// Redraws the scheduling weights, to simulate slow disks and stalled event loops.
   private func changePace() {
     for place in places { place.weight = [1, 4, 16, 16, 64][random.below(5)] }
   }
 }
 
-/// A broken promise.
+/// A violated invariant.
 public struct Violation: Sendable, CustomStringConvertible {
   public var invariant: String
   public var detail: String

@@ -1,7 +1,7 @@
-// Reads a stream's history over one connection as fast as it comes: pages by cursor, or one answer without end.
+// Measures how fast one connection reads a stream's history, in cursor pages or as one streaming response.
 import Glibc
 
-/// An answer's body, handed out piece by piece from one connection with chunk framing removed.
+/// Reads response bodies incrementally from one connection, and removes chunked framing.
 final class BodyReader {
   private let descriptor: CInt
   private let buffer: UnsafeMutableRawPointer
@@ -39,7 +39,7 @@ final class BodyReader {
     }
   }
 
-  /// Sends a GET and calls `piece` with the body's bytes until it ends or `piece` returns false.
+  /// Sends a GET request, and passes the body to `consume` in parts until it ends or `consume` returns false.
   func get(_ path: String, accept: String, piece: (UnsafeRawBufferPointer) -> Bool) {
     let request =
       "GET \(path) HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: \(accept)\r\n\r\n"
@@ -61,7 +61,7 @@ final class BodyReader {
     }
   }
 
-  /// Hands out `count` bytes; false if `piece` wants no more.
+  /// Passes the next `count` bytes to `consume`. Returns false if `consume` does.
   private func take(_ count: Int, _ piece: (UnsafeRawBufferPointer) -> Bool) -> Bool {
     var rest = count
     while rest > 0 {
@@ -80,7 +80,7 @@ final class BodyReader {
     start += count
   }
 
-  /// Nil at the last chunk, whose trailer is consumed.
+  /// Reads a chunk header. At the last chunk, consumes the trailer and returns nil.
   private func chunkSize() -> Int? {
     while true {
       let bytes = available
@@ -105,7 +105,7 @@ enum CatchUp {
     let accept = options.text("accept")
     let path = options.text("path")
     let records = options.integer("records")
-    // Values of a length-framed answer hold no line ends to count.
+    // A length-prefixed response has no newlines to count, so its records are counted by size.
     let valueBytes = options.integer("value-bytes", 0)
     let reader = BodyReader(port: options.integer("port"))
     let processes = options.processes()

@@ -1,4 +1,4 @@
-// Connections that each send a request, wait for its whole answer, and send the next: appends over HTTP/1.1 and RESP.
+// Closed-loop append load over HTTP/1.1 or RESP: each connection waits for a response before it sends the next request.
 import Glibc
 
 enum Answer {
@@ -6,17 +6,17 @@ enum Answer {
   case complete(bytes: Int, isSuccess: Bool)
 }
 
-/// Finds where an answer ends.
+/// Finds the end of a response.
 protocol AnswerFraming {
   static func answer(in bytes: UnsafeRawBufferPointer) -> Answer
 }
 
-/// A request with the place of the five digits that choose its stream, and of the eight digits of each record's key.
+/// A request's bytes, with the positions of its five-digit stream number and of each record's eight-digit key.
 struct RequestTemplate {
   let bytes: [UInt8]
-  /// Nil if every request goes to the same stream.
+  /// The position of the stream number, or nil if all requests go to one stream.
   let digitsAt: Int?
-  /// Empty if every record is the same.
+  /// The positions of the keys. It is empty if all records are identical.
   var keysAt: [Int] = []
 }
 
@@ -50,7 +50,7 @@ struct ClosedLoop<Framing: AnswerFraming> {
   private var latency = Histogram()
   private var time: UInt64 = 0
 
-  /// Reads `port` (one or several), `connections`, `streams`, `keys` and `requests` (0: until the time is over).
+  /// Reads the options `port` (one or several), `connections`, `streams`, `keys` and `requests` (0 for a timed run).
   init(_ options: Options, template: RequestTemplate) {
     ports = options.ports()
     streams = options.integer("streams", 1)
@@ -70,7 +70,7 @@ struct ClosedLoop<Framing: AnswerFraming> {
     }
   }
 
-  /// `recordsPerRequest` is what each answer acknowledges.
+  /// - Parameter recordsPerRequest: The number of records that each response acknowledges.
   mutating func run(_ options: Options, recordsPerRequest: Int) -> Report {
     var window = Window(options)
     let limited = requestsMax != .max
@@ -123,7 +123,7 @@ struct ClosedLoop<Framing: AnswerFraming> {
     send(index)
   }
 
-  /// Gives each record one of the keys by chance, the same in every run.
+  /// Gives each record a pseudo-random key. The sequence is the same in every run.
   private mutating func drawKeys(_ request: UnsafeMutablePointer<UInt8>) {
     for place in template.keysAt {
       random ^= random << 13
@@ -181,7 +181,7 @@ struct ClosedLoop<Framing: AnswerFraming> {
       refused += 1
       if firstRefusal.isEmpty { firstRefusal = String(decoding: bytes, as: UTF8.self) }
       if refused > 10_000 { fail("refused: \(firstRefusal)") }
-      // With a number of requests to be answered, one that was refused is sent again.
+      // In a run with a fixed number of requests, a rejected request is retried.
       if requestsMax != .max { started -= 1 }
     }
     start(index)

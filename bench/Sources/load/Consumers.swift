@@ -1,7 +1,7 @@
-// Consumers that share a subscription, each in a closed loop: pull and acknowledge, or take events and acknowledge.
+// Closed-loop consumers that share a subscription, receive by pull or server-sent events, and acknowledge.
 import Glibc
 
-/// What all consumers of a run count together.
+/// The counters that all consumers of a run share.
 struct ConsumerCounts {
   var tally: Tally
   var acks: AckQueue
@@ -10,7 +10,7 @@ struct ConsumerCounts {
   var emptyPulls = 0
   var pull = Histogram()
   var ack = Histogram()
-  /// Unacknowledged deliveries that are kept back, so that so many stay in flight.
+  /// The number of deliveries to leave unacknowledged, so that they stay in flight.
   let held: Int
   private let records: Int
 
@@ -23,7 +23,7 @@ struct ConsumerCounts {
     records = options.integer("records")
   }
 
-  /// Nothing is left to be delivered.
+  /// Whether all records have been delivered.
   var isDrained: Bool { tally.messages >= records }
   var hasToAck: Bool { acks.hasPortion && acks.count > held }
 
@@ -55,12 +55,12 @@ struct ConsumerCounts {
   }
 }
 
-/// Consumers over HTTP/1.1: each sends a pull, acknowledges what came in one request, and pulls again.
+/// Pull consumers over HTTP/1.1. Each pulls a batch, acknowledges it in one request, and repeats.
 enum PullHTTP1 {
   private struct Consumer {
     let client: HTTPClient
     let pull: [UInt8]
-    /// How many the request on its way acknowledges; 0: it pulls.
+    /// The number of acks in the request in flight, or 0 if that request is a pull.
     var acking = 0
     var sentAt: UInt64 = 0
   }
@@ -135,7 +135,7 @@ enum PullHTTP1 {
   }
 }
 
-/// Consumers over server-sent events: each has a stream of messages, and a connection on which it acknowledges them.
+/// Server-sent events consumers. Each has one connection for messages and another for acknowledgements.
 enum ConsumeSSE {
   private struct Consumer {
     let events: HTTPClient
@@ -213,7 +213,7 @@ enum ConsumeSSE {
     return report
   }
 
-  /// The bytes up to the end of the last event that has come whole.
+  /// Returns the number of bytes up to the end of the last complete event.
   private static func wholeEvents(_ bytes: UnsafeRawBufferPointer) -> Int {
     var end = bytes.count
     while end >= 2 {

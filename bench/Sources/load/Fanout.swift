@@ -1,12 +1,12 @@
-// One publisher, many readers of server-sent events: counts deliveries, checks that none is lost, times each.
+// Measures fan-out from one publisher to many server-sent events readers: throughput, latency and lost events.
 //
-// Readers and publisher share this process and its clock, so the time inside an event needs no synchronisation.
+// The publisher and the readers share one process, so the timestamps in events need no clock synchronisation.
 import CLinux
 import Glibc
 
-/// Readers' sockets and what each has seen so far.
+/// The readers' sockets, and what each reader has received.
 struct Readers {
-  /// Bytes from the mark to the end of the sequence number: `"mark":"T` + 19 digits + `N` + 10 digits.
+  /// Each event has a marker: `"mark":"T`, a 19-digit timestamp, `N`, and a 10-digit sequence number.
   static let mark = Array("\"mark\":\"T".utf8)
   static let markedBytes = 9 + 19 + 1 + 10
   private static let readBytes = 256 * 1024
@@ -28,7 +28,7 @@ struct Readers {
   private(set) var outOfOrder = 0
   var latency = Histogram()
 
-  /// Opens `count` streams and waits until each has answered 200 and sent `greeting`.
+  /// Opens `count` streams, and waits until each has received status 200 and `greeting`.
   init(count: Int, port: Int, path: String, greeting: String) {
     carries = .allocate(byteCount: max(1, count) * 64, alignment: 64)
     let request = Array(
@@ -38,7 +38,7 @@ struct Readers {
       request.withUnsafeBytes { writeAll(descriptor, $0) }
       poller.add(descriptor, index: index)
       readers.append(Reader(descriptor: descriptor))
-      // A listen queue holds a few thousand; do not race the server's accepting.
+      // Pause so that the server's listen queue, which holds a few thousand connections, does not overflow.
       if index % 200 == 199 { usleep(2000) }
     }
     awaitGreetings(greeting)
@@ -67,7 +67,7 @@ struct Readers {
     }
   }
 
-  /// Takes what has arrived; returns after one wait of at most `milliseconds`.
+  /// Waits up to `milliseconds` for data, and processes what has arrived.
   mutating func receive(milliseconds: CInt) {
     _ = poller.wait(milliseconds: milliseconds) { index, _ in read(index) }
   }
@@ -117,14 +117,14 @@ struct Readers {
     return value
   }
 
-  /// Readers whose number or sum of events differs from what was published.
+  /// Returns the number of readers whose event count or sum of sequence numbers differs from what was published.
   func incomplete(published: Int) -> Int {
     let sum = published * (published - 1) / 2
     return readers.count { $0.seen != published || $0.sum != sum }
   }
 }
 
-/// Appends events one by one or in bursts over one connection, pipelined where a server knows no batches.
+/// Appends single events or bursts over one connection. Bursts are pipelined if the server does not support batches.
 struct Publisher {
   private let descriptor: CInt
   private let isBatched: Bool
@@ -138,7 +138,7 @@ struct Publisher {
   private(set) var requests = 0
   var latency = Histogram()
 
-  /// A burst is one NDJSON request if `isBatched`, else as many requests sent at once.
+  /// A burst is one NDJSON request if `isBatched` is set, and one pipelined request per event otherwise.
   init(port: Int, path: String, isBatched: Bool, eventBytes: Int, burst: Int) {
     descriptor = connectLoopback(port: port)
     self.isBatched = isBatched
@@ -176,7 +176,7 @@ struct Publisher {
     sentTimes.append(time)
   }
 
-  /// Takes the answers that have arrived.
+  /// Processes the responses that have arrived.
   mutating func receive() {
     let count = recv(descriptor, input + received, (1 << 20) - received, 0)
     guard count != 0 else { fail("the publisher was closed") }
@@ -222,7 +222,7 @@ enum Fanout {
       isBatched: options.text("batched", "true") == "true",
       eventBytes: options.integer("event-bytes", 300), burst: burst)
     let isOrdered = options.text("ordered", "true") == "true"
-    // Events a second; 0: the next burst leaves when every reader has the last.
+    // The rate is in events per second. With 0, each burst is sent once all readers have received the previous one.
     let rate = options.integer("rate", 0)
     var window = Window(options)
     if rate == 0 {
@@ -282,7 +282,7 @@ enum Fanout {
         publisher.latency = Histogram()
       }
       if time >= dueAt {
-        // The time it was due, not the time it left: a stalled server must not hide behind us.
+        // Measure from the scheduled time, not the send time, to avoid coordinated omission.
         publisher.publish(burst: burst, scheduledAt: dueAt)
         dueAt += interval
       }
@@ -292,14 +292,14 @@ enum Fanout {
     }
   }
 
-  /// Waits until everything published has arrived everywhere, so that what is lost shows.
+  /// Waits up to 10 seconds for outstanding deliveries, so that only lost events are missing afterwards.
   private static func settle(_ readers: inout Readers, _ publisher: inout Publisher) {
     let giveUpAt = now() + 10_000_000_000
     while readers.deliveries < publisher.published * readers.count, now() < giveUpAt {
       readers.receive(milliseconds: 10)
       publisher.receive()
     }
-    // What would come twice comes now.
+    // Wait briefly for duplicates.
     readers.receive(milliseconds: 50)
   }
 }

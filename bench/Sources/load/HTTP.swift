@@ -1,9 +1,9 @@
-// HTTP/1.1 as a load program needs it: a request's bytes, and where an answer's head and body end.
+// Minimal HTTP/1.1 for load generators: builds requests, and finds the end of a response's head and body.
 import CLinux
 import Glibc
 
 enum HTTP1: AnswerFraming {
-  /// `path` may hold "{stream}": five digits that choose one of the streams.
+  /// Builds a request. A `{stream}` in `path` is replaced by a five-digit stream number.
   static func request(
     _ method: String, path: String, contentType: String, body: [UInt8], extra: String = ""
   ) -> RequestTemplate {
@@ -19,13 +19,13 @@ enum HTTP1: AnswerFraming {
 
   struct Head {
     let status: Int
-    /// The head's own length, with the empty line.
+    /// The length of the head, including the empty line.
     let bytes: Int
-    /// Nil: chunked, or until the connection closes.
+    /// The body's length, or nil if the body is chunked or ends when the connection closes.
     let contentLength: Int?
   }
 
-  /// Nil while the head is incomplete.
+  /// Parses a response head, or returns nil if it is incomplete.
   static func head(in bytes: UnsafeRawBufferPointer) -> Head? {
     guard let start = bytes.baseAddress, bytes.count > 12,
       let end = memmem(start, bytes.count, "\r\n\r\n", 4)
@@ -33,7 +33,7 @@ enum HTTP1: AnswerFraming {
     let headBytes = UnsafeRawPointer(end) - start + 4
     let status =
       Int(bytes[9] &- 48) * 100 + Int(bytes[10] &- 48) * 10 + Int(bytes[11] &- 48)
-    // Servers differ in the case of the name's first letters, not of its last.
+    // Match only the end of "Content-Length", because servers capitalise it differently.
     var contentLength: Int?
     if let field = memmem(start, headBytes, "ength: ", 7) {
       var position = UnsafeRawPointer(field) - start + 7
@@ -55,8 +55,7 @@ enum HTTP1: AnswerFraming {
   }
 }
 
-/// Appends over HTTP/1.1, one record of JSON or a batch of NDJSON a request; with `keys` each record's "id" is one of
-/// so many.
+/// Appends one JSON record or one NDJSON batch per request. The option `keys` sets the number of distinct "id" values.
 enum AppendHTTP1 {
   static func run(_ options: Options) -> Report {
     let batch = options.integer("batch", 1)

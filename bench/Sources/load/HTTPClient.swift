@@ -1,17 +1,16 @@
-// One keep-alive connection to an HTTP/1.1 server: a request goes out, its answer's body comes back whole; and the same
-// for an answer that never ends.
+// A keep-alive HTTP/1.1 connection that reads either complete responses or one streaming response.
 import Glibc
 
-/// Takes chunked framing out of bytes, in place; what a chunk's head is cut in two by is remembered.
+/// Removes chunked framing in place. It keeps state between calls, so a chunk header may span two reads.
 struct ChunkFraming {
   private enum Place { case size, data, dataEnd, trailer }
   private var place = Place.size
   private var size = 0
   private var digits = 0
-  /// The last chunk and its trailer have passed.
+  /// Whether the last chunk and the trailer have been read.
   private(set) var isOver = false
 
-  /// Moves the payload of `base[from..<end]` to `base + write` and on; returns where it ends.
+  /// Moves the payload in `base[from..<end]` to position `write`, and returns the position of its end.
   mutating func unwrap(
     _ base: UnsafeMutableRawPointer, from: Int, to end: Int, into write: Int
   ) -> Int {
@@ -39,7 +38,7 @@ struct ChunkFraming {
           size = size * 16 + Int(byte <= 57 ? byte - 48 : (byte | 32) - 87)
         }
       case .trailer:
-        // Counts a line's bytes; an empty line is the end.
+        // Count the bytes of each line, because an empty line ends the trailer.
         let byte = base.load(fromByteOffset: read, as: UInt8.self)
         read += 1
         if byte == 10 {
@@ -58,7 +57,7 @@ final class HTTPClient {
   private static let inputBytes = 8 << 20
 
   let descriptor: CInt
-  /// Virtual until touched: most connections never use more than a few pages of it.
+  /// The buffer is large, but only the pages that are touched use memory.
   private let input = UnsafeMutableRawPointer.allocate(byteCount: inputBytes, alignment: 64)
   private var received = 0
   private var head: HTTP1.Head?
@@ -68,7 +67,7 @@ final class HTTPClient {
 
   func send(_ request: [UInt8]) { request.withUnsafeBytes { writeAll(descriptor, $0) } }
 
-  /// Reads what is there; the answer, once it is whole, is valid until the next call.
+  /// Reads available data, and returns the response once it is complete. The body is valid until the next call.
   func receive() -> (status: Int, body: UnsafeRawBufferPointer)? {
     guard let head = read() else { return nil }
     if let length = head.contentLength {
@@ -83,7 +82,7 @@ final class HTTPClient {
     return (head.status, body)
   }
 
-  /// Reads what is there of an answer without end; `piece` says how many bytes of what has come it has used up.
+  /// Reads available data of a streaming response. `consume` returns the number of bytes that it has used.
   func receive(_ piece: (UnsafeRawBufferPointer) -> Int) {
     guard let head = read() else { return }
     let body = UnsafeRawBufferPointer(start: input + head.bytes, count: received - head.bytes)
@@ -96,7 +95,7 @@ final class HTTPClient {
     received -= used
   }
 
-  /// The answer's head as soon as it is there; chunk framing is removed.
+  /// Reads available data and removes chunked framing. Returns the response head once it is complete.
   private func read() -> HTTP1.Head? {
     guard received < Self.inputBytes else { fail("an answer above \(received) bytes") }
     let count = recv(descriptor, input + received, Self.inputBytes - received, 0)

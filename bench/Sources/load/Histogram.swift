@@ -1,4 +1,4 @@
-// Nanoseconds counted in log-linear buckets, as HdrHistogram does: 128 to a power of two, so less than 1 % off.
+// A log-linear latency histogram like HdrHistogram, with 128 buckets per power of two and an error below 1 %.
 
 struct Histogram {
   private static let bits = 7
@@ -13,7 +13,7 @@ struct Histogram {
     if nanoseconds > max { max = nanoseconds }
   }
 
-  /// The value that a share of `quantile` of all records does not exceed; 0 if there are none.
+  /// Returns the value at `quantile` in nanoseconds, or 0 if the histogram is empty.
   func quantile(_ quantile: Double) -> UInt64 {
     guard count > 0 else { return 0 }
     let rank = UInt64((quantile * Double(count)).rounded(.up))

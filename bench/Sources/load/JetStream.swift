@@ -1,8 +1,8 @@
-// Publishes to JetStream over one connection with a window of unacknowledged messages, and checks every ack.
+// Publishes to JetStream with a window of unacknowledged messages, and checks every ack.
 import CLinux
 import Glibc
 
-/// One connection's share of the window: a slot, named by the reply subject, for each message on its way.
+/// One connection's share of the window. Each message in flight has a slot, which its reply subject identifies.
 private struct AckedPublisher {
   let connection: NATSConnection
   private let payload: [UInt8]
@@ -16,14 +16,14 @@ private struct AckedPublisher {
     self.connection = connection
     payload = Array(" \(record.count)\r\n".utf8) + record + [13, 10]
     subjects = streams.map { Array("PUB s\($0)".utf8) }
-    // A connection's inbox is its first stream's: no two connections share one.
+    // The inbox is named after the connection's first stream, which makes it unique.
     replies = (0..<window).map { Array(" _I\(streams[0]).\($0)".utf8) }
     startedAt = [UInt64](repeating: 0, count: window)
     free = Array(0..<window)
     connection.write("SUB _I\(streams[0]).* 1\r\n")
   }
 
-  /// Publishes what the window has room for, at most `unpublished`.
+  /// Fills the free slots of the window with at most `unpublished` messages.
   mutating func publish(at time: UInt64, unpublished: inout Int) {
     while unpublished > 0, let slot = free.popLast() {
       unpublished -= 1
@@ -36,7 +36,7 @@ private struct AckedPublisher {
     connection.flush()
   }
 
-  /// Takes the acks that have arrived; ends the program at one that is none.
+  /// Processes the acks that have arrived. Exits the program if a response is not an ack.
   mutating func receive(_ acknowledged: (_ startedAt: UInt64) -> Void) {
     connection.receive()
     while let message = connection.nextMessage() {
@@ -61,7 +61,7 @@ enum JetStreamAppend {
     let ports = options.ports()
     let password = options.text("password", "")
     let replicas = options.integer("replicas", 1)
-    // 0: until the time is over.
+    // With 0, the run is limited by time instead.
     let messagesMax = options.integer("messages", 0)
     let record = Payload.record(bytes: options.integer("record-bytes", 1024))
     let control = NATSConnection(port: ports[0], password: password)
@@ -101,7 +101,7 @@ enum JetStreamAppend {
     report.add("records_per_second", Double(acknowledged) / seconds)
     report.add("answers_per_server_second", Double(acknowledged) / server)
     report.add("latency", latency)
-    // Those of a cluster serve the next run, too.
+    // Delete the streams, because a cluster's servers are reused for the next run.
     if replicas > 1 { removeStreams(streams, on: control) }
     return report
   }

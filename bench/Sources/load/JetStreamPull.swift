@@ -1,12 +1,12 @@
-// Pull consumers of JetStream, each in a closed loop on a connection of its own: ask for a batch, acknowledge each.
+// Closed-loop JetStream pull consumers. Each has its own connection, pulls batches, and acknowledges every message.
 import CLinux
 import Glibc
 
-/// One member of a durable consumer's group.
+/// One of the workers that share a durable consumer.
 private struct PullWorker {
   let connection: NATSConnection
   let pull: [UInt8]
-  /// Messages that pull requests on their way may still bring, and acknowledgements that wait for their confirmation.
+  /// The number of messages that the pull requests in flight may still deliver.
   var expected = 0
   var unconfirmed = 0
   var askedAt: UInt64 = 0
@@ -14,11 +14,11 @@ private struct PullWorker {
 
 struct JetStreamPull {
   private let batch: Int
-  /// Pull requests that each worker has on their way.
+  /// The number of pull requests that each worker keeps in flight.
   private let ahead: Int
-  /// How many stay unacknowledged.
+  /// The number of messages to leave unacknowledged.
   private let held: Int
-  /// Whether a worker waits until the server has confirmed its acknowledgements before it asks again.
+  /// Whether a worker waits for the server to confirm its acks before it pulls again.
   private let isConfirmed: Bool
   private let records: Int
   private let poller = Poller()
@@ -106,7 +106,7 @@ struct JetStreamPull {
         workers[index].unconfirmed -= 1
         acknowledged += 1
       } else if message.reply.isEmpty {
-        // Nothing came until the request expired; it says how many it still had room for.
+        // The pull request expired. Its status reports how many messages were not delivered.
         let status = String(decoding: message.headers, as: UTF8.self)
         guard status.hasPrefix("NATS/1.0 404") || status.hasPrefix("NATS/1.0 408") else {
           fail(status)
@@ -169,7 +169,7 @@ struct JetStreamPull {
   }
 }
 
-/// The subjects that acknowledge messages, oldest first.
+/// A queue of ack subjects, oldest first.
 private struct AckLines {
   private var lines: [[UInt8]] = []
   private var first = 0
@@ -190,7 +190,7 @@ private struct AckLines {
     }
   }
 
-  /// `$JS.ACK.stream.consumer.deliveries.stream-sequence.…`
+  /// Parses an ack subject of the form `$JS.ACK.stream.consumer.deliveries.stream-sequence.…`.
   static func message(_ subject: UnsafeRawBufferPointer) -> Message {
     var dots = 0
     var delivery = 0

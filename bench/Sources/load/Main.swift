@@ -1,4 +1,4 @@
-// Picks the load program: `load NAME --option value …` prints one line of JSON with what was measured.
+// The `load NAME --option value …` command, which runs one load generator and prints its results as a line of JSON.
 
 @main
 enum Main {

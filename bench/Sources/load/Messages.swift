@@ -1,14 +1,14 @@
-// Messages of a subscription as they come over pull and SSE: finding them, checking them, and acknowledging them.
+// Parses, checks and acknowledges the subscription messages received by pull or server-sent events.
 import CLinux
 import Glibc
 
-/// What a message says of itself; `ackID` points into the bytes it was found in.
+/// The metadata of a message. `ackID` points into the buffer that was scanned.
 struct Message {
   let ackID: UnsafeRawBufferPointer
   let delivery: Int
   let shard: Int
   let offset: Int
-  /// The digits of a key "ord-00001234"; -1 without one.
+  /// The number in a key such as "ord-00001234", or -1 if there is no key.
   let key: Int
 
   private static let beforeAckID = Array("\"ack_id\":\"".utf8)
@@ -16,11 +16,11 @@ struct Message {
   private static let beforeShard = Array("\"shard\":".utf8)
   private static let beforeOffset = Array("\"offset\":\"".utf8)
   private static let beforeKey = Array("\"key\":\"ord-".utf8)
-  /// No message's fields before its value take more.
+  /// An upper bound for the size of the fields that precede a message's value.
   private static let fieldsBytesMax = 512
 
-  /// Calls `each` with every message in `bytes`, which hold none in part; the `valueBytes` behind each message's fields
-  /// are not looked at.
+  /// Calls `each` for every message in `bytes`, which must hold only complete messages. Skips `valueBytes` after each
+  /// message's fields.
   static func scan(
     _ bytes: UnsafeRawBufferPointer, valueBytes: Int, isKeyed: Bool, each: (Message) -> Void
   ) {
@@ -67,7 +67,7 @@ struct Message {
   }
 }
 
-/// What has been delivered: each record once, keys or shards in order.
+/// Counts deliveries, duplicates, and violations of the order by key or shard.
 struct Tally {
   enum Ordering: String { case key, shard, none }
 
@@ -76,7 +76,7 @@ struct Tally {
   private var lastOfKey: [Int: Int] = [:]
   private var lastOfShard: [Int] = []
   private(set) var messages = 0
-  /// Deliveries of a record that had been delivered before, and deliveries that say so themselves.
+  /// Deliveries of a record that was seen before, or whose delivery count is not 1.
   private(set) var repeats = 0
   private(set) var outOfOrder = 0
 
@@ -106,7 +106,7 @@ struct Tally {
   }
 }
 
-/// Acknowledgements that wait to be sent, oldest first, in the portions they are sent in.
+/// A queue of pending acknowledgements, grouped into one batch per request.
 struct AckQueue {
   private struct Portion {
     var text: [UInt8] = []
@@ -116,7 +116,7 @@ struct AckQueue {
   private var first = 0
   private var open = Portion()
   private let portionMax: Int
-  /// Acknowledgements that have not been taken.
+  /// The number of acknowledgements in the queue.
   private(set) var count = 0
 
   init(portionMax: Int) { self.portionMax = portionMax }
@@ -131,7 +131,7 @@ struct AckQueue {
     if open.count == portionMax { closePortion() }
   }
 
-  /// What has been gathered is a portion, though it is a small one.
+  /// Completes the current batch even if it is not full.
   mutating func closePortion() {
     guard open.count > 0 else { return }
     portions.append(open)
@@ -141,7 +141,7 @@ struct AckQueue {
 
   var hasPortion: Bool { first < portions.count }
 
-  /// The oldest portion as the request that acknowledges it.
+  /// Removes the oldest batch, and returns the request that acknowledges it.
   mutating func takePortion(path: String) -> (request: [UInt8], count: Int) {
     let portion = portions[first]
     portions[first].text = []
@@ -164,7 +164,7 @@ struct AckQueue {
 
   private static let okStatus = Array("\"status\":\"ok\"".utf8)
 
-  /// How many of an answer's results are "ok".
+  /// Returns the number of results in a response body that have the status "ok".
   static func accepted(_ body: UnsafeRawBufferPointer) -> Int {
     guard var position = body.baseAddress else { return 0 }
     let end = position + body.count

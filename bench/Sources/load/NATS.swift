@@ -1,4 +1,4 @@
-// The NATS text protocol on one socket: lines out, messages in.
+// A minimal client for the NATS text protocol on one socket.
 import CLinux
 import Glibc
 
@@ -11,7 +11,7 @@ final class NATSConnection {
   var output: [UInt8] = []
   private var outputSent = 0
 
-  /// - Parameter password: of the user "millrace"; empty: the server asks for none.
+  /// - Parameter password: The password of the user "millrace", or an empty string to connect without credentials.
   init(port: Int, password: String = "") {
     descriptor = connectLoopback(port: port)
     input = .allocate(byteCount: inputBytes, alignment: 16)
@@ -26,7 +26,7 @@ final class NATSConnection {
 
   var hasUnsent: Bool { outputSent < output.count }
 
-  /// Sends what the socket takes.
+  /// Sends as much buffered output as the socket accepts.
   func flush() {
     output.withUnsafeBytes { bytes in
       while outputSent < bytes.count {
@@ -48,18 +48,18 @@ final class NATSConnection {
     }
   }
 
-  /// Waits for something to read, or room to write if anything is unsent, then reads.
+  /// Waits until the socket is readable, or writable if output is pending, and then reads.
   func fill(milliseconds: CInt) {
     guard waitReady(descriptor, writing: hasUnsent, milliseconds: milliseconds) else { return }
     receive()
   }
 
-  /// What `poll` is to wait for.
+  /// The events for `poll` to wait for.
   var interest: pollfd {
     pollfd(fd: descriptor, events: Int16(POLLIN | (hasUnsent ? POLLOUT : 0)), revents: 0)
   }
 
-  /// Reads what is there.
+  /// Reads available data without blocking.
   func receive() {
     if start > 0 {
       memmove(input, input + start, end - start)
@@ -78,14 +78,14 @@ final class NATSConnection {
 
   struct Message {
     let subject: UnsafeRawBufferPointer
-    /// Empty without one.
+    /// The reply subject, which is empty if there is none.
     let reply: UnsafeRawBufferPointer
-    /// "NATS/1.0 404 …" and headers; empty if the message has none.
+    /// The status line, such as "NATS/1.0 404 …", and the headers. It is empty if the message has none.
     let headers: UnsafeRawBufferPointer
     let payload: UnsafeRawBufferPointer
   }
 
-  /// The next message, valid until the next `receive`; answers pings on the way.
+  /// Returns the next message, which is valid until the next `receive`. Also responds to pings.
   func nextMessage() -> Message? {
     while start < end {
       let bytes = UnsafeRawBufferPointer(start: input + start, count: end - start)
@@ -107,7 +107,7 @@ final class NATSConnection {
     return nil
   }
 
-  /// `MSG subject sid [reply] bytes` or `HMSG subject sid [reply] header-bytes bytes`, and what follows the line.
+  /// Parses `MSG subject sid [reply] bytes` or `HMSG subject sid [reply] header-bytes bytes` and its payload.
   private func message(in bytes: UnsafeRawBufferPointer, lineBytes: Int) -> Message? {
     let hasHeaders = bytes[0] == UInt8(ascii: "H")
     var end = lineBytes - 2

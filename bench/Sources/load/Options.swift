@@ -1,7 +1,7 @@
-// `--name value` pairs of a load program's command line, and the way it gives up.
+// Parses the `--name value` options of a load generator, and reports fatal errors.
 import Glibc
 
-/// Prints `message` and ends the process: a load program has nobody to hand an error to.
+/// Prints `message` to standard error and exits with status 1.
 func fail(_ message: String) -> Never {
   let line = Array("load: \(message)\n".utf8)
   _ = write(STDERR_FILENO, line, line.count)
@@ -41,12 +41,12 @@ final class Options {
     return UInt64(value * 1e9)
   }
 
-  /// Process ids, separated by commas: whose CPU time counts as the server's.
+  /// Returns the comma-separated IDs of the processes whose CPU time counts as the server's.
   func processes(_ name: String = "pids") -> [Int] {
     text(name, "").split(separator: ",").compactMap { Int($0) }
   }
 
-  /// Ports, separated by commas: connections take turns among them.
+  /// Returns the comma-separated ports, which connections use in round-robin order.
   func ports() -> [Int] {
     let text = text("port")
     let ports = text.split(separator: ",").compactMap { Int($0) }
@@ -54,7 +54,7 @@ final class Options {
     return ports
   }
 
-  /// A misspelt option would silently measure something else.
+  /// Fails if an option was never read, because a misspelt option would silently change the measurement.
   func refuseUnused() {
     let unused = Set(values.keys).subtracting(used)
     if !unused.isEmpty { fail("unknown: \(unused.sorted())") }

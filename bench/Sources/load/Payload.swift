@@ -1,10 +1,11 @@
-// The records that are sent: JSON of an exact size with the mixture of members that business events have.
+// Generates JSON records of an exact size that resemble business events.
 
 enum Payload {
-  /// The place of the eight digits of a record's "id".
+  /// The position of the eight digits of a record's "id".
   static let keyDigitsAt = 11
 
-  /// One JSON object of exactly `bytes` bytes: short strings, numbers, a nested object, an array, a sentence.
+  /// Returns a JSON object of exactly `bytes` bytes, with short strings, numbers, nested objects, arrays and a
+  /// sentence.
   static func record(bytes: Int) -> [UInt8] {
     var text = "{\"id\":\"ord-00000000\",\"type\":\"order.updated\",\"version\":3,\"paid\":true"
     var item = 0
@@ -13,7 +14,7 @@ enum Payload {
       let next =
         ",\"line\(item)\":{\"sku\":\"A-\(10_000 + item * 7)\",\"quantity\":\(item + 1),"
         + "\"price\":\(19 + item).95,\"tags\":[\"new\",\"eu\"]}"
-      // A quarter is left for one longer text.
+      // Leave a quarter of the size for one long string.
       if (text.utf8.count + next.utf8.count + tail) * 4 > bytes * 3 { break }
       text += next
       item += 1
@@ -27,7 +28,7 @@ enum Payload {
   }
 }
 
-/// `value` in decimal with leading zeros.
+/// Formats `value` in decimal with leading zeros.
 func padded(_ value: Int, _ width: Int) -> String {
   let digits = String(value)
   return String(repeating: "0", count: width - digits.utf8.count) + digits

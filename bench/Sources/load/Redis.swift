@@ -1,8 +1,8 @@
-// XADD of one record a command over RESP, each connection waiting for its answer.
+// Closed-loop append load for Redis, with one record per XADD command.
 import Glibc
 
 enum RESP: AnswerFraming {
-  /// Answers of XADD: a bulk string with the entry's id, or an error line.
+  /// Parses an XADD response, which is a bulk string with the entry's ID or an error line.
   static func answer(in bytes: UnsafeRawBufferPointer) -> Answer {
     guard let start = bytes.baseAddress, let line = memchr(start, 10, bytes.count) else {
       return .incomplete

@@ -1,4 +1,4 @@
-// One flat JSON object: what a load program found.
+// The results of a load generator, as one flat JSON object.
 
 struct Report {
   private var fields: [String] = []
@@ -20,7 +20,7 @@ struct Report {
     }
     fields.append("\"\(name)\":\"\(escaped)\"")
   }
-  /// Quantiles in microseconds.
+  /// Adds the histogram's count, and its quantiles in microseconds.
   mutating func add(_ name: String, _ histogram: Histogram) {
     add("\(name)_count", histogram.count)
     add("\(name)_p50_us", Double(histogram.quantile(0.50)) / 1000)

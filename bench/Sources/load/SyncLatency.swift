@@ -1,4 +1,4 @@
-// What the disk alone takes: write and fdatasync into a file whose blocks are already written.
+// Measures the disk's own latency with write and fdatasync on a file whose blocks are already allocated and written.
 import Glibc
 
 enum SyncLatency {

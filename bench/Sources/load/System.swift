@@ -1,8 +1,8 @@
-// Clock, sockets, epoll and /proc: the few calls every load program makes.
+// The system calls that all load generators share: the clock, sockets, epoll and /proc.
 import CLinux
 import Glibc
 
-/// Nanoseconds of the monotonic clock.
+/// Returns the monotonic time in nanoseconds.
 @inline(__always)
 func now() -> UInt64 {
   var time = timespec()
@@ -10,7 +10,7 @@ func now() -> UInt64 {
   return UInt64(time.tv_sec) * 1_000_000_000 + UInt64(time.tv_nsec)
 }
 
-/// A connected, non-blocking TCP socket to 127.0.0.1 without Nagle's delay.
+/// Returns a non-blocking TCP socket that is connected to 127.0.0.1, with Nagle's algorithm disabled.
 func connectLoopback(port: Int) -> CInt {
   let descriptor = socket(AF_INET, CInt(SOCK_STREAM.rawValue), 0)
   guard descriptor >= 0 else { fail("socket: errno \(errno)") }
@@ -20,7 +20,7 @@ func connectLoopback(port: Int) -> CInt {
   return descriptor
 }
 
-/// Without Nagle's delay, and non-blocking.
+/// Disables Nagle's algorithm and makes the socket non-blocking.
 func makeQuick(_ descriptor: CInt) {
   var one: CInt = 1
   setsockopt(
@@ -28,7 +28,7 @@ func makeQuick(_ descriptor: CInt) {
   guard fcntl(descriptor, F_SETFL, O_NONBLOCK) == 0 else { fail("fcntl: errno \(errno)") }
 }
 
-/// A non-blocking TCP socket that listens on 127.0.0.1.
+/// Returns a non-blocking TCP socket that listens on 127.0.0.1.
 func listenLoopback(port: Int) -> CInt {
   let descriptor = socket(AF_INET, CInt(SOCK_STREAM.rawValue), 0)
   guard descriptor >= 0 else { fail("socket: errno \(errno)") }
@@ -53,7 +53,8 @@ private func withLoopback(
   }
 }
 
-/// Waits until `descriptor` can be read, or written if asked; false after `milliseconds` (-1: never).
+/// Waits until `descriptor` is readable, or writable if `writing` is set. Returns false after `milliseconds`, where -1
+/// means no timeout.
 @discardableResult
 func waitReady(_ descriptor: CInt, writing: Bool = false, milliseconds: CInt = -1) -> Bool {
   var entry = pollfd(
@@ -78,7 +79,7 @@ func writeAll(_ descriptor: CInt, _ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// Level-triggered epoll; each descriptor carries the index its program knows it by.
+/// A level-triggered epoll instance that identifies each descriptor by an index that the caller chooses.
 final class Poller {
   private let descriptor = epoll_create1(0)
   private let events = UnsafeMutablePointer<epoll_event>.allocate(capacity: 1024)
@@ -99,7 +100,7 @@ final class Poller {
     }
   }
 
-  /// Calls `body` with the index of each ready descriptor; returns how many there were.
+  /// Calls `body` with the index of each ready descriptor, and returns their number.
   @inline(__always)
   func wait(milliseconds: CInt, _ body: (_ index: Int, _ isWritable: Bool) -> Void) -> Int {
     let count = epoll_wait(descriptor, events, 1024, milliseconds)
@@ -112,13 +113,13 @@ final class Poller {
   }
 }
 
-/// CPU time and memory of other processes, from /proc.
+/// Reads the CPU time and memory of other processes from /proc.
 enum ProcessUsage {
-  /// User and system seconds of all threads, dead ones too; in steps of a hundredth.
+  /// Returns the user and system time of all threads, including exited ones, with a resolution of 0.01 s.
   static func cpuSeconds(_ processes: [Int]) -> Double {
     var ticks = 0
     for process in processes {
-      // The name in parentheses may hold spaces: fields count from behind it.
+      // The name in parentheses may contain spaces, so fields are counted from its end.
       let text = contents("/proc/\(process)/stat")
       guard let name = text.lastIndex(of: ")") else { fail("process \(process) is gone") }
       let fields = text[text.index(after: name)...].split(separator: " ")
@@ -139,7 +140,7 @@ enum ProcessUsage {
     return bytes
   }
 
-  /// This process's own user and system seconds.
+  /// Returns the user and system time of this process.
   static func ownSeconds() -> Double {
     var usage = rusage()
     getrusage(CInt(RUSAGE_SELF.rawValue), &usage)
@@ -156,7 +157,7 @@ enum ProcessUsage {
   }
 }
 
-/// What is measured between the end of the warm-up and the deadline.
+/// The measurement period, from the end of the warm-up to the deadline.
 struct Window {
   let processes: [Int]
   let warmedAt: UInt64
@@ -172,7 +173,7 @@ struct Window {
     endsAt = warmedAt + options.seconds("seconds", 5)
   }
 
-  /// True when the measurement begins with this call.
+  /// Starts the measurement once the warm-up is over. Returns true only for the call that starts it.
   @inline(__always)
   mutating func opens(at time: UInt64) -> Bool {
     guard !isOpen, time >= warmedAt else { return false }
@@ -183,7 +184,7 @@ struct Window {
     return true
   }
 
-  /// Adds seconds and CPU to `report`; returns both.
+  /// Adds the elapsed time and the CPU times to `report`, and returns the elapsed time and the server's CPU time.
   func close(into report: inout Report) -> (seconds: Double, serverSeconds: Double) {
     let seconds = Double(now() - openedAt) / 1e9
     let server = ProcessUsage.cpuSeconds(processes) - serverBefore

@@ -1,11 +1,10 @@
-// Appends at a set rate and receives the webhooks that deliver them: from the time an append was due to the receipt of
-// its record.
+// Appends at a fixed rate, and measures the time from each scheduled append to its webhook delivery.
 //
-// Appender and receiver share this process and its clock, so the time inside a record needs no synchronisation.
+// The appender and the receiver share one process, so the timestamps in records need no clock synchronisation.
 import CLinux
 import Glibc
 
-/// Answers every request 204 once its body is there, and looks for the mark in it.
+/// A webhook endpoint that reads the marker in each request body and responds with 204.
 private struct Receiver {
   private struct Client {
     let descriptor: CInt
@@ -25,7 +24,7 @@ private struct Receiver {
 
   init(port: Int) { listener = listenLoopback(port: port) }
 
-  /// Takes a connection that waits; nil if there is none any more.
+  /// Accepts a pending connection, or returns nil if there is none.
   mutating func accept() -> CInt? {
     let descriptor = Glibc.accept(listener, nil, nil)
     guard descriptor >= 0 else { return nil }
@@ -49,7 +48,7 @@ private struct Receiver {
     let time = now()
     client.received += count
     let bytes = UnsafeRawBufferPointer(start: client.input, count: client.received)
-    // A request's head ends as an answer's does, and names its length in the same way.
+    // The response parser also works for a request, because only the head's end and Content-Length are used.
     if let head = HTTP1.head(in: bytes) {
       guard let length = head.contentLength else { fail("a webhook without Content-Length") }
       if bytes.count == head.bytes + length {
@@ -75,7 +74,7 @@ private struct Receiver {
   }
 }
 
-/// `"mark":"T` and the time in 19 digits, `N` and a number in 10.
+/// The marker in each record: `"mark":"T`, a 19-digit timestamp, `N`, and a 10-digit sequence number.
 private enum Mark {
   static let name = Array("\"mark\":\"T".utf8)
   static let bytes = 9 + 19 + 1 + 10
@@ -89,7 +88,7 @@ private enum Mark {
   }
 }
 
-/// Appends of one record each; one that is due takes a connection that waits for nothing.
+/// Appends one record per request, using any idle connection.
 private struct Appender {
   private var clients: [HTTPClient] = []
   private var dueAt: [UInt64] = []
@@ -115,7 +114,7 @@ private struct Appender {
   var descriptors: [CInt] { clients.map(\.descriptor) }
   var isIdle: Bool { free.count == clients.count }
 
-  /// False if every connection waits for an answer: it has to be tried again.
+  /// Sends an append. Returns false if all connections are busy, in which case the caller must retry.
   mutating func append(dueAt due: UInt64) -> Bool {
     guard let index = free.popLast() else { return false }
     dueAt[index] = due
@@ -145,7 +144,7 @@ enum WebhookLatency {
     var appender = Appender(options)
     let interval = UInt64(1e9 / Double(options.integer("rate")))
     let poller = Poller()
-    // Indices of the appender's connections stand above every descriptor.
+    // The appender's connections use poller indices above all file descriptors.
     let firstAppender = 1 << 20
     poller.add(receiver.listener, index: Int(receiver.listener))
     for (index, descriptor) in appender.descriptors.enumerated() {
@@ -173,7 +172,7 @@ enum WebhookLatency {
         receiver.latency = Histogram()
         appender.latency = Histogram()
       }
-      // The time it was due, not the time it left: a stalled server must not hide behind us.
+      // Measure from the scheduled time, not the send time, to avoid coordinated omission.
       while time >= dueAt, appender.append(dueAt: dueAt) { dueAt += interval }
       turn(milliseconds: dueAt > time + 2_000_000 ? 1 : 0)
       time = now()

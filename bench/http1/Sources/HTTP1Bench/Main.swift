@@ -1,4 +1,5 @@
-// `HTTP1Bench times` prints CPU time a request; `HTTP1Bench verdicts < CASES` what each parser says to each case.
+// Compares two HTTP/1.1 parsers: `times` prints the CPU time per request, and `verdicts < CASES` which inputs they
+// reject.
 import Glibc
 import NIOCore
 
@@ -39,7 +40,7 @@ struct Workload {
   ]
 }
 
-/// This thread's own time: what others do on the machine counts for less.
+/// Returns this thread's CPU time, which other load on the machine affects less than elapsed time.
 func threadNanoseconds() -> Int {
   var time = timespec()
   clock_gettime(CLOCK_THREAD_CPUTIME_ID, &time)
@@ -53,7 +54,7 @@ func rounded(_ value: Double) -> String {
   return "\(tenths / 10).\(tenths % 10)"
 }
 
-/// Nanoseconds a request, `perRead` of them in each read.
+/// Returns the nanoseconds per request when each read contains `perRead` requests.
 func time(_ parser: any Parsing, _ read: ByteBuffer, perRead: Int, reads: Int) -> Double {
   let before = parser.outcome.whole
   let start = threadNanoseconds()
@@ -82,8 +83,8 @@ func times(rounds: Int) {
   }
 }
 
-/// Lines of a name, a tab, and bytes in hexadecimal. Another request follows each, which only a message that is
-/// accepted lets through.
+/// Reads cases from standard input, one per line: a name, a tab, and hexadecimal bytes. A second request is appended to
+/// each case, and is parsed only if the first is accepted.
 func verdicts() {
   print("| case | ours | NIO's decoder |")
   print("| --- | --- | --- |")

@@ -1,14 +1,14 @@
-// The two parsers behind one interface: bytes of a read go in, requests and refusals are counted.
+// A common interface for the two parsers, which counts parsed requests and rejections.
 import Gateway
 import NIOCore
 import NIOEmbedded
 import NIOHTTP1
 
-/// What came of some bytes.
+/// What a parser has produced so far.
 struct Outcome {
-  /// Requests whose end was seen.
+  /// The number of complete requests.
   var whole = 0
-  /// Targets of all heads, in order; kept only when asked for.
+  /// The request targets in order, if `keepsTargets` is set.
   var targets: [String] = []
   var fields = 0
   var bodyBytes = 0
@@ -21,7 +21,7 @@ protocol Parsing: AnyObject {
   func receive(_ bytes: ByteBuffer)
 }
 
-/// Ours, as `HTTP1Session` drives it.
+/// Millrace's parser, driven in the same way as by `HTTP1Session`.
 final class Strict: Parsing {
   private(set) var outcome = Outcome()
   private let keepsTargets: Bool
@@ -54,7 +54,7 @@ final class Strict: Parsing {
   }
 }
 
-/// SwiftNIO's `HTTPRequestDecoder` (llhttp), as every server on NIO uses it: a handler, and one behind it that counts.
+/// SwiftNIO's `HTTPRequestDecoder` (llhttp) in a channel pipeline, followed by a handler that counts.
 final class Decoder: Parsing {
   private final class Counter: ChannelInboundHandler {
     typealias InboundIn = HTTPServerRequestPart

@@ -1,4 +1,4 @@
-// Calls from one event loop to a node on another: messages a second, and megabytes a second of large answers.
+// Measures peer calls between two event loops: calls per second, and the throughput of large responses.
 import Engine
 import Gateway
 import Glibc
@@ -7,7 +7,7 @@ import NIOCore
 import NIOPosix
 import Wire
 
-/// Answers a message with itself, or "bytes N" with so many.
+/// Echoes each message, except that it responds to "bytes N" with N bytes.
 final class Echo: PeerHost {
   private let large = ByteBuffer(repeating: 98, count: 1 << 20)
 
@@ -31,7 +31,7 @@ final class Echo: PeerHost {
   }
 }
 
-/// Keeps `inFlight` calls going until `total` are answered. On one event loop.
+/// Keeps `inFlight` calls in flight until `total` have completed. It is confined to one event loop.
 final class Round {
   private let peers: PeerClients
   private let executor: EventLoopExecutor
@@ -96,7 +96,7 @@ struct NodeBench {
     let peers = PeerClients(as: NodeID("one"), secret: secret, on: [lanes[0]], logger: logger)
     peers.know([NodeID("two"): PeerAddress(host: "127.0.0.1", port: server.port, isTLS: false)])
 
-    // The first number on the command line, for a short run.
+    // A number on the command line overrides the number of calls.
     let calls = CommandLine.arguments.dropFirst().lazy.compactMap { Int($0) }.first ?? 200_000
     for _ in 0..<3 {
       for bytes in [100, 1024] {
@@ -130,7 +130,7 @@ struct NodeBench {
     return (ended - begun) / .seconds(1)
   }
 
-  /// Over an empty directory: nothing here writes.
+  /// Opens an Engine on an empty temporary directory. The benchmark appends nothing.
   private static func openEngine(_ lane: EventLoopExecutor) async throws -> Engine {
     var template = Array("/tmp/millrace-bench-XXXXXX".utf8CString)
     guard mkdtemp(&template) != nil else { fatalError("no temporary directory") }

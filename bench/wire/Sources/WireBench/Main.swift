@@ -1,8 +1,8 @@
-// Times the scanner, the frame builder and the text writers; prints nanoseconds and gigabytes a second.
+// Measures the JSON scanner, the frame builder and the text writers, in nanoseconds and gigabytes per second.
 import NIOCore
 import Wire
 
-/// The best of many rounds of about a millisecond: the others were disturbed.
+/// Returns the time per call in the fastest of many rounds of about a millisecond, to exclude noise.
 func nanoseconds(_ body: () -> Void) -> Double {
   let clock = ContinuousClock()
   func time(_ repeats: Int) -> Double {

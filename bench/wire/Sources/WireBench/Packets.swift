@@ -1,9 +1,9 @@
-// Times what a packet between members costs at either end, and what refusing one costs.
+// Measures the cost of sealing, opening, rejecting, encoding and decoding membership packets.
 import Membership
 import NIOCore
 import Wire
 
-/// Bodies of 62 bytes, sealed 100: about what an idle cluster says.
+/// Uses bodies of 62 bytes (100 when sealed), which is typical of an idle cluster.
 func packets() {
   guard let keyring = Keyring([.generate()]), let id = MemberID("n1") else {
     fatalError("a key and a name")
@@ -15,7 +15,7 @@ func packets() {
   var (sender, receiver) = (envelope(1), envelope(2))
   report("seal", bytes: 100, nanoseconds { sink &+= sender.seal(body).readableBytes })
 
-  // Each packet is opened once: opening is measured with sealing, and that taken away.
+  // A packet can be opened only once, so measure sealing plus opening and subtract the sealing.
   let both = nanoseconds { sink &+= open(sender.seal(body), &receiver) }
   let seal = nanoseconds { sink &+= sender.seal(body).readableBytes }
   report("open", bytes: 100, both - seal)
@@ -24,7 +24,7 @@ func packets() {
   sink &+= open(packet, &receiver)
   report("refuse one seen before", bytes: 100, nanoseconds { sink &+= open(packet, &receiver) })
   var forged = packet
-  forged.setInteger(UInt64.max >> 1, at: 14)  // a counter that is still to come
+  forged.setInteger(UInt64.max >> 1, at: 14)  // A counter that the receiver has not seen yet.
   report("refuse a forged one", bytes: 100, nanoseconds { sink &+= open(forged, &receiver) })
   forged.setInteger(UInt64(3), at: 6)
   report(
