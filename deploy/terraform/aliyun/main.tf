@@ -1,5 +1,8 @@
 # Millrace on Alibaba Cloud: a server, or a cluster of three nodes in three zones, behind a load balancer with TLS.
-# What a node is, ../node says.
+# The module ../node configures each machine.
+#
+# `ignore_changes` with a postcondition marks a value that is fixed at creation: `self` keeps the value from the state,
+# and the plan fails if a variable differs from it. See docs/decisions/021-terraform-fixed-values.md.
 
 data "alicloud_images" "debian" {
   owners      = "system"
@@ -21,6 +24,13 @@ locals {
 resource "alicloud_vpc" "this" {
   vpc_name   = var.name
   cidr_block = var.network
+  lifecycle {
+    ignore_changes = [cidr_block]
+    postcondition {
+      condition     = self.cidr_block == var.network
+      error_message = "Changing `network` from ${self.cidr_block} to ${var.network} would take down all machines at once. Restore the previous range, or create a new deployment and copy the streams."
+    }
+  }
 }
 
 resource "alicloud_vswitch" "this" {
@@ -86,7 +96,11 @@ resource "alicloud_oss_bucket" "secret" {
     sse_algorithm = "AES256"
   }
   lifecycle {
-    ignore_changes = [acl]
+    ignore_changes = [acl, bucket]
+    postcondition {
+      condition     = self.bucket == var.bucket
+      error_message = "Changing `bucket` from ${self.bucket} to ${var.bucket} would delete the deployment secret. Restore the previous bucket name, or create a new deployment and copy the streams."
+    }
   }
 }
 
@@ -101,6 +115,14 @@ resource "alicloud_ram_role" "node" {
     Version   = "1"
     Statement = [{ Effect = "Allow", Action = "sts:AssumeRole", Principal = { Service = ["ecs.aliyuncs.com"] } }]
   })
+  # The role records `name` for the whole deployment. The disks are keyed by `name`, so they depend on this check.
+  lifecycle {
+    ignore_changes = [role_name]
+    postcondition {
+      condition     = self.role_name == "${var.name}-node"
+      error_message = "Changing `name` from ${trimsuffix(self.role_name, "-node")} to ${var.name} would destroy the data disks. Restore the previous name, or create a new deployment and copy the streams."
+    }
+  }
 }
 
 resource "alicloud_ram_policy" "node" {
@@ -128,9 +150,14 @@ resource "terraform_data" "cluster" {
   input = local.cluster
   lifecycle {
     ignore_changes = [input]
+    postcondition {
+      condition     = self.input == local.cluster
+      error_message = "A single server cannot be converted to a cluster, or the reverse. Restore the previous `zones`, or create a new deployment and copy the streams."
+    }
   }
 }
 
+# The provider cannot take a final snapshot. By default, it keeps the daily snapshots of a deleted disk.
 resource "alicloud_ecs_disk" "node" {
   for_each             = local.nodes
   disk_name            = each.key
@@ -141,6 +168,14 @@ resource "alicloud_ecs_disk" "node" {
   type                 = "online"
   encrypted            = true
   delete_with_instance = false
+  lifecycle {
+    ignore_changes = [zone_id]
+    postcondition {
+      condition     = self.zone_id == each.value.zone
+      error_message = "The data disk of ${each.key} is in ${self.zone_id}, and moving it to ${each.value.zone} would destroy it. Restore the previous `zones` in their previous order, or create a new deployment and copy the streams."
+    }
+  }
+  depends_on = [alicloud_ram_role.node, terraform_data.cluster]
 }
 
 module "node" {
@@ -163,9 +198,26 @@ module "node" {
   }
 }
 
+# The provider detaches the disk before it deletes a machine, and cannot shut the machine down first. A plan therefore
+# fails if it replaces a machine that is still running. Only a new machine takes its `description` from the
+# configuration, so `local.blocked` identifies such a replacement. That description is never applied.
+data "alicloud_instances" "existing" {
+  name_regex     = "^${var.name}-[1-3]$"
+  enable_details = false
+}
+
+locals {
+  blocked = "Replaces a running machine"
+  running = { for name, node in local.nodes : name => anytrue([
+    for machine in data.alicloud_instances.existing.instances :
+    machine.name == name && machine.private_ip == node.address && machine.status != "Stopped"
+  ]) }
+}
+
 resource "alicloud_instance" "node" {
   for_each                   = local.nodes
   instance_name              = each.key
+  description                = local.running[each.key] ? local.blocked : "Millrace node"
   host_name                  = each.key
   image_id                   = data.alicloud_images.debian.images[0].id
   instance_type              = var.instance_type
@@ -179,16 +231,18 @@ resource "alicloud_instance" "node" {
   system_disk_encrypted      = true
   http_tokens                = "required"
 
-  # A newer image or package must not take all nodes at once: `terraform apply -replace` renews one.
+  # A new image or package must not replace all machines at once. `terraform apply -replace` replaces one.
   lifecycle {
-    ignore_changes = [image_id, user_data]
+    ignore_changes = [image_id, user_data, description]
+    # A machine mounts its disk only at boot.
+    replace_triggered_by = [alicloud_ecs_disk.node[each.key].id]
     precondition {
       condition     = !local.cluster || var.nats_package != null
       error_message = "Set nats_package, which is required for a cluster."
     }
-    precondition {
-      condition     = terraform_data.cluster.output == local.cluster
-      error_message = "A single server cannot be converted to a cluster, or the reverse. Create a new deployment and copy the streams."
+    postcondition {
+      condition     = self.description != local.blocked
+      error_message = "The machine ${each.key} is still running, and replacing it would detach its mounted data disk. Stop the machine, wait until its status is Stopped, and run this command again."
     }
   }
 }

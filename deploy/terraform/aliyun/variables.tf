@@ -4,7 +4,7 @@ variable "region" {
 }
 
 variable "name" {
-  description = "The name of the cluster, which is also used in the names of all resources."
+  description = "The name of the cluster, which is also used in the names of all resources. Cannot be changed later."
   type        = string
   default     = "millrace"
   validation {
@@ -14,7 +14,7 @@ variable "name" {
 }
 
 variable "bucket" {
-  description = "A globally unique name for the new OSS bucket that stores the nodes' shared secret."
+  description = "A globally unique name for the new OSS bucket that stores the nodes' shared secret. Cannot be changed later."
   type        = string
   validation {
     condition     = can(regex("^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$", var.bucket))
@@ -23,7 +23,7 @@ variable "bucket" {
 }
 
 variable "zones" {
-  description = "Availability zones. Two create a single server (in the first zone) with daily snapshots. Three create a cluster with one node per zone."
+  description = "Availability zones. Two create a single server (in the first zone) with daily snapshots. Three create a cluster with one node per zone. The zones of the nodes and their order cannot be changed later."
   type        = list(string)
   validation {
     condition     = contains([2, 3], length(var.zones)) && length(distinct(var.zones)) == length(var.zones)
@@ -86,7 +86,7 @@ variable "settings" {
 }
 
 variable "network" {
-  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses."
+  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses. Cannot be changed later."
   type        = string
   default     = "10.84.0.0/24"
   validation {

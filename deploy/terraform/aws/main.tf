@@ -1,5 +1,8 @@
 # Millrace on AWS: a server, or a cluster of three nodes in three zones, behind a load balancer with TLS.
-# What a node is, ../node says.
+# The module ../node configures each machine.
+#
+# `ignore_changes` with a postcondition marks a value that is fixed at creation: `self` keeps the value from the state,
+# and the plan fails if a variable differs from it. See docs/decisions/021-terraform-fixed-values.md.
 
 data "aws_region" "here" {}
 
@@ -34,6 +37,13 @@ resource "aws_vpc" "this" {
   cidr_block           = var.network
   enable_dns_hostnames = true
   tags                 = { Name = var.name }
+  lifecycle {
+    ignore_changes = [cidr_block]
+    postcondition {
+      condition     = self.cidr_block == var.network
+      error_message = "Changing `network` from ${self.cidr_block} to ${var.network} would take down all machines at once. Restore the previous range, or create a new deployment and copy the streams."
+    }
+  }
 }
 
 resource "aws_default_security_group" "closed" {
@@ -138,6 +148,14 @@ resource "aws_iam_role" "node" {
     Version   = "2012-10-17"
     Statement = [{ Effect = "Allow", Action = "sts:AssumeRole", Principal = { Service = "ec2.amazonaws.com" } }]
   })
+  # The role records `name` for the whole deployment. The disks are keyed by `name`, so they depend on this check.
+  lifecycle {
+    ignore_changes = [name_prefix]
+    postcondition {
+      condition     = self.name_prefix == "${var.name}-node-"
+      error_message = "Changing `name` from ${trimsuffix(self.name_prefix, "-node-")} to ${var.name} would destroy the data disks. Restore the previous name, or create a new deployment and copy the streams."
+    }
+  }
 }
 
 resource "aws_iam_role_policy" "node" {
@@ -165,6 +183,10 @@ resource "terraform_data" "cluster" {
   input = local.cluster
   lifecycle {
     ignore_changes = [input]
+    postcondition {
+      condition     = self.input == local.cluster
+      error_message = "A single server cannot be converted to a cluster, or the reverse. Restore the previous `zones`, or create a new deployment and copy the streams."
+    }
   }
 }
 
@@ -178,6 +200,22 @@ resource "aws_ebs_volume" "node" {
   encrypted         = true
   final_snapshot    = true
   tags              = { Name = each.key, (local.snapshots) = local.cluster ? "none" : "daily" }
+  lifecycle {
+    ignore_changes = [availability_zone, encrypted, region]
+    postcondition {
+      condition     = self.availability_zone == each.value.zone
+      error_message = "The data disk of ${each.key} is in ${self.availability_zone}, and moving it to ${each.value.zone} would destroy it. Restore the previous `zones` in their previous order, or create a new deployment and copy the streams."
+    }
+    postcondition {
+      condition     = self.encrypted
+      error_message = "The imported volume ${self.id} of ${each.key} is not encrypted. Create an encrypted volume from the snapshot, and import that volume instead."
+    }
+    postcondition {
+      condition     = self.region == data.aws_region.here.region
+      error_message = "The data disk of ${each.key} is in ${self.region}, and moving it to ${data.aws_region.here.region} would destroy it. Restore the provider's previous region, or create a new deployment and copy the streams."
+    }
+  }
+  depends_on = [aws_iam_role.node, terraform_data.cluster]
 }
 
 module "node" {
@@ -221,16 +259,15 @@ resource "aws_instance" "node" {
   }
   tags = { Name = each.key }
 
-  # A newer image or package must not take all nodes at once: `terraform apply -replace` renews one.
+  # A new image or package must not replace all machines at once. `terraform apply -replace` replaces one.
+  # A stopped machine has no public address, which the provider reads as `associate_public_ip_address = false`.
   lifecycle {
-    ignore_changes = [ami, user_data_base64]
+    ignore_changes = [ami, user_data_base64, associate_public_ip_address]
+    # A machine mounts its disk only at boot.
+    replace_triggered_by = [aws_ebs_volume.node[each.key].id]
     precondition {
       condition     = !local.cluster || var.nats_package != null
       error_message = "Set nats_package, which is required for a cluster."
-    }
-    precondition {
-      condition     = terraform_data.cluster.output == local.cluster
-      error_message = "A single server cannot be converted to a cluster, or the reverse. Create a new deployment and copy the streams."
     }
   }
   depends_on = [aws_iam_role_policy.node, aws_route_table_association.node, aws_vpc_security_group_egress_rule.node]

@@ -11,3 +11,11 @@ output "load_balancer" {
   description = "The DNS name of the load balancer. If `zone_id` is not set, point the domain to it with a CNAME record."
   value       = aws_lb.this.dns_name
 }
+
+output "nodes" {
+  description = "The IDs of each node's machine and data disk, by node name. Use them to stop machines and take snapshots."
+  value = { for name, machine in aws_instance.node : name => {
+    machine = machine.id
+    disk    = try(aws_ebs_volume.node[name].id, null)
+  } }
+}

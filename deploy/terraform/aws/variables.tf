@@ -1,5 +1,5 @@
 variable "name" {
-  description = "The name of the cluster, which is also used in the names of all resources."
+  description = "The name of the cluster, which is also used in the names of all resources. Cannot be changed later."
   type        = string
   default     = "millrace"
   validation {
@@ -9,7 +9,7 @@ variable "name" {
 }
 
 variable "zones" {
-  description = "Availability zones. One creates a single server with daily snapshots. Three create a cluster with one node per zone."
+  description = "Availability zones. One creates a single server with daily snapshots. Three create a cluster with one node per zone. The zones of the nodes and their order cannot be changed later."
   type        = list(string)
   validation {
     condition     = contains([1, 3], length(var.zones)) && length(distinct(var.zones)) == length(var.zones)
@@ -92,7 +92,7 @@ variable "settings" {
 }
 
 variable "network" {
-  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses."
+  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses. Cannot be changed later."
   type        = string
   default     = "10.84.0.0/24"
   validation {

@@ -1,5 +1,8 @@
 # Millrace on Huawei Cloud: a server, or a cluster of three nodes in three zones, behind a load balancer with TLS.
-# What a node is, ../node says.
+# The module ../node configures each machine.
+#
+# `ignore_changes` with a postcondition marks a value that is fixed at creation: `self` keeps the value from the state,
+# and the plan fails if a variable differs from it. See docs/decisions/021-terraform-fixed-values.md.
 
 data "huaweicloud_images_image" "debian" {
   name_regex  = "^Debian 12\\.[0-9.]+ 64bit$"
@@ -29,6 +32,13 @@ locals {
 resource "huaweicloud_vpc" "this" {
   name = var.name
   cidr = var.network
+  lifecycle {
+    ignore_changes = [cidr]
+    postcondition {
+      condition     = self.cidr == var.network
+      error_message = "Changing `network` from ${self.cidr} to ${var.network} would take down all machines at once. Restore the previous range, or create a new deployment and copy the streams."
+    }
+  }
 }
 
 resource "huaweicloud_vpc_subnet" "this" {
@@ -95,6 +105,14 @@ resource "huaweicloud_identity_agency" "node" {
     project = var.region
     roles   = [huaweicloud_identity_role.node.name]
   }
+  # The agency records `name` for the whole deployment. The disks are keyed by `name`, so they depend on this check.
+  lifecycle {
+    ignore_changes = [name]
+    postcondition {
+      condition     = self.name == "${var.name}-node"
+      error_message = "Changing `name` from ${trimsuffix(self.name, "-node")} to ${var.name} would destroy the data disks. Restore the previous name, or create a new deployment and copy the streams."
+    }
+  }
 }
 
 # Machines, and disks that outlive them.
@@ -104,6 +122,10 @@ resource "terraform_data" "cluster" {
   input = local.cluster
   lifecycle {
     ignore_changes = [input]
+    postcondition {
+      condition     = self.input == local.cluster
+      error_message = "A single server cannot be converted to a cluster, or the reverse. Restore the previous `zones`, or create a new deployment and copy the streams."
+    }
   }
 }
 
@@ -114,6 +136,18 @@ resource "huaweicloud_evs_volume" "node" {
   volume_type       = var.disk.type
   size              = var.disk.size
   kms_id            = var.disk.kms_key
+  lifecycle {
+    ignore_changes = [availability_zone, kms_id]
+    postcondition {
+      condition     = self.availability_zone == each.value.zone
+      error_message = "The data disk of ${each.key} is in ${self.availability_zone}, and moving it to ${each.value.zone} would destroy it. Restore the previous `zones` in their previous order, or create a new deployment and copy the streams."
+    }
+    postcondition {
+      condition     = coalesce(self.kms_id, "none") == coalesce(var.disk.kms_key, "none")
+      error_message = "Changing `disk.kms_key` from ${coalesce(self.kms_id, "none")} to ${coalesce(var.disk.kms_key, "none")} would destroy the data disk of ${each.key}. Restore the previous value, or create a new deployment and copy the streams."
+    }
+  }
+  depends_on = [huaweicloud_identity_agency.node, terraform_data.cluster]
 }
 
 module "node" {
@@ -134,9 +168,28 @@ module "node" {
   }
 }
 
+# The provider detaches the disk before it deletes a machine, and cannot shut the machine down first. A plan therefore
+# fails if it replaces a machine that is still running. Only a new machine takes its `description` from the
+# configuration, so `local.blocked` identifies such a replacement. That description is never applied.
+data "huaweicloud_compute_instances" "existing" {
+  for_each    = local.nodes
+  name        = each.key
+  fixed_ip_v4 = each.value.address
+}
+
+locals {
+  blocked = "Replaces a running machine"
+  # A machine with the status ERROR cannot be stopped, and must remain replaceable.
+  running = { for name, found in data.huaweicloud_compute_instances.existing : name => anytrue([
+    for machine in coalesce(found.instances, []) :
+    machine.name == name && !contains(["SHUTOFF", "ERROR", "DELETED", "SOFT_DELETED"], machine.status)
+  ]) }
+}
+
 resource "huaweicloud_compute_instance" "node" {
   for_each               = local.nodes
   name                   = each.key
+  description            = local.running[each.key] ? local.blocked : "Millrace node"
   availability_zone      = each.value.zone
   image_id               = data.huaweicloud_images_image.debian.id
   flavor_id              = var.instance_type
@@ -157,16 +210,18 @@ resource "huaweicloud_compute_instance" "node" {
     size        = 100
   }
 
-  # A newer image or package must not take all nodes at once: `terraform apply -replace` renews one.
+  # A new image or package must not replace all machines at once. `terraform apply -replace` replaces one.
   lifecycle {
-    ignore_changes = [image_id, user_data]
+    ignore_changes = [image_id, user_data, description]
+    # A machine mounts its disk only at boot.
+    replace_triggered_by = [huaweicloud_evs_volume.node[each.key].id]
     precondition {
       condition     = !local.cluster || var.nats_package != null
       error_message = "Set nats_package, which is required for a cluster."
     }
-    precondition {
-      condition     = terraform_data.cluster.output == local.cluster
-      error_message = "A single server cannot be converted to a cluster, or the reverse. Create a new deployment and copy the streams."
+    postcondition {
+      condition     = self.description != local.blocked
+      error_message = "The machine ${each.key} is still running, and replacing it would detach its mounted data disk. Stop the machine, wait until its status is SHUTOFF, and run this command again."
     }
   }
 }

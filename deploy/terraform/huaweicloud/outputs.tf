@@ -11,3 +11,11 @@ output "load_balancer" {
   description = "The IP address of the load balancer. Point the domain to it with an A record."
   value       = huaweicloud_elb_loadbalancer.this.ipv4_eip
 }
+
+output "nodes" {
+  description = "The IDs of each node's machine and data disk, by node name. Use them to stop machines and take snapshots."
+  value = { for name, machine in huaweicloud_compute_instance.node : name => {
+    machine = machine.id
+    disk    = try(huaweicloud_evs_volume.node[name].id, null)
+  } }
+}

@@ -4,7 +4,7 @@ variable "region" {
 }
 
 variable "name" {
-  description = "The name of the cluster, which is also used in the names of all resources."
+  description = "The name of the cluster, which is also used in the names of all resources. Cannot be changed later."
   type        = string
   default     = "millrace"
   validation {
@@ -14,7 +14,7 @@ variable "name" {
 }
 
 variable "zones" {
-  description = "Availability zones. One creates a single server with daily backups. Three create a cluster with one node per zone."
+  description = "Availability zones. One creates a single server with daily backups. Three create a cluster with one node per zone. The zones of the nodes and their order cannot be changed later."
   type        = list(string)
   validation {
     condition     = contains([1, 3], length(var.zones)) && length(distinct(var.zones)) == length(var.zones)
@@ -59,7 +59,7 @@ variable "instance_type" {
 }
 
 variable "disk" {
-  description = "The size in GiB and the type of each node's data disk. The size can be increased later. Set kms_key to a KMS key ID to encrypt all disks."
+  description = "The size in GiB and the type of each node's data disk. The size can be increased later. The disks are not encrypted unless kms_key is a KMS key ID. The key cannot be added, changed or removed later."
   type        = object({ size = number, type = optional(string, "GPSSD"), kms_key = optional(string) })
   default     = { size = 100 }
 }
@@ -77,7 +77,7 @@ variable "settings" {
 }
 
 variable "network" {
-  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses."
+  description = "The CIDR range of the VPC to create. Must contain at least 256 addresses. Cannot be changed later."
   type        = string
   default     = "10.84.0.0/24"
   validation {
