@@ -36,7 +36,8 @@ OFF = "systemctl stop millrace; systemctl kill --signal=KILL nats; systemctl sto
 
 @pytest.fixture(scope="module")
 def module(tmp_path_factory: pytest.TempPathFactory) -> Workspace:
-    return Workspace(tmp_path_factory.mktemp("terraform"), "node", {})
+    variables = {"name": "one", "nodes": {"one": "10.0.0.1"}, "millrace_package": PACKAGE}
+    return Workspace(tmp_path_factory.mktemp("terraform"), "node", variables)
 
 
 def render(module: Workspace, **variables: Any) -> bytes:
@@ -132,8 +133,7 @@ def test_user_data_contains_the_configuration_of_the_node(module: Workspace) -> 
     ({"settings": {"zone": "$(id)"}}, "Values must not contain"),
 ])
 def test_invalid_variables_are_rejected(module: Workspace, invalid: dict[str, Any], message: str) -> None:
-    variables = {"name": "one", "nodes": {"one": "10.0.0.1"}, "millrace_package": PACKAGE, **invalid}
-    assert message in module.plan(**variables).error
+    assert message in module.plan(**invalid).error
 
 
 def test_a_server_keeps_its_disk_when_its_machine_starts_again_or_is_replaced(
