@@ -146,8 +146,8 @@ enum JSONEscape {
     guard index + 6 <= end, base[index] == UInt8(ascii: "\\"), base[index + 1] == UInt8(ascii: "u")
     else { return nil }
     var unit: UInt32 = 0
-    for index in 2..<6 {
-      guard let digit = hexDigit(base[index + index]) else { return nil }
+    for distance in 2..<6 {
+      guard let digit = hexDigit(base[index + distance]) else { return nil }
       unit = unit << 4 | digit
     }
     return unit
