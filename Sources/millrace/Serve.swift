@@ -1,4 +1,4 @@
-// `millrace serve`: settings, then the server, then signals until it is over.
+// `millrace serve`: loads the settings, starts the server, and handles signals until it stops.
 import ArgumentParser
 import Engine
 import Glibc
@@ -57,7 +57,7 @@ struct Serve: AsyncParsableCommand {
     }
   }
 
-  /// The settings that hold, or every fault in them and the exit code of a bad configuration.
+  /// Returns the effective settings. If any are invalid, prints all errors and throws `EX_CONFIG`.
   private func settings(_ environment: [String: String]) throws(ExitCode) -> Configuration {
     do throws(SettingFaults) {
       var layers = [
@@ -81,7 +81,7 @@ struct Serve: AsyncParsableCommand {
     }
   }
 
-  /// A person gets a few lines and a first command to try; a machine one event.
+  /// Logs the `listening` event. In the human log format, also prints some commands to try.
   private func greet(_ configuration: Configuration, _ server: Server, _ logger: Logger) {
     let url = server.url
     let place = configuration.storePlace

@@ -1,4 +1,4 @@
-// `millrace migrate`: everything from one machine's data directory into a cluster's store.
+// `millrace migrate`: copies a single server's data directory into a cluster's store.
 import ArgumentParser
 import Engine
 import Glibc
@@ -96,7 +96,7 @@ struct Migrate: AsyncParsableCommand {
   }
 }
 
-/// The settings of a node that say how it gets at its store.
+/// The flags that configure the connection to NATS.
 struct StoreAccessOptions: ParsableArguments {
   @Option(help: .setting("store-credentials")) var storeCredentials: String?
   @Option(name: .customLong("store-ca"), help: .setting("store-ca")) var storeCA: String?
@@ -112,11 +112,11 @@ struct StoreAccessOptions: ParsableArguments {
   }
 }
 
-// MARK: - What it says
+// MARK: - Progress
 //
-// What a migration says while it goes on: a line a second on a terminal, one in ten seconds in a log.
+// Prints a migration's progress every second on a terminal, and every ten seconds otherwise.
 
-/// On standard error, until `end`.
+/// Writes to standard error until `end()` is called.
 final class MigrationReport: Sendable {
   private let migration: Migration
   private let thread = ThreadExecutor(name: "progress")
@@ -161,7 +161,7 @@ final class MigrationReport: Sendable {
       + (rate == 0 ? "" : ", \(Self.readable(seconds: left / rate)) left")
   }
 
-  /// "1.2 GiB in 34 s (36 MiB/s)"
+  /// A summary such as "1.2 GiB in 34 s (36 MiB/s)".
   var total: String {
     let written = migration.progress.figures.written
     return "\(ByteCount.readable(written)) in \(Self.readable(seconds: milliseconds / 1000)) "
@@ -179,7 +179,7 @@ final class MigrationReport: Sendable {
 
 // MARK: - Migration job
 //
-// A migration with all that it stands on: the directory, the connections, threads; and what is said of it.
+// Owns the directory, connections and threads of a migration, and reports its result.
 
 struct MigrationJob {
   private let directory: String
@@ -188,10 +188,10 @@ struct MigrationJob {
   private let source: Confined<MigrationSource>
   private let logs: JetStreamLogs
   private let replicas: Int
-  /// The source's, and the target's.
+  /// The thread that reads the source, followed by the thread that writes the target.
   private let threads: [ThreadExecutor]
 
-  /// Looks at the directory, then connects to the servers.
+  /// Opens the data directory, then connects to NATS.
   init(
     _ directory: String, _ configuration: Configuration, _ place: NATSPlace
   ) async throws(MigrationFailure) {
@@ -232,11 +232,11 @@ struct MigrationJob {
     """
   }
 
-  // MARK: Whether it fits
+  // MARK: Capacity checks
 
   private var frameBytesMax: Int { logs.frameBytesMax }
 
-  /// Says what would happen, or throws what speaks against it.
+  /// Describes what a migration would do, or throws the error that would stop it.
   func rehearse() async throws(MigrationFailure) -> String {
     try await checkBatches()
     let logs = logs
@@ -252,7 +252,7 @@ struct MigrationJob {
         "Check that the NATS servers are healthy, then run this command again.")
     }
     var mark: MigrationMark?
-    // An empty target is asked no further, so that it stays empty.
+    // Opening the catalog would create it, so skip that for an empty target.
     if !names.isEmpty { mark = try await makeMigration().lookAtTarget() }
     guard let mark else {
       try checkRoom()
@@ -292,7 +292,7 @@ struct MigrationJob {
       "Set max_payload: \(mebibytes)MB in the configuration of every NATS server.")
   }
 
-  // MARK: Moving
+  // MARK: Copying
 
   private func makeMigration() async throws(MigrationFailure) -> Migration {
     var random = SystemRandomNumberGenerator()
@@ -337,7 +337,7 @@ struct MigrationJob {
     Console.output(next)
   }
 
-  /// What to do now.
+  /// Instructions for starting the cluster after the migration.
   private var next: String {
     var command = """
         MILLRACE_STORE='\(place.description)' \\

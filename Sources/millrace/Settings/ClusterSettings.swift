@@ -1,4 +1,4 @@
-// The settings of a node in a cluster, and what must hold between them.
+// Declares and validates the settings of a cluster node.
 import Engine
 import Gateway
 import Glibc
@@ -104,7 +104,7 @@ extension Setting {
   ]
 }
 
-/// What a node may be called: fit for a member, and for a path.
+/// A node name must be valid both as a member ID and as a URL path segment.
 enum NodeName {
   static let rule =
     "Use 1 to 64 letters, digits, dots, underscores or hyphens, starting with a letter or digit."
@@ -113,7 +113,7 @@ enum NodeName {
     MemberID(text) != nil && ResourceName.isValid(text)
   }
 
-  /// This machine's, with what a name may not hold left out.
+  /// The host name, converted to a valid node name.
   static var ofHost: String {
     var bytes = [CChar](repeating: 0, count: 256)
     guard gethostname(&bytes, bytes.count - 1) == 0 else { return "node" }
@@ -130,7 +130,7 @@ enum NodeName {
 extension Configuration {
   var nodeName: String { cluster.node ?? NodeName.ofHost }
 
-  /// Where the nodes talk of each other. Port 0 stays 0: any free one.
+  /// The address that gossip listens on. If the HTTP port is 0 (any free port), so is the default gossip port.
   var gossipAddress: ListenAddress {
     cluster.gossip
       ?? ListenAddress(host: listen.host, port: listen.port == 0 ? 0 : listen.port % 65535 + 1)
@@ -142,7 +142,7 @@ extension Configuration {
     }
   }
 
-  /// What is wrong between the settings of a cluster, or with one of them on a machine alone.
+  /// Returns the conflicts between cluster settings. On a single server, any cluster setting is an error.
   func clusterFaults(place: (String) -> String) -> [SettingFault] {
     guard case .nats(let nats) = storePlace else { return lonelyFaults(place: place) }
     var faults: [SettingFault] = []
@@ -194,7 +194,7 @@ extension Configuration {
         "this node would announce the loopback address \(http), which other machines cannot reach",
         "Specify an address that they can reach, such as --advertise 10.0.0.7:\(http.port).")
     }
-    // Whatever --insecure says of clients: whoever passes for a node is believed everything.
+    // `--insecure` applies only to clients. Nodes trust each other completely, so they always need a key.
     if cluster.clusterKey == nil {
       refuse(
         "cluster-key",
@@ -208,7 +208,7 @@ extension Configuration {
     }
   }
 
-  /// Nodes that share no store are no cluster, whatever they tell each other.
+  /// Rejects cluster settings on a single server, because nodes cannot form a cluster without a shared store.
   private func lonelyFaults(place: (String) -> String) -> [SettingFault] {
     let alone = ClusterSettings()
     let given: [(String, Bool)] = [

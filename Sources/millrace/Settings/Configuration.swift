@@ -1,9 +1,9 @@
-// What an operator decided, in the types the parts are built from; and what must hold between settings.
+// Declares the server's settings and validates their combinations.
 import Glibc
 import Logging
 import NIOCore
 
-/// The values of every setting. `init()` gives the defaults.
+/// The value of every setting, in the order in which `--help` lists them. `init()` returns the defaults.
 struct Configuration: Sendable, Equatable {
   var data = "./data"
   var storePlace = StorePlace.file(nil)
@@ -62,7 +62,7 @@ struct Configuration: Sendable, Equatable {
 
 enum LogFormat: String, Sendable, CaseIterable { case human, json }
 
-/// Where to listen: a host's name or address, and a port; 0 lets the system choose one.
+/// A host name or IP address with a port. Port 0 lets the system choose a free port.
 struct ListenAddress: Sendable, Equatable, CustomStringConvertible {
   var host: String
   var port: Int
@@ -72,7 +72,7 @@ struct ListenAddress: Sendable, Equatable, CustomStringConvertible {
     self.port = port
   }
 
-  /// Reads "127.0.0.1:8420", "localhost:8420" or "[::1]:8420"; nil for anything else.
+  /// Parses "127.0.0.1:8420", "localhost:8420" or "[::1]:8420". Returns nil for any other format.
   init?(_ text: String) {
     guard let colon = text.lastIndex(of: ":"),
       let port = UInt16(text[text.index(after: colon)...])
@@ -92,14 +92,14 @@ struct ListenAddress: Sendable, Equatable, CustomStringConvertible {
 
   var description: String { host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
 
-  /// The address the host's name stands for.
+  /// Resolves the host name. This call blocks.
   func resolved() throws -> SocketAddress {
     try SocketAddress.makeAddressResolvingHost(host, port: port)
   }
 }
 
 extension SocketAddress {
-  /// Whether only this machine can reach it: 127.0.0.0/8, ::1, or 127/8 within ::ffff:0:0/96.
+  /// Whether the address is in 127.0.0.0/8, is ::1, or is an IPv4-mapped loopback address.
   var isLoopback: Bool {
     switch self {
     case .v4(let address):
@@ -114,7 +114,8 @@ extension SocketAddress {
 }
 
 extension Configuration {
-  /// What is wrong between settings that are each well written; `place` says where a setting came from.
+  /// Returns the conflicts between settings that are valid individually. `source` returns where a setting was
+  /// specified.
   func faults(place: (String) -> String) -> [SettingFault] {
     var faults: [SettingFault] = []
     func refuse(_ setting: String, _ reason: String, _ remedy: String) {
@@ -164,7 +165,7 @@ extension Configuration {
       remedy: "Use an address of this machine, such as 127.0.0.1:\(listen.port).")
   }
 
-  /// Whether others than this machine can reach it, and it was not said that they may do everything.
+  /// Whether authentication is mandatory, because other machines can reach the server and `--insecure` is not set.
   var needsTokens: Bool {
     guard !insecure, let address = try? listen.resolved() else { return false }
     return !address.isLoopback

@@ -1,16 +1,16 @@
-// One setting: its three names, its meaning, and how its text is read and shown.
+// Describes a setting: its names, its help text, and how its value is parsed and printed.
 import Wire
 
-/// Something an operator may set: as a flag, in the environment, or in the configuration file.
+/// A setting can be specified as a flag, as an environment variable, or in the configuration file.
 struct Setting: Sendable {
-  /// The flag without its dashes; the other names follow from it.
+  /// The flag without its leading dashes. The other names are derived from it.
   let name: String
-  /// What stands for its value in help; nil for a switch.
+  /// The name of the value in `--help`, or nil for a boolean flag.
   let placeholder: String?
   let help: String
-  /// Reads a value into the configuration, or says what is wrong with it.
+  /// Parses and validates a value, and stores it in the configuration.
   let read: @Sendable (String, inout Configuration) throws(Refusal) -> Void
-  /// The value as it would stand in a configuration file; nil if it is not set.
+  /// Returns the value in the configuration file's format, or nil if it is not set.
   let show: @Sendable (Configuration) -> JSONValue?
   /// Whether `read` receives an array from the configuration file as JSON, instead of joined with commas.
   var readsJSONArrays = false
@@ -19,16 +19,16 @@ struct Setting: Sendable {
   var environmentName: String { "MILLRACE_" + fileName.uppercased() }
   var fileName: String { String(name.map { $0 == "-" ? "_" : $0 }) }
 
-  /// Why a value was not taken, and what to write instead.
+  /// The reason why a value was rejected, and a suggested fix.
   struct Refusal: Error, Equatable {
     var reason: String
     var remedy: String
   }
 }
 
-/// A setting that cannot be, for a person to mend.
+/// An invalid setting, as reported to the operator.
 struct SettingFault: Error, Equatable, CustomStringConvertible {
-  /// The name under which it was set: `--listen`, `MILLRACE_LISTEN`, or a line of the file.
+  /// Where the setting was specified: `--listen`, `MILLRACE_LISTEN`, or a line of the file.
   var place: String
   var reason: String
   var remedy: String
@@ -53,7 +53,7 @@ extension Setting {
     self.show = { show($0[keyPath: path]) }
   }
 
-  /// A value with a form of its own.
+  /// A setting with its own parser and formatter.
   static func value<Value>(
     _ name: String, _ placeholder: String, _ help: String, _ path: ConfigurationPath<Value>,
     read: @escaping @Sendable (String) throws(Refusal) -> Value,
@@ -66,7 +66,7 @@ extension Setting {
       }, show: show)
   }
 
-  /// A file or directory.
+  /// The path of a file or directory.
   static func path(_ name: String, _ help: String, _ path: ConfigurationPath<String>) -> Setting {
     Setting(name, "PATH", help, path, read: nonempty, show: JSONValue.string)
   }
@@ -185,7 +185,7 @@ extension Setting {
       }, show: { .string(DurationText.format($0)) })
   }
 
-  /// Several values; one text holds them with commas between.
+  /// A list whose items are separated by commas or spaces.
   static func list(
     _ name: String, _ placeholder: String, _ help: String, _ path: ConfigurationPath<[String]>,
     check: @escaping @Sendable (String) throws(Refusal) -> Void

@@ -1,4 +1,4 @@
-// The settings of tokens that others sign: whose keys count, and what their claims allow.
+// Declares and validates the JWT settings, and loads the issuers' keys.
 import Engine
 import Gateway
 import Glibc
@@ -104,7 +104,8 @@ extension SignedTokenSettings {
     return try IssuerDiscovery(issuer: issuer)
   }
 
-  /// `ops=admin`: what a claim says, and the scope that it gives; no scope takes the word its meaning.
+  /// Parses a mapping such as `ops=admin` into a claim value and its scope. With an empty scope, the value grants
+  /// nothing.
   static func meaning(_ text: String) -> (value: String, scope: Scope?)? {
     guard let equals = text.lastIndex(of: "="), equals > text.startIndex else { return nil }
     let scope = text[text.index(after: equals)...]
@@ -189,10 +190,10 @@ extension SignedTokenSettings {
   }
 }
 
-// MARK: - Their keys
+// MARK: - Key loading
 
 extension Configuration {
-  /// What judges signed tokens; nil: none are taken.
+  /// Creates the JWT verifier, or returns nil if no issuer is configured.
   func signedTokens(
     clock: any TimeSource, logger: Logger
   ) throws(StartFailure) -> SignedTokens? {
