@@ -65,7 +65,7 @@ struct TokensCreate: AsyncParsableCommand {
     help: ArgumentHelp(
       "Time from now until the token expires, such as 30d. By default, the token never expires.",
       valueName: "DURATION")) var expireAfter: String?
-  @OptionGroup(title: "NATS connection") var nodes: StoreAccessOptions
+  @OptionGroup(title: "NATS connection") var nodes: SettingFlags<NATSConnectionSettings>
   @OptionGroup(title: "Server (to create the token over HTTP)") var place: ServerOptions
 
   func validate() throws {

@@ -38,7 +38,7 @@ struct Migrate: AsyncParsableCommand {
     help: "Report what would be copied and whether the cluster's store can hold it. Copy nothing.")
   var dryRun = false
   @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
-  @OptionGroup(title: "NATS connection") var access: StoreAccessOptions
+  @OptionGroup(title: "NATS connection") var access: SettingFlags<NATSConnectionSettings>
 
   func run() async throws {
     let (directory, configuration, place) = try settings()
@@ -59,8 +59,7 @@ struct Migrate: AsyncParsableCommand {
   }
 
   private func settings() throws(ExitCode) -> (String, Configuration, NATSPlace) {
-    let names = ["store", "store-credentials", "store-ca", "store-replicas", "allow-unsynced"]
-      .map { Setting.named($0).environmentName }
+    let names = ([Setting.named("store")] + NATSConnectionSettings.settings).map(\.environmentName)
     let environment = Environment.all.filter { names.contains($0.key) }
     do throws(SettingFaults) {
       var flags = SettingLayer.flags(access.given)
@@ -97,19 +96,9 @@ struct Migrate: AsyncParsableCommand {
 }
 
 /// The flags that configure the connection to NATS.
-struct StoreAccessOptions: ParsableArguments {
-  @Option(help: .setting("store-credentials")) var storeCredentials: String?
-  @Option(name: .customLong("store-ca"), help: .setting("store-ca")) var storeCA: String?
-  @Option(help: .setting("store-replicas")) var storeReplicas: String?
-  @Flag(inversion: .prefixedNo, help: .setting("allow-unsynced")) var allowUnsynced: Bool?
-
-  var given: [(setting: String, text: String)] {
-    let all: [(String, String?)] = [
-      ("store-credentials", storeCredentials), ("store-ca", storeCA),
-      ("store-replicas", storeReplicas), ("allow-unsynced", allowUnsynced.map(String.init)),
-    ]
-    return all.compactMap { setting, text in text.map { (setting, $0) } }
-  }
+enum NATSConnectionSettings: SettingGroup {
+  static let settings = ["store-credentials", "store-ca", "store-replicas", "allow-unsynced"]
+    .map(Setting.named)
 }
 
 // MARK: - Progress

@@ -7,71 +7,67 @@ import NIOCore
 import Wire
 
 struct ClusterSettings: Sendable, Equatable {
-  /// Files: a user's credentials for NATS, and the authorities (PEM) whose certificates its servers may show.
-  var storeCredentials: String?
-  var storeCA: String?
-  var storeReplicas = 3
-  /// Runs although the store's servers acknowledge what they have not synced.
-  var allowUnsynced = false
-  /// nil: the host's name.
-  var node: String?
-  /// nil: the host that it listens on, one port higher.
-  var gossip: ListenAddress?
-  /// nil: where it listens.
-  var advertise: ListenAddress?
-  /// HOST:PORT each.
-  var join: [String] = []
-  var clusterKey: String?
-  var zone: String?
-}
-
-extension Setting {
-  static let cluster: [Setting] = [
-    .value(
-      "store", "URL",
-      """
-      Where to store streams: file:DIR for a single server, or nats://HOST:PORT,…/NAME for a \
-      cluster.
-      """,
-      \.storePlace, read: StorePlace.read, show: { .string($0.storePlace.text(data: $0.data)) }),
+  @Declared(
     .path(
       "store-credentials", "NATS credentials file (.creds).",
-      \.cluster.storeCredentials),
+      \.cluster.storeCredentials))
+  var storeCredentials: String? = nil
+
+  @Declared(
     .path(
       "store-ca", "CA certificates (PEM) for verifying the NATS servers. Enables TLS to NATS.",
-      \.cluster.storeCA),
+      \.cluster.storeCA))
+  var storeCA: String? = nil
+
+  @Declared(
     .count(
       "store-replicas",
       """
       Replication factor: the number of NATS servers that store each record. With 3, one server \
       can fail.
       """,
-      \.cluster.storeReplicas, in: 1...5),
+      \.cluster.storeReplicas, in: 1...5))
+  var storeReplicas: Int = 3
+
+  @Declared(
     .toggle(
       "allow-unsynced",
       """
       Allow NATS servers that acknowledge writes before syncing them to disk. A power failure can \
       then lose acknowledged records.
       """,
-      \.cluster.allowUnsynced),
+      \.cluster.allowUnsynced))
+  var allowUnsynced: Bool = false
+
+  @Declared(
     .value(
       "node", "NAME", "Unique name of this node. Defaults to the host name.", \.cluster.node,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Refusal) in
         guard NodeName.isValid(text) else {
-          throw Refusal(reason: "\"\(text)\" is not a valid node name", remedy: NodeName.rule)
+          throw Setting.Refusal(
+            reason: "\"\(text)\" is not a valid node name", remedy: NodeName.rule)
         }
         return text
-      }, show: { $0.cluster.node.map(JSONValue.string) }),
+      }, show: { $0.cluster.node.map(JSONValue.string) }))
+  var node: String? = nil
+
+  @Declared(
     .address(
       "gossip",
       """
       Address to listen on for gossip (cluster membership). Defaults to the --listen host and the \
       next higher port.
       """,
-      \.cluster.gossip),
+      \.cluster.gossip))
+  var gossip: ListenAddress? = nil
+
+  @Declared(
     .address(
       "advertise", "Address at which other nodes reach this node's HTTP API. Defaults to --listen.",
-      \.cluster.advertise),
+      \.cluster.advertise))
+  var advertise: ListenAddress? = nil
+
+  @Declared(
     .list(
       "join", "HOST:PORT,…",
       """
@@ -79,29 +75,35 @@ extension Setting {
       Joining is retried until it succeeds.
       """,
       \.cluster.join
-    ) { text throws(Refusal) in
+    ) { text throws(Setting.Refusal) in
       guard let address = ListenAddress(text), address.port > 0 else {
-        throw Refusal(
+        throw Setting.Refusal(
           reason: "\"\(text)\" is not a valid HOST:PORT address",
           remedy: "Use an address such as 10.0.0.7:8421 or millrace.default.svc:8421.")
       }
-    },
+    }.repeatable)
+  var join: [String] = []
+
+  @Declared(
     .path(
       "cluster-key",
       "Key file shared by all nodes. Create it with `millrace member keys generate`.",
-      \.cluster.clusterKey),
+      \.cluster.clusterKey))
+  var clusterKey: String? = nil
+
+  @Declared(
     .value(
       "zone", "NAME", "Failure domain of this node, such as a rack or an availability zone.",
       \.cluster.zone,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Refusal) in
         guard ResourceName.isValid(text), text.utf8.count <= 64 else {
-          throw Refusal(
+          throw Setting.Refusal(
             reason: "\"\(text)\" is not a valid zone name",
             remedy: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
         }
         return text
-      }, show: { $0.cluster.zone.map(JSONValue.string) }),
-  ]
+      }, show: { $0.cluster.zone.map(JSONValue.string) }))
+  var zone: String? = nil
 }
 
 /// A node name must be valid both as a member ID and as a URL path segment.

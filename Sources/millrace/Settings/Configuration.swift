@@ -1,62 +1,271 @@
 // Declares the server's settings and validates their combinations.
+import Gateway
 import Glibc
 import Logging
 import NIOCore
+import Wire
 
 /// The value of every setting, in the order in which `--help` lists them. `init()` returns the defaults.
 struct Configuration: Sendable, Equatable {
-  var data = "./data"
-  var storePlace = StorePlace.file(nil)
-  var listen = ListenAddress(host: "127.0.0.1", port: 8420)
-  /// Files in PEM; a certificate and its key come together.
-  var tlsCert: String?
-  var tlsKey: String?
-  /// Only clients with a certificate signed by one of these are let in.
-  var tlsClientCA: String?
-  /// A client's certificate stands for the token that has its name.
-  var tlsClientTokens = false
-  /// The file with tokens that may do everything.
-  var adminTokenFile: String?
-  var openMetrics = false
-  /// Administrative calls are written down without tokens, too.
-  var audit = false
-  /// Listens beyond this machine though nobody is asked who they are.
-  var insecure = false
-  /// Cuts damaged logs at start instead of refusing.
-  var truncateDamaged = false
+  @Declared(.path("data", "Data directory. Created if it does not exist.", \.data))
+  var data: String = "./data"
 
-  /// nil: one for each core this process may use.
-  var loops: Int?
-  var connectionsMax = 20_000
-  var recordBytesMax = 1 << 20
-  var bodyBytesMax = 4 << 20
-  var batchRecordsMax = 10_000
-  var headerBytesMax = 32 << 10
-  var streamsMax = 100_000
-  var shardsMax = 200_000
-  var subscriptionsMax = 100_000
-  /// Of each shard.
-  var idempotencyKeysMax = 1_000_000
-  var producersMax = 100_000
+  @Declared(.address("listen", "Address to listen on. Port 0 selects a free port.", \.listen))
+  var listen: ListenAddress = ListenAddress(host: "127.0.0.1", port: 8420)
+
+  @Declared(
+    .path(
+      "tls-cert",
+      "Server certificate chain (PEM). When set, the server accepts only TLS connections.",
+      \.tlsCert))
+  var tlsCert: String? = nil
+
+  @Declared(.path("tls-key", "Private key (PEM) of the server certificate.", \.tlsKey))
+  var tlsKey: String? = nil
+
+  @Declared(
+    .path(
+      "tls-client-ca", "Require client certificates signed by one of these CAs (PEM).",
+      \.tlsClientCA))
+  var tlsClientCA: String? = nil
+
+  @Declared(
+    .toggle(
+      "tls-client-tokens",
+      """
+      Authenticate a client as the token whose name matches the common name (CN) of its certificate.
+      """,
+      \.tlsClientTokens))
+  var tlsClientTokens: Bool = false
+
+  @Declared(
+    .path(
+      "admin-token-file",
+      "File that contains an admin token with full access. Intended for containers.",
+      \.adminTokenFile))
+  var adminTokenFile: String? = nil
+
+  @Declared(
+    .toggle(
+      "open-metrics", "Make /metrics public: serve it without authentication.", \.openMetrics))
+  var openMetrics: Bool = false
+
+  @Declared(
+    .toggle(
+      "audit", "Write the audit log to the stream _audit even when authentication is not enabled.",
+      \.audit))
+  var audit: Bool = false
+
+  @Declared(
+    .toggle(
+      "insecure",
+      """
+      Allow listening on a non-loopback address without authentication. Any client that connects \
+      then has full access.
+      """,
+      \.insecure))
+  var insecure: Bool = false
+
+  @Declared(
+    .toggle(
+      "truncate-damaged",
+      """
+      If a write-ahead log is corrupt, discard everything after the corruption, log what was lost, \
+      and start.
+      """,
+      \.truncateDamaged))
+  var truncateDamaged: Bool = false
+
+  @Declared(
+    .count(
+      "loops",
+      "Number of event loops. Each has its own write-ahead log. Defaults to one per CPU core.",
+      \.loops, in: 1...256))
+  var loops: Int? = nil
+
+  @Declared(
+    .count(
+      "connections-max",
+      "Maximum number of concurrent connections. Additional connections are rejected.",
+      \.connectionsMax,
+      in: 1...1_000_000))
+  var connectionsMax: Int = 20_000
+
+  @Declared(
+    .bytes(
+      "record-bytes-max", "Maximum size of a record, including its key and headers.",
+      \.recordBytesMax,
+      in: 1...64 << 20))
+  var recordBytesMax: Int = 1 << 20
+
+  @Declared(
+    .bytes(
+      "body-bytes-max", "Maximum size of a request body after decompression.", \.bodyBytesMax,
+      in: 1...64 << 20))
+  var bodyBytesMax: Int = 4 << 20
+
+  @Declared(
+    .count(
+      "batch-records-max", "Maximum number of records in one append request.", \.batchRecordsMax,
+      in: 1...1_000_000))
+  var batchRecordsMax: Int = 10_000
+
+  @Declared(
+    .bytes(
+      "header-bytes-max", "Maximum total size of the request line and headers.", \.headerBytesMax,
+      in: 1 << 10...1 << 20))
+  var headerBytesMax: Int = 32 << 10
+
+  @Declared(.count("streams-max", "Maximum number of streams.", \.streamsMax, in: 1...1_000_000))
+  var streamsMax: Int = 100_000
+
+  @Declared(
+    .count(
+      "shards-max", "Maximum number of shards across all streams.", \.shardsMax, in: 1...4_000_000))
+  var shardsMax: Int = 200_000
+
+  @Declared(
+    .count(
+      "subscriptions-max", "Maximum number of subscriptions.", \.subscriptionsMax, in: 1...1_000_000
+    ))
+  var subscriptionsMax: Int = 100_000
+
+  @Declared(
+    .count(
+      "idempotency-keys-max",
+      "Maximum number of idempotency keys stored per shard. Each key is kept for ten minutes.",
+      \.idempotencyKeysMax, in: 1...100_000_000))
+  var idempotencyKeysMax: Int = 1_000_000
+
+  @Declared(
+    .count(
+      "producers-max",
+      """
+      Maximum number of producers tracked per shard. Each producer is kept for one day after its \
+      last request.
+      """,
+      \.producersMax, in: 1...100_000_000))
+  var producersMax: Int = 100_000
+
+  @Declared(
+    .list(
+      "cors-origins", "ORIGIN,…",
+      "Origins allowed to make cross-origin (CORS) requests. Use * to allow all origins.",
+      \.corsOrigins
+    ) { origin throws(Setting.Refusal) in
+      let isOrigin =
+        origin == "*"
+        || ["http://", "https://"].contains {
+          origin.hasPrefix($0) && origin.count > $0.count
+            && !origin.dropFirst($0.count).contains("/")
+        }
+      if !isOrigin {
+        throw Setting.Refusal(
+          reason: "\"\(origin)\" is not a valid origin",
+          remedy: "Use a scheme and host without a path, such as https://app.example.org.")
+      }
+    })
   var corsOrigins: [String] = []
-  /// Ranges (CIDR) that webhooks may reach beside public addresses.
-  var webhookAllow: [String] = []
-  /// Whose certificates webhooks trust beside the system's authorities; a file in PEM.
-  var webhookCA: String?
-  /// The directory of connector types; without one no connector runs.
-  var connectors: String?
-  /// The file with the key of connectors' configurations; nil: one in the data directory.
-  var connectorKey: String?
 
-  var heartbeat = Duration.seconds(15)
-  var headTimeout = Duration.seconds(10)
-  var bodyTimeout = Duration.seconds(30)
-  var writeTimeout = Duration.seconds(30)
-  var idleTimeout = Duration.seconds(75)
-  var stopTimeout = Duration.seconds(25)
-  var logLevel = Logger.Level.info
-  var logFormat = LogFormat.human
+  @Declared(
+    .list(
+      "webhook-allow", "CIDR,…",
+      "Non-public address ranges that webhooks are allowed to connect to.", \.webhookAllow
+    ) { range throws(Setting.Refusal) in
+      if AddressRange(range) == nil {
+        throw Setting.Refusal(
+          reason: "\"\(range)\" is not a valid CIDR range",
+          remedy:
+            "Use a network address and a prefix length, such as 10.0.0.0/8 or ::1/128.")
+      }
+    }.repeatable)
+  var webhookAllow: [String] = []
+
+  @Declared(
+    .path(
+      "webhook-ca", "Additional CA certificates (PEM) to trust for webhooks.", \.webhookCA))
+  var webhookCA: String? = nil
+
+  @Declared(
+    .path(
+      "connectors", "Directory that contains one definition file for each allowed connector type.",
+      \.connectors))
+  var connectors: String? = nil
+
+  @Declared(
+    .path(
+      "connector-key",
+      """
+      File with the key that encrypts connector configurations. By default, a key is generated in \
+      the data directory.
+      """,
+      \.connectorKey))
+  var connectorKey: String? = nil
+
+  @Declared(
+    .duration(
+      "heartbeat",
+      "Send a heartbeat on a live read (SSE or NDJSON) that has been idle for this long.",
+      \.heartbeat,
+      in: .milliseconds(100) ... .seconds(3600)))
+  var heartbeat: Duration = .seconds(15)
+
+  @Declared(
+    .duration(
+      "head-timeout",
+      "Timeout for receiving the request line and headers, and for the TLS handshake.",
+      \.headTimeout,
+      in: .seconds(1) ... .seconds(3600)))
+  var headTimeout: Duration = .seconds(10)
+
+  @Declared(
+    .duration(
+      "body-timeout",
+      "Abort a request if its body arrives more slowly than 64 bytes per second for this long.",
+      \.bodyTimeout, in: .seconds(1) ... .seconds(3600)))
+  var bodyTimeout: Duration = .seconds(30)
+
+  @Declared(
+    .duration(
+      "write-timeout",
+      """
+      Abort a response if the client stops reading for this long. The timeout grows by one second \
+      for every 64 bytes that the client has received, up to ten times this setting. With the \
+      default of 30s, the maximum is 5 minutes.
+      """,
+      \.writeTimeout, in: .seconds(1) ... .seconds(3600)))
+  var writeTimeout: Duration = .seconds(30)
+
+  @Declared(
+    .duration(
+      "idle-timeout", "Close a connection that has been idle for this long.", \.idleTimeout,
+      in: .seconds(1) ... .seconds(86_400)))
+  var idleTimeout: Duration = .seconds(75)
+
+  @Declared(
+    .duration(
+      "stop-timeout", "How long to wait for in-flight requests to finish after SIGTERM.",
+      \.stopTimeout, in: .zero ... .seconds(3600)))
+  var stopTimeout: Duration = .seconds(25)
+
+  @Declared(.choice("log-level", "Minimum level of log messages.", \.logLevel))
+  var logLevel: Logger.Level = .info
+
+  @Declared(.choice("log-format", "Format of the log on standard error.", \.logFormat))
+  var logFormat: LogFormat = .human
+
   var signed = SignedTokenSettings()
+
+  @Declared(
+    .value(
+      "store", "URL",
+      """
+      Where to store streams: file:DIR for a single server, or nats://HOST:PORT,…/NAME for a \
+      cluster.
+      """,
+      \.storePlace, read: StorePlace.read, show: { .string($0.storePlace.text(data: $0.data)) }))
+  var storePlace: StorePlace = .file(nil)
+
   var cluster = ClusterSettings()
 }
 

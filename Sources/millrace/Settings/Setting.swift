@@ -14,6 +14,14 @@ struct Setting: Sendable {
   let show: @Sendable (Configuration) -> JSONValue?
   /// Whether `read` receives an array from the configuration file as JSON, instead of joined with commas.
   var readsJSONArrays = false
+  /// Whether the flag can be repeated. Its values are then joined with commas.
+  var isRepeatable = false
+
+  var repeatable: Setting {
+    var setting = self
+    setting.isRepeatable = true
+    return setting
+  }
 
   var flag: String { "--" + name }
   var environmentName: String { "MILLRACE_" + fileName.uppercased() }

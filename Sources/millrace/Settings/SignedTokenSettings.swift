@@ -7,39 +7,22 @@ import NIOCore
 import Wire
 
 struct SignedTokenSettings: Sendable, Equatable {
-  /// Files: public keys, and secrets for HS256.
-  var keys: String?
-  var secret: String?
-  /// Where an identity provider shows its keys.
-  var keysURL: String?
-  var issuer: String?
-  var audience: [String] = []
-  var scopeClaims = SignedTokenRules(for: []).scopeClaims
-  /// VALUE=SCOPE each.
-  var scopeMap: [String] = []
-  var leeway = SignedTokenRules(for: []).leeway
-  var acceptsIDTokens = false
-  /// The entries of `jwt-issuers`. Their own `additionalIssuers` are empty.
-  var additionalIssuers: [SignedTokenSettings] = []
-}
-
-extension Setting {
-  static let signedTokens: [Setting] = jwtIssuerSettings + [jwtIssuers]
-
-  /// The settings that describe one issuer.
-  static let jwtIssuerSettings: [Setting] = [
+  @Declared(
     .path(
       "jwt-keys", "File with the public keys for verifying JWTs, as PEM or a JWK set.",
-      \.signed.keys),
+      \.signed.keys))
+  var keys: String? = nil
+
+  @Declared(
     .value(
       "jwt-keys-url", "URL",
       "URL of an identity provider's JWK set (JWKS). The keys are refreshed periodically.",
       \.signed.keysURL,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Refusal) in
         do throws(OutboundURLFault) {
           _ = try KeyFetcher.target(url: text)
         } catch {
-          throw Refusal(
+          throw Setting.Refusal(
             reason: "invalid URL: \(error)",
             remedy:
               """
@@ -48,44 +31,68 @@ extension Setting {
               """)
         }
         return text
-      }, show: { $0.signed.keysURL.map(JSONValue.string) }),
+      }, show: { $0.signed.keysURL.map(JSONValue.string) }))
+  var keysURL: String? = nil
+
+  @Declared(
     .path(
-      "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret),
+      "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret))
+  var secret: String? = nil
+
+  @Declared(
     .value(
       "jwt-issuer", "TEXT",
       "Required issuer (the `iss` claim) of JWTs. Also used to discover keys if none are set.",
       \.signed.issuer,
-      read: { text throws(Refusal) in
+      read: { text throws(Setting.Refusal) in
         guard !text.isEmpty else {
-          throw Refusal(
+          throw Setting.Refusal(
             reason: "the value is empty", remedy: "Omit the setting to accept any issuer.")
         }
         return text
-      }, show: { $0.signed.issuer.map(JSONValue.string) }),
+      }, show: { $0.signed.issuer.map(JSONValue.string) }))
+  var issuer: String? = nil
+
+  @Declared(
     .list(
       "jwt-audience", "TEXT,…",
       "Accepted audiences (the `aud` claim) of JWTs, which identify this server.",
       \.signed.audience
-    ) { _ throws(Refusal) in },
+    ) { _ throws(Setting.Refusal) in })
+  var audience: [String] = []
+
+  @Declared(
     .list(
       "jwt-scope-claims", "CLAIM,…",
       "JWT claims that contain scopes. Use a JSON pointer such as /a/b for a nested claim.",
       \.signed.scopeClaims
-    ) { text throws(Refusal) in
+    ) { text throws(Setting.Refusal) in
       guard text.hasPrefix("/"), JSONPointer(text) == nil else { return }
-      throw Refusal(
+      throw Setting.Refusal(
         reason: "\"\(text)\" is not a valid JSON pointer",
         remedy: "Use a pointer such as /realm_access/roles.")
-    },
-    jwtScopeMap,
+    })
+  var scopeClaims: [String] = SignedTokenRules(for: []).scopeClaims
+
+  @Declared(.jwtScopeMap)
+  var scopeMap: [String] = []
+
+  @Declared(
     .duration(
       "jwt-leeway", "Allowed clock skew between this server and the JWT issuer.", \.signed.leeway,
-      in: .zero ... .seconds(600)),
+      in: .zero ... .seconds(600)))
+  var leeway: Duration = SignedTokenRules(for: []).leeway
+
+  @Declared(
     .toggle(
       "jwt-accept-id-tokens",
       "Accept ID tokens. Use this for an issuer whose access tokens look like ID tokens.",
-      \.signed.acceptsIDTokens),
-  ]
+      \.signed.acceptsIDTokens))
+  var acceptsIDTokens: Bool = false
+
+  /// The entries have no `additionalIssuers` of their own.
+  @Declared(.jwtIssuers)
+  var additionalIssuers: [SignedTokenSettings] = []
 }
 
 extension SignedTokenSettings {

@@ -1,0 +1,48 @@
+// Collects the settings from the properties that declare them.
+
+/// Declares a property of `Configuration` as a setting. The flag, the environment variable, the key in the
+/// configuration file and the help entry are all derived from this declaration. The initial value is the default.
+@propertyWrapper
+struct Declared<Value: Equatable & Sendable>: Equatable, Sendable, Declaration {
+  var wrappedValue: Value
+  let setting: Setting
+
+  init(wrappedValue: Value, _ setting: Setting) {
+    self.wrappedValue = wrappedValue
+    self.setting = setting
+  }
+
+  static func == (left: Self, right: Self) -> Bool { left.wrappedValue == right.wrappedValue }
+}
+
+private protocol Declaration {
+  var setting: Setting { get }
+}
+
+extension Configuration {
+  static let defaults = Configuration()
+}
+
+extension Setting {
+  /// Every setting, in the order in which `--help` lists them.
+  static let all = general + signedTokens + cluster
+  static let general = declared(in: Configuration.defaults).filter { $0.name != "store" }
+  static let signedTokens = declared(in: Configuration.defaults.signed)
+  static let cluster =
+    declared(in: Configuration.defaults).filter { $0.name == "store" }
+    + declared(in: Configuration.defaults.cluster)
+
+  /// The settings that describe one JWT issuer.
+  static let jwtIssuerSettings = signedTokens.filter { $0.name != jwtIssuers.name }
+
+  static func named(_ name: String) -> Setting {
+    guard let setting = all.first(where: { $0.name == name }) else {
+      preconditionFailure("unknown setting \(name)")
+    }
+    return setting
+  }
+
+  private static func declared(in group: Any) -> [Setting] {
+    Mirror(reflecting: group).children.compactMap { ($0.value as? any Declaration)?.setting }
+  }
+}
