@@ -254,7 +254,7 @@ struct Configuration: Sendable, Equatable {
   @Declared(.choice("log-format", "Format of the log on standard error.", \.logFormat))
   var logFormat: LogFormat = .human
 
-  var signed = SignedTokenSettings()
+  var signed: SignedTokenSettings = .init()
 
   @Declared(
     .value(
@@ -266,7 +266,7 @@ struct Configuration: Sendable, Equatable {
       \.storePlace, read: StorePlace.read, show: { .string($0.storePlace.text(data: $0.data)) }))
   var storePlace: StorePlace = .file(nil)
 
-  var cluster = ClusterSettings()
+  var cluster: ClusterSettings = .init()
 }
 
 enum LogFormat: String, Sendable, CaseIterable { case human, json }
