@@ -7,8 +7,8 @@ let house: [SwiftSetting] = [
   .treatAllWarnings(as: .error),
 ]
 
-/// For modules whose code is to be inlined into others (Wire's scanners run inside Gateway's handlers). They take
-/// longer to compile.
+/// For modules whose code must be inlined into other modules, such as Wire's scanners into Gateway's handlers. These
+/// settings make compilation slower.
 let hot: [SwiftSetting] =
   house + [.unsafeFlags(["-cross-module-optimization"], .when(configuration: .release))]
 
@@ -16,7 +16,7 @@ let package = Package(
   name: "millrace",
   products: [
     .executable(name: "millrace", targets: ["millrace"]),
-    // For the packages under fuzz/ and bench/.
+    // The packages in fuzz/ and bench/ depend on these libraries.
     .library(name: "Wire", targets: ["Wire"]),
     .library(name: "Membership", targets: ["Membership"]),
     .library(name: "Engine", targets: ["Engine"]),
@@ -36,7 +36,7 @@ let package = Package(
     .systemLibrary(name: "CSQLite", pkgConfig: "sqlite3", providers: [.apt(["libsqlite3-dev"])]),
     .systemLibrary(
       name: "CCurl", pkgConfig: "libcurl", providers: [.apt(["libcurl4-openssl-dev"])]),
-    // Its headers are those of libnats-dev, which is loaded when a cluster is asked for.
+    // Compiled against the headers of libnats-dev. The library itself is loaded at run time, and only for a cluster.
     .target(name: "CNats", publicHeadersPath: "."),
     .systemLibrary(name: "CZlib", pkgConfig: "zlib", providers: [.apt(["zlib1g-dev"])]),
     .systemLibrary(name: "CPlatform"),
@@ -107,7 +107,7 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
       swiftSettings: house),
-    // What tests of several modules share: how many seeds they play, what is drawn from one (JSON, records), and ports.
+    // Helpers that several test modules share: seed counts, random JSON and records, and free ports.
     .target(
       name: "Samples", dependencies: ["Wire", .product(name: "NIOCore", package: "swift-nio")],
       path: "Tests/Samples", swiftSettings: house),
@@ -134,7 +134,7 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
       swiftSettings: house),
-    // The simulator is a library, so that tests and `make sim` play the same seeds.
+    // The simulator is a library, so that the tests and `make sim` run the same code.
     .target(
       name: "Simulator",
       dependencies: ["Engine", "IO", "Wire", .product(name: "NIOCore", package: "swift-nio")],
@@ -145,7 +145,7 @@ let package = Package(
       swiftSettings: house),
     .testTarget(
       name: "SimulationTests", dependencies: ["Simulator", "Samples"], swiftSettings: house),
-    // The membership's own, with the other's trace.
+    // The membership simulator reuses the main simulator's trace.
     .target(
       name: "MembershipSimulator",
       dependencies: [
@@ -167,7 +167,7 @@ let package = Package(
         .product(name: "NIOPosix", package: "swift-nio"),
       ],
       swiftSettings: house),
-    // Its Targets are also what fuzz/ builds for libFuzzer.
+    // The packages in fuzz/ build the same fuzz targets for libFuzzer.
     .testTarget(
       name: "FuzzTests",
       dependencies: [

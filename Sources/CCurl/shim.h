@@ -1,8 +1,8 @@
-// Header of libcurl, and its calls of variable arguments that Swift cannot import, one inline function for each type.
+// Imports libcurl, and wraps its variadic functions, which Swift cannot call, in one inline function per argument type.
 #pragma once
 #include <curl/curl.h>
 
-// The macros of the header check types in C only; without them these are plain calls.
+// These macros only check types in C. Without them the names refer to the plain functions.
 #undef curl_easy_setopt
 #undef curl_easy_getinfo
 #undef curl_multi_setopt
@@ -58,5 +58,5 @@ static inline CURLMcode millrace_curlm_set_timer(CURLM *multi, curl_multi_timer_
   return curl_multi_setopt(multi, CURLMOPT_TIMERFUNCTION, value);
 }
 
-// What a message of a finished transfer says: the union that Swift would read by name is in the way of its C name.
+// Returns the result of a finished transfer, which is in an anonymous union type that is awkward to read from Swift.
 static inline CURLcode millrace_curl_message_result(const CURLMsg *message) { return message->data.result; }

@@ -1,5 +1,5 @@
-// The files that the server gives out as they are, put into the binary by the compiler. SwiftPM's own way makes a
-// literal of each byte, which takes seconds to compile.
+// Embeds the static files that the server serves. SwiftPM's own embedding generates a literal for each byte, which
+// takes seconds to compile.
 #include "documents.h"
 
 #pragma clang diagnostic ignored "-Wc23-extensions"

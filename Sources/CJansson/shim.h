@@ -1,4 +1,4 @@
-// jansson, and its reference counting, which it offers only as inline functions on fields that Swift cannot import.
+// Imports jansson, and wraps its reference counting, whose inline functions Swift cannot import.
 #include <jansson.h>
 
 static inline void jansson_decref(json_t *json) { json_decref(json); }

@@ -1,7 +1,7 @@
-// The functions of libnats that Millrace calls, each handed on to the library once it is loaded.
+// Loads libnats at run time, and forwards the functions that Millrace calls to it.
 //
-// Releases of libnats differ in the size of their structures, so only the one whose headers this was compiled with will
-// do; packages bring it along.
+// Structure sizes differ between libnats releases, so the library must match the headers that this file was compiled
+// with. The Millrace packages include that release.
 #define _GNU_SOURCE
 #include "shim.h"
 
@@ -17,7 +17,7 @@
 #define RELEASE TEXT(NATS_VERSION_MAJOR) "." TEXT(NATS_VERSION_MINOR)
 #define FILE_NAME "libnats.so." RELEASE
 
-// What it gives, its name, its parameters, and the same as arguments.
+// Each entry has the return type, the name, the parameter list and the argument list.
 #define FUNCTIONS(F)                                                                                                   \
   F(natsStatus, natsConnection_Connect, (natsConnection **made, natsOptions *options), (made, options))                \
   F(void, natsConnection_Close, (natsConnection *connection), (connection))                                            \
@@ -80,7 +80,7 @@
   F(natsStatus, natsSubscription_Unsubscribe, (natsSubscription *subscription), (subscription))                        \
   F(const char *, nats_GetLastError, (natsStatus *status), (status))
 
-// Hidden, for the library calls some of these itself, and must find its own.
+// The wrappers are hidden, because libnats calls some of these functions itself and must bind to its own.
 #define HAND_ON(Result, name, parameters, arguments)                                          \
   static __typeof__(name) *found_##name;                                                      \
   __attribute__((visibility("hidden"))) Result name parameters { return found_##name arguments; }
@@ -90,7 +90,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static bool is_loaded;
 static char complaint[PATH_MAX + 512];
 
-// Beside a program in /usr/bin it is in /usr/lib/millrace; else the system knows, or the program's own search path.
+// Tries ../lib/millrace relative to the executable, and then the dynamic linker's search path.
 static void *open_library(void) {
   char path[PATH_MAX + 64];
   ssize_t count = readlink("/proc/self/exe", path, PATH_MAX);

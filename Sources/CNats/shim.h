@@ -1,7 +1,7 @@
 #pragma once
 #include <nats/nats.h>
 
-/// Loads libnats, which only a cluster needs, so that a server without one starts where it is not installed. Before it
-/// has succeeded no function of <nats/nats.h> may be called; of those, loader.c has the ones that are used.
-/// - Returns: why it could not be loaded, and what to do, until the next call; NULL when it is there.
+/// Loads libnats. Only a cluster needs it, so a single server can start without it. No function of <nats/nats.h> may be
+/// called before this succeeds, and only those that loader.c lists are available.
+/// - Returns: NULL on success, or an error message that is valid until the next call.
 const char *millrace_load_nats(void);

@@ -1,5 +1,5 @@
-// Headers of OpenSSL 3, and as inline functions what Swift cannot import or write: function-like macros, and lists of
-// parameters, which keep pointers to their names.
+// Imports OpenSSL 3, and wraps what Swift cannot use directly: function-like macros, and parameter lists that keep
+// pointers to their names.
 #include <openssl/bio.h>
 #include <openssl/core_names.h>
 #include <openssl/ec.h>
@@ -46,7 +46,8 @@ static inline int millrace_hkdf_sha256(EVP_KDF_CTX *context, const void *secret,
   return EVP_KDF_derive(context, target, target_bytes, parameters);
 }
 
-// Public keys of the numbers that a JWK has, or NULL: OpenSSL refuses what is no point of the curve.
+// Builds a public key from the numbers of a JWK. Returns NULL if OpenSSL rejects them, such as a point not on the
+// curve.
 static inline EVP_PKEY *millrace_public_key(const char *type, OSSL_PARAM_BLD *numbers) {
   EVP_PKEY *key = NULL;
   OSSL_PARAM *parameters = OSSL_PARAM_BLD_to_param(numbers);

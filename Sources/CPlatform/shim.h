@@ -1,5 +1,5 @@
-// What Swift cannot say: the processor's CRC32C instruction, comparing 16 bytes at once, two calls that glibc hides
-// behind _GNU_SOURCE, and headers that Swift's Glibc leaves out.
+// Provides what Swift cannot express: the CRC32C instruction, 16-byte vector comparisons, calls that glibc declares
+// only with _GNU_SOURCE, and headers that Swift's Glibc module omits.
 #pragma once
 #include <elf.h>
 #include <errno.h>
@@ -15,8 +15,8 @@
 
 // ---- Memory
 
-// glibc raises the size from which a block gets pages of its own whenever a larger one is freed, and smaller ones then
-// stay in the heaps for good. Where the size is set it stays, and so does the other one, which has to be set as well.
+// By default, glibc raises its mmap threshold whenever a larger block is freed, and blocks below it are then never
+// returned to the system. Setting the threshold fixes it. That also fixes the trim threshold, so both are set.
 static inline void millrace_give_back_large_blocks(void) {
   mallopt(M_MMAP_THRESHOLD, 8 << 20);
   mallopt(M_TRIM_THRESHOLD, 16 << 20);
@@ -24,7 +24,7 @@ static inline void millrace_give_back_large_blocks(void) {
 
 // ---- CRC32C
 
-// A bit at a time: for processors without the instruction, and for tests to compare with.
+// A bitwise implementation, for processors without the instruction and as a reference for tests.
 static inline uint32_t millrace_crc32c_portable(uint32_t crc, const uint8_t *bytes, size_t count) {
   for (size_t i = 0; i < count; i++) {
     crc ^= bytes[i];
@@ -34,7 +34,7 @@ static inline uint32_t millrace_crc32c_portable(uint32_t crc, const uint8_t *byt
 }
 
 #if defined(__x86_64__)
-// Builtins, because <nmmintrin.h> drags in C library modules that disagree with NIO's about _GNU_SOURCE.
+// Uses builtins, because <nmmintrin.h> imports C library modules that conflict with NIO's over _GNU_SOURCE.
 typedef long long millrace_v2di __attribute__((vector_size(16)));
 
 static inline uint64_t millrace_word(const uint8_t *bytes) {
@@ -43,9 +43,9 @@ static inline uint64_t millrace_word(const uint8_t *bytes) {
   return word;
 }
 
-// The instruction takes 3 cycles but starts every cycle, so three parts are summed side by side; each sum is then
-// moved past the bytes behind its part by a carry-less multiplication: `far` is x^(8 * 2 * part - 33) and `near`
-// x^(8 * part - 33), modulo the polynomial, bits reflected.
+// The instruction has a latency of 3 cycles and a throughput of one per cycle, so three parts are processed in
+// parallel. A carry-less multiplication then shifts each CRC past the bytes that follow its part: `far` is x^(8 * 2 *
+// part - 33) and `near` is x^(8 * part - 33), modulo the polynomial and bit-reflected.
 #define MILLRACE_CRC32C_BLOCKS(part, far, near)                                                  \
   while (count >= 3 * (part)) {                                                                  \
     uint64_t second = 0, third = 0;                                                              \
@@ -98,8 +98,9 @@ static inline uint32_t millrace_crc32c(uint32_t crc, const void *bytes, size_t c
 
 // ---- JSON strings
 
-// Looks at MILLRACE_STRING_BLOCK bytes for a quote, a backslash, a control character or what is not ASCII. The lowest
-// bit set in the answer, shifted right by MILLRACE_STRING_SHIFT, counts the bytes before the first; 0: there is none.
+// Searches MILLRACE_STRING_BLOCK bytes for a quote, a backslash, a control character or a non-ASCII byte. The index of
+// the result's lowest set bit, shifted right by MILLRACE_STRING_SHIFT, is the first match. The result is 0 for no
+// match.
 #if defined(__x86_64__)
 #define MILLRACE_STRING_BLOCK 16
 #define MILLRACE_STRING_SHIFT 0
@@ -108,7 +109,7 @@ static inline uint32_t millrace_string_hits(const void *bytes) {
   typedef unsigned char u16 __attribute__((vector_size(16)));
   u16 text;
   __builtin_memcpy(&text, bytes, 16);
-  // The sign bit, which the mask collects, is already set in what is not ASCII.
+  // The mask collects the sign bits, and non-ASCII bytes already have theirs set.
   v16 hits = (v16)text | (v16)(text == '"') | (v16)(text == '\\') | (v16)(text < 0x20);
   return (uint32_t)__builtin_ia32_pmovmskb128(hits);
 }
@@ -122,44 +123,43 @@ static inline uint64_t millrace_string_hits(const void *bytes) {
 #if __BYTE_ORDER__ == __ORDER_BIG_ENDIAN__
   word = __builtin_bswap64(word);
 #endif
-  // A borrow runs upwards only, so the lowest bit that is set is right.
+  // A borrow propagates only upwards, so the lowest set bit is always a real match.
   return (((word ^ ones * '"') - ones) | ((word ^ ones * '\\') - ones) | (word - ones * 0x20) | word) &
          ones * 0x80;
 }
 #endif
 
-// ---- Calls
+// ---- System calls
 
 extern int syncfs(int descriptor);
 static inline int millrace_syncfs(int descriptor) { return syncfs(descriptor); }
 
 extern int sync_file_range(int descriptor, long start, long count, unsigned flags);
-// Has the disk begin to write what the file got there. Where this is not known, it begins when it likes.
+// Starts writeback of a range of the file. Does nothing if the system does not support it.
 static inline int millrace_start_writing(int descriptor, long start, long count) {
   return sync_file_range(descriptor, start, count, 2 /* WRITE */) == 0 || errno == ENOSYS ? 0 : -1;
 }
-// Waits for what is on its way to the disk.
+// Waits for the writeback that is in progress for a range of the file.
 static inline int millrace_await_written(int descriptor, long start, long count) {
   return sync_file_range(descriptor, start, count, 1 /* WAIT_BEFORE */) == 0 || errno == ENOSYS ? 0 : -1;
 }
 
 extern int prctl(int option, ...);
-// Names the calling thread; the kernel keeps 15 bytes.
+// Names the calling thread. The kernel keeps 15 bytes of the name.
 static inline void millrace_name_thread(const char *name) { prctl(15 /* PR_SET_NAME */, name, 0L, 0L, 0L); }
 
-// What the guard of a connector's processes does and Swift forbids, as it would go wrong beside other threads: it has
-// none.
+// Swift forbids fork, because it is unsafe with multiple threads. The connector guard has only one thread.
 extern int fork(void);
 static inline int millrace_fork(void) { return fork(); }
-// Whoever loses a parent below this process becomes its child.
+// Makes this process the parent of its orphaned descendants.
 static inline int millrace_adopt_orphans(void) { return prctl(36 /* PR_SET_CHILD_SUBREAPER */, 1L, 0L, 0L, 0L); }
-// The calling process is killed when its parent ends.
+// Has the kernel kill the calling process when its parent exits.
 static inline int millrace_die_with_parent(void) {
   return prctl(1 /* PR_SET_PDEATHSIG */, 9L /* SIGKILL */, 0L, 0L, 0L);
 }
 
 extern int posix_spawn_file_actions_addclosefrom_np(posix_spawn_file_actions_t *actions, int first);
-// All descriptors from `first` on are closed in the new process.
+// Closes all descriptors from `first` on in the spawned process.
 static inline int millrace_close_from(posix_spawn_file_actions_t *actions, int first) {
   return posix_spawn_file_actions_addclosefrom_np(actions, first);
 }
@@ -169,8 +169,8 @@ static inline const void *millrace_last_byte(const void *bytes, int byte, size_t
   return memrchr(bytes, byte, count);
 }
 
-// The segments of the program and its libraries. The first fields of what <link.h> calls dl_phdr_info and shows only
-// under _GNU_SOURCE.
+// Describes the segments of the program or a library. These are the first fields of dl_phdr_info, which <link.h>
+// declares only with _GNU_SOURCE.
 struct millrace_segments {
   uintptr_t base;
   const char *name;
@@ -183,7 +183,7 @@ static inline const struct millrace_segments *millrace_segments_of(struct dl_phd
   return (const struct millrace_segments *)info;
 }
 
-// When the file was created, or 0 if that is not known. The fields of struct statx that are not needed are padding.
+// Returns the file's creation time, or 0 if it is unknown. The unused fields of struct statx are declared as padding.
 extern long syscall(long number, ...);
 static inline int64_t millrace_creation_nanoseconds(const char *path) {
   struct {
@@ -200,6 +200,6 @@ static inline int64_t millrace_creation_nanoseconds(const char *path) {
 
 extern int mallopt(int parameter, int value);
 extern int malloc_trim(size_t padding);
-// One heap for all threads, whose free memory is one's own again when asked for.
+// Uses one arena for all threads, so that malloc_trim can release all free memory.
 static inline void millrace_use_one_arena(void) { mallopt(-8 /* M_ARENA_MAX */, 1); }
 static inline void millrace_trim_heap(void) { malloc_trim(0); }

@@ -1,8 +1,8 @@
-// What connectors need of the operator: the types that may run, and the key of their configurations.
+// Loads the connector types and the configuration encryption key at startup.
 import IO
 
 extension Configuration {
-  /// The types that the operator registered; none without a directory.
+  /// Returns the registered types, or none if `--connectors` is not set.
   func connectorTypes() throws(StartFailure) -> ConnectorTypes {
     guard let connectors else { return .none }
     do throws(TypeFaults) {
@@ -18,7 +18,7 @@ extension Configuration {
     }
   }
 
-  /// Makes the key if it is not there, for which the data directory must be.
+  /// Loads the key, and creates it if necessary. The data directory must exist.
   func connectorVault() throws(StartFailure) -> ConfigurationVault {
     do throws(VaultKeyFault) {
       return try ConfigurationVault(keyFile: connectorKey ?? "\(data)/connector.key")
@@ -27,7 +27,7 @@ extension Configuration {
     }
   }
 
-  /// Everything that connectors run with; what a crash left of their last runs is removed.
+  /// Loads everything that connectors need, and cleans up runs that a crash left behind.
   func connectorSetup() throws(StartFailure) -> ConnectorSetup {
     let processes = ProcessHost(
       runs: ProcessHost.runsFolder(data: data), environment: Environment.all)

@@ -1,4 +1,4 @@
-// What the command says to the person or script that called it.
+// Writes command output to standard output and standard error.
 import ArgumentParser
 import Glibc
 import Wire
@@ -14,7 +14,7 @@ enum Console {
       while !rest.isEmpty {
         let count = Glibc.write(descriptor, rest.baseAddress, rest.count)
         if count < 0, errno == EINTR { continue }
-        // A reader who went away (`| head`) has had enough.
+        // Stop silently if the reader has closed the pipe, as `| head` does.
         guard count > 0 else { return }
         rest = UnsafeRawBufferPointer(rebasing: rest[count...])
       }
@@ -24,10 +24,10 @@ enum Console {
 
 // MARK: - Suggestion
 //
-// What to say to somebody who has mistyped a command.
+// Suggests corrections for mistyped commands and options.
 
 enum Suggestion {
-  /// What other programs call it.
+  /// Maps the command names of other tools to Millrace's.
   private static let otherWords = [
     "publish": "append", "produce": "append", "write": "append", "put": "append", "send": "append",
     "cat": "read", "get": "read", "watch": "tail", "follow": "tail", "subscribe": "consume",
@@ -65,7 +65,7 @@ enum Suggestion {
     Millrace.exit(withError: Millrace.exitCode(for: error))
   }
 
-  /// What to say about the first of `arguments` that should be a command and is none.
+  /// Returns an error for the first argument that should be a subcommand but is not.
   static func complaint(
     about arguments: some Sequence<String>, of root: any ParsableCommand.Type
   ) -> ValidationError? {

@@ -1,4 +1,4 @@
-// The process's environment variables, and small files, read without Foundation.
+// Reads environment variables and small text files without Foundation.
 import Glibc
 import NIOCore
 import Wire
@@ -17,7 +17,7 @@ enum Environment {
     return variables
   }
 
-  /// The text of a file of at most `bytesMax` bytes, or why it cannot be had.
+  /// Reads a UTF-8 file of at most `bytesMax` bytes.
   static func text(of path: String, bytesMax: Int = 1 << 20) -> Result<String, ReadFault> {
     let descriptor = open(path, O_RDONLY | O_CLOEXEC)
     guard descriptor >= 0 else { return .failure(.system(errno)) }
@@ -52,19 +52,19 @@ enum Environment {
 
 // MARK: - Cores
 //
-// How many cores this process may use.
+// Determines how many CPU cores this process can use.
 
 enum Cores {
-  /// The cores in this process's affinity mask, or fewer where a container's quota is lower; at least one.
+  /// The number of cores in the affinity mask, or the container's CPU quota if that is lower. At least 1.
   static var allowed: Int { max(1, min(inAffinityMask ?? .max, System.coreCount)) }
 
-  /// As the kernel tells it in /proc, because `sched_getaffinity` is not in Swift's Glibc.
+  /// Reads /proc, because Swift's Glibc module lacks `sched_getaffinity`.
   private static var inAffinityMask: Int? {
     guard case .success(let status) = Environment.text(of: "/proc/self/status") else { return nil }
     return countedMask(inStatus: status)
   }
 
-  /// The bits of the line `Cpus_allowed:	ff,ffffffff`.
+  /// Counts the set bits in a line such as `Cpus_allowed: ff,ffffffff`.
   static func countedMask(inStatus status: String) -> Int? {
     let name = "Cpus_allowed:"
     guard let line = status.split(separator: "\n").first(where: { $0.hasPrefix(name) }) else {

@@ -1,4 +1,4 @@
-// `millrace inspect DIR`: what a data directory holds, without changing it.
+// `millrace inspect DIR`: summarizes a data directory without modifying it.
 import ArgumentParser
 import Engine
 import Glibc
@@ -44,7 +44,7 @@ struct Inspect: ParsableCommand {
 }
 
 extension StoreInspector {
-  /// Looks at the directory, or says why it cannot and ends the command.
+  /// Opens the directory, or prints the error and throws the exit code.
   static func opened(_ directory: String) throws -> StoreInspector {
     do throws(InspectionFailure) {
       return try StoreInspector(directory)
@@ -55,7 +55,7 @@ extension StoreInspector {
   }
 }
 
-/// How `inspect` and `verify` end when not everything is whole.
+/// The failure exit codes of `inspect` and `verify`.
 enum InspectionExit {
   static let damaged = ExitCode(1)
   static let cannotLook = ExitCode(2)
@@ -63,7 +63,7 @@ enum InspectionExit {
 
 // MARK: - Inspection text
 //
-// What inspect and verify found, for a person to read.
+// Formats the results of `inspect` and `verify` as text.
 
 enum InspectionText {
   static func text(_ inspection: StoreInspection, of directory: String, eachShard: Bool) -> String {
@@ -167,7 +167,7 @@ enum InspectionText {
     ]
   }
 
-  /// Each has one shard of its own, its journal.
+  /// Lists each subscription's journal shard.
   private static func subscriptions(_ inspection: StoreInspection) -> TextTable {
     var table = TextTable(["SUBSCRIPTION", "STREAM", "FROM", "TO", "SIZE", "SEGMENTS", "LAST"])
     for subscription in inspection.subscriptions {
@@ -181,7 +181,7 @@ enum InspectionText {
     return table
   }
 
-  /// Each has two shards of its own.
+  /// Lists each connector's journal and log shards.
   private static func connectors(_ inspection: StoreInspection) -> TextTable {
     var table = TextTable(["CONNECTOR", "SHARD", "FROM", "TO", "SIZE", "SEGMENTS", "LAST"])
     for connector in inspection.connectors {
@@ -216,7 +216,7 @@ enum InspectionText {
 }
 
 extension [RecordLoss] {
-  /// A line each, as far as a person reads on.
+  /// Returns one line for each of the first 20 ranges.
   func lines(_ names: [ShardID: ShardName]) -> [String] {
     let linesMax = 20
     let lines = prefix(linesMax).map { $0.words(names) }
@@ -228,7 +228,7 @@ extension [RecordLoss] {
 }
 
 extension RecordLoss {
-  /// "orders, shard 0 (id 7): records 100 to 219 (120 records, 14.2 KiB)"
+  /// A description such as "orders, shard 0 (id 7): records 100 to 219 (120 records, 14.2 KiB)".
   func words(_ names: [ShardID: ShardName]) -> String {
     let name: String? =
       switch names[shard] {
@@ -247,7 +247,7 @@ extension RecordLoss {
 }
 
 extension ByteCount {
-  /// For people: three digits or so.
+  /// Formats a size with about three significant digits.
   static func readable(_ bytes: Int) -> String {
     for (unit, scale) in [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)]
     where bytes >= scale {
@@ -258,7 +258,7 @@ extension ByteCount {
   }
 }
 
-/// Columns as wide as their longest cell; numbers to the right.
+/// A table whose columns fit their longest cell. All but the first and last column are right-aligned.
 struct TextTable {
   private let titles: [String]
   private var rows: [[String]] = []
@@ -294,7 +294,7 @@ extension String {
 
 // MARK: - Inspection JSON
 //
-// What inspect and verify found, for machines: one JSON object; 64-bit numbers are decimal strings, as over HTTP.
+// Formats the results of `inspect` and `verify` as JSON. As in the HTTP API, 64-bit numbers are decimal strings.
 
 enum InspectionJSON {
   static func text(_ inspection: StoreInspection, of directory: String) -> String {
@@ -330,7 +330,7 @@ enum InspectionJSON {
   private static func decimal(_ number: some BinaryInteger) -> JSONValue { .string("\(number)") }
   private static func decimal(_ offset: Offset) -> JSONValue { .string("\(offset)") }
 
-  /// null when none is running.
+  /// Returns null if no server is running.
   private static func server(_ holder: PosixDisk.Holder?) -> JSONValue {
     guard let holder else { return .null }
     return .members(["process": holder.process.map { .integer(Int64($0)) } ?? .null])
@@ -423,7 +423,7 @@ enum InspectionJSON {
 
 // MARK: - Verify
 //
-// `millrace verify DIR`: reads everything in a data directory and checks every checksum.
+// `millrace verify DIR`: reads an entire data directory and verifies every checksum.
 
 struct Verify: ParsableCommand {
   static let configuration = CommandConfiguration(
@@ -469,7 +469,8 @@ struct Verify: ParsableCommand {
   }
 }
 
-/// How far a long reading is, on standard error: a line that changes on a terminal, one now and then in a log.
+/// Reports progress on standard error. It updates one line on a terminal, and otherwise prints a line every five
+/// seconds.
 struct Progress {
   private let isQuiet: Bool
   private let isTerminal = isatty(STDERR_FILENO) == 1
@@ -484,7 +485,7 @@ struct Progress {
     last = started
   }
 
-  /// - Parameter total: nil if nobody knows.
+  /// - Parameter total: Nil if the total is unknown.
   mutating func show(_ done: Int, _ total: Int?) {
     let now = clock.monotonic
     guard !isQuiet, now - last >= (isTerminal ? .milliseconds(200) : .seconds(5)) else { return }

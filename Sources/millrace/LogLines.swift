@@ -1,4 +1,4 @@
-// Log lines on standard error: one event a line, for people or for machines.
+// Writes log events to standard error, one per line, as text or JSON.
 import Engine
 import Glibc
 import Logging
@@ -6,7 +6,7 @@ import NIOCore
 import Synchronization
 import Wire
 
-/// Writes each event as one line with one `write(2)`, so that lines of several threads never mix.
+/// Uses a single `write(2)` for each line, so that lines from different threads never interleave.
 struct LineLogHandler: LogHandler {
   let format: LogFormat
   let clock: any TimeSource
@@ -23,7 +23,7 @@ struct LineLogHandler: LogHandler {
   func log(event: LogEvent) {
     let line = line(for: event, at: clock.now)
     line.withUnsafeReadableBytes { bytes in
-      // A log that cannot be written has nobody left to tell.
+      // There is nowhere to report a failure to write the log.
       _ = write(STDERR_FILENO, bytes.baseAddress, bytes.count)
     }
   }
@@ -63,7 +63,7 @@ struct LineLogHandler: LogHandler {
     }
   }
 
-  /// What comes from outside may hold line ends, and must not look like lines of ours.
+  /// Replaces line breaks, so that untrusted text cannot forge log lines.
   private func oneLine(_ text: String) -> String {
     text.contains(where: \.isNewline) ? String(text.map { $0.isNewline ? " " : $0 }) : text
   }
@@ -109,14 +109,14 @@ struct LineLogHandler: LogHandler {
   }
 }
 
-// MARK: - Store lines
+// MARK: - Storage events
 //
-// What the server's log says of its data directory when records cannot be written: what it means, and what to do.
+// Logs storage errors and recoveries, with their effect and a suggested fix.
 
 final class StoreLines: Sendable {
   private let logger: Logger
   private let data: String
-  /// All lanes share a disk: the first that is full and the last that has room again are worth a line.
+  /// All lanes share one disk, so only the first lane to fill up and the last to recover are logged.
   private let fullLanes = Mutex<Set<Int>>([])
 
   init(_ logger: Logger, data: String) {

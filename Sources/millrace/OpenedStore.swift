@@ -1,4 +1,4 @@
-// What stands behind the Engine, opened: the data directory with its lock, catalog and logs, or a cluster's servers.
+// Holds the storage that the Engine runs on, and opens it from a data directory.
 import Engine
 import Logging
 import Wire
@@ -7,13 +7,13 @@ struct OpenedStore {
   let log: any LogStore
   let meta: any MetaStore
   let catalog: CatalogContents
-  /// Threads that may block; to be stopped once the Engine has stopped.
+  /// The threads for blocking work. Stop them after the Engine has stopped.
   let threads: [ThreadExecutor]
-  /// What recovery found in the data directory; nil of a cluster's store.
+  /// The result of recovering the data directory. Nil in a cluster.
   var recovery: RecoveryReport?
-  /// Takes backups of the data directory; nil of a cluster's store.
+  /// Creates backups of the data directory. Nil in a cluster.
   var backups: Backups?
-  /// Lets go of what the stores stand on, once the Engine has stopped.
+  /// Releases the store's resources. Call this after the Engine has stopped.
   var release: @Sendable () -> Void = {}
 
   init(
@@ -27,7 +27,7 @@ struct OpenedStore {
     self.release = release
   }
 
-  /// Takes the data directory's lock and recovers what it holds. Blocks.
+  /// Locks and recovers the data directory. Blocks.
   init(
     directoryOf configuration: Configuration, lanes: [any Executor], clock: any TimeSource,
     logger: Logger
@@ -77,7 +77,7 @@ struct OpenedStore {
     do throws(StoreOpenError) {
       log = try open()
     } catch .damaged(let damages) where configuration.truncateDamaged {
-      // Said before it is done: what is dropped now is nowhere else.
+      // Log the loss before truncating, because no record of it remains afterwards.
       for damage in damages {
         logger.warning(
           "--truncate-damaged: truncating the write-ahead log at the corruption",

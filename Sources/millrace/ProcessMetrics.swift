@@ -1,4 +1,4 @@
-// What the process itself uses, read from /proc, under the names that Prometheus' own client libraries give.
+// Reads the process's resource usage from /proc, and exports it under the standard Prometheus names.
 import Engine
 import Glibc
 
@@ -9,7 +9,7 @@ enum ProcessMetrics {
     let pageBytes = Double(sysconf(CInt(_SC_PAGESIZE)))
     var files = rlimit()
     _ = getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &files)
-    // Fields of proc(5)'s stat, counted from the state, which is the third.
+    // The field numbers are those of /proc/pid/stat in proc(5). `status` starts at field 3.
     return [
       MetricSample(
         "process_cpu_seconds_total", .counter, "Total user and system CPU time, in seconds.",
@@ -42,7 +42,7 @@ enum ProcessMetrics {
     return status.indices.contains(index) ? Double(status[index]) ?? 0 : 0
   }
 
-  /// The fields behind the command's name, which may hold spaces and brackets.
+  /// The fields after the command name, which can itself contain spaces and parentheses.
   private static var statusFields: [Substring] {
     let text = contents("/proc/self/stat")
     guard let close = text.lastIndex(of: ")") else { return [] }
@@ -59,7 +59,7 @@ enum ProcessMetrics {
   private static var openFiles: Int {
     guard let folder = opendir("/proc/self/fd") else { return 0 }
     defer { closedir(folder) }
-    // Neither "." nor "..", nor the descriptor that is counting.
+    // Exclude ".", ".." and the descriptor of this listing.
     var count = -3
     while readdir(folder) != nil { count += 1 }
     return max(0, count)

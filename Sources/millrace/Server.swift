@@ -1,4 +1,4 @@
-// The running server: every part made and joined in order, and taken apart again. The only place where parts meet.
+// Creates, connects and stops the server's components. This is the only place that wires the modules together.
 import Engine
 import Gateway
 import Glibc
@@ -20,22 +20,22 @@ final class Server: Sendable {
   private let http: HTTPServer
   private let store: OpenedStore
   private let tokens: TokenInbox
-  /// nil: nobody else signs any.
+  /// Nil if no JWT issuer is configured.
   private let signedTokens: SignedTokens?
-  /// nil for a server by itself.
+  /// Nil for a single server.
   private let cluster: NodeOfCluster?
 
-  /// Where it listens, as a client would write it; the port is the real one.
+  /// The server's base URL, with the port that it actually listens on.
   var url: String {
     let address = ListenAddress(host: configuration.listen.host, port: http.port)
     return (configuration.tlsCert == nil ? "http://" : "https://") + address.description
   }
 
-  /// Another process has taken this node's place in the cluster.
+  /// Whether a newer process uses this node's name.
   var isSuperseded: Bool { cluster?.isSuperseded ?? false }
 
-  /// Opens the store, recovers what it holds, and listens.
-  /// - Parameter superseded: called when another process has taken this node's place in the cluster: it has to stop.
+  /// Opens and recovers the store, and starts listening.
+  /// - Parameter superseded: Called when a newer process uses this node's name. The server must then stop.
   init(
     _ configuration: Configuration, logger: Logger, superseded: @escaping @Sendable () -> Void
   ) async throws(StartFailure) {
@@ -56,7 +56,7 @@ final class Server: Sendable {
       store = try OpenedStore(
         directoryOf: configuration, lanes: lanes, clock: clock, logger: logger)
     case .nats(let place):
-      // First: it takes the data directory, so that no two nodes share one.
+      // This comes first because it locks the data directory, which two nodes must not share.
       cluster = try NodeOfCluster(configuration, place, lanes: lanes, clock: clock, logger: logger)
       store = try await OpenedStore(
         serversOf: configuration, place, lanes: lanes, clock: clock, logger: logger)
@@ -176,7 +176,7 @@ final class Server: Sendable {
     }
   }
 
-  /// Reads the certificate and its key again, for new connections, and the files of tokens and their signers' keys.
+  /// Reloads the TLS certificate and key for new connections, the admin token file and the JWT key files.
   func reload() {
     http.reloadCertificates()
     tokens.reload()
@@ -187,13 +187,13 @@ final class Server: Sendable {
     }
   }
 
-  /// Refuses new work, finishes what is in flight within the configured time, syncs, and lets go of everything.
+  /// Rejects new work, finishes in-flight requests within `--stop-timeout`, syncs, and releases all resources.
   ///
-  /// Connections end before the engine does: what they still owe (answers, history that is being read) needs it.
+  /// Connections are closed before the Engine stops, because their pending responses and reads need it.
   func stop() async {
     let logger = logger
     let watchdog = lanes[0].schedule(after: configuration.stopTimeout + Self.closingTime) {
-      // Everything acknowledged is on disk; the next start recovers what was not tidied up.
+      // All acknowledged data is durable, and the next start recovers the rest.
       logger.error("timed out while closing the store; exiting anyway")
       _exit(EXIT_FAILURE)
     }
@@ -209,7 +209,7 @@ final class Server: Sendable {
     async let atRest: Void = connectors.drain()
     async let delivered: Void = webhooks.drain(
       within: min(configuration.stopTimeout, Self.deliveryTime), on: lanes[0])
-    // What the hand-over took is gone: the watchdog does not wait for both.
+    // Subtract the time that the handover took, because both share one deadline.
     await drain(within: max(.zero, end - SystemTime().monotonic))
     await delivered
     await atRest
@@ -223,13 +223,13 @@ final class Server: Sendable {
     for thread in store.threads { thread.stop() }
   }
 
-  /// What the engine may take to sync and close behind the last connection.
+  /// How long the Engine can take to sync and close after the last connection.
   private static let closingTime = Duration.seconds(10)
 
-  /// What webhook requests under way may take to be answered: what is not is delivered again after the next start.
+  /// How long to wait for in-flight webhook requests. Unfinished ones are redelivered after the next start.
   private static let deliveryTime = Duration.seconds(5)
 
-  /// What balancers have to see at /readyz that a node goes, while it serves on.
+  /// How long a node keeps serving after /readyz starts to fail, so that load balancers can notice.
   private static let farewellTime = Duration.seconds(1)
 
   private func pause(_ time: Duration) async {
@@ -246,7 +246,7 @@ final class Server: Sendable {
     }
   }
 
-  /// Says what recovery found, for it is nobody's daily reading.
+  /// Logs anything unusual that recovery found.
   private static func logRecovery(
     _ report: RecoveryReport, _ names: [ShardID: ShardName], _ logger: Logger
   ) {
@@ -283,7 +283,7 @@ extension Configuration {
   var store: StoreOptions {
     var random = SystemRandomNumberGenerator()
     var store = StoreOptions(salt: random.next())
-    // A body goes into one frame as a rule, and with keys taken out of values hardly into twice its size.
+    // A body normally becomes one frame, which can be twice as large if keys are copied out of the values.
     let mebibytes = (2 * bodyBytesMax + (1 << 20) - 1) >> 20
     store.walFileBytes = max(store.walFileBytes, mebibytes << 20)
     store.reserveBytes = store.walFileBytes * store.walFilesPerLane
@@ -326,7 +326,7 @@ extension Configuration {
     gateway.limits.headerBytesMax = headerBytesMax
     gateway.allowedOrigins = corsOrigins
     gateway.heartbeatInterval = heartbeat
-    // Said to be insecure, the server may be called by any name; the network decides who gets here.
+    // With `--insecure`, any Host header is accepted, and access control is left to the network.
     gateway.loopbackHostsOnly = !insecure
     gateway.alwaysAsksWhoCalls = needsTokens || signed.isOn
     gateway.alwaysAudits = audit

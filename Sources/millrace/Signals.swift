@@ -1,22 +1,23 @@
-// Unix signals as wishes, passed on by a pipe: to a thread of their own, or to whoever reads it.
+// Converts Unix signals into stop and reload requests by way of a pipe.
 import Glibc
 import Synchronization
 
 enum Signals {
   enum SignalRequest: Sendable { case stop, reload }
 
-  /// Where the handler writes. Set once, before the handler is installed.
+  /// The write end of the pipe. It is set once, before the handler is installed.
   private static let pipeEnd = Atomic<CInt>(-1)
 
-  /// The end of a pipe from which each signal is read as a byte with its number; `Counter` tells what it means.
+  /// Installs the signal handlers, and returns a descriptor that delivers each signal's number as a byte. Call this
+  /// once, and interpret the bytes with `Counter`.
   ///
-  /// To be called once. Handlers, not a blocked mask and `sigwaitinfo`: on Linux the main thread of an async program
-  /// waits in libdispatch with every signal let through, and a signal without a handler would end the process there.
+  /// A blocked mask with `sigwaitinfo` would not work. On Linux, the main thread of an async program waits in
+  /// libdispatch with all signals unblocked, so an unhandled signal would terminate the process.
   static func pipe() -> CInt {
     var ends: [CInt] = [-1, -1]
     precondition(Glibc.pipe(&ends) == 0, "cannot create the signal pipe: errno \(errno)")
     for end in ends { _ = fcntl(end, F_SETFD, FD_CLOEXEC) }
-    // A handler must never wait, however many signals come.
+    // A handler must never block, even if the pipe is full.
     _ = fcntl(ends[1], F_SETFL, O_NONBLOCK)
     pipeEnd.store(ends[1], ordering: .releasing)
     var action = sigaction()
@@ -36,7 +37,7 @@ enum Signals {
     return ends[0]
   }
 
-  /// What the signals read so far ask for. A second wish to stop ends the process at once.
+  /// Converts signal numbers into requests. A second stop signal exits the process immediately.
   struct Counter {
     private var stops = 0
 
@@ -46,7 +47,7 @@ enum Signals {
       case SIGHUP: return .reload
       case SIGTERM, SIGINT:
         stops += 1
-        // Whoever asks twice will not wait: as after a crash, what was acknowledged is on disk.
+        // This is as safe as a crash: all acknowledged data is durable.
         if stops > 1 { _exit(130) }
         return .stop
       default: return nil
@@ -54,16 +55,16 @@ enum Signals {
     }
   }
 
-  /// No signal has this number.
+  /// The byte for an internal stop request. No signal has this number.
   static let stopFromWithin: UInt8 = 0
 
-  /// Asks for a stop from within. It never counts as the second wish, which would end the process at once.
+  /// Requests a stop from inside the process. This never counts as a second stop signal.
   static func wishStop() {
     var byte = stopFromWithin
     _ = write(pipeEnd.load(ordering: .acquiring), &byte, 1)
   }
 
-  /// What the operator asks from now on. To be called once.
+  /// Returns the stream of all future requests. Call this once.
   static func wishes() -> AsyncStream<SignalRequest> {
     let (stream, continuation) = AsyncStream.makeStream(of: SignalRequest.self)
     let watch = Watch(readEnd: pipe(), continuation: continuation)
@@ -104,10 +105,10 @@ enum Signals {
 
 // MARK: - Service manager
 //
-// Tells systemd, if it started this process, that it is ready or stopping (sd_notify(3), without its library).
+// Notifies systemd that the server is ready or stopping, using the sd_notify(3) protocol without libsystemd.
 
 struct ServiceManager {
-  /// The path of the socket in NOTIFY_SOCKET; nil if nobody asked to be told.
+  /// The value of NOTIFY_SOCKET, or nil if it is not set.
   let socketPath: String?
 
   init(environment: [String: String]) { socketPath = environment["NOTIFY_SOCKET"] }
@@ -121,7 +122,7 @@ struct ServiceManager {
     guard var path = socketPath.map({ Array($0.utf8) }), !path.isEmpty, path.count < capacity else {
       return
     }
-    // A leading @ stands for Linux's abstract name space, whose names begin with NUL.
+    // A leading @ denotes Linux's abstract namespace, whose names start with NUL.
     if path[0] == UInt8(ascii: "@") { path[0] = 0 }
     address.sun_family = sa_family_t(AF_UNIX)
     withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: path) }
@@ -132,7 +133,7 @@ struct ServiceManager {
     let bytes = Array(state.utf8)
     withUnsafePointer(to: &address) { pointer in
       pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { address in
-        // Nothing is to be done about a manager that does not listen.
+        // Ignore errors, because the notification is best effort.
         _ = sendto(descriptor, bytes, bytes.count, CInt(MSG_NOSIGNAL), address, length)
       }
     }

@@ -1,15 +1,15 @@
-// Why the server did not start, in words that name what to do.
+// Describes why the server could not start, and how to fix it.
 import Engine
 import Gateway
 import Glibc
 import NIOCore
 import Wire
 
-/// For the person at the console: what is wrong, and the way out.
+/// A startup error for the operator.
 struct StartFailure: Error, CustomStringConvertible {
   var reason: String
   var remedy: String
-  /// What the process ends with.
+  /// The exit code of the process.
   var code = EXIT_FAILURE
   var description: String { "\(reason)\n\(remedy)" }
 }
@@ -135,7 +135,7 @@ extension StartFailure {
 }
 
 extension LogDamage {
-  /// What goes when the log is cut there, a line each.
+  /// Describes the data that truncating the log would discard, one line per range.
   func words(_ names: [ShardID: ShardName]) -> [String] {
     var words = losses.map { $0.words(names) }
     if unknownBytes > 0 {

@@ -1,15 +1,15 @@
-// Tokens that are made beside the server: by `millrace tokens create`, and by an operator's file.
+// Imports the tokens that are created outside the server, by `millrace tokens create` or in the admin token file.
 import Engine
 import Glibc
 import Logging
 import Synchronization
 import Wire
 
-/// Takes over what lies in the data directory's `new-tokens`: whoever may write there may do everything as it is. Files
-/// are looked for twice a second, on a thread of its own.
+/// Polls the data directory's `new-tokens` folder twice a second on a dedicated thread. The files need no
+/// authentication, because any user who can write there already has full access to the data.
 final class TokenInbox: Sendable {
   static let folder = "new-tokens"
-  /// Behind the name of one that was not taken, which holds the reason. No token's name has a space.
+  /// The suffix of the file that explains why a token was rejected. Token names cannot contain a space.
   static let refused = " refused"
   static let unfinished = " new"
   private static let interval = Duration.milliseconds(500)
@@ -22,7 +22,7 @@ final class TokenInbox: Sendable {
   private let thread = ThreadExecutor(name: "tokens")
   private let isClosed = Atomic<Bool>(false)
 
-  /// - Parameter taken: hears the name of each token that counts from now on.
+  /// - Parameter taken: Receives the name of each token that is activated.
   init(
     of configuration: Configuration, _ engine: Engine, logger: Logger,
     taken: @escaping @Sendable (String) -> Void
@@ -35,7 +35,7 @@ final class TokenInbox: Sendable {
 
   private var folder: String { "\(configuration.data)/\(Self.folder)" }
 
-  /// Takes what is there, and sees whether that suffices to let other machines in.
+  /// Imports the existing tokens. Fails if the listen address requires authentication and none is configured.
   func open() async throws(StartFailure) {
     try readOperatorFile()
     await withCheckedContinuation { continuation in
@@ -60,7 +60,7 @@ final class TokenInbox: Sendable {
     }
   }
 
-  /// Calls `then` on the thread once each file is taken over, or refused.
+  /// Calls `then` on `thread` once every file has been processed.
   private func empty(then: @escaping @Sendable () -> Void) {
     guard let directory = opendir(folder) else { return then() }
     defer { closedir(directory) }
@@ -89,7 +89,7 @@ final class TokenInbox: Sendable {
       switch error {
       case nil: end(name, refusal: nil)
       case .alreadyExists: end(name, refusal: "a token with this name already exists")
-      // It stays where it is, and is tried again.
+      // Keep the file, so that the next poll retries it.
       case let error?:
         logger.warning(
           "could not activate a new token; retrying",
@@ -112,7 +112,7 @@ final class TokenInbox: Sendable {
     unlink(path)
   }
 
-  // MARK: The operator's file
+  // MARK: Admin token file
 
   private func readOperatorFile() throws(StartFailure) {
     guard let path = configuration.adminTokenFile else { return }
@@ -141,7 +141,7 @@ final class TokenInbox: Sendable {
     engine.setOperatorTokens(secrets.map { TokenSecret.hash(of: $0) }, from: "admin-token-file")
   }
 
-  /// Reads the file again; if it cannot be, the tokens from before go on.
+  /// Reloads the admin token file. If that fails, the previous tokens remain valid.
   func reload() {
     do throws(StartFailure) { try readOperatorFile() } catch { logger.error("\(error)") }
   }

@@ -1,4 +1,4 @@
-// Three nodes on loopback, each with its gossip on a thread of its own: views, addresses, draining, names, keys.
+// Tests views, addresses, draining, names and keys with three nodes on loopback.
 import Engine
 import Gateway
 import Glibc
@@ -11,7 +11,7 @@ import Wire
 
 @testable import millrace
 
-/// What one node told the other parts, as a test waits for it.
+/// Records what one node publishes through its hooks.
 private final class Told: Sendable {
   struct State {
     var view: ClusterView?
@@ -36,7 +36,7 @@ private final class Told: Sendable {
       })
   }
 
-  /// The nodes of the view, those that drain in brackets.
+  /// The nodes of the view, with draining nodes in brackets.
   var nodes: String {
     state.withLock {
       ($0.view?.nodes ?? []).map { $0.isDraining ? "(\($0.id))" : "\($0.id)" }
@@ -72,7 +72,7 @@ private final class Node {
     try await member.join(configuration, port: 8000, hooks: told.hooks(setDraining))
   }
 
-  /// Why it was refused; nil if it was not.
+  /// Returns the error, or nil on success.
   func setDraining(_ isDraining: Bool, of node: String) async -> DrainError? {
     let executor = ThreadExecutor(name: "test")
     defer { executor.stop() }
@@ -87,7 +87,7 @@ private final class Node {
   }
 }
 
-/// Waits until it holds, ten seconds at most.
+/// Waits up to ten seconds for the condition.
 private func soon(_ what: String, _ condition: () -> Bool) async {
   let thread = ThreadExecutor(name: "wait")
   defer { thread.stop() }
@@ -107,8 +107,8 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
   try await body(folder)
 }
 
-@Suite struct `Wishes to stop` {
-  @Test func `one from within is not the second one, which would end the process`() {
+@Suite struct `Stop requests` {
+  @Test func `an internal stop request does not count as a second signal`() {
     var counter = Signals.Counter()
     #expect(counter.wish(UInt8(SIGTERM)) == .stop)
     #expect(counter.wish(Signals.stopFromWithin) == .stop)
@@ -116,7 +116,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
 }
 
 @Suite(.serialized) struct `Nodes of a cluster` {
-  @Test func `they find each other, one drains, one leaves`() async throws {
+  @Test func `nodes discover each other, drain and leave`() async throws {
     try await withFolder { folder in
       let ports = (0..<3).map { _ in Int(heldPort()) }
       let nodes = try (0..<3).map {
@@ -144,7 +144,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       #expect(await nodes[1].setDraining(false, of: "n2") == nil)
       await soon("n2 is back") { nodes.allSatisfy { $0.told.nodes == "n1 n2 n3" } }
 
-      // Others are told, not changed from here.
+      // A request to drain another node is forwarded to that node.
       #expect(await nodes[0].setDraining(true, of: "n3") == nil)
       #expect(asked.withLock { $0 } == ["n3 true"])
       #expect(await nodes[0].setDraining(true, of: "n9") == .unknown)
@@ -164,7 +164,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
     }
   }
 
-  @Test func `of two with one name the older one stops`() async throws {
+  @Test func `the older of two processes with the same name stops`() async throws {
     try await withFolder { folder in
       let ports = (0..<3).map { _ in Int(heldPort()) }
       let first = try Node("n1", in: folder, port: ports[0])
@@ -182,7 +182,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
     }
   }
 
-  @Test func `keys are read again when their file changes`() async throws {
+  @Test func `keys are reloaded when their file changes`() async throws {
     try await withFolder { folder in
       let old = MemberKey.generate()
       let new = MemberKey.generate()

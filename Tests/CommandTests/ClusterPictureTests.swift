@@ -1,4 +1,4 @@
-// What members' gossip means to the other parts, and what a cluster's documents mean to a person.
+// Tests the views that are derived from gossip, and the diagnosis of a cluster's status.
 import Engine
 import Gateway
 import Membership
@@ -29,8 +29,8 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
     view: view.map { ids in View(members: ids.map { (id: MemberID($0)!, generation: 7) }) })
 }
 
-@Suite struct `What gossip means` {
-  @Test func `a node's facts survive the way through metadata`() {
+@Suite struct `Membership snapshots` {
+  @Test func `node attributes round-trip through metadata`() {
     let facts = NodeFacts(
       address: PeerAddress(ListenAddress(host: "::1", port: 1), isTLS: false), zone: "b",
       isDraining: true, version: "0.1.0")
@@ -55,12 +55,12 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
     #expect(picture(members, view: nil).settled == nil)
   }
 
-  @Test func `others are reached as long as they may be there`() {
+  @Test func `addresses include the other nodes that are alive or suspected`() {
     let members = [node("n1"), node("n2", .suspect), node("n3", .dead), node("n4", .left)]
     #expect(picture(members, view: nil).addresses.keys.map(\.text) == ["n2"])
   }
 
-  @Test func `people see everybody, since when, and who is leaving`() {
+  @Test func `the report lists every node with its status and since when it has had it`() {
     let members = [
       node("n2", isDraining: true), node("n1", zone: "a"), node("n3", .dead, isDraining: true),
     ]
@@ -77,7 +77,7 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
   }
 }
 
-@Suite struct `What is wrong with a cluster` {
+@Suite struct `Cluster diagnosis` {
   private func diagnosis(
     _ changes: JSONObject = [:], _ nodes: [JSONValue] = []
   ) -> ClusterDiagnosis {
@@ -102,7 +102,7 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
     ]
   }
 
-  @Test func `a cluster in good order has nothing wrong`() {
+  @Test func `a healthy cluster has no problems`() {
     let found = diagnosis([:], [node("n1", "alive", shards: 4), node("n2", "alive")])
     #expect(!found.isWrong)
     #expect(found.text.contains("No problems found."))
@@ -115,11 +115,11 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
       ["view": nil], ["unready": "no servers"],
       ["without_owner": ["shards": 2, "subscriptions": 1, "connectors": 0]],
     ] as [JSONObject])
-  func `what keeps it from serving is wrong`(change: JSONObject) {
+  func `a node that cannot serve is a problem`(change: JSONObject) {
     #expect(diagnosis(change).findings.map(\.isWrong) == [true])
   }
 
-  @Test func `what nobody serves is counted in words`() {
+  @Test func `unowned work is reported with its counts`() {
     let found = diagnosis([
       "without_owner": ["shards": 2, "subscriptions": 1, "connectors": 0], "reason": "no majority",
     ])
@@ -127,7 +127,7 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
       found.findings[0].text.hasPrefix("No node owns 2 shards and 1 subscription: no majority."))
   }
 
-  @Test func `the dead are wrong, those who leave are not`() {
+  @Test func `dead nodes are a problem and draining nodes are not`() {
     let nodes = [
       node("n1", "dead"), node("n2", "leaving", shards: 1), node("n3", "leaving"),
       node("n4", "left"),

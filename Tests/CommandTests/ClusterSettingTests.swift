@@ -1,4 +1,4 @@
-// Settings of a cluster: the store's URL and its secret, names of nodes, and what must hold between them.
+// Tests the store URL, node names, and the validation of cluster settings.
 import Testing
 import Wire
 
@@ -8,7 +8,7 @@ private func configuration(_ flags: (setting: String, text: String)...) throws -
   try Configuration(layers: [.flags(flags)])
 }
 
-/// The places of the faults, in order.
+/// Returns the source of each error, in order.
 private func faults(_ flags: (setting: String, text: String)...) -> [SettingFault] {
   do {
     _ = try Configuration(layers: [.flags(flags)])
@@ -20,8 +20,8 @@ private func faults(_ flags: (setting: String, text: String)...) -> [SettingFaul
 
 private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
 
-@Suite struct `Where streams are kept` {
-  @Test func `a directory is the data directory, said in another way`() throws {
+@Suite struct `The store URL` {
+  @Test func `a file URL sets the data directory`() throws {
     let found = try configuration(("store", "file:/var/lib/millrace"))
     #expect(found.data == "/var/lib/millrace")
     #expect(found.storePlace == .file(nil))
@@ -30,7 +30,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(faults(("data", "a"), ("store", "file:b")).map(\.place) == ["--store"])
   }
 
-  @Test func `servers of NATS, a user with a password, and the cluster's name`() throws {
+  @Test func `a NATS URL has servers, credentials and a cluster name`() throws {
     let found = try configuration(("store", "nats://mill:s/e:c@ret@nats-1,[::1]:4333/demo"))
     guard case .nats(let place) = found.storePlace else {
       Issue.record("\(found.storePlace)")
@@ -42,7 +42,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(place.password?.text == "s/e:c@ret")
   }
 
-  @Test func `a password is printed nowhere, and what was printed is not taken for one`() throws {
+  @Test func `the password is never printed, and its placeholder is rejected as a password`() throws {
     let found = try configuration(("store", "nats://mill:geheim@127.0.0.1/demo"))
     var dumped = ""
     dump(found, to: &dumped)
@@ -61,7 +61,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     "nats://:geheim@h/demo", "nats://u:geheim@h:x/demo", "nats://u:geheim@h,,i/demo",
     "nats://u:geheim@h:0/demo", "natz://u:geheim@h/demo", "file:", "",
   ])
-  func `what cannot be read is refused without being repeated`(text: String) {
+  func `an invalid URL is rejected without being repeated`(text: String) {
     let found = faults(("store", text))
     #expect(found.count == 1)
     #expect(found.allSatisfy { !$0.description.contains("geheim") })
@@ -69,7 +69,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
 }
 
 @Suite struct `A node's settings` {
-  @Test func `they are read, and printed as they are read back`() throws {
+  @Test func `cluster settings round-trip through the configuration file`() throws {
     let flags = [
       nats, ("node", "n1"), ("listen", "127.0.0.1:9000"), ("gossip", "127.0.0.1:9100"),
       ("advertise", "node-1.example:9000"), ("join", "a.example:9100,10.0.0.2:9100"),
@@ -79,17 +79,17 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(found.joinTargets.map(\.description) == ["a.example:9100", "10.0.0.2:9100"])
     #expect(found.nodeName == "n1")
     let again = try Configuration(layers: [try SettingLayer.file("printed", found.fileText)])
-    // The data directory stands in the file too.
+    // The printed file also contains the data directory.
     #expect(again == found)
   }
 
-  @Test func `gossip is one port above HTTP unless told`() throws {
+  @Test func `the gossip port defaults to one above the HTTP port`() throws {
     #expect(try configuration(nats).gossipAddress.description == "127.0.0.1:8421")
     #expect(try configuration(nats, ("listen", "127.0.0.1:0")).gossipAddress.port == 0)
     #expect(try configuration(nats, ("listen", "127.0.0.1:65535")).gossipAddress.port == 1)
   }
 
-  @Test func `a machine's name becomes one that a node may have`() {
+  @Test func `a host name is converted to a valid node name`() {
     #expect(NodeName.make(of: "millrace-0.millrace.svc") == "millrace-0.millrace.svc")
     #expect(NodeName.make(of: "_my host_") == "my-host_")
     #expect(NodeName.make(of: "ä") == "node")
@@ -100,7 +100,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     }
   }
 
-  @Test func `nodes that share no store are no cluster`() {
+  @Test func `cluster settings are rejected without a shared store`() {
     let found = faults(
       ("join", "10.0.0.1:8421"), ("zone", "a"), ("cluster-key", "/dev/null"),
       ("gossip", "127.0.0.1:1"), ("store-replicas", "1"))
@@ -109,12 +109,12 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(found.allSatisfy { $0.remedy.contains("--store nats://") })
   }
 
-  @Test func `all nodes share the key of connectors' configurations`() {
+  @Test func `connectors in a cluster require a shared key`() {
     #expect(faults(nats, ("connectors", "/etc")).map(\.place) == ["--connectors"])
     #expect(faults(nats, ("connectors", "/etc"), ("connector-key", "/etc/key")).isEmpty)
   }
 
-  @Test func `others must be able to reach it, and not everyone may speak for it`() {
+  @Test func `a node requires a reachable address and a cluster key`() {
     let open = ("listen", "0.0.0.0:8420")
     let insecure = ("insecure", "true")
     let key = ("cluster-key", "/dev/null")
@@ -123,13 +123,13 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(
       faults(nats, open, insecure, key, ("advertise", "10.0.0.1:0")).map(\.place)
         == ["--advertise"])
-    // What --insecure says of clients does not make everybody a node.
+    // `--insecure` does not waive the cluster key.
     #expect(
       faults(nats, open, insecure, ("advertise", "10.0.0.1:8420")).map(\.place)
         == ["--cluster-key (default)"])
   }
 
-  @Test func `other machines are not sent to themselves`() {
+  @Test func `a loopback address cannot be announced to other machines`() {
     let gossip = ("gossip", "0.0.0.0:8421")
     let key = ("cluster-key", "/dev/null")
     #expect(faults(nats, gossip, key).map(\.place) == ["--listen (default)"])
@@ -139,7 +139,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(faults(nats, ("advertise", "localhost:8420")).isEmpty)
   }
 
-  @Test func `one user for NATS, and logs that are not here cannot be cut here`() {
+  @Test func `duplicate NATS credentials and truncate-damaged are rejected`() {
     let login = ("store", "nats://u:p@127.0.0.1/demo")
     #expect(
       faults(login, ("store-credentials", "/dev/null")).map(\.place) == ["--store-credentials"])

@@ -1,4 +1,4 @@
-// What the server says at start of connector types and their key.
+// Tests the startup errors for connector types and the connector key.
 import Testing
 
 @testable import millrace
@@ -8,7 +8,7 @@ import Testing
     #expect(try Configuration().connectorTypes().all.isEmpty)
   }
 
-  @Test func `a directory that cannot be read is named with its setting`() {
+  @Test func `an unreadable directory is reported with its setting`() {
     var configuration = Configuration()
     configuration.connectors = "/none/types"
     let failure = #expect(throws: StartFailure.self) { try configuration.connectorTypes() }
@@ -16,7 +16,7 @@ import Testing
     #expect(failure?.reason.hasPrefix(expected) == true)
   }
 
-  @Test func `a key that cannot be had is named with its setting`() {
+  @Test func `an unusable key file is reported with its setting`() {
     var configuration = Configuration()
     configuration.connectorKey = "/none/connector.key"
     let failure = #expect(throws: StartFailure.self) { try configuration.connectorVault() }

@@ -1,4 +1,4 @@
-// A clock that stands still.
+// Provides a clock that always returns the same time.
 import Engine
 import Wire
 

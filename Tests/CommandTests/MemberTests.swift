@@ -1,4 +1,4 @@
-// `millrace member`: its flags, its lines and pages, and which changes of keys it warns of.
+// Tests the flags, output, HTTP endpoints and key change warnings of `millrace member`.
 import ArgumentParser
 import Glibc
 import Membership
@@ -42,7 +42,7 @@ private let member = Member(
 private let noon = Timestamp(milliseconds: 1_767_268_800_123)
 
 @Suite struct `Member flags` {
-  @Test func `what is given is understood`() throws {
+  @Test func `valid flags are parsed`() throws {
     let found = try settings(
       "--id", "n1", "--bind", "[::1]:0", "--join", "10.0.0.1:7000", "--join", "seed.example:7001",
       "--metadata", "zone=b", "--metadata", "note=a=b", "--http", "127.0.0.1:0")
@@ -53,7 +53,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     #expect(found.http == ListenAddress(host: "127.0.0.1", port: 0))
   }
 
-  @Test func `what is wrong is told with its flag and what to write instead`() {
+  @Test func `an invalid flag is reported with its name and a hint`() {
     #expect(fault("--bind", "127.0.0.1:0")?.flag == "--id")
     #expect(fault("--id", "n 1")?.flag == "--id")
     #expect(fault("--id", "n1", "--bind", "127.0.0.1")?.flag == "--bind")
@@ -64,7 +64,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     #expect(fault("--id", "n1", "--impair", "loss=2")?.flag == "--impair")
   }
 
-  @Test func `flags of keys are found behind either command`() throws {
+  @Test func `key flags are accepted after either command`() throws {
     let arguments = ["member", "keys", "use", "0badc0de", "--key-file", "F", "--http", "h:1"]
     let use = try #require(try Millrace.parseAsRoot(arguments) as? KeysUse)
     #expect(use.options.keyFile == "F")
@@ -72,7 +72,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     #expect(try use.target.id() == KeyID(0x0bad_c0de))
   }
 
-  @Test func `metadata is of flags and file, the flag winning, and no larger than rides along`()
+  @Test func `metadata flags override the file, and the total size is limited`()
     throws
   {
     let flags = [(name: "zone", value: "b")]
@@ -91,7 +91,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     #expect(throws: FlagFault.self) { try MemberSettings.metadata([], file: path + ".none") }
   }
 
-  @Test func `a bad network is asked for in words`() throws {
+  @Test func `an impairment specification is parsed`() throws {
     let found = try #require(Impairment("loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s"))
     #expect(found.loss == 0.3)
     #expect(found.delay == .milliseconds(5) ... .milliseconds(20))
@@ -110,7 +110,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     String(buffer: EventLines.line(event, own: MemberID("n1")!, at: noon))
   }
 
-  @Test func `an event is one object a line`() {
+  @Test func `each event is one JSON object on its own line`() {
     let facts =
       #""member":"n4","at":"2026-01-01T12:00:00.123Z","generation":1795639390454,"#
       + #""incarnation":2,"address":"127.0.0.1:7004","metadata":{"zone":"b\""}"#
@@ -122,7 +122,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     #expect(text(.suspected(member, by: nil)) == #"{"event":"suspected",\#(facts)}"# + "\n")
   }
 
-  @Test func `a view has its id in sixteen digits, and its members`() throws {
+  @Test func `a view has a sixteen-digit ID and its members`() throws {
     let members: [(id: MemberID, generation: UInt64)] = [
       (try #require(MemberID("n2")), 1), (try #require(MemberID("n1")), 2),
     ]
@@ -134,7 +134,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
         + #""members":["n1","n2"]}"# + "\n")
   }
 
-  @Test func `who is superseded says by whom`() throws {
+  @Test func `a superseded event identifies the newer process`() throws {
     let claim = Claim(generation: 9, incarnation: 1, status: .alive)
     let line = text(.superseded(by: claim, at: Endpoint("[::1]:7")!))
     let json = try JSONValue.parse(line)
@@ -144,7 +144,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     #expect(json["by"]?["address"] == "[::1]:7")
   }
 
-  @Test func `a page of members is JSON with everything that is known of each`() throws {
+  @Test func `the members endpoint returns all attributes of each member`() throws {
     var actions: [Action] = []
     let core = Swim(
       SwimConfiguration(), id: member.id, profile: member.profile, generation: 7, keyring: nil,
@@ -167,27 +167,27 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
   private let old = KeyID(1)
   private let new = KeyID(2)
 
-  @Test func `using a key that somebody has not installed is told, with who`() {
+  @Test func `using a key reports the members that have not installed it`() {
     let check = KeyCheck(members: [("n1", [old, new]), ("n2", [old]), ("n3", [old])])
     #expect(check.trouble(using: old) == nil)
     #expect(check.trouble(using: new)?.hasPrefix("key \(new) is not installed on n2, n3,") == true)
   }
 
-  @Test func `removing a key that somebody seals with is told, with who`() {
+  @Test func `removing a key reports the members that still use it`() {
     let check = KeyCheck(members: [("n1", [new, old]), ("n2", [old, new])])
     #expect(check.trouble(removing: new)?.contains("is still in use on n1, so") == true)
     #expect(check.trouble(removing: old)?.contains("is still in use on n2, so") == true)
     #expect(KeyCheck(members: [("n1", [new, old])]).trouble(removing: old) == nil)
   }
 
-  @Test func `a member warns of what its own change does to the others`() {
+  @Test func `a member warns when its key change would disconnect others`() {
     let check = KeyCheck(members: [("n2", [old])])
     #expect(check.troubles(from: [old], to: [old, new]).isEmpty)
     #expect(check.troubles(from: [old, new], to: [new, old]).count == 1)
     #expect(check.troubles(from: [old], to: [new]).count == 2)
   }
 
-  @Test func `names of keys are eight digits and nothing else`() {
+  @Test func `a key ID has exactly eight hexadecimal digits`() {
     #expect(KeyID(hexadecimal: "0badc0de") == KeyID(0x0bad_c0de))
     for text in ["badc0de", "0x0badc0", "+badc0de", "0badc0dex", ""] {
       #expect(KeyID(hexadecimal: text) == nil, "\(text)")
@@ -210,7 +210,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     ByteBuffer(string: String(repeating: "x", count: 4000) + " \(number)\n")
   }
 
-  /// The next `count` lines; by the C library, for of megabytes a debug build would count each byte.
+  /// Returns the next `count` lines. Uses the C library, because a debug build scans megabytes too slowly.
   private func lines(_ source: UnsafeMutablePointer<FILE>, count: Int) -> [String] {
     var line: UnsafeMutablePointer<CChar>?
     var room = 0
@@ -222,7 +222,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     return lines
   }
 
-  @Test func `a reader that is slow makes nobody wait, and is told how much it missed`()
+  @Test func `a slow reader does not block the writer and receives the number of dropped lines`()
     async throws
   {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
@@ -233,7 +233,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     let output = try await loop.submit {
       let output = LineOutput(
         descriptor, on: loop, lost: { ByteBuffer(string: "lost \($0)\n") }, closed: {})
-      // Far beyond what the pipe takes and what is kept for it; nobody reads meanwhile.
+      // Write far more than the pipe and the buffer hold, without reading.
       for number in 0..<1500 { output.write(self.line(number)) }
       return NIOLoopBound(output, eventLoop: loop)
     }.get()
@@ -251,7 +251,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     try await group.shutdownGracefully()
   }
 
-  @Test func `a full disk ends nothing`() async throws {
+  @Test func `a full disk does not close the output`() async throws {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     let descriptor = open("/dev/full", O_WRONLY)
@@ -267,7 +267,7 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     try await group.shutdownGracefully()
   }
 
-  @Test func `that nobody reads any more is told once`() async throws {
+  @Test func `a closed reader is reported once`() async throws {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     let ends = Ends()

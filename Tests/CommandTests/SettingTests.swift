@@ -1,4 +1,4 @@
-// Settings: what wins, what is refused and in which words, and that every one can be set in three ways.
+// Tests the precedence, validation and error messages of settings.
 import ArgumentParser
 import Logging
 import NIOCore
@@ -26,7 +26,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
 }
 
 @Suite struct `Settings` {
-  @Test func `a flag wins over the environment, that over the file, that over the default`() throws
+  @Test func `flags override the environment, which overrides the file and the default`() throws
   {
     let file = #"{"loops": 1, "connections_max": 1, "batch_records_max": 1}"#
     let environment = ["MILLRACE_LOOPS": "2", "MILLRACE_CONNECTIONS_MAX": "2"]
@@ -37,7 +37,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     #expect(found.bodyBytesMax == Configuration().bodyBytesMax)
   }
 
-  /// All at once, for in a debug build each look at the options takes long.
+  /// Parses all flags in one call, because each call is slow in a debug build.
   @Test func `every setting has a flag`() throws {
     let options = try ServeOptions.parse(
       Setting.all.flatMap { $0.placeholder == nil ? [$0.flag] : [$0.flag, "text of \($0.name)"] })
@@ -49,14 +49,14 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     }
   }
 
-  @Test func `a switch can be turned off again by its flag`() throws {
+  @Test func `a negated flag overrides an enabled boolean setting`() throws {
     let options = try ServeOptions.parse(["--no-insecure"])
     let found = try configuration(
       flags: options.given, environment: ["MILLRACE_INSECURE": "true"])
     #expect(!found.insecure)
   }
 
-  @Test func `ranges for webhooks are given one by one, or all in one`() throws {
+  @Test func `webhook ranges can be repeated or comma-separated`() throws {
     let options = try ServeOptions.parse([
       "--webhook-allow", "127.0.0.0/8", "--webhook-allow", "::1/128,10.0.0.0/8",
     ])
@@ -65,11 +65,11 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   }
 
   @Test(arguments: ["10.0.0.0", "10.0.0.1/8", "10.0.0.0/33", "10.0.0/8", "localhost/8", "/8", "*"])
-  func `what is not quite a range is refused, not widened`(text: String) {
+  func `an invalid range is rejected instead of widened`(text: String) {
     #expect(faults { try configuration(flags: [("webhook-allow", text)]) }.count == 1)
   }
 
-  @Test func `names are unique, and none can be mistaken for a variable that Kubernetes makes`() {
+  @Test func `names are unique and do not collide with Kubernetes variables`() {
     let names = Setting.all.map(\.name)
     #expect(Set(names).count == names.count)
     for setting in Setting.all {
@@ -78,7 +78,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     }
   }
 
-  @Test func `what is printed as a configuration file reads back as the same configuration`() throws
+  @Test func `a printed configuration parses back to the same configuration`() throws
   {
     var wanted = Configuration()
     wanted.data = "/var/lib/\"mill\" race"
@@ -98,7 +98,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     #expect(found == wanted)
   }
 
-  @Test func `every fault is told at once, each with the name it was set by`() {
+  @Test func `all errors are reported together, each with its source`() {
     let found = faults {
       try configuration(
         flags: [("listen", "8420")], environment: ["MILLRACE_LOOPS": "0"],
@@ -116,7 +116,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     #"{"colour": "red"}"#, #"{"loops": null}"#, #"{"loops": 1.5}"#, #"{"cors_origins": [1]}"#,
     #"{"loops": {}}"#, "[]", "", "{", #"{"loops": 1, "loops": 2}"#,
   ])
-  func `a file that holds anything else is refused`(file: String) {
+  func `a file with invalid contents is rejected`(file: String) {
     #expect(faults { try configuration(file: file) }.count == 1)
   }
 
@@ -129,7 +129,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     ("{\n  \"data\": \"é\", x\n}", "millrace.json:2:16", "The file must contain one JSON object"),
     ("{\"data\": \"", "millrace.json:1:", "The file must contain one JSON object"),
   ])
-  func `a fault in a file is told with its line and column`(
+  func `an error in a file is reported with its line and column`(
     file: String, place: String, remedy: String
   ) {
     let found = faults { try configuration(file: file) }
@@ -141,12 +141,12 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     ("serv", "serve"), ("srve", "serve"), ("isnpect", "inspect"), ("verfiy", "verify"),
     ("cluter", "cluster"), ("x", nil), ("start", nil), ("", nil),
   ])
-  func `a slip of the fingers has a nearest command`(word: String, command: String?) {
+  func `a misspelled command has a closest match`(word: String, command: String?) {
     let names = Millrace.configuration.subcommands.map { $0._commandName }
     #expect(Spelling.nearest(to: word, among: names) == command)
   }
 
-  @Test func `what is no command is told with the nearest one, at any depth`() {
+  @Test func `an unknown command is reported with the closest match at any depth`() {
     func complaint(_ words: String...) -> String? {
       Suggestion.complaint(about: words, of: Millrace.self).map { "\($0)" }
     }
@@ -157,7 +157,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     #expect(complaint("help", "serv") == nil)
   }
 
-  @Test func `no line of an example is broken in help`() {
+  @Test func `help does not wrap example lines`() {
     func check(_ command: any ParsableCommand.Type) {
       let lines = command.configuration.discussion.split(separator: "\n")
       for line in lines where line.hasPrefix("  ") { #expect(line.count < 80, "\(line)") }
@@ -166,13 +166,13 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     check(Millrace.self)
   }
 
-  @Test func `a file that is not there is refused by its name`() {
+  @Test func `a missing file is reported with its path`() {
     #expect(throws: SettingFaults.self) {
       try SettingLayer.file(at: "/nonexistent/millrace.json")
     }
   }
 
-  @Test func `variables that are no settings are noticed, but not those of Kubernetes`() {
+  @Test func `unknown variables are detected, except those of Kubernetes`() {
     let environment = [
       "MILLRACE_LISTN": "x", "MILLRACE_PORT_8420_TCP": "x", "MILLRACE_SERVICE_HOST": "x",
       "MILLRACE_DATA": "x", "MILLRACE_CONFIG": "x", "HOME": "x",
@@ -181,12 +181,12 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   }
 }
 
-@Suite struct `Where to listen` {
+@Suite struct `Listen addresses` {
   @Test(arguments: [
     ("127.0.0.1:8420", "127.0.0.1", 8420), ("localhost:0", "localhost", 0),
     ("[::1]:65535", "::1", 65535),
   ])
-  func `a host and a port are read and written alike`(text: String, host: String, port: Int) {
+  func `a host and port round-trip through text`(text: String, host: String, port: Int) {
     let address = ListenAddress(text)
     #expect(address == ListenAddress(host: host, port: port))
     #expect(address?.description == text)
@@ -195,36 +195,36 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   @Test(arguments: [
     "", ":", "8420", ":8420", "a:", "a:65536", "a:-1", "::1:8420", "[a]:1", "http://a:1", "a b:1",
   ])
-  func `anything else is not an address`(text: String) {
+  func `a malformed address is rejected`(text: String) {
     #expect(ListenAddress(text) == nil)
   }
 
   @Test(arguments: ["127.0.0.1:1", "127.8.9.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "localhost:1"])
-  func `this machine alone can reach loopback, so nothing more is asked`(text: String) {
+  func `a loopback address requires no authentication`(text: String) {
     #expect(faults { try configuration(flags: [("listen", text)]) }.isEmpty)
     #expect((try? configuration(flags: [("listen", text)]))?.needsTokens == false)
   }
 
   @Test(arguments: ["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "[::ffff:192.0.2.1]:1", "128.0.0.1:1"])
-  func `other machines may reach it only with tokens or insecure said`(text: String) throws {
+  func `a non-loopback address requires tokens or the insecure setting`(text: String) throws {
     #expect(try configuration(flags: [("listen", text)]).needsTokens)
     #expect(try !configuration(flags: [("listen", text), ("insecure", "true")]).needsTokens)
   }
 }
 
 @Suite struct `Rules between settings` {
-  @Test func `a certificate and its key come together`() {
+  @Test func `a certificate and its key require each other`() {
     #expect(faults { try configuration(flags: [("tls-cert", "/dev/null")]) }.count == 1)
     #expect(faults { try configuration(flags: [("tls-key", "/dev/null")]) }.count == 1)
     let both = [("tls-cert", "/dev/null"), ("tls-key", "/dev/null")]
     #expect(faults { try configuration(flags: both) }.isEmpty)
   }
 
-  @Test func `asking clients for certificates needs TLS`() {
+  @Test func `client certificates require TLS`() {
     #expect(faults { try configuration(flags: [("tls-client-ca", "/dev/null")]) }.count == 1)
   }
 
-  @Test func `a file that cannot be read is named`() {
+  @Test func `an unreadable file is reported with its path`() {
     let flags = [("tls-cert", "/nonexistent/a.pem"), ("tls-key", "/dev/null")]
     let found = faults { try configuration(flags: flags) }
     #expect(found.count == 1)
@@ -237,19 +237,19 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   }
 }
 
-@Suite struct `Values as people write them` {
+@Suite struct `Setting values` {
   @Test(arguments: [("0", 0), ("1KiB", 1024), ("4MiB", 4 << 20), ("2GiB", 2 << 30), ("1025", 1025)])
-  func `sizes are read and written alike`(text: String, bytes: Int) {
+  func `sizes round-trip through text`(text: String, bytes: Int) {
     #expect(ByteCount.parse(text) == bytes)
     #expect(ByteCount.format(bytes) == text)
   }
 
   @Test(arguments: ["", "-1", "1KB", "1 MiB", "MiB", "1.5MiB", "9223372036854775807KiB"])
-  func `anything else is no size`(text: String) {
+  func `a malformed size is rejected`(text: String) {
     #expect(ByteCount.parse(text) == nil)
   }
 
-  @Test func `origins are what a browser sends`() throws {
+  @Test func `origins must have the form that a browser sends`() throws {
     let found = try configuration(
       environment: ["MILLRACE_CORS_ORIGINS": "https://a.example, http://localhost:3000"])
     #expect(found.corsOrigins == ["https://a.example", "http://localhost:3000"])
@@ -278,13 +278,13 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     return String(buffer: handler.line(for: event, at: Timestamp(milliseconds: 1_767_225_600_123)))
   }
 
-  @Test func `people read one line an event, whatever is in it`() {
+  @Test func `the human format writes each event on one line regardless of its contents`() {
     #expect(
       line(.human, "a\nb", ["path": "/v1\n2026 forged", "n": "1"])
         == "2026-01-01T00:00:00.123Z warning  a b loop=1 n=1 path=\"/v1\\n2026 forged\"\n")
   }
 
-  @Test func `machines read JSON, nested fields too`() throws {
+  @Test func `the JSON format includes nested fields`() throws {
     let text = line(.json, "a \"b\"\n", ["x": ["y", "z"], "m": ["k": "v"], "level": "forged"])
     let value = try JSONValue.parse(text)
     #expect(value["time"] == "2026-01-01T00:00:00.123Z")

@@ -1,4 +1,4 @@
-// What the runtime may rely on of a connector's processes, with real ones.
+// Tests `ConnectorProcess` with real processes.
 import Glibc
 import NIOCore
 import Samples
@@ -7,7 +7,7 @@ import Testing
 @testable import IO
 
 @Suite(.serialized, .timeLimit(.minutes(5))) struct ProcessSocketsTests {
-  @Test func `lines come in order, then one end, and nothing is left`() async throws {
+  @Test func `lines arrive in order, followed by one exit, and nothing is left behind`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(ProcessStand.shell("echo one; echo two; echo oops >&2; exit 3"))
     #expect(seen.lines == ["one", "two"])
@@ -16,14 +16,14 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `a last line without its end is a line`() async throws {
+  @Test func `a last line without a line break is delivered`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(ProcessStand.shell("printf 'one\\r\\n\\nhalf'"))
     #expect(seen.lines == ["one\r", "", "half"])
     try await stand.close()
   }
 
-  @Test func `what is written arrives, and the end of input too`() async throws {
+  @Test func `the program receives its input and the end of it`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(ProcessStand.shell("cat; echo end")) { process in
       process.write(ByteBuffer(string: "a\nb\n"))
@@ -34,7 +34,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `files are the program's alone while it runs, its variables few`() async throws {
+  @Test func `the program has private files while it runs, and a minimal environment`() async throws {
     let stand = try ProcessStand()
     var plan = ProcessStand.shell("cat $1; stat -c %a $1 $(dirname $1); echo $2; pwd; env | sort")
     plan.arguments = [
@@ -54,16 +54,16 @@ import Testing
     let seen = await stand.run(
       ProcessStand.shell(
         "cd /proc/self/fd; echo *; awk '/Sig(Blk|Ign)/ { print $2 }' /proc/self/status"))
-    // The shell's own `echo *` reads the folder by one more.
+    // The shell's `echo *` opens one more descriptor to read the directory.
     #expect(seen.lines.first == "0 1 2 3")
-    // The C library keeps two real-time signals to itself, 32 and 33.
+    // The C library reserves the real-time signals 32 and 33.
     let masks = seen.lines.dropFirst().map { UInt64($0, radix: 16).map { $0 & 0x7fff_ffff } }
     #expect(masks == [0, 0])
     try await stand.close()
   }
 
-  /// In a process of its own, which can spare one: the folder's lock gets the lowest number.
-  @Test func `a program starts though one of the lowest descriptors is free`() async {
+  /// Runs in a separate process that closes a low descriptor, so that the directory's lock gets that number.
+  @Test func `a program starts even if a low descriptor number is free`() async {
     await #expect(processExitsWith: .success) {
       let stand = try ProcessStand()
       close(0)
@@ -73,7 +73,7 @@ import Testing
   }
 
   @Test(arguments: ["/nowhere/program", "/etc/passwd"])
-  func `a program that cannot be started says why`(program: String) async throws {
+  func `a program that cannot be started reports the reason`(program: String) async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(ProcessPlan(program: .command([program]), arguments: []))
     guard case .notStarted(let why) = seen.end.cause else {
@@ -84,7 +84,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `stop ends a program in order`() async throws {
+  @Test func `stop terminates a program gracefully`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(
       ProcessStand.shell("trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done"),
@@ -94,7 +94,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `who ignores SIGTERM is killed`() async throws {
+  @Test func `a program that ignores SIGTERM is killed`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(
       ProcessStand.shell("trap '' TERM; echo up; while :; do sleep 0.05; done"),
@@ -103,7 +103,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `a program may be stopped before it has begun`() async throws {
+  @Test func `a program can be stopped before it has started`() async throws {
     let stand = try ProcessStand()
     for _ in 0..<(isLong ? 20 : 5) {
       let seen = await stand.run(ProcessStand.shell("exec sleep 1000"), begun: { $0.stop() })
@@ -112,7 +112,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `what a program leaves running is ended, whatever session it is in`() async throws {
+  @Test func `a program's leftover processes are killed in any session`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(ProcessStand.shell("setsid sleep 1000 & echo $!; exit 0"))
     #expect(seen.end.cause == .exited(0))
@@ -121,12 +121,12 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `when its guard is killed, the server ends everything`() async throws {
+  @Test func `the server kills all processes of a run whose guard is killed`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(
       ProcessStand.shell("setsid sleep 1000 & echo $!; echo $PPID; exec sleep 1000"),
       line: { _, line in
-        // The second line.
+        // Wait for the second line.
         guard let number = pid_t(line), ProcessStand.program(of: number) == ProcessStand.program
         else { return }
         kill(number, SIGKILL)
@@ -137,7 +137,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `an endless line ends the run, and costs no more than it may`() async throws {
+  @Test func `an endless line ends the run with bounded memory`() async throws {
     let stand = try ProcessStand()
     var plan = ProcessStand.shell("echo one; head -c 100000000 /dev/zero; sleep 1000")
     plan.lineBytesMax = 1 << 20
@@ -147,8 +147,8 @@ import Testing
     try await stand.close()
   }
 
-  /// In a process of its own, which has nobody else's memory.
-  @Test func `a program waits for a slow reader, whose memory stays flat`() async {
+  /// Runs in a separate process, so that other tests do not affect the memory measurement.
+  @Test func `a program blocks on a slow reader, whose memory stays flat`() async {
     let ended = await #expect(processExitsWith: .success, observing: [\.standardOutputContent]) {
       let stand = try ProcessStand()
       let before = residentBytes()
@@ -160,7 +160,7 @@ import Testing
           loop.assumeIsolated().scheduleTask(in: .microseconds(100)) { process.resumeReading() }
         })
       let grown = residentBytes() - before
-      // A failed `#expect` comes out of this process without its words and its line.
+      // A failed `#expect` in this process would lose its message and line number.
       if seen.byteCount != 200_200_000 || seen.end.cause != .exited(0) || grown >= 64 << 20 {
         print("memory grew by \(grown) bytes; \(seen)")
       }
@@ -170,7 +170,7 @@ import Testing
   }
 
   @Test(arguments: ["exec yes", "exit 0"])
-  func `a run that is stopped ends though nobody asks for its lines`(rest: String) async throws {
+  func `a stopped run ends even while reading is paused`(rest: String) async throws {
     let stand = try ProcessStand()
     let loop = stand.loop
     let seen = await stand.run(
@@ -184,7 +184,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `a flood of complaints does not hold up the lines`() async throws {
+  @Test func `a flood on standard error does not delay standard output`() async throws {
     let count = isLong ? 1_000_000 : 50_000
     let stand = try ProcessStand()
     let seen = await stand.run(ProcessStand.shell("yes oops | head -\(count) >&2; echo done"))
@@ -193,7 +193,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `a program that does not read is written no more than asked`() async throws {
+  @Test func `input to a program that does not read is subject to backpressure`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(
       ProcessStand.shell("echo up; read go; wc -c"),
@@ -208,7 +208,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `a program that closes its input may be written to all the same`() async throws {
+  @Test func `writing to a program that closed its input is harmless`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(
       ProcessStand.shell("exec <&-; echo closed; sleep 0.1"),
@@ -217,7 +217,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `who uses more than its limits is killed`() async throws {
+  @Test func `a program that exceeds its limits is killed`() async throws {
     let stand = try ProcessStand()
     var plan = ProcessPlan(
       program: .command(["python3", "-c", "import time; b = bytearray(200 << 20); time.sleep(99)"]),
@@ -237,7 +237,7 @@ import Testing
 
   @Test func `runs leave no descriptor and no process behind`() async throws {
     let stand = try ProcessStand()
-    // Pipes, as other tests of this process open and close sockets meanwhile.
+    // Count only pipes, because other tests in this process open and close sockets concurrently.
     func held() -> Int {
       FolderNames.all(in: "/proc/self/fd").count {
         ProcessStand.target(of: "/proc/self/fd/\($0)").hasPrefix("pipe:")
@@ -255,12 +255,12 @@ import Testing
         }
       }
     }
-    // Others may have a few, too; a leak would be ten a round.
+    // Other tests can have a few pipes open. A leak would add ten per round.
     #expect(held() - before < 5 * rounds)
     try await stand.close()
   }
 
-  @Test func `a command that takes too long is ended`() async throws {
+  @Test func `a command that exceeds its timeout is terminated`() async throws {
     let stand = try ProcessStand()
     let end = await withCheckedContinuation { continuation in
       stand.loop.execute {

@@ -1,10 +1,10 @@
-// Lines as a pipe brings them: walked, cut from pieces, too long, unfinished.
+// Tests how a pipe's output is split into lines.
 import NIOCore
 import Testing
 
 @testable import IO
 
-@Test func `a run of lines is walked line by line`() {
+@Test func `a chunk is iterated line by line`() {
   var lines: [String] = []
   Array("one\n\nthree\n".utf8).withUnsafeBytes { bytes in
     LineRun(bytes).forEach { lines.append(String(decoding: $0, as: UTF8.self)) }
@@ -12,7 +12,7 @@ import Testing
   #expect(lines == ["one", "", "three"])
 }
 
-@Test(arguments: 1...12) func `lines are the same however they are read`(pieceBytes: Int) {
+@Test(arguments: 1...12) func `lines are the same regardless of read boundaries`(pieceBytes: Int) {
   var cutter = LineCutter(lineBytesMax: 5)
   var lines: [String] = []
   func say(_ run: borrowing LineRun) {
@@ -28,7 +28,7 @@ import Testing
   #expect(lines == ["one", "", "three", "12345", "half"])
 }
 
-@Test(arguments: 1...12) func `a line that is too long is noticed`(pieceBytes: Int) {
+@Test(arguments: 1...12) func `a line that is too long is detected`(pieceBytes: Int) {
   var cutter = LineCutter(lineBytesMax: 5)
   var text = ByteBuffer(string: "one\n123456\n")
   var isCut = true
@@ -39,7 +39,7 @@ import Testing
   #expect(!isCut)
 }
 
-@Test func `complaints are repaired, shortened, and never empty`() {
+@Test func `standard error lines are repaired, truncated and never empty`() {
   var cutter = ErrorLineCutter()
   var lines: [String] = []
   cutter.cut(ByteBuffer(bytes: Array("a\r\n\nb".utf8) + [0xff])) { lines.append($0) }

@@ -1,4 +1,4 @@
-// What holds when the server itself is killed.
+// Tests the guard process, including when the server is killed.
 import Glibc
 import NIOCore
 import Testing
@@ -6,7 +6,7 @@ import Testing
 @testable import IO
 
 @Suite(.serialized, .timeLimit(.minutes(5))) struct GuardSocketsTests {
-  /// Does what a server does, and waits to be killed. The program's output is its own.
+  /// Acts as a server and waits to be killed. The program inherits its standard output.
   private static let server = """
     import fcntl, os, socket, sys
     guard, folder, order = sys.argv[1:]
@@ -39,9 +39,9 @@ import Testing
       ], environment: [:], lock: folder.lock)
     #expect(readAll(server.output, until: "up\n") == "up\n")
     kill(server.process, SIGKILL)
-    // It ends when nobody is left that could write.
+    // The pipe closes once every process that could write to it has exited.
     #expect(readAll(server.output) == "")
-    // The guard keeps the lock to its end.
+    // The guard holds the lock until it exits.
     flock(folder.lock, LOCK_EX)
     #expect(stand.leftovers == [])
     waitpid(server.process, nil, 0)
@@ -51,7 +51,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `only folders that nobody uses are leftovers`() async throws {
+  @Test func `only unlocked directories are removed as leftovers`() async throws {
     let stand = try ProcessStand()
     let used = try RunFolder(in: stand.host.runs)
     let left = try RunFolder(in: stand.host.runs)
@@ -64,12 +64,12 @@ import Testing
     try await stand.close()
   }
 
-  /// A process that another test starts at the moment holds all locks until it runs its own program.
+  /// A process that another test is spawning inherits all locks until it calls exec.
   private func removeLeftovers(of stand: ProcessStand, but count: Int) {
     while stand.leftovers.count > count { stand.host.removeLeftovers() }
   }
 
-  @Test func `a guard that cannot be started is the end of the run`() async throws {
+  @Test func `a run ends if its guard cannot be started`() async throws {
     let stand = try ProcessStand(guardCommand: ["/nowhere/millrace", "guard"])
     let seen = await stand.run(ProcessStand.shell("echo up"))
     #expect(
@@ -77,7 +77,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `nobody but a server can start a guard`() async throws {
+  @Test func `only a server can start a guard`() async throws {
     let stand = try ProcessStand()
     let seen = await stand.run(
       ProcessPlan(program: .command([ProcessStand.program, "guard", "/tmp/any"]), arguments: []))
@@ -87,7 +87,7 @@ import Testing
     try await stand.close()
   }
 
-  /// Stands for docker: a container goes on when the program that started it is killed.
+  /// Simulates docker: the container keeps running when the program that started it is killed.
   private static let runtime = """
     #!/bin/sh
     case $1 in
@@ -128,7 +128,7 @@ import Testing
     try await stand.close()
   }
 
-  @Test func `an order is read as it was written`() throws {
+  @Test func `the guard's instructions round-trip through their encoding`() throws {
     var order = GuardOrder(command: ["a", "", "ü b"], environment: ["A=b"])
     order.memoryBytesMax = 5
     order.killContainer = ["docker", "kill", "x"]
@@ -139,7 +139,7 @@ import Testing
   }
 }
 
-/// Reads to the end, or until `mark` has come.
+/// Reads until the end of the output or until `mark` arrives.
 private func readAll(_ descriptor: CInt, until mark: String? = nil) -> String {
   var text = ""
   var piece = [UInt8](repeating: 0, count: 4096)

@@ -1,4 +1,4 @@
-// A place where real processes run for tests, and what they were seen to do.
+// Runs real processes for tests and records their output.
 import Glibc
 import NIOCore
 import NIOPosix
@@ -6,7 +6,7 @@ import Testing
 
 @testable import IO
 
-/// One event loop and a folder for runs, gone with `close`.
+/// Owns an event loop and a parent directory for runs, both of which `close` releases.
 final class ProcessStand: Sendable {
   let loop: any EventLoop
   let host: ProcessHost
@@ -24,26 +24,26 @@ final class ProcessStand: Sendable {
       ])
   }
 
-  /// The binary that the package builds beside its tests.
+  /// The `millrace` binary that was built with the tests.
   static let program: String = {
     let own = program(of: getpid())
     return own[...own.lastIndex(of: "/")!] + "millrace"
   }()
 
-  /// The path of what `process` runs; empty if it has ended.
+  /// Returns the path of the executable of `process`, or an empty string if it has exited.
   static func program(of process: pid_t) -> String { target(of: "/proc/\(process)/exe") }
 
-  /// Where a symbolic link leads; empty if there is none.
+  /// Returns the target of a symbolic link, or an empty string if there is none.
   static func target(of link: String) -> String {
     var path = [CChar](repeating: 0, count: 4096)
     readlink(link, &path, path.count - 1)
     return path.withUnsafeBufferPointer { String(cString: $0.baseAddress!) }
   }
 
-  /// What is in the folder for runs: empty once they are over.
+  /// The contents of the runs' parent directory, which is empty once all runs have ended.
   var leftovers: [String] { FolderNames.all(in: host.runs) }
 
-  /// Whether `process` runs; one that only waits for its parent's attention does not.
+  /// Whether `process` is running. A zombie does not count.
   static func isAlive(_ process: pid_t) -> Bool {
     !program(of: process).isEmpty
   }
@@ -54,11 +54,11 @@ final class ProcessStand: Sendable {
     try await group.shutdownGracefully()
   }
 
-  /// Runs `plan` to its end.
+  /// Runs `plan` to completion.
   /// - Parameters:
-  ///   - begun: called on the loop when it was started.
-  ///   - keepsLines: false: they are only counted.
-  ///   - line: called with each line.
+  ///   - begun: Called on the event loop after the process has started.
+  ///   - keepsLines: If false, lines are only counted.
+  ///   - line: Called with each line.
   func run(
     _ plan: ProcessPlan, keepsLines: Bool = true,
     begun: @escaping @Sendable (ConnectorProcess) -> Void = { _ in },
@@ -74,7 +74,7 @@ final class ProcessStand: Sendable {
     }
   }
 
-  /// A plan for a script of the shell.
+  /// Returns a plan that runs a shell script.
   static func shell(_ script: String) -> ProcessPlan {
     ProcessPlan(program: .command(["/bin/sh", "-c", script, "sh"]), arguments: [])
   }

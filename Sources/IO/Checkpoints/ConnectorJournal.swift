@@ -1,14 +1,14 @@
-// A connector's journal: a shard of its own, read whole at the start of a run and kept short.
+// Reads and writes a connector's checkpoint journal, a dedicated shard that is read in full when a run starts.
 import Engine
 import NIOCore
 import Wire
 
-/// Lives on one executor. Every run has its own, under its own epoch.
+/// Confined to one executor. Each run has its own instance and its own epoch.
 package final class ConnectorJournal {
-  /// A frame with a note, of the journal or of a target.
+  /// A frame that carries a checkpoint, read from the journal or from a target shard.
   struct Entry {
     var note: CheckpointNote
-    /// Of a group's part: the whole frame, to be copied to its target.
+    /// For a part of a group, the complete frame to copy to its target. Otherwise empty.
     var frame: ByteBuffer
     var offsets: Range<Offset>
     var timestamp: Timestamp
@@ -17,16 +17,16 @@ package final class ConnectorJournal {
   let connector: Connector
   let engine: Engine
   let executor: any Executor
-  /// Of this run: what it appends is refused once a later run has begun.
+  /// The epoch of this run. Its appends are rejected once a later run has started.
   let epoch: UInt64
-  /// Goes into every note.
+  /// The generation of the connector's settings, which is written into every checkpoint.
   let generation: UInt64
   private let appender: StampedAppender
   private var sequence: UInt64
   private var isTrimming = false
   private var trimWanted: Offset?
 
-  /// - Parameter sequence: of the last frame there that this connector appended.
+  /// - Parameter sequence: The producer sequence of the connector's last frame in the journal.
   init(
     of connector: Connector, engine: Engine, on executor: any Executor, epoch: UInt64,
     generation: UInt64, after sequence: UInt64
@@ -40,8 +40,8 @@ package final class ConnectorJournal {
     appender = StampedAppender(to: connector.journal, engine: engine, on: executor)
   }
 
-  /// Reads the whole journal; changes nothing.
-  /// - Parameter generation: of the connector's settings; what an older one noted need not be readable.
+  /// Reads the entire journal without modifying it.
+  /// - Parameter generation: The current settings generation. Unreadable checkpoints of older generations are ignored.
   static func read(
     _ connector: Connector, generation: UInt64, engine: Engine, on executor: any Executor,
     reply: @escaping (Result<CheckpointFindings, LogError>) -> Void
@@ -54,22 +54,22 @@ package final class ConnectorJournal {
     }
   }
 
-  /// The producer's name in every shard that a connector writes to; of no client, for theirs begin otherwise.
+  /// The connector's producer ID in every shard that it writes to. Clients cannot use this prefix.
   static func producer(of connector: Connector) -> String {
     "_connector.\(connector.incarnation)"
   }
 
-  /// A stamp whose sequence is set when the frame is finished.
+  /// The deduplication metadata for this run's frames. The sequence is set when a frame is finished.
   var extras: FrameExtras { Self.extras(connector, epoch: epoch) }
 
   static func extras(_ connector: Connector, epoch: UInt64) -> FrameExtras {
-    // A sequence is never used for two batches, so there is nothing for the digest to tell.
+    // A sequence is never reused for a different batch, so no digest is needed.
     FrameExtras(
       producer: ProducerStamp(id: producer(of: connector), epoch: epoch, sequence: 0),
       digest: BodyDigest(high: 0, low: 0))
   }
 
-  /// A note of this run.
+  /// Creates a checkpoint for this run's generation.
   package func note(
     _ commit: UInt64, part: CheckpointNote.Part? = nil, finished: CheckpointNote.Finished? = nil,
     place: ByteBuffer?
@@ -78,7 +78,7 @@ package final class ConnectorJournal {
       commit: commit, generation: generation, part: part, finished: finished, place: place)
   }
 
-  /// Appends the records of `builder` with `note`.
+  /// Appends the records of `builder` together with a checkpoint.
   func append(
     _ builder: inout FrameBuilder, _ note: CheckpointNote, reply: @escaping StampedAppender.Reply
   ) {
@@ -87,9 +87,9 @@ package final class ConnectorJournal {
       builder.finish(sequence: sequence, annex: note.encoded), sequence: sequence, reply: reply)
   }
 
-  /// Appends a note alone; what was before it is no longer needed and goes.
+  /// Appends a checkpoint without records, then trims everything before it.
   package func append(_ note: CheckpointNote, reply: @escaping StampedAppender.Reply) {
-    // A frame has a record at least.
+    // A frame must contain at least one record.
     var builder = FrameBuilder(extras: extras, valuesBytesHint: 16)
     Array("null".utf8).withUnsafeBytes { builder.appendPlain($0) }
     append(&builder, note) { [self] result in
@@ -98,7 +98,7 @@ package final class ConnectorJournal {
     }
   }
 
-  /// Lets go of what lies before `offset`, now or with the next one.
+  /// Trims the journal before `offset`, after any trim that is in progress.
   func trim(before offset: Offset) {
     trimWanted = max(offset, trimWanted ?? .zero)
     trimOn()
@@ -109,7 +109,7 @@ package final class ConnectorJournal {
     isTrimming = true
     trimWanted = nil
     let journal = Confined(self, to: executor)
-    // A trim that fails leaves more to read at the next start, nothing else.
+    // A failed trim is harmless: the next run only has more to read.
     engine.trim(connector.journal, before: before, on: executor) { _ in
       journal.value.isTrimming = false
       journal.value.trimOn()
@@ -118,10 +118,10 @@ package final class ConnectorJournal {
 }
 
 extension ConnectorJournal.Entry {
-  /// The entries among the frames of `chunk` from `start` on, in order.
-  /// - Parameter generation: of the connector's settings. A reset is the way out for one whose notes cannot be read: it
-  ///   forgets them.
-  /// - Throws: `.damaged` if a note cannot be read, and no later one stands for everything before it.
+  /// Returns the entries in the frames of `chunk` from `start` on, in order.
+  /// - Parameter generation: The current settings generation. Unreadable checkpoints of older generations are skipped,
+  ///   so that a reset recovers the connector.
+  /// - Throws: `.damaged` if a checkpoint is unreadable and no later one supersedes it.
   static func entries(
     in chunk: FrameChunk, from start: Offset, generation: UInt64
   ) throws(LogError) -> [Self] {
@@ -150,7 +150,7 @@ extension ConnectorJournal.Entry {
   }
 }
 
-/// Gathers what a journal says, piece after piece.
+/// Reads a journal chunk by chunk and accumulates the recovery state.
 private final class JournalReading {
   private static let readBytes = 4 << 20
   private let journal: Shard
@@ -159,7 +159,7 @@ private final class JournalReading {
   private let executor: any Executor
   let reply: (Result<CheckpointFindings, LogError>) -> Void
   private var findings = CheckpointFindings()
-  /// Of a piece that was read; a later one may show that nothing in it counts any more.
+  /// An error from an earlier chunk. It is cleared if a later checkpoint supersedes that chunk.
   private var damage: LogError?
 
   init(
@@ -203,39 +203,40 @@ private final class JournalReading {
   }
 }
 
-// MARK: - Notes
+// MARK: - Checkpoints
 //
-// What stands beside the records in a frame's annex: how far a connector had come when they became durable.
+// Encodes the checkpoint in a frame's annex, which records the connector's position as of that frame's records.
 
-/// As JSON, members in this order, absent ones left out:
+/// Stored as JSON with the fields in this order. Absent fields are omitted.
 ///
 ///     {"commit":"12","generation":"0","part":"0","of":"2","target":"71","sequence":"5","place":…}
 ///     {"commit":"12","generation":"0","began":"1767225600000","ended":"1767225660000","repeats":"1","place":…}
 package struct CheckpointNote: Equatable {
-  /// Where a frame of a group goes that was appended to the journal before its targets.
+  /// Identifies one frame of a group. A group is written to the journal first and then copied to its target shards.
   package struct Part: Equatable {
-    /// From 0; the group counts once its last part is there.
+    /// Starts at 0. The group is committed once its last part is in the journal.
     var index: UInt64
     var count: UInt64
     var target: ShardID
-    /// Of the producer's in the target, so that the copy is made once.
+    /// The producer sequence to use in the target shard, which deduplicates the copy.
     var sequence: UInt64
   }
-  /// A run that did all that it was to do.
+  /// Describes a run that completed successfully.
   package struct Finished: Equatable {
     var began: Timestamp
     var ended: Timestamp
-    /// It read streams from the beginning, and the next one will give all of their records again.
+    /// Whether the run did a full refresh of some streams, so that the next run emits all of their records again.
     var isRepeating = false
   }
-  /// Counts a connector's commits, over all its runs: the highest one is the newest.
+  /// The commit number, which increases across all runs of a connector.
   var commit: UInt64
-  /// Of the connector's settings: what an older one says was forgotten on purpose.
+  /// The generation of the connector's settings. A reset increments it, which invalidates older checkpoints.
   var generation: UInt64
   var part: Part? = nil
-  /// Set by the last note of a run that ended well.
+  /// Set only in the last checkpoint of a successful run.
   var finished: Finished? = nil
-  /// Where to go on from, as a JSON value: a source's states, a sink's cursor. Of a group only the last part has it.
+  /// The position to resume from, as JSON: a source's states or a sink's offsets. In a group, only the last part has
+  /// it.
   var place: ByteBuffer?
 
   var isLastPart: Bool { part.map { $0.index + 1 == $0.count } ?? true }
@@ -272,7 +273,7 @@ extension CheckpointNote {
     return buffer
   }
 
-  /// nil: it is of another kind or of a later version.
+  /// Returns nil if the annex is not a checkpoint or was written by a newer version.
   init?(_ annex: ByteBuffer) {
     let read = annex.withUnsafeReadableBytes { bytes -> CheckpointNote? in
       guard (try? JSONScanner.value(bytes)) != nil else { return nil }
@@ -308,7 +309,7 @@ extension CheckpointNote {
     self = read
   }
 
-  /// Of a note that cannot be read as a whole, what it says of its generation; 0 if it does not say.
+  /// Extracts the generation from an otherwise unreadable checkpoint. Returns 0 if it has none.
   static func generation(ofUnreadable annex: ByteBuffer) -> UInt64 {
     annex.withUnsafeReadableBytes { bytes in
       var generation: UInt64?
@@ -322,48 +323,48 @@ extension CheckpointNote {
   }
 }
 
-// MARK: - Findings
+// MARK: - Recovery
 //
-// What a run that begins makes of what earlier ones left: where to go on, and which copies are still to be made.
+// Determines from earlier runs' checkpoints where to resume, and which frames still have to be copied to their targets.
 
-/// A value: entries in, a decision out.
+/// Performs no I/O. The caller adds the entries that it reads.
 struct CheckpointFindings {
-  /// Of the newest commit that is whole.
+  /// The number of the latest complete commit.
   private(set) var commit: UInt64 = 0
-  /// The journal has it; else it lies in a target alone, where retention may take it.
+  /// False if the latest commit is only in a target shard, where retention can remove it.
   private(set) var isInJournal = true
   private var generation: UInt64 = 0
   private var newest: ByteBuffer?
   private var finishedRun: CheckpointNote.Finished?
-  /// When the newest commit became durable; nil: there is none.
+  /// When the latest commit became durable, or nil if there is none.
   private(set) var notedAt: Timestamp?
-  /// The parts of the newest whole group in the journal.
+  /// The parts of the latest complete group in the journal.
   private(set) var group: [ConnectorJournal.Entry] = []
   private var open: [ConnectorJournal.Entry] = []
 
-  /// Takes the journal's entries, all of them in order.
+  /// Adds journal entries. The caller must add all of them, in order.
   mutating func add(journal entries: [ConnectorJournal.Entry]) {
     for entry in entries {
       if let part = entry.note.part {
-        // One that a crash cut short is given up when the next begins.
+        // A group that a crash left incomplete is discarded when the next group starts.
         if part.index == 0 || open.last?.note.commit != entry.note.commit { open = [] }
         open.append(entry)
         guard entry.note.isLastPart else { continue }
         group = open
         open = []
       } else {
-        // Everything before was copied when this was written.
+        // All earlier groups had been copied when this checkpoint was written.
         group = []
       }
       add(entry)
     }
   }
 
-  /// Entries were trimmed while the journal was read. What follows does not continue a group that was cut short before
-  /// them, though it may have its number: the run after that one counted on from the last whole commit.
+  /// Handles a trim that occurred during the read. Later entries never continue an incomplete group from before the
+  /// gap, even if they have its commit number, because the next run counts on from the last complete commit.
   mutating func passOverTrimmed() { open = [] }
 
-  /// True once a run has left anything at all.
+  /// Whether any run has written a checkpoint.
   var isBegun: Bool { notedAt != nil }
 
   private mutating func add(_ entry: ConnectorJournal.Entry) {
@@ -375,26 +376,26 @@ struct CheckpointFindings {
     finishedRun = note.finished
   }
 
-  /// The last run, if it ended well and was of this generation.
+  /// Returns the last run if it completed successfully and belongs to `generation`.
   func finished(of generation: UInt64) -> CheckpointNote.Finished? {
     self.generation == generation ? finishedRun : nil
   }
 
-  /// Where to go on; nil: from the beginning, for there is no commit of this generation.
+  /// Returns the position to resume from, or nil if `generation` has no commit and must start from the beginning.
   func place(of generation: UInt64) -> ByteBuffer? {
     self.generation == generation ? newest : nil
   }
 
-  /// Takes the last frame that the connector appended to a target. Only if it is newer than all that the journal has
-  /// does it say where to go on.
+  /// Adds the last frame that the connector appended to a target shard. The frame determines the position only if it is
+  /// newer than everything in the journal.
   mutating func add(target entry: ConnectorJournal.Entry) {
     guard entry.note.part == nil, entry.note.commit > commit else { return }
     add(entry)
     isInJournal = false
   }
 
-  /// The parts that never reached their target.
-  /// - Parameter last: the sequence of the last frame that a target has of this connector; nil: none.
+  /// Returns the parts of the latest group that never reached their target.
+  /// - Parameter last: Returns the sequence of this connector's last frame in a target, or nil if there is none.
   func missing(_ last: (ShardID) -> UInt64?) -> [ConnectorJournal.Entry] {
     group.filter { entry in
       guard let part = entry.note.part else { return false }
@@ -405,12 +406,12 @@ struct CheckpointFindings {
 
 // MARK: - Appending
 //
-// Appends a connector's frames to one shard, in order and each once, with several under way.
+// Appends a connector's frames to one shard in order and exactly once, with several appends in flight.
 //
-// The shard refuses a sequence that skips one, so a frame that had to wait holds back those behind it, whatever was
-// sent meanwhile; they are sent again in order.
+// The shard rejects a gap in the sequence. If one frame is rejected temporarily, the frames after it are therefore
+// rejected too, and all of them are resent in order.
 
-/// Lives on one executor, where its answers come too.
+/// Confined to one executor, on which it also replies.
 package final class StampedAppender {
   package typealias Reply = (Result<Appended, AppendError>) -> Void
   private struct Entry {
@@ -422,13 +423,13 @@ package final class StampedAppender {
   }
   private enum Pace {
     case flowing
-    /// A frame was refused for now: nothing is sent until all answers are there.
+    /// A frame was rejected temporarily. Nothing is sent until all appends in flight have completed.
     case stumbled
-    /// All that is left is sent again after a moment.
+    /// The remaining frames will be resent after `retryDelay`.
     case resting
   }
 
-  /// Bytes under way: more would only wait in the lane's queue, where others want to go as well.
+  /// The maximum bytes in flight. More would only wait in the lane's queue and delay other writers.
   private static let windowBytes = 8 << 20
   private static let retryDelay = Duration.milliseconds(20)
 
@@ -436,12 +437,12 @@ package final class StampedAppender {
   private let shard: Shard
   private let executor: any Executor
   private var entries: [Entry] = []
-  /// How many of them were sent, from the first on.
+  /// The number of entries at the front of the queue that have been sent.
   private var sent = 0
   private var underWay = 0
   private var underWayBytes = 0
   private var pace = Pace.flowing
-  /// The shard has a batch of this run. Before, it would take any sequence for the first.
+  /// Whether the shard has a batch from this run. Until then it would accept any sequence as the first.
   private var isEstablished = false
   private var failure: AppendError?
 
@@ -451,7 +452,7 @@ package final class StampedAppender {
     self.executor = executor
   }
 
-  /// Queues a frame whose stamp bears `sequence`, one more than the frame's before it.
+  /// Queues a frame. `sequence` must be one greater than that of the previous frame.
   func append(_ draft: FrameDraft, sequence: UInt64, reply: @escaping Reply) {
     if let failure { return reply(.failure(failure)) }
     entries.append(Entry(draft: draft, sequence: sequence, reply: reply))
@@ -459,7 +460,7 @@ package final class StampedAppender {
   }
 
   private func send() {
-    // An answer may come within the call, and change all of this.
+    // The reply can arrive synchronously and change any of these conditions.
     while pace == .flowing, failure == nil, sent < entries.count,
       underWay == 0 || (isEstablished && underWayBytes < Self.windowBytes)
     {
@@ -471,7 +472,7 @@ package final class StampedAppender {
       let appender = Confined(self, to: executor)
       let (sequence, bytes) = (entry.sequence, entry.draft.byteCount)
       engine.append(
-        // It may have been closed on its way to an owner that did not take it.
+        // An earlier attempt may have sealed the frame before its owner rejected it.
         entry.wasSent ? entry.draft.reopened() : entry.draft, to: shard,
         if: AppendCondition(refusesGap: isEstablished), on: executor
       ) { appender.value.answered(sequence, bytes, $0) }
@@ -515,7 +516,7 @@ package final class StampedAppender {
     }
   }
 
-  /// What is left is not known to be there, and is not sent again: the next run finds out.
+  /// Fails all queued frames without retrying. Their outcome is unknown until the next run recovers.
   private func fail(_ error: AppendError) {
     failure = error
     let left = entries

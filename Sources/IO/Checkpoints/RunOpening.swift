@@ -1,20 +1,20 @@
-// Begins a run: fences the runs before it, finds the newest checkpoint, and finishes what was left half copied.
+// Prepares a run: fences earlier runs, finds the latest checkpoint, and completes a partially copied group.
 import Engine
 import NIOCore
 import Wire
 
-/// Why a run cannot begin, or cannot go on writing.
+/// The reason why a run cannot start or cannot continue writing.
 package enum CheckpointFailure: Error, Equatable {
-  /// The Engine gives the connector to somebody else.
+  /// The Engine did not grant the run, because the connector is assigned elsewhere.
   case refused(String)
-  /// A later run of the same connector has begun.
+  /// A later run of the same connector has started.
   case fenced
-  /// A stream that it uses is gone.
+  /// A stream that the connector uses was deleted.
   case streamGone
   case stopping
   case append(AppendError)
   case read(LogError)
-  /// The log of the stream's shard with this index ends before `place`, up to which it was read.
+  /// The shard with this index now ends before the offset up to which it was already read.
   case shortened(shard: Int, tail: Offset, place: Offset)
 
   package init(_ error: AppendError) {
@@ -27,20 +27,19 @@ package enum CheckpointFailure: Error, Equatable {
   }
 }
 
-/// What a run begins with.
+/// The recovered state that a run starts with.
 package struct OpenedRun {
   package var journal: ConnectorJournal
-  /// The number of the last commit; the next one's is higher.
+  /// The number of the last commit. The next commit must have a higher number.
   package var commit: UInt64
-  /// Where the connector goes on from: what the last commit's note says.
+  /// The position to resume from, as stored by the last commit.
   package var place: ByteBuffer?
-  /// Of each target's frames by this connector, the last one's sequence.
+  /// The sequence of this connector's last frame in each target shard.
   var sequences: [ShardID: UInt64]
-  /// One for each target.
   var appenders: [ShardID: StampedAppender]
 }
 
-/// Lives on one executor until it has replied.
+/// Confined to one executor until it has replied.
 package final class RunOpening {
   package typealias Reply = (Result<OpenedRun, CheckpointFailure>) -> Void
 
@@ -56,9 +55,9 @@ package final class RunOpening {
   private var findings = CheckpointFindings()
 
   /// - Parameters:
-  ///   - generation: of the connector's settings; the checkpoints of another one are forgotten.
-  ///   - targets: every shard that the connector may append to.
-  ///   - remainder: what of its place counts still once a run has ended well.
+  ///   - generation: The current settings generation. Checkpoints of other generations are ignored.
+  ///   - targets: Every shard that the connector can append to.
+  ///   - remainder: Returns the part of a position that is still valid after a successful run.
   package static func begin(
     _ connector: Connector, generation: UInt64, targets: [Shard], engine: Engine,
     on executor: any Executor, remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
@@ -92,7 +91,7 @@ package final class RunOpening {
 
   private var confined: Confined<RunOpening> { Confined(self, to: executor) }
 
-  /// The journal first: who has lost that cannot begin a group; then the targets.
+  /// Claims the journal before the targets, so that a fenced run cannot start another group.
   private func claim(_ index: Int) {
     let shards = [connector.journal] + targets
     guard index < shards.count else { return readJournal() }
@@ -124,8 +123,8 @@ package final class RunOpening {
     }
   }
 
-  /// Runs go by what the shards of their streams show. Asked after the journal was read: the run before this one may
-  /// have gone on until it was shut out, and no place that it noted is beyond these tails.
+  /// Refreshes the tails of the connector's streams. This must follow the journal read: the previous run may have
+  /// continued until it was fenced, and no position that it stored may be beyond these tails.
   private func learnTails() {
     let opening = confined
     let streams = connector.spec.streams.compactMap(engine.stream(of:))
@@ -135,7 +134,7 @@ package final class RunOpening {
     }
   }
 
-  /// The last frame that each target has of this connector may be newer than the journal.
+  /// Reads this connector's last frame in each target, which can be newer than the journal.
   private func readTarget(_ index: Int) {
     guard index < targets.count else { return copyMissing() }
     let shard = targets[index]
@@ -154,7 +153,7 @@ package final class RunOpening {
         } catch {
           return this.reply(.failure(.read(error)))
         }
-      // Trimmed meanwhile: the journal has a slightly older place, and the records are gone anyway.
+      // The frame was trimmed along with its records, so the journal's slightly older position is used.
       case .trimmed, .atTail, .beyondTail: break
       case .failed(let error): return this.reply(.failure(.read(error)))
       }
@@ -185,8 +184,8 @@ package final class RunOpening {
     GroupCopy.copy(missing, journal, to: { appenders[$0] }) { [self] failure in
       if let failure { return reply(.failure(failure)) }
       if findings.isInJournal, !hasFinished { return reply(.success(opened)) }
-      // A run that has nothing new writes nothing, and the frame may be trimmed before the next. Nor has this one
-      // ended well because the last one did.
+      // Write the position to the journal now, because an idle run writes nothing and the target's frame could be
+      // trimmed. This also clears the previous run's completion marker.
       journal.append(journal.note(opened.commit, place: opened.place)) { [self] result in
         reply(result.map { _ in opened }.mapError { CheckpointFailure($0) })
       }
@@ -194,9 +193,9 @@ package final class RunOpening {
   }
 }
 
-/// Takes a group's frames from the journal to their targets.
+/// Copies a group's frames from the journal to their target shards.
 enum GroupCopy {
-  /// Replies once all of them are durable. Frames whose target is no longer the connector's are left out.
+  /// Replies once all frames are durable. Skips frames whose target the connector no longer uses.
   static func copy(
     _ entries: [ConnectorJournal.Entry], _ journal: ConnectorJournal,
     to appender: (ShardID) -> StampedAppender?, reply: @escaping (CheckpointFailure?) -> Void

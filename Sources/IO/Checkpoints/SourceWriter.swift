@@ -1,9 +1,9 @@
-// Makes a source's records durable together with its state, as one commit: all of it, or nothing.
+// Commits a source's records and its state atomically.
 import Engine
 import NIOCore
 import Wire
 
-/// Records for one shard, still open for a stamp and a note.
+/// Records for one shard, to which a sequence and a checkpoint can still be added.
 package struct TargetFrame {
   var shard: ShardID
   var builder: FrameBuilder
@@ -14,13 +14,13 @@ package struct TargetFrame {
   }
 }
 
-/// Lives on one executor. One for each run of a source.
+/// Confined to one executor. Each run of a source has its own writer.
 package final class SourceWriter {
-  /// Called when commits became durable, with their records and bytes; with 0 and 0 when a state did that came alone.
+  /// Called when commits become durable. Both counts are 0 for a state without records.
   package var committed: (_ records: Int, _ bytes: Int) -> Void = { _, _ in }
-  /// Called once: nothing can be written any more.
+  /// Called at most once, when the writer can no longer write.
   package var failed: (CheckpointFailure) -> Void = { _ in }
-  /// How long the journal may be behind a state that lies in a target: retention may take that one.
+  /// How long a state can exist only in a target shard, where retention can remove it, before it is journaled.
   package var noteDelay = Duration.seconds(5)
 
   private typealias Queue = CommitQueue<ShardID, TargetFrame>
@@ -34,11 +34,11 @@ package final class SourceWriter {
   private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
   private var places: [UInt64: ByteBuffer] = [:]
   private var lastCommit: UInt64
-  /// The newest commit that is durable, and where it leaves the source.
+  /// The latest durable commit and the source's position after it.
   private var durable: (commit: UInt64, place: ByteBuffer?)
-  /// A state that came without records behind the last commit.
+  /// A state that arrived after the last commit and has no records.
   private var loosePlace: ByteBuffer?
-  /// `durable` has a state that came alone, and is durable once it is noted.
+  /// Whether `durable` holds a state without records, which becomes durable only when it is journaled.
   private var isPlaceLoose = false
   private var isNoted = true
   private var isNoting = false
@@ -57,14 +57,14 @@ package final class SourceWriter {
     durable = (run.commit, run.place)
   }
 
-  /// Where the newest durable commit leaves the source.
+  /// The source's position after the latest durable commit.
   package var place: ByteBuffer? { durable.place }
-  /// Bytes of records that wait to be durable.
+  /// The size of the records that are not durable yet.
   package var bytes: Int { queue.bytes }
-  /// For the builders of frames that are committed here.
+  /// The metadata with which to build the frames for `commit`.
   package var extras: FrameExtras { journal.extras }
 
-  /// Makes `frames` durable in the order of calls, and `states` with them: where the source goes on from then.
+  /// Commits `frames` together with `states`, the position to resume from. Commits become durable in call order.
   package func commit(_ frames: [TargetFrame], _ states: ByteBuffer) {
     guard !hasFailed else { return }
     guard !frames.isEmpty else {
@@ -80,8 +80,8 @@ package final class SourceWriter {
     start()
   }
 
-  /// Calls `then` once everything is durable and the journal says so.
-  /// - Parameter finished: set if the source did all that it was to do.
+  /// Calls `then` once all commits are durable and the last position is in the journal.
+  /// - Parameter finished: Set if the run completed successfully.
   package func finish(_ finished: CheckpointNote.Finished?, then: @escaping () -> Void) {
     whenIdle = then
     runFinished = finished
@@ -109,7 +109,7 @@ package final class SourceWriter {
     return appender
   }
 
-  // MARK: One frame: the state rides in it
+  // MARK: Single-frame commits, which carry the state in the frame
 
   private func appendDirectly(_ commit: Queue.Commit) {
     var frame = commit.frames[0].frame
@@ -125,7 +125,7 @@ package final class SourceWriter {
     }
   }
 
-  // MARK: Several: through the journal
+  // MARK: Multi-frame commits, which are written to the journal first
 
   private func appendGroup(_ commits: [Queue.Commit]) {
     guard let number = commits.last?.number else { preconditionFailure("a group has commits") }
@@ -150,7 +150,7 @@ package final class SourceWriter {
           left -= 1
           guard left == 0, let start else { return }
           copy(from: start, []) { [self] in
-            // The last part stays, for it has the state.
+            // Keep the last part, because it holds the state.
             journal.trim(before: lastStart)
             finished(commits, records: records)
           }
@@ -159,7 +159,7 @@ package final class SourceWriter {
     }
   }
 
-  /// Reads the group back, as a run after a crash would, and copies it.
+  /// Reads the group back from the journal, as recovery would, and copies it to its targets.
   private func copy(
     from start: Offset, _ entries: [ConnectorJournal.Entry], then: @escaping () -> Void
   ) {
@@ -191,7 +191,7 @@ package final class SourceWriter {
     }
   }
 
-  // MARK: Afterwards
+  // MARK: Completion
 
   private func finished(_ commits: [Queue.Commit], records: Int) {
     guard !hasFailed, let last = commits.last else { return }
@@ -231,7 +231,7 @@ package final class SourceWriter {
     }
   }
 
-  /// Puts the newest state into the journal, so that it outlives the frame that it came in.
+  /// Writes the latest state to the journal, so that it survives the removal of the frame that carried it.
   private func note() {
     guard !isNoted, !isNoting, queue.isIdle, !hasFailed else { return }
     isNoted = true
@@ -240,7 +240,7 @@ package final class SourceWriter {
       [self] result in
       isNoting = false
       if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
-      // Whoever abandoned it meanwhile may be gone.
+      // If the writer was abandoned in the meantime, its owner may no longer exist.
       guard !hasFailed else { return }
       if isPlaceLoose {
         isPlaceLoose = false
@@ -250,7 +250,7 @@ package final class SourceWriter {
     }
   }
 
-  /// Writes nothing from now on; what is under way is found by the next run.
+  /// Stops writing. The next run recovers any commits that are in flight.
   package func abandon() {
     hasFailed = true
     noteTimer?.cancel()
@@ -263,32 +263,34 @@ package final class SourceWriter {
   }
 }
 
-// MARK: - The order of commits
+// MARK: - Commit order
 //
-// Which of a source's commits may be under way together, so that what a crash leaves has no hole.
+// Decides which of a source's commits can be in flight together, so that a crash never leaves a gap.
 //
-// Every commit carries the source's whole state, and the newest one that is found decides where the source goes on. So
-// a commit may be durable only if all before it are. Within one shard its order sees to that: commits of a single frame
-// to one and the same shard follow each other at once, each with its state in the frame. Anything else waits until it
-// is alone, and goes through the journal as one group.
+// Every commit carries the source's complete state, and recovery resumes from the latest one that it finds. A commit
+// may therefore become durable only after all earlier commits. A shard guarantees this order, so consecutive
+// single-frame commits to the same shard are pipelined, each with its state in the frame. Any other commit waits until
+// nothing is in flight, and is then written through the journal as a group.
 
-/// A value; `Frame` is whatever its owner appends.
+/// Performs no I/O. `Frame` is opaque to the queue.
+///
+/// Invariants: the counts are never negative, and an idle queue holds no bytes.
 struct CommitQueue<Target: Hashable, Frame> {
   struct Commit {
     var frames: [(target: Target, frame: Frame, bytes: Int)]
-    /// Counts up from commit to commit.
+    /// Increases with each commit.
     var number: UInt64
     var bytes: Int { frames.reduce(0) { $0 + $1.bytes } }
   }
   enum Step {
-    /// Append its one frame with the state in it; others may be under way.
+    /// Append the commit's only frame with the state in it. Other direct commits can be in flight.
     case direct(Commit)
-    /// Append them as one group, through the journal; nothing else is under way.
+    /// Append the commits as one group through the journal. Nothing else is in flight.
     case group([Commit])
   }
 
   private static var groupCommitsMax: Int { 1000 }
-  /// Commits that wait are one group up to about this many bytes.
+  /// The size limit of a group. A single larger commit forms a group by itself.
   private let groupBytesMax: Int
   private var waiting: [Commit] = []
   private var waitingStart = 0
@@ -306,7 +308,7 @@ struct CommitQueue<Target: Hashable, Frame> {
     bytes += commit.bytes
   }
 
-  /// What may begin now; to be asked until nil after each `add` and `finish`.
+  /// Returns the next step that can start. Call this until it returns nil after each `add` and `finish`.
   mutating func next() -> Step? {
     guard waitingStart < waiting.count else { return nil }
     let first = waiting[waitingStart]
@@ -330,7 +332,7 @@ struct CommitQueue<Target: Hashable, Frame> {
     return .group(group)
   }
 
-  /// These are durable where they belong.
+  /// Records that `commits` are durable in their target shards.
   mutating func finish(_ commits: [Commit]) {
     underWay -= commits.count
     precondition(underWay >= 0, "more was finished than begun")
@@ -341,7 +343,7 @@ struct CommitQueue<Target: Hashable, Frame> {
     guard commit.frames.count == 1 else { return false }
     let target = commit.frames[0].target
     if underWay > 0 { return directTarget == target }
-    // Alone it could go in any case; with one behind it that goes elsewhere it is quicker as one of a group.
+    // If the next commit has a different target, writing both as one group is faster.
     let following = waitingStart + 1
     guard following < waiting.count else { return true }
     return waiting[following].frames.allSatisfy { $0.target == target }

@@ -1,12 +1,12 @@
-// Connectors' configurations at rest: AES-256-GCM, under a key for each text made from the one in the key file.
+// Encrypts connector configurations at rest with AES-256-GCM, using a derived key for each configuration.
 import Glibc
 import Wire
 
-/// Why a sealed configuration cannot be read.
+/// The reason why a configuration cannot be decrypted.
 public enum VaultFault: Error, Equatable, Sendable, CustomStringConvertible {
-  /// Sealed with another key than the one in use; both by their ids.
+  /// The configuration was encrypted with a different key. Both values are key IDs.
   case otherKey(sealed: String, here: String)
-  /// Changed since, or not of this connector.
+  /// The ciphertext was modified or belongs to another connector.
   case damaged
 
   public var description: String {
@@ -19,9 +19,10 @@ public enum VaultFault: Error, Equatable, Sendable, CustomStringConvertible {
   }
 }
 
-/// Seals and opens configurations.
+/// Encrypts and decrypts configurations.
 ///
-/// A sealed one is base64 of: version (1), 4 bytes of the key's id, a salt of 16, the encrypted JSON, a tag of 16.
+/// The encrypted form is the base64 of: the version (1), a 4-byte key ID, a 16-byte salt, the encrypted JSON, and a
+/// 16-byte tag.
 /// - SeeAlso: docs/formats.md
 public struct ConfigurationVault: Sendable {
   private let key: [UInt8]
@@ -32,7 +33,7 @@ public struct ConfigurationVault: Sendable {
   private static let saltBytes = 16
   private static let headBytes = 1 + idBytes + saltBytes
 
-  /// - Parameter key: 32 bytes of chance.
+  /// - Parameter key: 32 random bytes.
   public init(key: [UInt8]) {
     precondition(key.count == AES256GCM.keyBytes, "a key of \(key.count) bytes")
     self.key = key
@@ -40,10 +41,10 @@ public struct ConfigurationVault: Sendable {
       secret: key, salt: [], info: Array("millrace connector key id".utf8), count: Self.idBytes)
   }
 
-  /// Tells which key it is, and nothing of the key.
+  /// Identifies the key without revealing it.
   public var keyID: String { Self.text(id: id) }
 
-  /// - Parameter owner: whose it is, its name with its incarnation: it opens for nobody else.
+  /// - Parameter owner: The connector's name. Decryption fails for any other owner.
   public func seal(_ config: JSONValue, for owner: String) -> String {
     let salt = SecretBytes.generate(count: Self.saltBytes)
     return seal(config, for: owner, salt: salt)
@@ -94,7 +95,7 @@ public struct ConfigurationVault: Sendable {
     return config
   }
 
-  /// Always the same: no key seals twice.
+  /// A constant nonce is safe, because each derived key encrypts only once.
   private static let nonce = AES256GCM.Nonce(high: 0, counter: 0)
 
   private func textKey(salt: [UInt8]) -> [UInt8] {
@@ -108,11 +109,11 @@ public struct ConfigurationVault: Sendable {
   }
 }
 
-// MARK: - Its key
+// MARK: - Key file
 //
-// The file with the key that configurations are sealed with: one line of base64, for its owner alone.
+// Loads or creates the vault's key file, which holds one line of base64 and is readable only by its owner.
 
-/// Why the key cannot be had, in words that say what to do.
+/// The reason why the key cannot be loaded, and a suggested fix.
 public struct VaultKeyFault: Error, Equatable, Sendable, CustomStringConvertible {
   public var reason: String
   public var remedy: String
@@ -124,7 +125,7 @@ extension ConfigurationVault {
   private static let keyFileHead =
     "# This key encrypts connector configurations. Back it up: they cannot be read without it.\n"
 
-  /// With the key in the file at `path`, which is made if it is not there.
+  /// Loads the key from `path`, and creates the file if it does not exist.
   public init(keyFile path: String) throws(VaultKeyFault) {
     let bytes: [UInt8]
     do throws(PrivateFileFault) {
@@ -145,7 +146,7 @@ extension ConfigurationVault {
     self.init(key: key)
   }
 
-  /// nil if there is none.
+  /// Returns nil if the file does not exist.
   private static func read(_ path: String) throws(PrivateFileFault) -> [UInt8]? {
     do throws(PrivateFileFault) {
       return try SmallFile.readPrivate(path, bytesMax: keyFileBytesMax)
@@ -160,7 +161,7 @@ extension ConfigurationVault {
     do throws(FileFault) {
       try SmallFile.create(path, with: (keyFileHead + key + "\n").utf8, mode: 0o600)
     } catch {
-      // Another that starts at the same time may have been first: its key holds.
+      // If another process created the file first, use its key.
       guard case .system(_, EEXIST) = error else { throw .file(error) }
     }
     return try SmallFile.readPrivate(path, bytesMax: keyFileBytesMax)

@@ -1,26 +1,26 @@
-// Takes secrets out of texts that people will read: log lines and errors.
+// Redacts secrets from log lines and error messages.
 import NIOCore
 import Wire
 
-/// Knows each secret as it is, and as it stands in JSON, in URLs and in base64.
+/// Recognizes each secret in plain text and in its JSON, URL and base64 encodings.
 public struct Scrubber: Sendable {
   private struct Pattern: Hashable {
     let bytes: [UInt8]
-    /// Short: anything could hold it by chance, so only a word of its own counts.
+    /// Whether the pattern matches only whole words, because it is short enough to occur in unrelated text.
     let isWord: Bool
   }
 
-  /// By their first byte; of those, the longest first.
+  /// Sorted by first byte, then by descending length.
   private let patterns: [Pattern]
-  /// Which patterns begin with each byte.
+  /// For each byte, the range of patterns that start with it.
   private let places: [Range<Int>]
-  /// A bit for each pair of bytes that a pattern begins with: one look passes over nearly everything.
+  /// A bitmap of the patterns' first two bytes, which rules out most positions with one lookup.
   private let pairs: [UInt64]
 
-  /// Shorter secrets are hidden only as whole words.
+  /// Shorter secrets are redacted only as whole words.
   static let anywhereBytesMin = 4
 
-  /// Changes nothing.
+  /// A scrubber that changes nothing.
   public static let none = Scrubber(secrets: [])
 
   public init(secrets: [String]) {
@@ -36,7 +36,7 @@ public struct Scrubber: Sendable {
     for (index, pattern) in patterns.enumerated() {
       let first = Int(pattern.bytes[0])
       places[first] = (places[first].isEmpty ? index : places[first].lowerBound)..<(index + 1)
-      // Of a single byte any may be the next.
+      // A one-byte pattern can be followed by any byte.
       let seconds =
         pattern.bytes.count > 1 ? Int(pattern.bytes[1])...Int(pattern.bytes[1]) : 0...255
       for second in seconds {
@@ -48,7 +48,7 @@ public struct Scrubber: Sendable {
     self.pairs = pairs
   }
 
-  /// `text` with `****` in place of each secret; the same text if there is none.
+  /// Returns `text` with each secret replaced by `****`.
   public func scrub(_ text: String) -> String {
     guard !patterns.isEmpty else { return text }
     var text = text
@@ -56,10 +56,10 @@ public struct Scrubber: Sendable {
     return result ?? text
   }
 
-  /// nil: nothing to hide.
+  /// Returns nil if the text contains no secret.
   private func scrubbed(_ text: UnsafeBufferPointer<UInt8>) -> String? {
     var output: [UInt8] = []
-    // Up to here everything is in the output, or hidden. Secrets may overlap: then all of both is hidden.
+    // Everything before this index has been copied or redacted. Overlapping secrets are redacted completely.
     var done = 0
     pairs.withUnsafeBufferPointer { pairs in
       for at in text.indices {
@@ -80,7 +80,7 @@ public struct Scrubber: Sendable {
     return String(decoding: output, as: UTF8.self)
   }
 
-  /// Where the longest secret that begins at `start` ends.
+  /// Returns the end of the longest secret that begins at `start`.
   private func match(_ text: UnsafeBufferPointer<UInt8>, _ start: Int) -> Int? {
     for pattern in patterns[places[Int(text[start])]] {
       let end = start + pattern.bytes.count
@@ -106,18 +106,18 @@ public struct Scrubber: Sendable {
   }
 }
 
-// MARK: - Forms of a secret
+// MARK: - Secret encodings
 //
-// How a secret may be written where programs put it: JSON strings, URLs, headers.
+// Lists the encodings in which a program might print a secret: in JSON strings, URLs and headers.
 
 enum SecretForms {
-  /// Shorter lines of a secret, or pieces of its base64, may be anything.
+  /// Shorter lines of a secret, and shorter base64 fragments, would match unrelated text.
   private static let pieceBytesMin = 8
 
-  /// Every form of `secret`, as bytes; none is empty.
+  /// Returns every encoding of `secret`. None is empty.
   static func all(of secret: String) -> Set<[UInt8]> {
     var forms = encoded(secret)
-    // A key in PEM is logged line by line.
+    // A PEM key can be logged line by line.
     let lines = secret.split(whereSeparator: \.isNewline)
     if lines.count > 1 {
       for line in lines where line.utf8.count >= pieceBytesMin {
@@ -135,7 +135,7 @@ enum SecretForms {
       texts.insert(text)
       texts.insert(escapingSlashes(text))
     }
-    // As RFC 3986, Python's quote, JavaScript's encodeURIComponent and forms have it.
+    // These are the variants of RFC 3986, Python's `quote`, JavaScript's `encodeURIComponent` and HTML forms.
     texts.insert(percentEncoded(secret, keeping: ""))
     texts.insert(percentEncoded(secret, keeping: "", digits: "0123456789abcdef"))
     texts.insert(percentEncoded(secret, keeping: "/"))
@@ -152,7 +152,7 @@ enum SecretForms {
     return String(String(buffer: buffer).dropFirst().dropLast())
   }
 
-  /// As Python writes it: everything beyond ASCII as `\uXXXX`.
+  /// Escapes all non-ASCII characters as `\uXXXX`, as Python does.
   private static func asciiOnly(_ text: String) -> String {
     text.utf16.reduce(into: "") { result, unit in
       if let scalar = Unicode.Scalar(unit), scalar.isASCII {
@@ -193,8 +193,8 @@ enum SecretForms {
 
   // MARK: Base64
 
-  /// The whole, and what it is inside a longer text such as `user:password`: three ways, by the number of bytes
-  /// before it, each without the letters that it shares with its neighbours.
+  /// Returns the secret's own base64, and its fragments inside a longer text such as `user:password`. There is one
+  /// fragment for each of the three alignments, without the characters that depend on neighbouring bytes.
   private static func base64(_ secret: [UInt8]) -> Set<[UInt8]> {
     var forms: Set<[UInt8]> = []
     for alphabet in [Base64.Alphabet.standard, .url] {

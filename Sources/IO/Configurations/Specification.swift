@@ -1,15 +1,15 @@
-// What a connector says of its configuration: the document for users, and where secrets are.
+// Uses a connector's specification to find, mask and restore the secrets in its configuration.
 import Wire
 
 public struct Specification: Sendable {
-  /// The `spec` member of the connector's SPEC message.
+  /// The `spec` field of the connector's SPEC message.
   public let document: JSONValue
   private let secretPaths: [JSONPointer]
 
-  /// Shorter texts inside a secret that is a document are words and numbers that say little, and stand in every log.
+  /// Inside a secret that is a JSON document, shorter values are ignored because they would match ordinary log text.
   private static let innerBytesMin = 8
 
-  /// What is shown in a secret's place, and means "as it was" when it comes back.
+  /// The text that is shown instead of a secret. In a request, it means "keep the existing secret".
   public static let mask = "****"
 
   public init(type: ConnectorType, spec: JSONValue) {
@@ -17,22 +17,22 @@ public struct Specification: Sendable {
     secretPaths = type.secretPaths
   }
 
-  /// A secret that is to stay as it was, where nothing was.
+  /// A masked secret has no existing value to keep.
   public struct MissingSecret: Error, Equatable, Sendable {
-    /// Its place in the configuration.
+    /// The location of the secret in the configuration.
     public var pointer: JSONPointer
   }
 
-  /// A destination says so that has a column for each member that comes, whether the schema names it or not.
+  /// Whether the destination creates columns for fields that the schema does not list.
   var findsColumns: Bool { document["finds_columns"]?.asBool == true }
 
-  /// The configuration with every secret as `"****"`.
+  /// Returns the configuration with every secret replaced by `"****"`.
   public func masked(_ config: JSONValue) -> JSONValue { masked(config, map(of: config)) }
 
-  /// `config` with each `"****"` in a secret's place replaced by what `old` has there.
+  /// Returns `config` with each masked secret replaced by its value in `old`.
   ///
-  /// Elements of a list that were moved, with nothing else changed, bring their secrets along.
-  /// - Throws: the place of one that has nothing there, or in a list that was changed so that nobody can tell.
+  /// Array elements that were reordered but are otherwise unchanged keep their secrets.
+  /// - Throws: `MissingSecret` if `old` has no such secret, or if changes to an array make the match ambiguous.
   public func unmasked(
     _ config: JSONValue, keeping old: JSONValue?
   ) throws(MissingSecret) -> JSONValue {
@@ -40,15 +40,15 @@ public struct Specification: Sendable {
     return try restored(config, map(of: config), old, at: JSONPointer())
   }
 
-  /// Texts that must never be shown, in no order: each text and number that a secret holds. Those inside a secret that
-  /// is itself a JSON document, such as a service account's key, count too.
+  /// Returns every string and number in the configuration's secrets, in no particular order. If a secret is itself a
+  /// JSON document, such as a service account key, the values inside it are included.
   public func secrets(in config: JSONValue) -> [String] {
     var found: Set<String> = []
     collect(config, map(of: config), into: &found)
     return Array(found)
   }
 
-  /// The declarative connector takes its specification from the configuration itself.
+  /// Locates the secrets. Airbyte's declarative connector embeds its specification in the configuration.
   /// - SeeAlso: airbyte-cdk, `airbyte_cdk/cli/source_declarative_manifest`
   private func map(of config: JSONValue) -> SecretMap {
     var schemas: [SchemaPlace] = []
@@ -66,7 +66,7 @@ public struct Specification: Sendable {
     return SecretMap(schemas: schemas, paths: secretPaths.map { $0.tokens[...] })
   }
 
-  // MARK: Walks over a configuration
+  // MARK: Traversal
 
   private func masked(_ value: JSONValue, _ map: SecretMap) -> JSONValue {
     if map.isSecret { return value.isNull ? value : .string(Self.mask) }
@@ -80,18 +80,18 @@ public struct Specification: Sendable {
     }
   }
 
-  /// What there was, and how it was shown.
+  /// A value of the previous configuration, together with its masked form.
   private struct Kept {
     let value: JSONValue
     let masked: JSONValue
 
     subscript(name: String) -> Kept? {
       guard let value = value[name] else { return nil }
-      // Of what is secret as a whole nothing else was shown.
+      // If the parent was masked as a whole, so were its fields.
       return Kept(value: value, masked: masked[name] ?? .string(Specification.mask))
     }
 
-    /// What `elements` at `index` was made from.
+    /// Returns the previous element that corresponds to `elements[index]`.
     func origin(of elements: [JSONValue], at index: Int) -> Kept? {
       guard let old = value.asArray, case .array(let shown) = masked else { return nil }
       func kept(_ place: Int) -> Kept { Kept(value: old[place], masked: shown[place]) }
@@ -150,18 +150,18 @@ public struct Specification: Sendable {
   }
 }
 
-// MARK: - Secret places
+// MARK: - Secret locations
 //
-// Which places of a configuration are secret: its JSON Schema and the operator's paths, followed side by side with it.
+// Finds the secret values of a configuration by following its JSON Schema and the operator's `secret_paths`.
 
-/// A document with schemas that refer to each other.
+/// A document that contains schemas, against which their references are resolved.
 struct SchemaRoot {
   enum Kind: Hashable { case specification, manifest }
   let kind: Kind
   let document: JSONValue
 }
 
-/// A schema and the document that its references point into.
+/// A schema and the document that contains it.
 struct SchemaPlace {
   let schema: JSONValue
   let root: SchemaRoot
@@ -175,7 +175,7 @@ struct SchemaPlace {
 
   var reference: String? { schema["$ref"]?.asString }
 
-  /// What it refers to, else itself; nil if that is not in the document.
+  /// The schema that `$ref` points to, or this schema if it has no reference. Nil if the reference cannot be resolved.
   var target: SchemaPlace? {
     guard let reference else { return self }
     guard reference.hasPrefix("#"), let pointer = JSONPointer(String(reference.dropFirst())) else {
@@ -190,12 +190,12 @@ struct SchemaPlace {
   }
 }
 
-/// What is known of one place of a configuration. Alternatives count together: what one of them calls secret is secret.
+/// Describes one location in a configuration. A value is secret if any alternative of its schema marks it as secret.
 struct SecretMap {
   let isSecret: Bool
-  /// All schemas that the value there may have to meet, with those that they are made of.
+  /// Every schema that can apply to the value, including subschemas.
   private let schemas: [SchemaPlace]
-  /// What is left of the operator's paths that lead here.
+  /// The remaining segments of the `secret_paths` that match so far.
   private let paths: [ArraySlice<String>]
 
   init(schemas: [SchemaPlace], paths: [ArraySlice<String>]) {
@@ -206,7 +206,7 @@ struct SecretMap {
     isSecret = expansion.holdsSecret || paths.contains(where: \.isEmpty)
   }
 
-  /// Everything below a secret.
+  /// Everything inside a secret is also secret.
   private init(below secret: SecretMap) {
     isSecret = true
     schemas = []
@@ -222,7 +222,7 @@ struct SecretMap {
       } else if let schema = place.schema["additionalProperties"] {
         found.append(place.with(schema))
       }
-      // Which names a pattern means is not looked at.
+      // Patterns are not evaluated, so each one is assumed to match.
       for (_, schema) in place.schema["patternProperties"]?.asObject ?? [:] {
         found.append(place.with(schema))
       }
@@ -246,11 +246,11 @@ struct SecretMap {
     paths.compactMap { $0.first == token || $0.first == "*" ? $0.dropFirst() : nil }
   }
 
-  /// Collects a schema with its alternatives, parts and references.
+  /// Collects a schema with its alternatives, subschemas and references.
   private struct Expansion {
     var schemas: [SchemaPlace] = []
     var holdsSecret = false
-    /// Schemas may refer to themselves.
+    /// The references that were already followed, because schemas can be recursive.
     private var references: Set<Reference> = []
     private struct Reference: Hashable {
       let root: SchemaRoot.Kind
@@ -273,7 +273,7 @@ struct SecretMap {
       if let target = place.target {
         add(target)
       } else {
-        // Nobody here knows what it says: rather hidden than shown.
+        // Treat an unresolvable reference as secret, to be safe.
         holdsSecret = true
       }
     }

@@ -1,46 +1,44 @@
-// A running connector as the server sees it: lines in, lines out, one end.
+// Manages a connector process from the server's side: its pipes, its guard and its exit.
 import CPlatform
 import Glibc
 import NIOCore
 import NIOPosix
 
-/// Lives on one event loop. Made by `start`; ends by itself, by `stop`, or with the server, however that goes.
+/// Confined to one event loop. The process ends when it exits, when `stop` is called, or when the server exits.
 final class ConnectorProcess {
-  /// From this on the writer should wait for `processTakesMore`.
+  /// At this many unsent bytes, the writer should wait for `processTakesMore`.
   static let unsentBytesHigh = 1 << 20
   static let unsentBytesLow = 256 << 10
 
   private static let readBytes = 256 << 10
-  /// How long what is left of a killed run may hold its pipes.
+  /// How long the remaining processes of a killed run can keep its pipes open.
   private static let pipeTime = TimeAmount.seconds(2)
-  /// How long the command that kills a container may take.
+  /// The timeout for the command that kills a container.
   private static let containerTime = Duration.seconds(10)
 
   private let eventLoop: any EventLoop
   private let plan: ProcessPlan
   private let host: ProcessHost
-  /// Held until the end.
+  /// Retained until the process has ended.
   private var client: (any ProcessClient)?
   private var folder: RunFolder?
 
-  // Standard input.
   private var input: (any Channel)?
   private(set) var unsentBytes = 0
   private var isFull = false
   private var isInputEnding = false
 
-  // Standard output: what came while nobody wanted it waits in `held`, at most a pipe full.
+  // Output that arrives while reading is paused waits in `held`, which is bounded by the pipe's capacity.
   private var output: (any Channel)?
   private var lines: LineCutter
   private var held = CircularBuffer<ByteBuffer>()
   private var isPaused = false
   private var isDelivering = false
 
-  // Standard error.
   private var errors: (any Channel)?
   private var complaints = ErrorLineCutter()
 
-  // The guard.
+  // The socket to the guard. Each side detects the other's exit when it closes.
   private var lifeLine: (any Channel)?
   private var events = ByteBuffer()
   private var guardProcess: pid_t?
@@ -51,9 +49,9 @@ final class ConnectorProcess {
   private var wasStopped = false
   private var timers: [Scheduled<Void>] = []
 
-  /// Starts `plan`. Never throws: what fails comes as `ended(.notStarted)`, always after `start` has returned.
+  /// Starts `plan`. A failure is reported as `.notStarted`, always after this method has returned.
   ///
-  /// To be called on `eventLoop`, as everything else.
+  /// This and all other methods must be called on `eventLoop`.
   static func start(
     _ plan: ProcessPlan, _ host: ProcessHost, client: any ProcessClient,
     on eventLoop: any EventLoop
@@ -139,7 +137,7 @@ final class ConnectorProcess {
       .channelInitializer(initializer)
   }
 
-  /// Opens a channel over a descriptor. On its own loop NIO does so at once.
+  /// Opens a channel on a descriptor. NIO does this synchronously when it is called on the channel's event loop.
   private func open(
     read: @escaping (ByteBuffer) -> Void, ended: @escaping () -> Void,
     _ connect: (@escaping Initializer) -> EventLoopFuture<any Channel>
@@ -157,7 +155,7 @@ final class ConnectorProcess {
 
   // MARK: - Standard input
 
-  /// Queues bytes for standard input. A program that does not read holds them here: mind `unsentBytes`.
+  /// Queues bytes for standard input. The queue is unbounded, so the caller must check `unsentBytes`.
   func write(_ bytes: ByteBuffer) {
     guard let input, !isInputEnding else { return }
     let count = bytes.readableBytes
@@ -177,14 +175,14 @@ final class ConnectorProcess {
     }
   }
 
-  /// Ends standard input behind what was written.
+  /// Closes standard input after the queued bytes have been written.
   func closeInput() {
     guard !isInputEnding else { return }
     isInputEnding = true
     if unsentBytes == 0 { input?.close(promise: nil) }
   }
 
-  /// The program closed it, or `closeInput` did.
+  /// Called when the program or `closeInput` has closed standard input.
   private func inputEnded() {
     input = nil
     endIfOver()
@@ -192,9 +190,9 @@ final class ConnectorProcess {
 
   // MARK: - Standard output
 
-  /// Back-pressure: no lines come until `resumeReading`, but for the rest of what was just read. The pipe fills and the
-  /// program waits. The end comes after the last line, so it waits here, too, but for a run that was stopped: what is
-  /// left of that, a pipe full at most, comes when nothing of it lives any more.
+  /// Applies backpressure: after the current read, no lines are delivered until `resumeReading`, so the pipe fills and
+  /// the program blocks. The exit is reported after the last line, so it is delayed too. For a stopped run, however,
+  /// the remaining output is delivered once all of its processes have exited.
   func pauseReading() {
     isPaused = true
     try? output?.syncOptions?.setOption(.autoRead, value: false)
@@ -222,7 +220,7 @@ final class ConnectorProcess {
     }
   }
 
-  /// Hands over what was held back, and at last the end.
+  /// Delivers the buffered output, and then the exit if there was one.
   private func deliver() {
     guard !isDelivering else { return }
     isDelivering = true
@@ -250,13 +248,14 @@ final class ConnectorProcess {
 
   // MARK: - Guard
 
-  /// SIGTERM to the program's group, SIGKILL to everything after `maxWait`. Lines still come until the end.
+  /// Sends SIGTERM to the program's process group, and SIGKILL to all descendants after `maxWait`. Output is still
+  /// delivered.
   func stop(maxWait: Duration = .seconds(10)) {
     guard !wasStopped else { return }
     wasStopped = true
     command(.terminate)
     after(TimeAmount(maxWait)) { self.command(.kill) }
-    // It may have ended before, with lines that nobody is going to ask for.
+    // The program may already have exited while reading was paused.
     eventLoop.assumeIsolated().execute { self.endIfOver() }
   }
 
@@ -286,7 +285,7 @@ final class ConnectorProcess {
     }
   }
 
-  /// The guard ended: with everything that it looked after, or killed by somebody.
+  /// Called when the guard has exited, either after all of its descendants or because it was killed.
   private func lifeLineEnded() {
     lifeLine = nil
     if !isTreeGone {
@@ -307,7 +306,7 @@ final class ConnectorProcess {
     reap()
   }
 
-  /// Does the guard's work when it was killed: ends what is left, then removes the folder.
+  /// Cleans up after a guard that was killed: kills the remaining processes, then removes the run's directory.
   private func sweep() {
     guard let folder else { return }
     let left = ProcessTree.marked(by: folder.path)
@@ -321,7 +320,7 @@ final class ConnectorProcess {
     }
   }
 
-  /// Its descriptors are closed a moment before it can be waited for.
+  /// Polls for the guard's exit, because its descriptors close slightly before `waitpid` can reap it.
   private func reap() {
     guard let process = guardProcess else { return }
     var status: CInt = 0
@@ -334,7 +333,7 @@ final class ConnectorProcess {
     endIfOver()
   }
 
-  // MARK: - End
+  // MARK: - Exit
 
   private func endIfOver() {
     if wasStopped, isPaused, isTreeGone, guardProcess == nil, client != nil { resumeReading() }
@@ -353,7 +352,7 @@ final class ConnectorProcess {
   }
 }
 
-/// Hands over what a pipe or the life line brings, and its end.
+/// Forwards the data and the closure of a pipe or of the guard's socket.
 private final class PipeHandler: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
 
@@ -372,11 +371,11 @@ private final class PipeHandler: ChannelInboundHandler {
   }
 }
 
-// MARK: - Its start
+// MARK: - Spawning the guard
 //
-// Starts the guard of a run, with the pipes through which the server and the connector's program talk.
+// Starts a run's guard process, with the pipes that connect the server to the connector program.
 
-/// The server's ends. Whoever has them closes them.
+/// The guard's process ID and the server's ends of the pipes. The caller must close them.
 struct GuardStart {
   private(set) var process: pid_t = 0
   private(set) var input: CInt = -1
@@ -384,14 +383,14 @@ struct GuardStart {
   private(set) var errors: CInt = -1
   private(set) var lifeLine: CInt = -1
 
-  /// What a pipe holds between two reads: the most that a process may ask for by default (pipe(7)).
+  /// The pipe capacity, which is the default maximum for an unprivileged process (pipe(7)).
   private static let pipeBytes: CInt = 1 << 20
-  /// The guard's descriptors are 0 to 4; what is to become one of them must not be in the way of another.
+  /// Descriptors are first moved to this number or above, so that assigning the guard's 0 to 4 overwrites none.
   private static let firstFree: CInt = 10
-  /// F_SETPIPE_SZ, which Glibc shows under _GNU_SOURCE only.
+  /// F_SETPIPE_SZ, which glibc defines only with _GNU_SOURCE.
   private static let setPipeSize: CInt = 1031
 
-  /// - Parameter lock: the folder's lock, which the guard gets, too.
+  /// - Parameter lock: The lock on the run's directory, which the guard inherits.
   init(_ command: [String], environment: [String: String], lock: CInt) throws(SystemFault) {
     var theirs: [CInt] = []
     defer { for end in theirs { close(end) } }
@@ -432,7 +431,7 @@ struct GuardStart {
     return try raised(ends)
   }
 
-  /// The same two descriptors with numbers above the guard's, closed in programs that are started.
+  /// Moves two descriptors to `firstFree` or above, and marks them close-on-exec.
   private static func raised(_ ends: [CInt]) throws(SystemFault) -> (CInt, CInt) {
     let raised = ends.map { fcntl($0, F_DUPFD_CLOEXEC, firstFree) }
     let fault = SystemFault("open more files")
@@ -444,7 +443,7 @@ struct GuardStart {
     return (raised[0], raised[1])
   }
 
-  /// - Parameter descriptors: what becomes 0, 1, 2 and so on; all others are closed.
+  /// - Parameter descriptors: The child's descriptors 0, 1, 2 and so on. All others are closed.
   private static func spawn(
     _ command: [String], _ environment: [String: String], _ descriptors: [CInt]
   ) throws(SystemFault) -> pid_t {
@@ -462,13 +461,13 @@ struct GuardStart {
     var signals = sigset_t()
     sigfillset(&signals)
     posix_spawnattr_setsigdefault(&attributes, &signals)
-    // Blocked until the guard has its own way to hear them: a terminal's Ctrl-C is not for it.
+    // Block all signals, so that Ctrl-C in a terminal cannot kill the guard during its startup.
     posix_spawnattr_setsigmask(&attributes, &signals)
     let newSession: CInt = 0x80  // POSIX_SPAWN_SETSID
     posix_spawnattr_setflags(
       &attributes, Int16(POSIX_SPAWN_SETSIGDEF | POSIX_SPAWN_SETSIGMASK | newSession))
 
-    // The program's variables come with the order: what is meant for a connector must not change the guard.
+    // The connector's variables are sent over the socket instead, so that they cannot affect the guard.
     let own = environment.filter { $0.key == "LD_LIBRARY_PATH" }.map { "\($0.key)=\($0.value)" }
     var arguments = command.map { strdup($0) } + [nil]
     var variables = own.map { strdup($0) } + [nil]
@@ -481,17 +480,17 @@ struct GuardStart {
   }
 }
 
-// MARK: - Its lines
+// MARK: - Line splitting
 //
-// Lines of a pipe: cut from what is read, copied only where a line lies across two reads.
+// Splits a pipe's output into lines. Only a line that spans two reads is copied.
 
-/// Whole lines in the order in which they came.
+/// A borrowed sequence of complete lines.
 struct LineRun: ~Copyable {
   private let bytes: UnsafeRawBufferPointer
-  /// The last one had no LF when its pipe ended.
+  /// Whether the pipe closed before the last line's LF.
   let isUnended: Bool
 
-  /// - Parameter bytes: ends with LF.
+  /// - Parameter bytes: Must end with LF.
   init(_ bytes: UnsafeRawBufferPointer, isUnended: Bool = false) {
     precondition(bytes.last == UInt8(ascii: "\n"), "lines are whole")
     self.bytes = bytes
@@ -516,21 +515,21 @@ struct LineRun: ~Copyable {
   }
 }
 
-/// Cuts what is read into lines. Keeps the beginning of a line until its end comes.
+/// Splits reads into lines, and buffers an incomplete line until the rest arrives.
 struct LineCutter {
-  /// Without the LF.
+  /// The limit excludes the LF.
   let lineBytesMax: Int
   private var beginning = ByteBuffer()
-  /// What a buffer for beginnings may keep once its line has gone.
+  /// A buffer that has grown beyond this size is released after its line.
   private static let keptBytesMax = 1 << 20
 
   init(lineBytesMax: Int) { self.lineBytesMax = lineBytesMax }
 
-  /// Whether everything that came was handed over.
+  /// Whether no incomplete line is buffered.
   var isLevel: Bool { beginning.readableBytes == 0 }
 
-  /// Calls `say` with the lines that are whole now.
-  /// - Returns: false if a line is longer than `lineBytesMax`; nothing may be cut from then on.
+  /// Calls `say` with the lines that are now complete.
+  /// - Returns: False if a line exceeds `lineBytesMax`. The caller must then stop using this value.
   mutating func cut(_ read: ByteBuffer, _ say: (borrowing LineRun) -> Void) -> Bool {
     read.withUnsafeReadableBytes { cut($0, say) }
   }
@@ -555,7 +554,7 @@ struct LineCutter {
     let end = last + 1
     if whole < end {
       let lines = LineRun(UnsafeRawBufferPointer(start: whole, count: end - whole))
-      // A line that lies in one read can only be too long if the limit is less than a read.
+      // A line within one read can be too long only if the read itself exceeds the limit.
       if lines.byteCount > lineBytesMax, !areShort(lines) { return false }
       say(lines)
     }
@@ -574,7 +573,7 @@ struct LineCutter {
     return true
   }
 
-  /// At the end of the pipe: a last line that lacks its LF gets one.
+  /// Call when the pipe closes. Emits an incomplete last line with an added LF.
   mutating func end(_ say: (borrowing LineRun) -> Void) {
     guard beginning.readableBytes > 0 else { return }
     beginning.writeInteger(UInt8(ascii: "\n"))
@@ -583,7 +582,7 @@ struct LineCutter {
   }
 }
 
-/// Cuts standard error into lines for people: what is too long loses its end, what is no UTF-8 is repaired.
+/// Splits standard error into log lines. Truncates long lines and repairs invalid UTF-8.
 struct ErrorLineCutter {
   static let lineBytesMax = 64 << 10
   private var line: [UInt8] = []
@@ -603,7 +602,7 @@ struct ErrorLineCutter {
     }
   }
 
-  /// Says the line that is there, if any; empty ones tell nobody anything.
+  /// Emits the buffered line unless it is empty.
   mutating func end(_ say: (String) -> Void) {
     if line.last == UInt8(ascii: "\r") { line.removeLast() }
     if !line.isEmpty { say(String(decoding: line, as: UTF8.self)) }
@@ -611,11 +610,11 @@ struct ErrorLineCutter {
   }
 }
 
-// MARK: - Commands that end by themselves
+// MARK: - One-shot commands
 //
-// A command that ends by itself: what a connector says of itself (spec, check, discover), within a time.
+// Runs a short connector command (spec, check or discover) with a timeout.
 
-/// Starts a plan, hands over its lines, and ends it when it takes too long. Lives on its event loop.
+/// Confined to its event loop.
 final class OneShot: ProcessClient {
   enum End: Equatable {
     case ended(ProcessEnd)
@@ -629,11 +628,11 @@ final class OneShot: ProcessClient {
   private var isLate = false
 
   /// - Parameters:
-  ///   - timeout: from now; then it has two seconds to end in order.
-  ///   - lines: standard output, as `ProcessClient` has it.
-  ///   - complaint: a line of standard error.
-  ///   - done: called once, after all lines.
-  /// - Returns: the process, which its caller may stop.
+  ///   - timeout: When it expires, the program receives SIGTERM and has two seconds to exit.
+  ///   - lines: Receives standard output.
+  ///   - complaint: Receives each line of standard error.
+  ///   - done: Called once, after all lines.
+  /// - Returns: The process, which the caller can stop.
   @discardableResult
   static func run(
     _ plan: ProcessPlan, _ host: ProcessHost, timeout: Duration, on eventLoop: any EventLoop,

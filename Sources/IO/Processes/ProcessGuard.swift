@@ -1,18 +1,19 @@
-// The guard of a run: a small process between the server and a program, that lets nothing outlive the server.
+// Implements the guard, a small process that ensures that no process of a connector run outlives the server.
 import CPlatform
 import Glibc
 import NIOCore
 
-/// `millrace guard FOLDER`, started by the server with the program's three pipes, the life line and the folder's lock.
+/// `millrace guard FOLDER`. The server starts it with the program's three pipes, a control socket and the directory
+/// lock.
 ///
-/// It has one thread, and never touches what the program reads and writes. When the life line ends, it kills every
-/// process below itself; when it is killed, the program dies with it, and the server kills the program's group.
+/// The guard has one thread and never touches the program's input or output. When the socket closes, it kills all of
+/// its descendants. If the guard itself is killed, so is the program, and the server kills the program's process group.
 public struct ProcessGuard {
   static let lifeLine: CInt = 3
   static let lock: CInt = 4
-  /// How long processes may go on after the program that started them.
+  /// How long descendants can outlive the program, in milliseconds.
   private static let afterlife = 2_000
-  /// How long a container may take to end once it was killed.
+  /// How long a container can take to exit after it was killed, in milliseconds.
   private static let containerTime = 5_000
   private static let watchPause = 500
 
@@ -20,13 +21,13 @@ public struct ProcessGuard {
   private let order: GuardOrder
   private let signals: CInt
   private var program: pid_t = 0
-  /// On the monotonic clock, in milliseconds: when everything that is left is killed.
+  /// When to kill all remaining processes, in milliseconds of the monotonic clock.
   private var killTime: Int?
   private var hasKilledContainer = false
   private var isLifeLineOpen = true
 
-  /// Does all of it.
-  /// - Parameter settled: called once the program was started, for nothing much will happen from then on.
+  /// Runs the guard until all of its descendants have exited.
+  /// - Parameter settled: Called once the program has started. The guard is mostly idle after that.
   public static func run(folder: String, settled: () -> Void) -> Never {
     guard isOurs(folder) else {
       let words = "millrace guard is an internal command that only the server can start\n"
@@ -57,7 +58,7 @@ public struct ProcessGuard {
     self.signals = signals
   }
 
-  /// Whether the lock is that of `folder`, which is going to be removed.
+  /// Verifies that the inherited lock belongs to `folder`, because the guard will delete that directory.
   private static func isOurs(_ folder: String) -> Bool {
     var locked = stat()
     var named = stat()
@@ -66,7 +67,7 @@ public struct ProcessGuard {
       && RunFolder.isRun(folder)
   }
 
-  /// Nil: the server has gone.
+  /// Returns nil if the server has exited.
   private static func readOrder() -> GuardOrder? {
     guard var head = read(byteCount: 4), let count = head.readInteger(as: UInt32.self),
       var body = read(byteCount: Int(count))
@@ -103,7 +104,7 @@ public struct ProcessGuard {
       _exit(127)
     }
     let forkCode = errno
-    // Only the program may hold its pipes, or they would never end.
+    // Close the guard's copies of the pipes, or the server would never see their end.
     let nothing = open("/dev/null", O_RDWR)
     for descriptor in CInt(0)...2 { dup2(nothing, descriptor) }
     if nothing > 2 { close(nothing) }
@@ -121,7 +122,7 @@ public struct ProcessGuard {
     tell(.started(program))
   }
 
-  /// In the new process: returns only if the program cannot be started.
+  /// Executes `command` in the forked child. Returns only on failure.
   private func becomeProgram(_ command: [UnsafeMutablePointer<CChar>?], guardedBy parent: pid_t) {
     setpgid(0, 0)
     _ = millrace_die_with_parent()
@@ -142,7 +143,7 @@ public struct ProcessGuard {
     if let program = command[0] { execvp(program, command) }
   }
 
-  // MARK: - Watch
+  // MARK: - Supervision
 
   /// Returns when no process is left.
   private mutating func watch() {
@@ -167,12 +168,12 @@ public struct ProcessGuard {
   private func pause(from now: Int) -> Int {
     let isWatched = order.memoryBytesMax != nil || order.processesMax != nil
     guard let killTime else { return isWatched ? Self.watchPause : -1 }
-    // What was killed is looked for again, as it may have started something meanwhile.
+    // Check again soon after a kill, because a process may have forked in the meantime.
     return killTime > now ? min(killTime - now, Self.watchPause) : 5
   }
 
-  /// Takes note of processes that ended.
-  /// - Returns: false if there are none any more. Orphans are children of the guard, so none escapes it.
+  /// Reaps the processes that have exited.
+  /// - Returns: False if no process is left. The guard adopts orphans, so it sees every descendant.
   private mutating func reap() -> Bool {
     while true {
       var status: CInt = 0
@@ -183,7 +184,7 @@ public struct ProcessGuard {
       program = 0
       let signal = status & 0x7f
       tell(signal == 0 ? .exited((status >> 8) & 0xff) : .signalled(signal))
-      // A container goes on without the program that started it.
+      // A container outlives the program that started it.
       if signal != 0, !order.killContainer.isEmpty { beginKilling() }
       killTime = min(killTime ?? .max, Self.now() + Self.afterlife)
     }
@@ -208,7 +209,7 @@ public struct ProcessGuard {
       return
     }
     hasKilledContainer = true
-    // The program ends by itself when its container does.
+    // The program exits when its container does.
     killTime = min(killTime ?? .max, Self.now() + Self.containerTime)
     let command = order.killContainer.map { strdup($0) } + [nil]
     let me = getpid()
@@ -218,7 +219,7 @@ public struct ProcessGuard {
     }
   }
 
-  /// Kills whole groups where it can: the kernel lets nobody slip out of one by a fork meanwhile.
+  /// Kills entire process groups where possible, because a concurrent fork cannot escape a group's signal.
   private func killAll() {
     let own = getpgrp()
     for process in ProcessTree.descendants(of: getpid()) {
@@ -245,7 +246,7 @@ public struct ProcessGuard {
   private func tell(_ event: GuardEvent) {
     var bytes = ByteBuffer()
     event.write(to: &bytes)
-    // Nobody may be there to hear it: then the life line's end tells the guard.
+    // Ignore errors. If the server has exited, the guard learns that from the closed socket.
     bytes.withUnsafeReadableBytes {
       _ = send(Self.lifeLine, $0.baseAddress, $0.count, CInt(MSG_NOSIGNAL))
     }
@@ -258,22 +259,22 @@ public struct ProcessGuard {
   }
 }
 
-// MARK: - The life line
+// MARK: - Control protocol
 //
-// What the server and the guard of a run tell each other over the life line.
+// Encodes the messages that the server and a guard exchange over their control socket.
 
-/// What the guard is to start, and to look after: the first thing that it reads.
+/// The first message to the guard: the command to start and the limits to enforce.
 struct GuardOrder: Equatable {
   var command: [String]
-  /// `NAME=value`.
+  /// Entries of the form `NAME=value`.
   var environment: [String]
   var openFilesMax: Int?
   var memoryBytesMax: Int?
   var processesMax: Int?
-  /// The command that kills the run's container, which does not end with the program that started it.
+  /// The command that kills the run's container, which would otherwise outlive the program.
   var killContainer: [String] = []
 
-  /// A length of four bytes, then texts that each end with a zero byte.
+  /// Writes a four-byte length followed by NUL-terminated strings.
   func write(to buffer: inout ByteBuffer) {
     var body = ByteBuffer()
     for limit in [openFilesMax, memoryBytesMax, processesMax] {
@@ -287,7 +288,7 @@ struct GuardOrder: Equatable {
     buffer.writeBuffer(&body)
   }
 
-  /// - Parameter body: what follows the length.
+  /// - Parameter body: The bytes after the length.
   init?(reading body: inout ByteBuffer) {
     func number() -> Int?? { body.readNullTerminatedString().map { Int($0) } }
     func list() -> [String]? {
@@ -316,21 +317,21 @@ struct GuardOrder: Equatable {
   }
 }
 
-/// What the server asks, each a byte.
+/// A one-byte command from the server.
 enum GuardCommand: UInt8 {
-  /// SIGTERM to the group.
+  /// Send SIGTERM to the program's process group.
   case terminate = 0x74
-  /// SIGKILL to the whole tree.
+  /// Send SIGKILL to all descendants.
   case kill = 0x6b
 }
 
-/// What the guard tells: a byte for the kind and four for the number.
+/// An event from the guard, encoded as a one-byte kind and a four-byte number.
 enum GuardEvent: Equatable {
   static let byteCount = 5
 
-  /// The program's process, whose group has the same id.
+  /// Carries the program's process ID, which is also its process group ID.
   case started(Int32)
-  /// `errno` says why not.
+  /// Carries the `errno`.
   case notStarted(Int32)
   case exited(Int32)
   case signalled(Int32)
@@ -358,7 +359,7 @@ enum GuardEvent: Equatable {
     buffer.writeInteger(parts.number)
   }
 
-  /// The next event, if it is there as a whole.
+  /// Reads the next event, or returns nil if it is incomplete.
   init?(reading buffer: inout ByteBuffer) {
     guard let (kind, number) = buffer.readMultipleIntegers(as: (UInt8, Int32).self) else {
       return nil
@@ -374,12 +375,12 @@ enum GuardEvent: Equatable {
   }
 }
 
-// MARK: - Processes of a run
+// MARK: - Process tree
 //
-// The processes of a run, found in /proc, and what they use.
+// Finds a run's processes and their memory usage in /proc.
 
 enum ProcessTree {
-  /// Every process below `process`, parents before their children.
+  /// Returns all descendants of `process`, parents before their children.
   static func descendants(of process: pid_t) -> [pid_t] {
     var found = children(of: process)
     var next = 0
@@ -390,10 +391,11 @@ enum ProcessTree {
     return found
   }
 
-  /// The variable by which a run's processes are known when their guard was killed: its value is the run's folder.
+  /// The environment variable that identifies a run's processes if its guard is killed. Its value is the run's
+  /// directory.
   static let mark = "MILLRACE_RUN"
 
-  /// Processes of this machine that carry the mark of the run in `folder`.
+  /// Returns the processes whose environment identifies them as part of the run in `folder`.
   static func marked(by folder: String) -> [pid_t] {
     let mark = "\(mark)=\(folder)"
     return FolderNames.all(in: "/proc").compactMap { pid_t($0) }.filter { process in
@@ -407,10 +409,10 @@ enum ProcessTree {
       .map(pid_t.init)
   }
 
-  /// What `processes` hold of memory together.
+  /// Returns the total memory of `processes`.
   ///
-  /// Pages that several share are counted once only by the kernel's proportional sizes, which take it a walk over all
-  /// pages. So these are asked for only when the quick sum, which counts such pages for each, is above `bytesMax`.
+  /// Summing resident sizes is fast but counts shared pages repeatedly. The accurate proportional sizes (PSS) require a
+  /// scan of all pages, so they are read only if the fast sum exceeds `bytesMax`.
   static func memoryBytes(of processes: [pid_t], bytesMax: Int) -> Int {
     let pageBytes = sysconf(CInt(_SC_PAGESIZE))
     let resident = processes.reduce(0) { sum, process in
@@ -434,7 +436,7 @@ enum ProcessTree {
     text(of: path).split { $0 == " " || $0 == "\n" }.compactMap { Int($0) }
   }
 
-  /// A small file of /proc; empty if the process has ended.
+  /// Reads a small file in /proc. Returns an empty string if the process has exited.
   private static func text(of path: String) -> String {
     let file = open(path, O_RDONLY | O_CLOEXEC)
     guard file >= 0 else { return "" }

@@ -1,14 +1,14 @@
-// Where runs take place: what the server lends to each, and the command line that follows from a plan.
+// Builds the command line, environment and files with which a connector program is started.
 import CPlatform
 import Glibc
 import NIOCore
 
 public struct ProcessHost: Sendable {
-  /// The folder in which each run gets one of its own.
+  /// The parent of the runs' temporary directories.
   public var runs: String
-  /// The program that guards a run, with its first arguments; the run's folder follows.
+  /// The guard's program and first arguments. The run's directory is appended.
   public var guardCommand: [String]
-  /// The server's own variables; only a few are passed on.
+  /// The server's environment. Connectors inherit only a few variables.
   public var environment: [String: String]
 
   public init(
@@ -20,7 +20,7 @@ public struct ProcessHost: Sendable {
     self.environment = environment
   }
 
-  /// Where runs' folders go best: in memory, so that secrets never reach a disk, else in the server's `data` folder.
+  /// Returns /dev/shm if it is usable, so that secrets never reach a disk, and otherwise the data directory.
   public static func runsFolder(data: String) -> String {
     let memory = "/dev/shm"
     var status = statfs()
@@ -28,22 +28,22 @@ public struct ProcessHost: Sendable {
     return isInMemory && access(memory, W_OK | X_OK) == 0 ? memory : data
   }
 
-  /// Removes what runs left whose server and guard were both killed. To be called at the start; other servers' runs
-  /// are left alone.
+  /// Cleans up after runs whose server and guard were both killed. Call this at startup. Active runs of other servers
+  /// are not affected.
   public func removeLeftovers() { RunFolder.removeLeftovers(in: runs) }
 
   // MARK: - Command lines
 
-  /// What every program gets of the server's variables.
+  /// The variables that every program inherits.
   private static let passedOn = ["PATH", "HOME", "LANG", "TZ"]
-  /// What a container's runtime needs to find its service.
+  /// The variables that a container runtime needs to find its daemon.
   private static let passedToRuntimes = [
     "DOCKER_HOST", "DOCKER_CONFIG", "DOCKER_CERT_PATH", "DOCKER_TLS_VERIFY", "CONTAINER_HOST",
     "CONTAINERS_CONF",
     "XDG_RUNTIME_DIR",
   ]
 
-  /// Writes the files that `plan` names into `folder`, and says what the guard is to start.
+  /// Writes the files of `plan` into `folder`, and returns the guard's instructions.
   func order(_ plan: ProcessPlan, in folder: RunFolder) throws(SystemFault) -> GuardOrder {
     var environment = inherited(Self.passedOn)
     if environment["PATH"] == nil { environment["PATH"] = "/usr/local/bin:/usr/bin:/bin" }
@@ -63,8 +63,8 @@ public struct ProcessHost: Sendable {
       order.processesMax = plan.limits.processes
     case .image(let image, let runtime):
       environment.merge(inherited(Self.passedToRuntimes)) { own, _ in own }
-      // The program in the container is often another user, and some write to their configuration's file. The folder
-      // around keeps others of this machine out.
+      // The files are world-writable, because a container often runs as another user and some connectors write to their
+      // configuration file. The private parent directory keeps other local users out.
       let files = folder.path + "/files"
       guard mkdir(files, 0o755) == 0, chmod(files, 0o755) == 0 else {
         throw SystemFault("create \(files)")
@@ -120,87 +120,86 @@ public struct ProcessHost: Sendable {
 
 // MARK: - Plans
 //
-// What is started for a connector, and how it ended: the words between the runtime and its processes.
+// Describes a connector process to start, and how it ended.
 
-/// A connector's program: a command of this machine, or a container's image.
+/// A connector's program, which is a local command or a container image.
 public enum ConnectorProgram: Sendable, Equatable {
-  /// The program and its first arguments; the protocol's own follow.
+  /// The program and its first arguments. The protocol's arguments are appended.
   case command([String])
-  /// Run by `runtime` (docker, podman) as `runtime run -i --rm … image`.
+  /// Started as `runtime run -i --rm … image`, where `runtime` is docker or podman.
   case image(String, runtime: String)
 }
 
-/// What a connector's processes may use together; nil: no limit but the system's.
+/// Limits on all processes of a connector together. Nil means no limit.
 public struct ProcessLimits: Sendable, Equatable {
-  /// Resident memory.
+  /// The limit on resident memory.
   public var memoryBytes: Int?
   public var processes: Int?
-  /// Of each process.
+  /// Applies to each process separately.
   public var openFiles: Int?
-  /// Processors' worth of time: 0.5 is half of one.
+  /// CPU time in cores. For example, 0.5 is half of one core.
   public var processors: Double?
   public init() {}
 }
 
-/// One run of a connector's program.
+/// Describes one invocation of a connector's program.
 struct ProcessPlan: Sendable {
   enum Argument: Sendable {
     case text(String)
-    /// The path of a file that holds `contents` while the process runs, readable by nobody else.
+    /// Becomes the path of a private file that holds `contents` while the process runs.
     case file(name: String, contents: ByteBuffer)
   }
   var program: ConnectorProgram
   var arguments: [Argument]
-  /// On top of what every connector gets: PATH, HOME, LANG, TZ and PYTHONUNBUFFERED=1.
+  /// Added to the variables that every connector gets: PATH, HOME, LANG, TZ and PYTHONUNBUFFERED=1.
   var environment: [(name: String, value: String)] = []
   var limits = ProcessLimits()
-  /// Longer lines end the run: no connector's record is as large.
+  /// A longer output line ends the run.
   var lineBytesMax = ProcessPlan.lineBytesMaxDefault
   static let lineBytesMaxDefault = 32 << 20
 }
 
-/// How a run ended. Nothing of it lives any more.
+/// How a run ended. All of its processes have exited.
 struct ProcessEnd: Sendable, Equatable {
   enum Cause: Sendable, Equatable {
     case exited(Int32)
     case signalled(Int32)
-    /// It could not be started; why, and what to do.
+    /// Carries the error message.
     case notStarted(String)
-    /// Its processes together went over this limit, named as in a type's file, and were killed.
+    /// The processes exceeded this limit and were killed.
     case overLimit(String)
     /// A line was longer than `lineBytesMax`.
     case lineTooLong
   }
   var cause: Cause
-  /// `stop` was called before.
+  /// Whether `stop` had been called.
   var wasStopped: Bool
 }
 
-/// Hears a process on its event loop.
+/// Receives a process's output and exit on its event loop.
 protocol ProcessClient: AnyObject {
-  /// Whole lines of standard output, each without its end; the bytes are lent for the call.
+  /// Receives complete lines of standard output. The bytes are valid only during the call.
   func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun)
-  /// A line of standard error, or what is there of one that is too long; for the log.
+  /// Receives a line of standard error, truncated if it is too long.
   func process(_ process: ConnectorProcess, complains line: String)
-  /// What was written and not yet taken has come below `ConnectorProcess.unsentBytesLow`.
+  /// Called when the unsent input has fallen below `ConnectorProcess.unsentBytesLow`.
   func processTakesMore(_ process: ConnectorProcess)
-  /// The last word, once, after all lines.
+  /// Called once, after all lines.
   func process(_ process: ConnectorProcess, ended end: ProcessEnd)
 }
 
-// MARK: - Folders
+// MARK: - Run directories
 //
-// The folder of one run: the files that its program is given, and what it leaves. Nobody else can read it.
+// Manages the private temporary directory of a run, which holds the program's input files.
 
 struct RunFolder {
   private static let prefix = "millrace-run-"
 
   let path: String
-  /// A descriptor that holds the folder's lock. Whoever has it open uses the folder: the server, then the guard.
+  /// A descriptor that holds the directory's lock while it is in use, first in the server and then in the guard.
   let lock: CInt
 
-  /// Makes a folder in `parent`.
-  /// - Throws: the system's reason.
+  /// Creates and locks a new directory in `parent`.
   init(in parent: String) throws(SystemFault) {
     while true {
       var template = Array("\(parent)/\(Self.prefix)XXXXXX".utf8CString)
@@ -209,7 +208,7 @@ struct RunFolder {
         template.withUnsafeBufferPointer { String(cString: $0.baseAddress!) })
       let lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
       var status = stat()
-      // Another server that starts may have taken it for a leftover before it was locked.
+      // Another server that is starting can remove the directory as a leftover before it is locked.
       if lock >= 0, flock(lock, LOCK_EX | LOCK_NB) == 0, fstat(lock, &status) == 0,
         status.st_nlink > 0
       {
@@ -225,19 +224,18 @@ struct RunFolder {
     }
   }
 
-  /// Whether `path` has such a folder's name.
+  /// Whether `path` has the name of a run directory.
   static func isRun(_ path: String) -> Bool {
     path.split(separator: "/").last?.hasPrefix(prefix) == true
   }
 
-  /// - Parameter mode: of the file.
   static func write(
     _ contents: ByteBuffer, to path: String, mode: mode_t
   ) throws(SystemFault) {
     let file = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode)
     guard file >= 0 else { throw SystemFault("create \(path)") }
     defer { close(file) }
-    // The server's umask keeps others out.
+    // Override the server's restrictive umask.
     guard fchmod(file, mode) == 0 else { throw SystemFault("create \(path)") }
     var rest = contents
     while rest.readableBytes > 0 {
@@ -248,22 +246,22 @@ struct RunFolder {
     }
   }
 
-  /// The path from the root: the program that gets it works in another folder than the server.
+  /// Returns the absolute path, because the program has a different working directory than the server.
   private static func absolute(_ path: String) -> String {
     guard let resolved = realpath(path, nil) else { return path }
     defer { free(resolved) }
     return String(cString: resolved)
   }
 
-  /// Removes what is at `path` with everything in it; what cannot be removed stays.
+  /// Removes `path` recursively and ignores errors.
   static func remove(_ path: String) {
     if unlink(path) == 0 || errno == ENOENT { return }
     for name in FolderNames.all(in: path) { remove("\(path)/\(name)") }
     rmdir(path)
   }
 
-  /// Removes the folders in `parent` that nobody uses, those of runs whose guard and server were killed, and ends what
-  /// is left of these runs.
+  /// Removes the unlocked run directories in `parent` and kills their remaining processes. Such directories are left
+  /// when both the guard and the server were killed.
   static func removeLeftovers(in parent: String) {
     for name in FolderNames.all(in: parent) where name.hasPrefix(prefix) {
       let path = absolute("\(parent)/\(name)")
@@ -279,7 +277,7 @@ struct RunFolder {
 }
 
 enum FolderNames {
-  /// What is in the folder at `path`; nothing if it cannot be read.
+  /// Lists the directory at `path`. Returns an empty array if it cannot be read.
   static func all(in path: String) -> [String] {
     guard let folder = opendir(path) else { return [] }
     defer { closedir(folder) }
@@ -294,13 +292,13 @@ enum FolderNames {
   }
 }
 
-/// A call of the system that failed.
+/// A failed system call.
 struct SystemFault: Error, Equatable {
-  /// What was to be done, as in "cannot …".
+  /// The operation, phrased to follow "cannot".
   let attempt: String
   let code: CInt
 
-  /// To be made right after the call.
+  /// Reads `errno` by default, so create the error immediately after the call.
   init(_ attempt: String, code: CInt = errno) {
     self.attempt = attempt
     self.code = code

@@ -1,4 +1,4 @@
-// The five things that a connector's program does, as command lines.
+// Builds the arguments of the five Airbyte commands.
 import NIOCore
 import Wire
 
@@ -6,7 +6,7 @@ enum ConnectorCommand {
   case spec
   case check(config: JSONValue)
   case discover(config: JSONValue)
-  /// - state: what `SourceStates.document` gives; nil: from the beginning.
+  /// `state` is a `SourceStates.document`, or nil to read from the beginning.
   case read(config: JSONValue, ConfiguredCatalog, state: ByteBuffer?)
   case write(config: JSONValue, ConfiguredCatalog)
 
@@ -42,18 +42,18 @@ extension ProcessPlan {
   }
 }
 
-// MARK: - Its catalog
+// MARK: - Configured catalog
 //
-// What a connector is asked to sync: streams of its catalog with a mode each, as `--catalog` takes them.
+// Builds the `--catalog` file, which lists the streams to sync and their modes.
 
-/// Why a source cannot be asked for a stream.
+/// The reason why a source cannot provide a requested stream.
 struct CatalogMismatch: Error, Equatable, CustomStringConvertible {
   var description: String
 }
 
 struct ConfiguredCatalog: Equatable {
   private var streams: [JSONValue] = []
-  /// A source's streams that each run reads from the beginning.
+  /// The source's streams that every run reads from the beginning (full refresh).
   private(set) var wholeStreams: Set<StreamName> = []
 
   var document: ByteBuffer {
@@ -62,11 +62,11 @@ struct ConfiguredCatalog: Equatable {
     return buffer
   }
 
-  /// What a source offers, told from what it said to `discover`.
+  /// The streams that a source reported to `discover`.
   struct Offer {
     private let streams: [(name: StreamName, stream: JSONValue)]
 
-    /// - Parameter catalog: the `catalog` member of a CATALOG message.
+    /// - Parameter catalog: The `catalog` field of a CATALOG message.
     init(_ catalog: JSONValue) {
       streams = (catalog["streams"]?.asArray ?? []).compactMap { stream in
         guard let name = stream["name"]?.asString else { return nil }
@@ -76,7 +76,7 @@ struct ConfiguredCatalog: Equatable {
 
     var names: Set<StreamName> { Set(streams.map(\.name)) }
 
-    /// A stream by its name; without a namespace, the only one of that name in any.
+    /// Finds a stream by name. Without a namespace, the name must identify a single stream.
     func stream(_ wanted: SourceStream) throws(CatalogMismatch) -> (StreamName, JSONValue) {
       let found = streams.filter {
         $0.name.name == wanted.name
@@ -96,7 +96,7 @@ struct ConfiguredCatalog: Equatable {
   }
 
   /// Adds a source's stream.
-  /// - Returns: what the source calls it, and the members that are a record's key.
+  /// - Returns: The source's name for the stream, and the fields that form a record's key.
   mutating func add(
     _ wanted: SourceStream, from offer: Offer
   ) throws(CatalogMismatch) -> (name: StreamName, key: [JSONPointer]) {
@@ -120,7 +120,7 @@ struct ConfiguredCatalog: Equatable {
     return (name, key.map { JSONPointer(tokens: $0) })
   }
 
-  /// Adds what a destination is given.
+  /// Adds a destination's stream.
   mutating func add(_ plan: SinkPlan, generation: Int64, keepsOlder: Bool, sync: Int64) {
     let stream: JSONObject = [
       "name": .string(plan.name), "namespace": plan.namespace.map { .string($0) } ?? .null,
@@ -133,7 +133,7 @@ struct ConfiguredCatalog: Equatable {
       minimumGeneration: keepsOlder ? 0 : generation, sync: sync)
   }
 
-  /// The last three are always there: newer connectors fail without them.
+  /// Always writes the generation and sync IDs, because newer connectors fail without them.
   private mutating func add(
     _ stream: JSONValue, mode: String, cursor: [String], key: [[String]], destinationMode: String,
     generation: Int64 = 0, minimumGeneration: Int64 = 0, sync: Int64 = 1
@@ -147,16 +147,16 @@ struct ConfiguredCatalog: Equatable {
   }
 }
 
-// MARK: - Names of streams
+// MARK: - Stream names
 //
-// What a connector calls its streams, which are not ours: a name, within a namespace or not.
+// Identifies a stream in the Airbyte protocol, as opposed to a Millrace stream.
 
-/// A stream of the Airbyte protocol.
+/// A name with an optional namespace.
 struct StreamName: Hashable, Sendable {
   var namespace: String?
   var name: String
 
-  /// From a stream descriptor, `{"name":"users","namespace":null}`.
+  /// Parses a stream descriptor such as `{"name":"users","namespace":null}`.
   init?(_ descriptor: JSONValue?) {
     guard let name = descriptor?["name"]?.asString else { return nil }
     self.init(namespace: descriptor?["namespace"]?.asString, name: name)

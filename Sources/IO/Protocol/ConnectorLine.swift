@@ -1,25 +1,25 @@
-// One line of a connector, told apart: records and states as slices, everything else as a tree.
+// Parses one line of a connector's output. Records and states stay slices, and other messages become JSON trees.
 //
-// A record's data and a state go on byte for byte, so that no number passes through a Double.
+// Record data and states are passed on byte for byte, so that no number loses precision in a Double.
 import Glibc
 import NIOCore
 import Wire
 
-/// Slices point into the line and live as long as it.
+/// The slices point into the line and are valid only as long as it is.
 enum ConnectorLine {
   case record(RecordLine)
   case state(StateLine)
   case message(type: String, JSONValue)
-  /// Not a message of the protocol: for the log.
+  /// The line is not a protocol message and is only logged.
   case other(JSONFault?)
 }
 
 struct RecordLine {
   var stream: StreamName
-  /// A checked JSON value.
+  /// A validated JSON value.
   var data: UnsafeRawBufferPointer
   var emittedAt: UnsafeRawBufferPointer?
-  /// CR stands between its tokens: it is to be flattened.
+  /// Whether the data has carriage returns between its tokens, which must be removed.
   var hasLineBreaks: Bool
   /// True if the source wrote invalid JSON, which `LooseJSON` repaired.
   var isRepaired = false
@@ -29,16 +29,16 @@ struct StateLine {
   enum Scope: Hashable, Sendable {
     case stream(StreamName)
     case global
-    /// Of the whole source, from a connector that knows no other kind.
+    /// A state of the entire source, from a connector that predates state types.
     case legacy
   }
   var scope: Scope
-  /// What the source wants to be given again: the `state` object, or a legacy state's `data`.
+  /// The value to give back to the source: the `state` object, or a legacy state's `data`.
   var value: UnsafeRawBufferPointer
 }
 
 extension ConnectorLine {
-  /// Reads a line of any bytes at all.
+  /// Parses a line, which can contain arbitrary bytes.
   static func read(_ line: UnsafeRawBufferPointer) -> ConnectorLine {
     let extent: JSONExtent
     do throws(JSONFault) {
@@ -103,7 +103,7 @@ extension RecordLine {
 }
 
 extension StateLine {
-  /// From a `state` object.
+  /// Parses a `state` object.
   init?(_ state: UnsafeRawBufferPointer) {
     var type: String?
     var descriptor: StreamName?
@@ -130,7 +130,7 @@ extension StateLine {
     }
   }
 
-  /// Whose state it is, by its `stream_descriptor`.
+  /// Returns the stream that a state's `stream_descriptor` names.
   static func stream(of state: UnsafeRawBufferPointer) -> StreamName? {
     guard let place = JSONScanner.locate(Self.descriptor, in: state),
       let tree = try? JSONValue.parse(UnsafeRawBufferPointer(rebasing: state[place]))
@@ -142,16 +142,16 @@ extension StateLine {
 }
 
 extension UnsafeRawBufferPointer {
-  /// What a checked JSON string says; nil for any other value.
+  /// The contents of a validated JSON string, or nil for any other value.
   var asText: String? { first == UInt8(ascii: "\"") ? JSONScanner.text(of: self) : nil }
 }
 
-// MARK: - Lines written alike
+// MARK: - Record templates
 //
-// Reads records quickly: a connector writes all lines of a stream alike, but for the data and the time.
+// Parses records quickly by exploiting that a stream's lines differ only in their data and timestamp.
 //
-// The first line of a stream is read member by member; what stands around its data is kept as a shape. A later line
-// with the same bytes there needs one checking pass over its data and nothing else: a third of the work.
+// The first line of a stream is parsed field by field, and the bytes around its data are kept as a template. A later
+// line that matches the template needs only one validating pass over its data, which is a third of the work.
 
 struct RecordShapes {
   private struct Shape {
@@ -159,13 +159,13 @@ struct RecordShapes {
     var head: Surroundings
     var tail: Surroundings
   }
-  /// A source of more streams than this reads the others member by member.
+  /// Lines of any further streams are parsed field by field.
   private static let shapesMax = 64
 
   private var shapes: [Shape] = []
   private var last = 0
 
-  /// As `ConnectorLine.read`, but that a record of a known shape comes sooner.
+  /// Returns the same result as `ConnectorLine.read`, but faster for a record that matches a template.
   mutating func read(_ line: UnsafeRawBufferPointer) -> ConnectorLine {
     if last < shapes.count, let record = Self.match(line, shapes[last]) { return .record(record) }
     for index in shapes.indices where index != last {
@@ -209,10 +209,10 @@ struct RecordShapes {
   }
 }
 
-/// Bytes that are the same in every line, but for the digits of one number.
+/// Bytes that are identical in every line, except for the digits of one number.
 private struct Surroundings {
   private var before: [UInt8]
-  /// nil: there is no number.
+  /// The bytes after the number, or nil if there is no number.
   private var after: [UInt8]?
 
   init(_ line: UnsafeRawBufferPointer, _ range: Range<Int>, time: Range<Int>?) {
@@ -226,7 +226,7 @@ private struct Surroundings {
 
   static func isDigit(_ byte: UInt8) -> Bool { byte &- UInt8(ascii: "0") <= 9 }
 
-  /// Where they end if they stand at `start`.
+  /// Returns the end of the match if the bytes occur at `start`.
   func end(in line: UnsafeRawBufferPointer, from start: Int) -> Int? {
     guard Self.stands(before, at: start, in: line) else { return nil }
     var place = start + before.count
@@ -247,13 +247,13 @@ private struct Surroundings {
   }
 }
 
-// MARK: - Messages that are no line of JSON
+// MARK: - Message reassembly
 //
-// A source's output, message by message: also those that lie across several lines, or behind something else.
+// Extracts messages from a source's output, including those that span several lines or follow a prefix.
 
-/// A record or a state that cannot be read. No state that comes behind it may be kept.
+/// An unparsable record or state. No later state may be saved, because resuming from it would skip the lost data.
 struct LostMessage: Error, Equatable, CustomStringConvertible {
-  /// Of the output, from 1.
+  /// The line number in the output, starting at 1.
   var line: Int
   var reason: String
 
@@ -263,7 +263,7 @@ struct LostMessage: Error, Equatable, CustomStringConvertible {
   }
 }
 
-/// Each line goes in once and comes out as soon as it is known what it is.
+/// Emits each message as soon as it is complete.
 struct SourceOutput {
   typealias Say = (ConnectorLine, UnsafeRawBufferPointer) -> Void
 
@@ -271,7 +271,7 @@ struct SourceOutput {
   private var line = 0
   private var torn: TornMessage?
 
-  /// Calls `say` with what `line` is, or completes. Nothing may be read after a message that is lost.
+  /// Calls `say` with the message that `line` contains or completes. Must not be called again after it throws.
   mutating func read(_ line: UnsafeRawBufferPointer, _ say: Say) throws(LostMessage) {
     self.line += 1
     let read = shapes.read(line)
@@ -281,8 +281,8 @@ struct SourceOutput {
     try readOdd(read, line, say)
   }
 
-  /// At the end of the output.
-  /// - Parameter isUnended: its last line lacks the line break: whoever wrote it was ended meanwhile.
+  /// Call at the end of the output.
+  /// - Parameter isUnended: Whether the last line has no line break, which means that its writer was interrupted.
   mutating func end(isUnended: Bool, _ say: Say) throws(LostMessage) {
     guard let torn else { return }
     try giveUp(isUnended && torn.lines == 1 ? nil : "the message is incomplete", say)
@@ -309,7 +309,7 @@ struct SourceOutput {
     try settle(say)
   }
 
-  /// Whether a message begins with `line`, whatever came before. Lines of one that is spread over several are none.
+  /// Whether `line` starts a new message instead of continuing a multi-line one.
   private static func begins(_ read: ConnectorLine, _ line: UnsafeRawBufferPointer) -> Bool {
     switch read {
     case .record, .state: true
@@ -318,7 +318,7 @@ struct SourceOutput {
     }
   }
 
-  /// Says what has come to its end.
+  /// Emits the pending message if it is complete.
   private mutating func settle(_ say: Say) throws(LostMessage) {
     guard let torn else { return }
     guard !torn.isOpen else {
@@ -349,8 +349,8 @@ struct SourceOutput {
     if isMessage { self.torn = nil } else { try giveUp(nil, say) }
   }
 
-  /// Lets the lines go that are no message: for the log, and lost if they were meant to be one.
-  /// - Parameter reason: nil: they are nothing that could be lost.
+  /// Emits the pending lines as log lines, and throws if they were meant to be a record or state.
+  /// - Parameter reason: The reason to report, or nil if discarding the lines loses nothing.
   private mutating func giveUp(_ reason: String?, _ say: Say) throws(LostMessage) {
     guard let torn else { return }
     self.torn = nil
@@ -364,9 +364,9 @@ struct SourceOutput {
   }
 }
 
-/// The beginning of an object, and the lines that followed.
+/// The start of a JSON object and the lines that followed it.
 private struct TornMessage {
-  /// Where it begins.
+  /// The number of the first line.
   let line: Int
   private(set) var lines = 0
   private(set) var text = ByteBuffer()
@@ -378,7 +378,7 @@ private struct TornMessage {
     add(text)
   }
 
-  /// Whether its end is still to come.
+  /// Whether the object is still incomplete.
   var isOpen: Bool { isInString || depth > 0 }
 
   mutating func add(_ line: UnsafeRawBufferPointer) {
@@ -400,14 +400,14 @@ private struct TornMessage {
   }
 }
 
-// MARK: - What is no JSON
+// MARK: - JSON repair
 //
-// What programs print although JSON does not allow it, brought to the nearest that JSON can say.
+// Converts the invalid JSON that some programs print into the closest valid JSON.
 
-/// Python's `json` writes NaN and Infinity, and half of an emoji that somebody has cut; others write bytes that are not
-/// UTF-8, and bare control characters. A record with one of them is worth more than none.
+/// Python's `json` writes NaN, Infinity and unpaired surrogates. Other programs write invalid UTF-8 and unescaped
+/// control characters. Repairing such a record is better than dropping it.
 enum LooseJSON {
-  /// Whether `text` says that it is a record or a state. Within another message's text the quotes are escaped.
+  /// Whether `text` declares the type RECORD or STATE. A quoted message does not match, because its quotes are escaped.
   static func isMeant(_ text: UnsafeRawBufferPointer, onlyRecord: Bool = false) -> Bool {
     text.withMemoryRebound(to: UInt8.self) { bytes in
       bytes.indices.contains { start in
@@ -422,8 +422,8 @@ enum LooseJSON {
     }
   }
 
-  /// The message that `line` may hold: behind a byte order mark, or behind words such as `INFO `. nil: a line for the
-  /// log.
+  /// Returns the possible message in `line`, after any byte order mark or prefix such as `INFO `. Returns nil for an
+  /// ordinary log line.
   static func message(in line: UnsafeRawBufferPointer) -> UnsafeRawBufferPointer? {
     let text = line[UTF8Check.markLength(line)...].drop(while: isSpace)
     if text.first == UInt8(ascii: "{") { return UnsafeRawBufferPointer(rebasing: text) }
@@ -434,7 +434,7 @@ enum LooseJSON {
     guard let start else { return nil }
     let message = UnsafeRawBufferPointer(rebasing: text[start...])
     guard isMeant(message) else { return nil }
-    // Who speaks of a message goes on behind it.
+    // Text after the JSON indicates a log line that only quotes a message.
     if let whole = try? JSONScanner.leadingValue(message),
       !message[whole.range.upperBound...].allSatisfy(isSpace)
     {
@@ -443,7 +443,7 @@ enum LooseJSON {
     return message
   }
 
-  /// Whether `line` is a record or a state in UTF-16, as some shells write it.
+  /// Whether `line` is a record or state in UTF-16, which some shells write.
   static func isWide(_ line: UnsafeRawBufferPointer) -> Bool {
     guard line.contains(0), !isMeant(line) else { return false }
     return line.filter { $0 != 0 }.withUnsafeBytes { isMeant($0) }
@@ -453,9 +453,9 @@ enum LooseJSON {
     byte == 0x20 || byte == 0x09 || byte == 0x0a || byte == 0x0d
   }
 
-  /// `line` as JSON: numbers that are none become null, halves of characters U+FFFD, and bytes that are not UTF-8 are
-  /// read as ISO 8859-1.
-  /// - Throws: why it is no JSON then either.
+  /// Repairs `line`: NaN and Infinity become null, unpaired surrogates become U+FFFD, and invalid UTF-8 is read as ISO
+  /// 8859-1.
+  /// - Throws: The parse error if the result is still invalid.
   static func mended(_ line: UnsafeRawBufferPointer) throws(JSONFault) -> ByteBuffer {
     var text = ByteBuffer()
     text.reserveCapacity(line.count + 64)
@@ -484,12 +484,12 @@ enum LooseJSON {
     return text
   }
 
-  /// The length of a word that stands for a number that JSON has not.
+  /// Returns the length of the NaN or Infinity token at `at`, if there is one.
   private static func number(_ line: UnsafeRawBufferPointer, _ at: Int) -> Int? {
     ["NaN", "Infinity", "-Infinity"].first { line[at...].starts(with: $0.utf8) }?.utf8.count
   }
 
-  /// Writes one character of a string, and gives its length in `line`.
+  /// Writes one character of a string, and returns its length in `line`.
   private static func character(
     _ line: UnsafeRawBufferPointer, _ at: Int, into text: inout ByteBuffer
   ) -> Int {
@@ -505,7 +505,7 @@ enum LooseJSON {
       text.writeBytes(line[at..<(at + count)])
       return count
     }
-    // Half of an emoji as three bytes, or one byte of another encoding.
+    // This is either a surrogate encoded in three bytes, or one byte of another encoding.
     if byte == 0xED, at + 2 < line.count, line[at + 1] >= 0xA0, line[at + 2] >= 0x80 {
       text.writeStaticString(half)
       return 3
@@ -536,14 +536,14 @@ enum LooseJSON {
     return 6
   }
 
-  /// What `\uXXXX` at `at` stands for.
+  /// Returns the code unit of the `\uXXXX` escape at `at`.
   private static func unit(_ line: UnsafeRawBufferPointer, _ at: Int) -> UInt16? {
     guard at + 6 <= line.count, line[at] == UInt8(ascii: "\\"), line[at + 1] == UInt8(ascii: "u")
     else { return nil }
     return UInt16(String(decoding: line[(at + 2)..<(at + 6)], as: UTF8.self), radix: 16)
   }
 
-  /// The length of the UTF-8 sequence beyond ASCII that `bytes` begin with; 0: none does.
+  /// Returns the length of the multi-byte UTF-8 sequence at the start of `bytes`, or 0 if there is none.
   private static func sequence(_ bytes: UnsafeRawBufferPointer) -> Int {
     bytes.withMemoryRebound(to: UInt8.self) { bytes in
       bytes.baseAddress.map { UTF8Check.sequence($0, bytes.count) } ?? 0
@@ -552,8 +552,7 @@ enum LooseJSON {
 
   // MARK: Large numbers
 
-  /// `line`, which is JSON, as a tree. Schemas name bounds such as 2^64, which a tree has no integer for: they become
-  /// the nearest real.
+  /// Parses valid JSON into a tree. Integers that do not fit, such as a schema's bound of 2^64, become floating-point.
   static func tree(_ line: UnsafeRawBufferPointer) throws(JSONFault) -> JSONValue {
     do throws(JSONFault) {
       return try JSONValue.parse(line)

@@ -1,7 +1,7 @@
-// The members that a stream's records have, and of what kind: a schema for destinations that go by nothing else.
+// Infers a schema from a stream's records, for destinations that require one.
 import Wire
 
-/// Grows with each record that has something new, and never shrinks: destinations drop columns that a schema lacks.
+/// The schema only grows, because destinations drop the columns that a schema omits.
 struct RecordColumns: Equatable {
   private struct Kinds: OptionSet {
     var rawValue: UInt8
@@ -17,21 +17,21 @@ struct RecordColumns: Equatable {
     ]
   }
 
-  /// Records whose members are names of other things have ever new ones. Databases have no more columns, mostly.
+  /// Limits records that use data as field names. Most databases allow no more columns than this.
   private static let countMax = 1000
   private static let nameBytesMax = 1024
 
   private var kinds: [String: Kinds] = [:]
-  /// For a checkpoint: `{"id":"integer","note":"string object"}`.
+  /// The form that is stored in a checkpoint: `{"id":"integer","note":"string object"}`.
   private(set) var document = JSONObject()
 
   init() {}
 
-  /// Nothing more is learned.
+  /// Whether the column limit has been reached.
   var isFull: Bool { kinds.count >= Self.countMax }
 
-  /// Takes what a record has, as `SinkText` writes it.
-  /// - Returns: whether there is something new.
+  /// Adds the fields of a record, in the form in which `SinkText` writes it.
+  /// - Returns: Whether the schema changed.
   mutating func add(_ record: RecordView) -> Bool {
     var isNew = false
     guard record.contentType == nil, record.value.first == UInt8(ascii: "{") else {
@@ -48,7 +48,7 @@ struct RecordColumns: Equatable {
     return isNew
   }
 
-  /// Of a checked value; none for null, which any column holds.
+  /// Returns the type of a validated JSON value. Null has no type, because every column accepts it.
   private static func kind(_ value: UnsafeRawBufferPointer) -> Kinds {
     switch value.first {
     case UInt8(ascii: "\""): .string
@@ -75,7 +75,7 @@ struct RecordColumns: Equatable {
     return true
   }
 
-  /// Reads what `document` gave; nil for anything else.
+  /// Parses a `document`. Returns nil for any other value.
   init?(_ document: JSONValue) {
     guard case .object(let members) = document else { return nil }
     for (name, value) in members {
@@ -87,7 +87,7 @@ struct RecordColumns: Equatable {
     self.document = members
   }
 
-  /// - Parameter key: paths of members that there must be columns for, known or not.
+  /// - Parameter key: The primary key's paths, which get columns even if no record had them.
   func schema(key: [[String]]) -> JSONValue {
     var properties = JSONObject()
     for (name, types) in document {

@@ -1,18 +1,17 @@
-// What a source has said of its place: the last state of each scope, as it is given back to it.
+// Holds a source's position, which is its latest state for each scope.
 import NIOCore
 import Wire
 
-/// Compared by content: equal states start a source at the same place.
+/// Equal values make a source resume at the same position.
 struct SourceStates: Equatable, Sendable {
-  /// In the order in which they were first heard.
+  /// In order of first arrival.
   private var entries: [(scope: StateLine.Scope, value: ByteBuffer)] = []
 
   init() {}
 
   var isEmpty: Bool { entries.isEmpty }
 
-  /// A state of the whole source from before it knew others ends with the first of these, and the other way round: no
-  /// source reads them together.
+  /// Stores a state. Legacy and typed states replace each other, because no source reads both.
   mutating func apply(_ state: StateLine) {
     entries.removeAll { ($0.scope == .legacy) != (state.scope == .legacy) }
     let value = ByteBuffer(bytes: state.value)
@@ -23,7 +22,7 @@ struct SourceStates: Equatable, Sendable {
     }
   }
 
-  /// Forgets where `streams` are; all others go on.
+  /// Removes the states of `streams`.
   mutating func forget(_ streams: Set<StreamName>) {
     entries = entries.compactMap { scope, value in
       switch scope {
@@ -34,7 +33,7 @@ struct SourceStates: Equatable, Sendable {
     }
   }
 
-  /// What `array` gave, without what it says of `streams`; nil if nothing is left.
+  /// Returns a serialized `array` without the states of `streams`, or nil if no state is left.
   static func place(_ array: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer? {
     guard !streams.isEmpty,
       var states = array.withUnsafeReadableBytes({ SourceStates(array: $0) })
@@ -68,8 +67,8 @@ struct SourceStates: Equatable, Sendable {
 
   private static let streamStates = JSONPointer(tokens: ["global", "stream_states"])
 
-  /// Whether a checkpoint with `state` in it can be read again: what stands around it there nests a level deeper than
-  /// the line did that it came in.
+  /// Whether a checkpoint that contains `state` can be parsed again. The state is nested one level deeper there than in
+  /// the source's output.
   static func canBeKept(_ state: StateLine) -> Bool {
     var states = SourceStates()
     states.apply(state)
@@ -77,14 +76,13 @@ struct SourceStates: Equatable, Sendable {
     return CheckpointNote(note.encoded) != nil
   }
 
-  /// What a connector reads from `--state`: an array of states; for legacy connectors, which know no other, the one
-  /// state itself.
+  /// The contents of the `--state` file: an array of states, or the state itself for a legacy connector.
   var document: ByteBuffer {
     if let legacy = entries.first(where: { $0.scope == .legacy }) { return legacy.value }
     return array
   }
 
-  /// A JSON array that `init(array:)` reads: `{"legacy":…}` stands for a legacy state.
+  /// A JSON array that `init(array:)` parses. A legacy state is written as `{"data":…}`.
   var array: ByteBuffer {
     var buffer = ByteBuffer()
     buffer.writeStaticString("[")
@@ -98,7 +96,7 @@ struct SourceStates: Equatable, Sendable {
     return buffer
   }
 
-  /// Reads a checked array of `state` objects; nil if one is none.
+  /// Parses a validated array of `state` objects. Returns nil if any element is not a state.
   init?(array: UnsafeRawBufferPointer) {
     var isWhole = true
     let isArray = JSONScanner.forEachElement(in: array) { place in

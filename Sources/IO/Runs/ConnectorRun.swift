@@ -1,32 +1,32 @@
-// What a run of a connector is, whichever way its records go: begun, perhaps stopped, ended once.
+// Defines the interface that source runs and sink runs share.
 import Engine
 import NIOCore
 import Wire
 
 enum RunEnd: Equatable {
-  /// It did all that it was to do.
+  /// The run completed successfully.
   case done
-  /// It was told to stop, and everything that was to be kept is durable.
+  /// The run was asked to stop, and everything that it committed is durable.
   case stopped
   case failed(ConnectorFault)
-  /// Another run of the same connector has begun: this one wrote nothing more.
+  /// Another run of the same connector has started, so this one stopped writing.
   case fenced
 }
 
-/// Lives on its connector's executor.
+/// Confined to its connector's executor.
 protocol ConnectorRun: AnyObject {
-  /// Ends it soon; `ended` follows.
+  /// Asks the run to stop. The client then receives `run(ended:)`.
   func stop()
 }
 
-/// Whoever a run reports to, on the same executor.
+/// Receives a run's events on the run's executor.
 protocol RunClient: AnyObject {
-  /// Records went through: from a source they are durable, to a sink they are written.
+  /// Records from a source became durable, or records were written to a destination.
   func run(moved records: Int, bytes: Int)
-  /// What is at `place` or before it will not be done again, not after a crash either.
+  /// The position is durable, so the work before it will not be repeated, even after a crash.
   func run(checkpointed place: ByteBuffer?)
   func run(logs level: LogLevel, _ message: String)
-  /// A line that is no message of the protocol, or a record of a stream that nobody asked for.
+  /// The program sent a line that is not a protocol message, or a record of a stream that was not requested.
   func runSentInvalidLine(_ line: String)
   /// A source's record was not appended, because it is malformed or its stream was not requested.
   func runIgnoredRecord()
@@ -34,11 +34,11 @@ protocol RunClient: AnyObject {
   func runRepairedRecord()
   /// The connector changed the fields in `update` of its own configuration.
   func run(changedConfig update: JSONValue)
-  /// Nothing is left of it.
+  /// The run and all of its processes have ended.
   func run(ended end: RunEnd)
 }
 
-/// What both kinds of runs work with.
+/// The dependencies of a run.
 struct RunServices {
   var engine: Engine
   var executor: any Executor
@@ -48,7 +48,7 @@ struct RunServices {
 }
 
 extension ConnectorFault {
-  /// To take it for none would give everything a second time.
+  /// Treating an unreadable checkpoint as absent would duplicate every record.
   static let unreadablePlace = ConnectorFault(
     .configuration,
     "This version cannot read the connector's checkpoint. Run the version that wrote it, or reset "
@@ -100,7 +100,7 @@ extension CheckpointFailure {
 }
 
 extension ConnectorLine {
-  /// Passes on what any connector may say at any time; true if that was all there is to it.
+  /// Forwards LOG, TRACE and CONTROL messages and invalid lines to `client`. Returns the error of a TRACE message.
   func report(to client: any RunClient, line: UnsafeRawBufferPointer) -> ConnectorFault? {
     switch self {
     case .message(type: "LOG", let message):

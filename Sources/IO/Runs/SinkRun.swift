@@ -1,16 +1,16 @@
-// One run of a sink: records of a stream go to its program, and what the program confirms is never sent again.
+// Runs a sink: sends a stream's records to the destination, and checkpoints those that it confirms.
 import Engine
 import NIOCore
 import Wire
 
-/// Lives on its connector's executor.
+/// Confined to its connector's executor.
 final class SinkRun: ConnectorRun, ProcessClient {
   private static let readBytes = 1 << 20
-  /// A program that is told to finish has this long before it is ended.
+  /// How long the program has to finish after `stop` before it is terminated.
   private static let finishTime = Duration.seconds(10)
-  /// A program that has work and neither takes nor says anything for this long hangs.
+  /// A program with pending work that neither reads nor writes for this long is considered hung.
   private static let silenceMax = Duration.seconds(15 * 60)
-  /// So much is looked through for members before a program starts that has to know them.
+  /// How much of the stream is scanned to infer a schema before the program starts.
   private static let lookAheadBytes = 64 << 20
 
   private let services: RunServices
@@ -18,7 +18,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private let journal: ConnectorJournal
   private let feed: StreamFeed
   private let text: SinkText
-  /// Half of a table must not take the whole one's place.
+  /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
   private let isReplacing: Bool
   private let startPlan: (SinkPlace) -> ProcessPlan
   private var place: SinkPlace
@@ -28,11 +28,11 @@ final class SinkRun: ConnectorRun, ProcessClient {
 
   private var isReading = false
   private var isLevel = false
-  /// The input is closed: what follows is the program's last word.
+  /// Whether the program's input has been closed.
   private var isFinishing = false
-  /// What follows has members that the program has not heard of: it ends well, and another begins.
+  /// Whether a record needs a larger schema. The program then finishes normally and is restarted.
   private var isOutgrown = false
-  /// Behind the last record that was written when the input was closed: a read under way still moves the feed.
+  /// The position at which the input was closed. The reader's own position can still advance after that.
   private var finalPlace: StreamPlace?
   private var lastMoved = Duration.zero
   private var wasStopped = false
@@ -41,20 +41,20 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private var hasEnded = false
   private var ticker: ScheduledJob?
   private let began: Timestamp
-  /// Set once the run did all that it was to do.
+  /// Set once the run has completed successfully.
   private var finished: CheckpointNote.Finished?
 
   private var recordsSinceState = 0
   private var lastState: UInt64 = 0
-  /// States that have not come back, oldest first.
+  /// The states that the program has not echoed yet, oldest first.
   private var open: [(number: UInt64, place: StreamPlace)] = []
   private var isStoring = false
   private var hasMoreToStore = false
   private var whenStored: (() -> Void)?
 
   /// - Parameters:
-  ///   - ending: whether the run is over once everything is written.
-  ///   - startPlan: how the program is started, once there is something for it.
+  ///   - ending: Whether the run ends once it has caught up.
+  ///   - startPlan: Describes the process to start when the first record is available.
   init(
     _ opened: OpenedRun, _ feed: StreamFeed, _ sink: SinkPlan, at place: SinkPlace,
     _ ending: SinkPace.Ending, _ services: RunServices, client: any RunClient,
@@ -75,13 +75,13 @@ final class SinkRun: ConnectorRun, ProcessClient {
       now: services.clock.monotonic)
   }
 
-  /// Records between what the destination has confirmed and the tail.
+  /// The number of records between the destination's last confirmation and the tail.
   var lag: Int { feed.lag + unconfirmed }
   private var unconfirmed = 0
 
-  /// Waits for a record; a program without work would only take memory.
-  /// - Parameter keepsPlace: the place is another than the last run kept, and has to be durable: the stream may have
-  ///   grown past the old one by the next.
+  /// Starts the program once there is a record, because an idle program would only use memory.
+  /// - Parameter keepsPlace: Whether the position was moved back and must be saved now. Otherwise the stream could grow
+  ///   past the old position before the next run.
   func start(keepsPlace: Bool) {
     if keepsPlace { store() }
     guard feed.lag == 0 else { return lookAhead() }
@@ -89,7 +89,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     feed.wait { [self] in if !hasEnded { lookAhead() } }
   }
 
-  /// Learns which members records have, if the program goes by that, and starts it.
+  /// Infers the schema if the program needs one, and then starts the program.
   private func lookAhead() {
     guard place.columns != nil else { return startProgram() }
     look(
@@ -109,7 +109,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
         guard chunk.byteCount < bytesLeft else { return startProgram() }
         look(scout, bytesLeft: bytesLeft - chunk.byteCount)
       case .gap: look(scout, bytesLeft: bytesLeft)
-      // The feed says itself what became of the stream.
+      // If the stream has ended, the main reader reports that.
       case .level, .ended: startProgram()
       }
     }
@@ -132,7 +132,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     wasStopped = true
     feed.cancel()
     guard let process else { return end(.stopped) }
-    // To say that half a table is complete would put it in the whole one's place.
+    // Reporting a partial table as complete would replace the full table.
     if pace.ending == .whenLevel { return process.stop() }
     finish()
     let run = Confined(self, to: services.executor)
@@ -257,7 +257,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     pump()
   }
 
-  // MARK: What the program says
+  // MARK: Program output
 
   func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
     lastMoved = services.clock.monotonic
@@ -279,7 +279,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     guard let number, let index = open.firstIndex(where: { $0.number == number }) else { return }
     let confirmed = open[index].place
     open.removeFirst(index + 1)
-    // A program that speaks at the very end only tells nothing about how it writes.
+    // An echo after the input was closed does not show whether the program writes incrementally.
     if !isFinishing { pace.echoed(isLast: open.isEmpty, now: services.clock.monotonic) }
     confirm(confirmed)
   }
@@ -294,7 +294,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     store()
   }
 
-  /// Makes the place durable; what comes while it is written rides with the next.
+  /// Saves the position. Changes during the write are saved by one more write.
   private func store() {
     guard !isStoring else { return hasMoreToStore = true }
     isStoring = true
@@ -312,7 +312,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     }
   }
 
-  // MARK: The end
+  // MARK: Exit
 
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     self.process = nil
@@ -321,7 +321,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
       let fault = fault ?? ConnectorFault(end)
       return whenAllStored { self.end(self.wasStopped ? .stopped : .failed(fault)) }
     }
-    // It has read everything and is content: all of it is safe, whether it said so or not.
+    // A successful exit after the end of the input confirms all records, even those without an echo.
     open = []
     if isOutgrown, !wasStopped {
       confirm(finalPlace ?? feed.place)
@@ -363,24 +363,24 @@ final class SinkRun: ConnectorRun, ProcessClient {
   }
 }
 
-// MARK: - Its place
+// MARK: - Sink checkpoint
 //
-// Where a sink goes on from, as its journal keeps it, with what was learned of its program.
+// Encodes a sink's position and what is known about its program's behaviour.
 
 struct SinkPlace: Equatable {
-  /// nil: from the earliest record on.
+  /// Nil means the earliest record.
   var stream: StreamPlace?
-  /// The program writes at the end of its input only.
+  /// Whether the program writes only when its input ends.
   var runsInBatches = false
-  /// It has given a STATE back.
+  /// Whether the program has ever echoed a STATE message.
   var hasEchoed = false
-  /// Of the table, where each run replaces it.
+  /// The generation of the table, which increases with each overwrite.
   var generation: Int64 = 1
-  /// The generation is written whole; the next run begins another.
+  /// Whether this generation was written completely, so that the next run starts a new one.
   var isComplete = false
-  /// What records had so far, for a program that has to know; nil: it need not.
+  /// The inferred schema, or nil if the program needs none.
   var columns: RecordColumns?
-  /// Of the settings that it was written with: after a restart by hand it is written again.
+  /// The settings' `restarts` at the time of writing. A manual restart makes the sink write the table again.
   var restarts: Int64 = 0
 }
 
@@ -399,7 +399,7 @@ extension SinkPlace {
     return buffer
   }
 
-  /// nil: it cannot be read, or not all of it.
+  /// Returns nil if any required part of the document is unreadable.
   init?(_ document: ByteBuffer) {
     guard let value = try? JSONValue.parse(document), let texts = value["offsets"]?.asTexts,
       let runsInBatches = value["runs_in_batches"]?.asBool,
@@ -420,36 +420,36 @@ extension SinkPlace {
   }
 }
 
-// MARK: - Its pace
+// MARK: - Pacing
 //
-// When a sink is to tell its program how far it is, and when to let it finish.
+// Decides when a sink sends a STATE message and when it closes the program's input.
 //
-// Most destinations write as they read, and give a STATE back once what came before it is safe. Some write only when
-// their input ends: they are found out by their silence, and from then on run in batches.
+// Most destinations write as they read, and echo a STATE once the records before it are durable. Some write only when
+// their input ends. These are detected by their missing echoes, and are run in batches from then on.
 
-/// A value: events in, decisions out. Times are the monotonic clock's.
+/// A state machine without I/O. All times are from the monotonic clock.
 struct SinkPace {
   enum Ending: Equatable {
-    /// While there is a stream, unless the program turns out to write at the end of its input only.
+    /// The run continues indefinitely, unless the program turns out to need batches.
     case never
-    /// When everything is there that was there at the beginning: by schedule, or to replace a table.
+    /// The run ends once it has caught up, as for a scheduled run or an overwrite.
     case whenLevel
   }
 
-  /// A STATE follows so many records, or the first of them after this time.
+  /// A STATE is sent after this many records, or `stateDelay` after the first of them.
   static let recordsPerState = 10_000
   static let stateDelay = Duration.seconds(1)
-  /// A program that has never given a STATE back is waited for this long.
+  /// How long to wait for an echo from a program that has never sent one.
   static let maxWait = Duration.seconds(20)
-  /// One that has may be slow.
+  /// How long to wait for an echo from a program that has sent one before, and may only be slow.
   static let patienceWithEchoes = Duration.seconds(300)
-  /// A batch ends when nothing new came for this time, or at one of these bounds.
+  /// A batch ends after this long without new records, or at one of the two limits below.
   static let batchPause = Duration.seconds(1)
   static let batchRecordsMax = 200_000
   static let batchTime = Duration.seconds(60)
 
   let ending: Ending
-  /// It is known from earlier runs to write at the end of its input only.
+  /// Whether the program is known to write only when its input ends.
   private(set) var runsInBatches: Bool
   private(set) var hasEchoed: Bool
   private let began: Duration
@@ -457,7 +457,7 @@ struct SinkPace {
   private var recordsSinceState = 0
   private var firstSinceState: Duration?
   private var lastRecord: Duration
-  /// When the oldest STATE was sent that has not come back.
+  /// When the oldest unechoed STATE was sent.
   private var oldestOpen: Duration?
   private var isFinishing = false
 
@@ -476,7 +476,7 @@ struct SinkPace {
     lastRecord = now
   }
 
-  /// A STATE came back; `isLast`: none is open behind it.
+  /// Records an echoed STATE. `isLast` is true if no other STATE is outstanding.
   mutating func echoed(isLast: Bool, now: Duration) {
     hasEchoed = true
     runsInBatches = false
@@ -487,12 +487,12 @@ struct SinkPace {
     case proceed
     /// Send a STATE now.
     case state
-    /// Send a STATE if records came since the last, say that it is complete, and close the input.
+    /// Send a final STATE if there are new records, mark the stream as complete, and close the input.
     case finish
   }
 
-  /// To be asked after each piece written, and at least every `tick`.
-  /// - Parameter isLevel: everything that is to go has been written.
+  /// Call after each write, and at least once per `tick`.
+  /// - Parameter isLevel: Whether all available records have been written.
   mutating func decide(isLevel: Bool, now: Duration) -> Decision {
     if isFinishing { return .proceed }
     if shouldFinish(isLevel: isLevel, now: now) {
@@ -528,11 +528,11 @@ struct SinkPace {
   static let tick = Duration.milliseconds(250)
 }
 
-// MARK: - What its program reads
+// MARK: - Destination input
 //
-// What a destination reads: records of a stream, and where we are, as messages of the Airbyte protocol.
+// Encodes records and states as Airbyte messages for a destination.
 
-/// Writes lines for one of a destination's streams.
+/// Encodes the messages of one destination stream.
 struct SinkText {
   /// `{"type":"RECORD","record":{"stream":"orders","emitted_at":`
   private let recordHead: ByteBuffer
@@ -553,8 +553,8 @@ struct SinkText {
     descriptor = JSONValue.object(members).text()
   }
 
-  /// Writes a record. Its `id` is no member of the protocol: a destination that knows it can tell a record that comes
-  /// again after a crash; others pass over it. It is never given to another record.
+  /// Writes a record. The unique `id` is an extension of the protocol, with which a destination can deduplicate records
+  /// after a crash. Other destinations ignore it.
   func write(_ record: RecordView, of shard: ShardID, into buffer: inout ByteBuffer) {
     buffer.writeImmutableBuffer(recordHead)
     JSONText.writeDecimal(UInt64(clamping: record.timestamp.milliseconds), into: &buffer)
@@ -571,7 +571,7 @@ struct SinkText {
     buffer.writeStaticString("}}\n")
   }
 
-  /// Destinations take objects only: another value becomes a member of one, beside its key.
+  /// Wraps the value and its key in an object, because destinations accept only objects.
   private func writeWrapped(_ record: RecordView, into buffer: inout ByteBuffer) {
     buffer.writeStaticString("{")
     if let key = record.key {
@@ -594,7 +594,7 @@ struct SinkText {
 
   private static let stateMark = "\"millrace_state\""
 
-  /// Writes a state that says `number` and nothing else; `count` records came since the one before it.
+  /// Writes a state that contains only `number`. `count` is the number of records since the previous state.
   func writeState(_ number: UInt64, count: Int, into buffer: inout ByteBuffer) {
     buffer.writeString(
       "{\"type\":\"STATE\",\"state\":{\"type\":\"STREAM\",\"stream\":{\"stream_descriptor\":"
@@ -602,7 +602,7 @@ struct SinkText {
         + "\"sourceStats\":{\"recordCount\":\(count).0}}}\n")
   }
 
-  /// The number of a state that came back. Destinations wrap it as they like, but what we put into it is still there.
+  /// Extracts the number from an echoed state by searching for it, because destinations wrap states differently.
   static func number(ofState line: UnsafeRawBufferPointer) -> UInt64? {
     let text = String(decoding: line, as: UTF8.self)
     guard let mark = text.firstRange(of: stateMark) else { return nil }
@@ -610,7 +610,7 @@ struct SinkText {
     return UInt64(digits)
   }
 
-  /// Says that the stream is complete; newer destinations fail without it.
+  /// Marks the stream as complete. Newer destinations fail without this message.
   func writeComplete(at time: Timestamp, into buffer: inout ByteBuffer) {
     buffer.writeString(
       "{\"type\":\"TRACE\",\"trace\":{\"type\":\"STREAM_STATUS\",\"emitted_at\":"

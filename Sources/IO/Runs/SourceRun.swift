@@ -1,15 +1,15 @@
-// One run of a source: its program's records go into streams, each batch with the state that covers it.
+// Runs a source: appends its records to streams, each batch together with the state that covers it.
 import Engine
 import NIOCore
 import Wire
 
-/// Lives on its connector's executor, from the start of the program to the last durable record.
+/// Confined to its connector's executor. The run lasts until its last record is durable.
 final class SourceRun: ConnectorRun, ProcessClient {
-  /// Waiting to be durable: above this the program is not read.
+  /// Reading pauses while more than this many bytes are waiting to become durable.
   private static let writingBytesMax = 16 << 20
-  /// Records that no state has covered yet are appended above this, all the same.
+  /// Above this size, records are appended even though no state covers them yet.
   private static let uncoveredBytesMax = 64 << 20
-  /// A source that retries an API may log for minutes; one that says nothing at all for this long hangs.
+  /// A source that is silent for this long is considered hung. One that retries an API normally writes log lines.
   private static let silenceMax = Duration.seconds(15 * 60)
 
   private let services: RunServices
@@ -30,19 +30,19 @@ final class SourceRun: ConnectorRun, ProcessClient {
   /// The warnings that this run has logged, so that each appears once.
   private var warnings: Set<String> = []
   private static let warningsMax = 100
-  /// Records cannot be written any more: told once the program is gone.
+  /// The result of a write failure, which is reported once the program has exited.
   private var cause: RunEnd?
   private var wasStopped = false
   private var hasEnded = false
   private let began: Timestamp
   private var lastHeard: Duration
   private var silenceTimer: ScheduledJob?
-  /// Set once records had to be appended before their state: after a crash some may come twice.
+  /// Set once records had to be appended before their state, so that a crash can duplicate them.
   private(set) var isAtLeastOnce = false
 
   /// - Parameters:
-  ///   - states: where the source goes on from.
-  ///   - isRepeating: each run reads some of its streams from the beginning.
+  ///   - states: The position to resume from.
+  ///   - isRepeating: Whether every run reads some streams from the beginning.
   init(
     _ opened: OpenedRun, _ routes: [SourceRoute], _ matcher: StreamMatcher, _ states: SourceStates,
     isRepeating: Bool, _ services: RunServices, client: any RunClient
@@ -59,7 +59,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     began = services.clock.now
   }
 
-  /// Starts `read` with the configuration, the catalog and, if there is one, the state.
+  /// Starts the program's `read` command.
   func start(_ plan: ProcessPlan) {
     writer.committed = { [unowned self] records, bytes in
       quota.release(pendingBytes: writer.bytes)
@@ -82,14 +82,14 @@ final class SourceRun: ConnectorRun, ProcessClient {
     process?.stop()
   }
 
-  // MARK: What the program says
+  // MARK: Program output
 
   func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
     guard cause == nil else { return }
     lastHeard = services.clock.monotonic
     isLastLineUnended = lines.isUnended
     lines.forEach { line in
-      // Behind a message that is lost no state may be kept.
+      // No state may be saved after a lost message.
       if hasLostMessage { return }
       do throws(LostMessage) {
         try output.read(line) { handle($0, $1, of: process) }
@@ -182,7 +182,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     process?.resumeReading()
   }
 
-  /// Memory is bounded, and some sources never say where they are.
+  /// Appends the buffered records without their state, which bounds memory for sources that never send one.
   private func appendEarly() {
     if !isAtLeastOnce {
       isAtLeastOnce = true
@@ -230,7 +230,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     }
   }
 
-  // MARK: The end
+  // MARK: Exit
 
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     self.process = nil
@@ -239,7 +239,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     do throws(LostMessage) {
       try output.end(isUnended: isLastLineUnended) { handle($0, $1, of: process) }
     } catch {
-      // Any other end says itself what is wrong, and keeps no more states.
+      // Any other exit reports its own error and saves no further state.
       if isWell { lose(error) }
     }
     if let incompleteStream, fault == nil, !wasStopped, case .exited = end.cause {
@@ -248,7 +248,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
         "The source reported the stream \(incompleteStream) as INCOMPLETE, so it did not send all "
           + "records. Check its logs.")
     }
-    // What no state covers is the rest of a run that ended well, and nothing of any other.
+    // Records after the last state are committed only if the run succeeded.
     if isWell, fault == nil, incompleteStream == nil { commit(batches.takeAll()) }
     let isDone = isWell && fault == nil && incompleteStream == nil
     let finished = CheckpointNote.Finished(
@@ -269,27 +269,27 @@ final class SourceRun: ConnectorRun, ProcessClient {
 
 // MARK: - Batches
 //
-// Gathers a source's records, by stream, until the state comes that covers them.
+// Buffers a source's records by stream until the state that covers them arrives.
 
-/// Where the records of one of a source's streams go.
+/// Maps one of a source's streams to a Millrace stream.
 struct SourceRoute {
   var name: StreamName
   var stream: Stream
-  /// The members of a record that are its key together; none: records have no key.
+  /// The fields that form a record's key. If empty, records have no key.
   var key: [JSONPointer]
 }
 
-/// A value that lives with a run. Nothing in it is durable.
+/// The buffered records of one run, none of which are durable yet.
 struct SourceBatches {
   private final class Batch {
     let route: SourceRoute
-    /// By the shard's index.
+    /// Indexed by shard.
     var builders: [FrameBuilder?]
-    /// Takes records without a key; another one after each state.
+    /// The shard for records without a key. It rotates after each state.
     var keylessShard = 0
     var records = 0
     var bytes = 0
-    /// Of values in the last frame: the next one is as large, mostly.
+    /// The value bytes of the previous frame, as a size hint for the next one.
     var lastFrameBytes = 0
 
     init(_ route: SourceRoute) {
@@ -297,17 +297,17 @@ struct SourceBatches {
       builders = Array(repeating: nil, count: route.stream.shards.count)
     }
   }
-  /// A frame holds so much, or a single record that is larger; the batch goes on in another.
+  /// The size at which a new frame is started. A single larger record gets its own frame.
   private let frameBytesMax: Int
 
   private let batches: [Batch]
-  /// Records of a stream come one after another, mostly.
+  /// The batch of the previous record, which is usually also that of the next.
   private var last = 0
   /// Matches names to indices of `batches`.
   let matcher: StreamMatcher
   private var closed: [(batch: Int, frame: TargetFrame)] = []
   private let extras: FrameExtras
-  /// Waiting for a state, all streams together.
+  /// The total size of the records that are waiting for a state.
   private(set) var bytes = 0
 
   init(
@@ -350,8 +350,8 @@ struct SourceBatches {
       close(index, shard)
     }
     if batch.builders[shard] == nil {
-      // A thousand shards get a kilobyte each to begin with; and whoever says after each record where it is has
-      // thousands of frames on their way.
+      // Keep the initial capacity small. A stream can have a thousand shards, and a source that sends a state after
+      // each record has thousands of frames in flight.
       let hint = max(1 << 10, min(batch.lastFrameBytes, (256 << 10) / stream.shards.count))
       batch.builders[shard] = FrameBuilder(extras: extras, valuesBytesHint: hint)
     }
@@ -377,7 +377,7 @@ struct SourceBatches {
       (index, TargetFrame(shard: batches[index].route.stream.shards[shard].id, builder: builder)))
   }
 
-  /// Hands over what a state covers: the records of its stream, or of all.
+  /// Removes and returns the records that a state covers: those of its stream, or of all streams.
   mutating func drain(_ scope: StateLine.Scope) -> [TargetFrame] {
     guard case .stream(let name) = scope else { return takeAll() }
     switch matcher.match(name) {
@@ -407,10 +407,10 @@ struct SourceBatches {
   }
 }
 
-/// A record's key from the members that are its primary key.
+/// Builds a record's key from its primary key fields.
 enum RecordKey {
-  /// One member: a string's own text, any other value as it is written. Several: a JSON array of them. nil if one is
-  /// missing or null.
+  /// For one field, returns a string's contents or any other value's JSON. For several fields, returns a JSON array.
+  /// Returns nil if any field is missing or null.
   static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer) -> [UInt8]? {
     var text: [UInt8] = []
     for (index, pointer) in key.enumerated() {

@@ -1,11 +1,11 @@
-// Reads a stream from a place on, shard after shard, as fast as somebody asks.
+// Reads all shards of a stream on demand, in round-robin order.
 import Engine
 import Wire
 
-/// Where a reader of all shards of a stream stands.
+/// A reader's position in every shard of a stream.
 package struct StreamPlace: Equatable, Sendable {
   package var incarnation: UInt64
-  /// By the shard's index.
+  /// Indexed by shard.
   package var offsets: [Offset]
 
   package init(incarnation: UInt64, offsets: [Offset]) {
@@ -13,9 +13,9 @@ package struct StreamPlace: Equatable, Sendable {
     self.offsets = offsets
   }
 
-  /// Moves back to the end of each shard whose log has got shorter, as one that was cut by hand: what comes next there
-  /// gets the places of what is lost.
-  /// - Returns: where it stood, by the index of each shard that this is true of.
+  /// Moves the position back to the tail of each shard that has become shorter, for example after a manual truncation.
+  /// New records reuse the lost offsets and must not be skipped.
+  /// - Returns: The index and previous offset of each affected shard.
   mutating func cut(to tails: [Offset]) -> [(shard: Int, was: Offset)] {
     precondition(tails.count == offsets.count, "a place names every shard")
     let beyond = offsets.indices.filter { offsets[$0] > tails[$0] }
@@ -25,16 +25,16 @@ package struct StreamPlace: Equatable, Sendable {
   }
 }
 
-/// Lives on one executor.
+/// Confined to one executor.
 package final class StreamFeed {
   package enum Item {
-    /// Records of the shard with this index, from `place` on; `place` has moved behind them.
+    /// Records of the shard with this index, starting at `from`. The position is now after them.
     case records(shard: Int, from: Offset, FrameChunk)
-    /// Retention was quicker: these were never read.
+    /// Retention removed these records before they were read.
     case gap(shard: Int, Range<Offset>)
-    /// There is nothing more for now.
+    /// The reader has caught up.
     case level
-    /// The stream is gone, or the engine stops.
+    /// The stream was deleted or cannot be read, or the engine is stopping.
     case ended(CheckpointFailure)
   }
 
@@ -55,7 +55,7 @@ package final class StreamFeed {
     self.executor = executor
   }
 
-  /// Records between the place and the tails.
+  /// The number of records between the position and the tails.
   var lag: Int {
     stream.shards.reduce(0) { lag, shard in
       let next = max(place.offsets[shard.index], shard.earliest)
@@ -63,7 +63,7 @@ package final class StreamFeed {
     }
   }
 
-  /// Replies with what comes next, the shards taking turns. One call at a time.
+  /// Replies with the next item. Only one call can be in progress at a time.
   package func next(bytesMax: Int, reply: @escaping (Item) -> Void) {
     let count = stream.shards.count
     guard
@@ -85,7 +85,7 @@ package final class StreamFeed {
         feed.place.offsets[index] = earliest
         answer.value(.gap(shard: index, from..<earliest))
       case .atTail: answer.value(.level)
-      // Its owner has made sure. To wait for more would be answered at once, again and again.
+      // The shard's owner has confirmed the tail. Waiting for more records would cause a busy loop.
       case .beyondTail(let tail):
         answer.value(.ended(.shortened(shard: index, tail: tail, place: from)))
       case .failed(.gone): answer.value(.ended(.streamGone))
@@ -94,13 +94,13 @@ package final class StreamFeed {
     }
   }
 
-  /// Gives the records of the shard with this index from `offset` on again.
+  /// Rewinds the shard with this index to `offset`.
   func goBack(_ shard: Int, to offset: Offset) {
     precondition(offset <= place.offsets[shard], "\(offset) was not read yet")
     place.offsets[shard] = offset
   }
 
-  /// Calls `wake` once, when there is more than at the place, or the stream has ended: `next` tells.
+  /// Calls `wake` once, when there are new records or the stream has ended. Call `next` to find out which.
   package func wait(_ wake: @escaping () -> Void) {
     cancel()
     self.wake = wake
@@ -126,7 +126,7 @@ package final class StreamFeed {
     }
   }
 
-  /// Wakes nobody any more.
+  /// Cancels a pending `wait`.
   package func cancel() {
     wake = nil
     for following in following { following.cancel() }

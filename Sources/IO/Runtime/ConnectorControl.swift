@@ -1,29 +1,29 @@
-// What people do with connectors: made, changed, paused, reset, deleted; types asked for what they see.
+// Implements the administrative operations on connectors and connector types.
 import Engine
 import NIOCore
 import Wire
 
-/// Why a connector was not made or changed.
+/// The reason why an operation on a connector failed.
 public enum ConnectorError: Error, Sendable, Equatable {
   case catalog(CatalogError)
   /// The operator has not registered this type.
   case unknownType(String)
-  /// The type's program does not say what it is, so nobody knows which of its settings are secret.
+  /// The program did not return its specification, so its secret fields are unknown.
   case program(ConnectorFault)
-  /// As many programs are being asked as may be at a time.
+  /// The limit on concurrent check and discover commands has been reached.
   case busy
-  /// A secret is "****", and there is none from before to keep.
+  /// A secret is "****", but there is no existing secret to keep.
   case secretMissing(pointer: String)
 }
 
 extension Connectors {
   public typealias Reply<Value> = @Sendable (Result<Value, ConnectorError>) -> Void
 
-  /// A connector as it is to be shown.
+  /// A connector as it is shown to clients.
   public struct Shown: Sendable {
     public var connector: Connector
     public var settings: ConnectorSettings
-    /// With every secret as "****"; null if the type is gone.
+    /// The configuration with masked secrets, or null if the type's specification is unavailable.
     public var config: JSONValue
     public var isNew = false
   }
@@ -37,7 +37,7 @@ extension Connectors {
     services.programs.specification(of: type, at: place) { reply($0.mapError { .program($0) }) }
   }
 
-  /// Whether the type's program can work with `config`; a fault of kind `.configuration` says why not.
+  /// Runs the program's `check` command. Replies with nil if `config` works, and otherwise with the error.
   public func check(
     type name: String, _ config: JSONValue, at place: RunPlace,
     reply: @escaping Reply<ConnectorFault?>
@@ -52,7 +52,7 @@ extension Connectors {
     }
   }
 
-  /// The catalog of what a source offers with `config`.
+  /// Runs the source's `discover` command and replies with its catalog.
   public func discover(
     type name: String, _ config: JSONValue, at place: RunPlace, reply: @escaping Reply<JSONValue>
   ) {
@@ -63,7 +63,7 @@ extension Connectors {
     }
   }
 
-  /// A program may take hundreds of megabytes, so a few at a time are asked for clients.
+  /// The limit on concurrent commands for clients, because each program can use hundreds of megabytes.
   private static let questionsMax = 8
 
   private func ask<Value>(
@@ -99,7 +99,7 @@ extension Connectors {
 
   // MARK: Connectors
 
-  /// Makes the connector, or finds that it is as `fields` say (only those present are compared).
+  /// Creates the connector, or verifies that the existing one matches the fields that are present.
   public func ensure(
     _ name: String, _ fields: ConnectorFields, createOnly: Bool, at place: RunPlace,
     reply: @escaping Reply<Shown>
@@ -130,7 +130,7 @@ extension Connectors {
       config = services.renewals.newest(
         of: try specification.unmasked(wanted, keeping: nil), type: typeName)
     } catch {
-      // It can be compared with what there is, but nothing can be made of it.
+      // A masked secret can be compared with an existing connector, but cannot create a new one.
       guard services.engine.connector(named: name) != nil else {
         return reply(.failure(.secretMissing(pointer: "/config\(error.pointer)")))
       }
@@ -167,7 +167,7 @@ extension Connectors {
     }
   }
 
-  /// Changes the connector as a merge patch would; a run begins anew if it matters to it.
+  /// Applies a merge patch. The connector restarts if the change affects its run.
   public func change(
     _ connector: Connector, _ fields: ConnectorFields, ifRevision: Revision?, at place: RunPlace,
     reply: @escaping Reply<Shown>
@@ -200,7 +200,7 @@ extension Connectors {
                 renewals.newest(of: new, type: settings.type), for: connector.name)
             }
           }
-          // A sink that runs on for ever is begun in another way than one that ends.
+          // A continuous sink is started differently from a scheduled one.
           let isOtherwisePaced =
             (settings.schedule == .continuous) != (before.schedule == .continuous)
           if settings.work != before.work || settings.sealedConfig != before.sealedConfig
@@ -215,9 +215,9 @@ extension Connectors {
 
   public enum Command: Sendable {
     case pause, resume
-    /// Begin a new run now, whatever the schedule or the last failure says.
+    /// Starts a new run now, regardless of the schedule or the last failure.
     case restart
-    /// The same, from the beginning: all checkpoints are forgotten.
+    /// Restarts from the beginning and discards all checkpoints.
     case reset
   }
 
@@ -249,7 +249,7 @@ extension Connectors {
     }
   }
 
-  /// Where the connector goes on from, as JSON: a source's states, a sink's offsets; nil before the first.
+  /// Replies with a source's states or a sink's offsets as JSON, or with nil if there is no checkpoint yet.
   public func checkpoint(
     of connector: Connector, on executor: any Executor, reply: @escaping Reply<ByteBuffer?>
   ) {
@@ -266,7 +266,7 @@ extension Connectors {
     }
   }
 
-  /// The connector with its configuration, secrets hidden.
+  /// Replies with the connector and its masked configuration.
   public func show(_ connector: Connector, at place: RunPlace, reply: @escaping Reply<Shown>) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {
       return reply(.failure(.catalog(.unreadableSettings)))
@@ -274,7 +274,7 @@ extension Connectors {
     specification(ofType: settings.type, at: place) { [self] result in
       switch result {
       case .success(let specification): reply(shown(connector, specification))
-      // Nobody can tell its secrets from the rest: nothing of it is shown.
+      // Without the specification the secrets cannot be identified, so hide the entire configuration.
       case .failure: reply(.success(Shown(connector: connector, settings: settings, config: .null)))
       }
     }

@@ -1,37 +1,39 @@
-// When a connector runs: what is wanted of it, how its last run ended, and when the next one begins.
+// Decides when a connector starts and stops, from its settings and the result of its last run.
 import Wire
 
-/// A value: events in, decisions out. No clock, no chance, no process.
+/// A state machine without I/O. Time and randomness are arguments.
+///
+/// Invariant: no run is scheduled while another is in progress or while the connector is paused.
 struct ConnectorLife {
   enum State: String, Sendable, CaseIterable {
-    /// Made, and not yet begun.
+    /// The connector has not run yet.
     case created
-    /// Its program says whether the configuration works.
+    /// The program is checking the configuration.
     case checking
     case running
-    /// The last run failed; another follows.
+    /// The last run failed and will be retried.
     case backoff
     case paused
-    /// The last run did all that it was to do.
+    /// The last run completed successfully.
     case completed
-    /// It is of no use to try again before somebody changes something.
+    /// The last run failed, and a retry cannot succeed until something is changed.
     case failed
   }
 
   enum Action: Equatable {
-    /// Begin a run; `checks` its configuration first.
+    /// Start a run. If `checks` is true, check the configuration first.
     case begin(checks: Bool)
-    /// End the run that is there; `ended` follows.
+    /// Stop the current run, then call `ended`.
     case stop
-    /// Call `wake` then, and not at any time asked for before.
+    /// Call `wake` at this time, replacing any earlier timer.
     case wake(at: Timestamp)
   }
 
   private(set) var state = State.created
-  /// When the next run begins, if that is known.
+  /// When the next run starts, if one is scheduled.
   private(set) var nextRun: Timestamp?
   private(set) var lastFault: (fault: ConnectorFault, at: Timestamp)?
-  /// Runs begun after one that failed.
+  /// The number of runs that were started after a failure.
   private(set) var restarts = 0
 
   private var schedule: Schedule
@@ -39,18 +41,18 @@ struct ConnectorLife {
   private var revision: Int64
   private var backoff = Backoff()
   private var began = Timestamp(milliseconds: 0)
-  /// The last run, if it did all that it was to do.
+  /// The last run, if it completed successfully.
   private var finished: CheckpointNote.Finished?
   private var isRunning = false
   private var isChecked: Bool
-  /// Something was changed while it ran: the run that ends is followed by another at once.
+  /// Whether the settings changed during the run, so that another run must follow immediately.
   private var isStale = false
   private var isOver = false
 
-  /// What earlier lives of the server leave behind.
+  /// The state that earlier server processes left in the journal.
   enum Past: Equatable {
     case none
-    /// A run began and did not end well: it goes on.
+    /// A run started but did not complete, and is resumed.
     case interrupted
     case finished(CheckpointNote.Finished)
   }
@@ -108,7 +110,7 @@ struct ConnectorLife {
     if isNew {
       nextRun = now
     } else if wasPaused {
-      // What was done before the pause is not done again because of it.
+      // Resuming does not repeat a run that completed before the pause.
       if finished != nil { state = .completed }
       nextRun = finished.map { schedule.next(after: $0) } ?? now
     }
@@ -128,16 +130,16 @@ struct ConnectorLife {
     return [.begin(checks: !isChecked)]
   }
 
-  /// The configuration works.
+  /// Records that the configuration check passed.
   mutating func checked() {
     isChecked = true
     if isRunning { state = .running }
   }
 
-  /// What was reached will not be done again.
+  /// Records that the run made durable progress.
   mutating func checkpointed() { backoff.reset() }
 
-  /// - Parameter isRepeating: the next run will give all records of a stream again.
+  /// - Parameter isRepeating: Whether the next run will emit all records of some stream again.
   mutating func ended(
     _ end: RunEnd, isRepeating: Bool = false, now: Timestamp, random: inout Random
   ) -> [Action] {
@@ -159,7 +161,7 @@ struct ConnectorLife {
       state = .completed
       nextRun = schedule.next(began: began, ended: now, isRepeating: isRepeating)
     case .stopped: nextRun = now
-    // A check cannot tell a wrong password from a server that is not up yet, so it is tried again.
+    // A failed check is retried, because it cannot distinguish a wrong password from a server that is not up yet.
     case .failed(let fault) where fault.kind == .configuration && state != .checking:
       state = .failed
     case .failed, .fenced:
@@ -169,7 +171,7 @@ struct ConnectorLife {
     return wake(now: now)
   }
 
-  /// The server stops, or the connector is gone: nothing begins any more.
+  /// Prevents further runs, because the server is stopping or the connector was deleted.
   mutating func finish() -> [Action] {
     isOver = true
     return isRunning ? [.stop] : []

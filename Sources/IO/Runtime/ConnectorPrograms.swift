@@ -1,10 +1,10 @@
-// Asks connectors' programs what they are and what they see: specifications, checks, catalogs.
+// Runs the `spec`, `check` and `discover` commands of connector programs.
 import Engine
 import NIOCore
 import Synchronization
 import Wire
 
-/// Where something runs: an executor, and the event loop that it is, for pipes.
+/// An executor together with its underlying event loop, which pipes need.
 public struct RunPlace: Sendable {
   public var executor: any Executor
   public var eventLoop: any EventLoop
@@ -14,15 +14,15 @@ public struct RunPlace: Sendable {
   }
 }
 
-/// What a program is asked, for whoever may no longer want to know. Lives on the executor that it is asked from.
+/// The context of a cancellable command. Confined to the executor that runs the command.
 final class Question {
   fileprivate var process: ConnectorProcess?
-  /// Takes secrets out of the answer, those too that come while the program is asked.
+  /// Redacts the result, including secrets that the program renews during the command.
   var scrubber: Scrubber
-  /// Hears what the program says beside its answer, secrets and all.
+  /// Receives the program's log output, which is not redacted yet.
   let log: (LogLevel, String) -> Void
-  /// Hears of a configuration that is to be used from now on, for a token in the old one may be spent. Gives what takes
-  /// the new one's secrets out, too.
+  /// Receives a configuration update, which must be kept because a token in the old configuration may now be invalid.
+  /// Returns a scrubber that also covers the new secrets.
   private let renewed: ((JSONValue) -> Scrubber)?
 
   init(
@@ -38,20 +38,20 @@ final class Question {
     if let renewed { scrubber = renewed(config) }
   }
 
-  /// Ends the program; the answer says that there is none.
+  /// Stops the program. The command then fails.
   func withdraw() { process?.stop() }
 }
 
 final class ConnectorPrograms: Sendable {
   typealias Reply<Value> = @Sendable (Result<Value, ConnectorFault>) -> Void
-  /// A refused port took a real connector's check 33 s.
+  /// The timeout is long because a real connector's check took 33 s to report a refused connection.
   private static let timeMax = Duration.seconds(180)
   private static let specTimeMax = Duration.seconds(60)
 
   private enum Known {
     case asked([@Sendable (Result<Specification, ConnectorFault>) -> Void])
     case told(Specification)
-    /// Whoever asks again before this time gets the same answer, not another program.
+    /// Until this time, callers receive the same error and no program is started.
     case failed(ConnectorFault, until: Duration)
   }
   private static let failureKept = Duration.seconds(10)
@@ -60,7 +60,7 @@ final class ConnectorPrograms: Sendable {
   let host: ProcessHost
   private let cache: SpecificationCache
   private let clock: any TimeSource
-  /// By type. A program says the same until the server starts anew.
+  /// The specification of each type, cached until the server restarts.
   private let specifications = Mutex<[String: Known]>([:])
 
   init(
@@ -72,7 +72,7 @@ final class ConnectorPrograms: Sendable {
     self.cache = cache
   }
 
-  /// What the type's program says of itself; asked once, however many want to know. Replies on `place`.
+  /// Replies on `place` with the type's specification. Concurrent callers share one program invocation.
   func specification(
     of type: ConnectorType, at place: RunPlace, reply: @escaping Reply<Specification>
   ) {
@@ -129,7 +129,7 @@ final class ConnectorPrograms: Sendable {
     for answer in waiting { answer(result) }
   }
 
-  /// Whether the program can work with `config`; a `.configuration` fault says why not.
+  /// Checks whether `config` works. If not, fails with a `.configuration` error that gives the reason.
   func check(
     _ type: ConnectorType, _ config: JSONValue, as question: Question, at place: RunPlace,
     reply: @escaping Reply<Void>
@@ -149,7 +149,7 @@ final class ConnectorPrograms: Sendable {
     }
   }
 
-  /// The catalog of what a source offers.
+  /// Replies with a source's catalog.
   func discover(
     _ type: ConnectorType, _ config: JSONValue, as question: Question, at place: RunPlace,
     reply: @escaping Reply<JSONValue>
@@ -161,7 +161,7 @@ final class ConnectorPrograms: Sendable {
     }
   }
 
-  /// Runs a command to its end; replies on `place` with the message of type `wanted`.
+  /// Runs a command to completion, and replies on `place` with its message of type `wanted`.
   private func ask(
     _ type: ConnectorType, _ command: ConnectorCommand, for wanted: String,
     within time: Duration, as question: Question, at place: RunPlace,
@@ -185,7 +185,7 @@ final class ConnectorPrograms: Sendable {
   }
 }
 
-/// Picks one message out of what a program says.
+/// Extracts one message from a program's output.
 private final class MessageListener {
   private let wanted: String
   private let question: Question

@@ -1,10 +1,10 @@
-// One connector at work: begins runs when its life says so, prepares them, and keeps what is seen from outside.
+// Operates one connector: prepares and starts its runs, and tracks its status.
 import Engine
 import Logging
 import NIOCore
 import Wire
 
-/// Lives on the executor of its connector's journal. The life decides, this obeys.
+/// Executes the actions of `ConnectorLife`. Confined to the executor of the connector's journal.
 final class ConnectorRunner {
   private let services: ConnectorServices
   let place: RunPlace
@@ -12,30 +12,31 @@ final class ConnectorRunner {
   private(set) var connector: Connector
   private(set) var settings: ConnectorSettings
   private let log: ConnectorLog
-  /// nil until the journal has said what was before.
+  /// Nil until the journal has been read.
   private var life: ConnectorLife?
-  /// Why the journal has not said it yet.
+  /// The error from the last attempt to read the journal.
   private var journalFault: (fault: ConnectorFault, at: Timestamp)?
-  /// Who wants to know how it is doing before the journal has said it.
+  /// Status requests that are waiting for the journal to be read.
   private var askers: [() -> Void] = []
   private var figures = ConnectorFigures()
-  /// The newest one; nil until the journal was read.
+  /// The latest checkpoint. The outer optional is nil until the journal has been read.
   private var checkpoint: ByteBuffer??
   private var timer: ScheduledJob?
   private var run: (any ConnectorRun)?
-  /// While a run is prepared.
+  /// The `check` or `discover` command of the run that is being prepared.
   private var question: Question?
-  /// Of the run that there is: its program's specification, and the secrets that it knows.
+  /// The specification of the current run's program.
   private var specification: Specification?
   private var secrets: [String] = []
-  /// What programs are started with, and as what the catalog has it, or soon will: the newest last.
+  /// The configuration for new programs, and its encrypted versions that the catalog has or will soon have, oldest
+  /// first.
   private var config: (document: JSONValue, seals: [String]) = (.null, [])
   private static let sealsMax = 8
-  /// Some streams are read from the beginning by each run; nil until a source was asked for its streams.
+  /// Whether every run reads some streams from the beginning. Nil until the source's catalog is known.
   private var isRepeating: Bool?
-  /// What the source offered when it was last asked, and for which settings: asking takes as long as a short run.
+  /// The last discovered catalog and the settings version that it belongs to. It is cached because discovery is slow.
   private var offer: (offer: ConfiguredCatalog.Offer, restarts: Int64)?
-  /// Counts runs: what was asked for an earlier one comes too late.
+  /// Identifies the current run, so that late replies for an earlier one are ignored.
   private var attempt = 0
   private var whenOver: (() -> Void)?
   private var isOver = false
@@ -56,9 +57,9 @@ final class ConnectorRunner {
   private var confined: Confined<ConnectorRunner> { Confined(self, to: place.executor) }
   private var now: Timestamp { services.clock.now }
 
-  // MARK: What is wanted
+  // MARK: Lifecycle
 
-  /// Finds out what earlier lives of the server left, and begins.
+  /// Reads the journal and then starts the lifecycle. Retries if the read fails.
   func start() {
     let confined = confined
     ConnectorJournal.read(
@@ -99,7 +100,7 @@ final class ConnectorRunner {
     answerAskers()
   }
 
-  /// Calls `then` once the journal has said how it is doing, or after a while: a store that is silent holds up nobody.
+  /// Calls `then` once the journal has been read, or after two seconds if the store does not respond.
   func whenKnown(_ then: @escaping () -> Void) {
     guard life == nil, journalFault == nil, !isOver else { return then() }
     askers.append(then)
@@ -114,14 +115,14 @@ final class ConnectorRunner {
     for then in waiting { then() }
   }
 
-  /// Takes the connector as it is now.
+  /// Applies the connector's latest settings.
   func update(to connector: Connector, _ settings: ConnectorSettings) {
     self.connector = connector
     self.settings = settings
     obey(life?.change(to: settings, now: now) ?? [])
   }
 
-  /// The connector is no more, or the server stops: `then` is called once nothing of it runs.
+  /// Stops the connector permanently, and calls `then` once its run has ended and its log is written.
   func finish(then: @escaping () -> Void) {
     timer?.cancel()
     isOver = true
@@ -145,7 +146,7 @@ final class ConnectorRunner {
         if let run {
           run.stop()
         } else {
-          // Nothing was written yet, and what is still being asked is no longer listened to.
+          // The run is still being prepared and has written nothing. Pending replies will be ignored.
           question?.withdraw()
           ended(.stopped)
         }
@@ -185,13 +186,14 @@ final class ConnectorRunner {
       })
   }
 
-  /// Takes the configuration from the settings, unless a program has renewed that one and the catalog does not know.
+  /// Decrypts the stored configuration, unless a program has renewed it and the catalog has not caught up yet.
   private func openConfig() throws(CatalogError) {
     guard !config.seals.contains(settings.sealedConfig) else { return }
     config = (try services.vault.config(of: connector, settings), [settings.sealedConfig])
   }
 
-  /// A reply that goes on with this attempt, or ends it if it failed; it means nothing to a later one.
+  /// Returns a callback that continues the current attempt or fails it. The callback does nothing once the attempt has
+  /// ended.
   private func goingOn<Value>(
     _ then: @escaping @Sendable (ConnectorRunner, Value) -> Void
   ) -> @Sendable (Result<Value, ConnectorFault>) -> Void {
@@ -270,7 +272,7 @@ final class ConnectorRunner {
       targets.append(shard)
     }
     isRepeating = !catalog.wholeStreams.isEmpty
-    // Their states say where a run broke off, or that all is done: sources would read nothing again.
+    // After a successful run, discard the states of full-refresh streams, or the source would not read them again.
     let isAll = catalog.wholeStreams.count == routes.count
     let matcher = StreamMatcher(requested: routes.map(\.name), offered: offer.names)
     open(
@@ -340,7 +342,7 @@ final class ConnectorRunner {
       place = kept
     }
     if plan.mode == .overwrite, place.isComplete {
-      // The table is what the stream is, unless something came since.
+      // The table is up to date, unless there are new records or the connector was restarted.
       if place.restarts == settings.restarts, place.stream?.offsets == stream.shards.map(\.tail) {
         return ended(.done)
       }
@@ -382,9 +384,9 @@ final class ConnectorRunner {
     run.start(keepsPlace: !lost.isEmpty)
   }
 
-  // MARK: Seen from outside
+  // MARK: Status
 
-  /// Where the connector goes on from.
+  /// Replies with the position that the connector resumes from.
   func findCheckpoint(reply: @escaping (Result<ByteBuffer?, LogError>) -> Void) {
     if let checkpoint { return reply(.success(checkpoint)) }
     let generation = settings.generation
@@ -409,8 +411,8 @@ final class ConnectorRunner {
 }
 
 extension ConnectorRunner {
-  /// A destination that only appends may be given records again after a crash; ours knows them by their id, but nobody
-  /// can tell that of others.
+  /// A destination in append mode can receive duplicates after a crash. Millrace's own destination removes them by ID,
+  /// but that is unknown for others.
   private var isAtLeastOnce: Bool {
     switch settings.work {
     case .source: (run as? SourceRun)?.isAtLeastOnce ?? false
@@ -449,7 +451,7 @@ extension ConnectorRunner: RunClient {
     services.totals.repairedRecords.wrappingAdd(1, ordering: .relaxed)
   }
 
-  /// Connectors renew tokens that way; the run goes on.
+  /// Saves a configuration update, such as a renewed token, without interrupting the run.
   func run(changedConfig update: JSONValue) {
     let document = config.document.updated(with: update)
     guard document != config.document else { return }
@@ -468,7 +470,7 @@ extension ConnectorRunner: RunClient {
     run = nil
     question = nil
     attempt += 1
-    // What failed may have failed because the source is no longer what it was.
+    // The source's catalog may have changed and caused the failure, so discover it again.
     if case .failed = end { offer = nil }
     let hidden: RunEnd
     if case .failed(let fault) = end {
@@ -496,19 +498,19 @@ extension ConnectorRunner: RunClient {
   }
 }
 
-// MARK: - Its log
+// MARK: - Connector log
 //
-// A connector's log: lines become records of a stream of its own, so that they are read like any other.
+// Writes a connector's log lines as records of a dedicated stream.
 
-/// Lives on its connector's executor. A line is `{"level":"info","message":"…"}`; its time is the record's.
+/// Confined to its connector's executor. Each record is `{"level":"info","message":"…"}`.
 final class ConnectorLog {
-  /// Lines that wait to be written. A program that writes more is not slowed down: what is too much is counted.
+  /// The limit on buffered lines. Further lines are dropped and counted, so that logging never slows the program.
   private static let waitingBytesMax = 1 << 20
   private static let flushDelay = Duration.milliseconds(50)
-  /// Above this a line is cut.
+  /// Longer messages are truncated.
   private static let messageBytesMax = 64 << 10
 
-  /// Takes secrets out of what is written from now on.
+  /// Redacts the lines that are written from now on.
   var scrubber: Scrubber
 
   private let stream: Stream
@@ -539,7 +541,7 @@ final class ConnectorLog {
     }
   }
 
-  /// Calls `then` once everything that was written is there, or cannot be.
+  /// Calls `then` once all buffered lines have been written or have failed.
   func finish(then: @escaping () -> Void) {
     whenWritten = then
     flush()
@@ -574,7 +576,7 @@ final class ConnectorLog {
     builder = nil
     isWriting = true
     let log = Confined(self, to: executor)
-    // A log that cannot be written (a full disk) stops no connector.
+    // Ignore errors, so that an unwritable log does not stop the connector.
     engine.append(full.finish(), to: stream.shards[0], if: .none, on: executor) { _ in
       log.value.isWriting = false
       log.value.flush()

@@ -1,23 +1,23 @@
-// What a connector is meant to do, as its catalog entry keeps it.
+// Defines a connector's settings and their encoding in the catalog.
 import Engine
 import Wire
 
-/// One of a source's streams and where its records go.
+/// One of a source's streams and the Millrace stream that receives its records.
 public struct SourceStream: Sendable, Equatable {
   public enum SyncMode: String, Sendable, CaseIterable {
     case incremental
     case fullRefresh = "full_refresh"
   }
-  /// As the source calls it.
+  /// The source's name for the stream.
   public var name: String
   public var namespace: String?
-  /// Ours, which takes the records.
+  /// The name of the Millrace stream.
   public var stream: String
-  /// nil: incremental where the source can.
+  /// Nil selects incremental sync if the source supports it.
   public var syncMode: SyncMode?
-  /// Empty: what the source proposes.
+  /// If empty, the source's default is used.
   public var cursorField: [String] = []
-  /// Paths of the members that are a record's key; nil: what the source proposes.
+  /// The paths of the fields that form a record's key. If nil, the source's default is used.
   public var primaryKey: [[String]]?
   public init(name: String, stream: String) {
     self.name = name
@@ -25,22 +25,22 @@ public struct SourceStream: Sendable, Equatable {
   }
 }
 
-/// What a destination is given.
+/// Describes what a destination receives.
 public struct SinkPlan: Sendable, Equatable {
   public enum Mode: String, Sendable, CaseIterable {
     case append
-    /// The last record of each primary key.
+    /// Keeps the last record for each primary key.
     case appendDedup = "append_dedup"
-    /// What the stream holds, whole, again and again.
+    /// Replaces the table with the stream's contents on every run.
     case overwrite
   }
   public var stream: String
-  /// What the destination calls it: a table's name, mostly.
+  /// The destination's name for the stream, usually a table name.
   public var name: String
   public var namespace: String?
   public var mode = Mode.append
   public var primaryKey: [[String]] = []
-  /// A JSON Schema of the records, for destinations that want one.
+  /// A JSON Schema of the records, for destinations that need one.
   public var schema: JSONValue = ["type": "object"]
   public init(stream: String) {
     self.stream = stream
@@ -54,17 +54,17 @@ public struct ConnectorSettings: Sendable, Equatable {
     case sink(SinkPlan)
   }
   public var type: String
-  /// Sealed by the vault: configurations hold secrets.
+  /// The configuration, encrypted by the vault because it contains secrets.
   public var sealedConfig: String
   public var work: Work
   public var schedule: Schedule
   public var isPaused = false
-  /// Raised by what is to begin a new run at once: `:restart`, another configuration.
+  /// Incremented by every change that must start a new run, such as `:restart` or a new configuration.
   public var restarts: Int64 = 0
-  /// Raised by `:reset`: checkpoints of a lower one count for nothing.
+  /// Incremented by `:reset`. Checkpoints of earlier generations are ignored.
   public var generation: UInt64 = 0
 
-  /// The streams that it uses, with the request's field that names each.
+  /// The streams that the connector uses, each with the request field that names it.
   var streamsUsed: [(field: String, name: String)] {
     switch work {
     case .source(let streams):
@@ -75,11 +75,11 @@ public struct ConnectorSettings: Sendable, Equatable {
 }
 
 extension Connector {
-  /// Whether it appends to its streams; else it reads from them.
+  /// Whether the connector appends to its streams instead of reading from them.
   public var isSource: Bool { spec.settings["sink"] == nil }
 }
 
-// MARK: As JSON
+// MARK: JSON encoding
 
 extension ConnectorSettings {
   var document: JSONValue {
@@ -95,7 +95,7 @@ extension ConnectorSettings {
     return .object(document)
   }
 
-  /// nil: a later version wrote it, or it is damaged.
+  /// Returns nil if the document is corrupt or was written by a newer version.
   init?(_ document: JSONValue) {
     guard let type = document["type"]?.asString, let config = document["config"]?.asString,
       let schedule = document["schedule"]?.asString.flatMap({ Schedule($0) }),
@@ -120,7 +120,7 @@ extension ConnectorSettings {
 }
 
 extension SourceStream {
-  /// As GET shows it, and as it is kept.
+  /// The form that is used both in API responses and in the catalog.
   public var document: JSONValue {
     [
       "name": .string(name), "namespace": namespace.map { .string($0) } ?? .null,
@@ -142,7 +142,7 @@ extension SourceStream {
 }
 
 extension SinkPlan {
-  /// As GET shows it, and as it is kept.
+  /// The form that is used both in API responses and in the catalog.
   public var document: JSONValue {
     [
       "stream": .string(stream), "target": .string(name),
@@ -167,17 +167,17 @@ extension SinkPlan {
 
 extension JSONValue {
   static func texts(_ texts: [String]) -> JSONValue { .array(texts.map { .string($0) }) }
-  /// Paths of members, as the Airbyte protocol writes primary keys: `[["user","id"]]`.
+  /// Encodes field paths like an Airbyte primary key: `[["user","id"]]`.
   public static func paths(_ paths: [[String]]) -> JSONValue { .array(paths.map(texts)) }
 
-  /// An array of strings; nil for anything else.
+  /// The value as an array of strings, or nil if it is not one.
   public var asTexts: [String]? {
     guard let elements = asArray else { return nil }
     let texts = elements.compactMap(\.asString)
     return texts.count == elements.count ? texts : nil
   }
 
-  /// What `paths` gives; nil for anything else.
+  /// The inverse of `paths`, or nil if the value has another form.
   public var asPaths: [[String]]? {
     guard let elements = asArray else { return nil }
     let paths = elements.compactMap(\.asTexts)
@@ -185,18 +185,18 @@ extension JSONValue {
   }
 }
 
-// MARK: - What requests give
+// MARK: - Request fields
 //
-// The fields of a request about a connector: PUT compares or creates with them, PATCH changes by them.
+// Holds the fields of a connector request. PUT creates or compares with them, and PATCH applies them.
 
 public struct ConnectorFields: Sendable {
   public var type: Field<String> = .absent
-  /// PUT: the configuration. PATCH: a merge patch of it. "****" where a secret is keeps it.
+  /// The configuration for PUT, or a merge patch for PATCH. A secret that is "****" keeps its value.
   public var config: Field<JSONValue> = .absent
   public var schedule: Field<Schedule> = .absent
-  /// Of a source.
+  /// Applies only to sources.
   public var streams: Field<[SourceStream]> = .absent
-  /// Of a sink, as are those that follow.
+  /// This field and the following ones apply only to sinks.
   public var stream: Field<String> = .absent
   public var mode: Field<SinkPlan.Mode> = .absent
   public var target: Field<String> = .absent
@@ -211,10 +211,10 @@ extension Field {
 }
 
 extension ConnectorFields {
-  /// Many types need none.
+  /// Defaults to an empty object, because many types need no configuration.
   var configDocument: JSONValue { config.value ?? .object(JSONObject()) }
 
-  /// What a new connector is to do, but for its configuration.
+  /// Returns the streams or sink plan of a new connector.
   func work(of kind: ConnectorType.Kind) throws(CatalogError) -> ConnectorSettings.Work {
     try refuseForeign(kind)
     switch kind {
@@ -229,7 +229,7 @@ extension ConnectorFields {
     }
   }
 
-  /// What it is to do from now on.
+  /// Returns `work` with these fields applied.
   func patched(
     _ work: ConnectorSettings.Work
   ) throws(CatalogError) -> ConnectorSettings.Work {
@@ -247,7 +247,7 @@ extension ConnectorFields {
 
   private func patch(_ plan: inout SinkPlan) throws(CatalogError) {
     stream.patch(&plan.stream)
-    // A target that nobody named goes by the stream's name.
+    // The target defaults to the stream's name.
     if case .set(let name) = target { plan.name = name }
     mode.patch(&plan.mode)
     namespace.patch(&plan.namespace)
@@ -275,7 +275,7 @@ extension ConnectorFields {
         : "this field applies only to sources. A destination reads one stream.")
   }
 
-  /// The fields present here that `settings` has otherwise, but for the configuration.
+  /// Returns the names of the present fields that differ from `settings`. The configuration is not compared.
   func differences(from settings: ConnectorSettings) -> [String] {
     var different = FieldDifferences()
     different.compare(type, with: settings.type, "type")

@@ -1,13 +1,13 @@
-// The connector types that an operator registered: a directory with a file for each.
+// Loads the registered connector types from a directory that has one file for each.
 import Glibc
 import NIOCore
 import Wire
 
-/// What is wrong in the directory of types, for the operator to mend.
+/// An error in the connector types directory, as reported to the operator.
 public struct TypeFault: Error, Equatable, Sendable, CustomStringConvertible {
-  /// The file's path.
+  /// The path of the file.
   public var file: String
-  /// The place in it as a JSON pointer; nil: the file itself.
+  /// The JSON pointer of the invalid field, or nil if the error concerns the entire file.
   public var field: String?
   public var reason: String
   public var remedy: String
@@ -17,16 +17,16 @@ public struct TypeFault: Error, Equatable, Sendable, CustomStringConvertible {
   }
 }
 
-/// Everything that is wrong, found in one go.
+/// All errors in the directory.
 public struct TypeFaults: Error, Equatable, Sendable, CustomStringConvertible {
   public var faults: [TypeFault]
   public var description: String { faults.map(\.description).joined(separator: "\n") }
 }
 
 public struct ConnectorTypes: Sendable {
-  /// In name order.
+  /// Sorted by name.
   public let all: [ConnectorType]
-  /// Paths of files that look like types and are called something else, such as `source-a.json.txt`.
+  /// The paths of ignored files that look like misnamed type definitions, such as `source-a.json.txt`.
   public let unread: [String]
 
   public static let none = ConnectorTypes([])
@@ -36,16 +36,15 @@ public struct ConnectorTypes: Sendable {
     self.unread = unread
   }
 
-  /// Reads every `NAME.json` of `directory`, and no other file. Programs that are named without a slash are
-  /// looked up in this process's PATH.
-  /// - Throws: all faults there are: a type that cannot run is better known at start.
+  /// Reads every `NAME.json` in `directory`. Program names without a slash are looked up in this process's PATH.
+  /// - Throws: All errors, so that an unusable type is found at startup.
   public init(directory: String) throws(TypeFaults) {
     try self.init(
       directory: directory, searchPath: getenv("PATH").map { String(cString: $0) } ?? "")
   }
 
   init(directory: String, searchPath: String) throws(TypeFaults) {
-    // Connectors run in directories of their own, so their programs need whole paths.
+    // Connectors run in their own directories, so program paths must be absolute.
     guard let whole = realpath(directory, nil) else { throw Self.unreadable(directory, errno) }
     defer { free(whole) }
     let programs = ProgramSearch(directory: String(cString: whole), searchPath: searchPath)
@@ -96,22 +95,22 @@ public struct ConnectorTypes: Sendable {
   }
 }
 
-// MARK: - One type
+// MARK: - Connector type
 //
-// A connector type: a program that the operator lets run as a connector, under the name that clients use.
+// Describes a program that the operator allows to run as a connector, under the name that clients use.
 
 public struct ConnectorType: Sendable {
   public enum Kind: String, Sendable, CaseIterable { case source, destination }
 
   public let name: String
   public let kind: Kind
-  /// With its whole path: a command's, or that of an image's runtime.
+  /// The path of the command or container runtime is absolute.
   public let program: ConnectorProgram
-  /// For its processes, in the order of the file.
+  /// The environment of the type's processes, in file order.
   public let environment: [(name: String, value: String)]
   public let limits: ProcessLimits
-  /// Where configurations hold secrets beside those that the connector's specification marks. A token `*` stands for
-  /// every member and every element: `/accounts/*/token`.
+  /// The locations of secrets that the connector's specification does not mark. A `*` matches every field or array
+  /// element, as in `/accounts/*/token`.
   public let secretPaths: [JSONPointer]
 
   public init(
@@ -136,23 +135,23 @@ extension ConnectorType: Equatable {
   }
 }
 
-// MARK: - Its program
+// MARK: - Program search
 //
-// Finds a type's program before anybody wants to run it.
+// Locates a type's executable when the type is loaded.
 
 struct ProgramSearch {
-  /// What relative paths are relative to; a whole path itself.
+  /// The absolute directory against which relative paths are resolved.
   let directory: String
-  /// As PATH: directories with colons between.
+  /// Colon-separated directories, as in PATH.
   let searchPath: String
 
   enum Found: Equatable {
     case program(path: String)
-    /// Why there is none to run.
+    /// No usable program was found.
     case nothing(reason: String)
   }
 
-  /// A name with a slash is a path; any other is looked up in `searchPath`.
+  /// Treats a name with a slash as a path, and looks up any other name in `searchPath`.
   func find(_ name: String) -> Found {
     if name.contains("/") {
       let path = name.hasPrefix("/") ? name : "\(directory)/\(name)"
@@ -175,19 +174,19 @@ struct ProgramSearch {
   }
 }
 
-// MARK: - What programs said of themselves
+// MARK: - Specification cache
 //
-// What connectors' programs said of themselves, kept from one life of the server to the next: to ask takes seconds.
+// Caches connector specifications across server restarts, because running `spec` takes seconds.
 
-/// A file for each type, `{"program":…,"spec":…}`. What is missing, damaged or of another program is asked for anew.
+/// Stores one file per type, `{"program":…,"spec":…}`. A corrupt or outdated file counts as a miss.
 public struct SpecificationCache: Sendable {
   private static let bytesMax = 8 << 20
   private let directory: String
 
-  /// - Parameter directory: made if it is not there.
+  /// - Parameter directory: Created if it does not exist.
   public init(directory: String) { self.directory = directory }
 
-  /// The `spec` that the type's program gave, if it is still the same program.
+  /// Returns the cached `spec` if the type's program is unchanged.
   func spec(of type: ConnectorType) -> JSONValue? {
     guard let program = Self.mark(of: type),
       let bytes = try? SmallFile.read(path(of: type), bytesMax: Self.bytesMax),
@@ -197,7 +196,7 @@ public struct SpecificationCache: Sendable {
     return kept["spec"]
   }
 
-  /// Keeps it as well as can be; nothing depends on that.
+  /// Stores `spec` and ignores errors.
   func keep(_ spec: JSONValue, of type: ConnectorType) {
     guard let program = Self.mark(of: type) else { return }
     _ = mkdir(directory, 0o700)
@@ -207,8 +206,8 @@ public struct SpecificationCache: Sendable {
 
   private func path(of type: ConnectorType) -> String { "\(directory)/\(type.name).json" }
 
-  /// Tells a program from what it was before: its words, and when the files among them were written. nil for an image,
-  /// whose name says nothing of its content.
+  /// Fingerprints a program by its arguments, its environment, and the size and modification time of the files that it
+  /// names. Returns nil for an image, whose name does not identify its contents.
   private static func mark(of type: ConnectorType) -> String? {
     guard case .command(let words) = type.program else { return nil }
     var parts = words
@@ -222,12 +221,12 @@ public struct SpecificationCache: Sendable {
   }
 }
 
-// MARK: - Their files
+// MARK: - Type files
 //
-// One type's file, read strictly: known fields only, each of its kind; every fault is noted, not only the first.
+// Parses and validates one type definition. It rejects unknown fields and collects all errors.
 
 struct TypeFileReader {
-  /// Its path, for faults.
+  /// The file's path, for error messages.
   let file: String
   let programs: ProgramSearch
   private(set) var faults: [TypeFault] = []
@@ -243,7 +242,7 @@ struct TypeFileReader {
     self.programs = programs
   }
 
-  /// nil: `faults` say why.
+  /// Returns nil if there are errors, which are then in `faults`.
   mutating func read(name: String) -> ConnectorType? {
     if !ResourceName.isValid(name) {
       refuse(
@@ -262,7 +261,7 @@ struct TypeFileReader {
       secretPaths: secretPaths)
   }
 
-  // MARK: Faults
+  // MARK: Errors
 
   private mutating func refuse(_ field: String?, _ reason: String, _ remedy: String) {
     faults.append(TypeFault(file: file, field: field, reason: reason, remedy: remedy))
@@ -308,7 +307,7 @@ struct TypeFileReader {
     return nil
   }
 
-  /// What the file says, else the beginning of the name.
+  /// Returns the `kind` field, or infers the kind from the name's prefix.
   private mutating func kind(_ document: JSONObject, name: String) -> ConnectorType.Kind? {
     let kinds = ConnectorType.Kind.allCases
     if let value = document["kind"] {
@@ -384,7 +383,7 @@ struct TypeFileReader {
     }
   }
 
-  /// Whether it can be an argument, or the value of a variable: C ends texts at NUL.
+  /// Whether `text` can be an argument or an environment value, neither of which can contain NUL.
   private static func isText(_ text: String) -> Bool { !text.utf8.contains(0) }
   private static func isWord(_ text: String) -> Bool { !text.isEmpty && isText(text) }
 

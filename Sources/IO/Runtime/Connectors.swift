@@ -1,11 +1,11 @@
-// Every connector's runner: made when the connector is, told of changes, found for routes, brought to rest at the end.
+// Owns the runners of all connectors, and keeps them in sync with the catalog.
 import Engine
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// What connectors are run with.
+/// The operator's configuration for running connectors.
 public struct ConnectorSetup: Sendable {
   public var types: ConnectorTypes
   public var vault: ConfigurationVault
@@ -23,7 +23,7 @@ public struct ConnectorSetup: Sendable {
 }
 
 public final class Connectors: Sendable {
-  /// A connector's runner, while it runs here.
+  /// Holds a connector's runner while the connector runs on this node.
   private final class Slot: Sendable {
     final class Holder {
       var runner: ConnectorRunner?
@@ -36,14 +36,14 @@ public final class Connectors: Sendable {
   private let slots = Mutex<[UInt64: Slot]>([:])
   private let random: Mutex<Random>
   private let isStopping = Atomic<Bool>(false)
-  /// What clients ask of types' programs at the moment.
+  /// The number of check and discover commands that are running for clients.
   let questions = Atomic<Int>(0)
 
   public var types: ConnectorTypes { services.programs.types }
 
   /// - Parameters:
-  ///   - eventLoop: the one that an executor of the Engine's is.
-  ///   - seed: of the jitter; another one for each process.
+  ///   - eventLoop: Returns the event loop of one of the Engine's executors.
+  ///   - seed: Seeds the backoff jitter, and should differ between processes.
   public init(
     _ setup: ConnectorSetup, engine: Engine, clock: any TimeSource, logger: Logger, seed: UInt64,
     eventLoop: @escaping @Sendable (any Executor) -> any EventLoop
@@ -57,7 +57,7 @@ public final class Connectors: Sendable {
     random = Mutex(Random(seed: seed))
   }
 
-  /// Begins to run every connector that there is, and follows what changes.
+  /// Starts all existing connectors and watches for changes.
   public func start() {
     for file in types.unread {
       services.logger.warning(
@@ -93,14 +93,14 @@ public final class Connectors: Sendable {
       let holder = slot.holder.value
       if isStopping { return }
       guard services.engine.home(of: connector.journal) == .here else {
-        // Another node runs it.
+        // The connector belongs to another node.
         let runner = holder.runner
         holder.runner = nil
         runner?.finish { withExtendedLifetime(runner) {} }
         return
       }
       if let runner = holder.runner {
-        // What was read at the start may come after a change.
+        // The initial listing can arrive after a newer change.
         guard runner.connector.revision <= connector.revision else { return }
         return runner.update(to: connector, settings)
       }
@@ -117,12 +117,12 @@ public final class Connectors: Sendable {
     slot.holder.executor.execute {
       let runner = slot.holder.value.runner
       slot.holder.value.runner = nil
-      // It lives until its program is gone.
+      // Keep the runner alive until its program has exited.
       runner?.finish { withExtendedLifetime(runner) {} }
     }
   }
 
-  /// How the connector is doing; replies on any executor. nil: it was just deleted.
+  /// Replies on any executor with the connector's status, or with nil if it was just deleted.
   public func view(
     of connector: Connector, reply: @escaping @Sendable (ConnectorView?) -> Void
   ) {
@@ -132,7 +132,7 @@ public final class Connectors: Sendable {
     }
   }
 
-  /// Calls `body` with the connector's runner, on its executor; with nil if it has none.
+  /// Calls `body` on the runner's executor, or with nil if the connector has no runner.
   func withRunner(
     of connector: Connector, _ body: @escaping @Sendable (ConnectorRunner?) -> Void
   ) {
@@ -144,7 +144,7 @@ public final class Connectors: Sendable {
     services.totals.samples(connectors: slots.withLock { $0.count })
   }
 
-  /// Ends every run, sinks after what they have in hand; returns once nothing of them lives.
+  /// Stops all runs and returns once they have ended. Sinks first finish the records that they have received.
   public func drain() async {
     isStopping.store(true, ordering: .releasing)
     let slots = slots.withLock { slots in slots.sorted { $0.key < $1.key }.map(\.value) }
@@ -163,9 +163,9 @@ public final class Connectors: Sendable {
   }
 }
 
-// MARK: - What runners share
+// MARK: - Shared services
 //
-// What every connector's runner works with, and how a connector's settings are changed.
+// Holds the dependencies of all runners, and updates connector settings in the catalog.
 
 struct ConnectorServices: Sendable {
   let engine: Engine
@@ -177,7 +177,7 @@ struct ConnectorServices: Sendable {
   let totals: ConnectorTotals
   let eventLoop: @Sendable (any Executor) -> any EventLoop
 
-  /// Changes this very connector's settings by `rule`.
+  /// Applies `rule` to the settings of this incarnation of the connector.
   func edit(
     _ connector: Connector, ifRevision: Revision?, at place: RunPlace,
     _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void,
@@ -192,8 +192,8 @@ struct ConnectorServices: Sendable {
       }, on: place.executor, reply: reply)
   }
 
-  /// Keeps a configuration, sealed, that the connector changed by itself; its run goes on.
-  /// - Parameter former: those that it takes the place of. If somebody has given another one since, that holds.
+  /// Stores an encrypted configuration that the connector itself updated, without restarting it.
+  /// - Parameter former: The versions that it replaces. A different version, which a client has set since, is kept.
   func keep(
     _ sealedConfig: String, inPlaceOf former: [String], for connector: Connector, at place: RunPlace
   ) {
@@ -210,7 +210,7 @@ struct ConnectorServices: Sendable {
 }
 
 extension ConfigurationVault {
-  /// The connector's configuration, in clear.
+  /// Returns the connector's decrypted configuration.
   func config(
     of connector: Connector, _ settings: ConnectorSettings
   ) throws(CatalogError) -> JSONValue {
@@ -228,8 +228,9 @@ extension CatalogError {
     applied: .no)
 }
 
-/// Configurations that programs renewed while clients asked them something, by what the clients had given. A token that
-/// works once is spent then, and whoever makes a connector next gives the one that he knows. In memory alone.
+/// Remembers configurations that programs renewed during a check or discover command, keyed by the client's original
+/// configuration. The client will use the original to create a connector, but a single-use token in it has been spent.
+/// Entries are kept only in memory.
 final class Renewals: Sendable {
   private struct Entry {
     var type: String
@@ -240,7 +241,7 @@ final class Renewals: Sendable {
   private static let bytesMax = 4 << 20
   private let entries = Mutex<[Entry]>([])
 
-  /// What is to be used in the place of `config`: itself if nothing is known.
+  /// Returns the renewed version of `config`, or `config` itself if there is none.
   func newest(of config: JSONValue, type: String) -> JSONValue {
     entries.withLock { $0.first { $0.type == type && $0.given == config }?.now } ?? config
   }
@@ -255,43 +256,43 @@ final class Renewals: Sendable {
   }
 }
 
-// MARK: - What is seen
+// MARK: - Status and metrics
 //
-// What is seen of connectors from outside: how one is doing, and what all of them moved.
+// Defines the status of a connector and the metrics of all connectors.
 
-/// Of one connector, since the server started.
+/// The counters of one connector since the server started.
 public struct ConnectorFigures: Sendable, Equatable {
   public var records = 0
   public var bytes = 0
-  /// Lines that were no messages of the protocol.
+  /// Lines that were not protocol messages.
   public var badLines = 0
   /// Records from a source that were malformed or belonged to a stream that was not requested.
   public var ignoredRecords = 0
   /// Records from a source that were invalid JSON and were repaired.
   public var repairedRecords = 0
-  /// When its place last became durable.
+  /// When the connector's position last became durable.
   public var checkpointAt: Timestamp?
   public init() {}
 }
 
-/// How a connector is doing now.
+/// The current status of a connector.
 public struct ConnectorView: Sendable {
-  /// created, checking, running, backoff, paused, completed or failed.
+  /// One of created, checking, running, backoff, paused, completed or failed.
   public var state: String
   public var nextRunAt: Timestamp?
-  /// Runs begun after one that failed.
+  /// The number of runs that were started after a failure.
   public var restarts: Int
   public var lastFault: (fault: ConnectorFault, at: Timestamp)?
   public var figures: ConnectorFigures
-  /// Records that a sink's destination has not confirmed yet.
+  /// The number of records that a sink's destination has not confirmed yet.
   public var lag: Int?
-  /// Records had to be appended before their state in this run.
+  /// Whether a crash can duplicate records.
   public var isAtLeastOnce: Bool
-  /// Between two runs of a source that runs continuously, once it is known what it reads.
+  /// The delay between the runs of a continuous source, once its sync modes are known.
   public var pause: Duration?
 }
 
-/// Of all connectors together, for `/metrics`.
+/// The totals of all connectors, for `/metrics`.
 final class ConnectorTotals: Sendable {
   private let recordsIn = Atomic<Int>(0)
   private let bytesIn = Atomic<Int>(0)

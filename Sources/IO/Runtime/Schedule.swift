@@ -1,7 +1,7 @@
-// When a connector runs again after a run that ended well.
+// Computes when a connector runs again after a successful run.
 import Wire
 
-/// `continuous`, `once`, `every 1h`, or five fields of cron in UTC.
+/// One of `continuous`, `once`, `every 1h`, or a five-field cron expression in UTC.
 public struct Schedule: Sendable, Equatable, CustomStringConvertible {
   private enum Rule: Sendable, Equatable {
     case continuous
@@ -11,12 +11,12 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
   }
 
   private let rule: Rule
-  /// As it was given.
+  /// The original text.
   public let description: String
 
-  /// So long a source that runs continuously rests: one that has nothing new ends at once.
+  /// The delay between the runs of a continuous source, which exits immediately if it has nothing new.
   public static let continuousPause = Duration.seconds(10)
-  /// And so long if it gives all of its records again.
+  /// The delay for a continuous source that emits all of its records on every run.
   public static let repeatingPause = Duration.seconds(3600)
   public static let interval = Duration.seconds(1)...Duration.seconds(366 * 86_400)
 
@@ -27,7 +27,7 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
     self.description = description
   }
 
-  /// nil for anything else, and for a date that never comes, such as 30 February.
+  /// Returns nil for invalid text, and for a date that never occurs, such as 30 February.
   public init?(_ text: String) {
     let every = "every "
     if text == "continuous" {
@@ -46,20 +46,20 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
     description = text
   }
 
-  /// When the first run starts, if the connector is made at `now`: at once, but for cron.
+  /// Returns the time of the first run of a connector that is created at `now`. Only a cron schedule delays it.
   public func first(now: Timestamp) -> Timestamp {
     guard case .cron(let expression) = rule else { return now }
     return expression.next(from: now) ?? now
   }
 
-  /// When the next run starts after one that began at `began` and ended well at `ended`; nil: never.
-  /// - Parameter isRepeating: the next one will give all records of a stream again.
+  /// Returns the time of the next run after a successful one, or nil if there is none.
   ///
-  /// Intervals are counted from the beginning. Times that passed during the run are left out, not made up for.
+  /// Intervals are measured from the start of the run. Scheduled times that passed during the run are skipped.
+  /// - Parameter isRepeating: Whether the next run will emit all records of some stream again.
   public func next(
     began: Timestamp, ended: Timestamp, isRepeating: Bool = false
   ) -> Timestamp? {
-    // The clock may have been set back meanwhile.
+    // The clock may have been set back during the run.
     let ended = max(began, ended)
     switch rule {
     case .continuous: return ended + (isRepeating ? Self.repeatingPause : Self.continuousPause)
@@ -75,11 +75,12 @@ public struct Schedule: Sendable, Equatable, CustomStringConvertible {
   }
 }
 
-// MARK: - After a failure
+// MARK: - Retry delay
 //
-// How long a connector that failed waits before it is tried again.
+// Computes how long a failed connector waits before it is retried.
 
-/// 1 s, doubling up to 5 min, each give or take a fifth: connectors that failed together do not come back together.
+/// Starts at 1 s and doubles up to 5 min. A jitter of ±20% keeps connectors that failed together from retrying
+/// together.
 public struct Backoff: Sendable {
   private var failures = 0
   private static let firstMilliseconds = 1000
@@ -88,30 +89,28 @@ public struct Backoff: Sendable {
   public init() {}
 
   public mutating func next(random: inout Random) -> Duration {
-    // 2^9 seconds are above the longest.
     let wait = min(Self.firstMilliseconds << min(failures, 9), Self.longestMilliseconds)
     failures += 1
     return .milliseconds(wait - wait / 5 + random.below(wait / 5 * 2 + 1))
   }
 
-  /// After something went well.
   public mutating func reset() { failures = 0 }
 }
 
-// MARK: - Calendars
+// MARK: - Cron
 //
-// Times of the calendar as cron's tables have them: minute, hour, day of month, month, day of week. In UTC.
+// Parses and evaluates cron expressions in UTC: minute, hour, day of month, month and day of week.
 
-/// Understands what crontab(5) does: `*`, numbers, ranges, steps, lists, names, and `@daily` and its like.
+/// Supports the syntax of crontab(5): `*`, numbers, ranges, steps, lists, names, and shorthands such as `@daily`.
 struct CronExpression: Sendable, Equatable {
-  /// A bit for each number that counts.
+  /// Each field is a bitmap of its matching values.
   private var minutes: UInt64 = 0
   private var hours: UInt64 = 0
   private var days: UInt64 = 0
   private var months: UInt64 = 0
-  /// From Sunday, 0.
+  /// Sunday is bit 0.
   private var weekdays: UInt64 = 0
-  /// Whether a day counts if either of its fields says so. Both must if one begins with `*`.
+  /// Whether one of the two day fields is enough for a match. Both must match if either starts with `*`.
   /// - SeeAlso: crontab(5), "Note: The day of a command's execution can be specified by two fields"
   private var isEitherDay = false
 
@@ -121,7 +120,7 @@ struct CronExpression: Sendable, Equatable {
     "@hourly": "0 * * * *",
   ]
 
-  /// nil if it cannot be read, or if no day is ever meant.
+  /// Returns nil if the expression is invalid or never matches.
   init?(_ text: String) {
     let fields = (Self.shorthands[text] ?? text).split { $0 == " " || $0 == "\t" }
     guard fields.count == 5,
@@ -133,17 +132,17 @@ struct CronExpression: Sendable, Equatable {
     self.hours = hours
     self.days = days
     self.months = months
-    // Sunday is 7 as well.
+    // Both 0 and 7 mean Sunday.
     self.weekdays = (weekdays | weekdays >> 7) & 0x7f
     isEitherDay = !fields[2].hasPrefix("*") && !fields[4].hasPrefix("*")
     guard next(from: Timestamp(milliseconds: 0)) != nil else { return nil }
   }
 
-  // MARK: Reading
+  // MARK: Parsing
 
   private struct Field {
     let range: ClosedRange<Int>
-    /// Of the numbers from `firstName` on, in lower case.
+    /// The lowercase names of the values, starting at `firstName`.
     var names: [String] = []
     var firstName = 0
 
@@ -167,7 +166,7 @@ struct CronExpression: Sendable, Equatable {
       return bits
     }
 
-    /// `*`, `5`, `1-5`, `*/10` or `1-30/10`.
+    /// Parses `*`, `5`, `1-5`, `*/10` or `1-30/10`.
     private func numbers(_ part: Substring) -> StrideThrough<Int>? {
       let pieces = part.split(separator: "/", maxSplits: 1, omittingEmptySubsequences: false)
       guard let span = pieces.first, let range = span == "*" ? range : self.range(span) else {
@@ -187,7 +186,7 @@ struct CronExpression: Sendable, Equatable {
       guard let first = ends.first.flatMap(number), var last = ends.last.flatMap(number) else {
         return nil
       }
-      // fri-sun: a week may end with Sunday.
+      // A range such as fri-sun can end on Sunday.
       if last == 0, first > 0, range.upperBound == 7 { last = 7 }
       return first <= last ? first...last : nil
     }
@@ -203,13 +202,13 @@ struct CronExpression: Sendable, Equatable {
     }
   }
 
-  // MARK: Times
+  // MARK: Evaluation
 
   private static let minutesOfDay: Int64 = 24 * 60
   /// 29 February falls on a given weekday every 28 years, or 40 across a century without a leap day.
   private static let daysMax: Int64 = 41 * 366
 
-  /// The first minute that counts and does not begin before `time`; nil if there is none in forty years.
+  /// Returns the first matching minute at or after `time`, or nil if there is none within forty years.
   func next(from time: Timestamp) -> Timestamp? {
     let minute = (time.milliseconds + 59_999).flooredQuotient(60_000)
     let today = minute.flooredQuotient(Self.minutesOfDay)
@@ -231,7 +230,7 @@ struct CronExpression: Sendable, Equatable {
     return isEitherDay ? isDay || isWeekday : isDay && isWeekday
   }
 
-  /// Counted from midnight, as `start` is.
+  /// Returns the first matching minute of the day at or after `start`. Both are counted from midnight.
   private func firstMinute(from start: Int) -> Int? {
     for hour in (start / 60)..<24 where hours >> UInt64(hour) & 1 == 1 {
       let first = hour == start / 60 ? start % 60 : 0

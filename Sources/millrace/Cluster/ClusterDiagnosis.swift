@@ -3,7 +3,7 @@ import Wire
 
 struct ClusterDiagnosis {
   struct Finding: Equatable {
-    /// Else it is only worth knowing.
+    /// False for a purely informational finding.
     var isWrong: Bool
     var text: String
   }
@@ -14,16 +14,16 @@ struct ClusterDiagnosis {
   var findings: [Finding] { placement + nodes.flatMap(findings) + versions }
   var isWrong: Bool { findings.contains(where: \.isWrong) }
 
-  /// What another failure would mean, in order of what fails.
+  /// The effect of one more failure of a node or a NATS server.
   struct NextLoss {
-    /// `node` or `nats_server`.
+    /// Either `node` or `nats_server`.
     var of: String
-    /// How many more may fail without anything stopping for long; nil if that is not known.
+    /// How many more failures the cluster tolerates without a lasting outage, or nil if that is unknown.
     var spare: Int?
     var text: String
   }
 
-  /// Empty where nothing can be written as it is.
+  /// Empty if the node already cannot accept appends.
   var nextLosses: [NextLoss] {
     guard cluster["unready"]?.isNull ?? true else { return [] }
     return isAlone
@@ -34,7 +34,7 @@ struct ClusterDiagnosis {
       ] : [nextNode, nextServer].compactMap(\.self)
   }
 
-  /// A node goes on while it sees more than half of those that took part before, without those that were draining.
+  /// A node has quorum while it sees more than half of the previous view, not counting draining nodes.
   private var nextNode: NextLoss? {
     guard let view = cluster["view"]?["nodes"]?.asArray?.compactMap(\.asString), !view.isEmpty
     else { return nil }
@@ -60,13 +60,13 @@ struct ClusterDiagnosis {
     return NextLoss(of: "node", spare: spare, text: text)
   }
 
-  /// A log takes appends while most of the servers that keep it are there.
+  /// A log accepts appends while a majority of its replicas are available.
   private var nextServer: NextLoss? {
     guard let servers = cluster["log_servers"], let copies = servers["copies"]?.asInteger,
       let absent = servers["absent"]?.asArray?.count
     else { return nil }
     let needed = Int(copies) / 2 + 1
-    // Only then does each server keep every log.
+    // The number of tolerated failures is known only if every server has a replica of every log.
     guard servers["total"]?.asInteger == copies else {
       return NextLoss(
         of: "nats_server", spare: nil,
@@ -179,7 +179,7 @@ struct ClusterDiagnosis {
     ]
   }
 
-  /// "3 shards and 1 subscription"; empty for nothing.
+  /// Formats counts such as "3 shards and 1 subscription". Returns an empty string if all are zero.
   private static func things(_ counts: JSONValue?) -> String {
     let parts = ["shards", "subscriptions", "connectors"].compactMap { name -> String? in
       guard let count = counts?[name]?.asInteger, count > 0 else { return nil }

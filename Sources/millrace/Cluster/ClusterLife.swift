@@ -1,4 +1,4 @@
-// A node's life among the members: their events as views, addresses and a report for people; draining and keys.
+// Runs a node's cluster membership: turns gossip events into views, addresses and status reports, and handles draining.
 import Engine
 import Gateway
 import Logging
@@ -6,7 +6,7 @@ import Membership
 import NIOCore
 import Wire
 
-/// Lives on its event loop.
+/// Confined to its event loop.
 final class ClusterLife {
   private let state: MemberState
   private let keys: KeyWatch?
@@ -19,17 +19,17 @@ final class ClusterLife {
   private var facts: NodeFacts!
   private var hooks: ClusterHooks!
   private var show: ((ClusterReport) -> Void)!
-  /// Kept when it has stopped, for it says so itself.
+  /// Retained after it has stopped, because the driver reports its own stop through a callback.
   private var started: MemberDriver?
   private var isOver = false
-  /// nil before it joined and after it left.
+  /// Nil before the node has joined and after it has left.
   private var driver: MemberDriver? { isOver ? nil : started }
   private var viewChanges = 0
   private var settled: ClusterView?
   private var addresses: [NodeID: PeerAddress] = [:]
   private var homes: ShardHomes?
   private var left: [() -> Void] = []
-  /// For how long the store has been otherwise than this node tells.
+  /// For how many seconds the store's reachability has differed from what this node announces.
   private var secondsOfStore = 0
   private var refusalsSeen: UInt64 = 0
   private var refusalsTold: Duration?
@@ -48,7 +48,7 @@ final class ClusterLife {
     keeper = SnapshotKeeper(state.file, written: setup.firstSnapshot, on: loop, logger: logger)
   }
 
-  /// - Parameter show: is called with what people see, whenever that may have changed.
+  /// - Parameter show: Receives the status report whenever it may have changed.
   func begin(
     _ places: ClusterPlaces, _ hooks: ClusterHooks, show: @escaping (ClusterReport) -> Void
   ) throws(StartFailure) {
@@ -71,7 +71,7 @@ final class ClusterLife {
     } catch {
       throw StartFailure(error, bind: places.gossip, flag: "--gossip")
     }
-    // A node alone has its first view before its driver is made.
+    // A node without peers gets its first view while the driver is still being initialized.
     look(isNewView: driver?.core.view != nil)
     tick()
   }
@@ -86,7 +86,7 @@ final class ClusterLife {
       ])
   }
 
-  // MARK: What the members tell
+  // MARK: Membership events
 
   private func handle(_ event: Event) {
     let now = clock.now
@@ -116,19 +116,19 @@ final class ClusterLife {
           "node": "\(setup.id)", "other": "\(endpoint)", "other_generation": "\(claim.generation)",
         ])
     }
-    // Its first events come while the driver is being made.
+    // The first events arrive while the driver is still being initialized.
     guard driver != nil else { return }
     if case .view = event { look(isNewView: true) } else { look() }
   }
 
   private func add(_ name: String, _ member: Member, _ facts: JSONObject = [:]) {
-    // Whoever serves nothing (`millrace member`) is not the operators' business here.
+    // Ignore members that serve no streams, such as `millrace member`.
     guard NodeFacts(member.profile.metadata) != nil else { return }
     events.add(name, NodeID(member.id.text), facts, at: clock.now)
     logger.notice("node \(name)", metadata: ["other": "\(member.id)"])
   }
 
-  /// Tells the other parts what is new to them.
+  /// Publishes changed addresses and views to the other components, and refreshes the status report.
   private func look(isNewView: Bool = false) {
     guard let driver else { return }
     let core = driver.core
@@ -158,7 +158,7 @@ final class ClusterLife {
     logger.notice("cluster membership changed", metadata: ["nodes": "\(nodes)"])
   }
 
-  // MARK: Once a second
+  // MARK: Periodic checks
 
   private func tick() {
     guard let driver else { return }
@@ -170,8 +170,8 @@ final class ClusterLife {
     loop.assumeIsolated().scheduleTask(in: .seconds(1)) { [weak self] in self?.tick() }
   }
 
-  /// A node that gossips and does not reach the store leaves its shards to those that do. Some seconds each way, so
-  /// that a change of leaders among the servers moves nothing.
+  /// Announces whether this node can reach the store, so that other nodes can take over its shards. The announcement is
+  /// delayed in both directions, so that a NATS leader election moves no shards.
   private func lookForStore(_ driver: MemberDriver) {
     secondsOfStore = hooks.isStoreAway() != facts.isStoreAway ? secondsOfStore + 1 : 0
     guard secondsOfStore >= (facts.isStoreAway ? 3 : 8) else { return }
@@ -184,7 +184,7 @@ final class ClusterLife {
         : "this node can reach the store again")
   }
 
-  /// Others speak to this node and are not understood: mostly a key that is not the same everywhere.
+  /// Warns at most once a minute about rejected gossip packets, which usually indicate mismatched keys.
   private func logRefusals(_ driver: MemberDriver) {
     let refused = driver.core.counters.refused
     let reasons: [(PacketRefusal, String)] = [
@@ -271,16 +271,16 @@ final class ClusterLife {
   }
 }
 
-// MARK: - Cluster picture
+// MARK: - Membership snapshot
 //
-// What the members' gossip means to the other parts: who takes part, where each is reached, and how it all looks.
+// Derives the cluster view, the peer addresses and the status report from the gossip state.
 
 extension PeerAddress {
   init(_ address: ListenAddress, isTLS: Bool) {
     self.init(host: address.host, port: address.port, isTLS: isTLS)
   }
 
-  /// As it stands in a member's metadata: `https://10.0.0.7:8420`.
+  /// Parses the form that is used in member metadata: `https://10.0.0.7:8420`.
   init?(url: String) {
     let scheme = ["http://", "https://"].first { url.hasPrefix($0) }
     guard let scheme, let address = ListenAddress(String(url.dropFirst(scheme.count))),
@@ -290,12 +290,12 @@ extension PeerAddress {
   }
 }
 
-/// What a node tells of itself.
+/// The attributes that a node announces through gossip.
 struct NodeFacts: Sendable, Equatable {
   var address: PeerAddress
   var zone: String?
   var isDraining = false
-  /// It has not reached the store for some seconds.
+  /// Whether the node has been unable to reach the store for several seconds.
   var isStoreAway = false
   var version: String
 
@@ -319,7 +319,7 @@ struct NodeFacts: Sendable, Equatable {
 }
 
 extension NodeFacts {
-  /// nil of a member that serves no streams, such as `millrace member`.
+  /// Returns nil for a member that serves no streams, such as `millrace member`.
   init?(_ metadata: Metadata) {
     guard let address = metadata[Self.address].flatMap({ PeerAddress(url: $0) }) else { return nil }
     self.init(
@@ -328,21 +328,21 @@ extension NodeFacts {
   }
 }
 
-/// The members at one moment, by their ids.
+/// The members at one point in time.
 struct ClusterPicture {
   let own: MemberID
   let members: [Member]
-  /// The last that had settled.
+  /// The latest stable view.
   let view: View?
 
-  /// Who shards are shared out among; nil until there is a view with this node in it.
+  /// The nodes among which shards are distributed, or nil until there is a stable view.
   var settled: ClusterView? {
     guard let view else { return nil }
     let facts = Dictionary(uniqueKeysWithValues: members.map { ($0.id, $0.profile.metadata) })
     let nodes = view.members.compactMap { id in
       facts[id].flatMap { NodeFacts($0) }.map { (id: NodeID(id.text), facts: $0) }
     }
-    // When nobody reaches it, nobody else could do better.
+    // If no node can reach the store, moving shards would not help.
     let isReached = nodes.contains { !$0.facts.isStoreAway && !$0.facts.isDraining }
     return ClusterView(
       nodes: nodes.map { id, facts in
@@ -352,7 +352,7 @@ struct ClusterPicture {
       })
   }
 
-  /// Of the others that are there, or may be.
+  /// The addresses of the other nodes that are alive or suspected.
   var addresses: [NodeID: PeerAddress] {
     var addresses: [NodeID: PeerAddress] = [:]
     for member in members where member.id != own && member.status.isPresent {
@@ -361,8 +361,7 @@ struct ClusterPicture {
     return addresses
   }
 
-  /// - Parameters:
-  ///   - now: By the clock of `Member.since`, and at the same moment by the wall's.
+  /// - Parameter now: The current time on the clock of `Member.since` and on the wall clock.
   func report(
     cluster: String, viewChanges: Int, now: (monotonic: Instant, wall: Timestamp)
   ) -> ClusterReport {
@@ -398,7 +397,7 @@ extension NodeReport.Status {
 }
 
 extension View {
-  /// 16 hexadecimal digits.
+  /// The view's ID as 16 hexadecimal digits.
   var text: String {
     let digits = String(id, radix: 16)
     return String(repeating: "0", count: 16 - digits.count) + digits

@@ -1,4 +1,4 @@
-// This server as one of several nodes: what it must have to take part, how it joins, drains and leaves.
+// Joins this server to a cluster, drains it, and makes it leave.
 import Engine
 import Gateway
 import Logging
@@ -8,42 +8,42 @@ import NIOPosix
 import Synchronization
 import Wire
 
-/// What the other parts do for a node, and hear from it. Called on its thread, where nothing may block.
+/// Callbacks from cluster membership to the rest of the server. They run on the gossip thread and must not block.
 struct ClusterHooks: Sendable {
   typealias Reply = @Sendable (Result<Void, DrainError>) -> Void
 
-  /// Who shards are shared out among: at each view that has settled, and when a node begins or ends to drain.
+  /// Receives the nodes that can own shards, after each stable view and whenever a node starts or stops draining.
   var update: @Sendable (ClusterView) -> Void
-  /// Where the other nodes are reached, whenever that changes.
+  /// Receives the addresses of the other nodes whenever they change.
   var addresses: @Sendable ([NodeID: PeerAddress]) -> Void
-  /// The keys that all nodes share, the one in use first, whenever they change.
+  /// Receives the cluster keys, primary key first, whenever they change.
   var keys: @Sendable ([[UInt8]]) -> Void
-  /// Another process has this node's name and came later: this one has to stop.
+  /// Called when a newer process uses this node's name. This process must then stop.
   var superseded: @Sendable () -> Void
-  /// Whether the store does not take what this node writes.
+  /// Returns whether this node's writes to the store are failing.
   var isStoreAway: @Sendable () -> Bool = { false }
-  /// Who serves what now.
+  /// Returns the current ownership of shards, subscriptions and connectors.
   var homes: @Sendable () -> ShardHomes
-  /// Tells another node to drain, or not to any more.
+  /// Asks another node to start or stop draining.
   var setDraining: @Sendable (NodeID, _ isDraining: Bool, any Executor, @escaping Reply) -> Void
 }
 
-/// Gossips on a thread of its own, so that a busy server is not held for dead.
+/// Runs gossip on a dedicated thread, so that a busy server is not declared dead.
 final class ClusterMember: ClusterSource {
   var events: ClusterEvents? { heard }
   let node: NodeID
   private let heard: ClusterEvents
-  /// The keys that the nodes share, as they were at the start, the one in use first; none speaks in clear.
+  /// The cluster keys at startup, primary key first. If there are none, gossip is unencrypted.
   let keys: [[UInt8]]
   private let executor: EventLoopExecutor
   private let life: Confined<ClusterLife>
   private let shown: Mutex<ClusterReport>
   private let wasSuperseded = Atomic<Bool>(false)
 
-  /// Another process has this node's name.
+  /// Whether a newer process uses this node's name.
   var isSuperseded: Bool { wasSuperseded.load(ordering: .acquiring) }
 
-  /// Reads keys and state, and takes the data directory for itself. Blocks; nobody hears of it yet.
+  /// Loads the keys and saved state, and locks the data directory. Blocks, and does not contact other nodes yet.
   init(
     _ configuration: Configuration, _ store: NATSPlace, clock: any TimeSource, logger: Logger
   ) throws(StartFailure) {
@@ -76,7 +76,7 @@ final class ClusterMember: ClusterSource {
       to: executor)
   }
 
-  /// Tells the others that this node is here. To be called once, when its HTTP listens on `port`.
+  /// Announces this node to the cluster. Call this once, after the HTTP server is listening on `port`.
   func join(
     _ configuration: Configuration, port: Int, hooks: ClusterHooks
   ) async throws(StartFailure) {
@@ -102,7 +102,7 @@ final class ClusterMember: ClusterSource {
     try result.get()
   }
 
-  /// Tells the others that this node goes, so that nobody takes it for a death. Takes a second at most.
+  /// Announces that this node is leaving, so that other nodes do not report a failure. Takes at most one second.
   func leave() async {
     let life = life
     await withCheckedContinuation { continuation in
@@ -110,7 +110,7 @@ final class ClusterMember: ClusterSource {
     }
   }
 
-  // MARK: For the gateway
+  // MARK: ClusterSource
 
   var report: ClusterReport { shown.withLock { $0 } }
 
@@ -124,9 +124,9 @@ final class ClusterMember: ClusterSource {
     }
   }
 
-  /// Gives away all that this node serves, if there is anybody to take it.
-  /// - Parameter letGo: calls back once nothing is open here that lives elsewhere.
-  /// - Returns: false if something was left when the time was over.
+  /// Moves all of this node's work to other nodes, if any can accept it.
+  /// - Parameter letGo: Calls back once this node has released everything that it no longer owns.
+  /// - Returns: False if work remained when the time ran out.
   func handOver(
     within time: Duration, letGo: (any Executor, @escaping @Sendable () -> Void) -> Void
   ) async -> Bool {
@@ -152,7 +152,7 @@ final class ClusterMember: ClusterSource {
   }
 }
 
-/// Takes the first of two answers.
+/// Delivers only the first of several results.
 private final class Race: Sendable {
   private let reply: Mutex<(@Sendable (Bool) -> Void)?>
   init(_ reply: @escaping @Sendable (Bool) -> Void) { self.reply = Mutex(reply) }
@@ -166,15 +166,15 @@ private final class Race: Sendable {
   }
 }
 
-/// Where a node is bound and where others find it.
+/// The addresses that a node binds to and announces.
 struct ClusterPlaces: Sendable {
   var gossip: ListenAddress
   var bind: SocketAddress
-  /// Others reach its gossip there; nil: where it is bound.
+  /// The gossip address to announce, or nil to announce the bound address.
   var gossipHost: SocketAddress?
   var facts: NodeFacts
 
-  /// - Parameter port: of HTTP, the real one.
+  /// - Parameter port: The port that the HTTP server is actually listening on.
   init(_ configuration: Configuration, port: Int) throws(StartFailure) {
     let listen = ListenAddress(host: configuration.listen.host, port: port)
     let http = configuration.cluster.advertise ?? listen
@@ -197,15 +197,15 @@ struct ClusterPlaces: Sendable {
 }
 
 extension Keyring {
-  /// The keys themselves, for what else the nodes prove to each other with them; not for logs.
+  /// The raw keys, with which nodes also authenticate HTTP calls to each other. Never log them.
   var secrets: [[UInt8]] { keys.compactMap { Base64.decode($0.text) } }
 }
 
-// MARK: - Node of cluster
+// MARK: - Cluster node
 //
-// What a server has beyond a lone one: the other nodes, a way to them, and its place among them.
+// Connects membership and the peer clients to the Engine and the Gateway.
 
-/// One node of several, joined to the parts that every server has.
+/// The components that a cluster node has in addition to those of a single server.
 final class NodeOfCluster: Sendable {
   private let member: ClusterMember
   private let peers: PeerClients
@@ -225,8 +225,8 @@ final class NodeOfCluster: Sendable {
       as: member.node, secret: Self.secret(member.keys, of: store.name), on: lanes, logger: logger)
   }
 
-  /// Without a key file nothing is secret between the nodes; settings allow that on loopback only. The name still keeps
-  /// clusters apart.
+  /// Without a key file there is no real secret, which the settings allow only on loopback. The cluster name still
+  /// keeps different clusters apart.
   private static func secret(_ keys: [[UInt8]], of name: String) -> PeerSecret {
     PeerSecret(clusterKeys: keys.isEmpty ? [Array("millrace cluster \(name)".utf8)] : keys)
   }
@@ -237,7 +237,7 @@ final class NodeOfCluster: Sendable {
     return String(digest.high >> 32, radix: 16)
   }
 
-  /// Another process has this node's name.
+  /// Whether a newer process uses this node's name.
   var isSuperseded: Bool { member.isSuperseded }
 
   var engineConfiguration: ClusterConfiguration {
@@ -257,13 +257,13 @@ final class NodeOfCluster: Sendable {
     return engine
   }
 
-  /// From now on other nodes are answered, and requests about what they own are passed on.
+  /// Starts serving calls from other nodes, and forwarding requests to the nodes that own their resources.
   func attach(to gateway: Gateway, _ engine: Engine) {
     gateway.attach(member)
     gateway.attach(peers: peers, host: NodeServer(engine, member)) { engine.home(of: $0) }
   }
 
-  /// Tells the others that this node is here. HTTP listens on `port` already.
+  /// Announces this node to the cluster. The HTTP server must already be listening on `port`.
   func join(
     _ engine: Engine, port: Int, superseded: @escaping @Sendable () -> Void
   ) async throws(StartFailure) {
@@ -281,22 +281,22 @@ final class NodeOfCluster: Sendable {
         setDraining: { NodeServer.setDraining($0, isDraining: $1, by: peers, on: $2, reply: $3) }))
   }
 
-  /// Gives what this node owns to others, if there are any. False if some was left when `time` was over.
+  /// Moves this node's work to other nodes, if there are any. Returns false if work remained after `time`.
   func handOver(_ engine: Engine, within time: Duration) async -> Bool {
     await member.handOver(within: time) { engine.whenLetGo(on: $0, $1) }
   }
 
-  /// Says goodbye, and lets go of the other nodes.
+  /// Leaves the cluster and closes the connections to other nodes.
   func leave() async {
     await member.leave()
     await peers.stop()
   }
 }
 
-/// Answers other nodes: what is about shards is the Engine's, the rest is said to the node itself.
+/// Serves calls from other nodes. It handles drain requests itself and passes everything else to the Engine.
 private final class NodeServer: PeerHost {
-  /// The first byte of what is said to the node itself; the Engine's messages begin with a small version. Behind it
-  /// stands 1 to drain, 0 to end that.
+  /// The first byte of a drain request, followed by 1 to drain or 0 to resume. The Engine's messages start with a small
+  /// version number instead.
   private static let draining: UInt8 = 200
   private let engine: Engine
   private let member: ClusterMember
@@ -348,7 +348,7 @@ private final class NodeServer: PeerHost {
   }
 }
 
-/// What a node answers that was told to drain, as one byte.
+/// The one-byte response to a drain request.
 private enum DrainAnswer: UInt8 {
   case done = 0
   case noHeir = 1
@@ -360,7 +360,7 @@ private enum DrainAnswer: UInt8 {
       switch result {
       case .success: .done
       case .failure(.noHeir): .noHeir
-      // A node always reaches itself.
+      // `.unreachable` cannot occur, because a node always reaches itself.
       case .failure(.notThere), .failure(.unreachable): .notThere
       case .failure(.unknown): .unknown
       }

@@ -1,10 +1,10 @@
-// A cluster's store, opened: connections to NATS, the catalog that all nodes share, and their shards' logs.
+// Opens a cluster's store: the connections to NATS, the shared catalog and the shard logs.
 import Engine
 import Logging
 import Wire
 
 extension Configuration {
-  /// Blocks for some seconds at most.
+  /// Blocks for at most a few seconds.
   func connect(to place: NATSPlace) throws(StartFailure) -> JetStreamLogs {
     do throws(JetStreamStartError) {
       return try JetStreamLogs.connect(jetStream(place))
@@ -16,7 +16,7 @@ extension Configuration {
 }
 
 extension OpenedStore {
-  /// Connects to the servers, checks that they keep what they acknowledge, and reads the catalog. Blocks.
+  /// Connects to NATS, verifies that it syncs acknowledged writes, and reads the catalog. Blocks.
   init(
     serversOf configuration: Configuration, _ place: NATSPlace, lanes: [any Executor],
     clock: any TimeSource, logger: Logger
@@ -34,10 +34,11 @@ extension OpenedStore {
     Self.logLimits(of: logs, configuration, logger)
     let catalogThread = ThreadExecutor(name: "catalog")
     let readers = lanes.indices.map { ThreadExecutor(name: "history-\($0)") }
-    // Of names of messages: no other process may ever have the same.
+    // The seeds generate message IDs, which must be unique across all processes.
     var random = SystemRandomNumberGenerator()
     let (metaSeed, logSeed) = (random.next(), random.next())
-    // Before the catalog is read: whatever shard another node makes meanwhile is in it by then.
+    // List the logs before reading the catalog, so that the catalog includes any listed shard that another node just
+    // created.
     let known = await Self.names(of: logs, on: catalogThread)
     if case .success(let found) = known, found.allSatisfy({ $0 == JetStreamLogs.healthLog }) {
       let remark = await withCheckedContinuation { continuation in
@@ -62,7 +63,7 @@ extension OpenedStore {
           throw StartFailure(lostCatalogOf: log, place, shardsBelow: catalog.shardsBelow)
         }
       case .failure(let error):
-        // Version 0.1.0 did without this right.
+        // Version 0.1.0 did not need this permission, so existing NATS users may lack it.
         logger.warning(
           """
           could not check whether NATS has logs that are missing from the catalog; the node's NATS \
@@ -124,14 +125,14 @@ extension OpenedStore {
       let found = await withCheckedContinuation { continuation in
         logs.names(prefix: "", on: executor) { continuation.resume(returning: $0) }
       }
-      // Servers that were started a moment ago may still look for their leader.
+      // NATS servers that have just started may still be electing a leader.
       if case .failure(.undecided) = found, triesLeft > 0 { continue }
       return found
     }
   }
 
-  /// No node works with what a migration has not brought whole. To be asked again once the node has claimed an epoch:
-  /// from then on no migration begins.
+  /// Fails if a migration into this store is incomplete. Call this again after the node has claimed an epoch, because
+  /// no migration can start from then on.
   static func checkIsWhole(_ meta: any MetaStore, _ place: NATSPlace) async throws(StartFailure) {
     let executor = ThreadExecutor(name: "migration")
     defer { executor.stop() }
@@ -162,7 +163,7 @@ extension OpenedStore {
 }
 
 extension StartFailure {
-  /// Taken for a new cluster's, the catalog would give new streams the numbers of old shards, and their records.
+  /// If the node treated this catalog as new, new streams would reuse old shard IDs and expose their records.
   fileprivate init(
     lostCatalogOf log: ReplicatedLogName, _ place: NATSPlace, shardsBelow: ShardID
   ) {

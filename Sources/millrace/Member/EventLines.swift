@@ -1,11 +1,11 @@
-// What happens among the members, a JSON object a line.
+// Formats membership events as JSON lines.
 import Glibc
 import Membership
 import NIOCore
 import Wire
 
 enum EventLines {
-  /// With its line end. `own` is the member that tells it.
+  /// Returns the line with its line break. `own` is the ID of the local member.
   static func line(_ event: Event, own: MemberID, at time: Timestamp) -> ByteBuffer {
     var line = ByteBuffer()
     line.reserveCapacity(256)
@@ -34,7 +34,7 @@ enum EventLines {
     return line
   }
 
-  /// That a reader was too slow for so many lines.
+  /// Returns the line that reports how many lines were dropped for a slow reader.
   static func lost(_ count: Int, at time: Timestamp) -> ByteBuffer {
     var line = ByteBuffer(string: "{\"event\":\"lost\"")
     write(time, into: &line)
@@ -42,7 +42,7 @@ enum EventLines {
     return line
   }
 
-  /// `"id":"…","members":[…]`
+  /// Writes the fields `"id":"…","members":[…]`.
   static func write(_ view: View, into buffer: inout ByteBuffer) {
     let digits = String(view.id, radix: 16)
     buffer.writeString("\"id\":\"\(String(repeating: "0", count: 16 - digits.count))\(digits)\"")
@@ -72,14 +72,14 @@ enum EventLines {
   }
 }
 
-// MARK: - Output that never waits
+// MARK: - Non-blocking output
 //
-// Lines on standard output that never make the member wait: what a reader is slow to take is kept, up to a limit.
+// Writes lines to standard output without blocking, and buffers a limited amount for a slow reader.
 
-/// Lives on its event loop.
+/// Confined to its event loop.
 ///
-/// The descriptor may be shared with other processes (a terminal's is), so it is not set to non-blocking; it is asked
-/// whether it takes something instead. A pipe that does takes 4,096 bytes (pipe(7): PIPE_BUF) without waiting.
+/// The descriptor is not made non-blocking, because other processes can share it, as with a terminal. It is polled
+/// instead. A writable pipe accepts 4,096 bytes without blocking (PIPE_BUF in pipe(7)).
 final class LineOutput {
   static let bytesMax = 4 << 20
   private static let pieceBytes = 4096
@@ -88,12 +88,12 @@ final class LineOutput {
 
   private let descriptor: CInt
   private let loop: any EventLoop
-  /// Called once: nobody reads any more.
+  /// Called once, when the reader has closed its end.
   private let closed: () -> Void
-  /// Makes the line that tells how many were dropped.
+  /// Builds the line that reports the number of dropped lines.
   private let lost: (Int) -> ByteBuffer
   private var pending = ByteBuffer()
-  /// Lines that a reader has missed and not been told of yet.
+  /// The number of dropped lines that have not been reported yet.
   private(set) var droppedCount = 0
   private var isWaiting = false
   private(set) var isClosed = false
@@ -122,7 +122,7 @@ final class LineOutput {
     if !isWaiting { drain() }
   }
 
-  /// Looks whether anybody still reads, as nothing else tells while there is nothing to say.
+  /// Checks whether the reader has closed its end, which would otherwise go unnoticed while there is no output.
   func check() {
     if !isClosed, events() & Int16(POLLERR | POLLNVAL) != 0 { close() }
   }
@@ -138,7 +138,7 @@ final class LineOutput {
       }
       if count < 0, errno == EINTR { continue }
       if count < 0, errno == EPIPE || errno == EBADF { return close() }
-      // A full disk, say: what is kept meanwhile is bounded.
+      // Retry later after errors such as a full disk. The buffer stays bounded.
       guard count > 0 else { return wait(Self.longPause) }
       pending.moveReaderIndex(forwardBy: count)
     }

@@ -1,4 +1,4 @@
-// `millrace member keys`: change the key of a cluster without a gap, one step after the other.
+// `millrace member keys`: rotates a cluster's gossip key in steps, without downtime.
 import ArgumentParser
 import Glibc
 import Logging
@@ -108,7 +108,7 @@ struct KeysList: ParsableCommand {
     let file = try options.file()
     let keyring = try attempt(file) { file throws(KeyFileFault) in try file.read() }
     guard let check = try options.check() else { return show(keyring) }
-    // The file's own, then what others have beside.
+    // List the file's keys first, and then those that only other members have.
     var ids = keyring.ids
     for id in check.members.flatMap(\.keys) where !ids.contains(id) { ids.append(id) }
     for id in ids {
@@ -139,7 +139,7 @@ struct KeyTarget: ParsableArguments {
     return id
   }
 
-  /// Asks a running member, if one is named, whether anything stands in the way.
+  /// If `--http` is set, queries that member and rejects a change that would disconnect any member.
   func ask(_ options: MemberKeyOptions, _ trouble: (KeyCheck) -> String?) throws {
     guard let check = try options.check() else {
       if !force {
@@ -163,7 +163,7 @@ extension MemberKeyOptions {
     return KeyFile(keyFile)
   }
 
-  /// nil if no member is named.
+  /// Fetches the keys of all members, or returns nil if `--http` is not set.
   func check() throws -> KeyCheck? {
     guard var text = http else { return nil }
     if text.hasPrefix("http://") { text.removeFirst("http://".count) }
@@ -206,7 +206,7 @@ private func attempt<Value>(
   }
 }
 
-/// Reads, changes and replaces the file, and shows what it holds then: `new`, if there was none.
+/// Modifies the key file under a lock and prints its keys. If the file does not exist, creates it from `new`.
 private func change(
   _ file: KeyFile, ifAbsent new: Keyring? = nil,
   _ body: (inout Keyring) throws(KeyringError) -> Void
@@ -257,12 +257,12 @@ private func show(_ keyring: Keyring) {
   }
 }
 
-// MARK: - Whom a change cuts off
+// MARK: - Key change check
 //
-// Whether a change of keys would cut members off: judged by what each tells of its own keys.
+// Determines from the members' announced keys whether a key change would disconnect any of them.
 
 struct KeyCheck {
-  /// Of those that are there.
+  /// The members that are alive or suspected.
   let members: [(id: String, keys: [KeyID])]
 
   init(_ members: [Member]) {
@@ -271,7 +271,7 @@ struct KeyCheck {
 
   init(members: [(id: String, keys: [KeyID])]) { self.members = members }
 
-  /// What keeps `key` from being used, in a sentence; nil if every member opens what is sealed with it.
+  /// Returns why `key` cannot become the primary key, or nil if every member has it.
   func trouble(using key: KeyID) -> String? {
     let without = members.filter { !$0.keys.contains(key) }.map(\.id)
     guard !without.isEmpty else { return nil }
@@ -280,7 +280,7 @@ struct KeyCheck {
       + "not be decrypted there"
   }
 
-  /// What keeps `key` from being removed; nil if nobody seals with it.
+  /// Returns why `key` cannot be removed, or nil if no member encrypts with it.
   func trouble(removing key: KeyID) -> String? {
     let users = members.filter { $0.keys.first == key }.map(\.id)
     guard !users.isEmpty else { return nil }
@@ -288,35 +288,34 @@ struct KeyCheck {
       "key \(key) is still in use on \(Self.list(users)), so messages from there would be rejected"
   }
 
-  /// What goes wrong for the others when one's keys change.
+  /// Returns the problems that changing the local keys would cause.
   func troubles(from old: [KeyID], to new: [KeyID]) -> [String] {
     var troubles: [String] = []
     if let first = new.first, first != old.first, let trouble = trouble(using: first) {
       troubles.append(trouble)
     }
     for key in old where !new.contains(key) {
-      // Its own use ends with the change.
       if let trouble = trouble(removing: key) { troubles.append(trouble) }
     }
     return troubles
   }
 
-  /// "n1, n2 and 3 others"
+  /// Formats a list such as "n1, n2 and 3 others".
   static func list(_ names: [String]) -> String {
     let shown = names.prefix(5).joined(separator: ", ")
     return names.count > 5 ? "\(shown) and \(names.count - 5) others" : shown
   }
 }
 
-// MARK: - Key watch
+// MARK: - Key file watcher
 //
-// The key file of a running member: read again when it changes, with a warning if that cuts somebody off.
+// Reloads a running member's key file when it changes, and warns if the change disconnects any member.
 
-/// Lives on the member's event loop.
+/// Confined to the member's event loop.
 final class KeyWatch {
   private let file: KeyFile
   private let logger: Logger
-  /// nil at first: what changed since the start read the file is found by the first look.
+  /// Initially nil, so that the first check notices any change since the file was read at startup.
   private var mark: KeyFile.Mark?
 
   init(_ file: KeyFile, logger: Logger) {
@@ -324,8 +323,8 @@ final class KeyWatch {
     self.logger = logger
   }
 
-  /// To be called once a second.
-  /// - Returns: the keys, if they are others now.
+  /// Call once a second.
+  /// - Returns: The new keys if they have changed.
   @discardableResult
   func look(_ driver: MemberDriver) -> Keyring? {
     guard let mark = file.mark, mark != self.mark else { return nil }

@@ -1,4 +1,4 @@
-// `millrace member`: one member of a cluster, in the foreground; what happens comes as lines of JSON.
+// `millrace member`: runs a standalone gossip member and prints its events as JSON lines.
 import ArgumentParser
 import Engine
 import Glibc
@@ -67,9 +67,9 @@ struct MemberCommand: ParsableCommand {
 
 // MARK: - Member options
 //
-// The flags of `millrace member`, and what they say together.
+// Declares and validates the flags of `millrace member`.
 
-/// Those that `member` and its `keys` share.
+/// The flags that `member` and `member keys` share.
 struct MemberKeyOptions: ParsableArguments {
   @Option(
     help: ArgumentHelp(
@@ -161,7 +161,7 @@ struct MemberOptions: ParsableArguments {
 
 extension LogFormat: ExpressibleByArgument {}
 
-/// What is wrong with a flag, and what to write instead.
+/// An invalid flag, and a suggested fix.
 struct FlagFault: Error, Equatable, CustomStringConvertible {
   var flag: String
   var reason: String
@@ -169,7 +169,7 @@ struct FlagFault: Error, Equatable, CustomStringConvertible {
   var description: String { "\(flag): \(reason). \(remedy)" }
 }
 
-/// The flags, understood.
+/// The parsed and validated flags.
 struct MemberSettings {
   var id: MemberID
   var bind: ListenAddress
@@ -238,7 +238,7 @@ struct MemberSettings {
     return (String(text[..<sign]), String(text[text.index(after: sign)...]))
   }
 
-  /// What the flags and the file say together; for a name in both the flag holds.
+  /// Merges the metadata from the flags and the file. A flag overrides the same name in the file.
   static func metadata(
     _ flags: [(name: String, value: String)], file: String?
   ) throws(FlagFault) -> Metadata {
@@ -282,7 +282,7 @@ struct MemberSettings {
 }
 
 extension Impairment {
-  /// "loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s": each part once at most; nil for anything else.
+  /// Parses "loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s". Each part can occur at most once.
   init?(_ text: String) {
     var parts: [Substring: Substring] = [:]
     for part in text.split(separator: ",") {
@@ -306,17 +306,17 @@ extension Impairment {
   }
 }
 
-// MARK: - Member start
+// MARK: - Member startup
 //
-// Everything that can refuse a member's start, in order: addresses, keys, state, sockets.
+// Resolves a member's addresses and loads its keys and state before it starts.
 
-/// What a member is made of, before it runs.
+/// Everything that a member needs to start.
 struct MemberStart {
   let settings: MemberSettings
   let options: MemberOptions
   let logger: Logger
   var setup: MemberSetup
-  /// Where the sockets are to be bound.
+  /// The address to bind the gossip sockets to.
   let bind: SocketAddress
   let keyFile: KeyFile?
   let state: MemberState?
@@ -379,7 +379,7 @@ struct MemberStart {
 }
 
 extension SocketAddress {
-  /// 0.0.0.0 or [::]: every address of this machine.
+  /// Whether this is the wildcard address 0.0.0.0 or [::].
   var isAnyAddress: Bool {
     switch self {
     case .v4(let address): address.address.sin_addr.s_addr == 0

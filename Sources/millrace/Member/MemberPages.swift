@@ -1,4 +1,4 @@
-// What a running member shows over HTTP: /members for people and scripts, /metrics for Prometheus.
+// Serves a standalone member's `/members` and `/metrics` endpoints.
 import Engine
 import Gateway
 import Glibc
@@ -50,7 +50,7 @@ enum MemberPages {
 
 // MARK: - Metrics
 //
-// A member's figures for Prometheus: the core's counts, the driver's, and how many members are in which state.
+// Exports a member's protocol counters, socket counters and member counts for Prometheus.
 
 enum MemberMetrics {
   static func samples(_ driver: MemberDriver) -> [MetricSample] {
@@ -188,9 +188,9 @@ enum MemberMetrics {
 
 // MARK: - Member query
 //
-// Asks a running member for a document: one GET over HTTP/1.1, without the machinery of a client.
+// Queries a running member with a single blocking HTTP request.
 
-/// Why there is no answer, for a person.
+/// The reason why a query failed.
 struct QueryFault: Error, CustomStringConvertible {
   var description: String
 }
@@ -199,7 +199,7 @@ enum MemberQuery {
   private static let seconds = 5
   private static let bytesMax = 64 << 20
 
-  /// The keys of the members that are there, as the one at `address` knows them.
+  /// Returns the keys of all alive or suspected members, according to the member at `address`.
   static func keys(at address: ListenAddress) throws(QueryFault) -> KeyCheck {
     let text = try get("/members", from: address)
     guard let json = try? JSONValue.parse(text), let members = json["members"]?.asArray else {
@@ -218,7 +218,7 @@ enum MemberQuery {
     return KeyCheck(members: known)
   }
 
-  /// The body of a 200.
+  /// Returns the body of a 200 response, and throws for any other status.
   private static func get(
     _ path: String, from address: ListenAddress
   ) throws(QueryFault) -> ByteBuffer {
@@ -266,7 +266,7 @@ enum MemberQuery {
 }
 
 extension KeyID {
-  /// Eight hexadecimal digits, as shown.
+  /// Parses the eight hexadecimal digits that `list` prints.
   init?(hexadecimal text: String) {
     guard text.utf8.count == 8, !text.hasPrefix("+"), let value = UInt32(text, radix: 16) else {
       return nil

@@ -1,4 +1,4 @@
-// A running member: one event loop on the main thread, with everything that it needs and nothing that it does not.
+// Runs a standalone member on a single event loop on the main thread.
 import CPlatform
 import Engine
 import Gateway
@@ -9,7 +9,7 @@ import NIOCore
 import NIOPosix
 import Wire
 
-/// Lives on its event loop.
+/// Confined to its event loop.
 final class MemberProcess {
   static let superseded: CInt = 3
 
@@ -22,10 +22,10 @@ final class MemberProcess {
   private var pages: StatusPages?
   private var isLeaving = false
   private var memory = ProcessMemory()
-  /// Since the start or the last event.
+  /// The time since startup or the last event.
   private var secondsQuiet = 0
 
-  /// Runs the member on this thread until the process ends.
+  /// Runs the member on this thread until the process exits.
   static func run(_ start: MemberStart) -> Never {
     fillStandardDescriptors()
     let wishes = Signals.pipe()
@@ -38,7 +38,7 @@ final class MemberProcess {
     preconditionFailure("a member's event loop must run until the process exits")
   }
 
-  /// A socket must not come by a number that lines are written to.
+  /// Opens any closed standard descriptor, so that a socket cannot get its number and receive the output.
   private static func fillStandardDescriptors() {
     for descriptor in STDIN_FILENO...STDERR_FILENO where fcntl(descriptor, F_GETFD) < 0 {
       _ = open("/dev/null", O_RDWR)
@@ -129,7 +129,7 @@ final class MemberProcess {
 
   private func answer(_ exchange: any Exchange) {
     if let pages { return pages.handle(exchange) }
-    // Asked between the first of its sockets and the last.
+    // The request arrived before the gossip sockets were bound.
     _ = exchange.respond(503, Headers([("retry-after", "1")]), nil)
   }
 
@@ -153,8 +153,8 @@ final class MemberProcess {
 
   private func stopped(_ reason: StopReason) {
     keeper?.flush()
-    // What was said last is still on its way through the loop. Then `_exit`: the destructors that `exit` runs would
-    // meet Swift's other threads at work, which ended one process in twenty-five by a segmentation fault.
+    // Wait briefly for the last output to pass through the loop. Use `_exit`, because the destructors that `exit` runs
+    // race with Swift's other threads, which crashed about one process in 25.
     loop.assumeIsolated().scheduleTask(in: .milliseconds(50)) {
       _exit(reason == .superseded ? Self.superseded : EXIT_SUCCESS)
     }
@@ -188,7 +188,7 @@ final class MemberProcess {
       .whenFailure { preconditionFailure("cannot listen for signals: \($0)") }
   }
 
-  /// Once a second: what nobody else would tell.
+  /// Runs the periodic checks, once a second.
   private func tick() {
     output.check()
     secondsQuiet += 1
@@ -198,7 +198,7 @@ final class MemberProcess {
   }
 
   private func reload() {
-    // Until the sockets are bound nothing has been read that could be old.
+    // Ignore a reload during startup.
     guard driver != nil else { return }
     keys?.read(driver)
     do throws(FlagFault) {
@@ -214,7 +214,7 @@ final class MemberProcess {
   }
 }
 
-/// Signals, as bytes of a pipe.
+/// Reads signal numbers from the signal pipe.
 private final class SignalReader: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
   private let heard: (Signals.SignalRequest) -> Void
@@ -231,33 +231,32 @@ private final class SignalReader: ChannelInboundHandler {
 
 // MARK: - Process memory
 //
-// Keeps a small process small.
+// Reduces the resident memory of a mostly idle process.
 
 struct ProcessMemory {
-  /// So many seconds after anything happened (the start, a change among the members) its code will not run again soon.
+  /// How long to wait after startup or a membership change before releasing the pages that it used.
   static let quietSeconds = 5
 
-  /// Around a page that is touched the kernel maps what it has of the 64 KiB there (fault-around), which for a member
-  /// is four times what it needs. It stays within a mapping, so large ones are cut into pieces of this size.
+  /// On a page fault, the kernel also maps the surrounding 64 KiB (fault-around), which quadruples a member's resident
+  /// size. Fault-around stays within one mapping, so large mappings are split into chunks of this size.
   private static let pieceBytes = 16 << 10
   private static let largeBytes = 1 << 20
 
   private var areCut = false
 
-  /// One heap for all threads: a member has one, and now and then a second for a look-up or a sync.
+  /// Uses one malloc arena for all threads. A member has only one thread, plus an occasional one for DNS or a sync.
   static func useOneArena() { millrace_use_one_arena() }
 
-  /// Gives back what only the start or the last change needed: free pages of the heap, and those of programs and
-  /// libraries that were read once (relocation tables, symbols, the parsing of flags). These are clean copies of files;
-  /// what is needed again comes back by a page fault. The system would take them itself, but only when memory is
-  /// short, and until then an idle member would seem to need three times what it does.
+  /// Releases free heap pages, and the clean file-backed pages that were needed only once, such as relocation tables,
+  /// symbols and argument parsing. Pages that are needed again are faulted back in. The kernel would reclaim them only
+  /// under memory pressure, and until then an idle member would appear three times as large.
   mutating func giveBack() {
-    // What is done is done within the walk: no library is unloaded meanwhile.
+    // Work inside the callback, where no library can be unloaded.
     _ = dl_iterate_phdr(
       { info, _, areCut in
         guard let info, let areCut else { return 0 }
         let module = millrace_segments_of(info).pointee
-        // The kernel's own library is no file.
+        // The vDSO is not backed by a file.
         if let name = module.name, strncmp(name, "linux-vdso", 10) == 0 { return 0 }
         for index in 0..<Int(module.count) {
           guard let pages = CleanPages(module.headers[index], base: module.base) else { continue }
@@ -269,9 +268,8 @@ struct ProcessMemory {
     millrace_trim_heap()
   }
 
-  /// The whole pages of a segment that is loaded without the right to write. It is never written, as there are no
-  /// relocations of code, so dropping its pages loses nothing. What is relocated at start and read-only afterwards
-  /// (RELRO) lies in segments with that right, and is left alone.
+  /// The complete pages of a read-only segment. Code has no relocations, so these pages are never modified and can be
+  /// dropped safely. RELRO data is in writable segments and is therefore not affected.
   private struct CleanPages {
     let start: UnsafeMutableRawPointer
     let count: Int
@@ -288,8 +286,8 @@ struct ProcessMemory {
 
     func giveBack(areCut: Bool) {
       if !areCut, count >= largeBytes {
-        // Neighbours that differ in a flag are not one mapping. The flag, to be left out of core dumps, changes nothing
-        // for files, which are left out anyway.
+        // The kernel splits a mapping where flags differ. MADV_DONTDUMP is harmless here, because core dumps exclude
+        // file mappings anyway.
         for place in stride(from: 0, to: count - pieceBytes, by: 2 * pieceBytes) {
           _ = madvise(start + place, pieceBytes, CInt(MADV_DONTDUMP))
         }
@@ -300,6 +298,6 @@ struct ProcessMemory {
 }
 
 extension ProcessMemory {
-  /// To be called once, before there are threads.
+  /// Makes malloc return large freed blocks to the system. Call this once, before any thread starts.
   static func giveBackLargeBlocks() { millrace_give_back_large_blocks() }
 }

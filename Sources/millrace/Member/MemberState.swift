@@ -1,4 +1,4 @@
-// What members of either kind have in common before they run: their state, keys and sockets, and why these fail.
+// Loads the saved state, keys and addresses that both standalone members and cluster nodes need at startup.
 import Engine
 import Glibc
 import Logging
@@ -7,7 +7,7 @@ import NIOCore
 import Wire
 
 extension MemberSetup {
-  /// A new life, with chance and time of its own.
+  /// Creates the setup for a new process, with the current time and fresh random seeds.
   init(of id: MemberID) {
     self.init(
       id: id, startedAt: UInt64(max(0, SystemTime().now.milliseconds)), seed: Self.randomNumber(),
@@ -18,22 +18,22 @@ extension MemberSetup {
     SecretBytes.generate(count: 8).withUnsafeBytes { $0.loadUnaligned(as: UInt64.self) }
   }
 
-  /// What is kept before anybody hears of this life.
+  /// The state to save before any other member learns of this generation.
   var firstSnapshot: Snapshot {
     Snapshot(
       generation: generation, peers: remembered?.peers ?? [], keys: keyring?.ids ?? [])
   }
 }
 
-/// What a member keeps for its next life, in a directory that no other process uses.
+/// The state that a member keeps across restarts, in a directory that no other process uses.
 struct MemberState {
   let file: SnapshotFile
-  /// Holds the directory's lock as long as it lives.
+  /// Holds the directory's lock for the lifetime of this value.
   private let disk: PosixDisk
   private let flag: String
   private let logger: Logger
 
-  /// - Parameter flag: the one that named the directory.
+  /// - Parameter flag: The flag that specified the directory, for error messages.
   init(
     _ directory: String, of id: MemberID, flag: String, logger: Logger
   ) throws(StartFailure) {
@@ -58,7 +58,7 @@ struct MemberState {
     }
   }
 
-  /// Adds what is remembered to `setup`, which is whole but for that, and keeps the new life's generation.
+  /// Adds the saved state to the otherwise complete `setup`, and saves the new generation.
   func begin(_ setup: inout MemberSetup) throws(StartFailure) {
     setup.remembered = try remembered()
     do throws(SnapshotFault) {
@@ -70,7 +70,7 @@ struct MemberState {
     }
   }
 
-  /// A state that cannot be read is done without: the cluster knows more of this member than it does.
+  /// Ignores an unreadable state, because the member can recover it from the cluster.
   private func remembered() throws(StartFailure) -> Snapshot? {
     do throws(SnapshotFault) {
       return try file.read()
@@ -91,7 +91,7 @@ struct MemberState {
 }
 
 extension KeyFile {
-  /// - Parameter flag: the one that named the file.
+  /// - Parameter flag: The flag that specified the file, for error messages.
   func read(for flag: String) throws(StartFailure) -> Keyring {
     do throws(KeyFileFault) {
       return try read()
@@ -102,7 +102,7 @@ extension KeyFile {
 }
 
 extension ListenAddress {
-  /// - Parameter flag: the one that named the address.
+  /// - Parameter flag: The flag that specified the address, for error messages.
   func resolved(for flag: String) throws(StartFailure) -> SocketAddress {
     do {
       return try resolved()

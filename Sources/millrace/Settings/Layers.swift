@@ -1,8 +1,8 @@
-// Where settings come from: flag before environment before file before default, all checked at once.
+// Merges and validates the settings. Flags override the environment, which overrides the file and then the defaults.
 import CLI
 import Wire
 
-/// What a file, the environment or the command line says about settings, by setting name.
+/// The unparsed values from one source of settings, keyed by setting name.
 struct SettingLayer: Sendable {
   var texts: [String: (text: String, place: String)] = [:]
 
@@ -21,9 +21,9 @@ struct SettingLayer: Sendable {
     return layer
   }
 
-  /// Variables that look like settings but are none: probably spelled wrong.
+  /// Returns the `MILLRACE_` variables that are not settings and are probably misspelled.
   ///
-  /// Kubernetes makes MILLRACE_SERVICE_… and MILLRACE_PORT… for a service called millrace, so no setting is called so.
+  /// Kubernetes creates MILLRACE_SERVICE_… and MILLRACE_PORT… for a service named millrace, so those are ignored.
   static func unknownVariables(_ environment: [String: String]) -> [String] {
     let known = Set(
       Setting.all.map(\.environmentName) + ["MILLRACE_CONFIG"] + ClientCommands.variables)
@@ -33,7 +33,7 @@ struct SettingLayer: Sendable {
     }.sorted()
   }
 
-  /// A JSON object of settings by file name: `{"listen": "127.0.0.1:8420", "loops": 2}`.
+  /// Reads a configuration file such as `{"listen": "127.0.0.1:8420", "loops": 2}`.
   static func file(at path: String) throws(SettingFaults) -> SettingLayer {
     switch Environment.text(of: path) {
     case .success(let text): return try file(path, text)
@@ -94,7 +94,7 @@ struct SettingLayer: Sendable {
 }
 
 extension Setting {
-  /// A value from a configuration file as the text that `read` accepts, or nil if it has no such form.
+  /// Converts a value from a configuration file to the text that `read` accepts, or returns nil if it has no such form.
   func text(of value: JSONValue) -> String? {
     switch value {
     case .string(let text): return text
@@ -113,10 +113,10 @@ extension Setting {
   }
 }
 
-/// Where things stand in a JSON text: "3:14", line and column from 1, for people and for editors that jump there.
+/// Finds positions in a JSON text and formats them as "line:column", both starting at 1.
 private struct TextPlaces {
   private let bytes: [UInt8]
-  /// Of each `"name":`, as it is written.
+  /// The position of each field name.
   private(set) var members: [String: String] = [:]
 
   init(_ text: String) {
@@ -140,7 +140,7 @@ private struct TextPlaces {
     }
   }
 
-  /// Of the byte at `position`.
+  /// Returns the line and column of the byte at `position`.
   subscript(position: Int) -> String {
     let before = bytes[..<min(position, bytes.count)]
     let lineFeed = UInt8(ascii: "\n")
@@ -154,7 +154,7 @@ private struct TextPlaces {
   }
 }
 
-/// Everything that is wrong with the settings, found in one go.
+/// All errors in the settings.
 struct SettingFaults: Error, Equatable, ExpressibleByArrayLiteral, CustomStringConvertible {
   var faults: [SettingFault]
   init(_ faults: [SettingFault]) { self.faults = faults }
@@ -163,8 +163,8 @@ struct SettingFaults: Error, Equatable, ExpressibleByArrayLiteral, CustomStringC
 }
 
 extension Configuration {
-  /// The configuration that `layers` give, the first that names a setting deciding it.
-  /// - Throws: every fault there is, not only the first.
+  /// Builds the configuration. For each setting, the first layer that specifies it wins.
+  /// - Throws: All errors, not only the first.
   init(layers: [SettingLayer]) throws(SettingFaults) {
     self.init()
     var faults: [SettingFault] = []
@@ -194,14 +194,14 @@ extension Configuration {
       data = directory
       storePlace = .file(nil)
     }
-    // Rules between settings would only repeat what a value that cannot be read has broken.
+    // After a parse error, checking combinations would only report follow-up errors.
     if faults.isEmpty {
       faults = self.faults { places[$0] ?? "\(Setting.named($0).flag) (default)" }
     }
     guard faults.isEmpty else { throw SettingFaults(faults) }
   }
 
-  /// As a configuration file would say it, every setting on a line of its own.
+  /// The settings in the configuration file's format, one per line.
   var fileText: String {
     let lines = Setting.all.compactMap { setting in
       setting.show(self).map { "  \"\(setting.fileName)\": \($0.text())" }

@@ -1,16 +1,16 @@
-// Where streams and their records are kept, as an operator writes it: a directory, or the servers of NATS JetStream.
+// Parses the `--store` URL, which names either a directory or NATS JetStream servers.
 import Engine
 import Wire
 
 enum StorePlace: Sendable, Equatable {
-  /// On this machine; a directory that is named becomes the data directory.
+  /// The local disk. A path, if present, becomes the data directory.
   case file(String?)
   case nats(NATSPlace)
 
   var isCluster: Bool { if case .nats = self { true } else { false } }
 }
 
-/// Servers of NATS, and what the cluster is called there.
+/// The NATS servers, and the cluster's name on them.
 struct NATSPlace: Sendable, Equatable, CustomStringConvertible {
   static let port = 4222
 
@@ -19,14 +19,14 @@ struct NATSPlace: Sendable, Equatable, CustomStringConvertible {
   var user: String?
   var password: Secret?
 
-  /// Without the password; what reads it back knows that it is missing.
+  /// The URL with its password redacted. The parser rejects the placeholder.
   var description: String {
     let login = user.map { $0 + (password == nil ? "" : ":" + Secret.shown) + "@" } ?? ""
     return "nats://\(login)\(servers.map(\.description).joined(separator: ","))/\(name)"
   }
 }
 
-/// A text that is never shown by chance.
+/// A string that is redacted when it is printed or dumped.
 struct Secret: Sendable, Equatable, CustomStringConvertible, CustomDebugStringConvertible,
   CustomReflectable
 {
@@ -44,7 +44,7 @@ extension StorePlace {
   private static let remedy =
     "Use the format file:/var/lib/millrace or nats://nats-1:4222,nats-2:4222/NAME."
 
-  /// What is wrong is told without repeating the text, which may hold a password.
+  /// Errors never repeat the text, because it can contain a password.
   static func read(_ text: String) throws(Setting.Refusal) -> StorePlace {
     if text.hasPrefix("file:") {
       let path = String(text.dropFirst("file:".count))
@@ -60,7 +60,7 @@ extension StorePlace {
     return .nats(try NATSPlace(text.dropFirst("nats://".count)))
   }
 
-  /// Of the data directory, when it is there.
+  /// Returns the store's URL. `data` is the data directory.
   func text(data: String) -> String {
     switch self {
     case .file(let path): "file:\(path ?? data)"
@@ -70,7 +70,8 @@ extension StorePlace {
 }
 
 extension NATSPlace {
-  /// `[user[:password]@]host[:port][,host[:port]…]/NAME`. User and password are taken as they stand, up to the last @.
+  /// Parses `[user[:password]@]host[:port][,host[:port]…]/NAME`. The credentials extend to the last @ and are not
+  /// percent-decoded.
   fileprivate init(_ text: Substring) throws(Setting.Refusal) {
     func refusal(_ reason: String, _ remedy: String) -> Setting.Refusal {
       Setting.Refusal(reason: reason, remedy: remedy)

@@ -1,4 +1,4 @@
-// What a run makes of the notes that earlier ones left.
+// Tests how a run recovers its position from earlier checkpoints.
 import NIOCore
 import Testing
 import Wire
@@ -25,14 +25,14 @@ struct CheckpointFindingsTests {
     findings.place(of: generation).map { String(buffer: $0) }
   }
 
-  @Test func `a note reads as it was written`() {
+  @Test func `a checkpoint round-trips through its encoding`() {
     let note = note(7, #"[{"big":18446744073709551616}]"#, part: (1, 2, 71, 5), generation: 3).note
     #expect(CheckpointNote(note.encoded) == note)
     #expect(CheckpointNote(ByteBuffer(string: "rubbish")) == nil)
     #expect(CheckpointNote(ByteBuffer(string: #"{"commit":"1"}"#)) == nil)
   }
 
-  /// A frame for each annex, one behind another.
+  /// Builds consecutive frames, one for each annex.
   private func chunk(_ annexes: String...) -> FrameChunk {
     let extras = FrameExtras(
       producer: ProducerStamp(id: "_connector.1", epoch: 1, sequence: 0),
@@ -49,14 +49,14 @@ struct CheckpointFindingsTests {
       })
   }
 
-  /// The commits that a run of `generation` finds; nil if it cannot begin.
+  /// Returns the commits that a run of `generation` finds, or nil if it cannot start.
   private func commits(_ generation: UInt64, _ chunk: FrameChunk) -> [UInt64]? {
     let entries = try? ConnectorJournal.Entry.entries(
       in: chunk, from: .zero, generation: generation)
     return entries?.map(\.note.commit)
   }
 
-  @Test func `a note that cannot be read is damage, unless a later one stands for it`() {
+  @Test func `an unreadable checkpoint is corruption unless a later one supersedes it`() {
     let good = #"{"commit":"1","generation":"4","place":1}"#
     let later = #"{"commit":"3","generation":"4","place":3}"#
     let part =
@@ -71,7 +71,7 @@ struct CheckpointFindingsTests {
     #expect(commits(1, chunk("rubbish")) == [])
   }
 
-  @Test func `a group that was cut short is not ended by one behind what was trimmed`() {
+  @Test func `an incomplete group is not completed by parts after a trimmed gap`() {
     var findings = CheckpointFindings()
     findings.add(journal: [note(5, nil, part: (0, 3, 71, 20))])
     findings.passOverTrimmed()
@@ -80,7 +80,7 @@ struct CheckpointFindingsTests {
     #expect(place(findings) == "5")
   }
 
-  @Test func `the newest whole commit counts`() {
+  @Test func `the latest complete commit determines the position`() {
     var findings = CheckpointFindings()
     #expect(place(findings) == nil)
     findings.add(journal: [note(1, "1"), note(4, "4")])
@@ -90,7 +90,7 @@ struct CheckpointFindingsTests {
     #expect(findings.commit == 6 && place(findings) == "6" && !findings.isInJournal)
   }
 
-  @Test func `a group without its last part never was`() {
+  @Test func `a group without its last part is ignored`() {
     var findings = CheckpointFindings()
     findings.add(journal: [
       note(1, "1"), note(2, nil, part: (0, 2, 71, 1)), note(2, "2", part: (1, 2, 72, 1)),
@@ -99,12 +99,12 @@ struct CheckpointFindingsTests {
     #expect(place(findings) == "2")
     #expect(
       findings.missing { $0 == ShardID(71) ? 1 : nil }.map(\.note.part?.target) == [ShardID(72)])
-    // The run after it gives its group the same number.
+    // The next run reuses the commit number.
     findings.add(journal: [note(3, "3", part: (0, 1, 71, 2))])
     #expect(place(findings) == "3" && findings.group.count == 1)
   }
 
-  @Test func `a reset forgets every place before it`() {
+  @Test func `a reset discards all earlier positions`() {
     var findings = CheckpointFindings()
     findings.add(journal: [note(4, "4")])
     #expect(place(findings, of: 1) == nil && findings.commit == 4)

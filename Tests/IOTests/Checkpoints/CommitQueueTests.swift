@@ -1,4 +1,4 @@
-// Which commits may be under way together, in any order of answers.
+// Tests which commits can be in flight together, for any order of completion.
 import Testing
 import Wire
 
@@ -11,7 +11,7 @@ struct CommitQueueTests {
     Queue.Commit(frames: targets.map { ($0, 0, 10) }, number: number)
   }
 
-  /// What begins, as text: `1a` for a direct commit, `[1 2]` for a group.
+  /// Describes the steps that start: `1a` for a direct commit, and `[1 2]` for a group.
   private func begun(_ queue: inout Queue) -> [String] {
     var steps: [String] = []
     while let step = queue.next() {
@@ -24,7 +24,7 @@ struct CommitQueueTests {
     return steps
   }
 
-  @Test func `commits of one frame to one target follow each other at once`() {
+  @Test func `single-frame commits to one target are pipelined`() {
     var queue = Queue(groupBytesMax: 100)
     queue.add(commit(1, "a"))
     queue.add(commit(2, "a"))
@@ -40,7 +40,7 @@ struct CommitQueueTests {
     #expect(queue.isIdle && queue.bytes == 0)
   }
 
-  @Test func `a commit for several targets is alone`() {
+  @Test func `a commit for several targets runs alone`() {
     var queue = Queue(groupBytesMax: 25)
     queue.add(commit(1, "a", "b"))
     queue.add(commit(2, "a"))
@@ -49,7 +49,7 @@ struct CommitQueueTests {
     #expect(begun(&queue) == ["2a"])
   }
 
-  @Test func `in any order of answers no commit overtakes one before it`() {
+  @Test func `no commit overtakes an earlier one in any order of completion`() {
     for seed in 0..<200 {
       var random = Random(seed: UInt64(seed))
       var queue = Queue(groupBytesMax: 60)

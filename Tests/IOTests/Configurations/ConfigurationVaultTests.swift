@@ -1,4 +1,4 @@
-// Configurations at rest: opened by their key, for their connector, and told apart when that fails.
+// Tests the encryption of configurations, and the key file.
 import Glibc
 import Testing
 import Wire
@@ -9,14 +9,14 @@ import Wire
   private let vault = ConfigurationVault(key: Array(0..<32))
   private let config: JSONValue = ["password": "p", "rate": 0.1, "list": [1, nil]]
 
-  @Test func `opens what it sealed, for the same connector only`() throws {
+  @Test func `decrypts a configuration only for the same connector`() throws {
     let sealed = vault.seal(config, for: "items/7")
     #expect(try vault.open(sealed, for: "items/7") == config)
     #expect(throws: VaultFault.damaged) { try vault.open(sealed, for: "items/8") }
     #expect(vault.seal(config, for: "items/7") != sealed)
   }
 
-  @Test func `tells another key from damage`() throws {
+  @Test func `distinguishes a different key from corruption`() throws {
     let other = ConfigurationVault(key: Array(1..<33))
     let sealed = vault.seal(config, for: "a")
     #expect(throws: VaultFault.otherKey(sealed: vault.keyID, here: other.keyID)) {
@@ -27,7 +27,7 @@ import Wire
     }
   }
 
-  @Test func `refuses a text with any bit changed`() throws {
+  @Test func `rejects a ciphertext with any bit changed`() throws {
     let bytes = try #require(Base64.decode(vault.seal(["a": 1], for: "a")))
     for bit in 0..<(bytes.count * 8) {
       var changed = bytes
@@ -37,7 +37,7 @@ import Wire
     }
   }
 
-  @Test func `seals as version 1 always did`() throws {
+  @Test func `keeps the version 1 format`() throws {
     let sealed = "AdQ7Yo4AAQIDBAUGBwgJCgsMDQ4PgjVhUb8EQgqIAYLnI9RA5WKUeLBKv28="
     #expect(vault.seal(["a": 1], for: "items/7", salt: Array(0..<16)) == sealed)
   }
@@ -51,7 +51,7 @@ import Wire
     #expect(throws: VaultKeyFault.self) { try ConfigurationVault(keyFile: path) }
   }
 
-  @Test func `is made once, for its owner alone`() throws {
+  @Test func `is created once and is private to its owner`() throws {
     let first = try ConfigurationVault(keyFile: path)
     var status = stat()
     #expect(stat(path, &status) == 0 && status.st_mode & 0o777 == 0o600)
@@ -61,20 +61,20 @@ import Wire
   }
 
   @Test(arguments: [0o640, 0o604, 0o620] as [mode_t])
-  func `is refused when others can get at it`(mode: mode_t) throws {
+  func `is rejected when other users can access it`(mode: mode_t) throws {
     _ = try ConfigurationVault(keyFile: path)
     chmod(path, mode)
     #expect(fault()?.remedy == "Restrict its permissions: chmod 600 \(path)")
   }
 
   @Test(arguments: ["", "# none\n", "AAAA\n", "not base64"])
-  func `is refused when it is damaged, and left as it is`(text: String) throws {
+  func `is rejected and left unchanged when it is corrupt`(text: String) throws {
     try directory.write("connector.key", text)
     #expect(fault()?.reason.contains("corrupt") == true)
     #expect(try SmallFile.read(path, bytesMax: 4096) == Array(text.utf8))
   }
 
-  @Test func `is named when it cannot be made`() {
+  @Test func `is named in the error when it cannot be created`() {
     let fault = #expect(throws: VaultKeyFault.self) {
       try ConfigurationVault(keyFile: "/none/connector.key")
     }

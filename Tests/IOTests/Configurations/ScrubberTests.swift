@@ -1,4 +1,4 @@
-// Secrets taken out of log lines, in every form in which programs write them.
+// Tests the redaction of secrets in all of their encodings.
 import NIOCore
 import Testing
 import Wire
@@ -10,18 +10,18 @@ import Wire
     Scrubber(secrets: secrets).scrub(text)
   }
 
-  @Test func `hides every secret, the longest first`() {
+  @Test func `redacts every secret, the longest first`() {
     #expect(scrub("a pass1234 b pass", "pass", "pass1234") == "a **** b ****")
     #expect(scrub("pass", "pass") == "****")
     #expect(scrub("nothing here", "pass", "") == "nothing here")
     #expect(scrub("", "pass") == "" && scrub("text") == "text")
   }
 
-  @Test func `hides all of secrets that overlap`() {
+  @Test func `redacts overlapping secrets completely`() {
     #expect(scrub("<abcdefgh>", "abcdef", "defgh") == "<****>")
   }
 
-  @Test func `hides short secrets as whole words only`() {
+  @Test func `redacts short secrets only as whole words`() {
     #expect(scrub("x1 1 (1) 11 1", "1") == "x1 **** (****) 11 ****")
     #expect(scrub("abc abcd é_abc abc", "abc") == "**** abcd é_abc ****")
   }
@@ -31,14 +31,14 @@ import Wire
     "?key=p%22w%5Cd%2F%C3%A9%0A%21&", "?key=p%22w%5cd%2f%c3%a9%0a%21&", "/p%22w%5Cd/%C3%A9%0A%21?",
     "?key=p%22w%5Cd%2F%C3%A9%0A!&",
   ])
-  func `hides what stands escaped in JSON and in URLs`(text: String) {
+  func `redacts JSON-escaped and URL-encoded secrets`(text: String) {
     let scrubbed = scrub(text, "p\"w\\d/é\n!")
     #expect(scrubbed.contains("****"))
     #expect(!scrubbed.contains("w"))
   }
 
   @Test(arguments: ["", "u", "us", "use", "user"], ["", ":", ":1", ":12"])
-  func `hides what stands in base64, wherever it begins`(before: String, after: String) {
+  func `redacts base64-encoded secrets at any alignment`(before: String, after: String) {
     let secret = "correct horse~~~???"
     for alphabet in [Base64.Alphabet.standard, .url] {
       let encoded = Array((before + secret + after).utf8).withUnsafeBytes {
@@ -46,12 +46,12 @@ import Wire
       }
       let scrubbed = scrub("Basic \(encoded)", secret)
       #expect(scrubbed.contains("****"))
-      // What shares its letters with others stays.
+      // Characters that also encode neighbouring bytes remain.
       #expect(scrubbed.utf8.count <= "Basic ****".utf8.count + (before + after).utf8.count * 2 + 6)
     }
   }
 
-  @Test func `hides a key of several lines line by line`() {
+  @Test func `redacts each line of a multi-line key`() {
     let key = "-----BEGIN KEY-----\nMIIEvQIBADANBg\n-----END KEY-----\n"
     #expect(scrub("key: MIIEvQIBADANBg", key) == "key: ****")
   }

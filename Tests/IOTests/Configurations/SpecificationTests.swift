@@ -1,4 +1,4 @@
-// Secrets in configurations: found wherever a specification marks them, hidden, and kept when the mask comes back.
+// Tests how the secrets in a configuration are found, masked and restored.
 import Testing
 import Wire
 
@@ -58,7 +58,7 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
     #expect(try specification.unmasked(shown, keeping: config) == config)
   }
 
-  @Test func `a schema that refers to itself ends with the configuration`() {
+  @Test func `are found with a recursive schema`() {
     let node: JSONValue = [
       "properties": ["next": ["$ref": "#"], "other": ["$ref": "#"], "key": secret],
       "anyOf": [["$ref": "#"]],
@@ -69,7 +69,7 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
         == ["next": ["other": ["next": ["key": "****", "name": "y"]]]])
   }
 
-  @Test func `the operator names others, with * for any member`() {
+  @Test func `include the operator's paths, in which * matches any field`() {
     let specification = specification([:], paths: ["/credentials/*/token", "/key"])
     let config: JSONValue = [
       "credentials": [["token": "x", "user": "u"]], "key": ["a": 1], "token": "t",
@@ -79,7 +79,7 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
         == ["credentials": [["token": "****", "user": "u"]], "key": "****", "token": "t"])
   }
 
-  @Test func `a declarative connector's own specification counts, and its manifest is shown`() {
+  @Test func `follow a declarative connector's own specification, whose manifest stays visible`() {
     let manifest: JSONValue = [
       "definitions": ["spec": ["connection_specification": ["properties": ["api_key": secret]]]],
       "spec": ["$ref": "#/definitions/spec"],
@@ -94,12 +94,12 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
   }
 }
 
-@Suite struct `A mask that comes back` {
+@Suite struct `A masked secret in a request` {
   private let accounts = specification([
     "properties": ["accounts": ["items": ["properties": ["key": secret]]], "password": secret]
   ])
 
-  @Test func `keeps the old secret beside what is new`() throws {
+  @Test func `keeps the old secret while other fields change`() throws {
     #expect(
       try accounts.unmasked(
         ["password": "****", "user": "new"], keeping: ["password": "old", "user": "u"])
@@ -109,7 +109,7 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
         == ["password": "new"])
   }
 
-  @Test func `is refused by its place where nothing was`() {
+  @Test func `is rejected with its location if there is no old secret`() {
     for old in [nil, .some(["user": "u"]), .some(["password": nil])] as [JSONValue?] {
       #expect(throws: Specification.MissingSecret(pointer: JSONPointer(tokens: ["password"]))) {
         try accounts.unmasked(["password": "****"], keeping: old)
@@ -117,11 +117,11 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
     }
   }
 
-  @Test func `is a text like any other where no secret is`() throws {
+  @Test func `is ordinary text in a field that is not secret`() throws {
     #expect(try accounts.unmasked(["user": "****"], keeping: ["user": "u"]) == ["user": "****"])
   }
 
-  @Test func `follows elements of a list that move, and is refused when nobody can tell`() throws {
+  @Test func `follows reordered array elements, and is rejected when the match is ambiguous`() throws {
     let old: JSONValue = [
       "accounts": [["name": "a", "key": "1"], ["name": "b", "key": "2"]]
     ]
@@ -140,8 +140,8 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
   }
 }
 
-@Suite struct `Texts that must never be shown` {
-  @Test func `are what secrets hold, also inside those that are documents`() {
+@Suite struct `Values to redact` {
+  @Test func `include the values inside secrets that are JSON documents`() {
     let specification = specification(["properties": ["a": secret, "o": secret, "n": secret]])
     let account = #"{"type":"key","private_key":"-----BEGIN\nabc"}"#
     let config: JSONValue = ["a": .string(account), "o": ["x": "y", "z": true], "n": 12, "b": "c"]

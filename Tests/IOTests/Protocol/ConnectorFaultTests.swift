@@ -1,4 +1,4 @@
-// Why a run failed, when its connector told of several faults.
+// Tests which error a run reports when its connector sends several.
 import Testing
 
 @testable import IO
@@ -8,17 +8,17 @@ struct ConnectorFaultTests {
   private let token = ConnectorFault(.configuration, "stream items: the token has expired")
   private let summary = ConnectorFault(.configuration, "some streams did not sync")
 
-  @Test func `a summary is worth another try if what it sums up is`() {
+  @Test func `a summary error is retried if the earlier error is retryable`() {
     #expect(summary.summing(up: service) == ConnectorFault(.system, summary.message))
     #expect(summary.summing(up: summary.summing(up: service)).kind == .system)
   }
 
-  @Test func `a wrong configuration stays one`() {
+  @Test func `a configuration error stays a configuration error`() {
     #expect(summary.summing(up: token) == summary)
     #expect(summary.summing(up: nil) == summary)
   }
 
-  @Test func `a later fault tells its own kind`() {
+  @Test func `a later error of another kind keeps its kind`() {
     #expect(service.summing(up: token) == service)
   }
 }

@@ -1,4 +1,4 @@
-// Lines of connectors: records and states kept byte for byte, rubbish passed over.
+// Tests that records and states are preserved byte for byte, and that invalid lines are skipped.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import IO
 
 struct ConnectorLineTests {
-  /// The stream and data of a record, however it was read.
+  /// Returns the stream and data of a record.
   private func record(
     _ line: String, _ read: (UnsafeRawBufferPointer) -> ConnectorLine = ConnectorLine.read
   ) -> [String]? {
@@ -31,7 +31,7 @@ struct ConnectorLineTests {
     "", "hello", "{}", "[1]", #"{"type":"RECORD"}"#, #"{"type":"RECORD","record":{"stream":"a"}}"#,
     #"{"type":"RECORD","record":{"stream":"a","data":{]}}"#, #"{"type":5}"#,
     #"{"type":"STATE","state":{"type":"STREAM"}}"#, #"{"type":"STATE","state":{"type":"NEW"}}"#,
-  ]) func `what is no message is passed over`(line: String) {
+  ]) func `a line that is not a message is skipped`(line: String) {
     ByteBuffer(string: line).withUnsafeReadableBytes { bytes in
       guard case .other = ConnectorLine.read(bytes) else {
         Issue.record("\(line) was taken for a message")
@@ -40,7 +40,7 @@ struct ConnectorLineTests {
     }
   }
 
-  @Test func `lines written alike are read alike`() {
+  @Test func `lines that match a template parse like any other line`() {
     let lines = [
       #"{"type":"RECORD","record":{"stream":"u","data":{"t":"}}"},"emitted_at":1700000000000}}"#,
       #"{"type":"RECORD","record":{"stream":"u","data":{"id":22},"emitted_at":1700000000001}}"#,
@@ -60,7 +60,7 @@ struct ConnectorLineTests {
     }
   }
 
-  @Test func `states are given back as they came, the last of each stream`() throws {
+  @Test func `the last state of each stream is returned unchanged`() throws {
     func state(_ text: String) -> String { #"{"type":"STATE","state":"# + text + "}" }
     func stream(_ name: String, _ at: String) -> String {
       #"{"type":"STREAM","stream":{"stream_descriptor":{"name":""# + name
@@ -82,7 +82,7 @@ struct ConnectorLineTests {
     #expect(back == states)
   }
 
-  @Test func `a legacy state is given back bare`() {
+  @Test func `a legacy state is returned without a wrapper`() {
     var states = SourceStates()
     ByteBuffer(string: #"{"type":"STATE","state":{"data":{"at":5}}}"#).withUnsafeReadableBytes {
       if case .state(let state) = ConnectorLine.read($0) { states.apply(state) }
@@ -91,7 +91,7 @@ struct ConnectorLineTests {
     #expect(states.array.withUnsafeReadableBytes { SourceStates(array: $0) } == states)
   }
 
-  @Test func `a state that no checkpoint could give back is known at once`() {
+  @Test func `a state that is too deep for a checkpoint is detected immediately`() {
     func canBeKept(depth: Int) -> Bool? {
       let nested = String(repeating: "[", count: depth) + String(repeating: "]", count: depth)
       let line = #"{"type":"STATE","state":{"type":"GLOBAL","global":"# + nested + "}}"

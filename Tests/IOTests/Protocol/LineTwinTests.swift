@@ -1,4 +1,4 @@
-// Lines of connectors by the quick ways, held against a plain split and the reader of single members.
+// Compares the fast line splitter and record parser with simple reference implementations.
 import NIOCore
 import Samples
 import Testing
@@ -7,8 +7,8 @@ import Wire
 @testable import IO
 
 @Suite struct LineTwinTests {
-  /// Lines that lie in one read are lent as they lie; one across two reads is copied together.
-  @Test(arguments: seeds()) func `any text in any pieces is the lines that a split gives`(
+  /// Lines within one read are borrowed, and a line that spans two reads is copied.
+  @Test(arguments: seeds()) func `any text in any chunks yields the same lines as a plain split`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -17,7 +17,7 @@ import Wire
       var text = (0..<random.below(80)).map { _ in random.element(of: letters) }
       var expected = text.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false)
         .map { Array($0) }
-      // Behind the last LF there is a line only if it has something.
+      // Text after the last LF is a line only if it is not empty.
       if expected.last == [] { expected.removeLast() }
       var cutter = LineCutter(lineBytesMax: 80)
       var lines: [[UInt8]] = []
@@ -33,7 +33,7 @@ import Wire
     }
   }
 
-  /// A source writes all lines of a stream alike, or nearly so.
+  /// Generates the nearly identical lines that a source writes for one stream.
   private static let forms = [
     #"{"type":"RECORD","record":{"stream":STREAM,"data":DATA,"emitted_at":TIME}}"#,
     #"{"type":"RECORD","record":{"emitted_at":TIME,"data":DATA,"stream":STREAM}}"#,
@@ -61,7 +61,7 @@ import Wire
     return String(decoding: bytes, as: UTF8.self)
   }
 
-  /// The stream and data of a record; nil for any other line.
+  /// Returns the stream and data of a record, or nil for any other line.
   private func record(
     _ line: String, _ read: (UnsafeRawBufferPointer) -> ConnectorLine
   ) -> [String]? {
@@ -74,7 +74,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `a line is the same record by its shape as member by member`(
+  @Test(arguments: seeds()) func `template parsing and field-by-field parsing yield the same record`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)

@@ -1,4 +1,4 @@
-// What is no JSON, and the nearest that is.
+// Tests the repair of invalid JSON, and the reassembly of messages.
 import NIOCore
 import Samples
 import Testing
@@ -10,7 +10,7 @@ private func mended(_ bytes: [UInt8]) -> String? {
   bytes.withUnsafeBytes { try? LooseJSON.mended($0) }.map { String(buffer: $0) }
 }
 
-@Suite struct `JSON that is none` {
+@Suite struct `JSON repair` {
   @Test(arguments: [
     (#"{"a":NaN,"b":-Infinity,"c":[Infinity]}"#, #"{"a":null,"b":null,"c":[null]}"#),
     (#"{"a":"NaN \" NaN"}"#, #"{"a":"NaN \" NaN"}"#),
@@ -18,7 +18,7 @@ private func mended(_ bytes: [UInt8]) -> String? {
     (#"{"a":"\ude00 \ud83d\ude00 \ud83d\u0041"}"#, #"{"a":"\ufffd \ud83d\ude00 \ufffd\u0041"}"#),
     ("{\"a\":\"tab\there\u{1}\"}", #"{"a":"tab\u0009here\u0001"}"#),
   ])
-  func `the nearest is taken`(loose: String, strict: String) {
+  func `invalid values become the closest valid JSON`(loose: String, strict: String) {
     #expect(mended(Array(loose.utf8)) == strict)
   }
 
@@ -32,11 +32,11 @@ private func mended(_ bytes: [UInt8]) -> String? {
   @Test(arguments: [
     "{\"a\":", "{\"a\":nan}", "{'a':1}", "{\"a\":\"\\x\"}", "{\"a\":\"\\ud8", "\"\\",
   ])
-  func `what is no JSON at all stays none`(text: String) {
+  func `text that cannot be repaired is rejected`(text: String) {
     #expect(mended(Array(text.utf8)) == nil)
   }
 
-  @Test(arguments: seeds()) func `JSON stays as it is, and noise harms nobody`(seed: UInt64) {
+  @Test(arguments: seeds()) func `valid JSON is unchanged, and random input is handled safely`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<200 {
       let value = random.value()
@@ -45,12 +45,12 @@ private func mended(_ bytes: [UInt8]) -> String? {
       for _ in 0...random.below(3) where !bytes.isEmpty {
         bytes[random.below(bytes.count)] = UInt8(random.below(256))
       }
-      // What was mended needs no more of it.
+      // Repairing is idempotent.
       if let text = mended(bytes) { #expect(mended(Array(text.utf8)) == text) }
     }
   }
 
-  @Test func `a record is told from a log that speaks of one`() {
+  @Test func `a record is distinguished from a log line that quotes one`() {
     func isMeant(_ text: String) -> Bool {
       Array(text.utf8).withUnsafeBytes { LooseJSON.isMeant($0) }
     }
@@ -62,7 +62,7 @@ private func mended(_ bytes: [UInt8]) -> String? {
   }
 }
 
-/// What comes of lines: records' data, states, and `-` for a line for the log; then why one is lost.
+/// Returns each record's data, each state and `-` for each log line, followed by the reason for any lost message.
 private func said(_ text: [UInt8], isUnended: Bool = false) -> [String] {
   var output = SourceOutput()
   var said: [String] = []
@@ -93,7 +93,7 @@ private func record(_ data: String) -> String {
 private let state = #"{"type":"STATE","state":{"data":{"n":1}}}"#
 private let stateSaid = #"state {"n":1}"#
 
-@Suite struct `Messages that are no line of JSON` {
+@Suite struct `Message reassembly` {
   @Test(arguments: [
     (record("{\"t\":\"a\nb\n\"}"), [#"{"t":"a\u000ab\u000a"}"#]),
     ("\u{FEFF}" + record("1"), ["1"]),
@@ -109,7 +109,7 @@ private let stateSaid = #"state {"n":1}"#
       [#"state {"n":null,"t":"\ufffd"}"#]
     ),
   ])
-  func `what is meant is taken`(text: String, wanted: [String]) {
+  func `recoverable messages are accepted`(text: String, wanted: [String]) {
     #expect(said(Array("\(record("0"))\n\(text)\n\(state)".utf8)) == ["0"] + wanted + [stateSaid])
   }
 
@@ -117,11 +117,11 @@ private let stateSaid = #"state {"n":1}"#
     #"{"type":"RECORD","record":{"stream":"s","data":{"t":"abc}}}"#, record("{\"t\":1,}"),
     #"{"type":"STATE","state":{"data":"#, record("1") + record("2"), #"INFO {"type":"RECORD","rec"#,
   ])
-  func `what cannot be read is lost, and nothing behind it is taken`(text: String) {
+  func `an unparsable message is reported as lost, and nothing after it is accepted`(text: String) {
     #expect(said(Array("0\n\(text)\n\(state)".utf8)) == ["-", "-", "lost 2"])
   }
 
-  @Test func `UTF-16 is told`() {
+  @Test func `UTF-16 is reported`() {
     let wide: [UInt8] = record("1").utf8.flatMap { [$0, 0] as [UInt8] }
     #expect(said(wide + Array("\n\(state)".utf8)) == ["-", "lost 1"])
   }
@@ -131,29 +131,29 @@ private let stateSaid = #"state {"n":1}"#
     #"sent {"type":"RECORD","record":1} to you"#,
     #"{"type":"LOG","log":{"message":"a \"RECORD\" of"#, "INFO {\"a\": \"RECORD\"}",
   ])
-  func `lines for the log stay such`(text: String) {
+  func `log lines remain log lines`(text: String) {
     let lines = text.utf8.split(separator: UInt8(ascii: "\n")).map { _ in "-" }
     #expect(said(Array("\(text)\n\(state)".utf8)) == lines + [stateSaid])
     #expect(said(Array(text.utf8)) == lines)
   }
 
-  @Test func `half a line at the very end is no fault`() {
+  @Test func `a truncated last line is not an error`() {
     let half = Array((state + "\n" + #"{"type":"RECORD","#).utf8)
     #expect(said(half, isUnended: true) == [stateSaid, "-"])
     #expect(said(half) == [stateSaid, "-", "lost 2"])
   }
 
-  @Test(arguments: seeds()) func `no noise leads past a record to a state`(seed: UInt64) {
+  @Test(arguments: seeds()) func `no corruption of a record lets a later state through`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<200 {
       var bytes = Array(record(#"{"id":1,"t":"a b"}"#).utf8)
-      // Its type stays: without it nobody could tell what was meant.
+      // Keep the type intact, because it is what identifies the line as a record.
       for _ in 0...random.below(3) {
         bytes[17 + random.below(bytes.count - 17)] = UInt8(random.below(256))
       }
       let found = said(bytes + Array("\n\(state)".utf8))
       let isKept = found.contains { $0 != "-" && $0 != stateSaid }
-      // Good JSON that is no message holds nothing.
+      // Valid JSON that is not a message contains no record.
       #expect(isKept || mended(bytes) != nil, "\(String(decoding: bytes, as: UTF8.self))")
     }
   }

@@ -1,4 +1,4 @@
-// States of a source: which of them stay when others come, and when a run has ended well.
+// Tests how a source's states replace each other and are removed, and how schemas are inferred.
 import NIOCore
 import Testing
 import Wire
@@ -22,13 +22,13 @@ import Wire
     return states
   }
 
-  @Test func `of two kinds the later one stays`() {
+  @Test func `legacy and typed states replace each other`() {
     #expect(states(Self.legacy, Self.users) == states(Self.users))
     #expect(states(Self.users, Self.orders, Self.legacy) == states(Self.legacy))
     #expect(String(buffer: states(Self.users, Self.legacy).document) == #"{"users":5}"#)
   }
 
-  @Test func `a stream is forgotten, and the others stay as they were`() {
+  @Test func `removing a stream leaves the others unchanged`() {
     let orders = StreamName(namespace: "n", name: "orders")
     let all = states(Self.users, Self.orders).array
     #expect(SourceStates.place(all, without: [orders]) == states(Self.users).array)
@@ -37,7 +37,7 @@ import Wire
     #expect(SourceStates.place(all, without: [orders, users]) == nil)
   }
 
-  @Test func `a stream is forgotten within a state of all`() {
+  @Test func `a stream is removed from a global state`() {
     func global(_ streams: String) -> ByteBuffer {
       states(
         #"{"type":"GLOBAL","global":{"shared_state":{"lsn":9007199254740993},"stream_states":["#
@@ -72,7 +72,7 @@ import Wire
     return (columns, news)
   }
 
-  @Test func `grow with what is new, and are kept`() {
+  @Test func `grow with new fields and round-trip through a checkpoint`() {
     let (columns, news) = columns(
       #"{"id":1,"none":null}"#, #"{"id":2}"#, #"{"id":2.5}"#, #"{"id":3}"#, #"{"id":"x","t":[1]}"#,
       "17", #"{"id":null}"#)
@@ -86,7 +86,7 @@ import Wire
     #expect(schema["properties"]?["key"] == ["type": ["null", "string"]])
   }
 
-  @Test func `have an end`() {
+  @Test func `are limited`() {
     let members = (0..<1500).map { "\"\($0)\":1" }.joined(separator: ",")
     let (columns, _) = columns("{\(members)}")
     #expect(columns.isFull && columns.document.count == 1000)

@@ -1,4 +1,4 @@
-// When a sink says where it is, and when it lets its program finish.
+// Tests when a sink sends a state and when it closes its program's input.
 import Testing
 
 @testable import IO
@@ -10,7 +10,7 @@ struct SinkPaceTests {
     SinkPace(ending, runsInBatches: runsInBatches, hasEchoed: hasEchoed, now: .zero)
   }
 
-  @Test func `a state follows a second after a record, or ten thousand of them`() {
+  @Test func `a state is sent one second after a record, or after ten thousand records`() {
     var pace = pace()
     #expect(pace.decide(isLevel: true, now: .seconds(5)) == .proceed)
     pace.wrote(1, now: .seconds(5))
@@ -22,7 +22,7 @@ struct SinkPaceTests {
     #expect(pace.decide(isLevel: false, now: .seconds(9)) == .state)
   }
 
-  @Test func `a program that keeps its states to itself is found to work in batches`() {
+  @Test func `a program that never echoes states is switched to batches`() {
     var pace = pace()
     pace.wrote(5, now: .zero)
     pace.sentState(now: .seconds(1))
@@ -36,7 +36,7 @@ struct SinkPaceTests {
     #expect(next.decide(isLevel: true, now: .seconds(1)) == .finish)
   }
 
-  @Test func `one that gives them back goes on for ever`() {
+  @Test func `a program that echoes states runs indefinitely`() {
     var pace = pace()
     for second in 0..<1000 {
       pace.wrote(1, now: .seconds(second))
@@ -47,7 +47,7 @@ struct SinkPaceTests {
     #expect(pace.hasEchoed && !pace.runsInBatches)
   }
 
-  @Test func `a run by schedule ends when it is level`() {
+  @Test func `a scheduled run ends when it has caught up`() {
     var pace = pace(.whenLevel)
     pace.wrote(1, now: .zero)
     #expect(pace.decide(isLevel: false, now: .zero) == .proceed)

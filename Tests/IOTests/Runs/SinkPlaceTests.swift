@@ -1,4 +1,4 @@
-// Where a sink goes on from: kept, read again, and held against the stream as it is now.
+// Tests how a sink's position is stored, parsed and adjusted to the stream.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import IO
 
 struct SinkPlaceTests {
-  @Test func `a place reads as it was written, and half of one is none`() {
+  @Test func `a position round-trips, and an incomplete one is rejected`() {
     var place = SinkPlace()
     #expect(SinkPlace(place.document) == place)
     place.stream = StreamPlace(incarnation: 7, offsets: [Offset(5), Offset(.max)])
@@ -19,7 +19,7 @@ struct SinkPlaceTests {
     }
   }
 
-  @Test func `a place beyond the end of a shard moves back to it, and the others stay`() {
+  @Test func `only offsets beyond a shard's tail are moved back to it`() {
     var place = StreamPlace(incarnation: 1, offsets: [Offset(100), Offset(7), Offset(5)])
     let cut = place.cut(to: [Offset(80), Offset(7), Offset(9)])
     #expect(place.offsets == [Offset(80), Offset(7), Offset(5)])

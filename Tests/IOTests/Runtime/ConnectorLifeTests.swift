@@ -1,4 +1,4 @@
-// When a connector runs: schedules, failures, pauses and changes.
+// Tests how schedules, failures, pauses and changes determine when a connector runs.
 import Testing
 import Wire
 
@@ -29,7 +29,7 @@ struct ConnectorLifeTests {
     #expect(life.state == .running)
   }
 
-  @Test mutating func `failures wait longer and longer until something is reached`() throws {
+  @Test mutating func `the retry delay grows until the connector makes progress`() throws {
     var life = life(settings(), isChecked: true)
     var now = time(0)
     #expect(life.wake(now: now) == [.begin(checks: false)])
@@ -49,7 +49,7 @@ struct ConnectorLifeTests {
     #expect(life.nextRun!.milliseconds - now.milliseconds <= 1200)
   }
 
-  @Test mutating func `a wrong configuration is not tried again until it is changed`() {
+  @Test mutating func `an invalid configuration is not retried until it is changed`() {
     var settings = settings()
     var life = life(settings)
     _ = life.change(to: settings, now: time(0))
@@ -61,7 +61,7 @@ struct ConnectorLifeTests {
     #expect(life.change(to: settings, now: time(9)) == [.begin(checks: true)])
   }
 
-  @Test mutating func `a check that fails is made again, for a server may come up`() {
+  @Test mutating func `a failed check is retried`() {
     var life = life(settings())
     _ = life.change(to: settings(), now: time(0))
     let fault = ConnectorFault(.configuration, "connection refused")
@@ -69,7 +69,7 @@ struct ConnectorLifeTests {
     #expect(life.state == .backoff)
   }
 
-  @Test mutating func `what ended well waits for its schedule`() {
+  @Test mutating func `a completed connector waits for its schedule`() {
     for (schedule, next) in [("continuous", 15), ("every 1h", 3600), ("once", nil as Int64?)] {
       var life = life(settings(schedule))
       _ = life.change(to: settings(schedule), now: time(0))
@@ -79,7 +79,7 @@ struct ConnectorLifeTests {
     }
   }
 
-  @Test mutating func `what gives everything again each time rests longer, in another life too`() {
+  @Test mutating func `a full-refresh source waits longer, even after a server restart`() {
     for (schedule, next) in [("continuous", 3605), ("every 1m", 60)] as [(String, Int64)] {
       var life = life(settings(schedule), isChecked: true)
       _ = life.wake(now: time(0))
@@ -91,7 +91,7 @@ struct ConnectorLifeTests {
     }
   }
 
-  @Test func `what was done before the server stopped is not done again`() {
+  @Test func `a completed run is not repeated after a server restart`() {
     let past = ConnectorLife.Past.finished(
       CheckpointNote.Finished(began: time(-100), ended: time(-90)))
     var once = ConnectorLife(settings("once"), past, now: time(0))
@@ -100,7 +100,7 @@ struct ConnectorLifeTests {
     #expect(hourly.wake(now: time(0)) == [.wake(at: time(3500))])
   }
 
-  @Test mutating func `pausing ends the run, resuming begins one`() {
+  @Test mutating func `pausing stops the run, and resuming starts one`() {
     var settings = settings()
     var life = life(settings, isChecked: true)
     _ = life.wake(now: time(0))
@@ -112,7 +112,7 @@ struct ConnectorLifeTests {
     #expect(life.change(to: settings, now: time(3)) == [.begin(checks: false)])
   }
 
-  @Test mutating func `a pause does not make a finished run begin anew`() {
+  @Test mutating func `resuming does not repeat a completed run`() {
     var settings = settings("once")
     var life = life(settings, isChecked: true)
     _ = life.wake(now: time(0))
@@ -125,7 +125,7 @@ struct ConnectorLifeTests {
     #expect(life.change(to: settings, now: time(4)) == [.begin(checks: true)])
   }
 
-  @Test mutating func `a change while it runs is followed by a new run at once`() {
+  @Test mutating func `a change during a run starts a new run immediately`() {
     var settings = settings("once")
     var life = life(settings, isChecked: true)
     _ = life.wake(now: time(0))
@@ -134,7 +134,7 @@ struct ConnectorLifeTests {
     #expect(life.ended(.stopped, now: time(2), random: &random) == [.begin(checks: true)])
   }
 
-  @Test mutating func `a connector that is gone begins nothing`() {
+  @Test mutating func `a deleted connector starts no run`() {
     var life = life(settings(), isChecked: true)
     _ = life.wake(now: time(0))
     #expect(life.finish() == [.stop])

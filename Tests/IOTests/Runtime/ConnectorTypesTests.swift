@@ -1,4 +1,4 @@
-// The operator's directory of connector types: what is read, and what is said of what cannot run.
+// Tests the loading and validation of the connector types directory.
 import Testing
 import Wire
 
@@ -15,7 +15,7 @@ import Wire
     #expect(throws: TypeFaults.self) { try types() }?.faults ?? []
   }
 
-  @Test func `each file is a type, in name order; other files are passed over`() throws {
+  @Test func `JSON files are loaded in name order, and other files are skipped`() throws {
     try directory.write("source-b.json", #"{"command":["/bin/sh","-c","exit"]}"#)
     try directory.write("destination-a.json", #"{"command":["sh"]}"#)
     try directory.write(".source-c.json", "half a fi")
@@ -29,7 +29,7 @@ import Wire
     #expect(types.unread.isEmpty)
   }
 
-  @Test func `files that are called almost like a type's are told`() throws {
+  @Test func `misnamed type files are reported`() throws {
     let names = ["a.json.txt", "b.jsonc", "c.yaml", "d.YML"]
     for name in names + ["run.py", ".e.json.swp"] { try directory.write(name, "{}") }
     let types = try types()
@@ -60,7 +60,7 @@ import Wire
           secretPaths: [JSONPointer(tokens: ["credentials", "*", "token"])]))
   }
 
-  @Test func `an image is run by docker unless told`() throws {
+  @Test func `an image runs with docker by default`() throws {
     try directory.write("docker", "", mode: 0o700)
     try directory.write("source-a.json", #"{"image":"airbyte/source-faker:7.2.1"}"#)
     try directory.write("source-b.json", #"{"image":"b","runtime":"/bin/sh"}"#)
@@ -71,7 +71,7 @@ import Wire
     #expect(types["source-b"]?.program == .image("b", runtime: "/bin/sh"))
   }
 
-  @Test func `all faults are told at once, each with its file and place`() throws {
+  @Test func `all errors are reported together, each with its file and field`() throws {
     try directory.write("notes.json", #"{"command":["sh"]}"#)
     try directory.write("source-a.json", "{")
     try directory.write("source-b.json", #"{"comand":["sh"],"limits":{"memory":1}}"#)
@@ -105,17 +105,17 @@ import Wire
     #"{"command":["sh"],"limits":{"processes":0}}"#,
     #"{"command":["sh"],"limits":{"processors":"1"}}"#, #"{"command":["sh"],"secret_paths":"/a"}"#,
   ])
-  func `what is not quite a type is refused`(file: String) throws {
+  func `an invalid type definition is rejected`(file: String) throws {
     try directory.write("source-x.json", file)
     #expect(faults().count == 1)
   }
 
-  @Test func `a name that no client could use is refused`() throws {
+  @Test func `an invalid type name is rejected`() throws {
     try directory.write("source faker.json", #"{"kind":"source","command":["sh"]}"#)
     #expect(faults().count == 1)
   }
 
-  @Test func `a directory that is not there is refused by its path`() {
+  @Test func `a missing directory is reported with its path`() {
     let fault = #expect(throws: TypeFaults.self) { try ConnectorTypes(directory: "/none/types") }
     #expect(fault?.faults.map(\.file) == ["/none/types"])
   }

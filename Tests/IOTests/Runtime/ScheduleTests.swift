@@ -1,4 +1,4 @@
-// When connectors run: words, intervals, cron's calendar, and the waits after failures.
+// Tests schedules, cron expressions and the retry delay.
 import Testing
 import Wire
 
@@ -16,7 +16,7 @@ private func time(_ text: String) -> Timestamp {
     try #require(Schedule(schedule)).next(began: noon, ended: noon + run).map { $0 - noon }
   }
 
-  @Test func `rests between runs, runs once, or keeps its interval`() throws {
+  @Test func `pauses between runs, runs once, or keeps its interval`() throws {
     #expect(try next("continuous", after: .seconds(5)) == .seconds(15))
     #expect(try next("once", after: .seconds(5)) == nil)
     #expect(try next("every 1h", after: .seconds(5)) == .seconds(3600))
@@ -24,19 +24,19 @@ private func time(_ text: String) -> Timestamp {
     #expect(try next("every 1h", after: .seconds(3600)) == .seconds(3600))
   }
 
-  @Test func `leaves out what passed during a run`() throws {
+  @Test func `skips the times that passed during a run`() throws {
     #expect(try next("every 1m", after: .seconds(150)) == .seconds(180))
     #expect(try next("* * * * *", after: .seconds(150)) == .seconds(180))
   }
 
-  @Test func `never runs twice for one time`() throws {
+  @Test func `never runs twice for the same time`() throws {
     #expect(try next("* * * * *", after: .zero) == .seconds(60))
     #expect(try next("* * * * *", after: .seconds(60)) == .seconds(60))
     // The clock was set back.
     #expect(try next("0 12 * * *", after: .seconds(-60)) == .seconds(86_400))
   }
 
-  @Test func `starts at once, but for cron`() {
+  @Test func `starts immediately unless it is a cron expression`() {
     for text in ["continuous", "once", "every 7d"] {
       #expect(Schedule(text)?.first(now: noon) == noon)
     }
@@ -49,7 +49,7 @@ private func time(_ text: String) -> Timestamp {
     "continuous", "once", "every 1s", "every 90m", "every 366d", "*/5 0 1,15 * *", "@hourly",
     "0 3 * * mon-Fri", "0 0 29 feb *", "0 0 * * 7", "0\t0 * * fri-sun",
   ])
-  func `says what it was given`(text: String) {
+  func `keeps its original text`(text: String) {
     #expect(Schedule(text)?.description == text)
   }
 
@@ -59,38 +59,38 @@ private func time(_ text: String) -> Timestamp {
     "*/0 * * * *", "5/10 * * * *", "5-1 * * * *", "1,,2 * * * *", "+1 * * * *", "1- * * * *",
     "* * * * month", "0 0 30 2 *", "0 0 31 4,6,9,11 *", "@reboot", "*/ * * * *", "1-2-3 * * * *",
   ])
-  func `is nothing else`(text: String) {
+  func `rejects invalid text`(text: String) {
     #expect(Schedule(text) == nil)
   }
 }
 
-@Suite struct `Cron's calendar` {
+@Suite struct `A cron expression` {
   @Test(arguments: [
     ("0 0 29 2 *", "2097-01-01T00:00:00Z", "2104-02-29T00:00:00Z"),
     ("30 23 31 * *", "2026-01-31T23:30:00.001Z", "2026-03-31T23:30:00Z"),
     ("@weekly", "2026-01-01T00:00:00Z", "2026-01-04T00:00:00Z"),
     ("@yearly", "2026-01-01T00:00:01Z", "2027-01-01T00:00:00Z"),
-    // Either day will do: Friday the 2nd comes before the 13th.
+    // Either day field can match, and Friday the 2nd comes before the 13th.
     ("0 0 13 * fri", "2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"),
-    // Both must hold where one begins with a star.
+    // Both day fields must match if one starts with a star.
     ("0 0 */13 * sun", "2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z"),
     ("59 23 31 12 *", "1969-12-31T23:58:59.999Z", "1969-12-31T23:59:00Z"),
   ])
-  func `has months' ends, leap years and both kinds of days`(
+  func `handles month ends, leap years and both day fields`(
     text: String, from: String, next: String
   ) {
     #expect(CronExpression(text)?.next(from: time(from)) == time(next))
   }
 
   @Test(arguments: 0..<100 as Range<UInt64>)
-  func `agrees with a walk over all minutes`(seed: UInt64) throws {
+  func `agrees with a scan of all minutes`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let fields = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)].map { low, high in
       RandomField(low: low, high: high, &random)
     }
     let text = fields.map(\.text).joined(separator: " ")
     guard let expression = CronExpression(text) else { return }
-    // 2023 to 2026, with a leap day.
+    // The range 2023 to 2026 includes a leap day.
     let start = Timestamp(
       milliseconds: time("2023-01-01T00:00:00Z").milliseconds + Int64(random.below(94_608_000_000)))
     let found = expression.next(from: start)
@@ -117,7 +117,7 @@ private func time(_ text: String) -> Timestamp {
   }
 }
 
-/// A field's text, and the numbers that it means.
+/// A cron field's text and the values that it matches.
 private struct RandomField {
   var text = "*"
   var numbers: Set<Int>
@@ -147,7 +147,7 @@ private struct RandomField {
 }
 
 @Test(arguments: 0..<10 as Range<UInt64>)
-func `waits after failures double to five minutes, give or take a fifth`(seed: UInt64) {
+func `the retry delay doubles up to five minutes, with 20 percent jitter`(seed: UInt64) {
   var random = Random(seed: seed)
   var backoff = Backoff()
   for wait in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300] {

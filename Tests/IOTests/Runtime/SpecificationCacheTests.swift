@@ -1,4 +1,4 @@
-// Specifications are kept for the program that gave them, and for no other.
+// Tests that a cached specification is used only for the program that produced it.
 import Testing
 import Wire
 
@@ -9,7 +9,7 @@ struct SpecificationCacheTests {
     ConnectorType(name: "source-x", kind: .source, program: .command(words))
   }
 
-  @Test func `a program that changed is asked anew`() throws {
+  @Test func `a changed program invalidates its cached specification`() throws {
     let files = FilesDirectory()
     let program = files.file("program")
     try files.write("program", "one")

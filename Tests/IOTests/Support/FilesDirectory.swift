@@ -1,4 +1,4 @@
-// A directory with a test's files, gone with it.
+// Provides a temporary directory that is removed after the test.
 import Glibc
 import Wire
 
@@ -18,7 +18,7 @@ final class FilesDirectory {
     rmdir(path)
   }
 
-  /// The path of a file here, which is removed at the end.
+  /// Returns the path of a file in the directory, and registers the file for removal.
   func file(_ name: String) -> String {
     names.insert(name)
     return "\(path)/\(name)"
