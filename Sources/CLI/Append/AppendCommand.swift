@@ -140,9 +140,9 @@ struct AppendCommand: ClientCommand {
     }
   }
 
-  func act() throws(Fault) {
+  func execute() throws(CommandError) {
     let paths = files.isEmpty && value.isEmpty ? ["-"] : files
-    let sizes = try paths.map { path throws(Fault) in try Self.regularFileSize(path) }
+    let sizes = try paths.map { path throws(CommandError) in try Self.regularFileSize(path) }
     let inputs = paths.map(Input.file) + value.map(Input.argument)
     let options = InputOptions(
       format: inputFormat, encoding: encoding.flatMap(TextEncoding.init(name:)), isBinary: binary,
@@ -205,12 +205,12 @@ struct AppendCommand: ClientCommand {
   }
 
   /// Returns nil for a pipe or a device.
-  private static func regularFileSize(_ path: String) throws(Fault) -> Int? {
+  private static func regularFileSize(_ path: String) throws(CommandError) -> Int? {
     var status = stat()
     guard (path == "-" ? fstat(STDIN_FILENO, &status) : stat(path, &status)) == 0 else {
       var error = InputBytes.readError(path)
       if !path.contains(".") || path.contains(where: "{[\" ".contains) {
-        error.remedy = "To append the argument itself as a record, use --value."
+        error.hint = "To append the argument itself as a record, use --value."
       }
       throw error
     }
@@ -218,9 +218,9 @@ struct AppendCommand: ClientCommand {
   }
 
   /// Returns the stream's incarnation, after creating the stream if `--create` allows it.
-  private func findStream(_ client: Client) throws(Fault) -> String {
+  private func findStream(_ client: Client) throws(CommandError) -> String {
     let path = Request.path("streams", stream)
-    do throws(Fault) {
+    do throws(CommandError) {
       return try client.json(Request("GET", path))["incarnation"]?.asString ?? ""
     } catch {
       guard create, error.problem?.code == "stream_not_found" else { throw error }
@@ -254,7 +254,7 @@ struct AppendCommand: ClientCommand {
 
   private func stateToResume(
     _ file: ResumeFile, _ incarnation: String
-  ) throws(Fault) -> ResumeFile.State? {
+  ) throws(CommandError) -> ResumeFile.State? {
     guard let state = file.interrupted, !restart, state.incarnation == incarnation,
       state.start.records > 0 || !state.batchEnds.isEmpty
     else {
@@ -262,10 +262,10 @@ struct AppendCommand: ClientCommand {
       return nil
     }
     guard state.options == fingerprint else {
-      throw Fault(
+      throw CommandError(
         "an earlier run with different options was interrupted after "
-          + Words.count(state.start.records, "record"),
-        remedy: "Use the same options to resume. \(ResumeCheck.restartHint)")
+          + Readable.count(state.start.records, "record"),
+        hint: "Use the same options to resume. \(ResumeCheck.restartHint)")
     }
     return state
   }
@@ -274,7 +274,7 @@ struct AppendCommand: ClientCommand {
   private func resume(
     _ saved: ResumeFile.State, _ check: ResumeCheck, _ source: RecordSource, sizes: [Int],
     _ warnings: Warnings
-  ) throws(Fault) -> ResumeFile.State {
+  ) throws(CommandError) -> ResumeFile.State {
     let state = try check.verify(saved)
     let start = state.start
     guard
@@ -282,7 +282,7 @@ struct AppendCommand: ClientCommand {
         to: start, bytesBefore: sizes.prefix(start.input).reduce(0, +),
         typingPerCellThrough: state.isVersion1 ? (state.batchEnds.last ?? start).input : nil)
     else { throw ResumeCheck.changed(source.inputs[min(start.input, sizes.count - 1)].name) }
-    Messages.notice("resuming an interrupted run after record \(Words.number(start.records))")
+    Messages.notice("resuming an interrupted run after record \(Readable.number(start.records))")
     // The server remembers a producer for one day.
     if time(nil) - check.file.savedAt > 86_000, !state.batchEnds.isEmpty {
       warnings.report(
@@ -299,7 +299,7 @@ struct AppendCommand: ClientCommand {
       ]
       return Terminal.output.write(json: Array(counts.text().utf8))
     }
-    let count = Words.count(job.appended, "record")
-    Terminal.output.write("\(count) appended to \(Terminal.output.harmless(stream))\n")
+    let count = Readable.count(job.appended, "record")
+    Terminal.output.write("\(count) appended to \(Terminal.output.escaped(stream))\n")
   }
 }

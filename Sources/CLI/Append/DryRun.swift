@@ -8,7 +8,7 @@ struct DryRun {
   let source: RecordSource
 
   /// Reads all inputs to their end, so that it reports the same warnings and input errors as an append.
-  func run() throws(Fault) {
+  func run() throws(CommandError) {
     var record = ByteBuffer()
     var recordsOfInput = 0
     while true {
@@ -29,7 +29,8 @@ struct DryRun {
           fd: source.text?.source?.descriptor ?? -1, events: Int16(POLLIN), revents: 0)
         poll(&request, 1, 250)
       case .finished:
-        return show("Dry run: \(Words.count(source.position.records, "record")) would be appended")
+        return show(
+          "Dry run: \(Readable.count(source.position.records, "record")) would be appended")
       }
     }
   }
@@ -52,6 +53,6 @@ struct DryRun {
   }
 
   private func show(_ line: String) {
-    Terminal.output.write(Terminal.output.harmless(line, breakable: false) + "\n")
+    Terminal.output.write(Terminal.output.escaped(line, keepingLineBreaks: false) + "\n")
   }
 }

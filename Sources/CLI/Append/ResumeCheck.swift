@@ -9,14 +9,14 @@ struct ResumeCheck {
   let inputs: [Input]
   let options: InputOptions
 
-  static func changed(_ name: String) -> Fault {
-    Fault("cannot resume: \(name) has changed since the interrupted run", remedy: restartHint)
+  static func changed(_ name: String) -> CommandError {
+    CommandError("cannot resume: \(name) has changed since the interrupted run", hint: restartHint)
   }
 
   /// Reads all text that the run appended or may have appended. The text after it is allowed to differ, so that an
   /// invalid line can be fixed.
   /// - Returns: The state with checksums of the current version.
-  func verify(_ state: ResumeFile.State) throws(Fault) -> ResumeFile.State {
+  func verify(_ state: ResumeFile.State) throws(CommandError) -> ResumeFile.State {
     var positions = [state.start] + state.batchEnds
     let last = positions[positions.count - 1]
     for (index, input) in inputs.enumerated().prefix(last.input + 1) {
@@ -43,7 +43,7 @@ struct ResumeCheck {
   }
 
   /// Stops early at the end of the input.
-  private func advance(_ text: InputText, to offset: Int) throws(Fault) {
+  private func advance(_ text: InputText, to offset: Int) throws(CommandError) {
     while text.offset < offset, !(text.isEmpty && text.isEnded) {
       if let signal = Interruption.signal { throw .interrupted(by: signal) }
       if text.isEmpty { _ = try text.fill() }

@@ -1,28 +1,27 @@
-// One easy handle of libcurl and the request that it carries; used again for the next one.
+// Wraps a libcurl easy handle, which carries one request at a time and is reused.
 import CCurl
 import Glibc
 import NIOCore
 import Wire
 
-/// libcurl holds an unretained pointer to it while the handle lives.
+/// libcurl holds an unretained pointer to this object for as long as the handle exists.
 final class Transfer {
   private static let connectTimeout = 10_000
-  /// Of an answer that nobody takes piece by piece.
+  /// The limit for a response body that is not streamed.
   private static let bodyBytesMax = 64 << 20
 
   let easy: UnsafeMutableRawPointer
-  private let home: Server
-  /// Where the request goes.
+  private let defaultServer: Server
+  /// The destination of the current request.
   private var server: Server
-  private var request: Request?
   private var receive: (([UInt8]) -> Bool)?
   private var then: ((Client.Outcome) -> Void)?
-  private var lines: UnsafeMutablePointer<curl_slist>?
-  /// What keeps the request's bytes in place.
-  private var held: Unmanaged<AnyObject>?
-  private var answer = Answer(status: 0)
-  /// `receive` has had enough.
-  private var isSated = false
+  private var headerList: UnsafeMutablePointer<curl_slist>?
+  /// Keeps the request body alive while libcurl reads it.
+  private var bodyStorage: Unmanaged<AnyObject>?
+  private var response = Response(status: 0)
+  /// Whether `receive` stopped the transfer.
+  private var isStopped = false
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
   init(_ server: Server) {
@@ -30,13 +29,13 @@ final class Transfer {
       preconditionFailure("libcurl could not allocate memory")
     }
     self.easy = easy
-    (home, self.server) = (server, server)
+    (defaultServer, self.server) = (server, server)
   }
 
   /// Frees the handle; it must not be in use.
   func close() {
     curl_easy_cleanup(easy)
-    curl_slist_free_all(lines)
+    curl_slist_free_all(headerList)
     errorText.deallocate()
   }
 
@@ -55,23 +54,23 @@ final class Transfer {
     precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
-  // MARK: - A request
+  // MARK: - Preparing a request
 
   func load(
     _ request: Request, receive: (([UInt8]) -> Bool)?,
     then: @escaping (Client.Outcome) -> Void
   ) {
     precondition(self.then == nil, "a transfer carries one request at a time")
-    (self.request, self.receive, self.then) = (request, receive, then)
-    server = request.elsewhere ?? home
-    answer = Answer(status: 0)
-    isSated = false
-    // Its connections stay.
+    (self.receive, self.then) = (receive, then)
+    server = request.destination ?? defaultServer
+    response = Response(status: 0)
+    isStopped = false
+    // A reset keeps the open connections.
     curl_easy_reset(easy)
     configure()
     var url = server.url + request.path
-    for (place, (name, value)) in request.query.enumerated() {
-      url += (place == 0 ? "?" : "&") + Request.escaped(name) + "=" + Request.escaped(value)
+    for (index, (name, value)) in request.query.enumerated() {
+      url += (index == 0 ? "?" : "&") + Request.escaped(name) + "=" + Request.escaped(value)
     }
     set(CURLOPT_URL, url)
     set(CURLOPT_TIMEOUT_MS, Int(request.timeout?.milliseconds ?? 0))
@@ -81,15 +80,15 @@ final class Transfer {
   }
 
   private func configure() {
-    let me = UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque())
+    let context = UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque())
     errorText.pointee = 0
     set(CURLOPT_ERRORBUFFER, pointer: errorText)
     set(CURLOPT_PROTOCOLS_STR, "http,https")
-    // A token is for this server, not for whomever it points to.
+    // Following a redirect could send the token to another server.
     set(CURLOPT_FOLLOWLOCATION, 0)
     set(CURLOPT_NETRC, Int(CURL_NETRC_IGNORED.rawValue))
-    // Variables may name a proxy for the world; what runs here is not behind it.
-    if server.isHere { set(CURLOPT_PROXY, "") }
+    // Proxy variables do not apply to a server on this machine.
+    if server.isLocal { set(CURLOPT_PROXY, "") }
     set(CURLOPT_USERAGENT, "millrace-cli")
     set(CURLOPT_TCP_NODELAY, 1)
     set(CURLOPT_TCP_KEEPALIVE, 1)
@@ -97,130 +96,116 @@ final class Transfer {
     set(CURLOPT_HTTP_VERSION, CURL_HTTP_VERSION_2TLS)
     set(CURLOPT_BUFFERSIZE, 256 << 10)
     set(CURLOPT_UPLOAD_BUFFERSIZE, 512 << 10)
-    if let file = server.authorities { set(CURLOPT_CAINFO, file) }
+    if let file = server.caFile { set(CURLOPT_CAINFO, file) }
     if let file = server.certificate {
       set(CURLOPT_SSLCERT, file)
       set(CURLOPT_SSLKEY, server.key ?? file)
     }
     let write: curl_write_callback = { bytes, size, count, context in
       let transfer = Unmanaged<Transfer>.fromOpaque(context!).takeUnretainedValue()
-      return transfer.take(UnsafeRawBufferPointer(start: bytes, count: size * count))
+      return transfer.receiveBody(UnsafeRawBufferPointer(start: bytes, count: size * count))
     }
     millrace_curl_set_callback(easy, CURLOPT_WRITEFUNCTION, write)
-    set(CURLOPT_WRITEDATA, pointer: me)
+    set(CURLOPT_WRITEDATA, pointer: context)
     let head: curl_write_callback = { bytes, size, count, context in
       let transfer = Unmanaged<Transfer>.fromOpaque(context!).takeUnretainedValue()
-      transfer.takeHead(UnsafeRawBufferPointer(start: bytes, count: size * count))
+      transfer.receiveHeader(UnsafeRawBufferPointer(start: bytes, count: size * count))
       return size * count
     }
     millrace_curl_set_callback(easy, CURLOPT_HEADERFUNCTION, head)
-    set(CURLOPT_HEADERDATA, pointer: me)
+    set(CURLOPT_HEADERDATA, pointer: context)
   }
 
   private func loadHeaders(_ request: Request) {
-    curl_slist_free_all(lines)
-    lines = nil
-    // It would wait for the server's leave before each large body.
+    curl_slist_free_all(headerList)
+    headerList = nil
+    // Without this, libcurl waits for 100 Continue before it sends a large body.
     var texts = ["Expect:"]
     if !request.headers.contains(where: { $0.name == "content-type" }) {
       texts.append("Content-Type:")
     }
     if let token = server.token { texts.append("Authorization: Bearer \(token)") }
     for (name, value) in request.headers {
-      // libcurl takes a line without a value for one to be left out.
+      // libcurl omits a header that ends with a colon. A semicolon sends it with an empty value.
       texts.append(value.isEmpty ? "\(name);" : "\(name): \(value)")
     }
     for text in texts {
       precondition(!text.utf8.contains { $0 == 0x0a || $0 == 0x0d }, "a header is one line")
-      lines = curl_slist_append(lines, text)
+      headerList = curl_slist_append(headerList, text)
     }
-    if let lines { millrace_curl_set_list(easy, CURLOPT_HTTPHEADER, lines) }
+    if let headerList { millrace_curl_set_list(easy, CURLOPT_HTTPHEADER, headerList) }
   }
 
   private func loadBody(_ request: Request) {
     switch request.body {
-    case .none:
+    case nil:
       if request.method == "GET" {
         set(CURLOPT_HTTPGET, 1)
       } else {
         set(CURLOPT_POSTFIELDS, pointer: errorText)
         millrace_curl_set_size(easy, CURLOPT_POSTFIELDSIZE_LARGE, 0)
       }
-    case .bytes(let bytes):
-      // libcurl reads them where they are, until `release`.
+    case let bytes?:
+      // libcurl reads the bytes without copying them, until `release`.
       bytes.withUnsafeReadableBytesWithStorageManagement { bytes, storage in
-        held = storage.retain()
+        bodyStorage = storage.retain()
         set(CURLOPT_POSTFIELDS, pointer: bytes.baseAddress ?? UnsafeRawPointer(errorText))
       }
       millrace_curl_set_size(
         easy, CURLOPT_POSTFIELDSIZE_LARGE, curl_off_t(bytes.readableBytes))
-    case .pieces:
-      set(CURLOPT_POST, 1)
-      let read: curl_write_callback = { target, size, count, context in
-        let transfer = Unmanaged<Transfer>.fromOpaque(context!).takeUnretainedValue()
-        return transfer.give(UnsafeMutableRawBufferPointer(start: target, count: size * count))
-      }
-      millrace_curl_set_callback(easy, CURLOPT_READFUNCTION, read)
-      set(CURLOPT_READDATA, pointer: UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque()))
     }
   }
 
-  /// Lets go of the request; libcurl must have let go of the handle.
+  /// Clears the request and returns its completion handler. The handle must have left the multi handle.
   func release() -> (Client.Outcome) -> Void {
     guard let then else { preconditionFailure("nothing to release") }
-    held?.release()
-    (request, receive, self.then, held) = (nil, nil, nil, nil)
+    bodyStorage?.release()
+    (receive, self.then, bodyStorage) = (nil, nil, nil)
     return then
   }
 
-  // MARK: - What libcurl calls
+  // MARK: - libcurl callbacks
 
-  private func give(_ target: UnsafeMutableRawBufferPointer) -> Int {
-    guard case .pieces(let next)? = request?.body else { return 0 }
-    return next(target)
-  }
-
-  private func takeHead(_ line: UnsafeRawBufferPointer) {
+  private func receiveHeader(_ line: UnsafeRawBufferPointer) {
     var text = String(decoding: line, as: UTF8.self)[...]
     while let last = text.last, last.isWhitespace { text.removeLast() }
     if text.hasPrefix("HTTP/") {
-      // After 1xx, or a proxy's word, another head begins.
+      // A new status line follows a 1xx response or a proxy's response to CONNECT.
       let status = text.split(separator: " ").dropFirst().first.flatMap { Int($0) }
-      answer = Answer(status: status ?? 0)
-    } else if let colon = text.firstIndex(of: ":"), answer.headers.count < 200 {
+      response = Response(status: status ?? 0)
+    } else if let colon = text.firstIndex(of: ":"), response.headers.count < 200 {
       let value = text[text.index(after: colon)...].drop { $0 == " " || $0 == "\t" }
-      answer.headers.append((text[..<colon].lowercased(), String(value)))
+      response.headers.append((text[..<colon].lowercased(), String(value)))
     }
   }
 
-  private func take(_ bytes: UnsafeRawBufferPointer) -> Int {
-    if let receive, answer.isSuccess {
+  private func receiveBody(_ bytes: UnsafeRawBufferPointer) -> Int {
+    if let receive, response.isSuccess {
       guard receive(Array(bytes)) else {
-        isSated = true
-        return 0  // an error to libcurl, which ends the transfer
+        isStopped = true
+        return 0  // libcurl treats this as an error and ends the transfer.
       }
       return bytes.count
     }
-    guard answer.body.count + bytes.count <= Self.bodyBytesMax else { return 0 }
-    answer.body += bytes
+    guard response.body.count + bytes.count <= Self.bodyBytesMax else { return 0 }
+    response.body += bytes
     return bytes.count
   }
 
-  // MARK: - The outcome
+  // MARK: - Result
 
-  /// What `result` means, read while the handle still knows.
+  /// Interprets `result`. Call this before the handle is reused.
   func outcome(_ result: CURLcode) -> Client.Outcome {
-    // A refusal may come before the whole request was read, and the connection end with it.
-    let isWhole = result == CURLE_OK || isSated || (answer.status >= 400 && !answer.body.isEmpty)
-    if isWhole, answer.status >= 200 { return .success(answer) }
-    var dialled = 0
-    millrace_curl_get_long(easy, CURLINFO_NUM_CONNECTS, &dialled)
+    // A server may send an error and close the connection before it has read the complete request.
+    let isComplete =
+      result == CURLE_OK || isStopped || (response.status >= 400 && !response.body.isEmpty)
+    if isComplete, response.status >= 200 { return .success(response) }
     let unsent = [
       CURLE_COULDNT_CONNECT, CURLE_COULDNT_RESOLVE_HOST, CURLE_COULDNT_RESOLVE_PROXY,
       CURLE_SSL_CONNECT_ERROR, CURLE_PEER_FAILED_VERIFICATION, CURLE_SSL_CACERT_BADFILE,
       CURLE_SSL_CERTPROBLEM, CURLE_URL_MALFORMAT,
     ]
-    let lasting = unsent.dropFirst(4)
+    let permanent = unsent.dropFirst(4)
     var reason = String(cString: errorText)
     if reason.isEmpty { reason = String(cString: curl_easy_strerror(result)) }
     if result == CURLE_WRITE_ERROR { reason = "the response is too large" }
@@ -229,8 +214,8 @@ final class Transfer {
       reason = "the TLS handshake failed. If the server does not use TLS, use http:// in the URL"
     }
     return .failure(
-      TransferFault(
+      TransferError(
         reason: reason, isUnsent: unsent.contains(result),
-        isLasting: isPlainHTTP || lasting.contains(result)))
+        isPermanent: isPlainHTTP || permanent.contains(result)))
   }
 }

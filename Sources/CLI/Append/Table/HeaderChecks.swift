@@ -47,14 +47,14 @@ struct HeaderChecks {
     body = Array(layout.rows.dropFirst(options.header == nil ? 1 : 0))
   }
 
-  func run() throws(Fault) {
+  func run() throws(CommandError) {
     guard let first = layout.rows.first else { return }
     let line = text.line + first.line
     try rejectTitle(headerLine: options.header == nil ? line : nil)
     if layout.commentCount > 0 {
       text.warn(
         once: "comments",
-        "skipped \(Words.count(layout.commentCount, "comment line")) before line \(line); use "
+        "skipped \(Readable.count(layout.commentCount, "comment line")) before line \(line); use "
           + "--skip \(line - 1) to confirm")
     }
     checkSeparator(line: line)
@@ -70,7 +70,7 @@ struct HeaderChecks {
   }
 
   /// Rejects documents that were saved under a table's file name. `offset` is the start of the first row.
-  static func rejectOtherFormats(_ text: InputText, at offset: Int) throws(Fault) {
+  static func rejectOtherFormats(_ text: InputText, at offset: Int) throws(CommandError) {
     let start = text.window[offset...].prefix(16)
     let prefix = String(decoding: start, as: UTF8.self).lowercased().filter { !$0.isWhitespace }
     if ["{\"", "[{"].contains(where: prefix.hasPrefix) {
@@ -83,7 +83,7 @@ struct HeaderChecks {
   }
 
   /// Fails before any record is appended if the first line cannot be the header of most rows.
-  private func rejectTitle(headerLine: Int?) throws(Fault) {
+  private func rejectTitle(headerLine: Int?) throws(CommandError) {
     func skipHint(_ row: TableLayout.SampleRow?) -> String {
       "If the lines before the header are a title or comments, skip them with --skip "
         + "\(max(1, text.line + (row?.line ?? 1) - 1))."
@@ -108,7 +108,7 @@ struct HeaderChecks {
     + "separator or a decimal comma. If the file uses another separator, use --separator."
 
   static func widthMismatch(_ cells: Int, _ columns: Int, headerLine: Int?) -> String {
-    "the row has \(Words.count(cells, "cell")), but "
+    "the row has \(Readable.count(cells, "cell")), but "
       + (headerLine.map { "the header on line \($0)" } ?? "--header") + " has \(columns)"
   }
 
@@ -116,7 +116,7 @@ struct HeaderChecks {
     guard let other = layout.alternative ?? separatorInsideCells else { return }
     text.warn(
       once: "separator", line: line,
-      "the rows were split into \(Words.count(names.count, "column")) at "
+      "the rows were split into \(Readable.count(names.count, "column")) at "
         + "\(TableLayout.argument(for: layout.separator)), but the delimiter may be "
         + "\(TableLayout.argument(for: other)); specify it with --separator, and skip any title "
         + "above the header with --skip")
