@@ -65,6 +65,7 @@ let package = Package(
       name: "IO",
       dependencies: [
         "Wire", "Engine", "CPlatform",
+        .product(name: "DequeModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),

@@ -105,7 +105,7 @@ package final class SourceWriter {
   }
 
   private func appender(of shard: ShardID) -> StampedAppender {
-    guard let appender = appenders[shard] else { preconditionFailure("\(shard) is no target") }
+    guard let appender = appenders[shard] else { preconditionFailure("\(shard) is not a target shard") }
     return appender
   }
 
@@ -128,7 +128,7 @@ package final class SourceWriter {
   // MARK: Multi-frame commits, which are written to the journal first
 
   private func appendGroup(_ commits: [Queue.Commit]) {
-    guard let number = commits.last?.number else { preconditionFailure("a group has commits") }
+    guard let number = commits.last?.number else { preconditionFailure("a group must have commits") }
     var frames = commits.flatMap { $0.frames.map(\.frame) }
     let records = frames.reduce(0) { $0 + $1.builder.count }
     var left = frames.count
@@ -260,99 +260,5 @@ package final class SourceWriter {
     guard !hasFailed else { return }
     abandon()
     failed(failure)
-  }
-}
-
-// MARK: - Commit order
-//
-// Decides which of a source's commits can be in flight together, so that a crash never leaves a gap.
-//
-// Every commit carries the source's complete state, and recovery resumes from the latest one that it finds. A commit
-// may therefore become durable only after all earlier commits. A shard guarantees this order, so consecutive
-// single-frame commits to the same shard are pipelined, each with its state in the frame. Any other commit waits until
-// nothing is in flight, and is then written through the journal as a group.
-
-/// Performs no I/O. `Frame` is opaque to the queue.
-///
-/// Invariants: the counts are never negative, and an idle queue holds no bytes.
-struct CommitQueue<Target: Hashable, Frame> {
-  struct Commit {
-    var frames: [(target: Target, frame: Frame, bytes: Int)]
-    /// Increases with each commit.
-    var number: UInt64
-    var bytes: Int { frames.reduce(0) { $0 + $1.bytes } }
-  }
-  enum Step {
-    /// Append the commit's only frame with the state in it. Other direct commits can be in flight.
-    case direct(Commit)
-    /// Append the commits as one group through the journal. Nothing else is in flight.
-    case group([Commit])
-  }
-
-  private static var groupCommitsMax: Int { 1000 }
-  /// The size limit of a group. A single larger commit forms a group by itself.
-  private let groupBytesMax: Int
-  private var waiting: [Commit] = []
-  private var waitingStart = 0
-  private var directTarget: Target?
-  private var underWay = 0
-  private(set) var bytes = 0
-
-  init(groupBytesMax: Int) { self.groupBytesMax = groupBytesMax }
-
-  var isIdle: Bool { underWay == 0 && waitingStart == waiting.count }
-
-  mutating func add(_ commit: Commit) {
-    precondition(!commit.frames.isEmpty, "a commit has records")
-    waiting.append(commit)
-    bytes += commit.bytes
-  }
-
-  /// Returns the next step that can start. Call this until it returns nil after each `add` and `finish`.
-  mutating func next() -> Step? {
-    guard waitingStart < waiting.count else { return nil }
-    let first = waiting[waitingStart]
-    if canGoDirectly(first) {
-      directTarget = first.frames[0].target
-      underWay += 1
-      drop(1)
-      return .direct(first)
-    }
-    guard underWay == 0 else { return nil }
-    var group: [Commit] = []
-    var size = 0
-    for commit in waiting[waitingStart...].prefix(Self.groupCommitsMax) {
-      guard group.isEmpty || size + commit.bytes <= groupBytesMax else { break }
-      group.append(commit)
-      size += commit.bytes
-    }
-    directTarget = nil
-    underWay = group.count
-    drop(group.count)
-    return .group(group)
-  }
-
-  /// Records that `commits` are durable in their target shards.
-  mutating func finish(_ commits: [Commit]) {
-    underWay -= commits.count
-    precondition(underWay >= 0, "more was finished than begun")
-    bytes -= commits.reduce(0) { $0 + $1.bytes }
-  }
-
-  private func canGoDirectly(_ commit: Commit) -> Bool {
-    guard commit.frames.count == 1 else { return false }
-    let target = commit.frames[0].target
-    if underWay > 0 { return directTarget == target }
-    // If the next commit has a different target, writing both as one group is faster.
-    let following = waitingStart + 1
-    guard following < waiting.count else { return true }
-    return waiting[following].frames.allSatisfy { $0.target == target }
-  }
-
-  private mutating func drop(_ count: Int) {
-    waitingStart += count
-    guard waitingStart > 64 || waitingStart == waiting.count else { return }
-    waiting.removeFirst(waitingStart)
-    waitingStart = 0
   }
 }

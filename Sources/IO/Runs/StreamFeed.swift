@@ -17,7 +17,7 @@ package struct StreamPlace: Equatable, Sendable {
   /// New records reuse the lost offsets and must not be skipped.
   /// - Returns: The index and previous offset of each affected shard.
   mutating func cut(to tails: [Offset]) -> [(shard: Int, was: Offset)] {
-    precondition(tails.count == offsets.count, "a place names every shard")
+    precondition(tails.count == offsets.count, "a position must cover every shard")
     let beyond = offsets.indices.filter { offsets[$0] > tails[$0] }
     let cut = beyond.map { (shard: $0, was: offsets[$0]) }
     for shard in beyond { offsets[shard] = tails[shard] }
@@ -48,7 +48,7 @@ package final class StreamFeed {
   private var hasStopped = false
 
   package init(_ stream: Stream, at place: StreamPlace, engine: Engine, on executor: any Executor) {
-    precondition(place.offsets.count == stream.shards.count, "a place names every shard")
+    precondition(place.offsets.count == stream.shards.count, "a position must cover every shard")
     self.stream = stream
     self.place = place
     self.engine = engine

@@ -3,7 +3,7 @@ import Wire
 
 /// A state machine without I/O. Time and randomness are arguments.
 ///
-/// Invariant: no run is scheduled while another is in progress or while the connector is paused.
+/// Invariant: no run is scheduled while another is in progress.
 struct ConnectorLife {
   enum State: String, Sendable, CaseIterable {
     /// The connector has not run yet.
@@ -39,7 +39,7 @@ struct ConnectorLife {
   private var schedule: Schedule
   private var isPaused: Bool
   private var revision: Int64
-  private var backoff = Backoff()
+  private var backoff = RetryDelay()
   private var began = Timestamp(milliseconds: 0)
   /// The last run, if it completed successfully.
   private var finished: CheckpointNote.Finished?
@@ -79,6 +79,7 @@ struct ConnectorLife {
   // MARK: Events
 
   mutating func change(to settings: ConnectorSettings, now: Timestamp) -> [Action] {
+    defer { checkInvariants() }
     let wasPaused = isPaused
     let isNew = settings.restarts != revision
     if settings.schedule != schedule {
@@ -118,6 +119,7 @@ struct ConnectorLife {
   }
 
   mutating func wake(now: Timestamp) -> [Action] {
+    defer { checkInvariants() }
     guard !isRunning, !isPaused, !isOver, let due = nextRun else { return [] }
     guard due <= now else { return [.wake(at: due)] }
     nextRun = nil
@@ -175,6 +177,11 @@ struct ConnectorLife {
   mutating func finish() -> [Action] {
     isOver = true
     return isRunning ? [.stop] : []
+  }
+
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    precondition(!isRunning || nextRun == nil, "a run is scheduled while another is in progress")
   }
 }
 

@@ -1,7 +1,6 @@
 // `millrace member keys`: rotates a cluster's gossip key in steps, without downtime.
 import ArgumentParser
 import Glibc
-import Logging
 import Membership
 import Wire
 
@@ -254,101 +253,5 @@ private func changed(
 private func show(_ keyring: Keyring) {
   for (index, id) in keyring.ids.enumerated() {
     Console.output("\(id) \(index == 0 ? "in use" : "installed")\n")
-  }
-}
-
-// MARK: - Key change check
-//
-// Determines from the members' announced keys whether a key change would disconnect any of them.
-
-struct KeyCheck {
-  /// The members that are alive or suspected.
-  let members: [(id: String, keys: [KeyID])]
-
-  init(_ members: [Member]) {
-    self.members = members.map { ($0.id.text, $0.profile.keys) }.sorted { $0.0 < $1.0 }
-  }
-
-  init(members: [(id: String, keys: [KeyID])]) { self.members = members }
-
-  /// Returns why `key` cannot become the primary key, or nil if every member has it.
-  func trouble(using key: KeyID) -> String? {
-    let without = members.filter { !$0.keys.contains(key) }.map(\.id)
-    guard !without.isEmpty else { return nil }
-    return
-      "key \(key) is not installed on \(Self.list(without)), so messages encrypted with it could "
-      + "not be decrypted there"
-  }
-
-  /// Returns why `key` cannot be removed, or nil if no member encrypts with it.
-  func trouble(removing key: KeyID) -> String? {
-    let users = members.filter { $0.keys.first == key }.map(\.id)
-    guard !users.isEmpty else { return nil }
-    return
-      "key \(key) is still in use on \(Self.list(users)), so messages from there would be rejected"
-  }
-
-  /// Returns the problems that changing the local keys would cause.
-  func troubles(from old: [KeyID], to new: [KeyID]) -> [String] {
-    var troubles: [String] = []
-    if let first = new.first, first != old.first, let trouble = trouble(using: first) {
-      troubles.append(trouble)
-    }
-    for key in old where !new.contains(key) {
-      if let trouble = trouble(removing: key) { troubles.append(trouble) }
-    }
-    return troubles
-  }
-
-  /// Formats a list such as "n1, n2 and 3 others".
-  static func list(_ names: [String]) -> String {
-    let shown = names.prefix(5).joined(separator: ", ")
-    return names.count > 5 ? "\(shown) and \(names.count - 5) others" : shown
-  }
-}
-
-// MARK: - Key file watcher
-//
-// Reloads a running member's key file when it changes, and warns if the change disconnects any member.
-
-/// Confined to the member's event loop.
-final class KeyWatch {
-  private let file: KeyFile
-  private let logger: Logger
-  /// Initially nil, so that the first check notices any change since the file was read at startup.
-  private var mark: KeyFile.Mark?
-
-  init(_ file: KeyFile, logger: Logger) {
-    self.file = file
-    self.logger = logger
-  }
-
-  /// Call once a second.
-  /// - Returns: The new keys if they have changed.
-  @discardableResult
-  func look(_ driver: MemberDriver) -> Keyring? {
-    guard let mark = file.mark, mark != self.mark else { return nil }
-    return read(driver)
-  }
-
-  @discardableResult
-  func read(_ driver: MemberDriver) -> Keyring? {
-    mark = file.mark
-    do throws(KeyFileFault) {
-      let keyring = try file.read()
-      let own = driver.setup.id
-      let old = driver.core.member(own)?.profile.keys ?? []
-      guard keyring.ids != old else { return nil }
-      logger.notice("reloaded the keys", metadata: ["keys": "\(keyring.ids.map(\.description))"])
-      let check = KeyCheck(driver.core.members.filter { $0.status.isPresent && $0.id != own })
-      for trouble in check.troubles(from: old, to: keyring.ids) { logger.warning("\(trouble)") }
-      driver.perform(.setKeyring(keyring))
-      return keyring
-    } catch {
-      logger.error(
-        "cannot load the key file; keeping the current keys",
-        metadata: ["file": "\(file.path)", "reason": "\(error)"])
-      return nil
-    }
   }
 }

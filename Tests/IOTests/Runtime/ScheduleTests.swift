@@ -149,7 +149,7 @@ private struct RandomField {
 @Test(arguments: 0..<10 as Range<UInt64>)
 func `the retry delay doubles up to five minutes, with 20 percent jitter`(seed: UInt64) {
   var random = Random(seed: seed)
-  var backoff = Backoff()
+  var backoff = RetryDelay()
   for wait in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 300] {
     let found = backoff.next(random: &random)
     #expect((.milliseconds(wait * 800))...(.milliseconds(wait * 1200)) ~= found)

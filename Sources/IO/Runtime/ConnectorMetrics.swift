@@ -1,0 +1,93 @@
+// Defines the status of a connector and the metrics of all connectors.
+import Engine
+import Synchronization
+import Wire
+
+/// The counters of one connector since the server started.
+public struct ConnectorFigures: Sendable, Equatable {
+  public var records = 0
+  public var bytes = 0
+  /// Lines that were not protocol messages.
+  public var badLines = 0
+  /// Records from a source that were malformed or belonged to a stream that was not requested.
+  public var ignoredRecords = 0
+  /// Records from a source that were invalid JSON and were repaired.
+  public var repairedRecords = 0
+  /// When the connector's position last became durable.
+  public var checkpointAt: Timestamp?
+  public init() {}
+}
+
+/// The current status of a connector.
+public struct ConnectorView: Sendable {
+  /// One of created, checking, running, backoff, paused, completed or failed.
+  public var state: String
+  public var nextRunAt: Timestamp?
+  /// The number of runs that were started after a failure.
+  public var restarts: Int
+  public var lastFault: (fault: ConnectorFault, at: Timestamp)?
+  public var figures: ConnectorFigures
+  /// The number of records that a sink's destination has not confirmed yet.
+  public var lag: Int?
+  /// Whether a crash can duplicate records.
+  public var isAtLeastOnce: Bool
+  /// The delay between the runs of a continuous source, once its sync modes are known.
+  public var pause: Duration?
+}
+
+/// The totals of all connectors, for `/metrics`.
+final class ConnectorTotals: Sendable {
+  private let recordsIn = Atomic<Int>(0)
+  private let bytesIn = Atomic<Int>(0)
+  private let recordsOut = Atomic<Int>(0)
+  private let bytesOut = Atomic<Int>(0)
+  private let failures = Atomic<Int>(0)
+  let ignoredRecords = Atomic<Int>(0)
+  let repairedRecords = Atomic<Int>(0)
+
+  func add(records: Int, bytes: Int, _ work: ConnectorSettings.Work) {
+    switch work {
+    case .source:
+      recordsIn.wrappingAdd(records, ordering: .relaxed)
+      bytesIn.wrappingAdd(bytes, ordering: .relaxed)
+    case .sink:
+      recordsOut.wrappingAdd(records, ordering: .relaxed)
+      bytesOut.wrappingAdd(bytes, ordering: .relaxed)
+    }
+  }
+
+  func countFailure() { failures.wrappingAdd(1, ordering: .relaxed) }
+
+  func samples(connectors: Int) -> [MetricSample] {
+    func value(_ counter: borrowing Atomic<Int>) -> Double {
+      Double(counter.load(ordering: .relaxed))
+    }
+    return [
+      MetricSample(
+        "millrace_connectors", .gauge, "Number of connectors.", value: Double(connectors)),
+      MetricSample(
+        "millrace_connector_records_total", .counter, "Records transferred by connectors.",
+        labels: [("direction", "in")], value: value(recordsIn)),
+      MetricSample(
+        "millrace_connector_records_total", .counter, "Records transferred by connectors.",
+        labels: [("direction", "out")], value: value(recordsOut)),
+      MetricSample(
+        "millrace_connector_bytes_total", .counter, "Bytes of records transferred by connectors.",
+        labels: [("direction", "in")], value: value(bytesIn)),
+      MetricSample(
+        "millrace_connector_bytes_total", .counter, "Bytes of records transferred by connectors.",
+        labels: [("direction", "out")], value: value(bytesOut)),
+      MetricSample(
+        "millrace_connector_failures_total", .counter, "Failed connector runs.",
+        value: value(failures)),
+      MetricSample(
+        "millrace_connector_ignored_records_total", .counter,
+        "Records from sources that were malformed or belonged to a stream that was not requested.",
+        value: value(ignoredRecords)),
+      MetricSample(
+        "millrace_connector_repaired_records_total", .counter,
+        "Records from sources that were invalid JSON and were repaired.",
+        value: value(repairedRecords)),
+    ]
+  }
+}

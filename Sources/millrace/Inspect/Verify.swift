@@ -1,0 +1,84 @@
+// `millrace verify DIR`: reads an entire data directory and verifies every checksum.
+import ArgumentParser
+import Engine
+import Glibc
+import Wire
+
+struct Verify: ParsableCommand {
+  static let configuration = CommandConfiguration(
+    abstract: "Read all data in a data directory and verify every checksum.",
+    discussion: """
+      The command checks the segment files that store the records, the write-ahead logs, the \
+      checkpoints and the catalog. It also checks that these are consistent with each other and \
+      with the files on disk. For each corrupt region, it reports the file, the byte position and \
+      the lost records. It does not modify DIR.
+
+      With a running server, the command skips the write-ahead logs because they change \
+      constantly; the server checks them at startup. All other data is checked as of the latest \
+      checkpoints. If no server is running, the command locks DIR, so a server cannot start until \
+      the command finishes. Segment index files are not checked, because the server validates them \
+      and rebuilds them when necessary.
+
+      An incomplete write at the end of a log after a crash is not corruption, because that write \
+      was never acknowledged.
+
+      Exit codes: 0 no corruption found; 1 corruption found; 2 DIR could not be inspected; 64 \
+      invalid arguments.
+
+      Examples:
+        millrace verify /var/lib/millrace
+        millrace verify --json --quiet /backup/millrace | jq '.findings'
+      """)
+
+  @Argument(help: "Data directory, as passed to `serve --data`.") var dir: String
+  @Flag(help: "Print the result as one JSON object. 64-bit numbers are encoded as strings.")
+  var json = false
+  @Flag(name: .shortAndLong, help: "Do not print progress on standard error.") var quiet = false
+
+  func run() throws {
+    let inspector = try StoreInspector.opened(dir)
+    var progress = Progress(isQuiet: quiet)
+    let verification = inspector.verify { done, total in progress.show(done, total) }
+    progress.end()
+    Console.output(
+      json
+        ? InspectionJSON.text(verification, of: dir)
+        : InspectionText.text(verification, of: dir))
+    if verification.isDamaged { throw InspectionExit.damaged }
+  }
+}
+
+/// Reports progress on standard error. It updates one line on a terminal, and otherwise prints a line every five
+/// seconds.
+struct Progress {
+  private let isQuiet: Bool
+  private let isTerminal = isatty(STDERR_FILENO) == 1
+  private let clock = SystemTime()
+  private let started: Duration
+  private var last: Duration
+  private var hasTold = false
+
+  init(isQuiet: Bool) {
+    self.isQuiet = isQuiet
+    started = clock.monotonic
+    last = started
+  }
+
+  /// - Parameter total: Nil if the total is unknown.
+  mutating func show(_ done: Int, _ total: Int?) {
+    let now = clock.monotonic
+    guard !isQuiet, now - last >= (isTerminal ? .milliseconds(200) : .seconds(5)) else { return }
+    last = now
+    hasTold = true
+    let text =
+      total.map { total in
+        let percent = total == 0 ? 100 : done * 100 / total
+        return "\(percent) %, \(ByteCount.readable(done)) of \(ByteCount.readable(total))"
+      } ?? ByteCount.readable(done)
+    Console.error(isTerminal ? "\r\u{1b}[K\(text)" : "\(text)\n")
+  }
+
+  func end() {
+    if hasTold, isTerminal { Console.error("\r\u{1b}[K") }
+  }
+}

@@ -1,0 +1,48 @@
+// Determines from the members' announced keys whether a key change would disconnect any of them.
+import Membership
+
+struct KeyCheck {
+  /// The members that are alive or suspected.
+  let members: [(id: String, keys: [KeyID])]
+
+  init(_ members: [Member]) {
+    self.members = members.map { ($0.id.text, $0.profile.keys) }.sorted { $0.0 < $1.0 }
+  }
+
+  init(members: [(id: String, keys: [KeyID])]) { self.members = members }
+
+  /// Returns why `key` cannot become the primary key, or nil if every member has it.
+  func trouble(using key: KeyID) -> String? {
+    let without = members.filter { !$0.keys.contains(key) }.map(\.id)
+    guard !without.isEmpty else { return nil }
+    return
+      "key \(key) is not installed on \(Self.list(without)), so messages encrypted with it could "
+      + "not be decrypted there"
+  }
+
+  /// Returns why `key` cannot be removed, or nil if no member encrypts with it.
+  func trouble(removing key: KeyID) -> String? {
+    let users = members.filter { $0.keys.first == key }.map(\.id)
+    guard !users.isEmpty else { return nil }
+    return
+      "key \(key) is still in use on \(Self.list(users)), so messages from there would be rejected"
+  }
+
+  /// Returns the problems that changing the local keys would cause.
+  func troubles(from old: [KeyID], to new: [KeyID]) -> [String] {
+    var troubles: [String] = []
+    if let first = new.first, first != old.first, let trouble = trouble(using: first) {
+      troubles.append(trouble)
+    }
+    for key in old where !new.contains(key) {
+      if let trouble = trouble(removing: key) { troubles.append(trouble) }
+    }
+    return troubles
+  }
+
+  /// Formats a list such as "n1, n2 and 3 others".
+  static func list(_ names: [String]) -> String {
+    let shown = names.prefix(5).joined(separator: ", ")
+    return names.count > 5 ? "\(shown) and \(names.count - 5) others" : shown
+  }
+}
