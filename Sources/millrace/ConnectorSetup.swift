@@ -5,25 +5,25 @@ extension Configuration {
   /// Returns the registered types, or none if `--connectors` is not set.
   func connectorTypes() throws(StartFailure) -> ConnectorTypes {
     guard let connectors else { return .none }
-    do throws(TypeFaults) {
+    do throws(ConnectorTypeErrors) {
       return try ConnectorTypes(directory: connectors)
     } catch {
-      let failure = "--connectors: cannot load the connector types in \(connectors):"
-      if let fault = error.faults.first, fault.file == connectors {
-        throw StartFailure(reason: "\(failure) \(fault.reason)", remedy: fault.remedy)
+      let summary = "--connectors: cannot load the connector types in \(connectors):"
+      if let failure = error.errors.first, failure.file == connectors {
+        throw StartFailure(reason: "\(summary) \(failure.reason)", hint: failure.hint)
       }
       throw StartFailure(
-        reason: "\(failure)\n\(error)",
-        remedy: "Fix the files listed above, or move them out of the directory.")
+        reason: "\(summary)\n\(error)",
+        hint: "Fix the files listed above, or move them out of the directory.")
     }
   }
 
   /// Loads the key, and creates it if necessary. The data directory must exist.
   func connectorVault() throws(StartFailure) -> ConfigurationVault {
-    do throws(VaultKeyFault) {
+    do throws(VaultKeyError) {
       return try ConfigurationVault(keyFile: connectorKey ?? "\(data)/connector.key")
     } catch {
-      throw StartFailure(reason: "--connector-key: \(error.reason)", remedy: error.remedy)
+      throw StartFailure(reason: "--connector-key: \(error.reason)", hint: error.hint)
     }
   }
 

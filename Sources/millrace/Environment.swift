@@ -17,25 +17,25 @@ enum Environment {
   }
 
   /// Reads a UTF-8 file of at most `bytesMax` bytes.
-  static func text(of path: String, bytesMax: Int = 1 << 20) -> Result<String, ReadFault> {
+  static func text(of path: String, bytesMax: Int = 1 << 20) -> Result<String, ReadError> {
     let descriptor = open(path, O_RDONLY | O_CLOEXEC)
     guard descriptor >= 0 else { return .failure(.system(errno)) }
     defer { close(descriptor) }
     var bytes: [UInt8] = []
-    var piece = [UInt8](repeating: 0, count: 64 << 10)
+    var chunk = [UInt8](repeating: 0, count: 64 << 10)
     while true {
-      let count = read(descriptor, &piece, piece.count)
+      let count = read(descriptor, &chunk, chunk.count)
       if count < 0, errno == EINTR { continue }
       guard count >= 0 else { return .failure(.system(errno)) }
       if count == 0 { break }
-      bytes += piece[..<count]
+      bytes += chunk[..<count]
       guard bytes.count <= bytesMax else { return .failure(.tooLarge(bytesMax: bytesMax)) }
     }
     guard let text = String(validating: bytes, as: UTF8.self) else { return .failure(.notUTF8) }
     return .success(text)
   }
 
-  enum ReadFault: Error, CustomStringConvertible {
+  enum ReadError: Error, CustomStringConvertible {
     case system(CInt)
     case tooLarge(bytesMax: Int)
     case notUTF8

@@ -15,7 +15,7 @@ enum Program {
     {
       ProcessGuard.run(folder: String(cString: folder)) {
         var memory = ProcessMemory()
-        memory.giveBack()
+        memory.releasePages()
       }
     }
     do {

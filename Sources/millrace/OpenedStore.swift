@@ -64,7 +64,7 @@ struct OpenedStore {
     options.shardsBelow = catalog.shardsBelow
     let liveShards = catalog.liveShards
     let names = catalog.shardNames
-    let lines = StoreLines(logger, data: data)
+    let lines = StorageEventLogger(logger, data: data)
     let log: EmbeddedStore
     func open() throws(StoreOpenError) -> EmbeddedStore {
       try EmbeddedStore.open(

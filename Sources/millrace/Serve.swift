@@ -19,14 +19,14 @@ struct Serve: AsyncParsableCommand {
   @OptionGroup var options: ServeOptions
 
   func run() async throws {
-    ProcessMemory.giveBackLargeBlocks()
+    ProcessMemory.releaseLargeBlocks()
     let environment = Environment.all
     let configuration = try settings(environment)
     if options.printConfig {
       Console.output(configuration.fileText)
       return
     }
-    let wishes = Signals.wishes()
+    let requests = Signals.requests()
     let logger = makeLogger(configuration)
     for name in SettingLayer.unknownVariables(environment) {
       let meant = Spelling.nearest(to: name, among: Setting.all.map(\.environmentName))
@@ -35,7 +35,7 @@ struct Serve: AsyncParsableCommand {
     }
     let server: Server
     do throws(StartFailure) {
-      server = try await Server(configuration, logger: logger) { Signals.wishStop() }
+      server = try await Server(configuration, logger: logger) { Signals.requestStop() }
     } catch {
       Console.error("millrace: \(error)\n")
       throw ExitCode(error.code)
@@ -43,8 +43,8 @@ struct Serve: AsyncParsableCommand {
     let manager = ServiceManager(environment: environment)
     manager.notifyReady()
     greet(configuration, server, logger)
-    for await wish in wishes {
-      guard wish == .stop else {
+    for await request in requests {
+      guard request == .stop else {
         server.reload()
         continue
       }
@@ -59,7 +59,7 @@ struct Serve: AsyncParsableCommand {
 
   /// Returns the effective settings. If any are invalid, prints all errors and throws `EX_CONFIG`.
   private func settings(_ environment: [String: String]) throws(ExitCode) -> Configuration {
-    do throws(SettingFaults) {
+    do throws(SettingErrors) {
       var layers = [
         SettingLayer.flags(options.given), SettingLayer.environment(environment),
       ]
@@ -68,7 +68,7 @@ struct Serve: AsyncParsableCommand {
       }
       return try Configuration(layers: layers)
     } catch {
-      for fault in error.faults { Console.error("millrace: \(fault)\n") }
+      for problem in error.errors { Console.error("millrace: \(problem)\n") }
       throw ExitCode(EX_CONFIG)
     }
   }
@@ -84,8 +84,8 @@ struct Serve: AsyncParsableCommand {
   /// Logs the `listening` event. In the human log format, also prints some commands to try.
   private func greet(_ configuration: Configuration, _ server: Server, _ logger: Logger) {
     let url = server.url
-    let place = configuration.storePlace
-    let data = place.isCluster ? place.text(data: configuration.data) : configuration.data
+    let location = configuration.storeLocation
+    let data = location.isCluster ? location.text(data: configuration.data) : configuration.data
     logger.notice(
       "listening",
       metadata: ["url": "\(url)", "data": "\(data)", "version": "\(Version.number)"])

@@ -23,7 +23,7 @@ final class Server: Sendable {
   /// Nil if no JWT issuer is configured.
   private let signedTokens: SignedTokens?
   /// Nil for a single server.
-  private let cluster: NodeOfCluster?
+  private let cluster: ClusterParticipant?
 
   /// The server's base URL, with the port that it actually listens on.
   var url: String {
@@ -50,16 +50,17 @@ final class Server: Sendable {
     self.lanes = lanes
     let clock = SystemTime()
     let store: OpenedStore
-    switch configuration.storePlace {
+    switch configuration.storeLocation {
     case .file:
       cluster = nil
       store = try OpenedStore(
         directoryOf: configuration, lanes: lanes, clock: clock, logger: logger)
-    case .nats(let place):
+    case .nats(let location):
       // This comes first because it locks the data directory, which two nodes must not share.
-      cluster = try NodeOfCluster(configuration, place, lanes: lanes, clock: clock, logger: logger)
+      cluster = try ClusterParticipant(
+        configuration, location, lanes: lanes, clock: clock, logger: logger)
       store = try await OpenedStore(
-        serversOf: configuration, place, lanes: lanes, clock: clock, logger: logger)
+        serversOf: configuration, location, lanes: lanes, clock: clock, logger: logger)
     }
     self.store = store
     if let recovery = store.recovery {
@@ -68,8 +69,8 @@ final class Server: Sendable {
     engine = try await Self.openEngine(
       store, configuration, cluster: cluster?.engineConfiguration, lanes: lanes, clock: clock,
       logger: logger)
-    if case .nats(let place) = configuration.storePlace {
-      try await OpenedStore.checkIsWhole(store.meta, place)
+    if case .nats(let location) = configuration.storeLocation {
+      try await OpenedStore.checkMigrationIsComplete(store.meta, location)
     } else {
       try await Self.detectRestore(in: configuration.data, engine, store, on: lanes[0], logger)
     }
@@ -170,7 +171,7 @@ final class Server: Sendable {
       guard cluster == nil else {
         throw StartFailure(
           reason: "--store: cannot write the catalog in NATS: \(error)",
-          remedy: "Check the limits and logs of the NATS servers, then start the node again.")
+          hint: "Check the limits and logs of the NATS servers, then start the node again.")
       }
       throw StartFailure(error, data: configuration.data)
     }
@@ -200,7 +201,7 @@ final class Server: Sendable {
     defer { watchdog.cancel() }
     let end = SystemTime().monotonic + configuration.stopTimeout
     gateway.leave()
-    if cluster != nil { await pause(Self.farewellTime) }
+    if cluster != nil { await pause(Self.readinessGraceTime) }
     if let cluster, await !cluster.handOver(engine, within: configuration.stopTimeout / 2) {
       logger.warning(
         "some shards were not handed over in time; other nodes will take them over by failover")
@@ -230,7 +231,7 @@ final class Server: Sendable {
   private static let deliveryTime = Duration.seconds(5)
 
   /// How long a node keeps serving after /readyz starts to fail, so that load balancers can notice.
-  private static let farewellTime = Duration.seconds(1)
+  private static let readinessGraceTime = Duration.seconds(1)
 
   private func pause(_ time: Duration) async {
     await withCheckedContinuation { continuation in

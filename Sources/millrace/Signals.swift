@@ -41,8 +41,8 @@ enum Signals {
   struct Counter {
     private var stops = 0
 
-    mutating func wish(_ byte: UInt8) -> SignalRequest? {
-      if byte == Signals.stopFromWithin { return .stop }
+    mutating func request(_ byte: UInt8) -> SignalRequest? {
+      if byte == Signals.internalStop { return .stop }
       switch CInt(byte) {
       case SIGHUP: return .reload
       case SIGTERM, SIGINT:
@@ -56,16 +56,16 @@ enum Signals {
   }
 
   /// The byte for an internal stop request. No signal has this number.
-  static let stopFromWithin: UInt8 = 0
+  static let internalStop: UInt8 = 0
 
   /// Requests a stop from inside the process. This never counts as a second stop signal.
-  static func wishStop() {
-    var byte = stopFromWithin
+  static func requestStop() {
+    var byte = internalStop
     _ = write(pipeEnd.load(ordering: .acquiring), &byte, 1)
   }
 
   /// Returns the stream of all future requests. Call this once.
-  static func wishes() -> AsyncStream<SignalRequest> {
+  static func requests() -> AsyncStream<SignalRequest> {
     let (stream, continuation) = AsyncStream.makeStream(of: SignalRequest.self)
     let watch = Watch(readEnd: pipe(), continuation: continuation)
     var thread = pthread_t()
@@ -97,7 +97,7 @@ enum Signals {
       var byte: UInt8 = 0
       while true {
         guard read(readEnd, &byte, 1) == 1 else { continue }
-        if let wish = counter.wish(byte) { continuation.yield(wish) }
+        if let request = counter.request(byte) { continuation.yield(request) }
       }
     }
   }

@@ -8,10 +8,10 @@ import Wire
 /// A startup error for the operator.
 struct StartFailure: Error, CustomStringConvertible {
   var reason: String
-  var remedy: String
+  var hint: String
   /// The exit code of the process.
   var code = EXIT_FAILURE
-  var description: String { "\(reason)\n\(remedy)" }
+  var description: String { "\(reason)\n\(hint)" }
 }
 
 extension StartFailure {
@@ -20,28 +20,28 @@ extension StartFailure {
     case .locked(let process):
       reason =
         "\(data) is in use by another millrace process" + (process.map { " (process \($0))" } ?? "")
-      remedy = """
+      hint = """
         A server, `millrace inspect` or `millrace verify` holds the lock on this directory. Stop \
         that process first, or choose another directory with --data.
         """
     case .disk(let error) where error.kind == .full: self = .diskFull(data, "\(error)")
     case .disk(let error):
       reason = "--data: cannot use \(data): \(error)"
-      remedy =
+      hint =
         error.code == ENOTDIR
         ? "This path, or a part of it, is a file. Specify a directory."
         : "Check that this user can write to the directory and that the disk has free space."
     case .checkpoint(let lane, let error):
       reason = "cannot read \(data)/lanes/\(lane)/checkpoint.db: \(error)"
-      remedy = Self.restore(data)
+      hint = Self.restore(data)
     case .foreign(let file, let what):
       reason = "\(data)/\(file): \(what)"
-      remedy =
+      hint =
         "Set --data to an empty directory, or to a data directory that this version of Millrace "
         + "supports."
     case .mismatched(let file, let what):
       reason = "\(data)/\(file): \(what)"
-      remedy = """
+      hint = """
         The files in \(data) are inconsistent with each other. Nothing was changed. Put back the \
         missing files, or restore the whole directory from a single backup. Run `millrace inspect \
         \(data)` to see its contents.
@@ -54,7 +54,7 @@ extension StartFailure {
 
         """
       }.joined()
-      remedy = """
+      hint = """
         Starting with --truncate-damaged would discard the following data after the corruption:
         \(damages.flatMap { $0.words(names) }.map { "  \($0)\n" }.joined())\
         Nothing was changed. Run `millrace verify \(data)` to list all corruption. Then restore \
@@ -66,7 +66,7 @@ extension StartFailure {
   static func diskFull(_ data: String, _ cause: String) -> StartFailure {
     StartFailure(
       reason: "--data: cannot use \(data) because the disk is full (\(cause))",
-      remedy: """
+      hint: """
         Free or add disk space, then try again. Do not delete files in \(data). If you changed \
         --loops or the number of cores, start with the previous --loops, which needs less space.
         """)
@@ -74,17 +74,17 @@ extension StartFailure {
 
   init(_ damage: CatalogDamage, data: String) {
     reason = "cannot read the catalog in \(data): \(damage)"
-    remedy = Self.restore(data)
+    hint = Self.restore(data)
   }
 
   init(_ error: MetaError, data: String) {
     reason = "cannot open \(data)/catalog.db: \(error)"
-    remedy = "Check the permissions of the data directory. " + Self.restore(data)
+    hint = "Check the permissions of the data directory. " + Self.restore(data)
   }
 
   init(_ error: CatalogError, data: String) {
     reason = "cannot write the catalog in \(data): \(error)"
-    remedy = "Check that the disk is writable and has free space, then start the server again."
+    hint = "Check that the disk is writable and has free space, then start the server again."
   }
 
   init(_ error: TLSError) {
@@ -107,7 +107,7 @@ extension StartFailure {
       case .authority: ("webhook-ca", "The file must contain one or more CA certificates as PEM.")
       }
     reason = "--\(setting): \(error)"
-    remedy = advice
+    hint = advice
   }
 
   private static func restore(_ data: String) -> String {
@@ -119,7 +119,7 @@ extension StartFailure {
   ) -> StartFailure {
     let code = (error as? IOError)?.errnoCode
     let words = code.map { String(cString: strerror($0)) } ?? "\(error)"
-    let remedy =
+    let hint =
       switch code {
       case EADDRNOTAVAIL:
         "No network interface on this machine has this address. Run `ip address` to list the "
@@ -130,7 +130,7 @@ extension StartFailure {
         "Run `ss -ltnp` to check whether another process is using the port, or choose another "
           + "address with \(flag)."
       }
-    return StartFailure(reason: "\(flag): cannot listen on \(address): \(words)", remedy: remedy)
+    return StartFailure(reason: "\(flag): cannot listen on \(address): \(words)", hint: hint)
   }
 }
 

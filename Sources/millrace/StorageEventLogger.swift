@@ -3,7 +3,7 @@ import Engine
 import Logging
 import Synchronization
 
-final class StoreLines: Sendable {
+final class StorageEventLogger: Sendable {
   private let logger: Logger
   private let data: String
   /// All lanes share one disk, so only the first lane to fill up and the last to recover are logged.
@@ -14,9 +14,9 @@ final class StoreLines: Sendable {
     self.data = data
   }
 
-  func write(_ news: StoreNews) {
-    switch news {
-    case .checkpoints(let news): write(news)
+  func write(_ event: StoreNews) {
+    switch event {
+    case .checkpoints(let event): write(event)
     case .commitFailed(let lane, let error):
       logger.error(
         """
@@ -52,23 +52,23 @@ final class StoreLines: Sendable {
       ])
   }
 
-  private func write(_ news: CheckpointNews) {
-    var facts: Logger.Metadata = [
-      "log": "\(data)/lanes/\(news.lane)", "failures": "\(news.failures)",
-      "seconds": "\(news.lasting.milliseconds / 1000)",
+  private func write(_ event: CheckpointNews) {
+    var metadata: Logger.Metadata = [
+      "log": "\(data)/lanes/\(event.lane)", "failures": "\(event.failures)",
+      "seconds": "\(event.lasting.milliseconds / 1000)",
     ]
-    guard let failure = news.failure else {
-      return logger.notice("checkpoints are succeeding again", metadata: facts)
+    guard let failure = event.failure else {
+      return logger.notice("checkpoints are succeeding again", metadata: metadata)
     }
-    facts["reason"] = "\(failure.reason)"
+    metadata["reason"] = "\(failure.reason)"
     logger.error(
       """
       checkpoints are failing: the files of this write-ahead log cannot be reused, and its appends \
-      will be rejected when all of them are full. \(Self.remedy(failure))
-      """, metadata: facts)
+      will be rejected when all of them are full. \(Self.hint(failure))
+      """, metadata: metadata)
   }
 
-  private static func remedy(_ failure: LogError) -> String {
+  private static func hint(_ failure: LogError) -> String {
     switch failure {
     case .full: "Free or add disk space, or trim streams."
     case .damaged:

@@ -4,7 +4,7 @@ import Wire
 
 enum Suggestion {
   /// Maps the command names of other tools to Millrace's.
-  private static let otherWords = [
+  private static let synonyms = [
     "publish": "append", "produce": "append", "write": "append", "put": "append", "send": "append",
     "cat": "read", "get": "read", "watch": "tail", "follow": "tail", "subscribe": "consume",
     "update": "change", "edit": "change", "alter": "change", "describe": "show",
@@ -54,7 +54,7 @@ enum Suggestion {
         continue
       }
       let names = commands.map { $0._commandName }
-      let other = otherWords[word].flatMap { names.contains($0) ? $0 : nil }
+      let other = synonyms[word].flatMap { names.contains($0) ? $0 : nil }
       let meant = (other ?? Spelling.nearest(to: word, among: names)).map {
         "Did you mean '\($0)'?"
       }

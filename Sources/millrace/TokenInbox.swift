@@ -10,7 +10,7 @@ import Wire
 final class TokenInbox: Sendable {
   static let folder = "new-tokens"
   /// The suffix of the file that explains why a token was rejected. Token names cannot contain a space.
-  static let refused = " refused"
+  static let rejectedSuffix = " refused"
   static let unfinished = " new"
   private static let interval = Duration.milliseconds(500)
   private static let fileBytesMax = 64 << 10
@@ -18,16 +18,16 @@ final class TokenInbox: Sendable {
   private let configuration: Configuration
   private let engine: Engine
   private let logger: Logger
-  private let taken: @Sendable (String) -> Void
+  private let onActivated: @Sendable (String) -> Void
   private let thread = ThreadExecutor(name: "tokens")
   private let isClosed = Atomic<Bool>(false)
 
-  /// - Parameter taken: Receives the name of each token that is activated.
+  /// - Parameter onActivated: Receives the name of each token that is activated.
   init(
     of configuration: Configuration, _ engine: Engine, logger: Logger,
-    taken: @escaping @Sendable (String) -> Void
+    onActivated: @escaping @Sendable (String) -> Void
   ) {
-    self.taken = taken
+    self.onActivated = onActivated
     self.configuration = configuration
     self.engine = engine
     self.logger = logger
@@ -39,13 +39,13 @@ final class TokenInbox: Sendable {
   func open() async throws(StartFailure) {
     try readOperatorFile()
     await withCheckedContinuation { continuation in
-      thread.execute { [self] in empty { continuation.resume() } }
+      thread.execute { [self] in poll { continuation.resume() } }
     }
     if configuration.needsTokens, !engine.hasTokens, !configuration.signed.isOn {
       thread.stop()
       throw StartFailure(notToListenOn: configuration.listen, data: configuration.data)
     }
-    again()
+    schedulePoll()
   }
 
   func close() {
@@ -53,15 +53,15 @@ final class TokenInbox: Sendable {
     thread.stop()
   }
 
-  private func again() {
+  private func schedulePoll() {
     thread.schedule(after: Self.interval) { [weak self] in
       guard let self, !isClosed.load(ordering: .acquiring) else { return }
-      empty { self.again() }
+      poll { self.schedulePoll() }
     }
   }
 
   /// Calls `then` on `thread` once every file has been processed.
-  private func empty(then: @escaping @Sendable () -> Void) {
+  private func poll(then: @escaping @Sendable () -> Void) {
     guard let directory = opendir(folder) else { return then() }
     defer { closedir(directory) }
     var names: [String] = []
@@ -71,10 +71,10 @@ final class TokenInbox: Sendable {
       }
       if ResourceName.isValid(name) { names.append(name) }
     }
-    take(names[...], then: then)
+    importTokens(names[...], then: then)
   }
 
-  private func take(_ names: ArraySlice<String>, then: @escaping @Sendable () -> Void) {
+  private func importTokens(_ names: ArraySlice<String>, then: @escaping @Sendable () -> Void) {
     guard let name = names.first else { return then() }
     let seed: TokenSeed
     do {
@@ -82,32 +82,32 @@ final class TokenInbox: Sendable {
         name: name,
         decoding: try SmallFile.read("\(folder)/\(name)", bytesMax: Self.fileBytesMax))
     } catch {
-      end(name, refusal: "\(error)")
-      return take(names.dropFirst(), then: then)
+      end(name, rejection: "\(error)")
+      return importTokens(names.dropFirst(), then: then)
     }
     engine.adopt(seed, on: thread) { [self] error in
       switch error {
-      case nil: end(name, refusal: nil)
-      case .alreadyExists: end(name, refusal: "a token with this name already exists")
+      case nil: end(name, rejection: nil)
+      case .alreadyExists: end(name, rejection: "a token with this name already exists")
       // Keep the file, so that the next poll retries it.
       case let error?:
         logger.warning(
           "could not activate a new token; retrying",
           metadata: ["token": "\(name)", "reason": "\(error)"])
       }
-      take(names.dropFirst(), then: then)
+      importTokens(names.dropFirst(), then: then)
     }
   }
 
-  private func end(_ name: String, refusal: String?) {
+  private func end(_ name: String, rejection: String?) {
     let path = "\(folder)/\(name)"
-    if let refusal {
+    if let rejection {
       logger.error(
-        "rejected a new token", metadata: ["token": "\(name)", "reason": "\(refusal)"])
-      try? SmallFile.replace(path + Self.refused, with: refusal.utf8, mode: 0o600)
+        "rejected a new token", metadata: ["token": "\(name)", "reason": "\(rejection)"])
+      try? SmallFile.replace(path + Self.rejectedSuffix, with: rejection.utf8, mode: 0o600)
     } else {
       logger.notice("activated a new token", metadata: ["token": "\(name)"])
-      taken(name)
+      onActivated(name)
     }
     unlink(path)
   }
@@ -119,7 +119,7 @@ final class TokenInbox: Sendable {
     func failure(_ reason: String) -> StartFailure {
       StartFailure(
         reason: "--admin-token-file: \(path) \(reason)",
-        remedy:
+        hint:
           "Each line must be a token of at least \(TokenSecret.foreignBytesMin) printable ASCII "
           + "characters, without spaces.",
         code: EX_CONFIG)
@@ -153,7 +153,7 @@ extension StartFailure {
       --listen: \(address) is reachable from other machines, but authentication is not configured, \
       so any client could read, write and delete all data
       """
-    remedy = """
+    hint = """
       Create the first token, then start the server again:
         millrace tokens create --data \(data) --scope admin
       Alternatively, provide a token with --admin-token-file, or enable JWT authentication with \

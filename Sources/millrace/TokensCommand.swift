@@ -123,7 +123,7 @@ struct TokensCreate: AsyncParsableCommand {
       hash: secret.hash, createdAt: now)
     let configuration = try settings()
     do throws(StartFailure) {
-      switch configuration.storePlace {
+      switch configuration.storeLocation {
       case .file: try writeToInbox(seed, in: configuration.data)
       case .nats(let location): try await write(seed, to: location, configuration)
       }
@@ -140,13 +140,13 @@ struct TokensCreate: AsyncParsableCommand {
     var environment = Environment.all.filter { names.contains($0.key) }
     // An explicit --data overrides MILLRACE_STORE.
     if data != nil { environment["MILLRACE_STORE"] = nil }
-    do throws(SettingFaults) {
+    do throws(SettingErrors) {
       var flags = SettingLayer.flags(storeAccess.given)
       if let data { flags.texts["data"] = (data, "--data") }
       if let store { flags.texts["store"] = (store, "--store") }
       return try Configuration(layers: [flags, .environment(environment)])
     } catch {
-      for fault in error.faults { Console.error("millrace: \(fault)\n") }
+      for problem in error.errors { Console.error("millrace: \(problem)\n") }
       throw ExitCode(EX_CONFIG)
     }
   }
@@ -163,7 +163,7 @@ struct TokensCreate: AsyncParsableCommand {
     } catch {
       throw StartFailure(
         reason: "cannot write \(path): \(error)",
-        remedy: "Run this command as the user that runs the server.")
+        hint: "Run this command as the user that runs the server.")
     }
     // The server must own the files even if root created them.
     var owner = stat()
@@ -179,13 +179,13 @@ struct TokensCreate: AsyncParsableCommand {
           + "valid when the server next starts.\n")
     }
     for _ in 0..<150 where access(path, F_OK) == 0 { usleep(100_000) }
-    let rejectionPath = path + TokenInbox.refused
+    let rejectionPath = path + TokenInbox.rejectedSuffix
     if let reason = try? SmallFile.read(rejectionPath, bytesMax: 4096) {
       unlink(rejectionPath)
       throw StartFailure(
         reason: "cannot create the token \"\(seed.name)\": "
           + String(decoding: reason, as: UTF8.self),
-        remedy: "Choose another name, or omit the name to generate one.")
+        hint: "Choose another name, or omit the name to generate one.")
     }
     guard access(path, F_OK) != 0 else {
       return Console.error(
@@ -206,7 +206,7 @@ struct TokensCreate: AsyncParsableCommand {
   // MARK: Cluster
 
   private func write(
-    _ seed: TokenSeed, to location: NATSPlace, _ configuration: Configuration
+    _ seed: TokenSeed, to location: NATSLocation, _ configuration: Configuration
   ) async throws(StartFailure) {
     let logs = try configuration.connect(to: location)
     let thread = ThreadExecutor(name: "catalog")
@@ -233,7 +233,7 @@ struct TokensCreate: AsyncParsableCommand {
     }
     throw StartFailure(
       reason: "cannot save the token: \(error)",
-      remedy:
+      hint:
         "If a token with this name already exists, choose another name. Otherwise, check the "
         + "logs of the NATS servers.")
   }

@@ -56,8 +56,8 @@ private final class Node {
   ) throws {
     var configuration = Configuration()
     configuration.data = "\(folder)/\(directory ?? name)"
-    let place = try StorePlace.read("nats://127.0.0.1/demo")
-    configuration.storePlace = place
+    let place = try StoreLocation.read("nats://127.0.0.1/demo")
+    configuration.storeLocation = place
     configuration.cluster.node = name
     configuration.cluster.gossip = ListenAddress(host: "127.0.0.1", port: port)
     configuration.cluster.join = join.map { "127.0.0.1:\($0)" }
@@ -110,8 +110,8 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
 @Suite struct `Stop requests` {
   @Test func `an internal stop request does not count as a second signal`() {
     var counter = Signals.Counter()
-    #expect(counter.wish(UInt8(SIGTERM)) == .stop)
-    #expect(counter.wish(Signals.stopFromWithin) == .stop)
+    #expect(counter.request(UInt8(SIGTERM)) == .stop)
+    #expect(counter.request(Signals.internalStop) == .stop)
   }
 }
 

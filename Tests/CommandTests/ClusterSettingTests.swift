@@ -9,12 +9,12 @@ private func configuration(_ flags: (setting: String, text: String)...) throws -
 }
 
 /// Returns the source of each error, in order.
-private func faults(_ flags: (setting: String, text: String)...) -> [SettingFault] {
+private func errors(_ flags: (setting: String, text: String)...) -> [SettingError] {
   do {
     _ = try Configuration(layers: [.flags(flags)])
     return []
   } catch {
-    return error.faults
+    return error.errors
   }
 }
 
@@ -24,35 +24,36 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
   @Test func `a file URL sets the data directory`() throws {
     let found = try configuration(("store", "file:/var/lib/millrace"))
     #expect(found.data == "/var/lib/millrace")
-    #expect(found.storePlace == .file(nil))
+    #expect(found.storeLocation == .file(nil))
     #expect(found.fileText.contains(#""store": "file:/var/lib/millrace""#))
-    #expect(faults(("data", "a"), ("store", "file:a")).isEmpty)
-    #expect(faults(("data", "a"), ("store", "file:b")).map(\.place) == ["--store"])
+    #expect(errors(("data", "a"), ("store", "file:a")).isEmpty)
+    #expect(errors(("data", "a"), ("store", "file:b")).map(\.source) == ["--store"])
   }
 
   @Test func `a NATS URL has servers, credentials and a cluster name`() throws {
     let found = try configuration(("store", "nats://mill:s/e:c@ret@nats-1,[::1]:4333/demo"))
-    guard case .nats(let place) = found.storePlace else {
-      Issue.record("\(found.storePlace)")
+    guard case .nats(let source) = found.storeLocation else {
+      Issue.record("\(found.storeLocation)")
       return
     }
-    #expect(place.servers.map(\.description) == ["nats-1:4222", "[::1]:4333"])
-    #expect(place.name == "demo")
-    #expect(place.user == "mill")
-    #expect(place.password?.text == "s/e:c@ret")
+    #expect(source.servers.map(\.description) == ["nats-1:4222", "[::1]:4333"])
+    #expect(source.name == "demo")
+    #expect(source.user == "mill")
+    #expect(source.password?.text == "s/e:c@ret")
   }
 
-  @Test func `the password is never printed, and its placeholder is rejected as a password`() throws {
+  @Test func `the password is never printed, and its placeholder is rejected as a password`() throws
+  {
     let found = try configuration(("store", "nats://mill:geheim@127.0.0.1/demo"))
     var dumped = ""
     dump(found, to: &dumped)
     for text in [
-      found.fileText, "\(found)", "\(found.storePlace)", String(reflecting: found), dumped,
+      found.fileText, "\(found)", "\(found.storeLocation)", String(reflecting: found), dumped,
     ] {
       #expect(!text.contains("geheim"))
     }
     #expect(found.fileText.contains("nats://mill:********@127.0.0.1:4222/demo"))
-    let printed = faults(("store", "nats://mill:********@127.0.0.1:4222/demo"))
+    let printed = errors(("store", "nats://mill:********@127.0.0.1:4222/demo"))
     #expect(printed.first?.reason.contains("redacted") == true)
   }
 
@@ -62,7 +63,7 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     "nats://u:geheim@h:0/demo", "natz://u:geheim@h/demo", "file:", "",
   ])
   func `an invalid URL is rejected without being repeated`(text: String) {
-    let found = faults(("store", text))
+    let found = errors(("store", text))
     #expect(found.count == 1)
     #expect(found.allSatisfy { !$0.description.contains("geheim") })
   }
@@ -96,54 +97,54 @@ private let nats = (setting: "store", text: "nats://127.0.0.1:4222/demo")
     #expect(NodeName.make(of: String(repeating: "a", count: 100)).utf8.count == 64)
     #expect(NodeName.isValid(NodeName.ofHost))
     for name in ["", "-a", "_a", "a b", "a~b", String(repeating: "a", count: 65)] {
-      #expect(faults(("node", name)).count == 1, "\(name)")
+      #expect(errors(("node", name)).count == 1, "\(name)")
     }
   }
 
   @Test func `cluster settings are rejected without a shared store`() {
-    let found = faults(
+    let found = errors(
       ("join", "10.0.0.1:8421"), ("zone", "a"), ("cluster-key", "/dev/null"),
       ("gossip", "127.0.0.1:1"), ("store-replicas", "1"))
     #expect(
-      found.map(\.place) == ["--store-replicas", "--gossip", "--join", "--cluster-key", "--zone"])
-    #expect(found.allSatisfy { $0.remedy.contains("--store nats://") })
+      found.map(\.source) == ["--store-replicas", "--gossip", "--join", "--cluster-key", "--zone"])
+    #expect(found.allSatisfy { $0.hint.contains("--store nats://") })
   }
 
   @Test func `connectors in a cluster require a shared key`() {
-    #expect(faults(nats, ("connectors", "/etc")).map(\.place) == ["--connectors"])
-    #expect(faults(nats, ("connectors", "/etc"), ("connector-key", "/etc/key")).isEmpty)
+    #expect(errors(nats, ("connectors", "/etc")).map(\.source) == ["--connectors"])
+    #expect(errors(nats, ("connectors", "/etc"), ("connector-key", "/etc/key")).isEmpty)
   }
 
   @Test func `a node requires a reachable address and a cluster key`() {
     let open = ("listen", "0.0.0.0:8420")
     let insecure = ("insecure", "true")
     let key = ("cluster-key", "/dev/null")
-    #expect(faults(nats, open, insecure, key).map(\.place) == ["--listen"])
-    #expect(faults(nats, open, insecure, key, ("advertise", "10.0.0.1:8420")).isEmpty)
+    #expect(errors(nats, open, insecure, key).map(\.source) == ["--listen"])
+    #expect(errors(nats, open, insecure, key, ("advertise", "10.0.0.1:8420")).isEmpty)
     #expect(
-      faults(nats, open, insecure, key, ("advertise", "10.0.0.1:0")).map(\.place)
+      errors(nats, open, insecure, key, ("advertise", "10.0.0.1:0")).map(\.source)
         == ["--advertise"])
     // `--insecure` does not waive the cluster key.
     #expect(
-      faults(nats, open, insecure, ("advertise", "10.0.0.1:8420")).map(\.place)
+      errors(nats, open, insecure, ("advertise", "10.0.0.1:8420")).map(\.source)
         == ["--cluster-key (default)"])
   }
 
   @Test func `a loopback address cannot be announced to other machines`() {
     let gossip = ("gossip", "0.0.0.0:8421")
     let key = ("cluster-key", "/dev/null")
-    #expect(faults(nats, gossip, key).map(\.place) == ["--listen (default)"])
+    #expect(errors(nats, gossip, key).map(\.source) == ["--listen (default)"])
     #expect(
-      faults(nats, gossip, key, ("advertise", "localhost:8420")).map(\.place) == ["--advertise"])
-    #expect(faults(nats, gossip, key, ("advertise", "10.0.0.1:8420")).isEmpty)
-    #expect(faults(nats, ("advertise", "localhost:8420")).isEmpty)
+      errors(nats, gossip, key, ("advertise", "localhost:8420")).map(\.source) == ["--advertise"])
+    #expect(errors(nats, gossip, key, ("advertise", "10.0.0.1:8420")).isEmpty)
+    #expect(errors(nats, ("advertise", "localhost:8420")).isEmpty)
   }
 
   @Test func `duplicate NATS credentials and truncate-damaged are rejected`() {
     let login = ("store", "nats://u:p@127.0.0.1/demo")
     #expect(
-      faults(login, ("store-credentials", "/dev/null")).map(\.place) == ["--store-credentials"])
-    #expect(faults(nats, ("truncate-damaged", "true")).map(\.place) == ["--truncate-damaged"])
-    #expect(faults(nats, ("store-ca", "/nonexistent")).map(\.place) == ["--store-ca"])
+      errors(login, ("store-credentials", "/dev/null")).map(\.source) == ["--store-credentials"])
+    #expect(errors(nats, ("truncate-damaged", "true")).map(\.source) == ["--truncate-damaged"])
+    #expect(errors(nats, ("store-ca", "/nonexistent")).map(\.source) == ["--store-ca"])
   }
 }

@@ -14,13 +14,13 @@ private func settings(_ arguments: String...) throws -> MemberSettings {
   return try MemberSettings(command.options, http: command.keys.http)
 }
 
-private func fault(_ arguments: String...) -> FlagFault? {
+private func fault(_ arguments: String...) -> FlagError? {
   do {
     let command = try MemberCommand.parse(arguments)
     _ = try MemberSettings(command.options, http: command.keys.http)
     return nil
   } catch {
-    return error as? FlagFault
+    return error as? FlagError
   }
 }
 
@@ -84,11 +84,11 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
     defer { unlink(path) }
     let found = try MemberSettings.metadata(flags, file: path)
     #expect(found.pairs.map { "\($0.name)=\($0.value)" } == ["load=3", "zone=b"])
-    #expect(throws: FlagFault.self) {
+    #expect(throws: FlagError.self) {
       try MemberSettings.metadata(
         [(name: "x", value: String(repeating: "y", count: 600))], file: nil)
     }
-    #expect(throws: FlagFault.self) { try MemberSettings.metadata([], file: path + ".none") }
+    #expect(throws: FlagError.self) { try MemberSettings.metadata([], file: path + ".none") }
   }
 
   @Test func `an impairment specification is parsed`() throws {
@@ -169,22 +169,22 @@ private let noon = Timestamp(milliseconds: 1_767_268_800_123)
 
   @Test func `using a key reports the members that have not installed it`() {
     let check = KeyCheck(members: [("n1", [old, new]), ("n2", [old]), ("n3", [old])])
-    #expect(check.trouble(using: old) == nil)
-    #expect(check.trouble(using: new)?.hasPrefix("key \(new) is not installed on n2, n3,") == true)
+    #expect(check.problem(using: old) == nil)
+    #expect(check.problem(using: new)?.hasPrefix("key \(new) is not installed on n2, n3,") == true)
   }
 
   @Test func `removing a key reports the members that still use it`() {
     let check = KeyCheck(members: [("n1", [new, old]), ("n2", [old, new])])
-    #expect(check.trouble(removing: new)?.contains("is still in use on n1, so") == true)
-    #expect(check.trouble(removing: old)?.contains("is still in use on n2, so") == true)
-    #expect(KeyCheck(members: [("n1", [new, old])]).trouble(removing: old) == nil)
+    #expect(check.problem(removing: new)?.contains("is still in use on n1, so") == true)
+    #expect(check.problem(removing: old)?.contains("is still in use on n2, so") == true)
+    #expect(KeyCheck(members: [("n1", [new, old])]).problem(removing: old) == nil)
   }
 
   @Test func `a member warns when its key change would disconnect others`() {
     let check = KeyCheck(members: [("n2", [old])])
-    #expect(check.troubles(from: [old], to: [old, new]).isEmpty)
-    #expect(check.troubles(from: [old, new], to: [new, old]).count == 1)
-    #expect(check.troubles(from: [old], to: [new]).count == 2)
+    #expect(check.problems(from: [old], to: [old, new]).isEmpty)
+    #expect(check.problems(from: [old, new], to: [new, old]).count == 1)
+    #expect(check.problems(from: [old], to: [new]).count == 2)
   }
 
   @Test func `a key ID has exactly eight hexadecimal digits`() {

@@ -16,18 +16,17 @@ private func configuration(
   ])
 }
 
-private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
+private func errors(_ make: () throws -> Configuration) -> [SettingError] {
   do {
     _ = try make()
     return []
   } catch {
-    return (error as? SettingFaults)?.faults ?? []
+    return (error as? SettingErrors)?.errors ?? []
   }
 }
 
 @Suite struct `Settings` {
-  @Test func `flags override the environment, which overrides the file and the default`() throws
-  {
+  @Test func `flags override the environment, which overrides the file and the default`() throws {
     let file = #"{"loops": 1, "connections_max": 1, "batch_records_max": 1}"#
     let environment = ["MILLRACE_LOOPS": "2", "MILLRACE_CONNECTIONS_MAX": "2"]
     let found = try configuration(flags: [("loops", "3")], environment: environment, file: file)
@@ -66,7 +65,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
 
   @Test(arguments: ["10.0.0.0", "10.0.0.1/8", "10.0.0.0/33", "10.0.0/8", "localhost/8", "/8", "*"])
   func `an invalid range is rejected instead of widened`(text: String) {
-    #expect(faults { try configuration(flags: [("webhook-allow", text)]) }.count == 1)
+    #expect(errors { try configuration(flags: [("webhook-allow", text)]) }.count == 1)
   }
 
   @Test func `names are unique and do not collide with Kubernetes variables`() {
@@ -78,8 +77,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     }
   }
 
-  @Test func `a printed configuration parses back to the same configuration`() throws
-  {
+  @Test func `a printed configuration parses back to the same configuration`() throws {
     var wanted = Configuration()
     wanted.data = "/var/lib/\"mill\" race"
     wanted.listen = ListenAddress(host: "::1", port: 0)
@@ -99,17 +97,17 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   }
 
   @Test func `all errors are reported together, each with its source`() {
-    let found = faults {
+    let found = errors {
       try configuration(
         flags: [("listen", "8420")], environment: ["MILLRACE_LOOPS": "0"],
         file: #"{"body_bytes_max": "4MB", "insecure": "perhaps", "log_level": "loud"}"#)
     }
     #expect(
-      found.map(\.place) == [
+      found.map(\.source) == [
         "--listen", "millrace.json:1:27, \"insecure\"", "MILLRACE_LOOPS",
         "millrace.json:1:2, \"body_bytes_max\"", "millrace.json:1:50, \"log_level\"",
       ])
-    for fault in found { #expect(!fault.reason.isEmpty && !fault.remedy.isEmpty) }
+    for fault in found { #expect(!fault.reason.isEmpty && !fault.hint.isEmpty) }
   }
 
   @Test(arguments: [
@@ -117,7 +115,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     #"{"loops": {}}"#, "[]", "", "{", #"{"loops": 1, "loops": 2}"#,
   ])
   func `a file with invalid contents is rejected`(file: String) {
-    #expect(faults { try configuration(file: file) }.count == 1)
+    #expect(errors { try configuration(file: file) }.count == 1)
   }
 
   @Test(arguments: [
@@ -130,11 +128,11 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
     ("{\"data\": \"", "millrace.json:1:", "The file must contain one JSON object"),
   ])
   func `an error in a file is reported with its line and column`(
-    file: String, place: String, remedy: String
+    file: String, source: String, hint: String
   ) {
-    let found = faults { try configuration(file: file) }
-    #expect(found.count == 1 && found[0].place.hasPrefix(place), "\(found)")
-    #expect(found.first?.remedy.hasPrefix(remedy) == true, "\(found)")
+    let found = errors { try configuration(file: file) }
+    #expect(found.count == 1 && found[0].source.hasPrefix(source), "\(found)")
+    #expect(found.first?.hint.hasPrefix(hint) == true, "\(found)")
   }
 
   @Test(arguments: [
@@ -167,7 +165,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
   }
 
   @Test func `a missing file is reported with its path`() {
-    #expect(throws: SettingFaults.self) {
+    #expect(throws: SettingErrors.self) {
       try SettingLayer.file(at: "/nonexistent/millrace.json")
     }
   }
@@ -201,7 +199,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
 
   @Test(arguments: ["127.0.0.1:1", "127.8.9.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "localhost:1"])
   func `a loopback address requires no authentication`(text: String) {
-    #expect(faults { try configuration(flags: [("listen", text)]) }.isEmpty)
+    #expect(errors { try configuration(flags: [("listen", text)]) }.isEmpty)
     #expect((try? configuration(flags: [("listen", text)]))?.needsTokens == false)
   }
 
@@ -214,26 +212,26 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
 
 @Suite struct `Rules between settings` {
   @Test func `a certificate and its key require each other`() {
-    #expect(faults { try configuration(flags: [("tls-cert", "/dev/null")]) }.count == 1)
-    #expect(faults { try configuration(flags: [("tls-key", "/dev/null")]) }.count == 1)
+    #expect(errors { try configuration(flags: [("tls-cert", "/dev/null")]) }.count == 1)
+    #expect(errors { try configuration(flags: [("tls-key", "/dev/null")]) }.count == 1)
     let both = [("tls-cert", "/dev/null"), ("tls-key", "/dev/null")]
-    #expect(faults { try configuration(flags: both) }.isEmpty)
+    #expect(errors { try configuration(flags: both) }.isEmpty)
   }
 
   @Test func `client certificates require TLS`() {
-    #expect(faults { try configuration(flags: [("tls-client-ca", "/dev/null")]) }.count == 1)
+    #expect(errors { try configuration(flags: [("tls-client-ca", "/dev/null")]) }.count == 1)
   }
 
   @Test func `an unreadable file is reported with its path`() {
     let flags = [("tls-cert", "/nonexistent/a.pem"), ("tls-key", "/dev/null")]
-    let found = faults { try configuration(flags: flags) }
+    let found = errors { try configuration(flags: flags) }
     #expect(found.count == 1)
     #expect(found.first?.reason.contains("/nonexistent/a.pem") == true)
   }
 
   @Test func `a record must fit into a body`() {
     let flags = [("record-bytes-max", "2MiB"), ("body-bytes-max", "1MiB")]
-    #expect(faults { try configuration(flags: flags) }.map(\.place) == ["--record-bytes-max"])
+    #expect(errors { try configuration(flags: flags) }.map(\.source) == ["--record-bytes-max"])
   }
 }
 
@@ -254,7 +252,7 @@ private func faults(_ make: () throws -> Configuration) -> [SettingFault] {
       environment: ["MILLRACE_CORS_ORIGINS": "https://a.example, http://localhost:3000"])
     #expect(found.corsOrigins == ["https://a.example", "http://localhost:3000"])
     for text in ["a.example", "https://a.example/", "https://", "ftp://a"] {
-      #expect(faults { try configuration(flags: [("cors-origins", text)]) }.count == 1)
+      #expect(errors { try configuration(flags: [("cors-origins", text)]) }.count == 1)
     }
   }
 

@@ -24,18 +24,19 @@ import Testing
     """
 
   @Test func `nothing outlives a server that is killed`() async throws {
-    let stand = try ProcessStand()
+    let stand = try ProcessHarness()
     let folder = try RunFolder(in: stand.host.runs)
     flock(folder.lock, LOCK_UN)
-    var order = ByteBuffer()
-    GuardOrder(
+    var instructions = ByteBuffer()
+    GuardInstructions(
       command: ["/bin/sh", "-c", "trap '' TERM; setsid sleep 1000 & echo up; wait"],
       environment: ["PATH=/usr/bin:/bin"]
-    ).write(to: &order)
-    let server = try GuardStart(
+    ).write(to: &instructions)
+    let server = try SpawnedGuard(
       [
-        "/usr/bin/env", "python3", "-c", Self.server, ProcessStand.program, folder.path,
-        order.readableBytesView.map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined(),
+        "/usr/bin/env", "python3", "-c", Self.server, ProcessHarness.program, folder.path,
+        instructions.readableBytesView.map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }
+          .joined(),
       ], environment: [:], lock: folder.lock)
     #expect(readAll(server.output, until: "up\n") == "up\n")
     kill(server.process, SIGKILL)
@@ -45,14 +46,14 @@ import Testing
     flock(folder.lock, LOCK_EX)
     #expect(stand.leftovers == [])
     waitpid(server.process, nil, 0)
-    for end in [folder.lock, server.input, server.output, server.errors, server.lifeLine] {
+    for end in [folder.lock, server.input, server.output, server.errors, server.controlSocket] {
       close(end)
     }
     try await stand.close()
   }
 
   @Test func `only unlocked directories are removed as leftovers`() async throws {
-    let stand = try ProcessStand()
+    let stand = try ProcessHarness()
     let used = try RunFolder(in: stand.host.runs)
     let left = try RunFolder(in: stand.host.runs)
     try RunFolder.write(ByteBuffer(string: "secret"), to: left.path + "/config", mode: 0o600)
@@ -65,25 +66,25 @@ import Testing
   }
 
   /// A process that another test is spawning inherits all locks until it calls exec.
-  private func removeLeftovers(of stand: ProcessStand, but count: Int) {
+  private func removeLeftovers(of stand: ProcessHarness, but count: Int) {
     while stand.leftovers.count > count { stand.host.removeLeftovers() }
   }
 
   @Test func `a run ends if its guard cannot be started`() async throws {
-    let stand = try ProcessStand(guardCommand: ["/nowhere/millrace", "guard"])
-    let seen = await stand.run(ProcessStand.shell("echo up"))
+    let stand = try ProcessHarness(guardCommand: ["/nowhere/millrace", "guard"])
+    let seen = await stand.run(ProcessHarness.shell("echo up"))
     #expect(
       seen.end.cause == .notStarted("cannot start /nowhere/millrace: No such file or directory"))
     try await stand.close()
   }
 
   @Test func `only a server can start a guard`() async throws {
-    let stand = try ProcessStand()
+    let stand = try ProcessHarness()
     let seen = await stand.run(
-      ProcessPlan(program: .command([ProcessStand.program, "guard", "/tmp/any"]), arguments: []))
+      ProcessPlan(program: .command([ProcessHarness.program, "guard", "/tmp/any"]), arguments: []))
     #expect(seen.end.cause == .exited(64))
     #expect(
-      seen.complaints == ["millrace guard is an internal command that only the server can start"])
+      seen.errorLines == ["millrace guard is an internal command that only the server can start"])
     try await stand.close()
   }
 
@@ -101,7 +102,7 @@ import Testing
     """
 
   @Test func `an image gets files and limits, and is killed by name`() async throws {
-    let stand = try ProcessStand()
+    let stand = try ProcessHarness()
     let runtime = stand.host.runs + ".runtime"
     try RunFolder.write(ByteBuffer(string: Self.runtime), to: runtime, mode: 0o700)
     var plan = ProcessPlan(
@@ -112,11 +113,11 @@ import Testing
     plan.limits.processors = 0.5
     let seen = await stand.run(
       plan, line: { process, line in if line == "{}" { process.stop(maxWait: .zero) } })
-    let words = try #require(seen.lines.first).split(separator: " ").map(String.init)
-    let name = words[5]
+    let message = try #require(seen.lines.first).split(separator: " ").map(String.init)
+    let name = message[5]
     #expect(name.hasPrefix("millrace-run-"))
     #expect(
-      words == [
+      message == [
         "run", "--rm", "-i", "--init", "--name", name, "-v",
         "\(stand.host.runs)/\(name)/files:/millrace", "--memory", "5242880", "--cpus", "0.5",
         "-e", "PYTHONUNBUFFERED", "-e", "TOKEN", "some/source:1", "read", "/millrace/config.json",
@@ -129,24 +130,24 @@ import Testing
   }
 
   @Test func `the guard's instructions round-trip through their encoding`() throws {
-    var order = GuardOrder(command: ["a", "", "ü b"], environment: ["A=b"])
-    order.memoryBytesMax = 5
-    order.killContainer = ["docker", "kill", "x"]
+    var instructions = GuardInstructions(command: ["a", "", "ü b"], environment: ["A=b"])
+    instructions.memoryBytesMax = 5
+    instructions.killContainer = ["docker", "kill", "x"]
     var bytes = ByteBuffer()
-    order.write(to: &bytes)
+    instructions.write(to: &bytes)
     #expect(bytes.readInteger(as: UInt32.self) == UInt32(bytes.readableBytes))
-    #expect(GuardOrder(reading: &bytes) == order)
+    #expect(GuardInstructions(reading: &bytes) == instructions)
   }
 }
 
 /// Reads until the end of the output or until `mark` arrives.
 private func readAll(_ descriptor: CInt, until mark: String? = nil) -> String {
   var text = ""
-  var piece = [UInt8](repeating: 0, count: 4096)
+  var chunk = [UInt8](repeating: 0, count: 4096)
   while text != mark {
-    let count = read(descriptor, &piece, piece.count)
+    let count = read(descriptor, &chunk, chunk.count)
     guard count > 0 else { break }
-    text += String(decoding: piece[..<count], as: UTF8.self)
+    text += String(decoding: chunk[..<count], as: UTF8.self)
   }
   return text
 }

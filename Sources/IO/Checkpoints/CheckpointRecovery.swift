@@ -3,30 +3,32 @@ import NIOCore
 import Wire
 
 /// Performs no I/O. The caller adds the entries that it reads.
-struct CheckpointFindings {
+struct CheckpointRecovery {
   /// The number of the latest complete commit.
   private(set) var commit: UInt64 = 0
   /// False if the latest commit is only in a target shard, where retention can remove it.
   private(set) var isInJournal = true
   private var generation: UInt64 = 0
   private var newest: ByteBuffer?
-  private var finishedRun: CheckpointNote.Finished?
+  private var finishedRun: ConnectorCheckpoint.Finished?
   /// When the latest commit became durable, or nil if there is none.
-  private(set) var notedAt: Timestamp?
+  private(set) var committedAt: Timestamp?
   /// The parts of the latest complete group in the journal.
   private(set) var group: [ConnectorJournal.Entry] = []
-  private var open: [ConnectorJournal.Entry] = []
+  private var pendingParts: [ConnectorJournal.Entry] = []
 
   /// Adds journal entries. The caller must add all of them, in order.
   mutating func add(journal entries: [ConnectorJournal.Entry]) {
     for entry in entries {
-      if let part = entry.note.part {
+      if let part = entry.checkpoint.part {
         // A group that a crash left incomplete is discarded when the next group starts.
-        if part.index == 0 || open.last?.note.commit != entry.note.commit { open = [] }
-        open.append(entry)
-        guard entry.note.isLastPart else { continue }
-        group = open
-        open = []
+        if part.index == 0 || pendingParts.last?.checkpoint.commit != entry.checkpoint.commit {
+          pendingParts = []
+        }
+        pendingParts.append(entry)
+        guard entry.checkpoint.isLastPart else { continue }
+        group = pendingParts
+        pendingParts = []
       } else {
         // All earlier groups had been copied when this checkpoint was written.
         group = []
@@ -37,34 +39,34 @@ struct CheckpointFindings {
 
   /// Handles a trim that occurred during the read. Later entries never continue an incomplete group from before the
   /// gap, even if they have its commit number, because the next run counts on from the last complete commit.
-  mutating func passOverTrimmed() { open = [] }
+  mutating func skipTrimmed() { pendingParts = [] }
 
   /// Whether any run has written a checkpoint.
-  var isBegun: Bool { notedAt != nil }
+  var hasCheckpoint: Bool { committedAt != nil }
 
   private mutating func add(_ entry: ConnectorJournal.Entry) {
-    let note = entry.note
-    notedAt = entry.timestamp
-    commit = note.commit
-    generation = note.generation
-    newest = note.place
-    finishedRun = note.finished
+    let checkpoint = entry.checkpoint
+    committedAt = entry.timestamp
+    commit = checkpoint.commit
+    generation = checkpoint.generation
+    newest = checkpoint.position
+    finishedRun = checkpoint.finished
   }
 
   /// Returns the last run if it completed successfully and belongs to `generation`.
-  func finished(of generation: UInt64) -> CheckpointNote.Finished? {
+  func finished(of generation: UInt64) -> ConnectorCheckpoint.Finished? {
     self.generation == generation ? finishedRun : nil
   }
 
   /// Returns the position to resume from, or nil if `generation` has no commit and must start from the beginning.
-  func place(of generation: UInt64) -> ByteBuffer? {
+  func position(of generation: UInt64) -> ByteBuffer? {
     self.generation == generation ? newest : nil
   }
 
   /// Adds the last frame that the connector appended to a target shard. The frame determines the position only if it is
   /// newer than everything in the journal.
   mutating func add(target entry: ConnectorJournal.Entry) {
-    guard entry.note.part == nil, entry.note.commit > commit else { return }
+    guard entry.checkpoint.part == nil, entry.checkpoint.commit > commit else { return }
     add(entry)
     isInJournal = false
   }
@@ -73,7 +75,7 @@ struct CheckpointFindings {
   /// - Parameter last: Returns the sequence of this connector's last frame in a target, or nil if there is none.
   func missing(_ last: (ShardID) -> UInt64?) -> [ConnectorJournal.Entry] {
     group.filter { entry in
-      guard let part = entry.note.part else { return false }
+      guard let part = entry.checkpoint.part else { return false }
       return last(part.target).map { part.sequence > $0 } ?? true
     }
   }

@@ -29,12 +29,12 @@ struct CommitQueue<Target: Hashable, Frame> {
   private let groupBytesMax: Int
   private var waiting = Deque<Commit>()
   private var directTarget: Target?
-  private var underWay = 0
+  private var inFlight = 0
   private(set) var bytes = 0
 
   init(groupBytesMax: Int) { self.groupBytesMax = groupBytesMax }
 
-  var isIdle: Bool { underWay == 0 && waiting.isEmpty }
+  var isIdle: Bool { inFlight == 0 && waiting.isEmpty }
 
   mutating func add(_ commit: Commit) {
     precondition(!commit.frames.isEmpty, "a commit must have records")
@@ -48,11 +48,11 @@ struct CommitQueue<Target: Hashable, Frame> {
     guard let first = waiting.first else { return nil }
     if canGoDirectly(first) {
       directTarget = first.frames[0].target
-      underWay += 1
+      inFlight += 1
       waiting.removeFirst()
       return .direct(first)
     }
-    guard underWay == 0 else { return nil }
+    guard inFlight == 0 else { return nil }
     var group: [Commit] = []
     var size = 0
     for commit in waiting.prefix(Self.groupCommitsMax) {
@@ -61,22 +61,22 @@ struct CommitQueue<Target: Hashable, Frame> {
       size += commit.bytes
     }
     directTarget = nil
-    underWay = group.count
+    inFlight = group.count
     waiting.removeFirst(group.count)
     return .group(group)
   }
 
   /// Records that `commits` are durable in their target shards.
   mutating func finish(_ commits: [Commit]) {
-    underWay -= commits.count
-    precondition(underWay >= 0, "more commits finished than were started")
+    inFlight -= commits.count
+    precondition(inFlight >= 0, "more commits finished than were started")
     bytes -= commits.reduce(0) { $0 + $1.bytes }
   }
 
   private func canGoDirectly(_ commit: Commit) -> Bool {
     guard commit.frames.count == 1 else { return false }
     let target = commit.frames[0].target
-    if underWay > 0 { return directTarget == target }
+    if inFlight > 0 { return directTarget == target }
     // If the next commit has a different target, writing both as one group is faster.
     guard waiting.count > 1 else { return true }
     return waiting[1].frames.allSatisfy { $0.target == target }
@@ -84,7 +84,7 @@ struct CommitQueue<Target: Hashable, Frame> {
 
   private func checkInvariants() {
     guard Invariants.isEnabled else { return }
-    precondition(underWay >= 0 && bytes >= 0, "a count is negative")
+    precondition(inFlight >= 0 && bytes >= 0, "a count is negative")
     precondition(!isIdle || bytes == 0, "an idle queue holds \(bytes) bytes")
   }
 }

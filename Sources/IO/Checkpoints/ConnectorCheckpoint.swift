@@ -6,7 +6,7 @@ import Wire
 ///
 ///     {"commit":"12","generation":"0","part":"0","of":"2","target":"71","sequence":"5","place":…}
 ///     {"commit":"12","generation":"0","began":"1767225600000","ended":"1767225660000","repeats":"1","place":…}
-package struct CheckpointNote: Equatable {
+package struct ConnectorCheckpoint: Equatable {
   /// Identifies one frame of a group. A group is written to the journal first and then copied to its target shards.
   package struct Part: Equatable {
     /// Starts at 0. The group is committed once its last part is in the journal.
@@ -32,12 +32,12 @@ package struct CheckpointNote: Equatable {
   var finished: Finished? = nil
   /// The position to resume from, as JSON: a source's states or a sink's offsets. In a group, only the last part has
   /// it.
-  var place: ByteBuffer?
+  var position: ByteBuffer?
 
   var isLastPart: Bool { part.map { $0.index + 1 == $0.count } ?? true }
 }
 
-extension CheckpointNote {
+extension ConnectorCheckpoint {
   var encoded: ByteBuffer {
     var buffer = ByteBuffer()
     buffer.writeStaticString("{\"commit\":")
@@ -60,9 +60,9 @@ extension CheckpointNote {
       }
       if finished.isRepeating { buffer.writeStaticString(",\"repeats\":\"1\"") }
     }
-    if let place {
+    if let position {
       buffer.writeStaticString(",\"place\":")
-      buffer.writeImmutableBuffer(place)
+      buffer.writeImmutableBuffer(position)
     }
     buffer.writeStaticString("}")
     return buffer
@@ -70,13 +70,13 @@ extension CheckpointNote {
 
   /// Returns nil if the annex is not a checkpoint or was written by a newer version.
   init?(_ annex: ByteBuffer) {
-    let read = annex.withUnsafeReadableBytes { bytes -> CheckpointNote? in
+    let read = annex.withUnsafeReadableBytes { bytes -> ConnectorCheckpoint? in
       guard (try? JSONScanner.value(bytes)) != nil else { return nil }
       var numbers: [String: UInt64] = [:]
-      var place: ByteBuffer?
+      var position: ByteBuffer?
       JSONScanner.forEachMember(in: bytes) { name, range in
         let value = UnsafeRawBufferPointer(rebasing: bytes[range])
-        if name == "place" { place = ByteBuffer(bytes: value) }
+        if name == "place" { position = ByteBuffer(bytes: value) }
         numbers[name] = value.asText.flatMap { UInt64($0) }
         return true
       }
@@ -97,8 +97,8 @@ extension CheckpointNote {
           ended: Timestamp(milliseconds: Int64(clamping: ended)),
           isRepeating: numbers["repeats"] == 1)
       }
-      return CheckpointNote(
-        commit: commit, generation: generation, part: part, finished: finished, place: place)
+      return ConnectorCheckpoint(
+        commit: commit, generation: generation, part: part, finished: finished, position: position)
     }
     guard let read else { return nil }
     self = read

@@ -7,7 +7,7 @@ import Wire
 package final class ConnectorJournal {
   /// A frame that carries a checkpoint, read from the journal or from a target shard.
   struct Entry {
-    var note: CheckpointNote
+    var checkpoint: ConnectorCheckpoint
     /// For a part of a group, the complete frame to copy to its target. Otherwise empty.
     var frame: ByteBuffer
     var offsets: Range<Offset>
@@ -21,7 +21,7 @@ package final class ConnectorJournal {
   let epoch: UInt64
   /// The generation of the connector's settings, which is written into every checkpoint.
   let generation: UInt64
-  private let appender: StampedAppender
+  private let appender: SequencedAppender
   private var sequence: UInt64
   private var isTrimming = false
   private var trimWanted: Offset?
@@ -37,17 +37,17 @@ package final class ConnectorJournal {
     self.epoch = epoch
     self.generation = generation
     self.sequence = sequence
-    appender = StampedAppender(to: connector.journal, engine: engine, on: executor)
+    appender = SequencedAppender(to: connector.journal, engine: engine, on: executor)
   }
 
   /// Reads the entire journal without modifying it.
   /// - Parameter generation: The current settings generation. Unreadable checkpoints of older generations are ignored.
   static func read(
     _ connector: Connector, generation: UInt64, engine: Engine, on executor: any Executor,
-    reply: @escaping (Result<CheckpointFindings, LogError>) -> Void
+    reply: @escaping (Result<CheckpointRecovery, LogError>) -> Void
   ) {
     let reading = Confined(
-      JournalReading(connector.journal, generation, engine, executor, reply), to: executor)
+      JournalScan(connector.journal, generation, engine, executor, reply), to: executor)
     engine.refresh([connector.journal], on: executor) { error in
       if let error { return reading.value.reply(.failure(LogError(error))) }
       reading.value.proceed(from: connector.journal.earliest)
@@ -70,29 +70,32 @@ package final class ConnectorJournal {
   }
 
   /// Creates a checkpoint for this run's generation.
-  package func note(
-    _ commit: UInt64, part: CheckpointNote.Part? = nil, finished: CheckpointNote.Finished? = nil,
-    place: ByteBuffer?
-  ) -> CheckpointNote {
-    CheckpointNote(
-      commit: commit, generation: generation, part: part, finished: finished, place: place)
+  package func checkpoint(
+    _ commit: UInt64, part: ConnectorCheckpoint.Part? = nil,
+    finished: ConnectorCheckpoint.Finished? = nil,
+    position: ByteBuffer?
+  ) -> ConnectorCheckpoint {
+    ConnectorCheckpoint(
+      commit: commit, generation: generation, part: part, finished: finished, position: position)
   }
 
   /// Appends the records of `builder` together with a checkpoint.
   func append(
-    _ builder: inout FrameBuilder, _ note: CheckpointNote, reply: @escaping StampedAppender.Reply
+    _ builder: inout FrameBuilder, _ checkpoint: ConnectorCheckpoint,
+    reply: @escaping SequencedAppender.Reply
   ) {
     sequence += 1
     appender.append(
-      builder.finish(sequence: sequence, annex: note.encoded), sequence: sequence, reply: reply)
+      builder.finish(sequence: sequence, annex: checkpoint.encoded), sequence: sequence,
+      reply: reply)
   }
 
   /// Appends a checkpoint without records, then trims everything before it.
-  package func append(_ note: CheckpointNote, reply: @escaping StampedAppender.Reply) {
+  package func append(_ checkpoint: ConnectorCheckpoint, reply: @escaping SequencedAppender.Reply) {
     // A frame must contain at least one record.
     var builder = FrameBuilder(extras: extras, valuesBytesHint: 16)
     Array("null".utf8).withUnsafeBytes { builder.appendPlain($0) }
-    append(&builder, note) { [self] result in
+    append(&builder, checkpoint) { [self] result in
       if case .success(let appended) = result { trim(before: appended.offsets.lowerBound) }
       reply(result)
     }
@@ -101,10 +104,10 @@ package final class ConnectorJournal {
   /// Trims the journal before `offset`, after any trim that is in progress.
   func trim(before offset: Offset) {
     trimWanted = max(offset, trimWanted ?? .zero)
-    trimOn()
+    continueTrim()
   }
 
-  private func trimOn() {
+  private func continueTrim() {
     guard !isTrimming, let before = trimWanted else { return }
     isTrimming = true
     trimWanted = nil
@@ -112,7 +115,7 @@ package final class ConnectorJournal {
     // A failed trim is harmless: the next run only has more to read.
     engine.trim(connector.journal, before: before, on: executor) { _ in
       journal.value.isTrimming = false
-      journal.value.trimOn()
+      journal.value.continueTrim()
     }
   }
 }
@@ -126,45 +129,46 @@ extension ConnectorJournal.Entry {
     in chunk: FrameChunk, from start: Offset, generation: UInt64
   ) throws(LogError) -> [Self] {
     var entries: [Self] = []
-    var damage: LogError?
+    var corruption: LogError?
     chunk.forEachFrame { header, frame in
       guard header.baseOffset >= start, let annex = header.annex(in: frame) else { return }
       let document = ByteBuffer(bytes: annex)
-      guard let note = CheckpointNote(document) else {
-        guard CheckpointNote.generation(ofUnreadable: document) >= generation else { return }
-        damage = .damaged(
+      guard let checkpoint = ConnectorCheckpoint(document) else {
+        guard ConnectorCheckpoint.generation(ofUnreadable: document) >= generation else { return }
+        corruption = .damaged(
           file: "shard \(header.shard)", position: Int(clamping: header.baseOffset.rawValue),
           "this version cannot read the connector's checkpoint; reset the connector to start from "
             + "the beginning")
         return
       }
-      if note.part == nil { damage = nil }
+      if checkpoint.part == nil { corruption = nil }
       let whole = UnsafeRawBufferPointer(rebasing: frame[..<header.frameBytes])
       entries.append(
         Self(
-          note: note, frame: note.part == nil ? ByteBuffer() : ByteBuffer(bytes: whole),
+          checkpoint: checkpoint,
+          frame: checkpoint.part == nil ? ByteBuffer() : ByteBuffer(bytes: whole),
           offsets: header.baseOffset..<header.endOffset, timestamp: header.timestamp))
     }
-    if let damage { throw damage }
+    if let corruption { throw corruption }
     return entries
   }
 }
 
 /// Reads a journal chunk by chunk and accumulates the recovery state.
-private final class JournalReading {
+private final class JournalScan {
   private static let readBytes = 4 << 20
   private let journal: Shard
   private let generation: UInt64
   private let engine: Engine
   private let executor: any Executor
-  let reply: (Result<CheckpointFindings, LogError>) -> Void
-  private var findings = CheckpointFindings()
+  let reply: (Result<CheckpointRecovery, LogError>) -> Void
+  private var recovery = CheckpointRecovery()
   /// An error from an earlier chunk. It is cleared if a later checkpoint supersedes that chunk.
-  private var damage: LogError?
+  private var corruption: LogError?
 
   init(
     _ journal: Shard, _ generation: UInt64, _ engine: Engine, _ executor: any Executor,
-    _ reply: @escaping (Result<CheckpointFindings, LogError>) -> Void
+    _ reply: @escaping (Result<CheckpointRecovery, LogError>) -> Void
   ) {
     self.journal = journal
     self.generation = generation
@@ -182,10 +186,10 @@ private final class JournalReading {
         this.add(chunk, from: start)
         this.proceed(from: chunk.end)
       case .trimmed(let earliest):
-        this.findings.passOverTrimmed()
+        this.recovery.skipTrimmed()
         this.proceed(from: earliest)
       case .atTail, .beyondTail:
-        this.reply(this.damage.map { .failure($0) } ?? .success(this.findings))
+        this.reply(this.corruption.map { .failure($0) } ?? .success(this.recovery))
       case .failed(let error): this.reply(.failure(error))
       }
     }
@@ -195,10 +199,10 @@ private final class JournalReading {
     do throws(LogError) {
       let entries = try ConnectorJournal.Entry.entries(
         in: chunk, from: start, generation: generation)
-      if entries.contains(where: { $0.note.part == nil }) { damage = nil }
-      findings.add(journal: entries)
+      if entries.contains(where: { $0.checkpoint.part == nil }) { corruption = nil }
+      recovery.add(journal: entries)
     } catch {
-      damage = error
+      corruption = error
     }
   }
 }

@@ -7,7 +7,7 @@ import Engine
 import Wire
 
 /// Confined to one executor, on which it also replies.
-package final class StampedAppender {
+package final class SequencedAppender {
   package typealias Reply = (Result<Appended, AppendError>) -> Void
   private struct Entry {
     var draft: FrameDraft
@@ -17,11 +17,11 @@ package final class StampedAppender {
     var wasSent = false
   }
   private enum Pace {
-    case flowing
+    case sending
     /// A frame was rejected temporarily. Nothing is sent until all appends in flight have completed.
-    case stumbled
+    case rejected
     /// The remaining frames will be resent after `retryDelay`.
-    case resting
+    case backingOff
   }
 
   /// The maximum bytes in flight. More would only wait in the lane's queue and delay other writers.
@@ -34,9 +34,9 @@ package final class StampedAppender {
   private var entries = Deque<Entry>()
   /// The number of entries at the front of the queue that have been sent.
   private var sent = 0
-  private var underWay = 0
-  private var underWayBytes = 0
-  private var pace = Pace.flowing
+  private var inFlight = 0
+  private var inFlightBytes = 0
+  private var pace = Pace.sending
   /// Whether the shard has a batch from this run. Until then it would accept any sequence as the first.
   private var isEstablished = false
   private var failure: AppendError?
@@ -56,29 +56,29 @@ package final class StampedAppender {
 
   private func send() {
     // The reply can arrive synchronously and change any of these conditions.
-    while pace == .flowing, failure == nil, sent < entries.count,
-      underWay == 0 || (isEstablished && underWayBytes < Self.windowBytes)
+    while pace == .sending, failure == nil, sent < entries.count,
+      inFlight == 0 || (isEstablished && inFlightBytes < Self.windowBytes)
     {
       let entry = entries[sent]
       entries[sent].wasSent = true
       sent += 1
-      underWay += 1
-      underWayBytes += entry.draft.byteCount
+      inFlight += 1
+      inFlightBytes += entry.draft.byteCount
       let appender = Confined(self, to: executor)
       let (sequence, bytes) = (entry.sequence, entry.draft.byteCount)
       engine.append(
         // An earlier attempt may have sealed the frame before its owner rejected it.
         entry.wasSent ? entry.draft.reopened() : entry.draft, to: shard,
         if: AppendCondition(refusesGap: isEstablished), on: executor
-      ) { appender.value.answered(sequence, bytes, $0) }
+      ) { appender.value.completed(sequence, bytes, $0) }
     }
   }
 
-  private func answered(
+  private func completed(
     _ sequence: UInt64, _ bytes: Int, _ result: Result<Appended, AppendError>
   ) {
-    underWay -= 1
-    underWayBytes -= bytes
+    inFlight -= 1
+    inFlightBytes -= bytes
     guard failure == nil else { return }
     guard let index = entries.firstIndex(where: { $0.sequence == sequence }) else {
       preconditionFailure("received a result for frame \(sequence), which was never sent")
@@ -88,17 +88,17 @@ package final class StampedAppender {
       isEstablished = true
       entries[index].outcome = appended
       settle()
-    case .failure(.busy), .failure(.sequenceGap): pace = .stumbled
+    case .failure(.busy), .failure(.sequenceGap): pace = .rejected
     case .failure(let error): return fail(error)
     }
-    guard pace == .stumbled, underWay == 0 else { return send() }
-    pace = .resting
+    guard pace == .rejected, inFlight == 0 else { return send() }
+    pace = .backingOff
     let appender = Confined(self, to: executor)
     executor.schedule(after: Self.retryDelay) { appender.value.sendAgain() }
   }
 
   private func sendAgain() {
-    pace = .flowing
+    pace = .sending
     sent = 0
     send()
   }

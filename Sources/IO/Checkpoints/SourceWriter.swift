@@ -21,7 +21,7 @@ package final class SourceWriter {
   /// Called at most once, when the writer can no longer write.
   package var failed: (CheckpointFailure) -> Void = { _ in }
   /// How long a state can exist only in a target shard, where retention can remove it, before it is journaled.
-  package var noteDelay = Duration.seconds(5)
+  package var journalDelay = Duration.seconds(5)
 
   private typealias Queue = CommitQueue<ShardID, TargetFrame>
   private static let groupBytesMax = 16 << 20
@@ -29,22 +29,22 @@ package final class SourceWriter {
   private let engine: Engine
   private let executor: any Executor
   private let journal: ConnectorJournal
-  private let appenders: [ShardID: StampedAppender]
+  private let appenders: [ShardID: SequencedAppender]
   private var sequences: [ShardID: UInt64]
   private var queue = Queue(groupBytesMax: SourceWriter.groupBytesMax)
-  private var places: [UInt64: ByteBuffer] = [:]
+  private var positions: [UInt64: ByteBuffer] = [:]
   private var lastCommit: UInt64
   /// The latest durable commit and the source's position after it.
-  private var durable: (commit: UInt64, place: ByteBuffer?)
+  private var durable: (commit: UInt64, position: ByteBuffer?)
   /// A state that arrived after the last commit and has no records.
-  private var loosePlace: ByteBuffer?
+  private var stateWithoutRecords: ByteBuffer?
   /// Whether `durable` holds a state without records, which becomes durable only when it is journaled.
-  private var isPlaceLoose = false
-  private var isNoted = true
-  private var isNoting = false
-  private var noteTimer: ScheduledJob?
+  private var hasUnjournaledState = false
+  private var isJournaled = true
+  private var isJournaling = false
+  private var journalTimer: ScheduledJob?
   private var whenIdle: (() -> Void)?
-  private var runFinished: CheckpointNote.Finished?
+  private var runFinished: ConnectorCheckpoint.Finished?
   private var hasFailed = false
 
   package init(_ run: OpenedRun, engine: Engine, on executor: any Executor) {
@@ -54,11 +54,11 @@ package final class SourceWriter {
     appenders = run.appenders
     sequences = run.sequences
     lastCommit = run.commit
-    durable = (run.commit, run.place)
+    durable = (run.commit, run.position)
   }
 
   /// The source's position after the latest durable commit.
-  package var place: ByteBuffer? { durable.place }
+  package var position: ByteBuffer? { durable.position }
   /// The size of the records that are not durable yet.
   package var bytes: Int { queue.bytes }
   /// The metadata with which to build the frames for `commit`.
@@ -68,12 +68,12 @@ package final class SourceWriter {
   package func commit(_ frames: [TargetFrame], _ states: ByteBuffer) {
     guard !hasFailed else { return }
     guard !frames.isEmpty else {
-      loosePlace = states
+      stateWithoutRecords = states
       return settleIfIdle()
     }
-    loosePlace = nil
+    stateWithoutRecords = nil
     lastCommit += 1
-    places[lastCommit] = states
+    positions[lastCommit] = states
     queue.add(
       Queue.Commit(
         frames: frames.map { ($0.shard, $0, $0.builder.valuesBytes) }, number: lastCommit))
@@ -82,10 +82,10 @@ package final class SourceWriter {
 
   /// Calls `then` once all commits are durable and the last position is in the journal.
   /// - Parameter finished: Set if the run completed successfully.
-  package func finish(_ finished: CheckpointNote.Finished?, then: @escaping () -> Void) {
+  package func finish(_ finished: ConnectorCheckpoint.Finished?, then: @escaping () -> Void) {
     whenIdle = then
     runFinished = finished
-    if finished != nil { isNoted = false }
+    if finished != nil { isJournaled = false }
     settleIfIdle()
   }
 
@@ -104,8 +104,10 @@ package final class SourceWriter {
     return next
   }
 
-  private func appender(of shard: ShardID) -> StampedAppender {
-    guard let appender = appenders[shard] else { preconditionFailure("\(shard) is not a target shard") }
+  private func appender(of shard: ShardID) -> SequencedAppender {
+    guard let appender = appenders[shard] else {
+      preconditionFailure("\(shard) is not a target shard")
+    }
     return appender
   }
 
@@ -113,10 +115,10 @@ package final class SourceWriter {
 
   private func appendDirectly(_ commit: Queue.Commit) {
     var frame = commit.frames[0].frame
-    let note = journal.note(commit.number, place: places[commit.number])
+    let checkpoint = journal.checkpoint(commit.number, position: positions[commit.number])
     let sequence = nextSequence(in: frame.shard)
     let records = frame.builder.count
-    let draft = frame.builder.finish(sequence: sequence, annex: note.encoded)
+    let draft = frame.builder.finish(sequence: sequence, annex: checkpoint.encoded)
     appender(of: frame.shard).append(draft, sequence: sequence) { [self] result in
       switch result {
       case .success: finished([commit], records: records)
@@ -128,7 +130,9 @@ package final class SourceWriter {
   // MARK: Multi-frame commits, which are written to the journal first
 
   private func appendGroup(_ commits: [Queue.Commit]) {
-    guard let number = commits.last?.number else { preconditionFailure("a group must have commits") }
+    guard let number = commits.last?.number else {
+      preconditionFailure("a group must have commits")
+    }
     var frames = commits.flatMap { $0.frames.map(\.frame) }
     let records = frames.reduce(0) { $0 + $1.builder.count }
     var left = frames.count
@@ -137,11 +141,12 @@ package final class SourceWriter {
     for index in frames.indices {
       let shard = frames[index].shard
       let isLast = index == frames.count - 1
-      let part = CheckpointNote.Part(
+      let part = ConnectorCheckpoint.Part(
         index: UInt64(index), count: UInt64(frames.count), target: shard,
         sequence: nextSequence(in: shard))
-      let note = journal.note(number, part: part, place: isLast ? places[number] : nil)
-      journal.append(&frames[index].builder, note) { [self] result in
+      let checkpoint = journal.checkpoint(
+        number, part: part, position: isLast ? positions[number] : nil)
+      journal.append(&frames[index].builder, checkpoint) { [self] result in
         switch result {
         case .failure(let error): fail(CheckpointFailure(error))
         case .success(let appended):
@@ -196,54 +201,56 @@ package final class SourceWriter {
   private func finished(_ commits: [Queue.Commit], records: Int) {
     guard !hasFailed, let last = commits.last else { return }
     queue.finish(commits)
-    durable = (last.number, places[last.number])
-    for commit in commits { places[commit.number] = nil }
-    isNoted = false
+    durable = (last.number, positions[last.number])
+    for commit in commits { positions[commit.number] = nil }
+    isJournaled = false
     committed(records, commits.reduce(0) { $0 + $1.bytes })
     start()
     settleIfIdle()
   }
 
   private func settleIfIdle() {
-    guard queue.isIdle, !isNoting, !hasFailed else { return }
-    if let place = loosePlace {
-      loosePlace = nil
-      if durable.place != place {
-        durable.place = place
-        isPlaceLoose = true
-        isNoted = false
+    guard queue.isIdle, !isJournaling, !hasFailed else { return }
+    if let position = stateWithoutRecords {
+      stateWithoutRecords = nil
+      if durable.position != position {
+        durable.position = position
+        hasUnjournaledState = true
+        isJournaled = false
       }
     }
-    if isNoted {
-      noteTimer?.cancel()
-      noteTimer = nil
+    if isJournaled {
+      journalTimer?.cancel()
+      journalTimer = nil
       let then = whenIdle
       whenIdle = nil
       then?()
     } else if whenIdle != nil {
-      note()
-    } else if noteTimer == nil {
+      checkpoint()
+    } else if journalTimer == nil {
       let writer = Confined(self, to: executor)
-      noteTimer = executor.schedule(after: noteDelay) {
-        writer.value.noteTimer = nil
-        writer.value.note()
+      journalTimer = executor.schedule(after: journalDelay) {
+        writer.value.journalTimer = nil
+        writer.value.checkpoint()
       }
     }
   }
 
   /// Writes the latest state to the journal, so that it survives the removal of the frame that carried it.
-  private func note() {
-    guard !isNoted, !isNoting, queue.isIdle, !hasFailed else { return }
-    isNoted = true
-    isNoting = true
-    journal.append(journal.note(durable.commit, finished: runFinished, place: durable.place)) {
+  private func checkpoint() {
+    guard !isJournaled, !isJournaling, queue.isIdle, !hasFailed else { return }
+    isJournaled = true
+    isJournaling = true
+    journal.append(
+      journal.checkpoint(durable.commit, finished: runFinished, position: durable.position)
+    ) {
       [self] result in
-      isNoting = false
+      isJournaling = false
       if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
       // If the writer was abandoned in the meantime, its owner may no longer exist.
       guard !hasFailed else { return }
-      if isPlaceLoose {
-        isPlaceLoose = false
+      if hasUnjournaledState {
+        hasUnjournaledState = false
         committed(0, 0)
       }
       settleIfIdle()
@@ -253,7 +260,7 @@ package final class SourceWriter {
   /// Stops writing. The next run recovers any commits that are in flight.
   package func abandon() {
     hasFailed = true
-    noteTimer?.cancel()
+    journalTimer?.cancel()
   }
 
   private func fail(_ failure: CheckpointFailure) {

@@ -3,7 +3,7 @@ import Glibc
 import Wire
 
 /// The reason why a configuration cannot be decrypted.
-public enum VaultFault: Error, Equatable, Sendable, CustomStringConvertible {
+public enum VaultError: Error, Equatable, Sendable, CustomStringConvertible {
   /// The configuration was encrypted with a different key. Both values are key IDs.
   case otherKey(sealed: String, here: String)
   /// The ciphertext was modified or belongs to another connector.
@@ -69,7 +69,7 @@ public struct ConfigurationVault: Sendable {
     return (head + text + tag).withUnsafeBytes { Base64.encode($0) }
   }
 
-  public func open(_ sealed: String, for owner: String) throws(VaultFault) -> JSONValue {
+  public func open(_ sealed: String, for owner: String) throws(VaultError) -> JSONValue {
     guard let bytes = Base64.decode(sealed), bytes.first == Self.version,
       bytes.count >= Self.headBytes + AES256GCM.tagBytes
     else { throw .damaged }
@@ -80,7 +80,7 @@ public struct ConfigurationVault: Sendable {
     let tag = Array(bytes.suffix(AES256GCM.tagBytes))
     let owner = Array(owner.utf8)
     let opener = AES256GCM.Opener(key: textKey(salt: Array(head.suffix(Self.saltBytes))))
-    let isWhole = head.withUnsafeBytes { head in
+    let isValid = head.withUnsafeBytes { head in
       owner.withUnsafeBytes { owner in
         tag.withUnsafeBytes { tag in
           text.withUnsafeMutableBytes { text in
@@ -89,7 +89,7 @@ public struct ConfigurationVault: Sendable {
         }
       }
     }
-    guard isWhole, let config = try? JSONValue.parse(String(decoding: text, as: UTF8.self)) else {
+    guard isValid, let config = try? JSONValue.parse(String(decoding: text, as: UTF8.self)) else {
       throw .damaged
     }
     return config
@@ -114,10 +114,10 @@ public struct ConfigurationVault: Sendable {
 // Loads or creates the vault's key file, which holds one line of base64 and is readable only by its owner.
 
 /// The reason why the key cannot be loaded, and a suggested fix.
-public struct VaultKeyFault: Error, Equatable, Sendable, CustomStringConvertible {
+public struct VaultKeyError: Error, Equatable, Sendable, CustomStringConvertible {
   public var reason: String
-  public var remedy: String
-  public var description: String { "\(reason). \(remedy)" }
+  public var hint: String
+  public var description: String { "\(reason). \(hint)" }
 }
 
 extension ConfigurationVault {
@@ -126,19 +126,19 @@ extension ConfigurationVault {
     "# This key encrypts connector configurations. Back it up: they cannot be read without it.\n"
 
   /// Loads the key from `path`, and creates the file if it does not exist.
-  public init(keyFile path: String) throws(VaultKeyFault) {
+  public init(keyFile path: String) throws(VaultKeyError) {
     let bytes: [UInt8]
     do throws(PrivateFileFault) {
       if let found = try Self.read(path) { bytes = found } else { bytes = try Self.make(path) }
     } catch {
-      throw VaultKeyFault(error, path: path)
+      throw VaultKeyError(error, path: path)
     }
     let lines = SmallFile.lines(of: bytes)
     guard lines.count == 1, let key = Base64.decode(lines[0].text), key.count == AES256GCM.keyBytes
     else {
-      throw VaultKeyFault(
+      throw VaultKeyError(
         reason: "\(path) is corrupt: it must contain one line with 32 bytes in base64",
-        remedy: """
+        hint: """
           Restore the file from a backup. If there is no backup, delete the file. The server then \
           creates a new key, and you must submit every connector's configuration again.
           """)
@@ -168,19 +168,19 @@ extension ConfigurationVault {
   }
 }
 
-extension VaultKeyFault {
-  fileprivate init(_ fault: PrivateFileFault, path: String) {
-    switch fault {
+extension VaultKeyError {
+  fileprivate init(_ failure: PrivateFileFault, path: String) {
+    switch failure {
     case .exposed(let mode):
       reason =
         "\(path) is accessible to users other than its owner (mode 0\(String(mode, radix: 8)))"
-      remedy = "Restrict its permissions: chmod 600 \(path)"
+      hint = "Restrict its permissions: chmod 600 \(path)"
     case .file(.system(let operation, let code)):
       reason = "\(path) cannot be used: \(operation): \(String(cString: strerror(code)))"
-      remedy = "Check the path and its read and write permissions."
+      hint = "Check the path and its read and write permissions."
     case .file(.tooLarge):
       reason = "\(path) is too large to be a key file"
-      remedy = "Check the path."
+      hint = "Check the path."
     }
   }
 }

@@ -11,7 +11,7 @@ public struct Scrubber: Sendable {
   /// Sorted by first byte, then by descending length.
   private let patterns: [Pattern]
   /// For each byte, the range of patterns that start with it.
-  private let places: [Range<Int>]
+  private let patternRanges: [Range<Int>]
   /// A bitmap of the patterns' first two bytes, which rules out most positions with one lookup.
   private let pairs: [UInt64]
 
@@ -24,16 +24,17 @@ public struct Scrubber: Sendable {
   public init(secrets: [String]) {
     var found: Set<Pattern> = []
     for secret in secrets where !secret.isEmpty {
-      for form in SecretForms.all(of: secret) {
+      for form in SecretEncodings.all(of: secret) {
         found.insert(Pattern(bytes: form, isWord: secret.utf8.count < Self.anywhereBytesMin))
       }
     }
     patterns = found.sorted { ($0.bytes[0], $1.bytes.count) < ($1.bytes[0], $0.bytes.count) }
-    var places = Array(repeating: 0..<0, count: 256)
+    var patternRanges = Array(repeating: 0..<0, count: 256)
     var pairs = Array(repeating: UInt64(0), count: 1024)
     for (index, pattern) in patterns.enumerated() {
       let first = Int(pattern.bytes[0])
-      places[first] = (places[first].isEmpty ? index : places[first].lowerBound)..<(index + 1)
+      patternRanges[first] =
+        (patternRanges[first].isEmpty ? index : patternRanges[first].lowerBound)..<(index + 1)
       // A one-byte pattern can be followed by any byte.
       let seconds =
         pattern.bytes.count > 1 ? Int(pattern.bytes[1])...Int(pattern.bytes[1]) : 0...255
@@ -42,7 +43,7 @@ public struct Scrubber: Sendable {
         pairs[pair >> 6] |= 1 << UInt64(pair & 63)
       }
     }
-    self.places = places
+    self.patternRanges = patternRanges
     self.pairs = pairs
   }
 
@@ -80,7 +81,7 @@ public struct Scrubber: Sendable {
 
   /// Returns the end of the longest secret that begins at `start`.
   private func match(_ text: UnsafeBufferPointer<UInt8>, _ start: Int) -> Int? {
-    for pattern in patterns[places[Int(text[start])]] {
+    for pattern in patterns[patternRanges[Int(text[start])]] {
       let end = start + pattern.bytes.count
       guard end <= text.count, text[start..<end].elementsEqual(pattern.bytes) else { continue }
       if pattern.isWord {

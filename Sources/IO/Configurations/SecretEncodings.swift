@@ -2,9 +2,9 @@
 import NIOCore
 import Wire
 
-enum SecretForms {
+enum SecretEncodings {
   /// Shorter lines of a secret, and shorter base64 fragments, would match unrelated text.
-  private static let pieceBytesMin = 8
+  private static let fragmentBytesMin = 8
 
   /// Returns every encoding of `secret`. None is empty.
   static func all(of secret: String) -> Set<[UInt8]> {
@@ -12,7 +12,7 @@ enum SecretForms {
     // A PEM key can be logged line by line.
     let lines = secret.split(whereSeparator: \.isNewline)
     if lines.count > 1 {
-      for line in lines where line.utf8.count >= pieceBytesMin {
+      for line in lines where line.utf8.count >= fragmentBytesMin {
         forms.formUnion(encoded(String(line)))
       }
     }
@@ -95,7 +95,7 @@ enum SecretForms {
         let text = Array(bytes.withUnsafeBytes { Base64.encode($0, alphabet) }.utf8)
         if before == 0 { forms.insert(text) }
         let own = text[(before * 8 + 5) / 6..<bytes.count * 8 / 6]
-        if own.count >= pieceBytesMin { forms.insert(Array(own)) }
+        if own.count >= fragmentBytesMin { forms.insert(Array(own)) }
       }
     }
     return forms

@@ -9,7 +9,7 @@ struct SchemaRoot {
 }
 
 /// A schema and the document that contains it.
-struct SchemaPlace {
+struct SchemaNode {
   let schema: JSONValue
   let root: SchemaRoot
 
@@ -18,12 +18,12 @@ struct SchemaPlace {
     self.root = root
   }
 
-  func with(_ schema: JSONValue) -> SchemaPlace { SchemaPlace(schema, in: root) }
+  func with(_ schema: JSONValue) -> SchemaNode { SchemaNode(schema, in: root) }
 
   var reference: String? { schema["$ref"]?.asString }
 
   /// The schema that `$ref` points to, or this schema if it has no reference. Nil if the reference cannot be resolved.
-  var target: SchemaPlace? {
+  var target: SchemaNode? {
     guard let reference else { return self }
     guard reference.hasPrefix("#"), let pointer = JSONPointer(String(reference.dropFirst())) else {
       return nil
@@ -41,11 +41,11 @@ struct SchemaPlace {
 struct SecretMap {
   let isSecret: Bool
   /// Every schema that can apply to the value, including subschemas.
-  private let schemas: [SchemaPlace]
+  private let schemas: [SchemaNode]
   /// The remaining segments of the `secret_paths` that match so far.
   private let paths: [ArraySlice<String>]
 
-  init(schemas: [SchemaPlace], paths: [ArraySlice<String>]) {
+  init(schemas: [SchemaNode], paths: [ArraySlice<String>]) {
     var expansion = Expansion()
     for schema in schemas { expansion.add(schema) }
     self.schemas = expansion.schemas
@@ -62,16 +62,16 @@ struct SecretMap {
 
   func member(_ name: String) -> SecretMap {
     guard !isSecret else { return SecretMap(below: self) }
-    var found: [SchemaPlace] = []
-    for place in schemas {
-      if let schema = place.schema["properties"]?[name] {
-        found.append(place.with(schema))
-      } else if let schema = place.schema["additionalProperties"] {
-        found.append(place.with(schema))
+    var found: [SchemaNode] = []
+    for node in schemas {
+      if let schema = node.schema["properties"]?[name] {
+        found.append(node.with(schema))
+      } else if let schema = node.schema["additionalProperties"] {
+        found.append(node.with(schema))
       }
       // Patterns are not evaluated, so each one is assumed to match.
-      for (_, schema) in place.schema["patternProperties"]?.asObject ?? [:] {
-        found.append(place.with(schema))
+      for (_, schema) in node.schema["patternProperties"]?.asObject ?? [:] {
+        found.append(node.with(schema))
       }
     }
     return SecretMap(schemas: found, paths: paths(to: name))
@@ -79,11 +79,11 @@ struct SecretMap {
 
   func element(_ index: Int) -> SecretMap {
     guard !isSecret else { return SecretMap(below: self) }
-    var found: [SchemaPlace] = []
-    for place in schemas {
+    var found: [SchemaNode] = []
+    for node in schemas {
       for word in ["items", "prefixItems", "additionalItems", "contains"] {
-        guard let schema = place.schema[word] else { continue }
-        found += (schema.asArray ?? [schema]).map(place.with)
+        guard let schema = node.schema[word] else { continue }
+        found += (schema.asArray ?? [schema]).map(node.with)
       }
     }
     return SecretMap(schemas: found, paths: paths(to: String(index)))
@@ -95,7 +95,7 @@ struct SecretMap {
 
   /// Collects a schema with its alternatives, subschemas and references.
   private struct Expansion {
-    var schemas: [SchemaPlace] = []
+    var schemas: [SchemaNode] = []
     var holdsSecret = false
     /// The references that were already followed, because schemas can be recursive.
     private var references: Set<Reference> = []
@@ -104,20 +104,20 @@ struct SecretMap {
       let text: String
     }
 
-    mutating func add(_ place: SchemaPlace) {
-      guard case .object(let schema) = place.schema else { return }
-      schemas.append(place)
+    mutating func add(_ node: SchemaNode) {
+      guard case .object(let schema) = node.schema else { return }
+      schemas.append(node)
       if let mark = schema["airbyte_secret"], mark != false, !mark.isNull { holdsSecret = true }
       for word in ["oneOf", "anyOf", "allOf"] {
-        for part in schema[word]?.asArray ?? [] { add(place.with(part)) }
+        for part in schema[word]?.asArray ?? [] { add(node.with(part)) }
       }
       for word in ["if", "then", "else"] {
-        if let part = schema[word] { add(place.with(part)) }
+        if let part = schema[word] { add(node.with(part)) }
       }
-      guard let text = place.reference,
-        references.insert(Reference(root: place.root.kind, text: text)).inserted
+      guard let text = node.reference,
+        references.insert(Reference(root: node.root.kind, text: text)).inserted
       else { return }
-      if let target = place.target {
+      if let target = node.target {
         add(target)
       } else {
         // Treat an unresolvable reference as secret, to be safe.

@@ -51,16 +51,16 @@ public struct Specification: Sendable {
   /// Locates the secrets. Airbyte's declarative connector embeds its specification in the configuration.
   /// - SeeAlso: airbyte-cdk, `airbyte_cdk/cli/source_declarative_manifest`
   private func map(of config: JSONValue) -> SecretMap {
-    var schemas: [SchemaPlace] = []
+    var schemas: [SchemaNode] = []
     if let schema = document["connectionSpecification"] {
       let root = SchemaRoot(kind: .specification, document: schema)
-      schemas.append(SchemaPlace(schema, in: root))
+      schemas.append(SchemaNode(schema, in: root))
     }
     if let manifest = config["__injected_declarative_manifest"] {
       let root = SchemaRoot(kind: .manifest, document: manifest)
-      let spec = manifest["spec"].flatMap { SchemaPlace($0, in: root).target }
+      let spec = manifest["spec"].flatMap { SchemaNode($0, in: root).target }
       if let schema = spec?.schema["connection_specification"] {
-        schemas.append(SchemaPlace(schema, in: root))
+        schemas.append(SchemaNode(schema, in: root))
       }
     }
     return SecretMap(schemas: schemas, paths: secretPaths.map { $0.tokens[...] })
@@ -94,9 +94,9 @@ public struct Specification: Sendable {
     /// Returns the previous element that corresponds to `elements[index]`.
     func origin(of elements: [JSONValue], at index: Int) -> Kept? {
       guard let old = value.asArray, case .array(let shown) = masked else { return nil }
-      func kept(_ place: Int) -> Kept { Kept(value: old[place], masked: shown[place]) }
+      func kept(_ position: Int) -> Kept { Kept(value: old[position], masked: shown[position]) }
       if shown.indices.contains(index), shown[index] == elements[index] { return kept(index) }
-      if let place = shown.firstIndex(of: elements[index]) { return kept(place) }
+      if let position = shown.firstIndex(of: elements[index]) { return kept(position) }
       return old.count == elements.count ? kept(index) : nil
     }
   }

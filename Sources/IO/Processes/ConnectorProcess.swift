@@ -5,7 +5,7 @@ import NIOPosix
 
 /// Confined to one event loop. The process ends when it exits, when `stop` is called, or when the server exits.
 final class ConnectorProcess {
-  /// At this many unsent bytes, the writer should wait for `processTakesMore`.
+  /// At this many unsent bytes, the writer should wait for `processBecameWritable`.
   static let unsentBytesHigh = 1 << 20
   static let unsentBytesLow = 256 << 10
 
@@ -29,20 +29,20 @@ final class ConnectorProcess {
 
   // Output that arrives while reading is paused waits in `held`, which is bounded by the pipe's capacity.
   private var output: (any Channel)?
-  private var lines: LineCutter
+  private var lines: LineSplitter
   private var held = CircularBuffer<ByteBuffer>()
   private var isPaused = false
   private var isDelivering = false
 
   private var errors: (any Channel)?
-  private var complaints = ErrorLineCutter()
+  private var errorLines = ErrorLineSplitter()
 
   // The socket to the guard. Each side detects the other's exit when it closes.
-  private var lifeLine: (any Channel)?
+  private var controlSocket: (any Channel)?
   private var events = ByteBuffer()
   private var guardProcess: pid_t?
   private var program: pid_t?
-  private var isTreeGone = false
+  private var haveProcessesExited = false
   private var killContainer: [String] = []
   private var cause: ProcessEnd.Cause?
   private var wasStopped = false
@@ -59,7 +59,7 @@ final class ConnectorProcess {
     do {
       try process.start()
     } catch {
-      process.cause = .notStarted(error.words)
+      process.cause = .notStarted(error.message)
       eventLoop.assumeIsolated().execute { process.endIfOver() }
     }
     return process
@@ -73,17 +73,17 @@ final class ConnectorProcess {
     self.plan = plan
     self.host = host
     self.client = client
-    lines = LineCutter(lineBytesMax: plan.lineBytesMax)
+    lines = LineSplitter(lineBytesMax: plan.lineBytesMax)
   }
 
-  private func start() throws(SystemFault) {
+  private func start() throws(SystemCallError) {
     let folder = try RunFolder(in: host.runs)
     defer { close(folder.lock) }
-    let order: GuardOrder
-    let ends: GuardStart
-    do throws(SystemFault) {
-      order = try host.order(plan, in: folder)
-      ends = try GuardStart(
+    let instructions: GuardInstructions
+    let ends: SpawnedGuard
+    do throws(SystemCallError) {
+      instructions = try host.instructions(plan, in: folder)
+      ends = try SpawnedGuard(
         host.guardCommand + [folder.path], environment: host.environment, lock: folder.lock)
     } catch {
       RunFolder.remove(folder.path)
@@ -91,16 +91,16 @@ final class ConnectorProcess {
     }
     self.folder = folder
     guardProcess = ends.process
-    killContainer = order.killContainer
+    killContainer = instructions.killContainer
     attach(ends)
     var bytes = ByteBuffer()
-    order.write(to: &bytes)
-    lifeLine?.writeAndFlush(bytes, promise: nil)
+    instructions.write(to: &bytes)
+    controlSocket?.writeAndFlush(bytes, promise: nil)
     if plan.limits.processors != nil, case .command = plan.program {
       eventLoop.assumeIsolated().execute {
         self.client?.process(
           self,
-          complains:
+          receivedErrorLine:
             "the processors limit applies only to container images and is ignored for this command")
       }
     }
@@ -108,12 +108,12 @@ final class ConnectorProcess {
 
   // MARK: - Pipes
 
-  private func attach(_ ends: GuardStart) {
-    lifeLine = open(
-      read: { self.hear($0) }, ended: { self.lifeLineEnded() },
+  private func attach(_ ends: SpawnedGuard) {
+    controlSocket = open(
+      read: { self.handleOutput($0) }, ended: { self.controlSocketClosed() },
       {
         ClientBootstrap(group: self.eventLoop).channelInitializer($0).withConnectedSocket(
-          ends.lifeLine)
+          ends.controlSocket)
       })
     input = open(
       read: { _ in }, ended: { self.inputEnded() },
@@ -161,16 +161,16 @@ final class ConnectorProcess {
     unsentBytes += count
     if unsentBytes >= Self.unsentBytesHigh { isFull = true }
     let sent = eventLoop.makePromise(of: Void.self)
-    sent.futureResult.assumeIsolated().whenComplete { _ in self.took(count) }
+    sent.futureResult.assumeIsolated().whenComplete { _ in self.didWrite(count) }
     input.writeAndFlush(bytes, promise: sent)
   }
 
-  private func took(_ count: Int) {
+  private func didWrite(_ count: Int) {
     unsentBytes -= count
     if unsentBytes == 0, isInputEnding { input?.close(promise: nil) }
     if isFull, unsentBytes < Self.unsentBytesLow {
       isFull = false
-      client?.processTakesMore(self)
+      client?.processBecameWritable(self)
     }
   }
 
@@ -212,9 +212,9 @@ final class ConnectorProcess {
 
   private func cut(_ read: ByteBuffer) {
     guard cause != .lineTooLong, let client else { return }
-    if !lines.cut(read, { client.process(self, saysLines: $0) }) {
+    if !lines.cut(read, { client.process(self, receivedLines: $0) }) {
       cause = .lineTooLong
-      lines = LineCutter(lineBytesMax: 0)
+      lines = LineSplitter(lineBytesMax: 0)
       command(.kill)
     }
   }
@@ -236,11 +236,11 @@ final class ConnectorProcess {
   // MARK: - Standard error
 
   private func receiveErrors(_ read: ByteBuffer) {
-    complaints.cut(read) { client?.process(self, complains: $0) }
+    errorLines.cut(read) { client?.process(self, receivedErrorLine: $0) }
   }
 
   private func errorsEnded() {
-    complaints.end { client?.process(self, complains: $0) }
+    errorLines.end { client?.process(self, receivedErrorLine: $0) }
     errors = nil
     endIfOver()
   }
@@ -259,20 +259,20 @@ final class ConnectorProcess {
   }
 
   private func command(_ command: GuardCommand) {
-    lifeLine?.writeAndFlush(ByteBuffer(integer: command.rawValue), promise: nil)
+    controlSocket?.writeAndFlush(ByteBuffer(integer: command.rawValue), promise: nil)
   }
 
-  private func hear(_ read: ByteBuffer) {
+  private func handleOutput(_ read: ByteBuffer) {
     events.writeImmutableBuffer(read)
     while let event = GuardEvent(reading: &events) {
       switch event {
       case .started(let process): program = process
       case .notStarted(let code):
-        cause = cause ?? .notStarted(SystemFault("start \(programName)", code: code).words)
+        cause = cause ?? .notStarted(SystemCallError("start \(programName)", code: code).message)
       case .exited(let code): cause = cause ?? .exited(code)
       case .signalled(let signal): cause = cause ?? .signalled(signal)
       case .overLimit(let limit): cause = cause ?? .overLimit("\(limit)")
-      case .gone: isTreeGone = true
+      case .gone: haveProcessesExited = true
       }
     }
   }
@@ -285,16 +285,16 @@ final class ConnectorProcess {
   }
 
   /// Called when the guard has exited, either after all of its descendants or because it was killed.
-  private func lifeLineEnded() {
-    lifeLine = nil
-    if !isTreeGone {
+  private func controlSocketClosed() {
+    controlSocket = nil
+    if !haveProcessesExited {
       cause = cause ?? .signalled(SIGKILL)
       if let program { kill(-program, SIGKILL) }
       if !killContainer.isEmpty {
         let plan = ProcessPlan(program: .command(killContainer), arguments: [])
         OneShot.run(
           plan, host, timeout: Self.containerTime, on: eventLoop, lines: { _ in },
-          complaint: { _ in }, done: { _ in })
+          errorLine: { _ in }, done: { _ in })
       }
       sweep()
     }
@@ -312,7 +312,7 @@ final class ConnectorProcess {
     for process in left { kill(process, SIGKILL) }
     if left.isEmpty {
       RunFolder.remove(folder.path)
-      isTreeGone = true
+      haveProcessesExited = true
       endIfOver()
     } else {
       after(.milliseconds(10)) { self.sweep() }
@@ -335,11 +335,14 @@ final class ConnectorProcess {
   // MARK: - Exit
 
   private func endIfOver() {
-    if wasStopped, isPaused, isTreeGone, guardProcess == nil, client != nil { resumeReading() }
-    guard let client, let cause, isTreeGone || folder == nil, guardProcess == nil, lifeLine == nil,
-      input == nil, output == nil, errors == nil, held.isEmpty, !isPaused || lines.isLevel
+    if wasStopped, isPaused, haveProcessesExited, guardProcess == nil, client != nil {
+      resumeReading()
+    }
+    guard let client, let cause, haveProcessesExited || folder == nil, guardProcess == nil,
+      controlSocket == nil,
+      input == nil, output == nil, errors == nil, held.isEmpty, !isPaused || lines.isCaughtUp
     else { return }
-    if cause != .lineTooLong { lines.end { client.process(self, saysLines: $0) } }
+    if cause != .lineTooLong { lines.end { client.process(self, receivedLines: $0) } }
     self.client = nil
     for timer in timers { timer.cancel() }
     timers = []

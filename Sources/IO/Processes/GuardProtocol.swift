@@ -2,7 +2,7 @@
 import NIOCore
 
 /// The first message to the guard: the command to start and the limits to enforce.
-struct GuardOrder: Equatable {
+struct GuardInstructions: Equatable {
   var command: [String]
   /// Entries of the form `NAME=value`.
   var environment: [String]

@@ -4,16 +4,16 @@ import Glibc
 import NIOCore
 
 /// A borrowed sequence of complete lines.
-struct LineRun: ~Copyable {
+struct LineChunk: ~Copyable {
   private let bytes: UnsafeRawBufferPointer
   /// Whether the pipe closed before the last line's LF.
-  let isUnended: Bool
+  let isUnterminated: Bool
 
   /// - Parameter bytes: Must end with LF.
-  init(_ bytes: UnsafeRawBufferPointer, isUnended: Bool = false) {
+  init(_ bytes: UnsafeRawBufferPointer, isUnterminated: Bool = false) {
     precondition(bytes.last == UInt8(ascii: "\n"), "the bytes must end with LF")
     self.bytes = bytes
-    self.isUnended = isUnended
+    self.isUnterminated = isUnterminated
   }
 
   var byteCount: Int { bytes.count }
@@ -35,7 +35,7 @@ struct LineRun: ~Copyable {
 }
 
 /// Splits reads into lines, and buffers an incomplete line until the rest arrives.
-struct LineCutter {
+struct LineSplitter {
   /// The limit excludes the LF.
   let lineBytesMax: Int
   private var beginning = ByteBuffer()
@@ -45,42 +45,44 @@ struct LineCutter {
   init(lineBytesMax: Int) { self.lineBytesMax = lineBytesMax }
 
   /// Whether no incomplete line is buffered.
-  var isLevel: Bool { beginning.readableBytes == 0 }
+  var isCaughtUp: Bool { beginning.readableBytes == 0 }
 
-  /// Calls `say` with the lines that are now complete.
+  /// Calls `emit` with the lines that are now complete.
   /// - Returns: False if a line exceeds `lineBytesMax`. The caller must then stop using this value.
-  mutating func cut(_ read: ByteBuffer, _ say: (borrowing LineRun) -> Void) -> Bool {
-    read.withUnsafeReadableBytes { cut($0, say) }
+  mutating func cut(_ read: ByteBuffer, _ emit: (borrowing LineChunk) -> Void) -> Bool {
+    read.withUnsafeReadableBytes { cut($0, emit) }
   }
 
   private mutating func cut(
-    _ read: UnsafeRawBufferPointer, _ say: (borrowing LineRun) -> Void
+    _ read: UnsafeRawBufferPointer, _ emit: (borrowing LineChunk) -> Void
   ) -> Bool {
     guard let start = read.baseAddress, read.count > 0 else { return true }
     let feed = CInt(UInt8(ascii: "\n"))
     guard let last = millrace_last_byte(start, feed, read.count) else { return keep(read) }
     var whole = start
     if beginning.readableBytes > 0 {
-      guard let first = memchr(start, feed, read.count) else { preconditionFailure("the read must contain an LF") }
+      guard let first = memchr(start, feed, read.count) else {
+        preconditionFailure("the read must contain an LF")
+      }
       whole = UnsafeRawPointer(first) + 1
       let rest = UnsafeRawBufferPointer(start: start, count: whole - start)
       guard beginning.readableBytes + rest.count - 1 <= lineBytesMax else { return false }
       beginning.writeBytes(rest)
-      beginning.withUnsafeReadableBytes { say(LineRun($0)) }
+      beginning.withUnsafeReadableBytes { emit(LineChunk($0)) }
       beginning.clear()
       if beginning.capacity > Self.keptBytesMax { beginning = ByteBuffer() }
     }
     let end = last + 1
     if whole < end {
-      let lines = LineRun(UnsafeRawBufferPointer(start: whole, count: end - whole))
+      let lines = LineChunk(UnsafeRawBufferPointer(start: whole, count: end - whole))
       // A line within one read can be too long only if the read itself exceeds the limit.
       if lines.byteCount > lineBytesMax, !areShort(lines) { return false }
-      say(lines)
+      emit(lines)
     }
     return keep(UnsafeRawBufferPointer(start: end, count: start + read.count - end))
   }
 
-  private func areShort(_ lines: borrowing LineRun) -> Bool {
+  private func areShort(_ lines: borrowing LineChunk) -> Bool {
     var longest = 0
     lines.forEach { longest = max(longest, $0.count) }
     return longest <= lineBytesMax
@@ -93,20 +95,20 @@ struct LineCutter {
   }
 
   /// Call when the pipe closes. Emits an incomplete last line with an added LF.
-  mutating func end(_ say: (borrowing LineRun) -> Void) {
+  mutating func end(_ emit: (borrowing LineChunk) -> Void) {
     guard beginning.readableBytes > 0 else { return }
     beginning.writeInteger(UInt8(ascii: "\n"))
-    beginning.withUnsafeReadableBytes { say(LineRun($0, isUnended: true)) }
+    beginning.withUnsafeReadableBytes { emit(LineChunk($0, isUnterminated: true)) }
     beginning = ByteBuffer()
   }
 }
 
 /// Splits standard error into log lines. Truncates long lines and repairs invalid UTF-8.
-struct ErrorLineCutter {
+struct ErrorLineSplitter {
   static let lineBytesMax = 64 << 10
   private var line: [UInt8] = []
 
-  mutating func cut(_ read: ByteBuffer, _ say: (String) -> Void) {
+  mutating func cut(_ read: ByteBuffer, _ emit: (String) -> Void) {
     read.withUnsafeReadableBytes { read in
       guard var next = read.baseAddress else { return }
       let end = next + read.count
@@ -115,16 +117,16 @@ struct ErrorLineCutter {
         let count = min((feed ?? end) - next, Self.lineBytesMax - line.count)
         line.append(contentsOf: UnsafeRawBufferPointer(start: next, count: count))
         guard let feed else { return }
-        self.end(say)
+        self.end(emit)
         next = feed + 1
       }
     }
   }
 
   /// Emits the buffered line unless it is empty.
-  mutating func end(_ say: (String) -> Void) {
+  mutating func end(_ emit: (String) -> Void) {
     if line.last == UInt8(ascii: "\r") { line.removeLast() }
-    if !line.isEmpty { say(String(decoding: line, as: UTF8.self)) }
+    if !line.isEmpty { emit(String(decoding: line, as: UTF8.self)) }
     line.removeAll(keepingCapacity: true)
   }
 }

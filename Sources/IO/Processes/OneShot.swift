@@ -8,8 +8,8 @@ final class OneShot: ProcessClient {
     case timedOut
   }
 
-  private let lines: (borrowing LineRun) -> Void
-  private let complaint: (String) -> Void
+  private let lines: (borrowing LineChunk) -> Void
+  private let errorLine: (String) -> Void
   private let done: (End) -> Void
   private var timer: Scheduled<Void>?
   private var isLate = false
@@ -17,16 +17,16 @@ final class OneShot: ProcessClient {
   /// - Parameters:
   ///   - timeout: When it expires, the program receives SIGTERM and has two seconds to exit.
   ///   - lines: Receives standard output.
-  ///   - complaint: Receives each line of standard error.
+  ///   - errorLine: Receives each line of standard error.
   ///   - done: Called once, after all lines.
   /// - Returns: The process, which the caller can stop.
   @discardableResult
   static func run(
     _ plan: ProcessPlan, _ host: ProcessHost, timeout: Duration, on eventLoop: any EventLoop,
-    lines: @escaping (borrowing LineRun) -> Void, complaint: @escaping (String) -> Void,
+    lines: @escaping (borrowing LineChunk) -> Void, errorLine: @escaping (String) -> Void,
     done: @escaping (End) -> Void
   ) -> ConnectorProcess {
-    let client = OneShot(lines: lines, complaint: complaint, done: done)
+    let client = OneShot(lines: lines, errorLine: errorLine, done: done)
     let process = ConnectorProcess.start(plan, host, client: client, on: eventLoop)
     process.closeInput()
     client.timer = eventLoop.assumeIsolated().scheduleTask(in: TimeAmount(timeout)) {
@@ -37,19 +37,19 @@ final class OneShot: ProcessClient {
   }
 
   private init(
-    lines: @escaping (borrowing LineRun) -> Void, complaint: @escaping (String) -> Void,
+    lines: @escaping (borrowing LineChunk) -> Void, errorLine: @escaping (String) -> Void,
     done: @escaping (End) -> Void
   ) {
     self.lines = lines
-    self.complaint = complaint
+    self.errorLine = errorLine
     self.done = done
   }
 
-  func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
+  func process(_ process: ConnectorProcess, receivedLines lines: borrowing LineChunk) {
     self.lines(lines)
   }
-  func process(_ process: ConnectorProcess, complains line: String) { complaint(line) }
-  func processTakesMore(_ process: ConnectorProcess) {}
+  func process(_ process: ConnectorProcess, receivedErrorLine line: String) { errorLine(line) }
+  func processBecameWritable(_ process: ConnectorProcess) {}
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     timer?.cancel()
     done(isLate ? .timedOut : .ended(end))

@@ -9,41 +9,41 @@ import NIOCore
 /// The guard has one thread and never touches the program's input or output. When the socket closes, it kills all of
 /// its descendants. If the guard itself is killed, so is the program, and the server kills the program's process group.
 public struct ProcessGuard {
-  static let lifeLine: CInt = 3
+  static let controlSocket: CInt = 3
   static let lock: CInt = 4
   /// How long descendants can outlive the program, in milliseconds.
-  private static let afterlife = 2_000
+  private static let gracePeriod = 2_000
   /// How long a container can take to exit after it was killed, in milliseconds.
   private static let containerTime = 5_000
   private static let watchPause = 500
 
   private let folder: String
-  private let order: GuardOrder
+  private let instructions: GuardInstructions
   private let signals: CInt
   private var program: pid_t = 0
   /// When to kill all remaining processes, in milliseconds of the monotonic clock.
   private var killTime: Int?
   private var hasKilledContainer = false
-  private var isLifeLineOpen = true
+  private var isControlSocketOpen = true
 
   /// Runs the guard until all of its descendants have exited.
   /// - Parameter settled: Called once the program has started. The guard is mostly idle after that.
   public static func run(folder: String, settled: () -> Void) -> Never {
     guard isOurs(folder) else {
-      let words = "millrace guard is an internal command that only the server can start\n"
-      _ = write(2, words, words.utf8.count)
+      let message = "millrace guard is an internal command that only the server can start\n"
+      _ = write(2, message, message.utf8.count)
       _exit(64)
     }
     var all = sigset_t()
     sigfillset(&all)
     sigprocmask(SIG_BLOCK, &all, nil)
-    for descriptor in [lifeLine, lock] { _ = fcntl(descriptor, F_SETFD, FD_CLOEXEC) }
-    if let order = readOrder() {
+    for descriptor in [controlSocket, lock] { _ = fcntl(descriptor, F_SETFD, FD_CLOEXEC) }
+    if let instructions = readInstructions() {
       var children = sigset_t()
       sigemptyset(&children)
       sigaddset(&children, SIGCHLD)
       let signals = signalfd(-1, &children, CInt(SFD_CLOEXEC | SFD_NONBLOCK))
-      var one = ProcessGuard(folder: folder, order: order, signals: signals)
+      var one = ProcessGuard(folder: folder, instructions: instructions, signals: signals)
       one.start()
       settled()
       one.watch()
@@ -52,9 +52,9 @@ public struct ProcessGuard {
     _exit(0)
   }
 
-  private init(folder: String, order: GuardOrder, signals: CInt) {
+  private init(folder: String, instructions: GuardInstructions, signals: CInt) {
     self.folder = folder
-    self.order = order
+    self.instructions = instructions
     self.signals = signals
   }
 
@@ -68,11 +68,11 @@ public struct ProcessGuard {
   }
 
   /// Returns nil if the server has exited.
-  private static func readOrder() -> GuardOrder? {
+  private static func readInstructions() -> GuardInstructions? {
     guard var head = read(byteCount: 4), let count = head.readInteger(as: UInt32.self),
       var body = read(byteCount: Int(count))
     else { return nil }
-    return GuardOrder(reading: &body)
+    return GuardInstructions(reading: &body)
   }
 
   private static func read(byteCount: Int) -> ByteBuffer? {
@@ -80,7 +80,7 @@ public struct ProcessGuard {
     while buffer.readableBytes < byteCount {
       let missing = byteCount - buffer.readableBytes
       let count = buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: missing) {
-        max(0, Glibc.read(lifeLine, $0.baseAddress, missing))
+        max(0, Glibc.read(controlSocket, $0.baseAddress, missing))
       }
       if count == 0 { return nil }
     }
@@ -92,10 +92,10 @@ public struct ProcessGuard {
   private mutating func start() {
     _ = millrace_adopt_orphans()
     var failure: [CInt] = [-1, -1]
-    guard pipe(&failure) == 0 else { return tell(.notStarted(errno)) }
+    guard pipe(&failure) == 0 else { return notify(.notStarted(errno)) }
     for end in failure { _ = fcntl(end, F_SETFD, FD_CLOEXEC) }
     let me = getpid()
-    let command = order.command.map { strdup($0) } + [nil]
+    let command = instructions.command.map { strdup($0) } + [nil]
     program = millrace_fork()
     if program == 0 {
       becomeProgram(command, guardedBy: me)
@@ -110,16 +110,16 @@ public struct ProcessGuard {
     if nothing > 2 { close(nothing) }
     close(failure[1])
     defer { close(failure[0]) }
-    guard program > 0 else { return tell(.notStarted(forkCode)) }
+    guard program > 0 else { return notify(.notStarted(forkCode)) }
     setpgid(program, program)
     var code: CInt = 0
     if Glibc.read(failure[0], &code, MemoryLayout<CInt>.size) > 0 {
       var status: CInt = 0
       waitpid(program, &status, 0)
       program = 0
-      return tell(.notStarted(code))
+      return notify(.notStarted(code))
     }
-    tell(.started(program))
+    notify(.started(program))
   }
 
   /// Executes `command` in the forked child. Returns only on failure.
@@ -127,7 +127,7 @@ public struct ProcessGuard {
     setpgid(0, 0)
     _ = millrace_die_with_parent()
     if getppid() != parent { _exit(127) }
-    if let count = order.openFilesMax {
+    if let count = instructions.openFilesMax {
       var limit = rlimit()
       getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &limit)
       limit.rlim_max = min(limit.rlim_max, rlim_t(count))
@@ -136,7 +136,7 @@ public struct ProcessGuard {
     }
     guard chdir(folder) == 0 else { return }
     clearenv()
-    for variable in order.environment { putenv(strdup(variable)) }
+    for variable in instructions.environment { putenv(strdup(variable)) }
     var none = sigset_t()
     sigemptyset(&none)
     sigprocmask(SIG_SETMASK, &none, nil)
@@ -151,22 +151,23 @@ public struct ProcessGuard {
       let now = Self.now()
       if let killTime, killTime <= now { killAll() } else { checkLimits() }
       var events = [
-        pollfd(fd: isLifeLineOpen ? Self.lifeLine : -1, events: Int16(POLLIN), revents: 0),
+        pollfd(
+          fd: isControlSocketOpen ? Self.controlSocket : -1, events: Int16(POLLIN), revents: 0),
         pollfd(fd: signals, events: Int16(POLLIN), revents: 0),
       ]
       poll(&events, 2, CInt(pause(from: now)))
-      if events[0].revents != 0 { obey() }
+      if events[0].revents != 0 { execute() }
       if events[1].revents != 0 {
         var information = signalfd_siginfo()
         _ = Glibc.read(signals, &information, MemoryLayout<signalfd_siginfo>.size)
       }
     }
     RunFolder.remove(folder)
-    tell(.gone)
+    notify(.gone)
   }
 
   private func pause(from now: Int) -> Int {
-    let isWatched = order.memoryBytesMax != nil || order.processesMax != nil
+    let isWatched = instructions.memoryBytesMax != nil || instructions.processesMax != nil
     guard let killTime else { return isWatched ? Self.watchPause : -1 }
     // Check again soon after a kill, because a process may have forked in the meantime.
     return killTime > now ? min(killTime - now, Self.watchPause) : 5
@@ -183,17 +184,17 @@ public struct ProcessGuard {
       guard process == program else { continue }
       program = 0
       let signal = status & 0x7f
-      tell(signal == 0 ? .exited((status >> 8) & 0xff) : .signalled(signal))
+      notify(signal == 0 ? .exited((status >> 8) & 0xff) : .signalled(signal))
       // A container outlives the program that started it.
-      if signal != 0, !order.killContainer.isEmpty { beginKilling() }
-      killTime = min(killTime ?? .max, Self.now() + Self.afterlife)
+      if signal != 0, !instructions.killContainer.isEmpty { beginKilling() }
+      killTime = min(killTime ?? .max, Self.now() + Self.gracePeriod)
     }
   }
 
-  private mutating func obey() {
+  private mutating func execute() {
     var byte: UInt8 = 0
-    guard Glibc.read(Self.lifeLine, &byte, 1) == 1 else {
-      isLifeLineOpen = false
+    guard Glibc.read(Self.controlSocket, &byte, 1) == 1 else {
+      isControlSocketOpen = false
       return beginKilling()
     }
     switch GuardCommand(rawValue: byte) {
@@ -204,14 +205,14 @@ public struct ProcessGuard {
   }
 
   private mutating func beginKilling() {
-    guard !order.killContainer.isEmpty, !hasKilledContainer else {
+    guard !instructions.killContainer.isEmpty, !hasKilledContainer else {
       killTime = Self.now()
       return
     }
     hasKilledContainer = true
     // The program exits when its container does.
     killTime = min(killTime ?? .max, Self.now() + Self.containerTime)
-    let command = order.killContainer.map { strdup($0) } + [nil]
+    let command = instructions.killContainer.map { strdup($0) } + [nil]
     let me = getpid()
     if millrace_fork() == 0 {
       becomeProgram(command, guardedBy: me)
@@ -229,26 +230,27 @@ public struct ProcessGuard {
   }
 
   private mutating func checkLimits() {
-    guard killTime == nil, order.memoryBytesMax != nil || order.processesMax != nil else { return }
+    guard killTime == nil, instructions.memoryBytesMax != nil || instructions.processesMax != nil
+    else { return }
     let processes = ProcessTree.descendants(of: getpid())
-    if let countMax = order.processesMax, processes.count > countMax {
-      tell(.overLimit(.processes))
+    if let countMax = instructions.processesMax, processes.count > countMax {
+      notify(.overLimit(.processes))
       killTime = 0
-    } else if let bytesMax = order.memoryBytesMax,
+    } else if let bytesMax = instructions.memoryBytesMax,
       ProcessTree.memoryBytes(of: processes, bytesMax: bytesMax) > bytesMax
     {
-      tell(.overLimit(.memory))
+      notify(.overLimit(.memory))
       killTime = 0
     }
     if killTime == 0 { killAll() }
   }
 
-  private func tell(_ event: GuardEvent) {
+  private func notify(_ event: GuardEvent) {
     var bytes = ByteBuffer()
     event.write(to: &bytes)
     // Ignore errors. If the server has exited, the guard learns that from the closed socket.
     bytes.withUnsafeReadableBytes {
-      _ = send(Self.lifeLine, $0.baseAddress, $0.count, CInt(MSG_NOSIGNAL))
+      _ = send(Self.controlSocket, $0.baseAddress, $0.count, CInt(MSG_NOSIGNAL))
     }
   }
 

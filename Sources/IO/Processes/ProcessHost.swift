@@ -1,5 +1,6 @@
 // Builds the command line, environment and files with which a connector program is started.
 import CPlatform
+import Glibc
 
 public struct ProcessHost: Sendable {
   /// The parent of the runs' temporary directories.
@@ -33,57 +34,62 @@ public struct ProcessHost: Sendable {
   // MARK: - Command lines
 
   /// The variables that every program inherits.
-  private static let passedOn = ["PATH", "HOME", "LANG", "TZ"]
+  private static let inheritedVariables = ["PATH", "HOME", "LANG", "TZ"]
   /// The variables that a container runtime needs to find its daemon.
-  private static let passedToRuntimes = [
+  private static let runtimeVariables = [
     "DOCKER_HOST", "DOCKER_CONFIG", "DOCKER_CERT_PATH", "DOCKER_TLS_VERIFY", "CONTAINER_HOST",
     "CONTAINERS_CONF",
     "XDG_RUNTIME_DIR",
   ]
 
   /// Writes the files of `plan` into `folder`, and returns the guard's instructions.
-  func order(_ plan: ProcessPlan, in folder: RunFolder) throws(SystemFault) -> GuardOrder {
-    var environment = inherited(Self.passedOn)
+  func instructions(_ plan: ProcessPlan, in folder: RunFolder) throws(SystemCallError)
+    -> GuardInstructions
+  {
+    var environment = inherited(Self.inheritedVariables)
     if environment["PATH"] == nil { environment["PATH"] = "/usr/local/bin:/usr/bin:/bin" }
     var own = ["PYTHONUNBUFFERED": "1"]
     for variable in plan.environment { own[variable.name] = variable.value }
     environment.merge(own) { $1 }
     environment[ProcessTree.mark] = folder.path
 
-    var order: GuardOrder
+    var instructions: GuardInstructions
     switch plan.program {
     case .command(let command):
       let arguments = try Self.arguments(
         plan, filesIn: folder.path, seenAs: folder.path, mode: 0o600)
-      order = GuardOrder(command: command + arguments, environment: [])
-      order.openFilesMax = plan.limits.openFiles
-      order.memoryBytesMax = plan.limits.memoryBytes
-      order.processesMax = plan.limits.processes
+      instructions = GuardInstructions(command: command + arguments, environment: [])
+      instructions.openFilesMax = plan.limits.openFiles
+      instructions.memoryBytesMax = plan.limits.memoryBytes
+      instructions.processesMax = plan.limits.processes
     case .image(let image, let runtime):
-      environment.merge(inherited(Self.passedToRuntimes)) { own, _ in own }
+      environment.merge(inherited(Self.runtimeVariables)) { own, _ in own }
       // The files are world-writable, because a container often runs as another user and some connectors write to their
       // configuration file. The private parent directory keeps other local users out.
       let files = folder.path + "/files"
       guard mkdir(files, 0o755) == 0, chmod(files, 0o755) == 0 else {
-        throw SystemFault("create \(files)")
+        throw SystemCallError("create \(files)")
       }
       let arguments = try Self.arguments(plan, filesIn: files, seenAs: "/millrace", mode: 0o666)
       let name = String(folder.path[folder.path.index(after: folder.path.lastIndex(of: "/")!)...])
-      order = GuardOrder(
+      instructions = GuardInstructions(
         command: [
           runtime, "run", "--rm", "-i", "--init", "--name", name, "-v", files + ":/millrace",
         ]
           + Self.flags(plan.limits) + own.keys.sorted().flatMap { ["-e", $0] } + [image]
           + arguments,
         environment: [])
-      order.killContainer = [runtime, "kill", name]
+      instructions.killContainer = [runtime, "kill", name]
     }
-    order.environment = environment.sorted { $0.key < $1.key }.map { "\($0.key)=\($0.value)" }
-    guard (order.command + order.environment).allSatisfy({ !$0.utf8.contains(0) }) else {
-      throw SystemFault(
+    instructions.environment = environment.sorted { $0.key < $1.key }.map {
+      "\($0.key)=\($0.value)"
+    }
+    guard (instructions.command + instructions.environment).allSatisfy({ !$0.utf8.contains(0) })
+    else {
+      throw SystemCallError(
         "pass an argument or environment variable that contains a NUL byte", code: EINVAL)
     }
-    return order
+    return instructions
   }
 
   private func inherited(_ names: [String]) -> [String: String] {
@@ -92,7 +98,7 @@ public struct ProcessHost: Sendable {
 
   private static func arguments(
     _ plan: ProcessPlan, filesIn folder: String, seenAs shown: String, mode: mode_t
-  ) throws(SystemFault) -> [String] {
+  ) throws(SystemCallError) -> [String] {
     var arguments: [String] = []
     for argument in plan.arguments {
       switch argument {

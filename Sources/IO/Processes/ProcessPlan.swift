@@ -58,11 +58,11 @@ struct ProcessEnd: Sendable, Equatable {
 /// Receives a process's output and exit on its event loop.
 protocol ProcessClient: AnyObject {
   /// Receives complete lines of standard output. The bytes are valid only during the call.
-  func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun)
+  func process(_ process: ConnectorProcess, receivedLines lines: borrowing LineChunk)
   /// Receives a line of standard error, truncated if it is too long.
-  func process(_ process: ConnectorProcess, complains line: String)
+  func process(_ process: ConnectorProcess, receivedErrorLine line: String)
   /// Called when the unsent input has fallen below `ConnectorProcess.unsentBytesLow`.
-  func processTakesMore(_ process: ConnectorProcess)
+  func processBecameWritable(_ process: ConnectorProcess)
   /// Called once, after all lines.
   func process(_ process: ConnectorProcess, ended end: ProcessEnd)
 }

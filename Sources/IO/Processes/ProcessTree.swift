@@ -64,11 +64,11 @@ enum ProcessTree {
     guard file >= 0 else { return "" }
     defer { close(file) }
     var bytes: [UInt8] = []
-    var piece = [UInt8](repeating: 0, count: 4096)
+    var chunk = [UInt8](repeating: 0, count: 4096)
     while true {
-      let count = read(file, &piece, piece.count)
+      let count = read(file, &chunk, chunk.count)
       guard count > 0 else { return String(decoding: bytes, as: UTF8.self) }
-      bytes += piece[..<count]
+      bytes += chunk[..<count]
     }
   }
 }

@@ -10,10 +10,12 @@ struct RunFolder {
   let lock: CInt
 
   /// Creates and locks a new directory in `parent`.
-  init(in parent: String) throws(SystemFault) {
+  init(in parent: String) throws(SystemCallError) {
     while true {
       var template = Array("\(parent)/\(Self.prefix)XXXXXX".utf8CString)
-      guard mkdtemp(&template) != nil else { throw SystemFault("create a directory in \(parent)") }
+      guard mkdtemp(&template) != nil else {
+        throw SystemCallError("create a directory in \(parent)")
+      }
       let path = Self.absolute(
         template.withUnsafeBufferPointer { String(cString: $0.baseAddress!) })
       let lock = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
@@ -26,10 +28,10 @@ struct RunFolder {
         self.lock = lock
         return
       }
-      let fault = SystemFault("lock \(path)")
+      let failure = SystemCallError("lock \(path)")
       if lock >= 0 { close(lock) }
-      guard fault.code == ENOENT || fault.code == EWOULDBLOCK || fault.code == 0 else {
-        throw fault
+      guard failure.code == ENOENT || failure.code == EWOULDBLOCK || failure.code == 0 else {
+        throw failure
       }
     }
   }
@@ -41,17 +43,17 @@ struct RunFolder {
 
   static func write(
     _ contents: ByteBuffer, to path: String, mode: mode_t
-  ) throws(SystemFault) {
+  ) throws(SystemCallError) {
     let file = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode)
-    guard file >= 0 else { throw SystemFault("create \(path)") }
+    guard file >= 0 else { throw SystemCallError("create \(path)") }
     defer { close(file) }
     // Override the server's restrictive umask.
-    guard fchmod(file, mode) == 0 else { throw SystemFault("create \(path)") }
+    guard fchmod(file, mode) == 0 else { throw SystemCallError("create \(path)") }
     var rest = contents
     while rest.readableBytes > 0 {
       let count = rest.withUnsafeReadableBytes { Glibc.write(file, $0.baseAddress, $0.count) }
       if count < 0, errno == EINTR { continue }
-      guard count > 0 else { throw SystemFault("write \(path)") }
+      guard count > 0 else { throw SystemCallError("write \(path)") }
       rest.moveReaderIndex(forwardBy: count)
     }
   }
@@ -103,7 +105,7 @@ enum FolderNames {
 }
 
 /// A failed system call.
-struct SystemFault: Error, Equatable {
+struct SystemCallError: Error, Equatable {
   /// The operation, phrased to follow "cannot".
   let attempt: String
   let code: CInt
@@ -114,5 +116,5 @@ struct SystemFault: Error, Equatable {
     self.code = code
   }
 
-  var words: String { "cannot \(attempt): \(String(cString: strerror(code)))" }
+  var message: String { "cannot \(attempt): \(String(cString: strerror(code)))" }
 }

@@ -3,12 +3,12 @@ import CPlatform
 import Glibc
 
 /// The guard's process ID and the server's ends of the pipes. The caller must close them.
-struct GuardStart {
+struct SpawnedGuard {
   private(set) var process: pid_t = 0
   private(set) var input: CInt = -1
   private(set) var output: CInt = -1
   private(set) var errors: CInt = -1
-  private(set) var lifeLine: CInt = -1
+  private(set) var controlSocket: CInt = -1
 
   /// The pipe capacity, which is the default maximum for an unprivileged process (pipe(7)).
   private static let pipeBytes: CInt = 1 << 20
@@ -18,10 +18,10 @@ struct GuardStart {
   private static let setPipeSize: CInt = 1031
 
   /// - Parameter lock: The lock on the run's directory, which the guard inherits.
-  init(_ command: [String], environment: [String: String], lock: CInt) throws(SystemFault) {
+  init(_ command: [String], environment: [String: String], lock: CInt) throws(SystemCallError) {
     var theirs: [CInt] = []
     defer { for end in theirs { close(end) } }
-    do throws(SystemFault) {
+    do throws(SystemCallError) {
       var ends = try Self.pipe()
       (input, theirs) = (ends.write, [ends.read])
       ends = try Self.pipe()
@@ -31,41 +31,41 @@ struct GuardStart {
       errors = ends.read
       theirs.append(ends.write)
       let line = try Self.socketPair()
-      lifeLine = line.0
+      controlSocket = line.0
       theirs.append(line.1)
       let raisedLock = fcntl(lock, F_DUPFD_CLOEXEC, Self.firstFree)
-      guard raisedLock >= 0 else { throw SystemFault("open more files") }
+      guard raisedLock >= 0 else { throw SystemCallError("open more files") }
       theirs.append(raisedLock)
       _ = fcntl(output, Self.setPipeSize, Self.pipeBytes)
       process = try Self.spawn(command, environment, theirs)
     } catch {
-      for end in [input, output, errors, lifeLine] where end >= 0 { close(end) }
+      for end in [input, output, errors, controlSocket] where end >= 0 { close(end) }
       throw error
     }
   }
 
-  private static func pipe() throws(SystemFault) -> (read: CInt, write: CInt) {
+  private static func pipe() throws(SystemCallError) -> (read: CInt, write: CInt) {
     var ends: [CInt] = [-1, -1]
-    guard Glibc.pipe(&ends) == 0 else { throw SystemFault("create a pipe") }
+    guard Glibc.pipe(&ends) == 0 else { throw SystemCallError("create a pipe") }
     return try raised(ends)
   }
 
-  private static func socketPair() throws(SystemFault) -> (CInt, CInt) {
+  private static func socketPair() throws(SystemCallError) -> (CInt, CInt) {
     var ends: [CInt] = [-1, -1]
     guard socketpair(AF_UNIX, CInt(SOCK_STREAM.rawValue), 0, &ends) == 0 else {
-      throw SystemFault("create a socket for the guard process")
+      throw SystemCallError("create a socket for the guard process")
     }
     return try raised(ends)
   }
 
   /// Moves two descriptors to `firstFree` or above, and marks them close-on-exec.
-  private static func raised(_ ends: [CInt]) throws(SystemFault) -> (CInt, CInt) {
+  private static func raised(_ ends: [CInt]) throws(SystemCallError) -> (CInt, CInt) {
     let raised = ends.map { fcntl($0, F_DUPFD_CLOEXEC, firstFree) }
-    let fault = SystemFault("open more files")
+    let failure = SystemCallError("open more files")
     for end in ends { close(end) }
     guard raised.allSatisfy({ $0 >= 0 }) else {
       for end in raised where end >= 0 { close(end) }
-      throw fault
+      throw failure
     }
     return (raised[0], raised[1])
   }
@@ -73,7 +73,7 @@ struct GuardStart {
   /// - Parameter descriptors: The child's descriptors 0, 1, 2 and so on. All others are closed.
   private static func spawn(
     _ command: [String], _ environment: [String: String], _ descriptors: [CInt]
-  ) throws(SystemFault) -> pid_t {
+  ) throws(SystemCallError) -> pid_t {
     var actions = posix_spawn_file_actions_t()
     posix_spawn_file_actions_init(&actions)
     defer { posix_spawn_file_actions_destroy(&actions) }
@@ -102,7 +102,7 @@ struct GuardStart {
     var process: pid_t = 0
     let code = posix_spawn(
       &process, command[0], &actions, &attributes, &arguments, &variables)
-    guard code == 0 else { throw SystemFault("start \(command[0])", code: code) }
+    guard code == 0 else { throw SystemCallError("start \(command[0])", code: code) }
     return process
   }
 }

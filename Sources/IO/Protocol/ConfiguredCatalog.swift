@@ -10,7 +10,7 @@ struct CatalogMismatch: Error, Equatable, CustomStringConvertible {
 struct ConfiguredCatalog: Equatable {
   private var streams: [JSONValue] = []
   /// The source's streams that every run reads from the beginning (full refresh).
-  private(set) var wholeStreams: Set<StreamName> = []
+  private(set) var fullRefreshStreams: Set<StreamName> = []
 
   var document: ByteBuffer {
     var buffer = ByteBuffer()
@@ -70,7 +70,7 @@ struct ConfiguredCatalog: Equatable {
         description: "The stream \(name) does not support the sync mode \(mode.rawValue). Use "
           + "\(supported.joined(separator: " or ")).")
     }
-    if mode == .fullRefresh { wholeStreams.insert(name) }
+    if mode == .fullRefresh { fullRefreshStreams.insert(name) }
     let key = wanted.primaryKey ?? stream["source_defined_primary_key"]?.asPaths ?? []
     add(stream, mode: mode.rawValue, cursor: cursor, key: key, destinationMode: "append")
     return (name, key.map { JSONPointer(tokens: $0) })

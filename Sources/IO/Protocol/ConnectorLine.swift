@@ -19,7 +19,7 @@ struct RecordLine {
   var emittedAt: UnsafeRawBufferPointer?
   /// Whether the data has carriage returns between its tokens, which must be removed.
   var hasLineBreaks: Bool
-  /// True if the source wrote invalid JSON, which `LooseJSON` repaired.
+  /// True if the source wrote invalid JSON, which `JSONRepair` repaired.
   var isRepaired = false
 }
 
@@ -47,8 +47,8 @@ extension ConnectorLine {
     var type: String?
     var record: UnsafeRawBufferPointer?
     var state: UnsafeRawBufferPointer?
-    JSONScanner.forEachMember(in: line) { name, place in
-      let value = UnsafeRawBufferPointer(rebasing: line[place])
+    JSONScanner.forEachMember(in: line) { name, range in
+      let value = UnsafeRawBufferPointer(rebasing: line[range])
       switch name {
       case "type": type = value.asText
       case "record": record = value
@@ -66,7 +66,7 @@ extension ConnectorLine {
       if let state, let read = StateLine(state) { return .state(read) }
     case let type?:
       do throws(JSONFault) {
-        return .message(type: type, try LooseJSON.tree(line))
+        return .message(type: type, try JSONRepair.tree(line))
       } catch {
         return .other(error)
       }
@@ -82,8 +82,8 @@ extension RecordLine {
     var namespace: String?
     var data: UnsafeRawBufferPointer?
     var emittedAt: UnsafeRawBufferPointer?
-    JSONScanner.forEachMember(in: record) { member, place in
-      let value = UnsafeRawBufferPointer(rebasing: record[place])
+    JSONScanner.forEachMember(in: record) { member, range in
+      let value = UnsafeRawBufferPointer(rebasing: record[range])
       switch member {
       case "stream": name = value.asText
       case "namespace": namespace = value.asText
@@ -106,8 +106,8 @@ extension StateLine {
     var type: String?
     var descriptor: StreamName?
     var data: UnsafeRawBufferPointer?
-    JSONScanner.forEachMember(in: state) { member, place in
-      let value = UnsafeRawBufferPointer(rebasing: state[place])
+    JSONScanner.forEachMember(in: state) { member, range in
+      let value = UnsafeRawBufferPointer(rebasing: state[range])
       switch member {
       case "type", "state_type": type = value.asText
       case "data": data = value
@@ -130,8 +130,8 @@ extension StateLine {
 
   /// Returns the stream that a state's `stream_descriptor` names.
   static func stream(of state: UnsafeRawBufferPointer) -> StreamName? {
-    guard let place = JSONScanner.locate(Self.descriptor, in: state),
-      let tree = try? JSONValue.parse(UnsafeRawBufferPointer(rebasing: state[place]))
+    guard let range = JSONScanner.locate(Self.descriptor, in: state),
+      let tree = try? JSONValue.parse(UnsafeRawBufferPointer(rebasing: state[range]))
     else { return nil }
     return StreamName(tree)
   }

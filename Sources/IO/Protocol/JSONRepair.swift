@@ -4,9 +4,9 @@ import Wire
 
 /// Python's `json` writes NaN, Infinity and unpaired surrogates. Other programs write invalid UTF-8 and unescaped
 /// control characters. Repairing such a record is better than dropping it.
-enum LooseJSON {
+enum JSONRepair {
   /// Whether `text` declares the type RECORD or STATE. A quoted message does not match, because its quotes are escaped.
-  static func isMeant(_ text: UnsafeRawBufferPointer, onlyRecord: Bool = false) -> Bool {
+  static func isRecordOrState(_ text: UnsafeRawBufferPointer, onlyRecord: Bool = false) -> Bool {
     text.withMemoryRebound(to: UInt8.self) { bytes in
       bytes.indices.contains { start in
         guard bytes[start] == UInt8(ascii: "\""), start > 0 else { return false }
@@ -31,7 +31,7 @@ enum LooseJSON {
     }
     guard let start else { return nil }
     let message = UnsafeRawBufferPointer(rebasing: text[start...])
-    guard isMeant(message) else { return nil }
+    guard isRecordOrState(message) else { return nil }
     // Text after the JSON indicates a log line that only quotes a message.
     if let whole = try? JSONScanner.leadingValue(message),
       !message[whole.range.upperBound...].allSatisfy(isSpace)
@@ -42,9 +42,9 @@ enum LooseJSON {
   }
 
   /// Whether `line` is a record or state in UTF-16, which some shells write.
-  static func isWide(_ line: UnsafeRawBufferPointer) -> Bool {
-    guard line.contains(0), !isMeant(line) else { return false }
-    return line.filter { $0 != 0 }.withUnsafeBytes { isMeant($0) }
+  static func isUTF16(_ line: UnsafeRawBufferPointer) -> Bool {
+    guard line.contains(0), !isRecordOrState(line) else { return false }
+    return line.filter { $0 != 0 }.withUnsafeBytes { isRecordOrState($0) }
   }
 
   private static func isSpace(_ byte: UInt8) -> Bool {
@@ -54,7 +54,7 @@ enum LooseJSON {
   /// Repairs `line`: NaN and Infinity become null, unpaired surrogates become U+FFFD, and invalid UTF-8 is read as ISO
   /// 8859-1.
   /// - Throws: The parse error if the result is still invalid.
-  static func mended(_ line: UnsafeRawBufferPointer) throws(JSONFault) -> ByteBuffer {
+  static func repaired(_ line: UnsafeRawBufferPointer) throws(JSONFault) -> ByteBuffer {
     var text = ByteBuffer()
     text.reserveCapacity(line.count + 64)
     var (at, isInString) = (0, false)
@@ -70,7 +70,7 @@ enum LooseJSON {
         at += 1
       }
     }
-    let fault = text.withUnsafeReadableBytes { bytes -> JSONFault? in
+    let failure = text.withUnsafeReadableBytes { bytes -> JSONFault? in
       do throws(JSONFault) {
         _ = try JSONScanner.extent(bytes)
         return nil
@@ -78,7 +78,7 @@ enum LooseJSON {
         return error
       }
     }
-    if let fault { throw fault }
+    if let failure { throw failure }
     return text
   }
 

@@ -30,7 +30,7 @@ struct RecordColumns: Equatable {
   /// Whether the column limit has been reached.
   var isFull: Bool { kinds.count >= Self.countMax }
 
-  /// Adds the fields of a record, in the form in which `SinkText` writes it.
+  /// Adds the fields of a record, in the form in which `SinkEncoder` writes it.
   /// - Returns: Whether the schema changed.
   mutating func add(_ record: RecordView) -> Bool {
     var isNew = false
@@ -40,8 +40,8 @@ struct RecordColumns: Equatable {
       let hasType = add("content_type", .string)
       return add("value_base64", .string) || hasType || isNew
     }
-    JSONScanner.forEachMember(in: record.value) { name, place in
-      let value = UnsafeRawBufferPointer(rebasing: record.value[place])
+    JSONScanner.forEachMember(in: record.value) { name, range in
+      let value = UnsafeRawBufferPointer(rebasing: record.value[range])
       if add(name, Self.kind(value)) { isNew = true }
       return true
     }

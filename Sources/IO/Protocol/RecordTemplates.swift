@@ -5,23 +5,25 @@
 import Glibc
 import Wire
 
-struct RecordShapes {
-  private struct Shape {
+struct RecordTemplates {
+  private struct Template {
     var stream: StreamName
     var head: Surroundings
     var tail: Surroundings
   }
   /// Lines of any further streams are parsed field by field.
-  private static let shapesMax = 64
+  private static let templatesMax = 64
 
-  private var shapes: [Shape] = []
+  private var templates: [Template] = []
   private var last = 0
 
   /// Returns the same result as `ConnectorLine.read`, but faster for a record that matches a template.
   mutating func read(_ line: UnsafeRawBufferPointer) -> ConnectorLine {
-    if last < shapes.count, let record = Self.match(line, shapes[last]) { return .record(record) }
-    for index in shapes.indices where index != last {
-      guard let record = Self.match(line, shapes[index]) else { continue }
+    if last < templates.count, let record = Self.match(line, templates[last]) {
+      return .record(record)
+    }
+    for index in templates.indices where index != last {
+      guard let record = Self.match(line, templates[index]) else { continue }
       last = index
       return .record(record)
     }
@@ -30,19 +32,19 @@ struct RecordShapes {
     return read
   }
 
-  private static func match(_ line: UnsafeRawBufferPointer, _ shape: Shape) -> RecordLine? {
-    guard let start = shape.head.end(in: line, from: 0), start < line.count,
+  private static func match(_ line: UnsafeRawBufferPointer, _ template: Template) -> RecordLine? {
+    guard let start = template.head.end(in: line, from: 0), start < line.count,
       let data = try? JSONScanner.leadingValue(UnsafeRawBufferPointer(rebasing: line[start...]))
     else { return nil }
     let end = start + data.range.upperBound
-    guard shape.tail.end(in: line, from: end) == line.count else { return nil }
+    guard template.tail.end(in: line, from: end) == line.count else { return nil }
     return RecordLine(
-      stream: shape.stream, data: UnsafeRawBufferPointer(rebasing: line[start..<end]),
+      stream: template.stream, data: UnsafeRawBufferPointer(rebasing: line[start..<end]),
       emittedAt: nil, hasLineBreaks: data.hasLineBreaks)
   }
 
   private mutating func learn(_ record: RecordLine, _ line: UnsafeRawBufferPointer) {
-    guard shapes.count < Self.shapesMax, let base = line.baseAddress,
+    guard templates.count < Self.templatesMax, let base = line.baseAddress,
       let dataBase = record.data.baseAddress
     else { return }
     let dataStart = dataBase - base
@@ -53,9 +55,9 @@ struct RecordShapes {
     {
       time = (timeBase - base)..<(timeBase - base + emittedAt.count)
     }
-    last = shapes.count
-    shapes.append(
-      Shape(
+    last = templates.count
+    templates.append(
+      Template(
         stream: record.stream, head: Surroundings(line, 0..<dataStart, time: time),
         tail: Surroundings(line, dataEnd..<line.count, time: time)))
   }
@@ -80,21 +82,21 @@ private struct Surroundings {
 
   /// Returns the end of the match if the bytes occur at `start`.
   func end(in line: UnsafeRawBufferPointer, from start: Int) -> Int? {
-    guard Self.stands(before, at: start, in: line) else { return nil }
-    var place = start + before.count
-    guard let after else { return place }
-    let number = place
-    while place < line.count, Self.isDigit(line[place]) { place += 1 }
-    guard place > number, Self.stands(after, at: place, in: line) else { return nil }
-    return place + after.count
+    guard Self.occurs(before, at: start, in: line) else { return nil }
+    var position = start + before.count
+    guard let after else { return position }
+    let number = position
+    while position < line.count, Self.isDigit(line[position]) { position += 1 }
+    guard position > number, Self.occurs(after, at: position, in: line) else { return nil }
+    return position + after.count
   }
 
-  private static func stands(
-    _ bytes: [UInt8], at place: Int, in line: UnsafeRawBufferPointer
+  private static func occurs(
+    _ bytes: [UInt8], at position: Int, in line: UnsafeRawBufferPointer
   ) -> Bool {
-    guard place + bytes.count <= line.count, let base = line.baseAddress else { return false }
+    guard position + bytes.count <= line.count, let base = line.baseAddress else { return false }
     return bytes.withUnsafeBytes {
-      $0.baseAddress.map { memcmp(base + place, $0, bytes.count) == 0 } ?? true
+      $0.baseAddress.map { memcmp(base + position, $0, bytes.count) == 0 } ?? true
     }
   }
 }

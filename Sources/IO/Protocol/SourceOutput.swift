@@ -16,48 +16,48 @@ struct LostMessage: Error, Equatable, CustomStringConvertible {
 
 /// Emits each message as soon as it is complete.
 struct SourceOutput {
-  typealias Say = (ConnectorLine, UnsafeRawBufferPointer) -> Void
+  typealias Emit = (ConnectorLine, UnsafeRawBufferPointer) -> Void
 
-  private var shapes = RecordShapes()
+  private var templates = RecordTemplates()
   private var line = 0
-  private var torn: TornMessage?
+  private var partial: PartialMessage?
 
-  /// Calls `say` with the message that `line` contains or completes. Must not be called again after it throws.
-  mutating func read(_ line: UnsafeRawBufferPointer, _ say: Say) throws(LostMessage) {
+  /// Calls `emit` with the message that `line` contains or completes. Must not be called again after it throws.
+  mutating func read(_ line: UnsafeRawBufferPointer, _ emit: Emit) throws(LostMessage) {
     self.line += 1
-    let read = shapes.read(line)
-    if torn == nil {
-      guard case .other(_?) = read else { return say(read, line) }
+    let read = templates.read(line)
+    if partial == nil {
+      guard case .other(_?) = read else { return emit(read, line) }
     }
-    try readOdd(read, line, say)
+    try readIrregular(read, line, emit)
   }
 
   /// Call at the end of the output.
-  /// - Parameter isUnended: Whether the last line has no line break, which means that its writer was interrupted.
-  mutating func end(isUnended: Bool, _ say: Say) throws(LostMessage) {
-    guard let torn else { return }
-    try giveUp(isUnended && torn.lines == 1 ? nil : "the message is incomplete", say)
+  /// - Parameter isUnterminated: Whether the last line has no line break, which means that its writer was interrupted.
+  mutating func end(isUnterminated: Bool, _ emit: Emit) throws(LostMessage) {
+    guard let partial else { return }
+    try discard(isUnterminated && partial.lines == 1 ? nil : "the message is incomplete", emit)
   }
 
-  private mutating func readOdd(
-    _ read: ConnectorLine, _ line: UnsafeRawBufferPointer, _ say: Say
+  private mutating func readIrregular(
+    _ read: ConnectorLine, _ line: UnsafeRawBufferPointer, _ emit: Emit
   ) throws(LostMessage) {
-    if torn != nil {
+    if partial != nil {
       guard Self.begins(read, line) else {
-        torn?.add(line)
-        return try settle(say)
+        partial?.add(line)
+        return try settle(emit)
       }
-      try giveUp(
-        "the message is still incomplete when another one starts on line \(self.line)", say)
+      try discard(
+        "the message is still incomplete when another one starts on line \(self.line)", emit)
     }
-    guard case .other(_?) = read else { return say(read, line) }
-    if LooseJSON.isWide(line) {
-      say(.other(nil), line)
+    guard case .other(_?) = read else { return emit(read, line) }
+    if JSONRepair.isUTF16(line) {
+      emit(.other(nil), line)
       throw LostMessage(line: self.line, reason: "the line is encoded as UTF-16")
     }
-    guard let text = LooseJSON.message(in: line) else { return say(read, line) }
-    torn = TornMessage(text, line: self.line)
-    try settle(say)
+    guard let text = JSONRepair.message(in: line) else { return emit(read, line) }
+    partial = PartialMessage(text, line: self.line)
+    try settle(emit)
   }
 
   /// Whether `line` starts a new message instead of continuing a multi-line one.
@@ -65,58 +65,58 @@ struct SourceOutput {
     switch read {
     case .record, .state: true
     case .message(let type, _): ["LOG", "TRACE", "CONTROL"].contains(type)
-    case .other: line.first == UInt8(ascii: "{") && LooseJSON.isMeant(line)
+    case .other: line.first == UInt8(ascii: "{") && JSONRepair.isRecordOrState(line)
     }
   }
 
   /// Emits the pending message if it is complete.
-  private mutating func settle(_ say: Say) throws(LostMessage) {
-    guard let torn else { return }
-    guard !torn.isOpen else {
-      if torn.text.readableBytes <= ProcessPlan.lineBytesMaxDefault { return }
-      return try giveUp("the message is incomplete", say)
+  private mutating func settle(_ emit: Emit) throws(LostMessage) {
+    guard let partial else { return }
+    guard !partial.isOpen else {
+      if partial.text.readableBytes <= ProcessPlan.lineBytesMaxDefault { return }
+      return try discard("the message is incomplete", emit)
     }
     let text: ByteBuffer
     do throws(JSONFault) {
-      text = try torn.text.withUnsafeReadableBytes { bytes throws(JSONFault) in
-        try LooseJSON.mended(bytes)
+      text = try partial.text.withUnsafeReadableBytes { bytes throws(JSONFault) in
+        try JSONRepair.repaired(bytes)
       }
     } catch {
-      return try giveUp(error.reason, say)
+      return try discard(error.reason, emit)
     }
-    let isRepaired = text != torn.text
+    let isRepaired = text != partial.text
     let isMessage = text.withUnsafeReadableBytes { bytes in
       JSONScanner.flattened(bytes).withUnsafeReadableBytes { bytes in
-        var read = shapes.read(bytes)
+        var read = templates.read(bytes)
         if case .other = read { return false }
         if case .record(var record) = read {
           record.isRepaired = isRepaired
           read = .record(record)
         }
-        say(read, bytes)
+        emit(read, bytes)
         return true
       }
     }
-    if isMessage { self.torn = nil } else { try giveUp(nil, say) }
+    if isMessage { self.partial = nil } else { try discard(nil, emit) }
   }
 
   /// Emits the pending lines as log lines, and throws if they were meant to be a record or state.
   /// - Parameter reason: The reason to report, or nil if discarding the lines loses nothing.
-  private mutating func giveUp(_ reason: String?, _ say: Say) throws(LostMessage) {
-    guard let torn else { return }
-    self.torn = nil
-    let isLost = torn.text.withUnsafeReadableBytes { bytes in
+  private mutating func discard(_ reason: String?, _ emit: Emit) throws(LostMessage) {
+    guard let partial else { return }
+    self.partial = nil
+    let isLost = partial.text.withUnsafeReadableBytes { bytes in
       for line in bytes.split(separator: UInt8(ascii: "\n")) {
-        say(.other(nil), UnsafeRawBufferPointer(rebasing: line))
+        emit(.other(nil), UnsafeRawBufferPointer(rebasing: line))
       }
-      return reason != nil && LooseJSON.isMeant(bytes)
+      return reason != nil && JSONRepair.isRecordOrState(bytes)
     }
-    if let reason, isLost { throw LostMessage(line: torn.line, reason: reason) }
+    if let reason, isLost { throw LostMessage(line: partial.line, reason: reason) }
   }
 }
 
 /// The start of a JSON object and the lines that followed it.
-private struct TornMessage {
+private struct PartialMessage {
   /// The number of the first line.
   let line: Int
   private(set) var lines = 0

@@ -15,8 +15,8 @@ struct SourceStates: Equatable, Sendable {
   mutating func apply(_ state: StateLine) {
     entries.removeAll { ($0.scope == .legacy) != (state.scope == .legacy) }
     let value = ByteBuffer(bytes: state.value)
-    if let place = entries.firstIndex(where: { $0.scope == state.scope }) {
-      entries[place].value = value
+    if let index = entries.firstIndex(where: { $0.scope == state.scope }) {
+      entries[index].value = value
     } else {
       entries.append((state.scope, value))
     }
@@ -34,7 +34,7 @@ struct SourceStates: Equatable, Sendable {
   }
 
   /// Returns a serialized `array` without the states of `streams`, or nil if no state is left.
-  static func place(_ array: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer? {
+  static func position(_ array: ByteBuffer, without streams: Set<StreamName>) -> ByteBuffer? {
     guard !streams.isEmpty,
       var states = array.withUnsafeReadableBytes({ SourceStates(array: $0) })
     else { return array }
@@ -47,10 +47,10 @@ struct SourceStates: Equatable, Sendable {
       guard let list = JSONScanner.locate(Self.streamStates, in: bytes) else { return state }
       var kept: [Slice<UnsafeRawBufferPointer>] = []
       let inner = UnsafeRawBufferPointer(rebasing: bytes[list])
-      JSONScanner.forEachElement(in: inner) { place in
-        let entry = UnsafeRawBufferPointer(rebasing: inner[place])
+      JSONScanner.forEachElement(in: inner) { range in
+        let entry = UnsafeRawBufferPointer(rebasing: inner[range])
         if let name = StateLine.stream(of: entry), streams.contains(name) { return true }
-        kept.append(inner[place])
+        kept.append(inner[range])
         return true
       }
       var buffer = ByteBuffer(bytes: bytes[..<list.lowerBound])
@@ -72,8 +72,8 @@ struct SourceStates: Equatable, Sendable {
   static func canBeKept(_ state: StateLine) -> Bool {
     var states = SourceStates()
     states.apply(state)
-    let note = CheckpointNote(commit: 0, generation: 0, place: states.array)
-    return CheckpointNote(note.encoded) != nil
+    let note = ConnectorCheckpoint(commit: 0, generation: 0, position: states.array)
+    return ConnectorCheckpoint(note.encoded) != nil
   }
 
   /// The contents of the `--state` file: an array of states, or the state itself for a legacy connector.
@@ -98,16 +98,16 @@ struct SourceStates: Equatable, Sendable {
 
   /// Parses a validated array of `state` objects. Returns nil if any element is not a state.
   init?(array: UnsafeRawBufferPointer) {
-    var isWhole = true
-    let isArray = JSONScanner.forEachElement(in: array) { place in
-      guard let state = StateLine(UnsafeRawBufferPointer(rebasing: array[place])) else {
-        isWhole = false
+    var isValid = true
+    let isArray = JSONScanner.forEachElement(in: array) { range in
+      guard let state = StateLine(UnsafeRawBufferPointer(rebasing: array[range])) else {
+        isValid = false
         return false
       }
       apply(state)
       return true
     }
-    guard isArray, isWhole else { return nil }
+    guard isArray, isValid else { return nil }
   }
 
   static func == (left: Self, right: Self) -> Bool {

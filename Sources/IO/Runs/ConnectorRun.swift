@@ -8,7 +8,7 @@ enum RunEnd: Equatable {
   case done
   /// The run was asked to stop, and everything that it committed is durable.
   case stopped
-  case failed(ConnectorFault)
+  case failed(ConnectorFailure)
   /// Another run of the same connector has started, so this one stopped writing.
   case fenced
 }
@@ -24,7 +24,7 @@ protocol RunClient: AnyObject {
   /// Records from a source became durable, or records were written to a destination.
   func run(moved records: Int, bytes: Int)
   /// The position is durable, so the work before it will not be repeated, even after a crash.
-  func run(checkpointed place: ByteBuffer?)
+  func run(checkpointed position: ByteBuffer?)
   func run(logs level: LogLevel, _ message: String)
   /// The program sent a line that is not a protocol message, or a record of a stream that was not requested.
   func runSentInvalidLine(_ line: String)
@@ -47,9 +47,9 @@ struct RunServices {
   var clock: any TimeSource
 }
 
-extension ConnectorFault {
+extension ConnectorFailure {
   /// Treating an unreadable checkpoint as absent would duplicate every record.
-  static let unreadablePlace = ConnectorFault(
+  static let unreadableCheckpoint = ConnectorFailure(
     .configuration,
     "This version cannot read the connector's checkpoint. Run the version that wrote it, or reset "
       + "the connector to start from the beginning.")
@@ -61,10 +61,10 @@ extension CheckpointFailure {
     guard let limit = engine.storageLimit else { return end }
     switch (self, end) {
     case (.append(.diskFull), _):
-      return .failed(ConnectorFault(.transient, "Records could not be appended: \(limit)."))
-    case (.append(.tooLarge), .failed(var fault)):
-      fault.message += " To raise the limit, increase max_payload on every NATS server."
-      return .failed(fault)
+      return .failed(ConnectorFailure(.transient, "Records could not be appended: \(limit)."))
+    case (.append(.tooLarge), .failed(var failure)):
+      failure.message += " To raise the limit, increase max_payload on every NATS server."
+      return .failed(failure)
     default: return end
     }
   }
@@ -73,35 +73,35 @@ extension CheckpointFailure {
     switch self {
     case .fenced: .fenced
     case .stopping: .stopped
-    case .refused(let reason): .failed(ConnectorFault(.transient, reason))
+    case .refused(let reason): .failed(ConnectorFailure(.transient, reason))
     case .streamGone:
       .failed(
-        ConnectorFault(
+        ConnectorFailure(
           .configuration,
           "A stream that the connector uses was deleted. A new stream with the same name is a "
             + "different stream, so delete and recreate the connector."))
     case .append(.tooLarge(let bytes, let bytesMax)):
       .failed(
-        ConnectorFault(
+        ConnectorFailure(
           .configuration,
           "A record or state needs \(bytes) bytes, which exceeds the limit of \(bytesMax) bytes."))
     case .append(let error):
-      .failed(ConnectorFault(.transient, "Records could not be appended: \(error)."))
+      .failed(ConnectorFailure(.transient, "Records could not be appended: \(error)."))
     case .read(let error):
-      .failed(ConnectorFault(.transient, "The checkpoint could not be read: \(error)."))
-    case .shortened(let shard, let tail, let place):
+      .failed(ConnectorFailure(.transient, "The checkpoint could not be read: \(error)."))
+    case .shortened(let shard, let tail, let position):
       .failed(
-        ConnectorFault(
+        ConnectorFailure(
           .transient,
           "Shard \(shard) of the stream has lost its most recent records: it ends at offset "
-            + "\(tail), but was already read up to \(place)."))
+            + "\(tail), but was already read up to \(position)."))
     }
   }
 }
 
 extension ConnectorLine {
   /// Forwards LOG, TRACE and CONTROL messages and invalid lines to `client`. Returns the error of a TRACE message.
-  func report(to client: any RunClient, line: UnsafeRawBufferPointer) -> ConnectorFault? {
+  func report(to client: any RunClient, line: UnsafeRawBufferPointer) -> ConnectorFailure? {
     switch self {
     case .message(type: "LOG", let message):
       let log = message["log"]
@@ -109,8 +109,8 @@ extension ConnectorLine {
         logs: LogLevel(airbyte: log?["level"]?.asString), log?["message"]?.asString ?? "")
     case .message(type: "TRACE", let message):
       guard let error = message["trace"]?["error"] else { return nil }
-      client.run(logs: .error, ConnectorFault.story(of: error))
-      return ConnectorFault(trace: error)
+      client.run(logs: .error, ConnectorFailure.details(of: error))
+      return ConnectorFailure(trace: error)
     case .message(type: "CONTROL", let message):
       if let config = message.renewedConfig { client.run(changedConfig: config) }
     case .other where !line.isEmpty:

@@ -3,7 +3,7 @@ import NIOCore
 import Wire
 
 /// Encodes the messages of one destination stream.
-struct SinkText {
+struct SinkEncoder {
   /// `{"type":"RECORD","record":{"stream":"orders","emitted_at":`
   private let recordHead: ByteBuffer
   private let descriptor: String

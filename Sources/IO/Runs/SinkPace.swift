@@ -9,7 +9,7 @@ struct SinkPace {
     /// The run continues indefinitely, unless the program turns out to need batches.
     case never
     /// The run ends once it has caught up, as for a scheduled run or an overwrite.
-    case whenLevel
+    case whenCaughtUp
   }
 
   /// A STATE is sent after this many records, or `stateDelay` after the first of them.
@@ -18,7 +18,7 @@ struct SinkPace {
   /// How long to wait for an echo from a program that has never sent one.
   static let maxWait = Duration.seconds(20)
   /// How long to wait for an echo from a program that has sent one before, and may only be slow.
-  static let patienceWithEchoes = Duration.seconds(300)
+  static let maxWaitAfterEcho = Duration.seconds(300)
   /// A batch ends after this long without new records, or at one of the two limits below.
   static let batchPause = Duration.seconds(1)
   static let batchRecordsMax = 200_000
@@ -68,10 +68,10 @@ struct SinkPace {
   }
 
   /// Call after each write, and at least once per `tick`.
-  /// - Parameter isLevel: Whether all available records have been written.
-  mutating func decide(isLevel: Bool, now: Duration) -> Decision {
+  /// - Parameter isCaughtUp: Whether all available records have been written.
+  mutating func decide(isCaughtUp: Bool, now: Duration) -> Decision {
     if isFinishing { return .proceed }
-    if shouldFinish(isLevel: isLevel, now: now) {
+    if shouldFinish(isCaughtUp: isCaughtUp, now: now) {
       isFinishing = true
       return .finish
     }
@@ -87,15 +87,15 @@ struct SinkPace {
     oldestOpen = oldestOpen ?? now
   }
 
-  private mutating func shouldFinish(isLevel: Bool, now: Duration) -> Bool {
-    if ending == .whenLevel { return isLevel }
+  private mutating func shouldFinish(isCaughtUp: Bool, now: Duration) -> Bool {
+    if ending == .whenCaughtUp { return isCaughtUp }
     guard records > 0 else { return false }
     if runsInBatches {
-      return (isLevel && now - lastRecord >= Self.batchPause) || records >= Self.batchRecordsMax
+      return (isCaughtUp && now - lastRecord >= Self.batchPause) || records >= Self.batchRecordsMax
         || now - began >= Self.batchTime
     }
     guard let oldestOpen,
-      now - oldestOpen >= (hasEchoed ? Self.patienceWithEchoes : Self.maxWait)
+      now - oldestOpen >= (hasEchoed ? Self.maxWaitAfterEcho : Self.maxWait)
     else { return false }
     runsInBatches = true
     return true

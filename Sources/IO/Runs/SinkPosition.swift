@@ -2,9 +2,9 @@
 import NIOCore
 import Wire
 
-struct SinkPlace: Equatable {
+struct SinkPosition: Equatable {
   /// Nil means the earliest record.
-  var stream: StreamPlace?
+  var stream: StreamPosition?
   /// Whether the program writes only when its input ends.
   var runsInBatches = false
   /// Whether the program has ever echoed a STATE message.
@@ -19,7 +19,7 @@ struct SinkPlace: Equatable {
   var restarts: Int64 = 0
 }
 
-extension SinkPlace {
+extension SinkPosition {
   var document: ByteBuffer {
     var buffer = ByteBuffer()
     var members: JSONObject = [
@@ -44,7 +44,7 @@ extension SinkPlace {
     if let text = value["incarnation"]?.asString {
       let offsets = texts.compactMap { UInt64($0).map { Offset($0) } }
       guard let incarnation = UInt64(text), offsets.count == texts.count else { return nil }
-      stream = StreamPlace(incarnation: incarnation, offsets: offsets)
+      stream = StreamPosition(incarnation: incarnation, offsets: offsets)
     }
     columns = value["columns"].flatMap { RecordColumns($0) }
     self.runsInBatches = runsInBatches

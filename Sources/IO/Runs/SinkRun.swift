@@ -11,43 +11,43 @@ final class SinkRun: ConnectorRun, ProcessClient {
   /// A program with pending work that neither reads nor writes for this long is considered hung.
   private static let silenceMax = Duration.seconds(15 * 60)
   /// How much of the stream is scanned to infer a schema before the program starts.
-  private static let lookAheadBytes = 64 << 20
+  private static let inferenceBytesMax = 64 << 20
 
   private let services: RunServices
   private let client: any RunClient
   private let journal: ConnectorJournal
-  private let feed: StreamFeed
-  private let text: SinkText
+  private let reader: RoundRobinReader
+  private let text: SinkEncoder
   /// Whether the run overwrites the table, in which case a partial run must never be reported as complete.
   private let isReplacing: Bool
-  private let startPlan: (SinkPlace) -> ProcessPlan
-  private var place: SinkPlace
+  private let startPlan: (SinkPosition) -> ProcessPlan
+  private var position: SinkPosition
   private var pace: SinkPace
   private var commit: UInt64
   private var process: ConnectorProcess?
 
   private var isReading = false
-  private var isLevel = false
+  private var isCaughtUp = false
   /// Whether the program's input has been closed.
   private var isFinishing = false
   /// Whether a record needs a larger schema. The program then finishes normally and is restarted.
-  private var isOutgrown = false
+  private var needsLargerSchema = false
   /// The position at which the input was closed. The reader's own position can still advance after that.
-  private var finalPlace: StreamPlace?
+  private var finalPosition: StreamPosition?
   private var lastMoved = Duration.zero
   private var wasStopped = false
-  private var fault: ConnectorFault?
+  private var programFailure: ConnectorFailure?
   private var cause: RunEnd?
   private var hasEnded = false
   private var ticker: ScheduledJob?
   private let began: Timestamp
   /// Set once the run has completed successfully.
-  private var finished: CheckpointNote.Finished?
+  private var finished: ConnectorCheckpoint.Finished?
 
   private var recordsSinceState = 0
   private var lastState: UInt64 = 0
   /// The states that the program has not echoed yet, oldest first.
-  private var open: [(number: UInt64, place: StreamPlace)] = []
+  private var unechoed: [(number: UInt64, position: StreamPosition)] = []
   private var isStoring = false
   private var hasMoreToStore = false
   private var whenStored: (() -> Void)?
@@ -56,61 +56,62 @@ final class SinkRun: ConnectorRun, ProcessClient {
   ///   - ending: Whether the run ends once it has caught up.
   ///   - startPlan: Describes the process to start when the first record is available.
   init(
-    _ opened: OpenedRun, _ feed: StreamFeed, _ sink: SinkPlan, at place: SinkPlace,
+    _ opened: OpenedRun, _ reader: RoundRobinReader, _ sink: SinkPlan, at position: SinkPosition,
     _ ending: SinkPace.Ending, _ services: RunServices, client: any RunClient,
-    startPlan: @escaping (SinkPlace) -> ProcessPlan
+    startPlan: @escaping (SinkPosition) -> ProcessPlan
   ) {
     self.services = services
     self.client = client
-    self.feed = feed
-    self.place = place
+    self.reader = reader
+    self.position = position
     self.startPlan = startPlan
     journal = opened.journal
     commit = opened.commit
     began = services.clock.now
-    text = SinkText(sink)
+    text = SinkEncoder(sink)
     isReplacing = sink.mode == .overwrite
     pace = SinkPace(
-      ending, runsInBatches: place.runsInBatches, hasEchoed: place.hasEchoed,
+      ending, runsInBatches: position.runsInBatches, hasEchoed: position.hasEchoed,
       now: services.clock.monotonic)
   }
 
   /// The number of records between the destination's last confirmation and the tail.
-  var lag: Int { feed.lag + unconfirmed }
+  var lag: Int { reader.lag + unconfirmed }
   private var unconfirmed = 0
 
   /// Starts the program once there is a record, because an idle program would only use memory.
-  /// - Parameter keepsPlace: Whether the position was moved back and must be saved now. Otherwise the stream could grow
+  /// - Parameter savesPosition: Whether the position was moved back and must be saved now. Otherwise the stream could grow
   ///   past the old position before the next run.
-  func start(keepsPlace: Bool) {
-    if keepsPlace { store() }
-    guard feed.lag == 0 else { return lookAhead() }
-    if pace.ending == .whenLevel { return whenAllStored { self.end(.done) } }
-    feed.wait { [self] in if !hasEnded { lookAhead() } }
+  func start(savesPosition: Bool) {
+    if savesPosition { store() }
+    guard reader.lag == 0 else { return inferSchemaAndStart() }
+    if pace.ending == .whenCaughtUp { return whenAllStored { self.end(.done) } }
+    reader.wait { [self] in if !hasEnded { inferSchemaAndStart() } }
   }
 
   /// Infers the schema if the program needs one, and then starts the program.
-  private func lookAhead() {
-    guard place.columns != nil else { return startProgram() }
-    look(
-      StreamFeed(feed.stream, at: feed.place, engine: services.engine, on: services.executor),
-      bytesLeft: isReplacing ? .max : Self.lookAheadBytes)
+  private func inferSchemaAndStart() {
+    guard position.columns != nil else { return startProgram() }
+    scan(
+      RoundRobinReader(
+        reader.stream, at: reader.position, engine: services.engine, on: services.executor),
+      bytesLeft: isReplacing ? .max : Self.inferenceBytesMax)
   }
 
-  private func look(_ scout: StreamFeed, bytesLeft: Int) {
-    scout.next(bytesMax: Self.readBytes) { [self] item in
+  private func scan(_ scanner: RoundRobinReader, bytesLeft: Int) {
+    scanner.next(bytesMax: Self.readBytes) { [self] item in
       guard !hasEnded else { return }
       switch item {
       case .records(_, let from, let chunk):
         chunk.forEachRecord(from: from) { record in
-          _ = place.columns?.add(record)
+          _ = position.columns?.add(record)
           return true
         }
         guard chunk.byteCount < bytesLeft else { return startProgram() }
-        look(scout, bytesLeft: bytesLeft - chunk.byteCount)
-      case .gap: look(scout, bytesLeft: bytesLeft)
+        scan(scanner, bytesLeft: bytesLeft - chunk.byteCount)
+      case .gap: scan(scanner, bytesLeft: bytesLeft)
       // If the stream has ended, the main reader reports that.
-      case .level, .ended: startProgram()
+      case .caughtUp, .ended: startProgram()
       }
     }
   }
@@ -120,7 +121,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
       pace.ending, runsInBatches: pace.runsInBatches, hasEchoed: pace.hasEchoed,
       now: services.clock.monotonic)
     process = ConnectorProcess.start(
-      startPlan(place), services.processes, client: self, on: services.eventLoop)
+      startPlan(position), services.processes, client: self, on: services.eventLoop)
     lastMoved = services.clock.monotonic
     ticker?.cancel()
     tick()
@@ -130,10 +131,10 @@ final class SinkRun: ConnectorRun, ProcessClient {
   func stop() {
     guard !hasEnded, !wasStopped else { return }
     wasStopped = true
-    feed.cancel()
+    reader.cancel()
     guard let process else { return end(.stopped) }
     // Reporting a partial table as complete would replace the full table.
-    if pace.ending == .whenLevel { return process.stop() }
+    if pace.ending == .whenCaughtUp { return process.stop() }
     finish()
     let run = Confined(self, to: services.executor)
     services.executor.schedule(after: Self.finishTime) { run.value.process?.stop() }
@@ -146,10 +147,10 @@ final class SinkRun: ConnectorRun, ProcessClient {
       process.unsentBytes < ConnectorProcess.unsentBytesHigh
     else { return }
     isReading = true
-    feed.next(bytesMax: Self.readBytes) { [self] item in
+    reader.next(bytesMax: Self.readBytes) { [self] item in
       isReading = false
       guard !isFinishing, !hasEnded else { return }
-      isLevel = false
+      isCaughtUp = false
       switch item {
       case .records(let shard, let from, let chunk): write(chunk, of: shard, from: from)
       case .gap(let shard, let lost):
@@ -157,10 +158,10 @@ final class SinkRun: ConnectorRun, ProcessClient {
           logs: .warn,
           "Records \(lost.lowerBound) to \(lost.upperBound) of shard \(shard) were removed by "
             + "retention before they were read.")
-      case .level:
-        isLevel = true
-        feed.wait { [self] in
-          isLevel = false
+      case .caughtUp:
+        isCaughtUp = true
+        reader.wait { [self] in
+          isCaughtUp = false
           pump()
         }
         return decide()
@@ -172,14 +173,14 @@ final class SinkRun: ConnectorRun, ProcessClient {
   }
 
   private func write(_ chunk: FrameChunk, of index: Int, from: Offset) {
-    let shard = feed.stream.shards[index].id
+    let shard = reader.stream.shards[index].id
     var buffer = ByteBuffer()
     buffer.reserveCapacity(chunk.byteCount + chunk.byteCount / 2)
     var count = 0
-    var unheardOf: Offset?
+    var firstMisfit: Offset?
     chunk.forEachRecord(from: from) { record in
-      if place.columns?.add(record) == true {
-        unheardOf = record.offset
+      if position.columns?.add(record) == true {
+        firstMisfit = record.offset
         return false
       }
       text.write(record, of: shard, into: &buffer)
@@ -192,9 +193,9 @@ final class SinkRun: ConnectorRun, ProcessClient {
     pace.wrote(count, now: lastMoved)
     client.run(moved: count, bytes: buffer.readableBytes)
     process?.write(buffer)
-    guard let unheardOf else { return }
-    feed.goBack(index, to: unheardOf)
-    isOutgrown = !isReplacing
+    guard let firstMisfit else { return }
+    reader.rewind(index, to: firstMisfit)
+    needsLargerSchema = !isReplacing
     client.run(
       logs: .info,
       "A record does not fit the current schema. The destination will stop cleanly and restart "
@@ -204,7 +205,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
 
   private func decide() {
     guard process != nil, !isFinishing else { return }
-    switch pace.decide(isLevel: isLevel, now: services.clock.monotonic) {
+    switch pace.decide(isCaughtUp: isCaughtUp, now: services.clock.monotonic) {
     case .proceed: break
     case .state: writeState()
     case .finish: finish()
@@ -216,7 +217,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     var buffer = ByteBuffer()
     text.writeState(lastState, count: recordsSinceState, into: &buffer)
     process?.write(buffer)
-    open.append((lastState, feed.place))
+    unechoed.append((lastState, reader.position))
     recordsSinceState = 0
     pace.sentState(now: services.clock.monotonic)
   }
@@ -224,8 +225,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private func finish() {
     guard !isFinishing, let process else { return }
     isFinishing = true
-    finalPlace = feed.place
-    feed.cancel()
+    finalPosition = reader.position
+    reader.cancel()
     if recordsSinceState > 0 { writeState() }
     var buffer = ByteBuffer()
     text.writeComplete(at: services.clock.now, into: &buffer)
@@ -244,51 +245,53 @@ final class SinkRun: ConnectorRun, ProcessClient {
   }
 
   private func endIfHanging() {
-    guard let process, isFinishing || !open.isEmpty || process.unsentBytes > 0,
+    guard let process, isFinishing || !unechoed.isEmpty || process.unsentBytes > 0,
       services.clock.monotonic - lastMoved > Self.silenceMax
     else { return }
-    fault = ConnectorFault(
+    programFailure = ConnectorFailure(
       .transient, "The destination produced no output and read no input for 15 minutes.")
     process.stop()
   }
 
-  func processTakesMore(_ process: ConnectorProcess) {
+  func processBecameWritable(_ process: ConnectorProcess) {
     lastMoved = services.clock.monotonic
     pump()
   }
 
   // MARK: Program output
 
-  func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
+  func process(_ process: ConnectorProcess, receivedLines lines: borrowing LineChunk) {
     lastMoved = services.clock.monotonic
     lines.forEach { line in
       let read = ConnectorLine.read(line)
-      if case .state = read { return echoed(SinkText.number(ofState: line)) }
-      if let fault = read.report(to: client, line: line) {
-        self.fault = fault.summing(up: self.fault)
+      if case .state = read { return echoed(SinkEncoder.number(ofState: line)) }
+      if let programFailure = read.report(to: client, line: line) {
+        self.programFailure = programFailure.combined(up: self.programFailure)
       }
     }
   }
 
-  func process(_ process: ConnectorProcess, complains line: String) {
+  func process(_ process: ConnectorProcess, receivedErrorLine line: String) {
     lastMoved = services.clock.monotonic
     client.run(logs: .warn, line)
   }
 
   private func echoed(_ number: UInt64?) {
-    guard let number, let index = open.firstIndex(where: { $0.number == number }) else { return }
-    let confirmed = open[index].place
-    open.removeFirst(index + 1)
+    guard let number, let index = unechoed.firstIndex(where: { $0.number == number }) else {
+      return
+    }
+    let confirmed = unechoed[index].position
+    unechoed.removeFirst(index + 1)
     // An echo after the input was closed does not show whether the program writes incrementally.
-    if !isFinishing { pace.echoed(isLast: open.isEmpty, now: services.clock.monotonic) }
+    if !isFinishing { pace.echoed(isLast: unechoed.isEmpty, now: services.clock.monotonic) }
     confirm(confirmed)
   }
 
-  private func confirm(_ confirmed: StreamPlace) {
-    place.stream = confirmed
-    place.hasEchoed = pace.hasEchoed
-    place.runsInBatches = pace.runsInBatches
-    unconfirmed = zip(feed.place.offsets, confirmed.offsets).reduce(0) {
+  private func confirm(_ confirmed: StreamPosition) {
+    position.stream = confirmed
+    position.hasEchoed = pace.hasEchoed
+    position.runsInBatches = pace.runsInBatches
+    unconfirmed = zip(reader.position.offsets, confirmed.offsets).reduce(0) {
       $0 + ($1.0 > $1.1 ? $1.0.distance(from: $1.1) : 0)
     }
     store()
@@ -300,8 +303,9 @@ final class SinkRun: ConnectorRun, ProcessClient {
     isStoring = true
     hasMoreToStore = false
     commit += 1
-    let document = place.document
-    journal.append(journal.note(commit, finished: finished, place: document)) { [self] result in
+    let document = position.document
+    journal.append(journal.checkpoint(commit, finished: finished, position: document)) {
+      [self] result in
       isStoring = false
       if case .failure(let error) = result { return fail(CheckpointFailure(error)) }
       client.run(checkpointed: document)
@@ -317,30 +321,30 @@ final class SinkRun: ConnectorRun, ProcessClient {
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     self.process = nil
     if let cause { return self.end(cause) }
-    guard isFinishing, end.cause == .exited(0), !end.wasStopped, fault == nil else {
-      let fault = fault ?? ConnectorFault(end)
-      return whenAllStored { self.end(self.wasStopped ? .stopped : .failed(fault)) }
+    guard isFinishing, end.cause == .exited(0), !end.wasStopped, programFailure == nil else {
+      let programFailure = programFailure ?? ConnectorFailure(end)
+      return whenAllStored { self.end(self.wasStopped ? .stopped : .failed(programFailure)) }
     }
     // A successful exit after the end of the input confirms all records, even those without an echo.
-    open = []
-    if isOutgrown, !wasStopped {
-      confirm(finalPlace ?? feed.place)
+    unechoed = []
+    if needsLargerSchema, !wasStopped {
+      confirm(finalPosition ?? reader.position)
       return whenAllStored { self.beginAgain() }
     }
-    place.isComplete = pace.ending == .whenLevel && !wasStopped
-    if place.isComplete {
-      finished = CheckpointNote.Finished(began: began, ended: services.clock.now)
+    position.isComplete = pace.ending == .whenCaughtUp && !wasStopped
+    if position.isComplete {
+      finished = ConnectorCheckpoint.Finished(began: began, ended: services.clock.now)
     }
-    confirm(finalPlace ?? feed.place)
+    confirm(finalPosition ?? reader.position)
     whenAllStored { self.end(self.wasStopped ? .stopped : .done) }
   }
 
   private func beginAgain() {
     guard !hasEnded, !wasStopped else { return end(.stopped) }
-    isOutgrown = false
+    needsLargerSchema = false
     isFinishing = false
-    finalPlace = nil
-    lookAhead()
+    finalPosition = nil
+    inferSchemaAndStart()
   }
 
   private func whenAllStored(_ then: @escaping () -> Void) {
@@ -350,7 +354,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private func fail(_ failure: CheckpointFailure) {
     guard cause == nil, !hasEnded else { return }
     cause = failure.end
-    feed.cancel()
+    reader.cancel()
     if let process { process.stop() } else { end(failure.end) }
   }
 
@@ -358,7 +362,7 @@ final class SinkRun: ConnectorRun, ProcessClient {
     guard !hasEnded else { return }
     hasEnded = true
     ticker?.cancel()
-    feed.cancel()
+    reader.cancel()
     client.run(ended: end)
   }
 }

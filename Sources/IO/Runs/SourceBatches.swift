@@ -145,8 +145,8 @@ enum RecordKey {
   static func text(of key: [JSONPointer], in data: UnsafeRawBufferPointer) -> [UInt8]? {
     var text: [UInt8] = []
     for (index, pointer) in key.enumerated() {
-      guard let place = JSONScanner.locate(pointer, in: data) else { return nil }
-      let value = UnsafeRawBufferPointer(rebasing: data[place])
+      guard let range = JSONScanner.locate(pointer, in: data) else { return nil }
+      let value = UnsafeRawBufferPointer(rebasing: data[range])
       if value.elementsEqual("null".utf8) { return nil }
       if key.count == 1 {
         return value.first == UInt8(ascii: "\"") ? JSONScanner.unescaped(value) : Array(value)

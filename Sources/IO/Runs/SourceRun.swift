@@ -16,13 +16,13 @@ final class SourceRun: ConnectorRun, ProcessClient {
   private let writer: SourceWriter
   private var quota: SourceQuota
   private var output = SourceOutput()
-  private var isLastLineUnended = false
+  private var isLastLineUnterminated = false
   private var batches: SourceBatches
   private var states: SourceStates
   private let isRepeating: Bool
   private var process: ConnectorProcess?
   private var isReadingPaused = false
-  private var fault: ConnectorFault?
+  private var programFailure: ConnectorFailure?
   private var hasLostMessage = false
   /// The first stream that the source reported as `INCOMPLETE`. It fails the run if no error message does.
   private var incompleteStream: String?
@@ -34,7 +34,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
   private var wasStopped = false
   private var hasEnded = false
   private let began: Timestamp
-  private var lastHeard: Duration
+  private var lastOutput: Duration
   private var silenceTimer: ScheduledJob?
   /// Set once records had to be appended before their state, so that a crash can duplicate them.
   private(set) var isAtLeastOnce = false
@@ -54,7 +54,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     batches = SourceBatches(
       routes, matcher, extras: writer.extras, storeFrameBytesMax: services.engine.frameBytesMax)
     quota = SourceQuota(routes.map(\.stream), engine: services.engine, on: services.executor)
-    lastHeard = services.clock.monotonic
+    lastOutput = services.clock.monotonic
     began = services.clock.now
   }
 
@@ -63,8 +63,8 @@ final class SourceRun: ConnectorRun, ProcessClient {
     writer.committed = { [unowned self] records, bytes in
       quota.release(pendingBytes: writer.bytes)
       client.run(moved: records, bytes: bytes)
-      client.run(checkpointed: writer.place)
-      goOnReading()
+      client.run(checkpointed: writer.position)
+      resumeReadingIfPossible()
     }
     writer.failed = { [unowned self] failure in
       let failure = failure.end(in: services.engine)
@@ -83,10 +83,10 @@ final class SourceRun: ConnectorRun, ProcessClient {
 
   // MARK: Program output
 
-  func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
+  func process(_ process: ConnectorProcess, receivedLines lines: borrowing LineChunk) {
     guard cause == nil else { return }
-    lastHeard = services.clock.monotonic
-    isLastLineUnended = lines.isUnended
+    lastOutput = services.clock.monotonic
+    isLastLineUnterminated = lines.isUnterminated
     lines.forEach { line in
       // No state may be saved after a lost message.
       if hasLostMessage { return }
@@ -106,7 +106,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
 
   private func lose(_ message: LostMessage) {
     hasLostMessage = true
-    fault = ConnectorFault(.system, message.description)
+    programFailure = ConnectorFailure(.system, message.description)
   }
 
   private func handle(
@@ -116,7 +116,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
     case .record(let record): add(record, of: process)
     case .state(let state):
       guard SourceStates.canBeKept(state) else {
-        fault = ConnectorFault(
+        programFailure = ConnectorFailure(
           .configuration,
           "The source's state is nested too deeply to be stored. The limit is "
             + "\(JSONScanner.depthMax) levels, including the enclosing checkpoint.")
@@ -125,7 +125,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
       states.apply(state)
       commit(batches.drain(state.scope))
     case .message, .other:
-      if case .other = read, LooseJSON.isMeant(line, onlyRecord: true) {
+      if case .other = read, JSONRepair.isRecordOrState(line, onlyRecord: true) {
         client.runIgnoredRecord()
         warnOnce("Ignoring RECORD messages that are truncated or lack `stream` or `data`.")
       }
@@ -135,8 +135,8 @@ final class SourceRun: ConnectorRun, ProcessClient {
         incompleteStream =
           incompleteStream ?? StreamName(status["stream_descriptor"])?.description ?? "(unnamed)"
       }
-      if let fault = read.report(to: client, line: line) {
-        self.fault = fault.summing(up: self.fault)
+      if let programFailure = read.report(to: client, line: line) {
+        self.programFailure = programFailure.combined(up: self.programFailure)
       }
     }
   }
@@ -158,7 +158,7 @@ final class SourceRun: ConnectorRun, ProcessClient {
       let names = indices.map { batches.matcher.requested[$0].description }
       // No later state may be saved, because it would cover this record.
       hasLostMessage = true
-      fault = ConnectorFault(
+      programFailure = ConnectorFailure(
         .configuration,
         "The source sent a record of stream \(record.stream), which is not in its catalog and "
           + "cannot be assigned to \(names.joined(separator: " or ")). The source must send the "
@@ -174,10 +174,10 @@ final class SourceRun: ConnectorRun, ProcessClient {
     client.run(logs: .warn, message)
   }
 
-  private func goOnReading() {
+  private func resumeReadingIfPossible() {
     guard isReadingPaused, writer.bytes < Self.writingBytesMax / 2 else { return }
     isReadingPaused = false
-    lastHeard = services.clock.monotonic
+    lastOutput = services.clock.monotonic
     process?.resumeReading()
   }
 
@@ -203,25 +203,26 @@ final class SourceRun: ConnectorRun, ProcessClient {
       writer.commit(frames, states.array)
     } catch {
       hasLostMessage = true
-      fault = ConnectorFault(.transient, "Quota exceeded: \(error).")
+      programFailure = ConnectorFailure(.transient, "Quota exceeded: \(error).")
       process?.stop()
     }
   }
 
-  func process(_ process: ConnectorProcess, complains line: String) {
-    lastHeard = services.clock.monotonic
+  func process(_ process: ConnectorProcess, receivedErrorLine line: String) {
+    lastOutput = services.clock.monotonic
     client.run(logs: .warn, line)
   }
 
-  func processTakesMore(_ process: ConnectorProcess) {}
+  func processBecameWritable(_ process: ConnectorProcess) {}
 
   private func watchSilence() {
     let run = Confined(self, to: services.executor)
     silenceTimer = services.executor.schedule(after: .seconds(30)) {
       let run = run.value
       guard !run.hasEnded else { return }
-      if !run.isReadingPaused, run.services.clock.monotonic - run.lastHeard > Self.silenceMax {
-        run.fault = ConnectorFault(.transient, "The source produced no output for 15 minutes.")
+      if !run.isReadingPaused, run.services.clock.monotonic - run.lastOutput > Self.silenceMax {
+        run.programFailure = ConnectorFailure(
+          .transient, "The source produced no output for 15 minutes.")
         run.process?.stop()
       } else {
         run.watchSilence()
@@ -234,27 +235,29 @@ final class SourceRun: ConnectorRun, ProcessClient {
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     self.process = nil
     if let cause { return self.end(cause) }
-    let isWell = end.cause == .exited(0) && !end.wasStopped && fault == nil
+    let exitedCleanly = end.cause == .exited(0) && !end.wasStopped && programFailure == nil
     do throws(LostMessage) {
-      try output.end(isUnended: isLastLineUnended) { handle($0, $1, of: process) }
+      try output.end(isUnterminated: isLastLineUnterminated) { handle($0, $1, of: process) }
     } catch {
       // Any other exit reports its own error and saves no further state.
-      if isWell { lose(error) }
+      if exitedCleanly { lose(error) }
     }
-    if let incompleteStream, fault == nil, !wasStopped, case .exited = end.cause {
-      fault = ConnectorFault(
+    if let incompleteStream, programFailure == nil, !wasStopped, case .exited = end.cause {
+      programFailure = ConnectorFailure(
         .system,
         "The source reported the stream \(incompleteStream) as INCOMPLETE, so it did not send all "
           + "records. Check its logs.")
     }
     // Records after the last state are committed only if the run succeeded.
-    if isWell, fault == nil, incompleteStream == nil { commit(batches.takeAll()) }
-    let isDone = isWell && fault == nil && incompleteStream == nil
-    let finished = CheckpointNote.Finished(
+    if exitedCleanly, programFailure == nil, incompleteStream == nil { commit(batches.takeAll()) }
+    let isDone = exitedCleanly && programFailure == nil && incompleteStream == nil
+    let finished = ConnectorCheckpoint.Finished(
       began: began, ended: services.clock.now, isRepeating: isRepeating)
     writer.finish(isDone ? finished : nil) { [self] in
       if isDone { return self.end(.done) }
-      self.end(wasStopped && fault == nil ? .stopped : .failed(fault ?? ConnectorFault(end)))
+      self.end(
+        wasStopped && programFailure == nil
+          ? .stopped : .failed(programFailure ?? ConnectorFailure(end)))
     }
   }
 

@@ -9,7 +9,7 @@ public enum ConnectorError: Error, Sendable, Equatable {
   /// The operator has not registered this type.
   case unknownType(String)
   /// The program did not return its specification, so its secret fields are unknown.
-  case program(ConnectorFault)
+  case program(ConnectorFailure)
   /// The limit on concurrent check and discover commands has been reached.
   case busy
   /// A secret is "****", but there is no existing secret to keep.
@@ -31,22 +31,25 @@ extension Connectors {
   // MARK: Types
 
   public func specification(
-    ofType name: String, at place: RunPlace, reply: @escaping Reply<Specification>
+    ofType name: String, at runExecutor: RunExecutor, reply: @escaping Reply<Specification>
   ) {
     guard let type = types[name] else { return reply(.failure(.unknownType(name))) }
-    services.programs.specification(of: type, at: place) { reply($0.mapError { .program($0) }) }
+    services.programs.specification(of: type, at: runExecutor) {
+      reply($0.mapError { .program($0) })
+    }
   }
 
   /// Runs the program's `check` command. Replies with nil if `config` works, and otherwise with the error.
   public func check(
-    type name: String, _ config: JSONValue, at place: RunPlace,
-    reply: @escaping Reply<ConnectorFault?>
+    type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
+    reply: @escaping Reply<ConnectorFailure?>
   ) {
-    ask(type: name, config, at: place, reply: reply) { [services] type, config, question, reply in
-      services.programs.check(type, config, as: question, at: place) { result in
+    ask(type: name, config, at: runExecutor, reply: reply) {
+      [services] type, config, context, reply in
+      services.programs.check(type, config, as: context, at: runExecutor) { result in
         switch result {
         case .success: reply(.success(nil))
-        case .failure(let fault): reply(.success(fault))
+        case .failure(let failure): reply(.success(failure))
         }
       }
     }
@@ -54,45 +57,49 @@ extension Connectors {
 
   /// Runs the source's `discover` command and replies with its catalog.
   public func discover(
-    type name: String, _ config: JSONValue, at place: RunPlace, reply: @escaping Reply<JSONValue>
+    type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
+    reply: @escaping Reply<JSONValue>
   ) {
-    ask(type: name, config, at: place, reply: reply) { [services] type, config, question, reply in
-      services.programs.discover(type, config, as: question, at: place) {
+    ask(type: name, config, at: runExecutor, reply: reply) {
+      [services] type, config, context, reply in
+      services.programs.discover(type, config, as: context, at: runExecutor) {
         reply($0.mapError { .program($0) })
       }
     }
   }
 
   /// The limit on concurrent commands for clients, because each program can use hundreds of megabytes.
-  private static let questionsMax = 8
+  private static let commandsMax = 8
 
   private func ask<Value>(
-    type name: String, _ config: JSONValue, at place: RunPlace, reply: @escaping Reply<Value>,
-    _ body: @escaping @Sendable (ConnectorType, JSONValue, Question, @escaping Reply<Value>) -> Void
+    type name: String, _ config: JSONValue, at runExecutor: RunExecutor,
+    reply: @escaping Reply<Value>,
+    _ body:
+      @escaping @Sendable (ConnectorType, JSONValue, CommandContext, @escaping Reply<Value>) -> Void
   ) {
-    guard questions.add(1, ordering: .relaxed).newValue <= Self.questionsMax else {
-      questions.subtract(1, ordering: .relaxed)
+    guard commandsRunning.add(1, ordering: .relaxed).newValue <= Self.commandsMax else {
+      commandsRunning.subtract(1, ordering: .relaxed)
       return reply(.failure(.busy))
     }
-    let answer: Reply<Value> = { [self] result in
-      questions.subtract(1, ordering: .relaxed)
+    let deliver: Reply<Value> = { [self] result in
+      commandsRunning.subtract(1, ordering: .relaxed)
       reply(result)
     }
-    specification(ofType: name, at: place) { [types, renewals = services.renewals] result in
+    specification(ofType: name, at: runExecutor) { [types, renewals = services.renewals] result in
       switch result {
-      case .failure(let error): answer(.failure(error))
+      case .failure(let error): deliver(.failure(error))
       case .success(let specification):
-        guard let type = types[name] else { return answer(.failure(.unknownType(name))) }
+        guard let type = types[name] else { return deliver(.failure(.unknownType(name))) }
         let newest = renewals.newest(of: config, type: name)
         let secrets = specification.secrets(in: newest)
-        let question = Question(
+        let context = CommandContext(
           scrubber: Scrubber(secrets: secrets),
           renewed: { update in
             let renewed = renewals.newest(of: config, type: name).updated(with: update)
             renewals.keep(renewed, for: config, type: name)
             return Scrubber(secrets: secrets + specification.secrets(in: renewed))
           })
-        body(type, newest, question, answer)
+        body(type, newest, context, deliver)
       }
     }
   }
@@ -101,7 +108,7 @@ extension Connectors {
 
   /// Creates the connector, or verifies that the existing one matches the fields that are present.
   public func ensure(
-    _ name: String, _ fields: ConnectorFields, createOnly: Bool, at place: RunPlace,
+    _ name: String, _ fields: ConnectorFields, createOnly: Bool, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
     let known = services.engine.connector(named: name).flatMap {
@@ -110,18 +117,18 @@ extension Connectors {
     guard let typeName = fields.type.value ?? known else {
       return reply(.failure(.catalog(.missing(field: "type"))))
     }
-    specification(ofType: typeName, at: place) { [self] result in
+    specification(ofType: typeName, at: runExecutor) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(error))
       case .success(let specification):
-        ensure(name, fields, typeName, specification, createOnly, at: place, reply: reply)
+        ensure(name, fields, typeName, specification, createOnly, at: runExecutor, reply: reply)
       }
     }
   }
 
   private func ensure(
     _ name: String, _ fields: ConnectorFields, _ typeName: String,
-    _ specification: Specification, _ createOnly: Bool, at place: RunPlace,
+    _ specification: Specification, _ createOnly: Bool, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
     let wanted = fields.configDocument
@@ -156,7 +163,7 @@ extension Connectors {
           type: typeName, sealedConfig: vault.seal(config, for: name),
           work: try fields.work(of: kind), schedule: fields.schedule.value ?? .continuous)
         return ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
-      }, on: place.executor
+      }, on: runExecutor.executor
     ) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(.catalog(error)))
@@ -169,7 +176,8 @@ extension Connectors {
 
   /// Applies a merge patch. The connector restarts if the change affects its run.
   public func change(
-    _ connector: Connector, _ fields: ConnectorFields, ifRevision: Revision?, at place: RunPlace,
+    _ connector: Connector, _ fields: ConnectorFields, ifRevision: Revision?,
+    at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>
   ) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {
@@ -178,12 +186,12 @@ extension Connectors {
     if let type = fields.type.value, type != settings.type {
       return reply(.failure(.catalog(.fixed(field: "type"))))
     }
-    specification(ofType: settings.type, at: place) { [self] result in
+    specification(ofType: settings.type, at: runExecutor) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(error))
       case .success(let specification):
         let (vault, renewals) = (services.vault, services.renewals)
-        edit(connector, ifRevision: ifRevision, at: place, reply: reply) {
+        edit(connector, ifRevision: ifRevision, at: runExecutor, reply: reply) {
           settings throws(CatalogError) in
           let before = settings
           settings.work = try fields.patched(settings.work)
@@ -201,10 +209,10 @@ extension Connectors {
             }
           }
           // A continuous sink is started differently from a scheduled one.
-          let isOtherwisePaced =
+          let changesContinuity =
             (settings.schedule == .continuous) != (before.schedule == .continuous)
           if settings.work != before.work || settings.sealedConfig != before.sealedConfig
-            || isOtherwisePaced
+            || changesContinuity
           {
             settings.restarts += 1
           }
@@ -222,9 +230,10 @@ extension Connectors {
   }
 
   public func command(
-    _ command: Command, _ connector: Connector, at place: RunPlace, reply: @escaping Reply<Shown>
+    _ command: Command, _ connector: Connector, at runExecutor: RunExecutor,
+    reply: @escaping Reply<Shown>
   ) {
-    edit(connector, ifRevision: nil, at: place, reply: reply) { settings in
+    edit(connector, ifRevision: nil, at: runExecutor, reply: reply) { settings in
       switch command {
       case .pause: settings.isPaused = true
       case .resume: settings.isPaused = false
@@ -237,14 +246,14 @@ extension Connectors {
   }
 
   private func edit(
-    _ connector: Connector, ifRevision: Revision?, at place: RunPlace,
+    _ connector: Connector, ifRevision: Revision?, at runExecutor: RunExecutor,
     reply: @escaping Reply<Shown>,
     _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void
   ) {
-    services.edit(connector, ifRevision: ifRevision, at: place, rule) { [self] result in
+    services.edit(connector, ifRevision: ifRevision, at: runExecutor, rule) { [self] result in
       switch result {
       case .failure(let error): reply(.failure(.catalog(error)))
-      case .success(let changed): show(changed, at: place, reply: reply)
+      case .success(let changed): show(changed, at: runExecutor, reply: reply)
       }
     }
   }
@@ -258,20 +267,22 @@ extension Connectors {
         return executor.run { reply(.failure(.catalog(.notFound))) }
       }
       runner.findCheckpoint { result in
-        let answer = result.mapError {
+        let deliver = result.mapError {
           ConnectorError.catalog(.failed("the checkpoint cannot be read: \($0)", applied: .no))
         }
-        executor.run { reply(answer) }
+        executor.run { reply(deliver) }
       }
     }
   }
 
   /// Replies with the connector and its masked configuration.
-  public func show(_ connector: Connector, at place: RunPlace, reply: @escaping Reply<Shown>) {
+  public func show(
+    _ connector: Connector, at runExecutor: RunExecutor, reply: @escaping Reply<Shown>
+  ) {
     guard let settings = ConnectorSettings(connector.spec.settings) else {
       return reply(.failure(.catalog(.unreadableSettings)))
     }
-    specification(ofType: settings.type, at: place) { [self] result in
+    specification(ofType: settings.type, at: runExecutor) { [self] result in
       switch result {
       case .success(let specification): reply(shown(connector, specification))
       // Without the specification the secrets cannot be identified, so hide the entire configuration.

@@ -29,7 +29,7 @@ extension ConnectorFields {
 
   /// Returns the streams or sink plan of a new connector.
   func work(of kind: ConnectorType.Kind) throws(CatalogError) -> ConnectorSettings.Work {
-    try refuseForeign(kind)
+    try rejectInapplicable(kind)
     switch kind {
     case .source:
       guard case .set(let streams) = streams else { throw .missing(field: "streams") }
@@ -48,11 +48,11 @@ extension ConnectorFields {
   ) throws(CatalogError) -> ConnectorSettings.Work {
     switch work {
     case .source(var now):
-      try refuseForeign(.source)
+      try rejectInapplicable(.source)
       streams.patch(&now)
       return .source(now)
     case .sink(var plan):
-      try refuseForeign(.destination)
+      try rejectInapplicable(.destination)
       try patch(&plan)
       return .sink(plan)
     }
@@ -69,7 +69,7 @@ extension ConnectorFields {
     if plan.mode == .appendDedup, plan.primaryKey.isEmpty { throw .missing(field: "primary_key") }
   }
 
-  private func refuseForeign(_ kind: ConnectorType.Kind) throws(CatalogError) {
+  private func rejectInapplicable(_ kind: ConnectorType.Kind) throws(CatalogError) {
     let foreign: [(String, Bool)] =
       switch kind {
       case .source:

@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// The counters of one connector since the server started.
-public struct ConnectorFigures: Sendable, Equatable {
+public struct ConnectorCounters: Sendable, Equatable {
   public var records = 0
   public var bytes = 0
   /// Lines that were not protocol messages.
@@ -25,8 +25,8 @@ public struct ConnectorView: Sendable {
   public var nextRunAt: Timestamp?
   /// The number of runs that were started after a failure.
   public var restarts: Int
-  public var lastFault: (fault: ConnectorFault, at: Timestamp)?
-  public var figures: ConnectorFigures
+  public var lastFailure: (failure: ConnectorFailure, at: Timestamp)?
+  public var counters: ConnectorCounters
   /// The number of records that a sink's destination has not confirmed yet.
   public var lag: Int?
   /// Whether a crash can duplicate records.

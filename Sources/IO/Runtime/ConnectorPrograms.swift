@@ -5,7 +5,7 @@ import Synchronization
 import Wire
 
 /// An executor together with its underlying event loop, which pipes need.
-public struct RunPlace: Sendable {
+public struct RunExecutor: Sendable {
   public var executor: any Executor
   public var eventLoop: any EventLoop
   public init(_ executor: any Executor, _ eventLoop: any EventLoop) {
@@ -15,7 +15,7 @@ public struct RunPlace: Sendable {
 }
 
 /// The context of a cancellable command. Confined to the executor that runs the command.
-final class Question {
+final class CommandContext {
   fileprivate var process: ConnectorProcess?
   /// Redacts the result, including secrets that the program renews during the command.
   var scrubber: Scrubber
@@ -39,20 +39,20 @@ final class Question {
   }
 
   /// Stops the program. The command then fails.
-  func withdraw() { process?.stop() }
+  func cancel() { process?.stop() }
 }
 
 final class ConnectorPrograms: Sendable {
-  typealias Reply<Value> = @Sendable (Result<Value, ConnectorFault>) -> Void
+  typealias Reply<Value> = @Sendable (Result<Value, ConnectorFailure>) -> Void
   /// The timeout is long because a real connector's check took 33 s to report a refused connection.
   private static let timeMax = Duration.seconds(180)
   private static let specTimeMax = Duration.seconds(60)
 
   private enum Known {
-    case asked([@Sendable (Result<Specification, ConnectorFault>) -> Void])
-    case told(Specification)
+    case pending([@Sendable (Result<Specification, ConnectorFailure>) -> Void])
+    case cached(Specification)
     /// Until this time, callers receive the same error and no program is started.
-    case failed(ConnectorFault, until: Duration)
+    case failed(ConnectorFailure, until: Duration)
   }
   private static let failureKept = Duration.seconds(10)
 
@@ -72,36 +72,37 @@ final class ConnectorPrograms: Sendable {
     self.cache = cache
   }
 
-  /// Replies on `place` with the type's specification. Concurrent callers share one program invocation.
+  /// Replies on `runExecutor` with the type's specification. Concurrent callers share one program invocation.
   func specification(
-    of type: ConnectorType, at place: RunPlace, reply: @escaping Reply<Specification>
+    of type: ConnectorType, at runExecutor: RunExecutor, reply: @escaping Reply<Specification>
   ) {
-    let answer: Reply<Specification> = { result in place.executor.run { reply(result) } }
-    enum Next { case ask, wait, tell(Result<Specification, ConnectorFault>) }
+    let deliver: Reply<Specification> = { result in runExecutor.executor.run { reply(result) } }
+    enum Next { case ask, wait, notify(Result<Specification, ConnectorFailure>) }
     let now = clock.monotonic
     let next = specifications.withLock { known -> Next in
       switch known[type.name] {
-      case .told(let specification): return .tell(.success(specification))
-      case .failed(let fault, let until) where now < until: return .tell(.failure(fault))
-      case .asked(let waiting):
-        known[type.name] = .asked(waiting + [answer])
+      case .cached(let specification): return .notify(.success(specification))
+      case .failed(let failure, let until) where now < until: return .notify(.failure(failure))
+      case .pending(let waiting):
+        known[type.name] = .pending(waiting + [deliver])
         return .wait
       case nil, .failed:
         if let spec = cache.spec(of: type) {
           let specification = Specification(type: type, spec: spec)
-          known[type.name] = .told(specification)
-          return .tell(.success(specification))
+          known[type.name] = .cached(specification)
+          return .notify(.success(specification))
         }
-        known[type.name] = .asked([answer])
+        known[type.name] = .pending([deliver])
         return .ask
       }
     }
     switch next {
-    case .tell(let result): answer(result)
+    case .notify(let result): deliver(result)
     case .wait: break
     case .ask:
       ask(
-        type, .spec, for: "SPEC", within: Self.specTimeMax, as: Question(scrubber: .none), at: place
+        type, .spec, for: "SPEC", within: Self.specTimeMax, as: CommandContext(scrubber: .none),
+        at: runExecutor
       ) { [self] result in
         learn(
           type,
@@ -114,71 +115,74 @@ final class ConnectorPrograms: Sendable {
     }
   }
 
-  private func learn(_ type: ConnectorType, _ result: Result<Specification, ConnectorFault>) {
+  private func learn(_ type: ConnectorType, _ result: Result<Specification, ConnectorFailure>) {
     let waiting = specifications.withLock { known in
       defer {
         switch result {
-        case .success(let specification): known[type.name] = .told(specification)
-        case .failure(let fault):
-          known[type.name] = .failed(fault, until: clock.monotonic + Self.failureKept)
+        case .success(let specification): known[type.name] = .cached(specification)
+        case .failure(let failure):
+          known[type.name] = .failed(failure, until: clock.monotonic + Self.failureKept)
         }
       }
-      if case .asked(let waiting) = known[type.name] { return waiting }
+      if case .pending(let waiting) = known[type.name] { return waiting }
       return []
     }
-    for answer in waiting { answer(result) }
+    for deliver in waiting { deliver(result) }
   }
 
   /// Checks whether `config` works. If not, fails with a `.configuration` error that gives the reason.
   func check(
-    _ type: ConnectorType, _ config: JSONValue, as question: Question, at place: RunPlace,
+    _ type: ConnectorType, _ config: JSONValue, as context: CommandContext,
+    at runExecutor: RunExecutor,
     reply: @escaping Reply<Void>
   ) {
-    let asked = Confined(question, to: place.executor)
+    let pending = Confined(context, to: runExecutor.executor)
     ask(
-      type, .check(config: config), for: "CONNECTION_STATUS", within: Self.timeMax, as: question,
-      at: place
+      type, .check(config: config), for: "CONNECTION_STATUS", within: Self.timeMax, as: context,
+      at: runExecutor
     ) { result in
       reply(
         result.flatMap { message in
           let status = message["connectionStatus"]
           if status?["status"]?.asString == "SUCCEEDED" { return .success(()) }
           let reason = status?["message"]?.asString ?? "The connector did not give a reason."
-          return .failure(ConnectorFault(.configuration, asked.value.scrubber.scrub(reason)))
+          return .failure(ConnectorFailure(.configuration, pending.value.scrubber.scrub(reason)))
         })
     }
   }
 
   /// Replies with a source's catalog.
   func discover(
-    _ type: ConnectorType, _ config: JSONValue, as question: Question, at place: RunPlace,
+    _ type: ConnectorType, _ config: JSONValue, as context: CommandContext,
+    at runExecutor: RunExecutor,
     reply: @escaping Reply<JSONValue>
   ) {
     ask(
-      type, .discover(config: config), for: "CATALOG", within: Self.timeMax, as: question, at: place
+      type, .discover(config: config), for: "CATALOG", within: Self.timeMax, as: context,
+      at: runExecutor
     ) { result in
       reply(result.map { $0["catalog"] ?? .object(JSONObject()) })
     }
   }
 
-  /// Runs a command to completion, and replies on `place` with its message of type `wanted`.
+  /// Runs a command to completion, and replies on `runExecutor` with its message of type `wanted`.
   private func ask(
     _ type: ConnectorType, _ command: ConnectorCommand, for wanted: String,
-    within time: Duration, as question: Question, at place: RunPlace,
+    within time: Duration, as context: CommandContext, at runExecutor: RunExecutor,
     reply: @escaping Reply<JSONValue>
   ) {
-    let asked = Confined(question, to: place.executor)
-    place.executor.run { [host] in
-      let listener = MessageListener(wanted, asked.value)
-      asked.value.process = OneShot.run(
-        ProcessPlan(type, command), host, timeout: time, on: place.eventLoop,
-        lines: { lines in lines.forEach { listener.hear($0) } },
-        complaint: { listener.complain($0, .warn) },
+    let pending = Confined(context, to: runExecutor.executor)
+    runExecutor.executor.run { [host] in
+      let listener = MessageListener(wanted, pending.value)
+      pending.value.process = OneShot.run(
+        ProcessPlan(type, command), host, timeout: time, on: runExecutor.eventLoop,
+        lines: { lines in lines.forEach { listener.handleOutput($0) } },
+        errorLine: { listener.logLine($0, .warn) },
         done: { end in
           reply(
-            listener.answer(end, time).mapError { fault in
-              let message = asked.value.scrubber.scrub(fault.message)
-              return ConnectorFault(fault.kind, message.cut(toBytes: 4 << 10))
+            listener.deliver(end, time).mapError { failure in
+              let message = pending.value.scrubber.scrub(failure.message)
+              return ConnectorFailure(failure.kind, message.cut(toBytes: 4 << 10))
             })
         })
     }
@@ -188,55 +192,55 @@ final class ConnectorPrograms: Sendable {
 /// Extracts one message from a program's output.
 private final class MessageListener {
   private let wanted: String
-  private let question: Question
+  private let context: CommandContext
   private var message: JSONValue?
-  private var fault: ConnectorFault?
+  private var failure: ConnectorFailure?
   private var lastLine = ""
 
-  init(_ wanted: String, _ question: Question) {
+  init(_ wanted: String, _ context: CommandContext) {
     self.wanted = wanted
-    self.question = question
+    self.context = context
   }
 
-  func hear(_ line: UnsafeRawBufferPointer) {
+  func handleOutput(_ line: UnsafeRawBufferPointer) {
     switch ConnectorLine.read(line) {
     case .message(let type, let message) where type == wanted: self.message = message
     case .message(type: "TRACE", let message):
       guard let error = message["trace"]?["error"] else { return }
-      fault = ConnectorFault(trace: error)
-      question.log(.error, ConnectorFault.story(of: error))
+      failure = ConnectorFailure(trace: error)
+      context.log(.error, ConnectorFailure.details(of: error))
     case .message(type: "CONTROL", let message):
-      if let config = message.renewedConfig { question.renew(config) }
+      if let config = message.renewedConfig { context.renew(config) }
     case .message(type: "LOG", let message):
-      complain(
+      logLine(
         message["log"]?["message"]?.asString ?? "",
         LogLevel(airbyte: message["log"]?["level"]?.asString))
     case .other where !line.isEmpty:
-      complain(String(decoding: line, as: UTF8.self), .info)
+      logLine(String(decoding: line, as: UTF8.self), .info)
     default: break
     }
   }
 
-  func complain(_ line: String, _ level: LogLevel) {
+  func logLine(_ line: String, _ level: LogLevel) {
     lastLine = line
-    question.log(level, line)
+    context.log(level, line)
   }
 
-  func answer(_ end: OneShot.End, _ time: Duration) -> Result<JSONValue, ConnectorFault> {
+  func deliver(_ end: OneShot.End, _ time: Duration) -> Result<JSONValue, ConnectorFailure> {
     if let message { return .success(message) }
-    if let fault { return .failure(fault) }
+    if let failure { return .failure(failure) }
     guard case .ended(let end) = end else {
       return .failure(
-        ConnectorFault(
+        ConnectorFailure(
           .transient, "The connector did not respond within \(DurationText.format(time))."))
     }
-    var fault = ConnectorFault(end)
+    var failure = ConnectorFailure(end)
     if case .exited = end.cause {
-      fault.message =
+      failure.message =
         "The connector exited without sending a \(wanted) message"
         + (lastLine.isEmpty ? "." : "; its last output line was: \(lastLine)")
     }
-    return .failure(fault)
+    return .failure(failure)
   }
 }
 

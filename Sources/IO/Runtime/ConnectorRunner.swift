@@ -3,27 +3,27 @@ import Engine
 import NIOCore
 import Wire
 
-/// Executes the actions of `ConnectorLife`. Confined to the executor of the connector's journal.
+/// Executes the actions of `ConnectorLifecycle`. Confined to the executor of the connector's journal.
 final class ConnectorRunner {
   private let services: ConnectorServices
-  let place: RunPlace
+  let runExecutor: RunExecutor
   private var random: Random
   private(set) var connector: Connector
   private(set) var settings: ConnectorSettings
   private let log: ConnectorLog
   /// Nil until the journal has been read.
-  private var life: ConnectorLife?
+  private var lifecycle: ConnectorLifecycle?
   /// The error from the last attempt to read the journal.
-  private var journalFault: (fault: ConnectorFault, at: Timestamp)?
+  private var journalFailure: (failure: ConnectorFailure, at: Timestamp)?
   /// Status requests that are waiting for the journal to be read.
-  private var askers: [() -> Void] = []
-  private var figures = ConnectorFigures()
+  private var statusWaiters: [() -> Void] = []
+  private var counters = ConnectorCounters()
   /// The latest checkpoint. The outer optional is nil until the journal has been read.
   private var checkpoint: ByteBuffer??
   private var timer: ScheduledJob?
   private var run: (any ConnectorRun)?
   /// The `check` or `discover` command of the run that is being prepared.
-  private var question: Question?
+  private var context: CommandContext?
   /// The specification of the current run's program.
   private var specification: Specification?
   private var secrets: [String] = []
@@ -49,11 +49,11 @@ final class ConnectorRunner {
     self.services = services
     self.random = random
     let executor = connector.journal.executor
-    place = RunPlace(executor, services.eventLoop(executor))
+    runExecutor = RunExecutor(executor, services.eventLoop(executor))
     log = ConnectorLog(connector.log, engine: services.engine, on: executor, scrubber: .none)
   }
 
-  private var confined: Confined<ConnectorRunner> { Confined(self, to: place.executor) }
+  private var confined: Confined<ConnectorRunner> { Confined(self, to: runExecutor.executor) }
   private var now: Timestamp { services.clock.now }
 
   // MARK: Lifecycle
@@ -62,55 +62,55 @@ final class ConnectorRunner {
   func start() {
     let confined = confined
     ConnectorJournal.read(
-      connector, generation: settings.generation, engine: services.engine, on: place.executor
+      connector, generation: settings.generation, engine: services.engine, on: runExecutor.executor
     ) { result in
       let runner = confined.value
       guard !runner.isOver else { return }
       switch result {
-      case .success(let findings): runner.begin(findings)
+      case .success(let recovery): runner.begin(recovery)
       case .failure(let error):
-        runner.journalFault = (
-          ConnectorFault(.transient, "The checkpoint could not be read: \(error)."), runner.now
+        runner.journalFailure = (
+          ConnectorFailure(.transient, "The checkpoint could not be read: \(error)."), runner.now
         )
         runner.services.logger.error(
           "could not read a connector's journal; retrying",
           metadata: ["connector": "\(runner.connector.name)", "error": "\(error)"])
-        runner.timer = runner.place.executor.schedule(after: .seconds(5)) {
+        runner.timer = runner.runExecutor.executor.schedule(after: .seconds(5)) {
           confined.value.start()
         }
-        runner.answerAskers()
+        runner.notifyStatusWaiters()
       }
     }
   }
 
-  private func begin(_ findings: CheckpointFindings) {
-    journalFault = nil
-    checkpoint = .some(findings.place(of: settings.generation))
-    figures.checkpointAt = findings.notedAt
-    let finished = findings.finished(of: settings.generation)
+  private func begin(_ recovery: CheckpointRecovery) {
+    journalFailure = nil
+    checkpoint = .some(recovery.position(of: settings.generation))
+    counters.checkpointAt = recovery.committedAt
+    let finished = recovery.finished(of: settings.generation)
     isRepeating = finished?.isRepeating
-    var life = ConnectorLife(
+    var lifecycle = ConnectorLifecycle(
       settings,
       finished.map { .finished($0) }
-        ?? (findings.isBegun ? .interrupted : .none), now: now)
-    let actions = life.wake(now: now)
-    self.life = life
-    obey(actions)
-    answerAskers()
+        ?? (recovery.hasCheckpoint ? .interrupted : .none), now: now)
+    let actions = lifecycle.wake(now: now)
+    self.lifecycle = lifecycle
+    execute(actions)
+    notifyStatusWaiters()
   }
 
   /// Calls `then` once the journal has been read, or after two seconds if the store does not respond.
   func whenKnown(_ then: @escaping () -> Void) {
-    guard life == nil, journalFault == nil, !isOver else { return then() }
-    askers.append(then)
-    guard askers.count == 1 else { return }
+    guard lifecycle == nil, journalFailure == nil, !isOver else { return then() }
+    statusWaiters.append(then)
+    guard statusWaiters.count == 1 else { return }
     let runner = confined
-    place.executor.schedule(after: .seconds(2)) { runner.value.answerAskers() }
+    runExecutor.executor.schedule(after: .seconds(2)) { runner.value.notifyStatusWaiters() }
   }
 
-  private func answerAskers() {
-    let waiting = askers
-    askers = []
+  private func notifyStatusWaiters() {
+    let waiting = statusWaiters
+    statusWaiters = []
     for then in waiting { then() }
   }
 
@@ -118,17 +118,17 @@ final class ConnectorRunner {
   func update(to connector: Connector, _ settings: ConnectorSettings) {
     self.connector = connector
     self.settings = settings
-    obey(life?.change(to: settings, now: now) ?? [])
+    execute(lifecycle?.change(to: settings, now: now) ?? [])
   }
 
   /// Stops the connector permanently, and calls `then` once its run has ended and its log is written.
   func finish(then: @escaping () -> Void) {
     timer?.cancel()
     isOver = true
-    answerAskers()
+    notifyStatusWaiters()
     whenOver = then
-    let actions = life?.finish() ?? []
-    if actions.isEmpty { over() } else { obey(actions) }
+    let actions = lifecycle?.finish() ?? []
+    if actions.isEmpty { over() } else { execute(actions) }
   }
 
   private func over() {
@@ -137,7 +137,7 @@ final class ConnectorRunner {
     log.finish(then: then)
   }
 
-  private func obey(_ actions: [ConnectorLife.Action]) {
+  private func execute(_ actions: [ConnectorLifecycle.Action]) {
     for action in actions {
       switch action {
       case .begin(let checks): begin(checks: checks)
@@ -146,15 +146,15 @@ final class ConnectorRunner {
           run.stop()
         } else {
           // The run is still being prepared and has written nothing. Pending replies will be ignored.
-          question?.withdraw()
+          context?.cancel()
           ended(.stopped)
         }
       case .wake(let time):
         timer?.cancel()
         let runner = confined
-        timer = place.executor.schedule(after: max(.zero, time - now)) {
+        timer = runExecutor.executor.schedule(after: max(.zero, time - now)) {
           let runner = runner.value
-          runner.obey(runner.life?.wake(now: runner.now) ?? [])
+          runner.execute(runner.lifecycle?.wake(now: runner.now) ?? [])
         }
       }
     }
@@ -167,16 +167,16 @@ final class ConnectorRunner {
     guard let type = services.programs.types[settings.type] else {
       return ended(
         .failed(
-          ConnectorFault(
+          ConnectorFailure(
             .configuration, "The type \(settings.type) is not registered on this server.")))
     }
     services.programs.specification(
-      of: type, at: place,
-      reply: goingOn { runner, specification in
+      of: type, at: runExecutor,
+      reply: continuation { runner, specification in
         do throws(CatalogError) {
           try runner.openConfig()
         } catch {
-          return runner.ended(.failed(ConnectorFault(.configuration, "\(error)")))
+          return runner.ended(.failed(ConnectorFailure(.configuration, "\(error)")))
         }
         runner.specification = specification
         runner.secrets = specification.secrets(in: runner.config.document)
@@ -193,37 +193,37 @@ final class ConnectorRunner {
 
   /// Returns a callback that continues the current attempt or fails it. The callback does nothing once the attempt has
   /// ended.
-  private func goingOn<Value>(
+  private func continuation<Value>(
     _ then: @escaping @Sendable (ConnectorRunner, Value) -> Void
-  ) -> @Sendable (Result<Value, ConnectorFault>) -> Void {
+  ) -> @Sendable (Result<Value, ConnectorFailure>) -> Void {
     let runner = confined
     return { [attempt] result in
       let runner = runner.value
       guard runner.attempt == attempt else { return }
       switch result {
       case .success(let value): then(runner, value)
-      case .failure(let fault): runner.ended(.failed(fault))
+      case .failure(let failure): runner.ended(.failed(failure))
       }
     }
   }
 
-  private func ask() -> Question {
-    let question = Question(
+  private func ask() -> CommandContext {
+    let context = CommandContext(
       scrubber: log.scrubber, log: { [unowned self] in log.write($0, $1) },
       renewed: { [unowned self] in
         run(changedConfig: $0)
         return log.scrubber
       })
-    self.question = question
-    return question
+    self.context = context
+    return context
   }
 
   private func check(_ type: ConnectorType, _ checks: Bool) {
     guard checks else { return openRun(type) }
     services.programs.check(
-      type, config.document, as: ask(), at: place,
-      reply: goingOn { runner, _ in
-        runner.life?.checked()
+      type, config.document, as: ask(), at: runExecutor,
+      reply: continuation { runner, _ in
+        runner.lifecycle?.checked()
         runner.openRun(type)
       })
   }
@@ -240,8 +240,8 @@ final class ConnectorRunner {
         return openSource(wanted, offer.offer, type)
       }
       services.programs.discover(
-        type, config.document, as: ask(), at: place,
-        reply: goingOn { runner, catalog in
+        type, config.document, as: ask(), at: runExecutor,
+        reply: continuation { runner, catalog in
           let offer = ConfiguredCatalog.Offer(catalog)
           runner.offer = (offer, runner.settings.restarts)
           runner.openSource(wanted, offer, type)
@@ -263,21 +263,21 @@ final class ConnectorRunner {
         let (name, key) = try catalog.add(wanted, from: offer)
         routes.append(SourceRoute(name: name, stream: stream, key: key))
       } catch {
-        return ended(.failed(ConnectorFault(.configuration, error.description)))
+        return ended(.failed(ConnectorFailure(.configuration, error.description)))
       }
     }
     var targets: [Shard] = []
     for shard in routes.flatMap(\.stream.shards) where !targets.contains(where: { $0 === shard }) {
       targets.append(shard)
     }
-    isRepeating = !catalog.wholeStreams.isEmpty
+    isRepeating = !catalog.fullRefreshStreams.isEmpty
     // After a successful run, discard the states of full-refresh streams, or the source would not read them again.
-    let isAll = catalog.wholeStreams.count == routes.count
+    let isAll = catalog.fullRefreshStreams.count == routes.count
     let matcher = StreamMatcher(requested: routes.map(\.name), offered: offer.names)
     open(
       targets: targets,
-      remainder: { [whole = matcher.withAliases(catalog.wholeStreams)] place in
-        isAll ? nil : SourceStates.place(place, without: whole)
+      remainder: { [whole = matcher.withAliases(catalog.fullRefreshStreams)] position in
+        isAll ? nil : SourceStates.position(position, without: whole)
       },
       then: { [catalog, routes] in $0.startSource(routes, matcher, catalog, $1, type) })
   }
@@ -286,14 +286,14 @@ final class ConnectorRunner {
     targets: [Shard], remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
     then: @escaping (ConnectorRunner, OpenedRun) -> Void
   ) {
-    RunOpening.begin(
+    RunOpener.begin(
       connector, generation: settings.generation, targets: targets, engine: services.engine,
-      on: place.executor, remainder: remainder
+      on: runExecutor.executor, remainder: remainder
     ) { [self, attempt] result in
       guard self.attempt == attempt else { return }
       switch result {
       case .success(let opened):
-        checkpoint = .some(opened.place)
+        checkpoint = .some(opened.position)
         then(self, opened)
       case .failure(let failure): ended(failure.end(in: services.engine))
       }
@@ -302,7 +302,7 @@ final class ConnectorRunner {
 
   private var runServices: RunServices {
     RunServices(
-      engine: services.engine, executor: place.executor, eventLoop: place.eventLoop,
+      engine: services.engine, executor: runExecutor.executor, eventLoop: runExecutor.eventLoop,
       processes: services.programs.host, clock: services.clock)
   }
 
@@ -311,9 +311,9 @@ final class ConnectorRunner {
     _ opened: OpenedRun, _ type: ConnectorType
   ) {
     var states = SourceStates()
-    if let place = opened.place {
-      guard let kept = place.withUnsafeReadableBytes({ SourceStates(array: $0) }) else {
-        return ended(.failed(.unreadablePlace))
+    if let position = opened.position {
+      guard let kept = position.withUnsafeReadableBytes({ SourceStates(array: $0) }) else {
+        return ended(.failed(.unreadableCheckpoint))
       }
       states = kept
     }
@@ -322,7 +322,8 @@ final class ConnectorRunner {
     self.run = run
     log.write(
       .info,
-      opened.place == nil ? "Reading from the beginning." : "Resuming from the last saved state.")
+      opened.position == nil ? "Reading from the beginning." : "Resuming from the last saved state."
+    )
     run.start(
       ProcessPlan(
         type,
@@ -332,30 +333,32 @@ final class ConnectorRunner {
   private func startSink(
     _ plan: SinkPlan, _ stream: Stream, _ opened: OpenedRun, _ type: ConnectorType
   ) {
-    var place = SinkPlace()
-    if let document = opened.place {
-      guard let kept = SinkPlace(document),
+    var position = SinkPosition()
+    if let document = opened.position {
+      guard let kept = SinkPosition(document),
         kept.stream?.incarnation != stream.incarnation
           || kept.stream?.offsets.count == stream.shards.count
-      else { return ended(.failed(.unreadablePlace)) }
-      place = kept
+      else { return ended(.failed(.unreadableCheckpoint)) }
+      position = kept
     }
-    if plan.mode == .overwrite, place.isComplete {
+    if plan.mode == .overwrite, position.isComplete {
       // The table is up to date, unless there are new records or the connector was restarted.
-      if place.restarts == settings.restarts, place.stream?.offsets == stream.shards.map(\.tail) {
+      if position.restarts == settings.restarts,
+        position.stream?.offsets == stream.shards.map(\.tail)
+      {
         return ended(.done)
       }
-      place.stream = nil
-      place.generation += 1
-      place.columns = nil
+      position.stream = nil
+      position.generation += 1
+      position.columns = nil
     }
     let hasColumns = plan.schema["properties"]?.asObject?.isEmpty == false
     let needsColumns = !hasColumns && specification?.findsColumns != true
-    place.columns = needsColumns ? place.columns ?? RecordColumns() : nil
-    place.isComplete = false
-    place.restarts = settings.restarts
-    if place.stream?.incarnation != stream.incarnation { place.stream = nil }
-    let lost = place.stream?.cut(to: stream.shards.map(\.tail)) ?? []
+    position.columns = needsColumns ? position.columns ?? RecordColumns() : nil
+    position.isComplete = false
+    position.restarts = settings.restarts
+    if position.stream?.incarnation != stream.incarnation { position.stream = nil }
+    let lost = position.stream?.cut(to: stream.shards.map(\.tail)) ?? []
     for (shard, was) in lost {
       log.write(
         .warn,
@@ -364,23 +367,25 @@ final class ConnectorRunner {
           + "end of the shard.")
     }
     let start =
-      place.stream
-      ?? StreamPlace(incarnation: stream.incarnation, offsets: stream.shards.map(\.earliest))
-    let feed = StreamFeed(stream, at: start, engine: services.engine, on: self.place.executor)
+      position.stream
+      ?? StreamPosition(incarnation: stream.incarnation, offsets: stream.shards.map(\.earliest))
+    let reader = RoundRobinReader(
+      stream, at: start, engine: services.engine, on: self.runExecutor.executor)
     let isEndless = settings.schedule == .continuous && plan.mode != .overwrite
     let run = SinkRun(
-      opened, feed, plan, at: place, isEndless ? .never : .whenLevel, runServices, client: self
-    ) { [unowned self] place in
+      opened, reader, plan, at: position, isEndless ? .never : .whenCaughtUp, runServices,
+      client: self
+    ) { [unowned self] position in
       var plan = plan
-      if let columns = place.columns { plan.schema = columns.schema(key: plan.primaryKey) }
+      if let columns = position.columns { plan.schema = columns.schema(key: plan.primaryKey) }
       var catalog = ConfiguredCatalog()
       catalog.add(
-        plan, generation: place.generation, keepsOlder: plan.mode != .overwrite,
+        plan, generation: position.generation, keepsOlder: plan.mode != .overwrite,
         sync: Int64(opened.commit) + 1)
       return ProcessPlan(type, .write(config: config.document, catalog))
     }
     self.run = run
-    run.start(keepsPlace: !lost.isEmpty)
+    run.start(savesPosition: !lost.isEmpty)
   }
 
   // MARK: Status
@@ -390,16 +395,16 @@ final class ConnectorRunner {
     if let checkpoint { return reply(.success(checkpoint)) }
     let generation = settings.generation
     ConnectorJournal.read(
-      connector, generation: generation, engine: services.engine, on: place.executor
-    ) { result in reply(result.map { $0.place(of: generation) }) }
+      connector, generation: generation, engine: services.engine, on: runExecutor.executor
+    ) { result in reply(result.map { $0.position(of: generation) }) }
   }
 
   var view: ConnectorView {
     ConnectorView(
-      state: (life?.state ?? (settings.isPaused ? .paused : .created)).rawValue,
-      nextRunAt: life?.nextRun, restarts: life?.restarts ?? 0,
-      lastFault: life?.lastFault ?? journalFault,
-      figures: figures, lag: (run as? SinkRun)?.lag,
+      state: (lifecycle?.state ?? (settings.isPaused ? .paused : .created)).rawValue,
+      nextRunAt: lifecycle?.nextRun, restarts: lifecycle?.restarts ?? 0,
+      lastFailure: lifecycle?.lastFailure ?? journalFailure,
+      counters: counters, lag: (run as? SinkRun)?.lag,
       isAtLeastOnce: isAtLeastOnce, pause: pause)
   }
 
@@ -422,31 +427,31 @@ extension ConnectorRunner {
 
 extension ConnectorRunner: RunClient {
   func run(moved records: Int, bytes: Int) {
-    figures.records += records
-    figures.bytes += bytes
+    counters.records += records
+    counters.bytes += bytes
     services.totals.add(records: records, bytes: bytes, settings.work)
   }
 
-  func run(checkpointed place: ByteBuffer?) {
-    checkpoint = place
-    figures.checkpointAt = now
-    life?.checkpointed()
+  func run(checkpointed position: ByteBuffer?) {
+    checkpoint = position
+    counters.checkpointAt = now
+    lifecycle?.checkpointed()
   }
 
   func run(logs level: LogLevel, _ message: String) { log.write(level, message) }
 
   func runSentInvalidLine(_ line: String) {
-    figures.badLines += 1
+    counters.badLines += 1
     log.write(.debug, line)
   }
 
   func runIgnoredRecord() {
-    figures.ignoredRecords += 1
+    counters.ignoredRecords += 1
     services.totals.ignoredRecords.wrappingAdd(1, ordering: .relaxed)
   }
 
   func runRepairedRecord() {
-    figures.repairedRecords += 1
+    counters.repairedRecords += 1
     services.totals.repairedRecords.wrappingAdd(1, ordering: .relaxed)
   }
 
@@ -459,7 +464,7 @@ extension ConnectorRunner: RunClient {
       log.scrubber = Scrubber(secrets: secrets)
     }
     let seal = services.vault.seal(document, for: connector.name)
-    services.keep(seal, inPlaceOf: config.seals, for: connector, at: place)
+    services.keep(seal, inPlaceOf: config.seals, for: connector, at: runExecutor)
     config = (document, config.seals.suffix(Self.sealsMax - 1) + [seal])
   }
 
@@ -467,14 +472,14 @@ extension ConnectorRunner: RunClient {
 
   private func ended(_ end: RunEnd) {
     run = nil
-    question = nil
+    context = nil
     attempt += 1
     // The source's catalog may have changed and caused the failure, so discover it again.
     if case .failed = end { offer = nil }
     let hidden: RunEnd
-    if case .failed(let fault) = end {
-      let message = log.scrubber.scrub(fault.message).cut(toBytes: 4 << 10)
-      hidden = .failed(ConnectorFault(fault.kind, message))
+    if case .failed(let failure) = end {
+      let message = log.scrubber.scrub(failure.message).cut(toBytes: 4 << 10)
+      hidden = .failed(ConnectorFailure(failure.kind, message))
       log.write(.error, message)
       services.totals.countFailure()
       services.logger.warning(
@@ -491,8 +496,8 @@ extension ConnectorRunner: RunClient {
           + "this interval, set a schedule such as \"every 10m\".")
     }
     let actions =
-      life?.ended(hidden, isRepeating: isRepeating == true, now: now, random: &random) ?? []
+      lifecycle?.ended(hidden, isRepeating: isRepeating == true, now: now, random: &random) ?? []
     if whenOver != nil { return over() }
-    obey(actions)
+    execute(actions)
   }
 }

@@ -17,7 +17,7 @@ struct ConnectorServices: Sendable {
 
   /// Applies `rule` to the settings of this incarnation of the connector.
   func edit(
-    _ connector: Connector, ifRevision: Revision?, at place: RunPlace,
+    _ connector: Connector, ifRevision: Revision?, at runExecutor: RunExecutor,
     _ rule: @escaping @Sendable (inout ConnectorSettings) throws(CatalogError) -> Void,
     reply: @escaping @Sendable (Result<Connector, CatalogError>) -> Void
   ) {
@@ -27,15 +27,16 @@ struct ConnectorServices: Sendable {
         guard var settings = ConnectorSettings(now.spec.settings) else { throw .unreadableSettings }
         try rule(&settings)
         return ConnectorDraft(streams: settings.streamsUsed, settings: settings.document)
-      }, on: place.executor, reply: reply)
+      }, on: runExecutor.executor, reply: reply)
   }
 
   /// Stores an encrypted configuration that the connector itself updated, without restarting it.
   /// - Parameter former: The versions that it replaces. A different version, which a client has set since, is kept.
   func keep(
-    _ sealedConfig: String, inPlaceOf former: [String], for connector: Connector, at place: RunPlace
+    _ sealedConfig: String, inPlaceOf former: [String], for connector: Connector,
+    at runExecutor: RunExecutor
   ) {
-    edit(connector, ifRevision: nil, at: place) { settings throws(CatalogError) in
+    edit(connector, ifRevision: nil, at: runExecutor) { settings throws(CatalogError) in
       guard former.contains(settings.sealedConfig) else { return }
       settings.sealedConfig = sealedConfig
     } reply: { [logger] result in
@@ -52,7 +53,7 @@ extension ConfigurationVault {
   func config(
     of connector: Connector, _ settings: ConnectorSettings
   ) throws(CatalogError) -> JSONValue {
-    do throws(VaultFault) {
+    do throws(VaultError) {
       return try open(settings.sealedConfig, for: connector.name)
     } catch {
       throw .failed("the connector's configuration cannot be decrypted: \(error)", applied: .no)

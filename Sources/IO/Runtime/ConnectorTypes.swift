@@ -2,23 +2,23 @@
 import Glibc
 
 /// An error in the connector types directory, as reported to the operator.
-public struct TypeFault: Error, Equatable, Sendable, CustomStringConvertible {
+public struct ConnectorTypeError: Error, Equatable, Sendable, CustomStringConvertible {
   /// The path of the file.
   public var file: String
   /// The JSON pointer of the invalid field, or nil if the error concerns the entire file.
   public var field: String?
   public var reason: String
-  public var remedy: String
+  public var hint: String
 
   public var description: String {
-    "\(file)\(field.map { ", \($0)" } ?? ""): \(reason). \(remedy)"
+    "\(file)\(field.map { ", \($0)" } ?? ""): \(reason). \(hint)"
   }
 }
 
 /// All errors in the directory.
-public struct TypeFaults: Error, Equatable, Sendable, CustomStringConvertible {
-  public var faults: [TypeFault]
-  public var description: String { faults.map(\.description).joined(separator: "\n") }
+public struct ConnectorTypeErrors: Error, Equatable, Sendable, CustomStringConvertible {
+  public var errors: [ConnectorTypeError]
+  public var description: String { errors.map(\.description).joined(separator: "\n") }
 }
 
 public struct ConnectorTypes: Sendable {
@@ -36,27 +36,27 @@ public struct ConnectorTypes: Sendable {
 
   /// Reads every `NAME.json` in `directory`. Program names without a slash are looked up in this process's PATH.
   /// - Throws: All errors, so that an unusable type is found at startup.
-  public init(directory: String) throws(TypeFaults) {
+  public init(directory: String) throws(ConnectorTypeErrors) {
     try self.init(
       directory: directory, searchPath: getenv("PATH").map { String(cString: $0) } ?? "")
   }
 
-  init(directory: String, searchPath: String) throws(TypeFaults) {
+  init(directory: String, searchPath: String) throws(ConnectorTypeErrors) {
     // Connectors run in their own directories, so program paths must be absolute.
     guard let whole = realpath(directory, nil) else { throw Self.unreadable(directory, errno) }
     defer { free(whole) }
     let programs = ProgramSearch(directory: String(cString: whole), searchPath: searchPath)
     var types: [ConnectorType] = []
-    var faults: [TypeFault] = []
+    var errors: [ConnectorTypeError] = []
     let files = try Self.files(of: directory)
     for file in files where file.lowercased().hasSuffix(Self.ending) {
       var reader = TypeFileReader(file: "\(directory)/\(file)", programs: programs)
       if let type = reader.read(name: String(file.dropLast(Self.ending.count))) {
         types.append(type)
       }
-      faults += reader.faults
+      errors += reader.errors
     }
-    guard faults.isEmpty else { throw TypeFaults(faults: faults) }
+    guard errors.isEmpty else { throw ConnectorTypeErrors(errors: errors) }
     self.init(types, unread: files.filter(Self.looksUnread).map { "\(directory)/\($0)" })
   }
 
@@ -70,7 +70,7 @@ public struct ConnectorTypes: Sendable {
       && (name.contains(ending) || name.hasSuffix(".yaml") || name.hasSuffix(".yml"))
   }
 
-  private static func files(of directory: String) throws(TypeFaults) -> [String] {
+  private static func files(of directory: String) throws(ConnectorTypeErrors) -> [String] {
     guard let listing = opendir(directory) else { throw unreadable(directory, errno) }
     defer { closedir(listing) }
     var files: [String] = []
@@ -83,12 +83,12 @@ public struct ConnectorTypes: Sendable {
     return files.sorted()
   }
 
-  private static func unreadable(_ directory: String, _ code: CInt) -> TypeFaults {
-    TypeFaults(faults: [
-      TypeFault(
+  private static func unreadable(_ directory: String, _ code: CInt) -> ConnectorTypeErrors {
+    ConnectorTypeErrors(errors: [
+      ConnectorTypeError(
         file: directory, field: nil,
         reason: "the directory cannot be read: \(String(cString: strerror(code)))",
-        remedy: "Check the path and its read permissions.")
+        hint: "Check the path and its read permissions.")
     ])
   }
 }

@@ -37,7 +37,7 @@ public final class Connectors: Sendable {
   private let random: Mutex<Random>
   private let isStopping = Atomic<Bool>(false)
   /// The number of check and discover commands that are running for clients.
-  let questions = Atomic<Int>(0)
+  let commandsRunning = Atomic<Int>(0)
 
   public var types: ConnectorTypes { services.programs.types }
 

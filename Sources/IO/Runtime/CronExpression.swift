@@ -92,7 +92,7 @@ struct CronExpression: Sendable, Equatable {
     }
 
     private func number(_ text: Substring) -> Int? {
-      if let place = names.firstIndex(of: text.lowercased()) { return place + firstName }
+      if let position = names.firstIndex(of: text.lowercased()) { return position + firstName }
       return Self.decimal(text).flatMap { range.contains($0) ? $0 : nil }
     }
 

@@ -17,16 +17,17 @@ struct ProgramSearch {
   func find(_ name: String) -> Found {
     if name.contains("/") {
       let path = name.hasPrefix("/") ? name : "\(directory)/\(name)"
-      return Self.fault(of: path).map { .nothing(reason: "\(path) \($0)") } ?? .program(path: path)
+      return Self.failure(of: path).map { .nothing(reason: "\(path) \($0)") }
+        ?? .program(path: path)
     }
-    for place in searchPath.split(separator: ":") where place.hasPrefix("/") {
-      let path = "\(place)/\(name)"
-      if Self.fault(of: path) == nil { return .program(path: path) }
+    for entry in searchPath.split(separator: ":") where entry.hasPrefix("/") {
+      let path = "\(entry)/\(name)"
+      if Self.failure(of: path) == nil { return .program(path: path) }
     }
     return .nothing(reason: "the program \(name) was not found in PATH (\"\(searchPath)\")")
   }
 
-  private static func fault(of path: String) -> String? {
+  private static func failure(of path: String) -> String? {
     var status = stat()
     guard stat(path, &status) == 0 else {
       return "cannot be found: \(String(cString: strerror(errno)))"

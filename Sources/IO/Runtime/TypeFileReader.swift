@@ -7,7 +7,7 @@ struct TypeFileReader {
   /// The file's path, for error messages.
   let file: String
   let programs: ProgramSearch
-  private(set) var faults: [TypeFault] = []
+  private(set) var errors: [ConnectorTypeError] = []
 
   private static let bytesMax = 1 << 20
   private static let fields = [
@@ -20,20 +20,20 @@ struct TypeFileReader {
     self.programs = programs
   }
 
-  /// Returns nil if there are errors, which are then in `faults`.
+  /// Returns nil if there are errors, which are then in `errors`.
   mutating func read(name: String) -> ConnectorType? {
     if !ResourceName.isValid(name) {
-      refuse(
+      reject(
         nil, "\(name) is not a valid connector type name", "\(ResourceName.rule) Rename the file.")
     }
     guard let document = document() else { return nil }
-    refuseUnknown(in: document, at: "", known: Self.fields)
+    rejectUnknown(in: document, at: "", known: Self.fields)
     let kind = kind(document, name: name)
     let program = program(document)
     let environment = environment(document)
     let limits = limits(document)
     let secretPaths = secretPaths(document)
-    guard faults.isEmpty, let kind, let program else { return nil }
+    guard errors.isEmpty, let kind, let program else { return nil }
     return ConnectorType(
       name: name, kind: kind, program: program, environment: environment, limits: limits,
       secretPaths: secretPaths)
@@ -41,13 +41,13 @@ struct TypeFileReader {
 
   // MARK: Errors
 
-  private mutating func refuse(_ field: String?, _ reason: String, _ remedy: String) {
-    faults.append(TypeFault(file: file, field: field, reason: reason, remedy: remedy))
+  private mutating func reject(_ field: String?, _ reason: String, _ hint: String) {
+    errors.append(ConnectorTypeError(file: file, field: field, reason: reason, hint: hint))
   }
 
-  private mutating func refuseUnknown(in object: JSONObject, at parent: String, known: [String]) {
+  private mutating func rejectUnknown(in object: JSONObject, at parent: String, known: [String]) {
     for name in object.names where !known.contains(name) {
-      refuse(
+      reject(
         "\(parent)\(JSONPointer(tokens: [name]))", "unknown field",
         "Valid fields: \(known.joined(separator: ", ")).")
     }
@@ -56,31 +56,31 @@ struct TypeFileReader {
   // MARK: Fields
 
   private mutating func document() -> JSONObject? {
-    let remedy = #"Write one JSON object, such as {"command": ["/opt/faker/bin/source-faker"]}."#
+    let hint = #"Write one JSON object, such as {"command": ["/opt/faker/bin/source-faker"]}."#
     let bytes: [UInt8]
     do throws(FileFault) {
       bytes = try SmallFile.read(file, bytesMax: Self.bytesMax)
     } catch {
       switch error {
       case .system(_, let code):
-        refuse(
+        reject(
           nil, "the file cannot be read: \(String(cString: strerror(code)))",
           "Check the file's read permissions.")
-      case .tooLarge: refuse(nil, "the file is too large to be a connector type definition", remedy)
+      case .tooLarge: reject(nil, "the file is too large to be a connector type definition", hint)
       }
       return nil
     }
     guard String(validating: bytes, as: UTF8.self) != nil else {
-      refuse(nil, "the file is not valid UTF-8", "Save it as UTF-8.")
+      reject(nil, "the file is not valid UTF-8", "Save it as UTF-8.")
       return nil
     }
     do throws(JSONFault) {
       let text = bytes.dropFirst(UTF8Check.markLength(bytes))
       let value = try JSONValue.parse(ByteBuffer(bytes: text))
       if case .object(let object) = value { return object }
-      refuse(nil, "the file does not contain a JSON object", remedy)
+      reject(nil, "the file does not contain a JSON object", hint)
     } catch {
-      refuse(nil, "the file is not valid JSON: \(error.reason) at byte \(error.position)", remedy)
+      reject(nil, "the file is not valid JSON: \(error.reason) at byte \(error.position)", hint)
     }
     return nil
   }
@@ -90,11 +90,11 @@ struct TypeFileReader {
     let kinds = ConnectorType.Kind.allCases
     if let value = document["kind"] {
       if let kind = value.asString.flatMap(ConnectorType.Kind.init) { return kind }
-      refuse("/kind", "\(value.text()) is not a valid kind", "Use \"source\" or \"destination\".")
+      reject("/kind", "\(value.text()) is not a valid kind", "Use \"source\" or \"destination\".")
     } else if let kind = kinds.first(where: { name.hasPrefix($0.rawValue + "-") }) {
       return kind
     } else {
-      refuse(
+      reject(
         nil, "cannot determine whether \(name) is a source or a destination",
         "Add \"kind\": \"source\" or \"kind\": \"destination\", or start the file name with "
           + "source- or destination-.")
@@ -106,16 +106,16 @@ struct TypeFileReader {
     switch (document["command"], document["image"]) {
     case (let command?, nil):
       if document["runtime"] != nil {
-        refuse(
+        reject(
           "/runtime", "runtime applies only to an image, not to a command", "Remove the field.")
       }
       return self.command(command)
     case (nil, let image?):
       return self.image(image, runtime: document["runtime"] ?? "docker")
     case (nil, nil):
-      refuse(nil, "no program is specified", #"Set "command" or "image"."#)
+      reject(nil, "no program is specified", #"Set "command" or "image"."#)
     case (_?, _?):
-      refuse("/image", "image cannot be combined with command", "Set only one of them.")
+      reject("/image", "image cannot be combined with command", "Set only one of them.")
     }
     return nil
   }
@@ -125,7 +125,7 @@ struct TypeFileReader {
     guard let name = words.first, Self.isWord(name), words.count == value.asArray?.count,
       words.allSatisfy(Self.isText)
     else {
-      refuse(
+      reject(
         "/command", "\(value.text()) is not a valid command",
         #"Use an array of the program and its arguments, such as ["/opt/faker/bin/source-faker"]."#)
       return nil
@@ -137,12 +137,12 @@ struct TypeFileReader {
   private mutating func image(_ value: JSONValue, runtime: JSONValue) -> ConnectorProgram? {
     let image = value.asString.flatMap { Self.isWord($0) && !$0.hasPrefix("-") ? $0 : nil }
     if image == nil {
-      refuse(
+      reject(
         "/image", "\(value.text()) is not a valid image name",
         #"Use a name such as "airbyte/source-faker:7.2.1"."#)
     }
     guard let name = runtime.asString, Self.isWord(name) else {
-      refuse(
+      reject(
         "/runtime", "\(runtime.text()) is not a valid program name", #"Use "docker" or "podman"."#)
       return nil
     }
@@ -154,7 +154,7 @@ struct TypeFileReader {
     switch programs.find(name) {
     case .program(let path): return path
     case .nothing(let reason):
-      refuse(
+      reject(
         field, reason, "Install the program, or specify the path of one that this user can execute."
       )
       return nil
@@ -169,7 +169,7 @@ struct TypeFileReader {
     guard let value = document["environment"] else { return [] }
     let example = #"such as {"DO_NOT_TRACK": "1"}."#
     guard case .object(let variables) = value else {
-      refuse(
+      reject(
         "/environment", "the value is not an object",
         "Use an object of variable names and string values, \(example)")
       return []
@@ -178,7 +178,7 @@ struct TypeFileReader {
       if let text = value.asString, Self.isText(text), Self.isWord(name), !name.contains("=") {
         return (name, text)
       }
-      refuse(
+      reject(
         "/environment\(JSONPointer(tokens: [name]))",
         "the variable name is invalid or its value is not a valid string",
         "Use a name and a string value, \(example)")
@@ -190,12 +190,12 @@ struct TypeFileReader {
     var limits = ProcessLimits()
     guard let value = document["limits"] else { return limits }
     guard case .object(let fields) = value else {
-      refuse(
+      reject(
         "/limits", "the value is not an object",
         #"Use an object such as {"memory_bytes": "2000000000"}."#)
       return limits
     }
-    refuseUnknown(in: fields, at: "/limits", known: Self.limitFields)
+    rejectUnknown(in: fields, at: "/limits", known: Self.limitFields)
     limits.memoryBytes = limit(
       fields, "memory_bytes", #"a number of bytes as a string, such as "2000000000""#
     ) { $0.asString.flatMap(Self.decimal) }
@@ -212,7 +212,7 @@ struct TypeFileReader {
   ) -> Value? {
     guard let value = fields[name] else { return nil }
     if let limit = read(value) { return limit }
-    refuse("/limits/\(name)", "\(value.text()) is not a valid limit", "Use \(wanted).")
+    reject("/limits/\(name)", "\(value.text()) is not a valid limit", "Use \(wanted).")
     return nil
   }
 
@@ -227,15 +227,15 @@ struct TypeFileReader {
 
   private mutating func secretPaths(_ document: JSONObject) -> [JSONPointer] {
     guard let value = document["secret_paths"] else { return [] }
-    let remedy =
+    let hint =
       #"Use JSON pointers in which * matches any field, such as ["/credentials/*/token"]."#
     guard case .array(let elements) = value else {
-      refuse("/secret_paths", "the value is not an array", remedy)
+      reject("/secret_paths", "the value is not an array", hint)
       return []
     }
     return elements.enumerated().compactMap { index, element in
       if let path = element.asString.flatMap({ JSONPointer($0) }) { return path }
-      refuse("/secret_paths/\(index)", "\(element.text()) is not a valid JSON pointer", remedy)
+      reject("/secret_paths/\(index)", "\(element.text()) is not a valid JSON pointer", hint)
       return nil
     }
   }

@@ -30,13 +30,13 @@ struct ClusterHooks: Sendable {
 
 /// Runs gossip on a dedicated thread, so that a busy server is not declared dead.
 final class ClusterMember: ClusterSource {
-  var events: ClusterEvents? { heard }
+  var events: ClusterEvents? { eventLog }
   let node: NodeID
-  private let heard: ClusterEvents
+  private let eventLog: ClusterEvents
   /// The cluster keys at startup, primary key first. If there are none, gossip is unencrypted.
   let keys: [[UInt8]]
   private let executor: EventLoopExecutor
-  private let life: Confined<ClusterLife>
+  private let lifecycle: Confined<ClusterLifecycle>
   private let shown: Mutex<ClusterReport>
   private let wasSuperseded = Atomic<Bool>(false)
 
@@ -45,7 +45,7 @@ final class ClusterMember: ClusterSource {
 
   /// Loads the keys and saved state, and locks the data directory. Blocks, and does not contact other nodes yet.
   init(
-    _ configuration: Configuration, _ store: NATSPlace, clock: any TimeSource, logger: Logger
+    _ configuration: Configuration, _ store: NATSLocation, clock: any TimeSource, logger: Logger
   ) throws(StartFailure) {
     guard let id = MemberID(configuration.nodeName) else {
       preconditionFailure("the node name must have been validated with the settings")
@@ -63,14 +63,14 @@ final class ClusterMember: ClusterSource {
     try state.begin(&setup)
 
     let events = ClusterEvents(startedAt: clock.now)
-    heard = events
+    eventLog = events
     node = NodeID(id.text)
     shown = Mutex(
       ClusterReport(
         name: store.name, store: .nats, node: node, view: nil, viewChanges: 0, nodes: []))
     executor = EventLoopExecutor(MultiThreadedEventLoopGroup(numberOfThreads: 1).next())
-    life = Confined(
-      ClusterLife(
+    lifecycle = Confined(
+      ClusterLifecycle(
         setup, state, keys: keyFile.map { KeyWatch($0, logger: logger) }, events: events,
         clock: clock, logger: logger, on: executor.eventLoop),
       to: executor)
@@ -80,8 +80,8 @@ final class ClusterMember: ClusterSource {
   func join(
     _ configuration: Configuration, port: Int, hooks: ClusterHooks
   ) async throws(StartFailure) {
-    let places = try ClusterPlaces(configuration, port: port)
-    let life = life
+    let endpoints = try NodeAddresses(configuration, port: port)
+    let lifecycle = lifecycle
     let superseded = hooks.superseded
     var hooks = hooks
     hooks.superseded = { [self] in
@@ -92,7 +92,9 @@ final class ClusterMember: ClusterSource {
       (continuation: CheckedContinuation<Result<Void, StartFailure>, Never>) in
       executor.execute { [self, hooks] in
         do throws(StartFailure) {
-          try life.value.begin(places, hooks) { [self] report in shown.withLock { $0 = report } }
+          try lifecycle.value.begin(endpoints, hooks) { [self] report in
+            shown.withLock { $0 = report }
+          }
           continuation.resume(returning: .success(()))
         } catch {
           continuation.resume(returning: .failure(error))
@@ -104,9 +106,9 @@ final class ClusterMember: ClusterSource {
 
   /// Announces that this node is leaving, so that other nodes do not report a failure. Takes at most one second.
   func leave() async {
-    let life = life
+    let lifecycle = lifecycle
     await withCheckedContinuation { continuation in
-      executor.execute { life.value.leave { continuation.resume() } }
+      executor.execute { lifecycle.value.leave { continuation.resume() } }
     }
   }
 
@@ -118,17 +120,17 @@ final class ClusterMember: ClusterSource {
     _ isDraining: Bool, of node: NodeID, on executor: any Executor,
     reply: @escaping ClusterHooks.Reply
   ) {
-    let life = life
+    let lifecycle = lifecycle
     self.executor.execute {
-      life.value.setDraining(isDraining, of: node, on: executor, reply: reply)
+      lifecycle.value.setDraining(isDraining, of: node, on: executor, reply: reply)
     }
   }
 
   /// Moves all of this node's work to other nodes, if any can accept it.
-  /// - Parameter letGo: Calls back once this node has released everything that it no longer owns.
+  /// - Parameter whenReleased: Calls back once this node has released everything that it no longer owns.
   /// - Returns: False if work remained when the time ran out.
   func handOver(
-    within time: Duration, letGo: (any Executor, @escaping @Sendable () -> Void) -> Void
+    within time: Duration, whenReleased: (any Executor, @escaping @Sendable () -> Void) -> Void
   ) async -> Bool {
     let executor = executor
     let isDraining = await withCheckedContinuation { continuation in
@@ -144,7 +146,7 @@ final class ClusterMember: ClusterSource {
     return await withCheckedContinuation { continuation in
       let race = Race { continuation.resume(returning: $0) }
       let timer = executor.schedule(after: time) { race.end(false) }
-      letGo(executor) {
+      whenReleased(executor) {
         timer.cancel()
         race.end(true)
       }
@@ -157,22 +159,22 @@ private final class Race: Sendable {
   private let reply: Mutex<(@Sendable (Bool) -> Void)?>
   init(_ reply: @escaping @Sendable (Bool) -> Void) { self.reply = Mutex(reply) }
 
-  func end(_ answer: Bool) {
+  func end(_ result: Bool) {
     let reply = reply.withLock { reply in
       defer { reply = nil }
       return reply
     }
-    reply?(answer)
+    reply?(result)
   }
 }
 
 /// The addresses that a node binds to and announces.
-struct ClusterPlaces: Sendable {
+struct NodeAddresses: Sendable {
   var gossip: ListenAddress
   var bind: SocketAddress
   /// The gossip address to announce, or nil to announce the bound address.
   var gossipHost: SocketAddress?
-  var facts: NodeFacts
+  var attributes: NodeAttributes
 
   /// - Parameter port: The port that the HTTP server is actually listening on.
   init(_ configuration: Configuration, port: Int) throws(StartFailure) {
@@ -185,12 +187,12 @@ struct ClusterPlaces: Sendable {
       guard Endpoint(host)?.isUnicast == true else {
         throw StartFailure(
           reason: "--advertise: other nodes cannot reach \(http)",
-          remedy:
+          hint:
             "Specify an address of this machine, with the port at which its HTTP API is reachable.")
       }
       gossipHost = host
     }
-    facts = NodeFacts(
+    attributes = NodeAttributes(
       address: PeerAddress(http, isTLS: configuration.tlsCert != nil),
       zone: configuration.cluster.zone, version: Version.number)
   }

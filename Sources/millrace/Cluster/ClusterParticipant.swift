@@ -6,7 +6,7 @@ import NIOCore
 import Wire
 
 /// The components that a cluster node has in addition to those of a single server.
-final class NodeOfCluster: Sendable {
+final class ClusterParticipant: Sendable {
   private let member: ClusterMember
   private let peers: PeerClients
   private let configuration: Configuration
@@ -14,7 +14,7 @@ final class NodeOfCluster: Sendable {
   private let logger: Logger
 
   init(
-    _ configuration: Configuration, _ store: NATSPlace, lanes: [EventLoopExecutor],
+    _ configuration: Configuration, _ store: NATSLocation, lanes: [EventLoopExecutor],
     clock: any TimeSource, logger: Logger
   ) throws(StartFailure) {
     self.configuration = configuration
@@ -67,7 +67,7 @@ final class NodeOfCluster: Sendable {
   func join(
     _ engine: Engine, port: Int, superseded: @escaping @Sendable () -> Void
   ) async throws(StartFailure) {
-    guard case .nats(let store) = configuration.storePlace else {
+    guard case .nats(let store) = configuration.storeLocation else {
       preconditionFailure("a cluster shares its store")
     }
     let (peers, node) = (peers, member.node)
@@ -117,7 +117,7 @@ private final class NodeServer: PeerHost {
     message.moveReaderIndex(forwardBy: 1)
     let isDraining = message.readInteger(as: UInt8.self) == 1
     member.setDraining(isDraining, of: member.node, on: executor) { result in
-      reply(ByteBuffer(integer: DrainAnswer(result).rawValue))
+      reply(ByteBuffer(integer: DrainResponse(result).rawValue))
     }
   }
 
@@ -139,7 +139,7 @@ private final class NodeServer: PeerHost {
       case .success(let answer):
         let word = answer.getInteger(at: answer.readerIndex, as: UInt8.self)
         reply(
-          word.flatMap(DrainAnswer.init)?.result
+          word.flatMap(DrainResponse.init)?.result
             ?? .failure(.unreachable("unexpected response \(answer)")))
       case .failure(.unreachable(let reason)), .failure(.lost(let reason)):
         reply(.failure(.unreachable(reason)))
@@ -149,7 +149,7 @@ private final class NodeServer: PeerHost {
 }
 
 /// The one-byte response to a drain request.
-private enum DrainAnswer: UInt8 {
+private enum DrainResponse: UInt8 {
   case done = 0
   case noHeir = 1
   case notThere = 2

@@ -5,12 +5,12 @@ import Wire
 
 extension Configuration {
   /// Blocks for at most a few seconds.
-  func connect(to place: NATSPlace) throws(StartFailure) -> JetStreamLogs {
+  func connect(to location: NATSLocation) throws(StartFailure) -> JetStreamLogs {
     do throws(JetStreamStartError) {
-      return try JetStreamLogs.connect(jetStream(place))
+      return try JetStreamLogs.connect(jetStream(location))
     } catch {
       throw StartFailure(
-        reason: "--store: \(error)", remedy: "See docs/cluster.md for how to set up NATS.")
+        reason: "--store: \(error)", hint: "See docs/cluster.md for how to set up NATS.")
     }
   }
 }
@@ -18,10 +18,10 @@ extension Configuration {
 extension OpenedStore {
   /// Connects to NATS, verifies that it syncs acknowledged writes, and reads the catalog. Blocks.
   init(
-    serversOf configuration: Configuration, _ place: NATSPlace, lanes: [any Executor],
+    serversOf configuration: Configuration, _ location: NATSLocation, lanes: [any Executor],
     clock: any TimeSource, logger: Logger
   ) async throws(StartFailure) {
-    let logs = try configuration.connect(to: place)
+    let logs = try configuration.connect(to: location)
     for remark in logs.remarks { logger.warning("\(remark)") }
     logs.whenServersChange { absent in
       guard !absent.isEmpty else {
@@ -55,12 +55,12 @@ extension OpenedStore {
     let catalog: CatalogContents
     do {
       meta = try opened.get()
-      try await Self.checkIsWhole(meta, place)
+      try await Self.checkMigrationIsComplete(meta, location)
       catalog = try CatalogContents.load(meta)
       switch known {
       case .success(let logs):
         if let log = catalog.stranger(among: logs) {
-          throw StartFailure(lostCatalogOf: log, place, shardsBelow: catalog.shardsBelow)
+          throw StartFailure(lostCatalogOf: log, location, shardsBelow: catalog.shardsBelow)
         }
       case .failure(let error):
         // Version 0.1.0 did not need this permission, so existing NATS users may lack it.
@@ -76,8 +76,8 @@ extension OpenedStore {
     } catch {
       logs.close()
       throw StartFailure(
-        reason: "--store: cannot read the catalog at \(place.description): \(error)",
-        remedy:
+        reason: "--store: cannot read the catalog at \(location.description): \(error)",
+        hint:
           "Check the logs of the NATS servers. Run `nats stream report` to see whether the "
           + "streams have a leader.")
     }
@@ -133,7 +133,9 @@ extension OpenedStore {
 
   /// Fails if a migration into this store is incomplete. Call this again after the node has claimed an epoch, because
   /// no migration can start from then on.
-  static func checkIsWhole(_ meta: any MetaStore, _ place: NATSPlace) async throws(StartFailure) {
+  static func checkMigrationIsComplete(_ meta: any MetaStore, _ location: NATSLocation)
+    async throws(StartFailure)
+  {
     let executor = ThreadExecutor(name: "migration")
     defer { executor.stop() }
     let found = await withCheckedContinuation { continuation in
@@ -144,18 +146,18 @@ extension OpenedStore {
       mark = try found.get()
     } catch {
       throw StartFailure(
-        reason: "--store: cannot read the catalog at \(place.description): \(error)",
-        remedy:
+        reason: "--store: cannot read the catalog at \(location.description): \(error)",
+        hint:
           "Check the logs of the NATS servers. Run `nats stream report` to see whether the "
           + "streams have a leader.")
     }
     guard let mark else { return }
     throw StartFailure(
       reason: """
-        --store: \(place.description) is incomplete: the migration from \(mark.origin) that \
+        --store: \(location.description) is incomplete: the migration from \(mark.origin) that \
         started at \(RFC3339.text(mark.begunAt)) is still running or was interrupted
         """,
-      remedy: """
+      hint: """
         Wait for `millrace migrate` to finish. If it is no longer running, run the same command \
         again to resume it. To start without that data, use a different NAME in the store URL.
         """)
@@ -165,28 +167,28 @@ extension OpenedStore {
 extension StartFailure {
   /// If the node treated this catalog as new, new streams would reuse old shard IDs and expose their records.
   fileprivate init(
-    lostCatalogOf log: ReplicatedLogName, _ place: NATSPlace, shardsBelow: ShardID
+    lostCatalogOf log: ReplicatedLogName, _ location: NATSLocation, shardsBelow: ShardID
   ) {
     reason = """
-      --store: the catalog at \(place.description) is missing or outdated: NATS has records in \
+      --store: the catalog at \(location.description) is missing or outdated: NATS has records in \
       \(log.text), but the catalog has no entry for that log
       """
-    remedy = """
-      Stop all nodes and replace the NATS stream millrace_\(place.name)_meta with its latest \
+    hint = """
+      Stop all nodes and replace the NATS stream millrace_\(location.name)_meta with its latest \
       backup. Or, to continue without those records, delete the NATS stream \
-      millrace_\(place.name)_made and every stream millrace_\(place.name)_shard_N where N is \
+      millrace_\(location.name)_made and every stream millrace_\(location.name)_shard_N where N is \
       \(shardsBelow) or greater.
       """
   }
 }
 
 extension Configuration {
-  func jetStream(_ place: NATSPlace) -> JetStreamSettings {
-    var address = NatsAddress(servers: place.servers.map { "nats://\($0)" })
-    address.user = place.user.map { ($0, place.password?.text ?? "") }
+  func jetStream(_ location: NATSLocation) -> JetStreamSettings {
+    var address = NatsAddress(servers: location.servers.map { "nats://\($0)" })
+    address.user = location.user.map { ($0, location.password?.text ?? "") }
     address.credentialsFile = cluster.storeCredentials
     address.authorityFile = cluster.storeCA
-    var settings = JetStreamSettings(address: address, name: place.name)
+    var settings = JetStreamSettings(address: address, name: location.name)
     settings.replicas = cluster.storeReplicas
     settings.allowsUnsynced = cluster.allowUnsynced
     return settings

@@ -20,7 +20,7 @@ extension PeerAddress {
 }
 
 /// The attributes that a node announces through gossip.
-struct NodeFacts: Sendable, Equatable {
+struct NodeAttributes: Sendable, Equatable {
   var address: PeerAddress
   var zone: String?
   var isDraining = false
@@ -47,7 +47,7 @@ struct NodeFacts: Sendable, Equatable {
   }
 }
 
-extension NodeFacts {
+extension NodeAttributes {
   /// Returns nil for a member that serves no streams, such as `millrace member`.
   init?(_ metadata: Metadata) {
     guard let address = metadata[Self.address].flatMap({ PeerAddress(url: $0) }) else { return nil }
@@ -58,7 +58,7 @@ extension NodeFacts {
 }
 
 /// The members at one point in time.
-struct ClusterPicture {
+struct MembershipSnapshot {
   let own: MemberID
   let members: [Member]
   /// The latest stable view.
@@ -67,17 +67,17 @@ struct ClusterPicture {
   /// The nodes among which shards are distributed, or nil until there is a stable view.
   var settled: ClusterView? {
     guard let view else { return nil }
-    let facts = Dictionary(uniqueKeysWithValues: members.map { ($0.id, $0.profile.metadata) })
+    let attributes = Dictionary(uniqueKeysWithValues: members.map { ($0.id, $0.profile.metadata) })
     let nodes = view.members.compactMap { id in
-      facts[id].flatMap { NodeFacts($0) }.map { (id: NodeID(id.text), facts: $0) }
+      attributes[id].flatMap { NodeAttributes($0) }.map { (id: NodeID(id.text), attributes: $0) }
     }
     // If no node can reach the store, moving shards would not help.
-    let isReached = nodes.contains { !$0.facts.isStoreAway && !$0.facts.isDraining }
+    let isReached = nodes.contains { !$0.attributes.isStoreAway && !$0.attributes.isDraining }
     return ClusterView(
-      nodes: nodes.map { id, facts in
+      nodes: nodes.map { id, attributes in
         ClusterNode(
-          id: id, isDraining: facts.isDraining, isCutOff: facts.isStoreAway && isReached,
-          messages: facts.version.hasPrefix("0.1.") ? 1 : 2)
+          id: id, isDraining: attributes.isDraining, isCutOff: attributes.isStoreAway && isReached,
+          messages: attributes.version.hasPrefix("0.1.") ? 1 : 2)
       })
   }
 
@@ -85,7 +85,7 @@ struct ClusterPicture {
   var addresses: [NodeID: PeerAddress] {
     var addresses: [NodeID: PeerAddress] = [:]
     for member in members where member.id != own && member.status.isPresent {
-      addresses[NodeID(member.id.text)] = NodeFacts(member.profile.metadata)?.address
+      addresses[NodeID(member.id.text)] = NodeAttributes(member.profile.metadata)?.address
     }
     return addresses
   }
@@ -99,15 +99,17 @@ struct ClusterPicture {
       view: view.map { .init(id: $0.text, nodes: settled?.nodes.map(\.id) ?? []) },
       viewChanges: viewChanges,
       nodes: members.compactMap { member in
-        guard let facts = NodeFacts(member.profile.metadata) else { return nil }
+        guard let attributes = NodeAttributes(member.profile.metadata) else { return nil }
         let age = (now.monotonic - member.since).milliseconds
         var report = NodeReport(
-          id: NodeID(member.id.text), status: .init(member.status, isDraining: facts.isDraining),
-          isDraining: facts.isDraining && member.status.isPresent,
+          id: NodeID(member.id.text),
+          status: .init(member.status, isDraining: attributes.isDraining),
+          isDraining: attributes.isDraining && member.status.isPresent,
           generation: member.claim.generation, incarnation: UInt64(member.claim.incarnation),
-          address: facts.address.description, zone: facts.zone, version: facts.version,
+          address: attributes.address.description, zone: attributes.zone,
+          version: attributes.version,
           since: Timestamp(milliseconds: now.wall.milliseconds - age))
-        report.reachesStore = !facts.isStoreAway
+        report.reachesStore = !attributes.isStoreAway
         return report
       })
   }

@@ -40,12 +40,12 @@ struct Migrate: AsyncParsableCommand {
   @OptionGroup(title: "NATS connection") var access: SettingFlags<NATSConnectionSettings>
 
   func run() async throws {
-    let (directory, configuration, place) = try settings()
+    let (directory, configuration, location) = try settings()
     do throws(MigrationFailure) {
-      let job = try await MigrationJob(directory, configuration, place)
+      let job = try await MigrationJob(directory, configuration, location)
       Console.output(job.summary)
       if dryRun {
-        let words = try await job.rehearse()
+        let words = try await job.describeDryRun()
         await job.close()
         return Console.output("\(words) This was a dry run; nothing was copied.\n")
       }
@@ -57,39 +57,39 @@ struct Migrate: AsyncParsableCommand {
     }
   }
 
-  private func settings() throws(ExitCode) -> (String, Configuration, NATSPlace) {
+  private func settings() throws(ExitCode) -> (String, Configuration, NATSLocation) {
     let names = ([Setting.named("store")] + NATSConnectionSettings.settings).map(\.environmentName)
     let environment = Environment.all.filter { names.contains($0.key) }
-    do throws(SettingFaults) {
+    do throws(SettingErrors) {
       var flags = SettingLayer.flags(access.given)
       if let to { flags.texts["store"] = (to, "--to") }
       let configuration = try Configuration(layers: [flags, .environment(environment)])
-      guard case .nats(let place) = configuration.storePlace else {
+      guard case .nats(let location) = configuration.storeLocation else {
         throw [
-          SettingFault(
-            place: "--to", reason: "the URL of a cluster's store is required",
-            remedy: "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
+          SettingError(
+            source: "--to", reason: "the URL of a cluster's store is required",
+            hint: "Use the format nats://nats-1:4222,nats-2:4222/NAME.")
         ]
       }
-      guard case .file(let directory?) = try Self.place(from) else {
+      guard case .file(let directory?) = try Self.location(from) else {
         throw [
-          SettingFault(
-            place: "--from", reason: "the value must be a data directory",
-            remedy: "Use the format file:/var/lib/millrace.")
+          SettingError(
+            source: "--from", reason: "the value must be a data directory",
+            hint: "Use the format file:/var/lib/millrace.")
         ]
       }
-      return (directory, configuration, place)
+      return (directory, configuration, location)
     } catch {
-      for fault in error.faults { Console.error("millrace: \(fault)\n") }
+      for problem in error.errors { Console.error("millrace: \(problem)\n") }
       throw ExitCode(EX_CONFIG)
     }
   }
 
-  private static func place(_ text: String) throws(SettingFaults) -> StorePlace {
-    do throws(Setting.Refusal) {
-      return try StorePlace.read(text)
+  private static func location(_ text: String) throws(SettingErrors) -> StoreLocation {
+    do throws(Setting.Rejection) {
+      return try StoreLocation.read(text)
     } catch {
-      throw [SettingFault(place: "--from", reason: error.reason, remedy: error.remedy)]
+      throw [SettingError(source: "--from", reason: error.reason, hint: error.hint)]
     }
   }
 }

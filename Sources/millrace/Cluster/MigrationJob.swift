@@ -4,7 +4,7 @@ import Wire
 
 struct MigrationJob {
   private let directory: String
-  private let place: NATSPlace
+  private let location: NATSLocation
   private let plan: MigrationPlan
   private let source: Confined<MigrationSource>
   private let logs: JetStreamLogs
@@ -14,10 +14,10 @@ struct MigrationJob {
 
   /// Opens the data directory, then connects to NATS.
   init(
-    _ directory: String, _ configuration: Configuration, _ place: NATSPlace
+    _ directory: String, _ configuration: Configuration, _ location: NATSLocation
   ) async throws(MigrationFailure) {
     self.directory = directory
-    self.place = place
+    self.location = location
     replicas = configuration.cluster.storeReplicas
     let reading = ThreadExecutor(name: "source")
     threads = [reading, ThreadExecutor(name: "target")]
@@ -32,7 +32,7 @@ struct MigrationJob {
     }
     (plan, source) = try opened.get()
     do throws(JetStreamStartError) {
-      logs = try JetStreamLogs.connect(configuration.jetStream(place))
+      logs = try JetStreamLogs.connect(configuration.jetStream(location))
     } catch {
       throw MigrationFailure("--to: \(error)", "See docs/cluster.md for how to set up NATS.")
     }
@@ -58,7 +58,7 @@ struct MigrationJob {
   private var frameBytesMax: Int { logs.frameBytesMax }
 
   /// Describes what a migration would do, or throws the error that would stop it.
-  func rehearse() async throws(MigrationFailure) -> String {
+  func describeDryRun() async throws(MigrationFailure) -> String {
     try await checkBatches()
     let logs = logs
     let found = await withCheckedContinuation { continuation in
@@ -76,7 +76,7 @@ struct MigrationJob {
     // Opening the catalog would create it, so skip that for an empty target.
     if !names.isEmpty { mark = try await makeMigration().lookAtTarget() }
     guard let mark else {
-      try checkRoom()
+      try checkCapacity()
       return "The target is empty and has enough capacity."
     }
     return mark.isFinished
@@ -84,7 +84,7 @@ struct MigrationJob {
       : "A run that started at \(RFC3339.text(mark.begunAt)) was interrupted and would be resumed."
   }
 
-  private func checkRoom() throws(MigrationFailure) {
+  private func checkCapacity() throws(MigrationFailure) {
     let complaint = logs.room().complaint(
       bytes: plan.bytes, logs: plan.shards.count, replicas: replicas)
     guard let complaint else { return }
@@ -138,7 +138,7 @@ struct MigrationJob {
   func run(isQuiet: Bool) async throws(MigrationFailure) {
     try await checkBatches()
     let migration = try await makeMigration()
-    if try await migration.lookAtTarget() == nil { try checkRoom() }
+    if try await migration.lookAtTarget() == nil { try checkCapacity() }
     let report = MigrationReport(migration, isQuiet: isQuiet)
     let outcome: Migration.Outcome
     do {
@@ -161,14 +161,14 @@ struct MigrationJob {
   /// Instructions for starting the cluster after the migration.
   private var next: String {
     var command = """
-        MILLRACE_STORE='\(place.description)' \\
+        MILLRACE_STORE='\(location.description)' \\
           millrace serve --data /var/lib/millrace-node --node n1 --listen 127.0.0.1:8420
       """
     var remarks = """
       Do not start the old server again: \(directory) is unchanged and will not receive the \
       cluster's writes.
       """
-    if place.password != nil { remarks = "Replace the asterisks with the password. " + remarks }
+    if location.password != nil { remarks = "Replace the asterisks with the password. " + remarks }
     if plan.connectors > 0 {
       command += " \\\n    --connectors DIR --connector-key PATH"
       remarks += """

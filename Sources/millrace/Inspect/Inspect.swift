@@ -48,7 +48,7 @@ extension StoreInspector {
       return try StoreInspector(directory)
     } catch {
       Console.error("millrace: \(error)\n")
-      throw InspectionExit.cannotLook
+      throw InspectionExit.cannotInspect
     }
   }
 }
@@ -56,5 +56,5 @@ extension StoreInspector {
 /// The failure exit codes of `inspect` and `verify`.
 enum InspectionExit {
   static let damaged = ExitCode(1)
-  static let cannotLook = ExitCode(2)
+  static let cannotInspect = ExitCode(2)
 }

@@ -56,7 +56,7 @@ struct Progress {
   private let clock = SystemTime()
   private let started: Duration
   private var last: Duration
-  private var hasTold = false
+  private var hasPrinted = false
 
   init(isQuiet: Bool) {
     self.isQuiet = isQuiet
@@ -69,7 +69,7 @@ struct Progress {
     let now = clock.monotonic
     guard !isQuiet, now - last >= (isTerminal ? .milliseconds(200) : .seconds(5)) else { return }
     last = now
-    hasTold = true
+    hasPrinted = true
     let text =
       total.map { total in
         let percent = total == 0 ? 100 : done * 100 / total
@@ -79,6 +79,6 @@ struct Progress {
   }
 
   func end() {
-    if hasTold, isTerminal { Console.error("\r\u{1b}[K") }
+    if hasPrinted, isTerminal { Console.error("\r\u{1b}[K") }
   }
 }

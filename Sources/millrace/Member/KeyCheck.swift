@@ -12,7 +12,7 @@ struct KeyCheck {
   init(members: [(id: String, keys: [KeyID])]) { self.members = members }
 
   /// Returns why `key` cannot become the primary key, or nil if every member has it.
-  func trouble(using key: KeyID) -> String? {
+  func problem(using key: KeyID) -> String? {
     let without = members.filter { !$0.keys.contains(key) }.map(\.id)
     guard !without.isEmpty else { return nil }
     return
@@ -21,7 +21,7 @@ struct KeyCheck {
   }
 
   /// Returns why `key` cannot be removed, or nil if no member encrypts with it.
-  func trouble(removing key: KeyID) -> String? {
+  func problem(removing key: KeyID) -> String? {
     let users = members.filter { $0.keys.first == key }.map(\.id)
     guard !users.isEmpty else { return nil }
     return
@@ -29,15 +29,15 @@ struct KeyCheck {
   }
 
   /// Returns the problems that changing the local keys would cause.
-  func troubles(from old: [KeyID], to new: [KeyID]) -> [String] {
-    var troubles: [String] = []
-    if let first = new.first, first != old.first, let trouble = trouble(using: first) {
-      troubles.append(trouble)
+  func problems(from old: [KeyID], to new: [KeyID]) -> [String] {
+    var problems: [String] = []
+    if let first = new.first, first != old.first, let problem = problem(using: first) {
+      problems.append(problem)
     }
     for key in old where !new.contains(key) {
-      if let trouble = trouble(removing: key) { troubles.append(trouble) }
+      if let problem = problem(removing: key) { problems.append(problem) }
     }
-    return troubles
+    return problems
   }
 
   /// Formats a list such as "n1, n2 and 3 others".

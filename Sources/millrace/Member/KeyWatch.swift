@@ -17,7 +17,7 @@ final class KeyWatch {
   /// Call once a second.
   /// - Returns: The new keys if they have changed.
   @discardableResult
-  func look(_ driver: MemberDriver) -> Keyring? {
+  func poll(_ driver: MemberDriver) -> Keyring? {
     guard let mark = file.mark, mark != self.mark else { return nil }
     return read(driver)
   }
@@ -32,7 +32,7 @@ final class KeyWatch {
       guard keyring.ids != old else { return nil }
       logger.notice("reloaded the keys", metadata: ["keys": "\(keyring.ids.map(\.description))"])
       let check = KeyCheck(driver.core.members.filter { $0.status.isPresent && $0.id != own })
-      for trouble in check.troubles(from: old, to: keyring.ids) { logger.warning("\(trouble)") }
+      for problem in check.problems(from: old, to: keyring.ids) { logger.warning("\(problem)") }
       driver.perform(.setKeyring(keyring))
       return keyring
     } catch {

@@ -74,7 +74,7 @@ struct KeysUse: ParsableCommand {
   func run() throws {
     let file = try options.file()
     let key = try target.id()
-    try target.ask(options) { $0.trouble(using: key) }
+    try target.verify(options) { $0.problem(using: key) }
     try change(file) { keyring throws(KeyringError) in try keyring.use(key) }
   }
 }
@@ -89,7 +89,7 @@ struct KeysRemove: ParsableCommand {
   func run() throws {
     let file = try options.file()
     let key = try target.id()
-    try target.ask(options) { $0.trouble(removing: key) }
+    try target.verify(options) { $0.problem(removing: key) }
     try change(file) { keyring throws(KeyringError) in try keyring.remove(key) }
   }
 }
@@ -111,12 +111,12 @@ struct KeysList: ParsableCommand {
     var ids = keyring.ids
     for id in check.members.flatMap(\.keys) where !ids.contains(id) { ids.append(id) }
     for id in ids {
-      let place =
+      let status =
         id == ids.first ? "in use" : keyring[id] == nil ? "not installed locally" : "installed"
       let having = check.members.filter { $0.keys.contains(id) }.count
       let using = check.members.filter { $0.keys.first == id }.count
       Console.output(
-        "\(id) \(place); installed on \(having) of \(check.members.count) members, in use on "
+        "\(id) \(status); installed on \(having) of \(check.members.count) members, in use on "
           + "\(using)\n")
     }
   }
@@ -130,7 +130,7 @@ struct KeyTarget: ParsableArguments {
 
   func id() throws -> KeyID {
     guard let id = KeyID(hexadecimal: key) else {
-      throw complaint(
+      throw fail(
         "\"\(key)\" is not a valid key ID",
         "A key ID has eight hexadecimal digits. Run `millrace member keys list` to see the IDs.",
         EX_USAGE)
@@ -139,7 +139,7 @@ struct KeyTarget: ParsableArguments {
   }
 
   /// If `--http` is set, queries that member and rejects a change that would disconnect any member.
-  func ask(_ options: MemberKeyOptions, _ trouble: (KeyCheck) -> String?) throws {
+  func verify(_ options: MemberKeyOptions, _ problem: (KeyCheck) -> String?) throws {
     guard let check = try options.check() else {
       if !force {
         Console.error(
@@ -148,16 +148,16 @@ struct KeyTarget: ParsableArguments {
       }
       return
     }
-    guard let trouble = trouble(check), !force else { return }
-    throw complaint(
-      trouble, "Update the keys on those members first, or use --force to apply the change anyway.")
+    guard let problem = problem(check), !force else { return }
+    throw fail(
+      problem, "Update the keys on those members first, or use --force to apply the change anyway.")
   }
 }
 
 extension MemberKeyOptions {
   func file() throws -> KeyFile {
     guard let keyFile else {
-      throw complaint("--key-file is required", "Specify the path of the key file.", EX_USAGE)
+      throw fail("--key-file is required", "Specify the path of the key file.", EX_USAGE)
     }
     return KeyFile(keyFile)
   }
@@ -168,22 +168,21 @@ extension MemberKeyOptions {
     if text.hasPrefix("http://") { text.removeFirst("http://".count) }
     if text.hasSuffix("/") { text.removeLast() }
     guard let address = ListenAddress(text) else {
-      throw complaint(
+      throw fail(
         "--http: \"\(text)\" is not a valid HOST:PORT address",
         "Use an address such as 127.0.0.1:9000.", EX_USAGE)
     }
-    do throws(QueryFault) {
+    do throws(QueryError) {
       return try MemberQuery.keys(at: address)
     } catch {
-      throw complaint(
+      throw fail(
         "--http: \(error)", "Specify a member that was started with --http, or omit --http.")
     }
   }
 }
 
-private func complaint(_ reason: String, _ remedy: String, _ code: CInt = EXIT_FAILURE) -> ExitCode
-{
-  Console.error("millrace: \(reason). \(remedy)\n")
+private func fail(_ reason: String, _ hint: String, _ code: CInt = EXIT_FAILURE) -> ExitCode {
+  Console.error("millrace: \(reason). \(hint)\n")
   return ExitCode(code)
 }
 
@@ -195,13 +194,13 @@ private func attempt<Value>(
     return try body(file)
   } catch {
     if case .system(_, EEXIST) = error {
-      throw complaint(
+      throw fail(
         "--key-file: \(file.path) already exists",
         "Generate the key in a new file, then add it with `millrace member keys install`.")
     }
-    throw complaint(
+    throw fail(
       "\(StartFailure(error, path: file.path).reason)",
-      StartFailure(error, path: file.path).remedy)
+      StartFailure(error, path: file.path).hint)
   }
 }
 
@@ -228,7 +227,7 @@ private func changed(
   do throws(KeyringError) {
     try body(&keyring)
   } catch {
-    let (reason, remedy): (String, String) =
+    let (reason, hint): (String, String) =
       switch error {
       case .full(let keysMax):
         (
@@ -245,7 +244,7 @@ private func changed(
           "Switch to another key first with `millrace member keys use`."
         )
       }
-    throw complaint(reason, remedy)
+    throw fail(reason, hint)
   }
   return keyring
 }

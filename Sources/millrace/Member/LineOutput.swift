@@ -8,7 +8,7 @@ import NIOCore
 /// instead. A writable pipe accepts 4,096 bytes without blocking (PIPE_BUF in pipe(7)).
 final class LineOutput {
   static let bytesMax = 4 << 20
-  private static let pieceBytes = 4096
+  private static let chunkBytes = 4096
   private static let pause = TimeAmount.milliseconds(20)
   private static let longPause = TimeAmount.seconds(1)
 
@@ -60,7 +60,7 @@ final class LineOutput {
       if events & Int16(POLLERR | POLLNVAL) != 0 { return close() }
       guard events & Int16(POLLOUT) != 0 else { return wait(Self.pause) }
       let count = pending.withUnsafeReadableBytes {
-        Glibc.write(descriptor, $0.baseAddress, min($0.count, Self.pieceBytes))
+        Glibc.write(descriptor, $0.baseAddress, min($0.count, Self.chunkBytes))
       }
       if count < 0, errno == EINTR { continue }
       if count < 0, errno == EPIPE || errno == EBADF { return close() }
@@ -77,8 +77,8 @@ final class LineOutput {
   }
 
   private func events() -> Int16 {
-    var look = pollfd(fd: descriptor, events: Int16(POLLOUT), revents: 0)
-    return poll(&look, 1, 0) >= 0 ? look.revents : 0
+    var request = pollfd(fd: descriptor, events: Int16(POLLOUT), revents: 0)
+    return poll(&request, 1, 0) >= 0 ? request.revents : 0
   }
 
   private func close() {

@@ -42,7 +42,7 @@ struct MemberCommand: ParsableCommand {
   func run() throws {
     let settings: MemberSettings
     let metadata: Metadata
-    do throws(FlagFault) {
+    do throws(FlagError) {
       settings = try MemberSettings(options, http: keys.http)
       metadata = try MemberSettings.metadata(settings.metadata, file: options.metadataFile)
     } catch {

@@ -6,7 +6,7 @@ import Wire
 enum MemberMetrics {
   static func samples(_ driver: MemberDriver) -> [MetricSample] {
     let core = driver.core
-    return state(core) + packets(core.counters) + doings(core.counters) + sockets(driver.counters)
+    return state(core) + packets(core.counters) + activity(core.counters) + sockets(driver.counters)
   }
 
   private static func state(_ core: Swim) -> [MetricSample] {
@@ -71,7 +71,7 @@ enum MemberMetrics {
     return samples
   }
 
-  private static func doings(_ counters: SwimCounters) -> [MetricSample] {
+  private static func activity(_ counters: SwimCounters) -> [MetricSample] {
     EventKind.allCases.map { kind in
       counter(
         "events", "Membership events emitted, by kind.", counters.events[kind],

@@ -97,11 +97,11 @@ struct MemberOptions: ParsableArguments {
 extension LogFormat: ExpressibleByArgument {}
 
 /// An invalid flag, and a suggested fix.
-struct FlagFault: Error, Equatable, CustomStringConvertible {
+struct FlagError: Error, Equatable, CustomStringConvertible {
   var flag: String
   var reason: String
-  var remedy: String
-  var description: String { "\(flag): \(reason). \(remedy)" }
+  var hint: String
+  var description: String { "\(flag): \(reason). \(hint)" }
 }
 
 /// The parsed and validated flags.
@@ -114,61 +114,61 @@ struct MemberSettings {
   var http: ListenAddress?
   var impairment: Impairment?
 
-  init(_ options: MemberOptions, http: String?) throws(FlagFault) {
+  init(_ options: MemberOptions, http: String?) throws(FlagError) {
     guard let text = options.id else {
-      throw FlagFault(
+      throw FlagError(
         flag: "--id", reason: "a unique member name is required",
-        remedy: "Use a name that stays the same across restarts, such as --id n1.")
+        hint: "Use a name that stays the same across restarts, such as --id n1.")
     }
     guard let id = MemberID(text) else {
-      throw FlagFault(
+      throw FlagError(
         flag: "--id", reason: "\"\(text)\" is not a valid member name",
-        remedy: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
+        hint: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
     }
     self.id = id
     bind = try Self.address("--bind", options.bind)
-    advertise = try options.advertise.map { text throws(FlagFault) in
+    advertise = try options.advertise.map { text throws(FlagError) in
       try Self.address("--advertise", text)
     }
     join = []
     for text in options.join {
       let address = try Self.address("--join", text)
       guard let target = JoinTarget(host: address.host, port: address.port) else {
-        throw FlagFault(
+        throw FlagError(
           flag: "--join", reason: "\(text) must have a port other than 0",
-          remedy: "Specify the port that the other member listens on.")
+          hint: "Specify the port that the other member listens on.")
       }
       join.append(target)
     }
     metadata = []
     for text in options.metadata { metadata.append(try Self.pair("--metadata", text)) }
-    self.http = try http.map { text throws(FlagFault) in try Self.address("--http", text) }
-    impairment = try options.impair.map { text throws(FlagFault) in
+    self.http = try http.map { text throws(FlagError) in try Self.address("--http", text) }
+    impairment = try options.impair.map { text throws(FlagError) in
       guard let impairment = Impairment(text) else {
-        throw FlagFault(
+        throw FlagError(
           flag: "--impair", reason: "\"\(text)\" is not a valid specification",
-          remedy: "Use the format loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s.")
+          hint: "Use the format loss=0.3,delay=5ms..20ms,seed=7,from=10s,until=70s.")
       }
       return impairment
     }
   }
 
-  private static func address(_ flag: String, _ text: String) throws(FlagFault) -> ListenAddress {
+  private static func address(_ flag: String, _ text: String) throws(FlagError) -> ListenAddress {
     guard let address = ListenAddress(text) else {
-      throw FlagFault(
+      throw FlagError(
         flag: flag, reason: "\"\(text)\" is not a valid HOST:PORT address",
-        remedy: "Use an address such as 127.0.0.1:8421, node7.example:8421 or [::1]:8421.")
+        hint: "Use an address such as 127.0.0.1:8421, node7.example:8421 or [::1]:8421.")
     }
     return address
   }
 
   private static func pair(
     _ flag: String, _ text: some StringProtocol
-  ) throws(FlagFault) -> (name: String, value: String) {
+  ) throws(FlagError) -> (name: String, value: String) {
     guard let sign = text.firstIndex(of: "=") else {
-      throw FlagFault(
+      throw FlagError(
         flag: flag, reason: "\"\(text)\" is not in the format NAME=VALUE",
-        remedy: "Use a pair such as zone=b.")
+        hint: "Use a pair such as zone=b.")
     }
     return (String(text[..<sign]), String(text[text.index(after: sign)...]))
   }
@@ -176,14 +176,14 @@ struct MemberSettings {
   /// Merges the metadata from the flags and the file. A flag overrides the same name in the file.
   static func metadata(
     _ flags: [(name: String, value: String)], file: String?
-  ) throws(FlagFault) -> Metadata {
+  ) throws(FlagError) -> Metadata {
     var pairs = flags
     if let file {
       switch Environment.text(of: file, bytesMax: 64 << 10) {
-      case .failure(let fault):
-        throw FlagFault(
-          flag: "--metadata-file", reason: "cannot read \(file): \(fault)",
-          remedy: "Check the path and the file's permissions.")
+      case .failure(let problem):
+        throw FlagError(
+          flag: "--metadata-file", reason: "cannot read \(file): \(problem)",
+          hint: "Check the path and the file's permissions.")
       case .success(let text):
         for line in text.split(whereSeparator: \.isNewline) {
           let line = line.drop { $0.isWhitespace }
@@ -196,7 +196,7 @@ struct MemberSettings {
     do throws(MetadataError) {
       return try Metadata(pairs: pairs)
     } catch {
-      let (reason, remedy) =
+      let (reason, hint) =
         switch error {
         case .invalidName(let name):
           (
@@ -211,7 +211,7 @@ struct MemberSettings {
             "Shorten the metadata, or store large values elsewhere and announce their location."
           )
         }
-      throw FlagFault(flag: "--metadata", reason: reason, remedy: remedy)
+      throw FlagError(flag: "--metadata", reason: reason, hint: hint)
     }
   }
 }

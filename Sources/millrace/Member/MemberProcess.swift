@@ -26,11 +26,11 @@ final class MemberProcess {
   /// Runs the member on this thread until the process exits.
   static func run(_ start: MemberStart) -> Never {
     fillStandardDescriptors()
-    let wishes = Signals.pipe()
+    let requests = Signals.pipe()
     ProcessMemory.useOneArena()
     MultiThreadedEventLoopGroup.withCurrentThreadAsEventLoop { loop in
       let process = MemberProcess(start, on: loop)
-      process.listen(to: wishes)
+      process.listen(to: requests)
       process.begin()
     }
     preconditionFailure("a member's event loop must run until the process exits")
@@ -66,7 +66,7 @@ final class MemberProcess {
     Task {
       do {
         let server = try await HTTPServer.start(configuration, on: loop) { _ in
-          { exchange in process.value.answer(exchange) }
+          { exchange in process.value.handle(exchange) }
         }
         loop.execute { process.value.beginMember(http: server.address) }
       } catch {
@@ -107,15 +107,15 @@ final class MemberProcess {
 
   private func logAddress(_ address: SocketAddress, _ http: SocketAddress?) {
     let host = ListenAddress(host: address.ipAddress ?? "", port: address.port ?? 0)
-    var facts: Logger.Metadata = [
+    var metadata: Logger.Metadata = [
       "id": "\(start.setup.id)", "address": "\(host)", "generation": "\(start.setup.generation)",
       "keys": "\(start.setup.keyring.map { $0.ids.map(\.description) } ?? [])",
     ]
     if let http {
       let host = ListenAddress(host: http.ipAddress ?? "", port: http.port ?? 0)
-      facts["http"] = "http://\(host)"
+      metadata["http"] = "http://\(host)"
     }
-    start.logger.notice("listening", metadata: facts)
+    start.logger.notice("listening", metadata: metadata)
     if start.setup.keyring == nil, !address.isLoopback {
       start.logger.warning(
         """
@@ -125,7 +125,7 @@ final class MemberProcess {
     }
   }
 
-  private func answer(_ exchange: any Exchange) {
+  private func handle(_ exchange: any Exchange) {
     if let pages { return pages.handle(exchange) }
     // The request arrived before the gossip sockets were bound.
     _ = exchange.respond(503, Headers([("retry-after", "1")]), nil)
@@ -168,10 +168,10 @@ final class MemberProcess {
 
   // MARK: Signals and files
 
-  private func listen(to wishes: CInt) {
+  private func listen(to requests: CInt) {
     let reader = NIOLoopBound(
-      SignalReader { [unowned self] wish in
-        switch wish {
+      SignalReader { [unowned self] request in
+        switch request {
         case .stop: leave(because: "received a stop signal")
         case .reload: reload()
         }
@@ -182,7 +182,7 @@ final class MemberProcess {
           try channel.pipeline.syncOperations.addHandler(reader.value)
         }
       }
-      .takingOwnershipOfDescriptor(input: wishes)
+      .takingOwnershipOfDescriptor(input: requests)
       .whenFailure { preconditionFailure("cannot listen for signals: \($0)") }
   }
 
@@ -190,8 +190,8 @@ final class MemberProcess {
   private func tick() {
     output.check()
     secondsQuiet += 1
-    if secondsQuiet == ProcessMemory.quietSeconds { memory.giveBack() }
-    keys?.look(driver)
+    if secondsQuiet == ProcessMemory.quietSeconds { memory.releasePages() }
+    keys?.poll(driver)
     loop.assumeIsolated().scheduleTask(in: .seconds(1)) { self.tick() }
   }
 
@@ -199,7 +199,7 @@ final class MemberProcess {
     // Ignore a reload during startup.
     guard driver != nil else { return }
     keys?.read(driver)
-    do throws(FlagFault) {
+    do throws(FlagError) {
       driver.perform(
         .setMetadata(
           try MemberSettings.metadata(
@@ -215,14 +215,14 @@ final class MemberProcess {
 /// Reads signal numbers from the signal pipe.
 private final class SignalReader: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
-  private let heard: (Signals.SignalRequest) -> Void
+  private let onRequest: (Signals.SignalRequest) -> Void
   private var counter = Signals.Counter()
 
-  init(heard: @escaping (Signals.SignalRequest) -> Void) { self.heard = heard }
+  init(onRequest: @escaping (Signals.SignalRequest) -> Void) { self.onRequest = onRequest }
 
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
     for byte in unwrapInboundIn(data).readableBytesView {
-      if let wish = counter.wish(byte) { heard(wish) }
+      if let request = counter.request(byte) { onRequest(request) }
     }
   }
 }

@@ -57,7 +57,7 @@ struct MemberStart {
           reason:
             "--bind: \(settings.bind.host) is a wildcard address, which other members cannot "
             + "connect to",
-          remedy:
+          hint:
             "Specify the address to announce, such as --advertise 10.0.0.7:\(settings.bind.port).")
       }
       return nil
@@ -66,7 +66,7 @@ struct MemberStart {
     guard let endpoint = Endpoint(address), endpoint.isUnicast else {
       throw StartFailure(
         reason: "--advertise: other members cannot reach \(advertise)",
-        remedy: "Specify a unicast address and the port at which this member is reachable.")
+        hint: "Specify a unicast address and the port at which this member is reachable.")
     }
     return endpoint
   }

@@ -48,11 +48,11 @@ struct MemberState {
         throw StartFailure(
           reason: "\(flag): \(directory) is in use by another member"
             + (process.map { " (process \($0))" } ?? ""),
-          remedy: "Stop the other member first, or use a separate directory for this one.")
+          hint: "Stop the other member first, or use a separate directory for this one.")
       default:
         throw StartFailure(
           reason: "\(flag): cannot use \(directory): \(error)",
-          remedy:
+          hint:
             "Check that this user can write to the directory and that the disk has free space.")
       }
     }
@@ -66,7 +66,7 @@ struct MemberState {
     } catch {
       throw StartFailure(
         reason: "\(flag): cannot write \(file.path): \(error)",
-        remedy: "Check that this user can write to the directory and that the disk has free space.")
+        hint: "Check that this user can write to the directory and that the disk has free space.")
     }
   }
 
@@ -78,7 +78,7 @@ struct MemberState {
       if case .foreign(let owner) = error {
         throw StartFailure(
           reason: "\(flag): \(file.path) belongs to member \(owner)",
-          remedy:
+          hint:
             "Use a separate directory for each member, or delete this directory to discard its "
             + "contents.")
       }
@@ -109,16 +109,16 @@ extension ListenAddress {
     } catch {
       throw StartFailure(
         reason: "\(flag): cannot resolve host \(host)",
-        remedy: "Use an address of this machine. Run `ip address` to list them.")
+        hint: "Use an address of this machine. Run `ip address` to list them.")
     }
   }
 }
 
 extension StartFailure {
-  init(_ fault: KeyFileFault, path: String, flag: String = "--key-file") {
-    reason = "\(flag): cannot use \(path): \(fault)"
-    remedy =
-      switch fault {
+  init(_ problem: KeyFileFault, path: String, flag: String = "--key-file") {
+    reason = "\(flag): cannot use \(path): \(problem)"
+    hint =
+      switch problem {
       case .exposed: "Restrict the file to its owner: chmod 600 \(path)"
       case .system(_, ENOENT):
         "Create the file and copy it to every member: millrace member keys generate --key-file "
@@ -132,7 +132,7 @@ extension StartFailure {
 
   init(_ failure: SocketFailure, bind: ListenAddress, flag: String = "--bind") {
     reason = "\(flag): cannot listen on \(bind) with \(failure)"
-    remedy =
+    hint =
       switch failure.code {
       case EADDRINUSE:
         """

@@ -8,10 +8,10 @@ struct ProcessMemory {
 
   /// On a page fault, the kernel also maps the surrounding 64 KiB (fault-around), which quadruples a member's resident
   /// size. Fault-around stays within one mapping, so large mappings are split into chunks of this size.
-  private static let pieceBytes = 16 << 10
+  private static let chunkBytes = 16 << 10
   private static let largeBytes = 1 << 20
 
-  private var areCut = false
+  private var areSplit = false
 
   /// Uses one malloc arena for all threads. A member has only one thread, plus an occasional one for DNS or a sync.
   static func useOneArena() { millrace_use_one_arena() }
@@ -19,21 +19,21 @@ struct ProcessMemory {
   /// Releases free heap pages, and the clean file-backed pages that were needed only once, such as relocation tables,
   /// symbols and argument parsing. Pages that are needed again are faulted back in. The kernel would reclaim them only
   /// under memory pressure, and until then an idle member would appear three times as large.
-  mutating func giveBack() {
+  mutating func releasePages() {
     // Work inside the callback, where no library can be unloaded.
     _ = dl_iterate_phdr(
-      { info, _, areCut in
-        guard let info, let areCut else { return 0 }
+      { info, _, areSplit in
+        guard let info, let areSplit else { return 0 }
         let module = millrace_segments_of(info).pointee
         // The vDSO is not backed by a file.
         if let name = module.name, strncmp(name, "linux-vdso", 10) == 0 { return 0 }
         for index in 0..<Int(module.count) {
           guard let pages = CleanPages(module.headers[index], base: module.base) else { continue }
-          pages.giveBack(areCut: areCut.load(as: Bool.self))
+          pages.releasePages(areSplit: areSplit.load(as: Bool.self))
         }
         return 0
-      }, &areCut)
-    areCut = true
+      }, &areSplit)
+    areSplit = true
     millrace_trim_heap()
   }
 
@@ -53,12 +53,12 @@ struct ProcessMemory {
       count = Int(end - first)
     }
 
-    func giveBack(areCut: Bool) {
-      if !areCut, count >= largeBytes {
+    func releasePages(areSplit: Bool) {
+      if !areSplit, count >= largeBytes {
         // The kernel splits a mapping where flags differ. MADV_DONTDUMP is harmless here, because core dumps exclude
         // file mappings anyway.
-        for place in stride(from: 0, to: count - pieceBytes, by: 2 * pieceBytes) {
-          _ = madvise(start + place, pieceBytes, CInt(MADV_DONTDUMP))
+        for place in stride(from: 0, to: count - chunkBytes, by: 2 * chunkBytes) {
+          _ = madvise(start + place, chunkBytes, CInt(MADV_DONTDUMP))
         }
       }
       _ = madvise(start, count, CInt(MADV_DONTNEED))
@@ -68,5 +68,5 @@ struct ProcessMemory {
 
 extension ProcessMemory {
   /// Makes malloc return large freed blocks to the system. Call this once, before any thread starts.
-  static func giveBackLargeBlocks() { millrace_give_back_large_blocks() }
+  static func releaseLargeBlocks() { millrace_give_back_large_blocks() }
 }

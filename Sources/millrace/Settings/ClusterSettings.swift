@@ -42,10 +42,10 @@ struct ClusterSettings: Sendable, Equatable {
   @Declared(
     .value(
       "node", "NAME", "Unique name of this node. Defaults to the host name.", \.cluster.node,
-      read: { text throws(Setting.Refusal) in
+      read: { text throws(Setting.Rejection) in
         guard NodeName.isValid(text) else {
-          throw Setting.Refusal(
-            reason: "\"\(text)\" is not a valid node name", remedy: NodeName.rule)
+          throw Setting.Rejection(
+            reason: "\"\(text)\" is not a valid node name", hint: NodeName.rule)
         }
         return text
       }, show: { $0.cluster.node.map(JSONValue.string) }))
@@ -75,11 +75,11 @@ struct ClusterSettings: Sendable, Equatable {
       Joining is retried until it succeeds.
       """,
       \.cluster.join
-    ) { text throws(Setting.Refusal) in
+    ) { text throws(Setting.Rejection) in
       guard let address = ListenAddress(text), address.port > 0 else {
-        throw Setting.Refusal(
+        throw Setting.Rejection(
           reason: "\"\(text)\" is not a valid HOST:PORT address",
-          remedy: "Use an address such as 10.0.0.7:8421 or millrace.default.svc:8421.")
+          hint: "Use an address such as 10.0.0.7:8421 or millrace.default.svc:8421.")
       }
     }.repeatable)
   var join: [String] = []
@@ -95,11 +95,11 @@ struct ClusterSettings: Sendable, Equatable {
     .value(
       "zone", "NAME", "Failure domain of this node, such as a rack or an availability zone.",
       \.cluster.zone,
-      read: { text throws(Setting.Refusal) in
+      read: { text throws(Setting.Rejection) in
         guard ResourceName.isValid(text), text.utf8.count <= 64 else {
-          throw Setting.Refusal(
+          throw Setting.Rejection(
             reason: "\"\(text)\" is not a valid zone name",
-            remedy: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
+            hint: "Use 1 to 64 letters, digits, dots, underscores or hyphens.")
         }
         return text
       }, show: { $0.cluster.zone.map(JSONValue.string) }))
@@ -145,60 +145,60 @@ extension Configuration {
   }
 
   /// Returns the conflicts between cluster settings. On a single server, any cluster setting is an error.
-  func clusterFaults(place: (String) -> String) -> [SettingFault] {
-    guard case .nats(let nats) = storePlace else { return lonelyFaults(place: place) }
-    var faults: [SettingFault] = []
-    func refuse(_ setting: String, _ reason: String, _ remedy: String) {
-      faults.append(SettingFault(place: place(setting), reason: reason, remedy: remedy))
+  func clusterErrors(source: (String) -> String) -> [SettingError] {
+    guard case .nats(let nats) = storeLocation else { return singleServerErrors(source: source) }
+    var errors: [SettingError] = []
+    func reject(_ setting: String, _ reason: String, _ hint: String) {
+      errors.append(SettingError(source: source(setting), reason: reason, hint: hint))
     }
     if nats.user != nil, cluster.storeCredentials != nil {
-      refuse(
+      reject(
         "store-credentials", "the store URL already contains a user name",
         "Use either a credentials file or a user and password in the URL, not both.")
     }
     if connectors != nil, connectorKey == nil {
-      refuse(
+      reject(
         "connectors", "a cluster requires --connector-key, because a connector can run on any node",
         "Set --connector-key to a copy of the same key file on every node.")
     }
     if truncateDamaged {
-      refuse(
+      reject(
         "truncate-damaged",
         "this setting does not apply to a cluster, whose logs are stored in NATS",
         "Remove the setting. If a NATS server has lost its disk, see docs/cluster.md.")
     }
-    addressFaults(refuse)
-    return faults
+    checkAddresses(reject)
+    return errors
   }
 
-  private func addressFaults(_ refuse: (String, String, String) -> Void) {
+  private func checkAddresses(_ reject: (String, String, String) -> Void) {
     let listening = try? listen.resolved()
     if listening?.isAnyAddress == true, cluster.advertise == nil {
-      refuse(
+      reject(
         "listen", "\(listen.host) is a wildcard address, which other nodes cannot connect to",
         "Specify the address to announce, such as --advertise 10.0.0.7:\(listen.port).")
     }
     if let advertise = cluster.advertise, advertise.port == 0 {
-      refuse(
+      reject(
         "advertise", "\(advertise) must have a port other than 0",
         "Specify the port at which this node's HTTP API is reachable.")
     }
     guard let gossip = try? gossipAddress.resolved() else {
-      return refuse(
+      return reject(
         "gossip", "cannot resolve host \(gossipAddress.host)",
         "Use an address of this machine. Run `ip address` to list them.")
     }
     if gossip.isLoopback { return }
     let http = cluster.advertise ?? listen
     if (try? http.resolved())?.isLoopback == true {
-      refuse(
+      reject(
         cluster.advertise == nil ? "listen" : "advertise",
         "this node would announce the loopback address \(http), which other machines cannot reach",
         "Specify an address that they can reach, such as --advertise 10.0.0.7:\(http.port).")
     }
     // `--insecure` applies only to clients. Nodes trust each other completely, so they always need a key.
     if cluster.clusterKey == nil {
-      refuse(
+      reject(
         "cluster-key",
         """
         a cluster key is required, because any host that can reach \(gossipAddress) could \
@@ -211,7 +211,7 @@ extension Configuration {
   }
 
   /// Rejects cluster settings on a single server, because nodes cannot form a cluster without a shared store.
-  private func lonelyFaults(place: (String) -> String) -> [SettingFault] {
+  private func singleServerErrors(source: (String) -> String) -> [SettingError] {
     let alone = ClusterSettings()
     let given: [(String, Bool)] = [
       ("store-credentials", cluster.storeCredentials != nil), ("store-ca", cluster.storeCA != nil),
@@ -221,10 +221,10 @@ extension Configuration {
       ("cluster-key", cluster.clusterKey != nil), ("zone", cluster.zone != nil),
     ]
     return given.filter(\.1).map { setting, _ in
-      SettingFault(
-        place: place(setting),
+      SettingError(
+        source: source(setting),
         reason: "this setting applies only to a cluster, but the store is a local directory",
-        remedy: "Set the same --store nats://HOST:PORT,…/NAME on all nodes, or remove this setting."
+        hint: "Set the same --store nats://HOST:PORT,…/NAME on all nodes, or remove this setting."
       )
     }
   }

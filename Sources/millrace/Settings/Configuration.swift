@@ -152,7 +152,7 @@ struct Configuration: Sendable, Equatable {
       "cors-origins", "ORIGIN,…",
       "Origins allowed to make cross-origin (CORS) requests. Use * to allow all origins.",
       \.corsOrigins
-    ) { origin throws(Setting.Refusal) in
+    ) { origin throws(Setting.Rejection) in
       let isOrigin =
         origin == "*"
         || ["http://", "https://"].contains {
@@ -160,9 +160,9 @@ struct Configuration: Sendable, Equatable {
             && !origin.dropFirst($0.count).contains("/")
         }
       if !isOrigin {
-        throw Setting.Refusal(
+        throw Setting.Rejection(
           reason: "\"\(origin)\" is not a valid origin",
-          remedy: "Use a scheme and host without a path, such as https://app.example.org.")
+          hint: "Use a scheme and host without a path, such as https://app.example.org.")
       }
     })
   var corsOrigins: [String] = []
@@ -171,11 +171,11 @@ struct Configuration: Sendable, Equatable {
     .list(
       "webhook-allow", "CIDR,…",
       "Non-public address ranges that webhooks are allowed to connect to.", \.webhookAllow
-    ) { range throws(Setting.Refusal) in
+    ) { range throws(Setting.Rejection) in
       if AddressRange(range) == nil {
-        throw Setting.Refusal(
+        throw Setting.Rejection(
           reason: "\"\(range)\" is not a valid CIDR range",
-          remedy:
+          hint:
             "Use a network address and a prefix length, such as 10.0.0.0/8 or ::1/128.")
       }
     }.repeatable)
@@ -263,8 +263,9 @@ struct Configuration: Sendable, Equatable {
       Where to store streams: file:DIR for a single server, or nats://HOST:PORT,…/NAME for a \
       cluster.
       """,
-      \.storePlace, read: StorePlace.read, show: { .string($0.storePlace.text(data: $0.data)) }))
-  var storePlace: StorePlace = .file(nil)
+      \.storeLocation, read: StoreLocation.read,
+      show: { .string($0.storeLocation.text(data: $0.data)) }))
+  var storeLocation: StoreLocation = .file(nil)
 
   var cluster: ClusterSettings = .init()
 }
@@ -325,24 +326,24 @@ extension SocketAddress {
 extension Configuration {
   /// Returns the conflicts between settings that are valid individually. `source` returns where a setting was
   /// specified.
-  func faults(place: (String) -> String) -> [SettingFault] {
-    var faults: [SettingFault] = []
-    func refuse(_ setting: String, _ reason: String, _ remedy: String) {
-      faults.append(SettingFault(place: place(setting), reason: reason, remedy: remedy))
+  func errors(source: (String) -> String) -> [SettingError] {
+    var errors: [SettingError] = []
+    func reject(_ setting: String, _ reason: String, _ hint: String) {
+      errors.append(SettingError(source: source(setting), reason: reason, hint: hint))
     }
     if (tlsCert == nil) != (tlsKey == nil) {
       let (given, missing) = tlsCert == nil ? ("tls-key", "tls-cert") : ("tls-cert", "tls-key")
-      refuse(
+      reject(
         given, "this setting also requires --\(missing)",
         "Set both to enable TLS, or neither to use plain HTTP.")
     }
     if tlsClientCA != nil, tlsCert == nil {
-      refuse(
+      reject(
         "tls-client-ca", "client certificates require TLS, which is not enabled",
         "Also set --tls-cert and --tls-key.")
     }
     if tlsClientTokens, tlsClientCA == nil {
-      refuse(
+      reject(
         "tls-client-tokens", "the server is not configured to request client certificates",
         "Set --tls-client-ca to the CA that signs them.")
     }
@@ -354,24 +355,24 @@ extension Configuration {
       ("store-ca", cluster.storeCA), ("cluster-key", cluster.clusterKey),
     ] {
       guard let path, access(path, R_OK) != 0 else { continue }
-      refuse(
+      reject(
         setting, "cannot read \(path): \(String(cString: strerror(errno)))",
         "Check the path and the file's permissions.")
     }
     if recordBytesMax > bodyBytesMax {
-      refuse(
+      reject(
         "record-bytes-max", "the record size limit is larger than the request body size limit",
         "Increase --body-bytes-max, or decrease --record-bytes-max.")
     }
-    if let fault = listenFault(place: place("listen")) { faults.append(fault) }
-    return faults + signed.faults(place: place) + clusterFaults(place: place)
+    if let problem = listenError(source: source("listen")) { errors.append(problem) }
+    return errors + signed.errors(source: source) + clusterErrors(source: source)
   }
 
-  private func listenFault(place: String) -> SettingFault? {
+  private func listenError(source: String) -> SettingError? {
     if (try? listen.resolved()) != nil { return nil }
-    return SettingFault(
-      place: place, reason: "cannot resolve host \(listen.host)",
-      remedy: "Use an address of this machine, such as 127.0.0.1:\(listen.port).")
+    return SettingError(
+      source: source, reason: "cannot resolve host \(listen.host)",
+      hint: "Use an address of this machine, such as 127.0.0.1:\(listen.port).")
   }
 
   /// Whether authentication is mandatory, because other machines can reach the server and `--insecure` is not set.

@@ -9,7 +9,7 @@ extension Setting {
       scope `admin` to a JWT whose scope claim contains `ops`. Use a JSON array if a value \
       contains commas.
       """,
-    read: { text, configuration throws(Refusal) in
+    read: { text, configuration throws(Rejection) in
       configuration.signed.scopeMap = try scopeMappings(in: text)
     },
     show: { .array($0.signed.scopeMap.map(JSONValue.string)) }, readsJSONArrays: true)
@@ -20,7 +20,7 @@ extension Setting {
       More JWT issuers, as an array of objects with the fields issuer, audience, keys, keys_url, \
       secret, scope_claims, scope_map, leeway and accept_id_tokens.
       """,
-    read: { text, configuration throws(Refusal) in
+    read: { text, configuration throws(Rejection) in
       configuration.signed.additionalIssuers = try issuers(in: text)
     },
     show: { configuration in
@@ -30,7 +30,7 @@ extension Setting {
 
   // MARK: Scope map
 
-  private static func scopeMappings(in text: String) throws(Refusal) -> [String] {
+  private static func scopeMappings(in text: String) throws(Rejection) -> [String] {
     var mappings: [String] = []
     if let elements = (try? JSONValue.parse(text))?.asArray {
       for element in elements {
@@ -46,9 +46,9 @@ extension Setting {
       mappings = text.split(separator: ",").flatMap(splitAtSpaces)
     }
     if let invalid = mappings.first(where: { SignedTokenSettings.meaning($0) == nil }) {
-      throw Refusal(
+      throw Rejection(
         reason: "\"\(invalid)\" is not a valid VALUE=SCOPE mapping",
-        remedy: """
+        hint: """
           Use a mapping such as ops=admin or clerk=streams:read:*. Leave the scope empty to make a \
           value grant nothing. If a value contains commas, use a JSON array such as \
           ["Sales, EMEA=admin"].
@@ -80,30 +80,30 @@ extension Setting {
   /// The name of a `jwt-…` setting in an entry of `jwt-issuers`.
   private var issuerField: String { String(fileName.dropFirst("jwt_".count)) }
 
-  private static func issuers(in text: String) throws(Refusal) -> [SignedTokenSettings] {
+  private static func issuers(in text: String) throws(Rejection) -> [SignedTokenSettings] {
     let example =
       #"Use a value such as [{"issuer":"https://id.example.org","audience":"streams"}]."#
     guard let entries = (try? JSONValue.parse(text))?.asArray else {
-      throw Refusal(reason: "the value is not a JSON array", remedy: example)
+      throw Rejection(reason: "the value is not a JSON array", hint: example)
     }
     guard entries.count <= issuersMax else {
-      throw Refusal(
+      throw Rejection(
         reason: "the array has \(entries.count) issuers, and the limit is \(issuersMax)",
-        remedy: "Remove some issuers.")
+        hint: "Remove some issuers.")
     }
     var issuers: [SignedTokenSettings] = []
     for (index, entry) in entries.enumerated() {
       guard let fields = entry.asObject, fields["issuer"] != nil else {
-        throw Refusal(
-          reason: "entry \(index + 1) is not an object with the field issuer", remedy: example)
+        throw Rejection(
+          reason: "entry \(index + 1) is not an object with the field issuer", hint: example)
       }
       var parsed = Configuration()
       for (name, value) in fields {
-        do throws(Refusal) {
+        do throws(Rejection) {
           try readIssuerField(name, value, into: &parsed)
         } catch {
-          throw Refusal(
-            reason: "entry \(index + 1), \"\(name)\": \(error.reason)", remedy: error.remedy)
+          throw Rejection(
+            reason: "entry \(index + 1), \"\(name)\": \(error.reason)", hint: error.hint)
         }
       }
       issuers.append(parsed.signed)
@@ -113,15 +113,15 @@ extension Setting {
 
   private static func readIssuerField(
     _ name: String, _ value: JSONValue, into configuration: inout Configuration
-  ) throws(Refusal) {
+  ) throws(Rejection) {
     guard let setting = jwtIssuerSettings.first(where: { $0.issuerField == name }) else {
       let names = jwtIssuerSettings.map(\.issuerField).joined(separator: ", ")
-      throw Refusal(reason: "unknown field", remedy: "Valid fields: \(names).")
+      throw Rejection(reason: "unknown field", hint: "Valid fields: \(names).")
     }
     guard let text = setting.text(of: value) else {
-      throw Refusal(
+      throw Rejection(
         reason: "\(value.text()) is not a valid value",
-        remedy: "Use a string or an array of strings.")
+        hint: "Use a string or an array of strings.")
     }
     try setting.read(text, &configuration)
   }

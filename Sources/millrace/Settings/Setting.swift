@@ -9,7 +9,7 @@ struct Setting: Sendable {
   let placeholder: String?
   let help: String
   /// Parses and validates a value, and stores it in the configuration.
-  let read: @Sendable (String, inout Configuration) throws(Refusal) -> Void
+  let read: @Sendable (String, inout Configuration) throws(Rejection) -> Void
   /// Returns the value in the configuration file's format, or nil if it is not set.
   let show: @Sendable (Configuration) -> JSONValue?
   /// Whether `read` receives an array from the configuration file as JSON, instead of joined with commas.
@@ -28,19 +28,19 @@ struct Setting: Sendable {
   var fileName: String { String(name.map { $0 == "-" ? "_" : $0 }) }
 
   /// The reason why a value was rejected, and a suggested fix.
-  struct Refusal: Error, Equatable {
+  struct Rejection: Error, Equatable {
     var reason: String
-    var remedy: String
+    var hint: String
   }
 }
 
 /// An invalid setting, as reported to the operator.
-struct SettingFault: Error, Equatable, CustomStringConvertible {
+struct SettingError: Error, Equatable, CustomStringConvertible {
   /// Where the setting was specified: `--listen`, `MILLRACE_LISTEN`, or a line of the file.
-  var place: String
+  var source: String
   var reason: String
-  var remedy: String
-  var description: String { "\(place): \(reason). \(remedy)" }
+  var hint: String
+  var description: String { "\(source): \(reason). \(hint)" }
 }
 
 typealias ConfigurationPath<Value> = WritableKeyPath<Configuration, Value> & Sendable
@@ -49,13 +49,13 @@ extension Setting {
   private init<Value>(
     _ name: String, _ placeholder: String?, _ help: String,
     _ path: ConfigurationPath<Value>,
-    read: @escaping @Sendable (String) throws(Refusal) -> Value,
+    read: @escaping @Sendable (String) throws(Rejection) -> Value,
     show: @escaping @Sendable (Value) -> JSONValue?
   ) {
     self.name = name
     self.placeholder = placeholder
     self.help = help
-    self.read = { (text, configuration) throws(Refusal) in
+    self.read = { (text, configuration) throws(Rejection) in
       configuration[keyPath: path] = try read(text)
     }
     self.show = { show($0[keyPath: path]) }
@@ -64,12 +64,12 @@ extension Setting {
   /// A setting with its own parser and formatter.
   static func value<Value>(
     _ name: String, _ placeholder: String, _ help: String, _ path: ConfigurationPath<Value>,
-    read: @escaping @Sendable (String) throws(Refusal) -> Value,
+    read: @escaping @Sendable (String) throws(Rejection) -> Value,
     show: @escaping @Sendable (Configuration) -> JSONValue?
   ) -> Setting {
     Setting(
       name: name, placeholder: placeholder, help: help,
-      read: { (text, configuration) throws(Refusal) in
+      read: { (text, configuration) throws(Rejection) in
         configuration[keyPath: path] = try read(text)
       }, show: show)
   }
@@ -81,14 +81,14 @@ extension Setting {
 
   static func path(_ name: String, _ help: String, _ path: ConfigurationPath<String?>) -> Setting {
     Setting(
-      name, "PATH", help, path, read: { text throws(Refusal) in try nonempty(text) },
+      name, "PATH", help, path, read: { text throws(Rejection) in try nonempty(text) },
       show: { $0.map(JSONValue.string) })
   }
 
-  private static let nonempty: @Sendable (String) throws(Refusal) -> String = {
-    text throws(Refusal) in
+  private static let nonempty: @Sendable (String) throws(Rejection) -> String = {
+    text throws(Rejection) in
     guard !text.isEmpty else {
-      throw Refusal(reason: "the value is empty", remedy: "Specify a path, or omit the setting.")
+      throw Rejection(reason: "the value is empty", hint: "Specify a path, or omit the setting.")
     }
     return text
   }
@@ -103,16 +103,16 @@ extension Setting {
     _ name: String, _ help: String, _ path: ConfigurationPath<ListenAddress?>
   ) -> Setting {
     Setting(
-      name, "HOST:PORT", help, path, read: { text throws(Refusal) in try address(text) },
+      name, "HOST:PORT", help, path, read: { text throws(Rejection) in try address(text) },
       show: { $0.map { .string($0.description) } })
   }
 
-  private static let address: @Sendable (String) throws(Refusal) -> ListenAddress = {
-    text throws(Refusal) in
+  private static let address: @Sendable (String) throws(Rejection) -> ListenAddress = {
+    text throws(Rejection) in
     guard let address = ListenAddress(text) else {
-      throw Refusal(
+      throw Rejection(
         reason: "\"\(text)\" is not a valid HOST:PORT address",
-        remedy: "Use an address such as 127.0.0.1:8420, localhost:8420 or [::1]:8420.")
+        hint: "Use an address such as 127.0.0.1:8420, localhost:8420 or [::1]:8420.")
     }
     return address
   }
@@ -120,12 +120,12 @@ extension Setting {
   static func toggle(_ name: String, _ help: String, _ path: ConfigurationPath<Bool>) -> Setting {
     Setting(
       name, nil, help, path,
-      read: { text throws(Refusal) in
+      read: { text throws(Rejection) in
         switch text {
         case "true", "yes", "on", "1": true
         case "false", "no", "off", "0": false
         default:
-          throw Refusal(reason: "\"\(text)\" is not a boolean", remedy: "Use true or false.")
+          throw Rejection(reason: "\"\(text)\" is not a boolean", hint: "Use true or false.")
         }
       }, show: JSONValue.bool)
   }
@@ -135,7 +135,7 @@ extension Setting {
   ) -> Setting {
     Setting(
       name, "COUNT", help, path,
-      read: { text throws(Refusal) in try number(text, in: range) },
+      read: { text throws(Rejection) in try number(text, in: range) },
       show: { .integer(Int64($0)) })
   }
 
@@ -144,15 +144,15 @@ extension Setting {
   ) -> Setting {
     Setting(
       name, "COUNT", help, path,
-      read: { text throws(Refusal) in try number(text, in: range) },
+      read: { text throws(Rejection) in try number(text, in: range) },
       show: { $0.map { .integer(Int64($0)) } })
   }
 
-  private static func number(_ text: String, in range: ClosedRange<Int>) throws(Refusal) -> Int {
+  private static func number(_ text: String, in range: ClosedRange<Int>) throws(Rejection) -> Int {
     guard let value = Int(text), range.contains(value) else {
-      throw Refusal(
+      throw Rejection(
         reason: "\"\(text)\" is not an integer between \(range.lowerBound) and \(range.upperBound)",
-        remedy: "Use a value in this range.")
+        hint: "Use a value in this range.")
     }
     return value
   }
@@ -162,14 +162,14 @@ extension Setting {
   ) -> Setting {
     Setting(
       name, "BYTES", help, path,
-      read: { text throws(Refusal) in
+      read: { text throws(Rejection) in
         guard let value = ByteCount.parse(text), range.contains(value) else {
           let least = range.lowerBound
           let minimum =
             least < 1024 ? "\(least) \(least == 1 ? "byte" : "bytes")" : ByteCount.format(least)
-          throw Refusal(
+          throw Rejection(
             reason: "\"\(text)\" is not a valid value",
-            remedy: "Use a size from \(minimum) to \(ByteCount.format(range.upperBound)).")
+            hint: "Use a size from \(minimum) to \(ByteCount.format(range.upperBound)).")
         }
         return value
       }, show: { .string(ByteCount.format($0)) })
@@ -181,13 +181,13 @@ extension Setting {
   ) -> Setting {
     Setting(
       name, "DURATION", help, path,
-      read: { text throws(Refusal) in
+      read: { text throws(Rejection) in
         guard let value = DurationText.parse(text), range.contains(value) else {
           let minimum = DurationText.format(range.lowerBound)
           let maximum = DurationText.format(range.upperBound)
-          throw Refusal(
+          throw Rejection(
             reason: "\"\(text)\" is not a valid value",
-            remedy: "Use a duration with a unit, from \(minimum) to \(maximum).")
+            hint: "Use a duration with a unit, from \(minimum) to \(maximum).")
         }
         return value
       }, show: { .string(DurationText.format($0)) })
@@ -196,11 +196,11 @@ extension Setting {
   /// A list whose items are separated by commas or spaces.
   static func list(
     _ name: String, _ placeholder: String, _ help: String, _ path: ConfigurationPath<[String]>,
-    check: @escaping @Sendable (String) throws(Refusal) -> Void
+    check: @escaping @Sendable (String) throws(Rejection) -> Void
   ) -> Setting {
     Setting(
       name, placeholder, help, path,
-      read: { text throws(Refusal) in
+      read: { text throws(Rejection) in
         let items = text.split { $0 == "," || $0 == " " }.map(String.init)
         for item in items { try check(item) }
         return items
@@ -213,9 +213,9 @@ extension Setting {
     let names = Value.allCases.map(\.rawValue).joined(separator: "|")
     return Setting(
       name, names, help, path,
-      read: { text throws(Refusal) in
+      read: { text throws(Rejection) in
         guard let value = Value(rawValue: text) else {
-          throw Refusal(reason: "\"\(text)\" is not a valid value", remedy: "Use one of \(names).")
+          throw Rejection(reason: "\"\(text)\" is not a valid value", hint: "Use one of \(names).")
         }
         return value
       }, show: { .string($0.rawValue) })

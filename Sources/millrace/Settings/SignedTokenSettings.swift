@@ -18,13 +18,13 @@ struct SignedTokenSettings: Sendable, Equatable {
       "jwt-keys-url", "URL",
       "URL of an identity provider's JWK set (JWKS). The keys are refreshed periodically.",
       \.signed.keysURL,
-      read: { text throws(Setting.Refusal) in
+      read: { text throws(Setting.Rejection) in
         do throws(OutboundURLFault) {
           _ = try KeyFetcher.target(url: text)
         } catch {
-          throw Setting.Refusal(
+          throw Setting.Rejection(
             reason: "invalid URL: \(error)",
-            remedy:
+            hint:
               """
               Use a URL such as https://id.example.org/keys. Plain HTTP is allowed only for \
               loopback addresses.
@@ -44,10 +44,10 @@ struct SignedTokenSettings: Sendable, Equatable {
       "jwt-issuer", "TEXT",
       "Required issuer (the `iss` claim) of JWTs. Also used to discover keys if none are set.",
       \.signed.issuer,
-      read: { text throws(Setting.Refusal) in
+      read: { text throws(Setting.Rejection) in
         guard !text.isEmpty else {
-          throw Setting.Refusal(
-            reason: "the value is empty", remedy: "Omit the setting to accept any issuer.")
+          throw Setting.Rejection(
+            reason: "the value is empty", hint: "Omit the setting to accept any issuer.")
         }
         return text
       }, show: { $0.signed.issuer.map(JSONValue.string) }))
@@ -58,7 +58,7 @@ struct SignedTokenSettings: Sendable, Equatable {
       "jwt-audience", "TEXT,…",
       "Accepted audiences (the `aud` claim) of JWTs, which identify this server.",
       \.signed.audience
-    ) { _ throws(Setting.Refusal) in })
+    ) { _ throws(Setting.Rejection) in })
   var audience: [String] = []
 
   @Declared(
@@ -66,11 +66,11 @@ struct SignedTokenSettings: Sendable, Equatable {
       "jwt-scope-claims", "CLAIM,…",
       "JWT claims that contain scopes. Use a JSON pointer such as /a/b for a nested claim.",
       \.signed.scopeClaims
-    ) { text throws(Setting.Refusal) in
+    ) { text throws(Setting.Rejection) in
       guard text.hasPrefix("/"), JSONPointer(text) == nil else { return }
-      throw Setting.Refusal(
+      throw Setting.Rejection(
         reason: "\"\(text)\" is not a valid JSON pointer",
-        remedy: "Use a pointer such as /realm_access/roles.")
+        hint: "Use a pointer such as /realm_access/roles.")
     })
   var scopeClaims: [String] = SignedTokenRules(for: []).scopeClaims
 
@@ -133,16 +133,16 @@ extension SignedTokenSettings {
     return rules
   }
 
-  func faults(place: (String) -> String) -> [SettingFault] {
-    var faults: [SettingFault] = []
-    func refuse(_ setting: String, _ reason: String, _ remedy: String) {
-      faults.append(SettingFault(place: place(setting), reason: reason, remedy: remedy))
+  func errors(source: (String) -> String) -> [SettingError] {
+    var errors: [SettingError] = []
+    func reject(_ setting: String, _ reason: String, _ hint: String) {
+      errors.append(SettingError(source: source(setting), reason: reason, hint: hint))
     }
     let given = [
       ("jwt-keys", keys), ("jwt-secret", secret), ("jwt-keys-url", keysURL), ("jwt-issuer", issuer),
     ]
     if let (setting, _) = given.first(where: { $0.1 != nil }), audience.isEmpty {
-      refuse(
+      reject(
         setting,
         """
         an audience is required; without one, the server would accept JWTs that were issued for \
@@ -151,7 +151,7 @@ extension SignedTokenSettings {
         "Set --jwt-audience to the `aud` value that identifies this server.")
     }
     if keysURL != nil, issuer == nil {
-      refuse(
+      reject(
         "jwt-keys-url",
         "an issuer is required, because a provider can use the same keys for many issuers",
         "Set --jwt-issuer to the expected `iss` value.")
@@ -159,13 +159,13 @@ extension SignedTokenSettings {
     do throws(OutboundURLFault) {
       _ = try discovery()
     } catch {
-      refuse(
+      reject(
         "jwt-issuer",
         "no key is configured, and keys cannot be discovered from the issuer: \(error)",
         "Use the issuer's https URL, or set --jwt-keys, --jwt-keys-url or --jwt-secret.")
     }
     if !hasMainIssuer, !audience.isEmpty {
-      refuse(
+      reject(
         "jwt-audience", "no key is configured for verifying JWTs",
         "Set --jwt-issuer, --jwt-keys, --jwt-keys-url or --jwt-secret.")
     }
@@ -174,26 +174,26 @@ extension SignedTokenSettings {
       scopeMap != defaults.scopeMap || scopeClaims != defaults.scopeClaims
         || leeway != defaults.leeway || acceptsIDTokens
     {
-      refuse(
+      reject(
         "jwt-issuers",
         "its entries do not inherit the other --jwt-* settings",
         "Set scope_claims, scope_map, leeway and accept_id_tokens in each entry instead.")
     }
     var seen = Set([issuer])
     for (index, entry) in additionalIssuers.enumerated() {
-      let name = "\(place("jwt-issuers")), entry \(index + 1)"
-      faults += entry.faults { _ in name }.map { fault in
-        var fault = fault
-        fault.remedy += " In an entry, use the field of that name without jwt-, such as keys_url."
-        return fault
+      let name = "\(source("jwt-issuers")), entry \(index + 1)"
+      errors += entry.errors { _ in name }.map { problem in
+        var problem = problem
+        problem.hint += " In an entry, use the field of that name without jwt-, such as keys_url."
+        return problem
       }
       if !seen.insert(entry.issuer).inserted {
-        refuse(
+        reject(
           "jwt-issuers", "the issuer \(entry.issuer ?? "") is configured twice",
           "Configure each issuer once. An issuer can have several audiences.")
       }
     }
-    return faults
+    return errors
   }
 }
 
@@ -255,7 +255,7 @@ extension SignedTokenSettings {
     func failure(_ reason: String) -> StartFailure {
       StartFailure(
         reason: "--\(isEntry ? "jwt-issuers" : setting): \(path) \(reason)",
-        remedy: setting == "jwt-keys"
+        hint: setting == "jwt-keys"
           ? "The file must contain public keys as PEM or as a JSON Web Key set."
           : "Each line must be a secret of at least \(SignatureKey.secretBytesMin) bytes.",
         code: EX_CONFIG)

@@ -53,7 +53,7 @@ struct CommitQueueTests {
     for seed in 0..<200 {
       var random = Random(seed: UInt64(seed))
       var queue = Queue(groupBytesMax: 60)
-      var underWay: [[Queue.Commit]] = []
+      var inFlight: [[Queue.Commit]] = []
       var targetsUnderWay: Set<String> = []
       var next: UInt64 = 1
       for _ in 0..<200 {
@@ -69,14 +69,14 @@ struct CommitQueueTests {
           case .direct(let commit):
             targetsUnderWay.insert(commit.frames[0].target)
             #expect(targetsUnderWay.count == 1, "seed \(seed)")
-            underWay.append([commit])
+            inFlight.append([commit])
           case .group(let commits):
-            #expect(underWay.isEmpty, "seed \(seed)")
-            underWay.append(commits)
+            #expect(inFlight.isEmpty, "seed \(seed)")
+            inFlight.append(commits)
           }
         }
-        if random.oneIn(2), !underWay.isEmpty { queue.finish(underWay.removeFirst()) }
-        if underWay.isEmpty { targetsUnderWay = [] }
+        if random.oneIn(2), !inFlight.isEmpty { queue.finish(inFlight.removeFirst()) }
+        if inFlight.isEmpty { targetsUnderWay = [] }
       }
     }
   }

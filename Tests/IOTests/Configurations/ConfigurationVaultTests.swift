@@ -12,18 +12,18 @@ import Wire
   @Test func `decrypts a configuration only for the same connector`() throws {
     let sealed = vault.seal(config, for: "items/7")
     #expect(try vault.open(sealed, for: "items/7") == config)
-    #expect(throws: VaultFault.damaged) { try vault.open(sealed, for: "items/8") }
+    #expect(throws: VaultError.damaged) { try vault.open(sealed, for: "items/8") }
     #expect(vault.seal(config, for: "items/7") != sealed)
   }
 
   @Test func `distinguishes a different key from corruption`() throws {
     let other = ConfigurationVault(key: Array(1..<33))
     let sealed = vault.seal(config, for: "a")
-    #expect(throws: VaultFault.otherKey(sealed: vault.keyID, here: other.keyID)) {
+    #expect(throws: VaultError.otherKey(sealed: vault.keyID, here: other.keyID)) {
       try other.open(sealed, for: "a")
     }
     for text in ["", "AAAA", String(sealed.dropLast(4)), "x" + sealed] {
-      #expect(throws: VaultFault.damaged) { try vault.open(text, for: "a") }
+      #expect(throws: VaultError.damaged) { try vault.open(text, for: "a") }
     }
   }
 
@@ -33,7 +33,7 @@ import Wire
       var changed = bytes
       changed[bit / 8] ^= 1 << UInt8(bit % 8)
       let text = changed.withUnsafeBytes { Base64.encode($0) }
-      #expect(throws: VaultFault.self) { try vault.open(text, for: "a") }
+      #expect(throws: VaultError.self) { try vault.open(text, for: "a") }
     }
   }
 
@@ -47,8 +47,8 @@ import Wire
   private let directory = FilesDirectory()
   private var path: String { directory.file("connector.key") }
 
-  private func fault() -> VaultKeyFault? {
-    #expect(throws: VaultKeyFault.self) { try ConfigurationVault(keyFile: path) }
+  private func failure() -> VaultKeyError? {
+    #expect(throws: VaultKeyError.self) { try ConfigurationVault(keyFile: path) }
   }
 
   @Test func `is created once and is private to its owner`() throws {
@@ -64,20 +64,20 @@ import Wire
   func `is rejected when other users can access it`(mode: mode_t) throws {
     _ = try ConfigurationVault(keyFile: path)
     chmod(path, mode)
-    #expect(fault()?.remedy == "Restrict its permissions: chmod 600 \(path)")
+    #expect(failure()?.hint == "Restrict its permissions: chmod 600 \(path)")
   }
 
   @Test(arguments: ["", "# none\n", "AAAA\n", "not base64"])
   func `is rejected and left unchanged when it is corrupt`(text: String) throws {
     try directory.write("connector.key", text)
-    #expect(fault()?.reason.contains("corrupt") == true)
+    #expect(failure()?.reason.contains("corrupt") == true)
     #expect(try SmallFile.read(path, bytesMax: 4096) == Array(text.utf8))
   }
 
   @Test func `is named in the error when it cannot be created`() {
-    let fault = #expect(throws: VaultKeyFault.self) {
+    let failure = #expect(throws: VaultKeyError.self) {
       try ConfigurationVault(keyFile: "/none/connector.key")
     }
-    #expect(fault?.reason.contains("/none/connector.key") == true)
+    #expect(failure?.reason.contains("/none/connector.key") == true)
   }
 }

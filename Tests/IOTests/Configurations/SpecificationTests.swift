@@ -121,7 +121,9 @@ private let secret: JSONValue = ["type": "string", "airbyte_secret": true]
     #expect(try accounts.unmasked(["user": "****"], keeping: ["user": "u"]) == ["user": "****"])
   }
 
-  @Test func `follows reordered array elements, and is rejected when the match is ambiguous`() throws {
+  @Test func `follows reordered array elements, and is rejected when the match is ambiguous`()
+    throws
+  {
     let old: JSONValue = [
       "accounts": [["name": "a", "key": "1"], ["name": "b", "key": "2"]]
     ]

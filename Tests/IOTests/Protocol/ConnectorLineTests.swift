@@ -54,9 +54,9 @@ struct ConnectorLineTests {
       #"{"type":"RECORD","record":{"emitted_at":66,"stream":"w1","data":["x"]}}"#,
       #"{"type":"RECORD","record":{"emitted_at":66,"stream":"w2","data":["x"]}}"#,
     ]
-    var shapes = RecordShapes()
+    var templates = RecordTemplates()
     for line in lines + lines {
-      #expect(record(line) { shapes.read($0) } == record(line), "\(line)")
+      #expect(record(line) { templates.read($0) } == record(line), "\(line)")
     }
   }
 

@@ -31,10 +31,10 @@ import Wire
   @Test func `removing a stream leaves the others unchanged`() {
     let orders = StreamName(namespace: "n", name: "orders")
     let all = states(Self.users, Self.orders).array
-    #expect(SourceStates.place(all, without: [orders]) == states(Self.users).array)
-    #expect(SourceStates.place(all, without: []) == all)
+    #expect(SourceStates.position(all, without: [orders]) == states(Self.users).array)
+    #expect(SourceStates.position(all, without: []) == all)
     let users = StreamName(namespace: nil, name: "users")
-    #expect(SourceStates.place(all, without: [orders, users]) == nil)
+    #expect(SourceStates.position(all, without: [orders, users]) == nil)
   }
 
   @Test func `a stream is removed from a global state`() {
@@ -48,9 +48,9 @@ import Wire
     let orders = #"{"stream_descriptor":{"name":"orders"}}"#
     let gone: Set = [StreamName(namespace: nil, name: "orders")]
     for text in [users + "," + orders, orders + " , " + users, users] {
-      #expect(SourceStates.place(global(text), without: gone) == global(users), "\(text)")
+      #expect(SourceStates.position(global(text), without: gone) == global(users), "\(text)")
     }
-    #expect(SourceStates.place(global(orders), without: gone) == global(""))
+    #expect(SourceStates.position(global(orders), without: gone) == global(""))
   }
 }
 

@@ -11,8 +11,8 @@ import Wire
     try ConnectorTypes(directory: directory.path, searchPath: "/nowhere:/usr/bin:/bin")
   }
 
-  private func faults() -> [TypeFault] {
-    #expect(throws: TypeFaults.self) { try types() }?.faults ?? []
+  private func errors() -> [ConnectorTypeError] {
+    #expect(throws: ConnectorTypeErrors.self) { try types() }?.errors ?? []
   }
 
   @Test func `JSON files are loaded in name order, and other files are skipped`() throws {
@@ -77,14 +77,14 @@ import Wire
     try directory.write("source-b.json", #"{"comand":["sh"],"limits":{"memory":1}}"#)
     try directory.write("source-c.json", #"{"command":["/none/faker"],"secret_paths":["a"]}"#)
     try directory.write("source-d.json", #"{"image":"a","runtime":"no-such-runtime"}"#)
-    let found = faults()
+    let found = errors()
     #expect(
       found.map { "\($0.file.dropFirst(directory.path.count + 1)) \($0.field ?? "")" } == [
         "notes.json ", "source-a.json ", "source-b.json /comand", "source-b.json ",
         "source-b.json /limits/memory", "source-c.json /command/0",
         "source-c.json /secret_paths/0", "source-d.json /runtime",
       ])
-    for fault in found { #expect(!fault.reason.isEmpty && !fault.remedy.isEmpty) }
+    for failure in found { #expect(!failure.reason.isEmpty && !failure.hint.isEmpty) }
     #expect(
       found.first { $0.field == "/command/0" }?.description == """
         \(directory.path)/source-c.json, /command/0: /none/faker cannot be found: \
@@ -107,16 +107,18 @@ import Wire
   ])
   func `an invalid type definition is rejected`(file: String) throws {
     try directory.write("source-x.json", file)
-    #expect(faults().count == 1)
+    #expect(errors().count == 1)
   }
 
   @Test func `an invalid type name is rejected`() throws {
     try directory.write("source faker.json", #"{"kind":"source","command":["sh"]}"#)
-    #expect(faults().count == 1)
+    #expect(errors().count == 1)
   }
 
   @Test func `a missing directory is reported with its path`() {
-    let fault = #expect(throws: TypeFaults.self) { try ConnectorTypes(directory: "/none/types") }
-    #expect(fault?.faults.map(\.file) == ["/none/types"])
+    let failure = #expect(throws: ConnectorTypeErrors.self) {
+      try ConnectorTypes(directory: "/none/types")
+    }
+    #expect(failure?.errors.map(\.file) == ["/none/types"])
   }
 }

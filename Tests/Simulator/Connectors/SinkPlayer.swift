@@ -7,7 +7,7 @@ final class SinkPlayer: ConnectorPlayer {
   private final class Run {
     let number: Int
     let journal: ConnectorJournal
-    let feed: StreamFeed
+    let feed: RoundRobinReader
     var commit: UInt64
     /// Everything before was read or told as a gap, by the shard's index.
     var places: [Offset]
@@ -15,12 +15,12 @@ final class SinkPlayer: ConnectorPlayer {
     var noted: [Offset]
     var isNoting = false
 
-    init(_ number: Int, _ opened: OpenedRun, _ feed: StreamFeed) {
+    init(_ number: Int, _ opened: OpenedRun, _ feed: RoundRobinReader) {
       self.number = number
       self.feed = feed
       journal = opened.journal
       commit = opened.commit
-      places = feed.place.offsets
+      places = feed.position.offsets
       noted = places
     }
   }
@@ -62,7 +62,7 @@ final class SinkPlayer: ConnectorPlayer {
     isOpening = true
     runCount += 1
     let number = runCount
-    RunOpening.begin(
+    RunOpener.begin(
       connector, generation: 0, targets: [], engine: life!.engine, on: executor
     ) { result in
       self.isOpening = false
@@ -74,8 +74,8 @@ final class SinkPlayer: ConnectorPlayer {
   }
 
   private func opened(_ number: Int, _ opened: OpenedRun, _ stream: Stream) {
-    let offsets = opened.place.flatMap([Int].init(document:))?.map { Offset(UInt64($0)) }
-    let start = StreamPlace(
+    let offsets = opened.position.flatMap([Int].init(document:))?.map { Offset(UInt64($0)) }
+    let start = StreamPosition(
       incarnation: stream.incarnation, offsets: offsets ?? stream.shards.map { _ in .zero })
     note("goes on from \(start.offsets) in run \(number)")
     model.counts.runs += 1
@@ -84,7 +84,7 @@ final class SinkPlayer: ConnectorPlayer {
     }
     confirmed = start.offsets
     openedRun = number
-    let feed = StreamFeed(stream, at: start, engine: life!.engine, on: executor)
+    let feed = RoundRobinReader(stream, at: start, engine: life!.engine, on: executor)
     let run = Run(number, opened, feed)
     runs.append(run)
     read(run)
@@ -115,7 +115,7 @@ final class SinkPlayer: ConnectorPlayer {
           self.violate("a gap is what was trimmed", "shard \(shard): \(lost)")
         }
         run.places[shard] = lost.upperBound
-      case .level: return run.feed.wait { self.proceed(run) }
+      case .caughtUp: return run.feed.wait { self.proceed(run) }
       case .ended(let failure): return self.end(run, failure)
       }
       self.proceed(run)
@@ -142,7 +142,7 @@ final class SinkPlayer: ConnectorPlayer {
     run.noted = run.places
     let places = run.places
     let document = places.map { Int($0.rawValue) }.document
-    run.journal.append(run.journal.note(run.commit, place: document)) { result in
+    run.journal.append(run.journal.checkpoint(run.commit, position: document)) { result in
       run.isNoting = false
       if case .failure(let error) = result { return self.end(run, CheckpointFailure(error)) }
       self.note("hears that \(places) is confirmed in run \(run.number)")

@@ -72,7 +72,7 @@ final class SourcePlayer: ConnectorPlayer {
     let run = Run(runCount, generation, streams)
     runs.append(run)
     note("begins run \(run.number) of generation \(generation)")
-    RunOpening.begin(
+    RunOpener.begin(
       connector, generation: UInt64(generation), targets: streams.flatMap(\.shards),
       engine: life!.engine, on: executor
     ) { result in
@@ -84,7 +84,7 @@ final class SourcePlayer: ConnectorPlayer {
   }
 
   private func opened(_ run: Run, _ found: OpenedRun) {
-    if let place = found.place {
+    if let place = found.position {
       guard let state = SourceState(place) else {
         return violate("a state comes back as it was", String(buffer: place))
       }
@@ -105,7 +105,7 @@ final class SourcePlayer: ConnectorPlayer {
 
   private func makeWriter(of run: Run, _ found: OpenedRun) {
     let writer = SourceWriter(found, engine: life!.engine, on: executor)
-    writer.noteDelay = .microseconds(random.below(20_000))
+    writer.journalDelay = .microseconds(random.below(20_000))
     writer.committed = { [unowned run] records, _ in
       self.model.counts.committed += records
       self.told(run)
@@ -122,7 +122,7 @@ final class SourcePlayer: ConnectorPlayer {
 
   /// What its writer calls durable now.
   private func told(_ run: Run) {
-    guard let state = run.writer?.place.flatMap(SourceState.init) else { return }
+    guard let state = run.writer?.position.flatMap(SourceState.init) else { return }
     note("hears that \(state) is durable in run \(run.number)")
     targets.tell(state, run.generation)
     if let opened, run.number < opened.run, run.generation == opened.generation,

@@ -138,16 +138,16 @@ enum ConnectorDocument {
     _ view: ConnectorView?, of settings: ConnectorSettings, now: Timestamp,
     into document: inout JSONObject
   ) {
-    let statistics = view?.figures ?? ConnectorFigures()
+    let statistics = view?.counters ?? ConnectorCounters()
     document["state"] = .string(view?.state ?? (settings.isPaused ? "paused" : "created"))
     document["next_run_at"] = view?.nextRunAt.map { .time($0) } ?? .null
     document["pause_between_runs"] =
       view?.pause.map { .string(DurationText.format($0)) } ?? .null
     document["restarts"] = .int(view?.restarts ?? 0)
     document["last_error"] =
-      view?.lastFault.map { last -> JSONValue in
+      view?.lastFailure.map { last -> JSONValue in
         [
-          "type": .string(last.fault.kind.rawValue), "message": .string(last.fault.message),
+          "type": .string(last.failure.kind.rawValue), "message": .string(last.failure.message),
           "at": .time(last.at),
         ]
       } ?? .null

@@ -230,5 +230,5 @@ extension Request {
   }
 
   /// The event loop on which to run a one-off connector command for this request.
-  var runLocation: RunPlace { RunPlace(executor, loop.eventLoop) }
+  var runLocation: RunExecutor { RunExecutor(executor, loop.eventLoop) }
 }

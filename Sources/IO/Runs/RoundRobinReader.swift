@@ -3,7 +3,7 @@ import Engine
 import Wire
 
 /// A reader's position in every shard of a stream.
-package struct StreamPlace: Equatable, Sendable {
+package struct StreamPosition: Equatable, Sendable {
   package var incarnation: UInt64
   /// Indexed by shard.
   package var offsets: [Offset]
@@ -26,31 +26,33 @@ package struct StreamPlace: Equatable, Sendable {
 }
 
 /// Confined to one executor.
-package final class StreamFeed {
+package final class RoundRobinReader {
   package enum Item {
     /// Records of the shard with this index, starting at `from`. The position is now after them.
     case records(shard: Int, from: Offset, FrameChunk)
     /// Retention removed these records before they were read.
     case gap(shard: Int, Range<Offset>)
     /// The reader has caught up.
-    case level
+    case caughtUp
     /// The stream was deleted or cannot be read, or the engine is stopping.
     case ended(CheckpointFailure)
   }
 
   package let stream: Stream
-  package private(set) var place: StreamPlace
+  package private(set) var position: StreamPosition
   private let engine: Engine
   private let executor: any Executor
-  private var turn = 0
+  private var nextShard = 0
   private var following: [Following] = []
   private var wake: (() -> Void)?
   private var hasStopped = false
 
-  package init(_ stream: Stream, at place: StreamPlace, engine: Engine, on executor: any Executor) {
-    precondition(place.offsets.count == stream.shards.count, "a position must cover every shard")
+  package init(
+    _ stream: Stream, at position: StreamPosition, engine: Engine, on executor: any Executor
+  ) {
+    precondition(position.offsets.count == stream.shards.count, "a position must cover every shard")
     self.stream = stream
-    self.place = place
+    self.position = position
     self.engine = engine
     self.executor = executor
   }
@@ -58,7 +60,7 @@ package final class StreamFeed {
   /// The number of records between the position and the tails.
   var lag: Int {
     stream.shards.reduce(0) { lag, shard in
-      let next = max(place.offsets[shard.index], shard.earliest)
+      let next = max(position.offsets[shard.index], shard.earliest)
       return lag + (shard.tail > next ? shard.tail.distance(from: next) : 0)
     }
   }
@@ -67,60 +69,60 @@ package final class StreamFeed {
   package func next(bytesMax: Int, reply: @escaping (Item) -> Void) {
     let count = stream.shards.count
     guard
-      let index = (0..<count).lazy.map({ ($0 + self.turn) % count }).first(where: {
-        self.stream.shards[$0].tail > self.place.offsets[$0] || self.stream.shards[$0].isRemoved
+      let index = (0..<count).lazy.map({ ($0 + self.nextShard) % count }).first(where: {
+        self.stream.shards[$0].tail > self.position.offsets[$0] || self.stream.shards[$0].isRemoved
       })
-    else { return reply(hasStopped ? .ended(.stopping) : .level) }
-    turn = index + 1
-    let from = place.offsets[index]
-    let feed = Confined(self, to: executor)
-    let answer = Confined(reply, to: executor)
+    else { return reply(hasStopped ? .ended(.stopping) : .caughtUp) }
+    nextShard = index + 1
+    let from = position.offsets[index]
+    let reader = Confined(self, to: executor)
+    let deliver = Confined(reply, to: executor)
     engine.read(stream.shards[index], from: from, bytesMax: bytesMax, on: executor) { outcome in
-      let feed = feed.value
+      let reader = reader.value
       switch outcome {
       case .frames(let chunk):
-        feed.place.offsets[index] = chunk.end
-        answer.value(.records(shard: index, from: from, chunk))
+        reader.position.offsets[index] = chunk.end
+        deliver.value(.records(shard: index, from: from, chunk))
       case .trimmed(let earliest):
-        feed.place.offsets[index] = earliest
-        answer.value(.gap(shard: index, from..<earliest))
-      case .atTail: answer.value(.level)
+        reader.position.offsets[index] = earliest
+        deliver.value(.gap(shard: index, from..<earliest))
+      case .atTail: deliver.value(.caughtUp)
       // The shard's owner has confirmed the tail. Waiting for more records would cause a busy loop.
       case .beyondTail(let tail):
-        answer.value(.ended(.shortened(shard: index, tail: tail, place: from)))
-      case .failed(.gone): answer.value(.ended(.streamGone))
-      case .failed(let error): answer.value(.ended(.read(error)))
+        deliver.value(.ended(.shortened(shard: index, tail: tail, position: from)))
+      case .failed(.gone): deliver.value(.ended(.streamGone))
+      case .failed(let error): deliver.value(.ended(.read(error)))
       }
     }
   }
 
   /// Rewinds the shard with this index to `offset`.
-  func goBack(_ shard: Int, to offset: Offset) {
-    precondition(offset <= place.offsets[shard], "\(offset) was not read yet")
-    place.offsets[shard] = offset
+  func rewind(_ shard: Int, to offset: Offset) {
+    precondition(offset <= position.offsets[shard], "\(offset) was not read yet")
+    position.offsets[shard] = offset
   }
 
   /// Calls `wake` once, when there are new records or the stream has ended. Call `next` to find out which.
   package func wait(_ wake: @escaping () -> Void) {
     cancel()
     self.wake = wake
-    let feed = Confined(self, to: executor)
+    let reader = Confined(self, to: executor)
     for shard in stream.shards {
       engine.follow(
-        shard, from: place.offsets[shard.index], on: executor,
+        shard, from: position.offsets[shard.index], on: executor,
         deliver: { event in
-          if case .ended = event { feed.value.hasStopped = true }
-          feed.value.awake()
+          if case .ended = event { reader.value.hasStopped = true }
+          reader.value.awake()
         },
         reply: { outcome in
           switch outcome {
           case .following(let following):
-            if feed.value.wake == nil { return following.cancel() }
-            feed.value.following.append(following)
-          case .behind: feed.value.awake()
+            if reader.value.wake == nil { return following.cancel() }
+            reader.value.following.append(following)
+          case .behind: reader.value.awake()
           case .gone:
-            feed.value.hasStopped = true
-            feed.value.awake()
+            reader.value.hasStopped = true
+            reader.value.awake()
           }
         })
     }

@@ -4,7 +4,7 @@ import Wire
 /// A state machine without I/O. Time and randomness are arguments.
 ///
 /// Invariant: no run is scheduled while another is in progress.
-struct ConnectorLife {
+struct ConnectorLifecycle {
   enum State: String, Sendable, CaseIterable {
     /// The connector has not run yet.
     case created
@@ -32,7 +32,7 @@ struct ConnectorLife {
   private(set) var state = State.created
   /// When the next run starts, if one is scheduled.
   private(set) var nextRun: Timestamp?
-  private(set) var lastFault: (fault: ConnectorFault, at: Timestamp)?
+  private(set) var lastFailure: (failure: ConnectorFailure, at: Timestamp)?
   /// The number of runs that were started after a failure.
   private(set) var restarts = 0
 
@@ -42,7 +42,7 @@ struct ConnectorLife {
   private var backoff = RetryDelay()
   private var began = Timestamp(milliseconds: 0)
   /// The last run, if it completed successfully.
-  private var finished: CheckpointNote.Finished?
+  private var finished: ConnectorCheckpoint.Finished?
   private var isRunning = false
   private var isChecked: Bool
   /// Whether the settings changed during the run, so that another run must follow immediately.
@@ -54,7 +54,7 @@ struct ConnectorLife {
     case none
     /// A run started but did not complete, and is resumed.
     case interrupted
-    case finished(CheckpointNote.Finished)
+    case finished(ConnectorCheckpoint.Finished)
   }
 
   init(_ settings: ConnectorSettings, _ past: Past, now: Timestamp) {
@@ -146,9 +146,9 @@ struct ConnectorLife {
     _ end: RunEnd, isRepeating: Bool = false, now: Timestamp, random: inout Random
   ) -> [Action] {
     isRunning = false
-    if case .failed(let fault) = end { lastFault = (fault, now) }
+    if case .failed(let failure) = end { lastFailure = (failure, now) }
     if end == .done {
-      finished = CheckpointNote.Finished(began: began, ended: now, isRepeating: isRepeating)
+      finished = ConnectorCheckpoint.Finished(began: began, ended: now, isRepeating: isRepeating)
     }
     if isPaused {
       state = .paused
@@ -164,7 +164,7 @@ struct ConnectorLife {
       nextRun = schedule.next(began: began, ended: now, isRepeating: isRepeating)
     case .stopped: nextRun = now
     // A failed check is retried, because it cannot distinguish a wrong password from a server that is not up yet.
-    case .failed(let fault) where fault.kind == .configuration && state != .checking:
+    case .failed(let failure) where failure.kind == .configuration && state != .checking:
       state = .failed
     case .failed, .fenced:
       state = .backoff
@@ -186,7 +186,7 @@ struct ConnectorLife {
 }
 
 extension Schedule {
-  fileprivate func next(after run: CheckpointNote.Finished) -> Timestamp? {
+  fileprivate func next(after run: ConnectorCheckpoint.Finished) -> Timestamp? {
     next(began: run.began, ended: run.ended, isRepeating: run.isRepeating)
   }
 }

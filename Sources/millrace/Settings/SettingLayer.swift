@@ -4,7 +4,7 @@ import Wire
 
 /// The unparsed values from one source of settings, keyed by setting name.
 struct SettingLayer: Sendable {
-  var texts: [String: (text: String, place: String)] = [:]
+  var texts: [String: (text: String, source: String)] = [:]
 
   static func flags(_ given: [(setting: String, text: String)]) -> SettingLayer {
     var layer = SettingLayer()
@@ -34,26 +34,26 @@ struct SettingLayer: Sendable {
   }
 
   /// Reads a configuration file such as `{"listen": "127.0.0.1:8420", "loops": 2}`.
-  static func file(at path: String) throws(SettingFaults) -> SettingLayer {
+  static func file(at path: String) throws(SettingErrors) -> SettingLayer {
     switch Environment.text(of: path) {
     case .success(let text): return try file(path, text)
-    case .failure(let fault):
+    case .failure(let problem):
       throw [
-        SettingFault(
-          place: path, reason: "cannot read the configuration file: \(fault)",
-          remedy: "Check the path in --config or MILLRACE_CONFIG, and the file's permissions.")
+        SettingError(
+          source: path, reason: "cannot read the configuration file: \(problem)",
+          hint: "Check the path in --config or MILLRACE_CONFIG, and the file's permissions.")
       ]
     }
   }
 
-  static func file(_ path: String, _ text: String) throws(SettingFaults) -> SettingLayer {
+  static func file(_ path: String, _ text: String) throws(SettingErrors) -> SettingLayer {
     let text = String(decoding: text.utf8.dropFirst(UTF8Check.markLength(text.utf8)), as: UTF8.self)
-    let places = TextPlaces(text)
-    func notAnObject(_ reason: String, at position: Int = 0) -> SettingFaults {
+    let sources = TextPositions(text)
+    func notAnObject(_ reason: String, at position: Int = 0) -> SettingErrors {
       [
-        SettingFault(
-          place: "\(path):\(places[position])", reason: reason,
-          remedy: "The file must contain one JSON object, such as {\"listen\": \"127.0.0.1:8420\"}."
+        SettingError(
+          source: "\(path):\(sources[position])", reason: reason,
+          hint: "The file must contain one JSON object, such as {\"listen\": \"127.0.0.1:8420\"}."
         )
       ]
     }
@@ -67,28 +67,28 @@ struct SettingLayer: Sendable {
       throw notAnObject("the configuration is not a JSON object")
     }
     var layer = SettingLayer()
-    var faults: [SettingFault] = []
+    var errors: [SettingError] = []
     for (name, value) in members {
-      let place = "\(path)\(places.members[name].map { ":" + $0 } ?? ""), \"\(name)\""
+      let source = "\(path)\(sources.members[name].map { ":" + $0 } ?? ""), \"\(name)\""
       guard let setting = Setting.all.first(where: { $0.fileName == name }) else {
         let names = Setting.all.map(\.fileName)
         let meant = Spelling.nearest(to: name, among: names).map { "Did you mean \"\($0)\"?" }
-        faults.append(
-          SettingFault(
-            place: place, reason: "unknown setting",
-            remedy: meant ?? "Valid settings: \(names.joined(separator: ", "))."))
+        errors.append(
+          SettingError(
+            source: source, reason: "unknown setting",
+            hint: meant ?? "Valid settings: \(names.joined(separator: ", "))."))
         continue
       }
       guard let valueText = setting.text(of: value) else {
-        faults.append(
-          SettingFault(
-            place: place, reason: "\(value.text()) is not a valid value",
-            remedy: "Use a string, an integer, a boolean or an array of strings."))
+        errors.append(
+          SettingError(
+            source: source, reason: "\(value.text()) is not a valid value",
+            hint: "Use a string, an integer, a boolean or an array of strings."))
         continue
       }
-      layer.texts[setting.name] = (valueText, place)
+      layer.texts[setting.name] = (valueText, source)
     }
-    guard faults.isEmpty else { throw SettingFaults(faults) }
+    guard errors.isEmpty else { throw SettingErrors(errors) }
     return layer
   }
 }
@@ -114,7 +114,7 @@ extension Setting {
 }
 
 /// Finds positions in a JSON text and formats them as "line:column", both starting at 1.
-private struct TextPlaces {
+private struct TextPositions {
   private let bytes: [UInt8]
   /// The position of each field name.
   private(set) var members: [String: String] = [:]
@@ -135,7 +135,7 @@ private struct TextPlaces {
       let next = bytes[position...].first { !" \t\r\n".utf8.contains($0) }
       if next == UInt8(ascii: ":") {
         let name = String(decoding: bytes[(start + 1)..<(position - 1)], as: UTF8.self)
-        members[name] = place(start, line, lineStart)
+        members[name] = lineAndColumn(start, line, lineStart)
       }
     }
   }
@@ -144,61 +144,61 @@ private struct TextPlaces {
   subscript(position: Int) -> String {
     let before = bytes[..<min(position, bytes.count)]
     let lineFeed = UInt8(ascii: "\n")
-    return place(
+    return lineAndColumn(
       before.endIndex, before.count { $0 == lineFeed } + 1,
       before.lastIndex(of: lineFeed).map { $0 + 1 } ?? 0)
   }
 
-  private func place(_ position: Int, _ line: Int, _ lineStart: Int) -> String {
+  private func lineAndColumn(_ position: Int, _ line: Int, _ lineStart: Int) -> String {
     "\(line):\(String(decoding: bytes[lineStart..<position], as: UTF8.self).count + 1)"
   }
 }
 
 /// All errors in the settings.
-struct SettingFaults: Error, Equatable, ExpressibleByArrayLiteral, CustomStringConvertible {
-  var faults: [SettingFault]
-  init(_ faults: [SettingFault]) { self.faults = faults }
-  init(arrayLiteral faults: SettingFault...) { self.faults = faults }
-  var description: String { faults.map(\.description).joined(separator: "\n") }
+struct SettingErrors: Error, Equatable, ExpressibleByArrayLiteral, CustomStringConvertible {
+  var errors: [SettingError]
+  init(_ errors: [SettingError]) { self.errors = errors }
+  init(arrayLiteral errors: SettingError...) { self.errors = errors }
+  var description: String { errors.map(\.description).joined(separator: "\n") }
 }
 
 extension Configuration {
   /// Builds the configuration. For each setting, the first layer that specifies it wins.
   /// - Throws: All errors, not only the first.
-  init(layers: [SettingLayer]) throws(SettingFaults) {
+  init(layers: [SettingLayer]) throws(SettingErrors) {
     self.init()
-    var faults: [SettingFault] = []
-    var places: [String: String] = [:]
+    var errors: [SettingError] = []
+    var sources: [String: String] = [:]
     for setting in Setting.all {
-      guard let (text, place) = layers.lazy.compactMap({ $0.texts[setting.name] }).first else {
+      guard let (text, source) = layers.lazy.compactMap({ $0.texts[setting.name] }).first else {
         continue
       }
-      places[setting.name] = place
+      sources[setting.name] = source
       do {
         try setting.read(text, &self)
       } catch {
-        faults.append(SettingFault(place: place, reason: error.reason, remedy: error.remedy))
+        errors.append(SettingError(source: source, reason: error.reason, hint: error.hint))
       }
     }
-    if case .file(let directory?) = storePlace {
-      if places["data"] != nil, data != directory, let place = places["store"] {
-        faults.append(
-          SettingFault(
-            place: place,
+    if case .file(let directory?) = storeLocation {
+      if sources["data"] != nil, data != directory, let source = sources["store"] {
+        errors.append(
+          SettingError(
+            source: source,
             reason: "the directory differs from the --data directory, which is \(data)",
-            remedy:
+            hint:
               """
               A single server stores all data in one directory. Set only one of --store and --data.
               """))
       }
       data = directory
-      storePlace = .file(nil)
+      storeLocation = .file(nil)
     }
     // After a parse error, checking combinations would only report follow-up errors.
-    if faults.isEmpty {
-      faults = self.faults { places[$0] ?? "\(Setting.named($0).flag) (default)" }
+    if errors.isEmpty {
+      errors = self.errors { sources[$0] ?? "\(Setting.named($0).flag) (default)" }
     }
-    guard faults.isEmpty else { throw SettingFaults(faults) }
+    guard errors.isEmpty else { throw SettingErrors(errors) }
   }
 
   /// The settings in the configuration file's format, one per line.

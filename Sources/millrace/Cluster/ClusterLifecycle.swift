@@ -7,7 +7,7 @@ import NIOCore
 import Wire
 
 /// Confined to its event loop.
-final class ClusterLife {
+final class ClusterLifecycle {
   private let state: MemberState
   private let keys: KeyWatch?
   private let events: ClusterEvents
@@ -16,7 +16,7 @@ final class ClusterLife {
   private let loop: any EventLoop
   private let keeper: SnapshotKeeper
   private var setup: MemberSetup
-  private var facts: NodeFacts!
+  private var attributes: NodeAttributes!
   private var hooks: ClusterHooks!
   private var show: ((ClusterReport) -> Void)!
   /// Retained after it has stopped, because the driver reports its own stop through a callback.
@@ -30,9 +30,9 @@ final class ClusterLife {
   private var homes: ShardHomes?
   private var left: [() -> Void] = []
   /// For how many seconds the store's reachability has differed from what this node announces.
-  private var secondsOfStore = 0
-  private var refusalsSeen: UInt64 = 0
-  private var refusalsTold: Duration?
+  private var secondsOfStoreMismatch = 0
+  private var rejectionsSeen: UInt64 = 0
+  private var rejectionsLoggedAt: Duration?
 
   init(
     _ setup: MemberSetup, _ state: MemberState, keys: KeyWatch?, events: ClusterEvents,
@@ -50,15 +50,15 @@ final class ClusterLife {
 
   /// - Parameter show: Receives the status report whenever it may have changed.
   func begin(
-    _ places: ClusterPlaces, _ hooks: ClusterHooks, show: @escaping (ClusterReport) -> Void
+    _ endpoints: NodeAddresses, _ hooks: ClusterHooks, show: @escaping (ClusterReport) -> Void
   ) throws(StartFailure) {
     self.hooks = hooks
     self.show = show
-    facts = places.facts
-    setup.metadata = facts.metadata
+    attributes = endpoints.attributes
+    setup.metadata = attributes.metadata
     do throws(SocketFailure) {
-      let sockets = try BoundSockets(places.bind)
-      if var host = places.gossipHost {
+      let sockets = try BoundSockets(endpoints.bind)
+      if var host = endpoints.gossipHost {
         host.port = sockets.address.port
         setup.advertised = Endpoint(host)
       }
@@ -69,10 +69,10 @@ final class ClusterLife {
           event: { [unowned self] in handle($0) }, persist: { [unowned self] in keeper.keep($0) },
           stopped: { [unowned self] in stopped($0) }))
     } catch {
-      throw StartFailure(error, bind: places.gossip, flag: "--gossip")
+      throw StartFailure(error, bind: endpoints.gossip, flag: "--gossip")
     }
     // A node without peers gets its first view while the driver is still being initialized.
-    look(isNewView: driver?.core.view != nil)
+    publish(isNewView: driver?.core.view != nil)
     tick()
   }
 
@@ -82,7 +82,7 @@ final class ClusterLife {
       "joining the cluster",
       metadata: [
         "node": "\(setup.id)", "gossip": "\(setup.advertised?.description ?? "\(host)")",
-        "http": "\(facts.address)", "join": "\(setup.join.map(\.description))",
+        "http": "\(attributes.address)", "join": "\(setup.join.map(\.description))",
       ])
   }
 
@@ -92,15 +92,15 @@ final class ClusterLife {
     let now = clock.now
     switch event {
     case .joined(let member):
-      guard let facts = NodeFacts(member.profile.metadata) else { break }
-      add("joined", member, ["address": .string(facts.address.description)])
+      guard let attributes = NodeAttributes(member.profile.metadata) else { break }
+      add("joined", member, ["address": .string(attributes.address.description)])
     case .suspected(let member, let accuser):
       add("suspected", member, accuser.map { ["by": .string($0.text)] } ?? [:])
     case .refuted(let member): add("refuted", member)
     case .died(let member): add("died", member)
     case .left(let member): add("left", member)
     case .updated(let member):
-      let isDraining = NodeFacts(member.profile.metadata)?.isDraining
+      let isDraining = NodeAttributes(member.profile.metadata)?.isDraining
       let before = settled?.nodes.first { $0.id.text == member.id.text }?.isDraining
       guard let isDraining, let before, isDraining != before else { break }
       add(isDraining ? "draining" : "resumed", member)
@@ -118,42 +118,42 @@ final class ClusterLife {
     }
     // The first events arrive while the driver is still being initialized.
     guard driver != nil else { return }
-    if case .view = event { look(isNewView: true) } else { look() }
+    if case .view = event { publish(isNewView: true) } else { publish() }
   }
 
-  private func add(_ name: String, _ member: Member, _ facts: JSONObject = [:]) {
+  private func add(_ name: String, _ member: Member, _ attributes: JSONObject = [:]) {
     // Ignore members that serve no streams, such as `millrace member`.
-    guard NodeFacts(member.profile.metadata) != nil else { return }
-    events.add(name, NodeID(member.id.text), facts, at: clock.now)
+    guard NodeAttributes(member.profile.metadata) != nil else { return }
+    events.add(name, NodeID(member.id.text), attributes, at: clock.now)
     logger.notice("node \(name)", metadata: ["other": "\(member.id)"])
   }
 
   /// Publishes changed addresses and views to the other components, and refreshes the status report.
-  private func look(isNewView: Bool = false) {
+  private func publish(isNewView: Bool = false) {
     guard let driver else { return }
     let core = driver.core
-    let picture = ClusterPicture(
+    let snapshot = MembershipSnapshot(
       own: setup.id, members: Array(core.members), view: core.view)
-    if picture.addresses != addresses {
-      addresses = picture.addresses
+    if snapshot.addresses != addresses {
+      addresses = snapshot.addresses
       hooks.addresses(addresses)
     }
-    if let view = picture.settled, isNewView || view != settled {
-      if isNewView { logView(picture, view) }
+    if let view = snapshot.settled, isNewView || view != settled {
+      if isNewView { logView(snapshot, view) }
       settled = view
       hooks.update(view)
     }
     show(
-      picture.report(
+      snapshot.report(
         cluster: setup.label, viewChanges: viewChanges, now: (MemberDriver.now, clock.now)))
   }
 
-  private func logView(_ picture: ClusterPicture, _ view: ClusterView) {
+  private func logView(_ snapshot: MembershipSnapshot, _ view: ClusterView) {
     let nodes = view.nodes.map(\.id.text)
     events.add(
       "view", nil,
       [
-        "id": .string(picture.view?.text ?? ""), "nodes": .array(nodes.map(JSONValue.string)),
+        "id": .string(snapshot.view?.text ?? ""), "nodes": .array(nodes.map(JSONValue.string)),
       ], at: clock.now)
     logger.notice("cluster membership changed", metadata: ["nodes": "\(nodes)"])
   }
@@ -162,30 +162,31 @@ final class ClusterLife {
 
   private func tick() {
     guard let driver else { return }
-    if let keyring = keys?.look(driver) { hooks.keys(keyring.secrets) }
-    lookForStore(driver)
-    look()
+    if let keyring = keys?.poll(driver) { hooks.keys(keyring.secrets) }
+    checkStore(driver)
+    publish()
     publishOwnership()
-    logRefusals(driver)
+    logRejections(driver)
     loop.assumeIsolated().scheduleTask(in: .seconds(1)) { [weak self] in self?.tick() }
   }
 
   /// Announces whether this node can reach the store, so that other nodes can take over its shards. The announcement is
   /// delayed in both directions, so that a NATS leader election moves no shards.
-  private func lookForStore(_ driver: MemberDriver) {
-    secondsOfStore = hooks.isStoreAway() != facts.isStoreAway ? secondsOfStore + 1 : 0
-    guard secondsOfStore >= (facts.isStoreAway ? 3 : 8) else { return }
-    secondsOfStore = 0
-    facts.isStoreAway.toggle()
-    driver.perform(.setMetadata(facts.metadata))
+  private func checkStore(_ driver: MemberDriver) {
+    secondsOfStoreMismatch =
+      hooks.isStoreAway() != attributes.isStoreAway ? secondsOfStoreMismatch + 1 : 0
+    guard secondsOfStoreMismatch >= (attributes.isStoreAway ? 3 : 8) else { return }
+    secondsOfStoreMismatch = 0
+    attributes.isStoreAway.toggle()
+    driver.perform(.setMetadata(attributes.metadata))
     logger.warning(
-      facts.isStoreAway
+      attributes.isStoreAway
         ? "this node cannot reach the store; its shards will fail over to nodes that can"
         : "this node can reach the store again")
   }
 
   /// Warns at most once a minute about rejected gossip packets, which usually indicate mismatched keys.
-  private func logRefusals(_ driver: MemberDriver) {
+  private func logRejections(_ driver: MemberDriver) {
     let refused = driver.core.counters.refused
     let reasons: [(PacketRefusal, String)] = [
       (.unknownKey, "they use a different --cluster-key"),
@@ -194,12 +195,12 @@ final class ClusterLife {
       (.clear, "they have no --cluster-key"), (.cluster, "they belong to a different cluster"),
     ]
     let total = reasons.reduce(0) { $0 + refused[$1.0] }
-    defer { refusalsSeen = total }
+    defer { rejectionsSeen = total }
     let now = clock.monotonic
-    guard total > refusalsSeen, refusalsTold.map({ now - $0 > .seconds(60) }) ?? true,
+    guard total > rejectionsSeen, rejectionsLoggedAt.map({ now - $0 > .seconds(60) }) ?? true,
       let reason = reasons.first(where: { refused[$0.0] > 0 })?.1
     else { return }
-    refusalsTold = now
+    rejectionsLoggedAt = now
     logger.warning(
       "rejecting packets from other nodes: \(reason)", metadata: ["since_start": "\(total)"])
   }
@@ -229,31 +230,32 @@ final class ClusterLife {
     _ isDraining: Bool, of node: NodeID, on executor: any Executor,
     reply: @escaping ClusterHooks.Reply
   ) {
-    func answer(_ result: Result<Void, DrainError>) { executor.execute { reply(result) } }
-    guard let driver else { return answer(.failure(.notThere)) }
+    func respond(_ result: Result<Void, DrainError>) { executor.execute { reply(result) } }
+    guard let driver else { return respond(.failure(.notThere)) }
     let core = driver.core
     guard let id = MemberID(node.text), let member = core.member(id),
-      let known = NodeFacts(member.profile.metadata)
-    else { return answer(.failure(.unknown)) }
-    guard member.status.isPresent else { return answer(.failure(.notThere)) }
+      let known = NodeAttributes(member.profile.metadata)
+    else { return respond(.failure(.unknown)) }
+    guard member.status.isPresent else { return respond(.failure(.notThere)) }
     if isDraining, !known.isDraining {
-      let picture = ClusterPicture(own: setup.id, members: Array(core.members), view: core.view)
-      let report = picture.report(
+      let snapshot = MembershipSnapshot(
+        own: setup.id, members: Array(core.members), view: core.view)
+      let report = snapshot.report(
         cluster: setup.label, viewChanges: viewChanges, now: (MemberDriver.now, clock.now))
-      guard report.hasHeir(of: node) else { return answer(.failure(.noHeir)) }
+      guard report.hasHeir(of: node) else { return respond(.failure(.noHeir)) }
     }
     guard id == setup.id else { return hooks.setDraining(node, isDraining, executor, reply) }
-    if facts.isDraining != isDraining {
-      facts.isDraining = isDraining
-      driver.perform(.setMetadata(facts.metadata))
+    if attributes.isDraining != isDraining {
+      attributes.isDraining = isDraining
+      driver.perform(.setMetadata(attributes.metadata))
       events.add(isDraining ? "draining" : "resumed", node, at: clock.now)
       logger.notice(
         isDraining
           ? "draining: moving this node's work to other nodes"
           : "draining ended: this node is back in service")
-      look()
+      publish()
     }
-    answer(.success(()))
+    respond(.success(()))
   }
 
   func leave(done: @escaping () -> Void) {

@@ -5,31 +5,35 @@ import Wire
 
 @testable import IO
 
-struct CheckpointFindingsTests {
-  private func note(
-    _ commit: UInt64, _ place: String?, part: (UInt64, UInt64, target: UInt64, UInt64)? = nil,
+struct CheckpointRecoveryTests {
+  private func checkpoint(
+    _ commit: UInt64, _ position: String?, part: (UInt64, UInt64, target: UInt64, UInt64)? = nil,
     generation: UInt64 = 0
   ) -> ConnectorJournal.Entry {
-    let note = CheckpointNote(
+    let checkpoint = ConnectorCheckpoint(
       commit: commit, generation: generation,
       part: part.map {
-        CheckpointNote.Part(index: $0.0, count: $0.1, target: ShardID($0.target), sequence: $0.3)
+        ConnectorCheckpoint.Part(
+          index: $0.0, count: $0.1, target: ShardID($0.target), sequence: $0.3)
       },
-      place: place.map { ByteBuffer(string: $0) })
+      position: position.map { ByteBuffer(string: $0) })
     return ConnectorJournal.Entry(
-      note: CheckpointNote(note.encoded)!, frame: ByteBuffer(), offsets: Offset(0)..<Offset(1),
+      checkpoint: ConnectorCheckpoint(checkpoint.encoded)!, frame: ByteBuffer(),
+      offsets: Offset(0)..<Offset(1),
       timestamp: Timestamp(milliseconds: 0))
   }
 
-  private func place(_ findings: CheckpointFindings, of generation: UInt64 = 0) -> String? {
-    findings.place(of: generation).map { String(buffer: $0) }
+  private func position(_ recovery: CheckpointRecovery, of generation: UInt64 = 0) -> String? {
+    recovery.position(of: generation).map { String(buffer: $0) }
   }
 
   @Test func `a checkpoint round-trips through its encoding`() {
-    let note = note(7, #"[{"big":18446744073709551616}]"#, part: (1, 2, 71, 5), generation: 3).note
-    #expect(CheckpointNote(note.encoded) == note)
-    #expect(CheckpointNote(ByteBuffer(string: "rubbish")) == nil)
-    #expect(CheckpointNote(ByteBuffer(string: #"{"commit":"1"}"#)) == nil)
+    let checkpoint = checkpoint(
+      7, #"[{"big":18446744073709551616}]"#, part: (1, 2, 71, 5), generation: 3
+    ).checkpoint
+    #expect(ConnectorCheckpoint(checkpoint.encoded) == checkpoint)
+    #expect(ConnectorCheckpoint(ByteBuffer(string: "rubbish")) == nil)
+    #expect(ConnectorCheckpoint(ByteBuffer(string: #"{"commit":"1"}"#)) == nil)
   }
 
   /// Builds consecutive frames, one for each annex.
@@ -53,7 +57,7 @@ struct CheckpointFindingsTests {
   private func commits(_ generation: UInt64, _ chunk: FrameChunk) -> [UInt64]? {
     let entries = try? ConnectorJournal.Entry.entries(
       in: chunk, from: .zero, generation: generation)
-    return entries?.map(\.note.commit)
+    return entries?.map(\.checkpoint.commit)
   }
 
   @Test func `an unreadable checkpoint is corruption unless a later one supersedes it`() {
@@ -72,43 +76,46 @@ struct CheckpointFindingsTests {
   }
 
   @Test func `an incomplete group is not completed by parts after a trimmed gap`() {
-    var findings = CheckpointFindings()
-    findings.add(journal: [note(5, nil, part: (0, 3, 71, 20))])
-    findings.passOverTrimmed()
-    findings.add(journal: [note(5, "5", part: (1, 2, 72, 7))])
-    #expect(findings.missing { $0 == ShardID(71) ? 19 : 7 }.isEmpty)
-    #expect(place(findings) == "5")
+    var recovery = CheckpointRecovery()
+    recovery.add(journal: [checkpoint(5, nil, part: (0, 3, 71, 20))])
+    recovery.skipTrimmed()
+    recovery.add(journal: [checkpoint(5, "5", part: (1, 2, 72, 7))])
+    #expect(recovery.missing { $0 == ShardID(71) ? 19 : 7 }.isEmpty)
+    #expect(position(recovery) == "5")
   }
 
   @Test func `the latest complete commit determines the position`() {
-    var findings = CheckpointFindings()
-    #expect(place(findings) == nil)
-    findings.add(journal: [note(1, "1"), note(4, "4")])
-    findings.add(target: note(3, "3"))
-    #expect(place(findings) == "4" && findings.isInJournal)
-    findings.add(target: note(6, "6"))
-    #expect(findings.commit == 6 && place(findings) == "6" && !findings.isInJournal)
+    var recovery = CheckpointRecovery()
+    #expect(position(recovery) == nil)
+    recovery.add(journal: [checkpoint(1, "1"), checkpoint(4, "4")])
+    recovery.add(target: checkpoint(3, "3"))
+    #expect(position(recovery) == "4" && recovery.isInJournal)
+    recovery.add(target: checkpoint(6, "6"))
+    #expect(recovery.commit == 6 && position(recovery) == "6" && !recovery.isInJournal)
   }
 
   @Test func `a group without its last part is ignored`() {
-    var findings = CheckpointFindings()
-    findings.add(journal: [
-      note(1, "1"), note(2, nil, part: (0, 2, 71, 1)), note(2, "2", part: (1, 2, 72, 1)),
-      note(3, nil, part: (0, 3, 71, 2)), note(3, nil, part: (1, 3, 72, 2)),
+    var recovery = CheckpointRecovery()
+    recovery.add(journal: [
+      checkpoint(1, "1"), checkpoint(2, nil, part: (0, 2, 71, 1)),
+      checkpoint(2, "2", part: (1, 2, 72, 1)),
+      checkpoint(3, nil, part: (0, 3, 71, 2)), checkpoint(3, nil, part: (1, 3, 72, 2)),
     ])
-    #expect(place(findings) == "2")
+    #expect(position(recovery) == "2")
     #expect(
-      findings.missing { $0 == ShardID(71) ? 1 : nil }.map(\.note.part?.target) == [ShardID(72)])
+      recovery.missing { $0 == ShardID(71) ? 1 : nil }.map(\.checkpoint.part?.target) == [
+        ShardID(72)
+      ])
     // The next run reuses the commit number.
-    findings.add(journal: [note(3, "3", part: (0, 1, 71, 2))])
-    #expect(place(findings) == "3" && findings.group.count == 1)
+    recovery.add(journal: [checkpoint(3, "3", part: (0, 1, 71, 2))])
+    #expect(position(recovery) == "3" && recovery.group.count == 1)
   }
 
   @Test func `a reset discards all earlier positions`() {
-    var findings = CheckpointFindings()
-    findings.add(journal: [note(4, "4")])
-    #expect(place(findings, of: 1) == nil && findings.commit == 4)
-    findings.add(journal: [note(5, "5", generation: 1)])
-    #expect(place(findings, of: 1) == "5")
+    var recovery = CheckpointRecovery()
+    recovery.add(journal: [checkpoint(4, "4")])
+    #expect(position(recovery, of: 1) == nil && recovery.commit == 4)
+    recovery.add(journal: [checkpoint(5, "5", generation: 1)])
+    #expect(position(recovery, of: 1) == "5")
   }
 }

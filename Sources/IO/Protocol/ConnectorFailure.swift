@@ -21,7 +21,7 @@ extension String {
 }
 
 /// The reason why a run failed. The message must be redacted before it is shown.
-public struct ConnectorFault: Error, Sendable, Equatable {
+public struct ConnectorFailure: Error, Sendable, Equatable {
   public enum Kind: String, Sendable {
     /// The configuration is invalid, so a retry cannot succeed.
     case configuration = "config_error"
@@ -37,7 +37,7 @@ public struct ConnectorFault: Error, Sendable, Equatable {
   }
 }
 
-extension ConnectorFault {
+extension ConnectorFailure {
   /// Parses the `error` field of a TRACE message.
   init(trace error: JSONValue) {
     let kind = error["failure_type"]?.asString.flatMap { Kind(rawValue: $0) } ?? .system
@@ -46,16 +46,16 @@ extension ConnectorFault {
   }
 
   /// Returns the messages and the stack trace of a TRACE error, for the log.
-  static func story(of error: JSONValue) -> String {
+  static func details(of error: JSONValue) -> String {
     ["message", "internal_message", "stack_trace"].compactMap { error[$0]?.asString }
       .joined(separator: "\n")
   }
 
   /// Combines this error with an earlier one from the same run. Airbyte's CDK labels its final summary `config_error`
   /// even after a brief outage, so the earlier error decides whether to retry.
-  func summing(up earlier: ConnectorFault?) -> ConnectorFault {
+  func combined(up earlier: ConnectorFailure?) -> ConnectorFailure {
     guard kind == .configuration, let earlier else { return self }
-    return ConnectorFault(earlier.kind, message)
+    return ConnectorFailure(earlier.kind, message)
   }
 
   /// Describes an exit for which the connector reported no error.

@@ -6,8 +6,8 @@ import Wire
 
 @testable import IO
 
-private func mended(_ bytes: [UInt8]) -> String? {
-  bytes.withUnsafeBytes { try? LooseJSON.mended($0) }.map { String(buffer: $0) }
+private func repaired(_ bytes: [UInt8]) -> String? {
+  bytes.withUnsafeBytes { try? JSONRepair.repaired($0) }.map { String(buffer: $0) }
 }
 
 @Suite struct `JSON repair` {
@@ -19,54 +19,56 @@ private func mended(_ bytes: [UInt8]) -> String? {
     ("{\"a\":\"tab\there\u{1}\"}", #"{"a":"tab\u0009here\u0001"}"#),
   ])
   func `invalid values become the closest valid JSON`(loose: String, strict: String) {
-    #expect(mended(Array(loose.utf8)) == strict)
+    #expect(repaired(Array(loose.utf8)) == strict)
   }
 
   @Test func `bytes of other encodings become characters`() {
     let latin = Array("{\"a\":\"J".utf8) + [0xFC] + Array("rgen Zoë\"}".utf8)
-    #expect(mended(latin) == "{\"a\":\"Jürgen Zoë\"}")
+    #expect(repaired(latin) == "{\"a\":\"Jürgen Zoë\"}")
     let half = Array("{\"a\":\"".utf8) + [0xED, 0xA0, 0xBD] + Array("\"}".utf8)
-    #expect(mended(half) == #"{"a":"\ufffd"}"#)
+    #expect(repaired(half) == #"{"a":"\ufffd"}"#)
   }
 
   @Test(arguments: [
     "{\"a\":", "{\"a\":nan}", "{'a':1}", "{\"a\":\"\\x\"}", "{\"a\":\"\\ud8", "\"\\",
   ])
   func `text that cannot be repaired is rejected`(text: String) {
-    #expect(mended(Array(text.utf8)) == nil)
+    #expect(repaired(Array(text.utf8)) == nil)
   }
 
-  @Test(arguments: seeds()) func `valid JSON is unchanged, and random input is handled safely`(seed: UInt64) {
+  @Test(arguments: seeds()) func `valid JSON is unchanged, and random input is handled safely`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     for _ in 0..<200 {
       let value = random.value()
-      #expect(mended(Array(value.utf8)) == value)
+      #expect(repaired(Array(value.utf8)) == value)
       var bytes = Array(value.utf8)
       for _ in 0...random.below(3) where !bytes.isEmpty {
         bytes[random.below(bytes.count)] = UInt8(random.below(256))
       }
       // Repairing is idempotent.
-      if let text = mended(bytes) { #expect(mended(Array(text.utf8)) == text) }
+      if let text = repaired(bytes) { #expect(repaired(Array(text.utf8)) == text) }
     }
   }
 
   @Test func `a record is distinguished from a log line that quotes one`() {
-    func isMeant(_ text: String) -> Bool {
-      Array(text.utf8).withUnsafeBytes { LooseJSON.isMeant($0) }
+    func isRecordOrState(_ text: String) -> Bool {
+      Array(text.utf8).withUnsafeBytes { JSONRepair.isRecordOrState($0) }
     }
-    #expect(isMeant(#"{"type": "RECORD", "record": NaN"#))
-    #expect(isMeant("{\n\"state\": 1,\n\"type\" :\"STATE\"}"))
-    #expect(!isMeant(#"{"kind":"RECORD"}"#) && !isMeant(#""RECORD""#))
-    #expect(!isMeant(#"{"type":"LOG","log":{"message":"a \"RECORD\" of NaN"}"#))
-    #expect(!isMeant("RECORD") && !isMeant("") && !isMeant("{"))
+    #expect(isRecordOrState(#"{"type": "RECORD", "record": NaN"#))
+    #expect(isRecordOrState("{\n\"state\": 1,\n\"type\" :\"STATE\"}"))
+    #expect(!isRecordOrState(#"{"kind":"RECORD"}"#) && !isRecordOrState(#""RECORD""#))
+    #expect(!isRecordOrState(#"{"type":"LOG","log":{"message":"a \"RECORD\" of NaN"}"#))
+    #expect(!isRecordOrState("RECORD") && !isRecordOrState("") && !isRecordOrState("{"))
   }
 }
 
 /// Returns each record's data, each state and `-` for each log line, followed by the reason for any lost message.
-private func said(_ text: [UInt8], isUnended: Bool = false) -> [String] {
+private func said(_ text: [UInt8], isUnterminated: Bool = false) -> [String] {
   var output = SourceOutput()
   var said: [String] = []
-  func say(_ read: ConnectorLine, _ line: UnsafeRawBufferPointer) {
+  func emit(_ read: ConnectorLine, _ line: UnsafeRawBufferPointer) {
     switch read {
     case .record(let record): said.append(String(decoding: record.data, as: UTF8.self))
     case .state(let state): said.append("state " + String(decoding: state.value, as: UTF8.self))
@@ -77,10 +79,10 @@ private func said(_ text: [UInt8], isUnended: Bool = false) -> [String] {
   do throws(LostMessage) {
     for line in text.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false) {
       try ByteBuffer(bytes: line).withUnsafeReadableBytes { bytes throws(LostMessage) in
-        try output.read(bytes, say)
+        try output.read(bytes, emit)
       }
     }
-    try output.end(isUnended: isUnended, say)
+    try output.end(isUnterminated: isUnterminated, emit)
   } catch {
     said.append("lost \(error.line)")
   }
@@ -139,11 +141,13 @@ private let stateSaid = #"state {"n":1}"#
 
   @Test func `a truncated last line is not an error`() {
     let half = Array((state + "\n" + #"{"type":"RECORD","#).utf8)
-    #expect(said(half, isUnended: true) == [stateSaid, "-"])
+    #expect(said(half, isUnterminated: true) == [stateSaid, "-"])
     #expect(said(half) == [stateSaid, "-", "lost 2"])
   }
 
-  @Test(arguments: seeds()) func `no corruption of a record lets a later state through`(seed: UInt64) {
+  @Test(arguments: seeds()) func `no corruption of a record lets a later state through`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     for _ in 0..<200 {
       var bytes = Array(record(#"{"id":1,"t":"a b"}"#).utf8)
@@ -154,7 +158,7 @@ private let stateSaid = #"state {"n":1}"#
       let found = said(bytes + Array("\n\(state)".utf8))
       let isKept = found.contains { $0 != "-" && $0 != stateSaid }
       // Valid JSON that is not a message contains no record.
-      #expect(isKept || mended(bytes) != nil, "\(String(decoding: bytes, as: UTF8.self))")
+      #expect(isKept || repaired(bytes) != nil, "\(String(decoding: bytes, as: UTF8.self))")
     }
   }
 }

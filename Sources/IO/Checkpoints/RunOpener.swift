@@ -15,7 +15,7 @@ package enum CheckpointFailure: Error, Equatable {
   case append(AppendError)
   case read(LogError)
   /// The shard with this index now ends before the offset up to which it was already read.
-  case shortened(shard: Int, tail: Offset, place: Offset)
+  case shortened(shard: Int, tail: Offset, position: Offset)
 
   package init(_ error: AppendError) {
     switch error {
@@ -33,14 +33,14 @@ package struct OpenedRun {
   /// The number of the last commit. The next commit must have a higher number.
   package var commit: UInt64
   /// The position to resume from, as stored by the last commit.
-  package var place: ByteBuffer?
+  package var position: ByteBuffer?
   /// The sequence of this connector's last frame in each target shard.
   var sequences: [ShardID: UInt64]
-  var appenders: [ShardID: StampedAppender]
+  var appenders: [ShardID: SequencedAppender]
 }
 
 /// Confined to one executor until it has replied.
-package final class RunOpening {
+package final class RunOpener {
   package typealias Reply = (Result<OpenedRun, CheckpointFailure>) -> Void
 
   private let connector: Connector
@@ -51,8 +51,8 @@ package final class RunOpening {
   private let remainder: (ByteBuffer) -> ByteBuffer?
   private let reply: Reply
   private var epoch: UInt64 = 0
-  private var places: [ShardID: ProducerPlace] = [:]
-  private var findings = CheckpointFindings()
+  private var positions: [ShardID: ProducerPlace] = [:]
+  private var recovery = CheckpointRecovery()
 
   /// - Parameters:
   ///   - generation: The current settings generation. Checkpoints of other generations are ignored.
@@ -63,7 +63,7 @@ package final class RunOpening {
     on executor: any Executor, remainder: @escaping (ByteBuffer) -> ByteBuffer? = { $0 },
     reply: @escaping Reply
   ) {
-    let opening = RunOpening(connector, generation, targets, engine, executor, remainder, reply)
+    let opening = RunOpener(connector, generation, targets, engine, executor, remainder, reply)
     let confined = opening.confined
     engine.grantRun(of: connector, on: executor) { grant in
       switch grant {
@@ -89,7 +89,7 @@ package final class RunOpening {
     self.reply = reply
   }
 
-  private var confined: Confined<RunOpening> { Confined(self, to: executor) }
+  private var confined: Confined<RunOpener> { Confined(self, to: executor) }
 
   /// Claims the journal before the targets, so that a fenced run cannot start another group.
   private func claim(_ index: Int) {
@@ -101,8 +101,8 @@ package final class RunOpening {
       ConnectorJournal.producer(of: connector), epoch: epoch, in: shard, on: executor
     ) { result in
       switch result {
-      case .success(let place):
-        opening.value.places[shard.id] = place
+      case .success(let position):
+        opening.value.positions[shard.id] = position
         opening.value.claim(index + 1)
       case .failure(let error): opening.value.reply(.failure(CheckpointFailure(error)))
       }
@@ -115,9 +115,9 @@ package final class RunOpening {
       connector, generation: generation, engine: engine, on: executor
     ) { result in
       switch result {
-      case .success(let findings):
-        opening.value.findings = findings
-        opening.value.learnTails()
+      case .success(let recovery):
+        opening.value.recovery = recovery
+        opening.value.refreshTails()
       case .failure(let error): opening.value.reply(.failure(.read(error)))
       }
     }
@@ -125,7 +125,7 @@ package final class RunOpening {
 
   /// Refreshes the tails of the connector's streams. This must follow the journal read: the previous run may have
   /// continued until it was fenced, and no position that it stored may be beyond these tails.
-  private func learnTails() {
+  private func refreshTails() {
     let opening = confined
     let streams = connector.spec.streams.compactMap(engine.stream(of:))
     engine.refresh(streams.flatMap(\.shards), on: executor) { error in
@@ -138,7 +138,7 @@ package final class RunOpening {
   private func readTarget(_ index: Int) {
     guard index < targets.count else { return copyMissing() }
     let shard = targets[index]
-    guard let offsets = places[shard.id]?.offsets, offsets.lowerBound >= shard.earliest else {
+    guard let offsets = positions[shard.id]?.offsets, offsets.lowerBound >= shard.earliest else {
       return readTarget(index + 1)
     }
     let opening = confined
@@ -149,7 +149,7 @@ package final class RunOpening {
         do throws(LogError) {
           let entries = try ConnectorJournal.Entry.entries(
             in: chunk, from: offsets.lowerBound, generation: this.generation)
-          if let entry = entries.first { this.findings.add(target: entry) }
+          if let entry = entries.first { this.recovery.add(target: entry) }
         } catch {
           return this.reply(.failure(.read(error)))
         }
@@ -162,31 +162,32 @@ package final class RunOpening {
   }
 
   private func copyMissing() {
-    var sequences = places.mapValues(\.sequence)
-    let missing = findings.missing { sequences[$0] }
-    for entry in findings.group {
-      guard let part = entry.note.part else { continue }
+    var sequences = positions.mapValues(\.sequence)
+    let missing = recovery.missing { sequences[$0] }
+    for entry in recovery.group {
+      guard let part = entry.checkpoint.part else { continue }
       sequences[part.target] = max(part.sequence, sequences[part.target] ?? 0)
     }
     let journal = ConnectorJournal(
       of: connector, engine: engine, on: executor, epoch: epoch,
-      generation: generation, after: places[connector.journal.id]?.sequence ?? 0)
+      generation: generation, after: positions[connector.journal.id]?.sequence ?? 0)
     let appenders = Dictionary(
       uniqueKeysWithValues: targets.map {
-        ($0.id, StampedAppender(to: $0, engine: engine, on: executor))
+        ($0.id, SequencedAppender(to: $0, engine: engine, on: executor))
       })
-    let hasFinished = findings.finished(of: generation) != nil
-    let place = findings.place(of: generation)
+    let hasFinished = recovery.finished(of: generation) != nil
+    let position = recovery.position(of: generation)
     let opened = OpenedRun(
-      journal: journal, commit: findings.commit,
-      place: hasFinished ? place.flatMap(remainder) : place, sequences: sequences,
+      journal: journal, commit: recovery.commit,
+      position: hasFinished ? position.flatMap(remainder) : position, sequences: sequences,
       appenders: appenders)
     GroupCopy.copy(missing, journal, to: { appenders[$0] }) { [self] failure in
       if let failure { return reply(.failure(failure)) }
-      if findings.isInJournal, !hasFinished { return reply(.success(opened)) }
+      if recovery.isInJournal, !hasFinished { return reply(.success(opened)) }
       // Write the position to the journal now, because an idle run writes nothing and the target's frame could be
       // trimmed. This also clears the previous run's completion marker.
-      journal.append(journal.note(opened.commit, place: opened.place)) { [self] result in
+      journal.append(journal.checkpoint(opened.commit, position: opened.position)) {
+        [self] result in
         reply(result.map { _ in opened }.mapError { CheckpointFailure($0) })
       }
     }
@@ -198,7 +199,7 @@ enum GroupCopy {
   /// Replies once all frames are durable. Skips frames whose target the connector no longer uses.
   static func copy(
     _ entries: [ConnectorJournal.Entry], _ journal: ConnectorJournal,
-    to appender: (ShardID) -> StampedAppender?, reply: @escaping (CheckpointFailure?) -> Void
+    to appender: (ShardID) -> SequencedAppender?, reply: @escaping (CheckpointFailure?) -> Void
   ) {
     var left = 1
     var failure: CheckpointFailure?
@@ -209,7 +210,7 @@ enum GroupCopy {
     }
     let producer = ConnectorJournal.producer(of: journal.connector)
     for entry in entries {
-      guard let part = entry.note.part, let appender = appender(part.target) else { continue }
+      guard let part = entry.checkpoint.part, let appender = appender(part.target) else { continue }
       left += 1
       let draft = FrameDraft(
         copying: entry.frame,

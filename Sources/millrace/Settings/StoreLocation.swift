@@ -2,16 +2,16 @@
 import Engine
 import Wire
 
-enum StorePlace: Sendable, Equatable {
+enum StoreLocation: Sendable, Equatable {
   /// The local disk. A path, if present, becomes the data directory.
   case file(String?)
-  case nats(NATSPlace)
+  case nats(NATSLocation)
 
   var isCluster: Bool { if case .nats = self { true } else { false } }
 }
 
 /// The NATS servers, and the cluster's name on them.
-struct NATSPlace: Sendable, Equatable, CustomStringConvertible {
+struct NATSLocation: Sendable, Equatable, CustomStringConvertible {
   static let port = 4222
 
   var servers: [ListenAddress]
@@ -40,41 +40,41 @@ struct Secret: Sendable, Equatable, CustomStringConvertible, CustomDebugStringCo
   var customMirror: Mirror { Mirror(self, children: []) }
 }
 
-extension StorePlace {
-  private static let remedy =
+extension StoreLocation {
+  private static let hint =
     "Use the format file:/var/lib/millrace or nats://nats-1:4222,nats-2:4222/NAME."
 
   /// Errors never repeat the text, because it can contain a password.
-  static func read(_ text: String) throws(Setting.Refusal) -> StorePlace {
+  static func read(_ text: String) throws(Setting.Rejection) -> StoreLocation {
     if text.hasPrefix("file:") {
       let path = String(text.dropFirst("file:".count))
       guard !path.isEmpty else {
-        throw Setting.Refusal(reason: "the directory is missing after file:", remedy: remedy)
+        throw Setting.Rejection(reason: "the directory is missing after file:", hint: hint)
       }
       return .file(path)
     }
     guard text.hasPrefix("nats://") else {
-      throw Setting.Refusal(
-        reason: "the URL must start with file: or nats://", remedy: remedy)
+      throw Setting.Rejection(
+        reason: "the URL must start with file: or nats://", hint: hint)
     }
-    return .nats(try NATSPlace(text.dropFirst("nats://".count)))
+    return .nats(try NATSLocation(text.dropFirst("nats://".count)))
   }
 
   /// Returns the store's URL. `data` is the data directory.
   func text(data: String) -> String {
     switch self {
     case .file(let path): "file:\(path ?? data)"
-    case .nats(let place): place.description
+    case .nats(let location): location.description
     }
   }
 }
 
-extension NATSPlace {
+extension NATSLocation {
   /// Parses `[user[:password]@]host[:port][,host[:port]…]/NAME`. The credentials extend to the last @ and are not
   /// percent-decoded.
-  fileprivate init(_ text: Substring) throws(Setting.Refusal) {
-    func refusal(_ reason: String, _ remedy: String) -> Setting.Refusal {
-      Setting.Refusal(reason: reason, remedy: remedy)
+  fileprivate init(_ text: Substring) throws(Setting.Rejection) {
+    func refusal(_ reason: String, _ hint: String) -> Setting.Rejection {
+      Setting.Rejection(reason: reason, hint: hint)
     }
     guard let slash = text.lastIndex(of: "/"),
       JetStreamSettings.isName(text[text.index(after: slash)...])

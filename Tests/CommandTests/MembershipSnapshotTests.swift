@@ -10,10 +10,10 @@ import Wire
 private func node(
   _ id: String, _ status: Status = .alive, zone: String? = nil, isDraining: Bool = false
 ) -> Member {
-  let facts = NodeFacts(
+  let attributes = NodeAttributes(
     address: PeerAddress(ListenAddress(host: "10.0.0.1", port: 8420), isTLS: true), zone: zone,
     isDraining: isDraining, version: "1")
-  return member(id, status, facts.metadata)
+  return member(id, status, attributes.metadata)
 }
 
 private func member(_ id: String, _ status: Status, _ metadata: Metadata) -> Member {
@@ -23,20 +23,20 @@ private func member(_ id: String, _ status: Status, _ metadata: Metadata) -> Mem
     since: Instant(nanoseconds: 0))
 }
 
-private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
-  ClusterPicture(
+private func snapshot(_ members: [Member], view: [String]?) -> MembershipSnapshot {
+  MembershipSnapshot(
     own: MemberID("n1")!, members: members,
     view: view.map { ids in View(members: ids.map { (id: MemberID($0)!, generation: 7) }) })
 }
 
 @Suite struct `Membership snapshots` {
   @Test func `node attributes round-trip through metadata`() {
-    let facts = NodeFacts(
+    let attributes = NodeAttributes(
       address: PeerAddress(ListenAddress(host: "::1", port: 1), isTLS: false), zone: "b",
       isDraining: true, version: "0.1.0")
-    #expect(facts.metadata["http"] == "http://[::1]:1")
-    #expect(NodeFacts(facts.metadata) == facts)
-    #expect(NodeFacts(Metadata()) == nil)
+    #expect(attributes.metadata["http"] == "http://[::1]:1")
+    #expect(NodeAttributes(attributes.metadata) == attributes)
+    #expect(NodeAttributes(Metadata()) == nil)
   }
 
   @Test
@@ -46,25 +46,25 @@ private func picture(_ members: [Member], view: [String]?) -> ClusterPicture {
     let members = [
       node("n1"), node("n2", isDraining: true), node("n3"), member("watcher", .alive, Metadata()),
     ]
-    let found = picture(members, view: ["n1", "n2", "watcher"])
+    let found = snapshot(members, view: ["n1", "n2", "watcher"])
     #expect(
       found.settled
         == ClusterView(nodes: [
           ClusterNode(id: NodeID("n1")), ClusterNode(id: NodeID("n2"), isDraining: true),
         ]))
-    #expect(picture(members, view: nil).settled == nil)
+    #expect(snapshot(members, view: nil).settled == nil)
   }
 
   @Test func `addresses include the other nodes that are alive or suspected`() {
     let members = [node("n1"), node("n2", .suspect), node("n3", .dead), node("n4", .left)]
-    #expect(picture(members, view: nil).addresses.keys.map(\.text) == ["n2"])
+    #expect(snapshot(members, view: nil).addresses.keys.map(\.text) == ["n2"])
   }
 
   @Test func `the report lists every node with its status and since when it has had it`() {
     let members = [
       node("n2", isDraining: true), node("n1", zone: "a"), node("n3", .dead, isDraining: true),
     ]
-    let report = picture(members, view: ["n1"]).report(
+    let report = snapshot(members, view: ["n1"]).report(
       cluster: "demo", viewChanges: 3,
       now: (Instant(nanoseconds: 2_000_000_000), Timestamp(milliseconds: 10_000)))
     #expect(report.nodes.map(\.id.text) == ["n1", "n2", "n3"])

@@ -7,7 +7,7 @@ import Testing
 @testable import IO
 
 /// Owns an event loop and a parent directory for runs, both of which `close` releases.
-final class ProcessStand: Sendable {
+final class ProcessHarness: Sendable {
   let loop: any EventLoop
   let host: ProcessHost
   private let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
@@ -63,10 +63,10 @@ final class ProcessStand: Sendable {
     _ plan: ProcessPlan, keepsLines: Bool = true,
     begun: @escaping @Sendable (ConnectorProcess) -> Void = { _ in },
     line: @escaping @Sendable (ConnectorProcess, String) -> Void = { _, _ in }
-  ) async -> SeenRun {
+  ) async -> RecordedRun {
     await withCheckedContinuation { continuation in
       loop.execute {
-        let client = SeeingClient(keepsLines: keepsLines, line: line) {
+        let client = RecordingClient(keepsLines: keepsLines, line: line) {
           continuation.resume(returning: $0)
         }
         begun(ConnectorProcess.start(plan, self.host, client: client, on: self.loop))
@@ -80,30 +80,30 @@ final class ProcessStand: Sendable {
   }
 }
 
-struct SeenRun: Sendable {
+struct RecordedRun: Sendable {
   var lines: [String] = []
   var byteCount = 0
-  var complaints: [String] = []
+  var errorLines: [String] = []
   var takesMoreCount = 0
   var end = ProcessEnd(cause: .exited(-1), wasStopped: false)
 }
 
-final class SeeingClient: ProcessClient {
-  private var seen = SeenRun()
+final class RecordingClient: ProcessClient {
+  private var seen = RecordedRun()
   private let keepsLines: Bool
   private let line: (ConnectorProcess, String) -> Void
-  private let done: (SeenRun) -> Void
+  private let done: (RecordedRun) -> Void
 
   init(
     keepsLines: Bool, line: @escaping (ConnectorProcess, String) -> Void,
-    done: @escaping (SeenRun) -> Void
+    done: @escaping (RecordedRun) -> Void
   ) {
     self.keepsLines = keepsLines
     self.line = line
     self.done = done
   }
 
-  func process(_ process: ConnectorProcess, saysLines lines: borrowing LineRun) {
+  func process(_ process: ConnectorProcess, receivedLines lines: borrowing LineChunk) {
     seen.byteCount += lines.byteCount
     guard keepsLines else { return line(process, "") }
     lines.forEach {
@@ -112,10 +112,10 @@ final class SeeingClient: ProcessClient {
       line(process, text)
     }
   }
-  func process(_ process: ConnectorProcess, complains line: String) {
-    seen.complaints.append(line)
+  func process(_ process: ConnectorProcess, receivedErrorLine line: String) {
+    seen.errorLines.append(line)
   }
-  func processTakesMore(_ process: ConnectorProcess) { seen.takesMoreCount += 1 }
+  func processBecameWritable(_ process: ConnectorProcess) { seen.takesMoreCount += 1 }
   func process(_ process: ConnectorProcess, ended end: ProcessEnd) {
     seen.end = end
     done(seen)

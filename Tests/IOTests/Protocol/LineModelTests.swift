@@ -6,7 +6,7 @@ import Wire
 
 @testable import IO
 
-@Suite struct LineTwinTests {
+@Suite struct LineModelTests {
   /// Lines within one read are borrowed, and a line that spans two reads is copied.
   @Test(arguments: seeds()) func `any text in any chunks yields the same lines as a plain split`(
     seed: UInt64
@@ -19,16 +19,16 @@ import Wire
         .map { Array($0) }
       // Text after the last LF is a line only if it is not empty.
       if expected.last == [] { expected.removeLast() }
-      var cutter = LineCutter(lineBytesMax: 80)
+      var cutter = LineSplitter(lineBytesMax: 80)
       var lines: [[UInt8]] = []
-      func say(_ run: borrowing LineRun) { run.forEach { lines.append(Array($0)) } }
+      func emit(_ run: borrowing LineChunk) { run.forEach { lines.append(Array($0)) } }
       while !text.isEmpty {
-        let piece = text.prefix(1 + random.below(20))
-        text.removeFirst(piece.count)
-        let isCut = cutter.cut(ByteBuffer(bytes: piece), say)
+        let chunk = text.prefix(1 + random.below(20))
+        text.removeFirst(chunk.count)
+        let isCut = cutter.cut(ByteBuffer(bytes: chunk), emit)
         #expect(isCut)
       }
-      cutter.end(say)
+      cutter.end(emit)
       #expect(lines == expected)
     }
   }
@@ -74,16 +74,17 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `template parsing and field-by-field parsing yield the same record`(
+  @Test(arguments: seeds())
+  func `template parsing and field-by-field parsing yield the same record`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
-    var shapes = RecordShapes()
+    var templates = RecordTemplates()
     var records = 0
     for _ in 0..<150 {
       let line = line(&random)
       let expected = record(line, ConnectorLine.read)
-      #expect(record(line) { shapes.read($0) } == expected, "\(line)")
+      #expect(record(line) { templates.read($0) } == expected, "\(line)")
       if expected != nil { records += 1 }
     }
     #expect(records > 75)
