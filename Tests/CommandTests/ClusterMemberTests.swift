@@ -174,7 +174,7 @@ private func withFolder(_ body: (String) async throws -> Void) async throws {
       await soon("they see each other") { first.told.nodes == "n1 n2" }
       let second = try Node("n1", in: folder, directory: "again", join: [ports[1]], port: ports[2])
       try await second.join()
-      await soon("the older one hears of it") { first.told.state.withLock { $0.isSuperseded } }
+      await soon("the older process is superseded") { first.told.state.withLock { $0.isSuperseded } }
       #expect(!second.told.state.withLock { $0.isSuperseded })
       await first.member.leave()
       await second.member.leave()

@@ -1,7 +1,7 @@
 // Parses records quickly by exploiting that a stream's lines differ only in their data and timestamp.
 //
 // The first line of a stream is parsed field by field, and the bytes around its data are kept as a template. A later
-// line that matches the template needs only one validating pass over its data, which is a third of the work.
+// line that matches the template needs only one validating scan of its data, which is a third of the work.
 import Glibc
 import Wire
 

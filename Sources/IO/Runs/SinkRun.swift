@@ -80,8 +80,8 @@ final class SinkRun: ConnectorRun, ProcessClient {
   private var unconfirmed = 0
 
   /// Starts the program once there is a record, because an idle program would only use memory.
-  /// - Parameter savesPosition: Whether the position was moved back and must be saved now. Otherwise the stream could grow
-  ///   past the old position before the next run.
+  /// - Parameter savesPosition: Whether the position was moved back and must be saved now. Otherwise the stream could
+  ///   grow past the old position before the next run.
   func start(savesPosition: Bool) {
     if savesPosition { store() }
     guard reader.lag == 0 else { return inferSchemaAndStart() }

@@ -12,13 +12,11 @@ struct ClusterSettings: Sendable, Equatable {
       "store-credentials", "NATS credentials file (.creds).",
       \.cluster.storeCredentials))
   var storeCredentials: String? = nil
-
   @Declared(
     .path(
       "store-ca", "CA certificates (PEM) for verifying the NATS servers. Enables TLS to NATS.",
       \.cluster.storeCA))
   var storeCA: String? = nil
-
   @Declared(
     .count(
       "store-replicas",
@@ -28,7 +26,6 @@ struct ClusterSettings: Sendable, Equatable {
       """,
       \.cluster.storeReplicas, in: 1...5))
   var storeReplicas: Int = 3
-
   @Declared(
     .toggle(
       "allow-unsynced",
@@ -38,7 +35,6 @@ struct ClusterSettings: Sendable, Equatable {
       """,
       \.cluster.allowUnsynced))
   var allowUnsynced: Bool = false
-
   @Declared(
     .value(
       "node", "NAME", "Unique name of this node. Defaults to the host name.", \.cluster.node,
@@ -50,7 +46,6 @@ struct ClusterSettings: Sendable, Equatable {
         return text
       }, show: { $0.cluster.node.map(JSONValue.string) }))
   var node: String? = nil
-
   @Declared(
     .address(
       "gossip",
@@ -60,13 +55,11 @@ struct ClusterSettings: Sendable, Equatable {
       """,
       \.cluster.gossip))
   var gossip: ListenAddress? = nil
-
   @Declared(
     .address(
       "advertise", "Address at which other nodes reach this node's HTTP API. Defaults to --listen.",
       \.cluster.advertise))
   var advertise: ListenAddress? = nil
-
   @Declared(
     .list(
       "join", "HOST:PORT,…",
@@ -83,14 +76,12 @@ struct ClusterSettings: Sendable, Equatable {
       }
     }.repeatable)
   var join: [String] = []
-
   @Declared(
     .path(
       "cluster-key",
       "Key file shared by all nodes. Create it with `millrace member keys generate`.",
       \.cluster.clusterKey))
   var clusterKey: String? = nil
-
   @Declared(
     .value(
       "zone", "NAME", "Failure domain of this node, such as a rack or an availability zone.",

@@ -9,26 +9,21 @@ import Wire
 struct Configuration: Sendable, Equatable {
   @Declared(.path("data", "Data directory. Created if it does not exist.", \.data))
   var data: String = "./data"
-
   @Declared(.address("listen", "Address to listen on. Port 0 selects a free port.", \.listen))
   var listen: ListenAddress = ListenAddress(host: "127.0.0.1", port: 8420)
-
   @Declared(
     .path(
       "tls-cert",
       "Server certificate chain (PEM). When set, the server accepts only TLS connections.",
       \.tlsCert))
   var tlsCert: String? = nil
-
   @Declared(.path("tls-key", "Private key (PEM) of the server certificate.", \.tlsKey))
   var tlsKey: String? = nil
-
   @Declared(
     .path(
       "tls-client-ca", "Require client certificates signed by one of these CAs (PEM).",
       \.tlsClientCA))
   var tlsClientCA: String? = nil
-
   @Declared(
     .toggle(
       "tls-client-tokens",
@@ -37,25 +32,21 @@ struct Configuration: Sendable, Equatable {
       """,
       \.tlsClientTokens))
   var tlsClientTokens: Bool = false
-
   @Declared(
     .path(
       "admin-token-file",
       "File that contains an admin token with full access. Intended for containers.",
       \.adminTokenFile))
   var adminTokenFile: String? = nil
-
   @Declared(
     .toggle(
       "open-metrics", "Make /metrics public: serve it without authentication.", \.openMetrics))
   var openMetrics: Bool = false
-
   @Declared(
     .toggle(
       "audit", "Write the audit log to the stream _audit even when authentication is not enabled.",
       \.audit))
   var audit: Bool = false
-
   @Declared(
     .toggle(
       "insecure",
@@ -65,7 +56,6 @@ struct Configuration: Sendable, Equatable {
       """,
       \.insecure))
   var insecure: Bool = false
-
   @Declared(
     .toggle(
       "truncate-damaged",
@@ -75,14 +65,12 @@ struct Configuration: Sendable, Equatable {
       """,
       \.truncateDamaged))
   var truncateDamaged: Bool = false
-
   @Declared(
     .count(
       "loops",
       "Number of event loops. Each has its own write-ahead log. Defaults to one per CPU core.",
       \.loops, in: 1...256))
   var loops: Int? = nil
-
   @Declared(
     .count(
       "connections-max",
@@ -90,53 +78,44 @@ struct Configuration: Sendable, Equatable {
       \.connectionsMax,
       in: 1...1_000_000))
   var connectionsMax: Int = 20_000
-
   @Declared(
     .bytes(
       "record-bytes-max", "Maximum size of a record, including its key and headers.",
       \.recordBytesMax,
       in: 1...64 << 20))
   var recordBytesMax: Int = 1 << 20
-
   @Declared(
     .bytes(
       "body-bytes-max", "Maximum size of a request body after decompression.", \.bodyBytesMax,
       in: 1...64 << 20))
   var bodyBytesMax: Int = 4 << 20
-
   @Declared(
     .count(
       "batch-records-max", "Maximum number of records in one append request.", \.batchRecordsMax,
       in: 1...1_000_000))
   var batchRecordsMax: Int = 10_000
-
   @Declared(
     .bytes(
       "header-bytes-max", "Maximum total size of the request line and headers.", \.headerBytesMax,
       in: 1 << 10...1 << 20))
   var headerBytesMax: Int = 32 << 10
-
   @Declared(.count("streams-max", "Maximum number of streams.", \.streamsMax, in: 1...1_000_000))
   var streamsMax: Int = 100_000
-
   @Declared(
     .count(
       "shards-max", "Maximum number of shards across all streams.", \.shardsMax, in: 1...4_000_000))
   var shardsMax: Int = 200_000
-
   @Declared(
     .count(
       "subscriptions-max", "Maximum number of subscriptions.", \.subscriptionsMax, in: 1...1_000_000
     ))
   var subscriptionsMax: Int = 100_000
-
   @Declared(
     .count(
       "idempotency-keys-max",
       "Maximum number of idempotency keys stored per shard. Each key is kept for ten minutes.",
       \.idempotencyKeysMax, in: 1...100_000_000))
   var idempotencyKeysMax: Int = 1_000_000
-
   @Declared(
     .count(
       "producers-max",
@@ -146,7 +125,6 @@ struct Configuration: Sendable, Equatable {
       """,
       \.producersMax, in: 1...100_000_000))
   var producersMax: Int = 100_000
-
   @Declared(
     .list(
       "cors-origins", "ORIGIN,…",
@@ -166,7 +144,6 @@ struct Configuration: Sendable, Equatable {
       }
     })
   var corsOrigins: [String] = []
-
   @Declared(
     .list(
       "webhook-allow", "CIDR,…",
@@ -180,18 +157,15 @@ struct Configuration: Sendable, Equatable {
       }
     }.repeatable)
   var webhookAllow: [String] = []
-
   @Declared(
     .path(
       "webhook-ca", "Additional CA certificates (PEM) to trust for webhooks.", \.webhookCA))
   var webhookCA: String? = nil
-
   @Declared(
     .path(
       "connectors", "Directory that contains one definition file for each allowed connector type.",
       \.connectors))
   var connectors: String? = nil
-
   @Declared(
     .path(
       "connector-key",
@@ -201,7 +175,6 @@ struct Configuration: Sendable, Equatable {
       """,
       \.connectorKey))
   var connectorKey: String? = nil
-
   @Declared(
     .duration(
       "heartbeat",
@@ -209,7 +182,6 @@ struct Configuration: Sendable, Equatable {
       \.heartbeat,
       in: .milliseconds(100) ... .seconds(3600)))
   var heartbeat: Duration = .seconds(15)
-
   @Declared(
     .duration(
       "head-timeout",
@@ -217,14 +189,12 @@ struct Configuration: Sendable, Equatable {
       \.headTimeout,
       in: .seconds(1) ... .seconds(3600)))
   var headTimeout: Duration = .seconds(10)
-
   @Declared(
     .duration(
       "body-timeout",
       "Abort a request if its body arrives more slowly than 64 bytes per second for this long.",
       \.bodyTimeout, in: .seconds(1) ... .seconds(3600)))
   var bodyTimeout: Duration = .seconds(30)
-
   @Declared(
     .duration(
       "write-timeout",
@@ -235,27 +205,22 @@ struct Configuration: Sendable, Equatable {
       """,
       \.writeTimeout, in: .seconds(1) ... .seconds(3600)))
   var writeTimeout: Duration = .seconds(30)
-
   @Declared(
     .duration(
       "idle-timeout", "Close a connection that has been idle for this long.", \.idleTimeout,
       in: .seconds(1) ... .seconds(86_400)))
   var idleTimeout: Duration = .seconds(75)
-
   @Declared(
     .duration(
       "stop-timeout", "How long to wait for in-flight requests to finish after SIGTERM.",
       \.stopTimeout, in: .zero ... .seconds(3600)))
   var stopTimeout: Duration = .seconds(25)
-
   @Declared(.choice("log-level", "Minimum level of log messages.", \.logLevel))
   var logLevel: Logger.Level = .info
-
   @Declared(.choice("log-format", "Format of the log on standard error.", \.logFormat))
   var logFormat: LogFormat = .human
 
   var signed: SignedTokenSettings = .init()
-
   @Declared(
     .value(
       "store", "URL",

@@ -12,7 +12,6 @@ struct SignedTokenSettings: Sendable, Equatable {
       "jwt-keys", "File with the public keys for verifying JWTs, as PEM or a JWK set.",
       \.signed.keys))
   var keys: String? = nil
-
   @Declared(
     .value(
       "jwt-keys-url", "URL",
@@ -33,12 +32,10 @@ struct SignedTokenSettings: Sendable, Equatable {
         return text
       }, show: { $0.signed.keysURL.map(JSONValue.string) }))
   var keysURL: String? = nil
-
   @Declared(
     .path(
       "jwt-secret", "File with the shared secret for verifying HS256 JWTs.", \.signed.secret))
   var secret: String? = nil
-
   @Declared(
     .value(
       "jwt-issuer", "TEXT",
@@ -52,7 +49,6 @@ struct SignedTokenSettings: Sendable, Equatable {
         return text
       }, show: { $0.signed.issuer.map(JSONValue.string) }))
   var issuer: String? = nil
-
   @Declared(
     .list(
       "jwt-audience", "TEXT,…",
@@ -60,7 +56,6 @@ struct SignedTokenSettings: Sendable, Equatable {
       \.signed.audience
     ) { _ throws(Setting.Rejection) in })
   var audience: [String] = []
-
   @Declared(
     .list(
       "jwt-scope-claims", "CLAIM,…",
@@ -73,16 +68,13 @@ struct SignedTokenSettings: Sendable, Equatable {
         hint: "Use a pointer such as /realm_access/roles.")
     })
   var scopeClaims: [String] = SignedTokenRules(for: []).scopeClaims
-
   @Declared(.jwtScopeMap)
   var scopeMap: [String] = []
-
   @Declared(
     .duration(
       "jwt-leeway", "Allowed clock skew between this server and the JWT issuer.", \.signed.leeway,
       in: .zero ... .seconds(600)))
   var leeway: Duration = SignedTokenRules(for: []).leeway
-
   @Declared(
     .toggle(
       "jwt-accept-id-tokens",

@@ -54,7 +54,7 @@ struct CommitQueueTests {
       var random = Random(seed: UInt64(seed))
       var queue = Queue(groupBytesMax: 60)
       var inFlight: [[Queue.Commit]] = []
-      var targetsUnderWay: Set<String> = []
+      var targetsInFlight: Set<String> = []
       var next: UInt64 = 1
       for _ in 0..<200 {
         if random.oneIn(2) {
@@ -67,8 +67,8 @@ struct CommitQueueTests {
         while let step = queue.next() {
           switch step {
           case .direct(let commit):
-            targetsUnderWay.insert(commit.frames[0].target)
-            #expect(targetsUnderWay.count == 1, "seed \(seed)")
+            targetsInFlight.insert(commit.frames[0].target)
+            #expect(targetsInFlight.count == 1, "seed \(seed)")
             inFlight.append([commit])
           case .group(let commits):
             #expect(inFlight.isEmpty, "seed \(seed)")
@@ -76,7 +76,7 @@ struct CommitQueueTests {
           }
         }
         if random.oneIn(2), !inFlight.isEmpty { queue.finish(inFlight.removeFirst()) }
-        if inFlight.isEmpty { targetsUnderWay = [] }
+        if inFlight.isEmpty { targetsInFlight = [] }
       }
     }
   }

@@ -29,7 +29,7 @@ struct SinkPaceTests {
     #expect(pace.decide(isCaughtUp: true, now: .seconds(20)) == .proceed)
     #expect(pace.decide(isCaughtUp: true, now: .seconds(21)) == .finish)
     #expect(pace.runsInBatches)
-    #expect(pace.decide(isCaughtUp: true, now: .seconds(99)) == .proceed, "it is told once")
+    #expect(pace.decide(isCaughtUp: true, now: .seconds(99)) == .proceed, "finish is decided only once")
 
     var next = self.pace(runsInBatches: true)
     next.wrote(1, now: .zero)

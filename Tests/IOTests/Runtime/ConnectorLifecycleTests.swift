@@ -5,7 +5,7 @@ import Wire
 @testable import IO
 
 struct ConnectorLifecycleTests {
-  private static let failure = ConnectorFailure(.transient, "no answer")
+  private static let failure = ConnectorFailure(.transient, "no response")
   private var random = Random(seed: 1)
 
   private func time(_ seconds: Int64) -> Timestamp { Timestamp(milliseconds: seconds * 1000) }
