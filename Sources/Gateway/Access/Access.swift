@@ -1,30 +1,30 @@
-// Who sent a request, and what that one may do: judged here, once, before any handler.
+// Authenticates and authorizes each request before its handler runs.
 import Engine
 import NIOCore
 import Wire
 
-/// What one caller may do, as of when it was asked. Made once for each token and event loop, and kept.
+/// A snapshot of one client's permissions. Each event loop caches one for each recently used token.
 final class Access: Sendable {
-  /// What was shown.
+  /// The credential that the client presented.
   enum Credential: Sendable {
-    /// A token, by the SHA-256 of its secret.
+    /// A token, identified by the SHA-256 hash of its secret.
     case secret(hash: [UInt8])
     case ticket(String, path: String)
     case session(String)
-    /// The name in a client's certificate.
+    /// The name in a TLS client certificate.
     case certificate(String)
   }
 
   let scopes: Scopes
-  /// The token behind it, and which of its secrets; nil: another node has judged, or nobody has to.
+  /// The token and the secret that was used. Nil if another node authenticated the client, or if authentication is off.
   let basis: (token: Token, key: TokenKey)?
-  /// The name of the token; nil: nobody was asked who they are.
+  /// The token's name, or nil if the client was not authenticated.
   let holder: String?
-  /// What ends the ids of its events; nil: nothing does.
+  /// The suffix of event IDs in a stream that was opened with a ticket.
   let mark: String?
   private let expiresAt: Timestamp?
   fileprivate let credential: Credential?
-  /// To be used up before anything is answered.
+  /// The ticket that must be redeemed before the request is served.
   let ticket: AccessSeal?
 
   private init(_ scopes: Scopes, holder: String?) {
@@ -34,8 +34,8 @@ final class Access: Sendable {
   }
 
   /// - Parameters:
-  ///   - scopes: those of the token, or less.
-  ///   - end: before the token's, if that is not nil.
+  ///   - scopes: a subset of the token's scopes, or nil for all of them.
+  ///   - end: an expiry time that applies in addition to the token's.
   fileprivate init(
     _ token: Token, _ key: TokenKey, by credential: Credential, _ scopes: Scopes? = nil,
     until end: Timestamp? = nil, mark: String? = nil, ticket: AccessSeal? = nil
@@ -49,9 +49,9 @@ final class Access: Sendable {
     self.ticket = ticket
   }
 
-  /// Of requests that nobody has judged yet.
+  /// The access of a request that has not been authenticated yet.
   static let none = Access(.nothing, holder: nil)
-  /// While there are no tokens.
+  /// The access of every request while authentication is off.
   static let anybody = Access(.unasked, holder: nil)
 
   fileprivate func holds(at now: Timestamp) -> Bool {
@@ -60,12 +60,12 @@ final class Access: Sendable {
 
   // MARK: Between nodes
 
-  /// How a node tells another on whose behalf it asks.
+  /// The header in which a forwarding node sends the client's name and scopes.
   static let header = "millrace-access"
 
   var passedOn: String { (holder ?? "-") + " " + scopes.text }
 
-  /// - Parameter text: nil from a node that knows no tokens.
+  /// - Parameter text: nil if the forwarding node's version has no tokens.
   fileprivate convenience init(passedOn text: String?) {
     let parts = (text ?? "").split(separator: " ", maxSplits: 1)
     let scopes = parts.count == 2 ? Scopes(String(parts[1])) : nil
@@ -74,10 +74,10 @@ final class Access: Sendable {
 }
 
 extension Request {
-  /// Whether its sender may do one of `rights` to what is called `name`.
+  /// Whether the client has any of `rights` on the resource `name`.
   func may(_ rights: Rights, _ name: String) -> Bool { access.scopes.allow(rights, on: name) }
 
-  /// - Throws: `forbidden` unless its sender may do one of `rights` to what is called `name`.
+  /// - Throws: `forbidden` unless the client has any of `rights` on the resource `name`.
   func require(_ rights: Rights, on name: String?) throws(Problem) {
     let isAllowed =
       if let name { may(rights, name) } else { access.scopes.allow(rights) }
@@ -98,8 +98,9 @@ extension Request {
     throw problem
   }
 
-  /// Whether `name` is, in this path, the stream that the server writes itself.
-  /// - Throws: `forbidden` unless its sender may see it: whoever may do everything was not asked for a name yet.
+  /// Whether `name`, from this request's path, is the audit stream.
+  /// - Throws: `forbidden` unless the client has access to it. This is checked here because `admit` skips the name
+  ///   check for clients with a scope for all names.
   func isAuditStream(_ name: String) throws(Problem) -> Bool {
     guard name == ResourceName.auditStream, let route, let needed = route.needs,
       route.resource == .stream
@@ -109,7 +110,7 @@ extension Request {
   }
 }
 
-/// Judges the requests of one event loop.
+/// Authorizes the requests of one event loop.
 final class AccessControl {
   private struct Known {
     var authorization: String
@@ -118,8 +119,8 @@ final class AccessControl {
 
   private let gateway: Gateway
   private let executor: any Executor
-  /// What was sent lately and found good, by a hash that nobody outside can aim at: most requests are judged by a look
-  /// at one place, without a lock.
+  /// Recently accepted `Authorization` headers, so that most requests need one lookup and no lock. The hash has a
+  /// secret seed, so clients cannot target a slot.
   private var known = [Known?](repeating: nil, count: 1024)
   private let seed: UInt64
   private var guesses = GuessCounts()
@@ -132,13 +133,13 @@ final class AccessControl {
     open = OpenAnswers(on: executor)
   }
 
-  /// Lets `request` pass to the handler of `route`, which finds in `access` who asks.
+  /// Authorizes `request` for `route` and sets `request.access`.
   /// - Throws: `unauthenticated`, `forbidden`, `rate_limited`.
   func admit(_ request: Request, to route: Route) throws(Problem) {
     guard let needed = route.needs else { return }
     if request.isForwarded {
       let text = request.head.sharedHeaders[Access.header]
-      // Nodes of older versions say nothing, and ask nobody.
+      // Older nodes do not authenticate clients and do not send this header.
       request.access =
         text == nil && !gateway.asksWhoCalls ? .anybody : Access(passedOn: text)
     } else if gateway.asksWhoCalls {
@@ -183,7 +184,8 @@ final class AccessControl {
     return access
   }
 
-  /// Sees to it that a ticket is used once, and goes on if this is the first time.
+  /// Redeems a single-use ticket at the node that issued it. Calls `proceed` on success, and otherwise fails the
+  /// request.
   func use(_ ticket: AccessSeal, for request: Request, then proceed: @escaping () -> Void) {
     let used = Problem(unauthenticated: "The ticket was already used or has expired.")
     if ticket.node == gateway.ownName {
@@ -204,7 +206,7 @@ final class AccessControl {
     clients.loop(of: executor).value.send(call, to: NodeID(ticket.node))
   }
 
-  /// Ends `answer` as soon as its client could not begin it any more.
+  /// Ends `answer` as soon as its client would no longer be authorized to start it.
   func watch(_ answer: OpenAnswer) {
     open.add(answer) { [unowned self] access throws(Problem) in
       guard let credential = access.credential else {
@@ -219,15 +221,15 @@ final class AccessControl {
   }
 }
 
-/// How a request says who sends it.
+/// The unverified credential in a request.
 private enum AccessText {
   case authorization(String)
   case ticket(String)
   case session(String)
   case certificate(String)
 
-  /// - Parameter certificates: whether a client's certificate says it, too.
-  /// - Throws: `unauthenticated` if it says nothing, or two things.
+  /// - Parameter certificates: whether a client certificate counts as a credential.
+  /// - Throws: `unauthenticated` if the request has no credential or more than one.
   init(_ head: RequestHead, certificates: Bool) throws(Problem) {
     var found: AccessText?
     let fields = head.sharedHeaders.fields
@@ -240,7 +242,7 @@ private enum AccessText {
       guard found == nil else { throw Self.several }
       found = .ticket(ticket)
     }
-    // A cookie comes by itself, wherever the request was made: it counts for pages of this very origin.
+    // Browsers attach cookies automatically, so accept the session only from same-origin pages. This prevents CSRF.
     if found == nil, head.sharedHeaders["sec-fetch-site"] == "same-origin",
       let session = Self.session(in: head.sharedHeaders)
     {
@@ -260,7 +262,7 @@ private enum AccessText {
   private static let several = Problem(
     unauthenticated: "The request has more than one credential. Send one token or one ticket.")
 
-  /// Most queries have none, and are only looked through.
+  /// Scans the bytes first, because most queries have no ticket and need no decoding.
   private static func ticket(in query: String) -> String? {
     var query = query
     let isThere = query.withUTF8 { bytes in
@@ -294,10 +296,10 @@ private enum AccessText {
 }
 
 extension Gateway {
-  /// Whether callers are asked who they are.
+  /// Whether clients must authenticate.
   var asksWhoCalls: Bool { configuration.alwaysAsksWhoCalls || engine.hasTokens }
 
-  /// Refuses strangers and whoever is over a limit; others may still not be allowed what they ask.
+  /// Rejects unauthenticated and rate-limited clients before the body is read. Scopes are checked later.
   /// - Throws: `unauthenticated`, `rate_limited`
   func refuseStrangers(_ head: RequestHead, at route: Route) throws(Problem) -> Access {
     guard route.needs != nil, asksWhoCalls else { return .anybody }
@@ -307,7 +309,7 @@ extension Gateway {
       try access.checkUse(at: clock.monotonic)
       return access
     } catch {
-      // Whoever comes to the handler waits for the keys that are being fetched.
+      // While keys are being fetched, let the request through. It waits for them and is authenticated again.
       guard error.isOfUnknownKey, keyFetcher(for: head)?.isFetching == true else { throw error }
       return .none
     }
@@ -340,7 +342,7 @@ extension Gateway {
       if let token = try signedToken(secret, hash: hash) {
         return Access(token, token.spec.keys[0], by: .secret(hash: hash))
       }
-      // What cannot be right is not looked for, and no guess either.
+      // A malformed token is not looked up, and does not count as a guess.
       guard
         secret.hasPrefix(TokenSecret.prefix)
           ? TokenSecret.isWellFormed(secret)
@@ -350,10 +352,10 @@ extension Gateway {
     }
   }
 
-  /// How long after its end a ticket is good for a browser that comes back.
+  /// How long after its expiry a ticket still lets a browser reconnect.
   private static let ticketSession = Duration.seconds(86_400)
 
-  /// - Parameter isReturning: the sender has used its ticket before.
+  /// - Parameter isReturning: whether the client has already redeemed its ticket and is reconnecting.
   /// - Throws: `unauthenticated`, `forbidden`
   fileprivate func access(
     by credential: Access.Credential, isReturning: Bool = false
@@ -370,7 +372,7 @@ extension Gateway {
       guard let token = engine.token(named: name), var key = token.spec.keys.first else {
         throw Problem(unauthenticated: "No token matches the name in the client certificate.")
       }
-      // It stands for the token, not for a secret.
+      // A certificate identifies the token itself, so the expiry of a secret does not apply.
       key.expiresAt = nil
       access = Access(token, key, by: credential)
     case .session(let session):
@@ -399,7 +401,7 @@ extension Gateway {
 extension Problem {
   fileprivate static let guessed = "Bearer error=\"invalid_token\""
 
-  /// - Parameter isGuess: whoever sent it may be trying.
+  /// - Parameter isGuess: whether the failure could be part of a brute-force attempt.
   init(unauthenticated detail: String, isGuess: Bool = false) {
     self.init(.unauthenticated, detail)
     headers = [("www-authenticate", isGuess ? Self.guessed : "Bearer")]
@@ -410,14 +412,14 @@ extension Problem {
   }
 }
 
-/// Wrong tokens from each address, so that they are answered ever more slowly.
+/// Counts wrong tokens per client address, to delay the responses to brute-force attempts.
 private struct GuessCounts {
   private static let addressesMax = 10_000
   private static let forgivenMax = 8
   private static let forgetting = Duration.seconds(60)
   private var counts: [UInt64: (count: Int, at: Duration)] = [:]
 
-  /// Counts one more, and says how long its answer is to wait.
+  /// Counts a failure, and returns how long to delay its response.
   mutating func count(_ exchange: any Exchange, at now: Duration) -> Duration {
     guard let address = exchange.remoteAddress.flatMap(Self.number) else { return .zero }
     if counts.count >= Self.addressesMax, counts[address] == nil {
@@ -432,7 +434,7 @@ private struct GuessCounts {
     return excess <= 0 ? .zero : .milliseconds(10 << min(excess - 1, 9))
   }
 
-  /// Whoever has an address of IPv6 has all that begin with the same 64 bits.
+  /// IPv6 addresses are grouped by their /64 prefix, because one client usually controls all of it.
   private static func number(_ address: SocketAddress) -> UInt64? {
     switch address {
     case .v4(let address): UInt64(address.address.sin_addr.s_addr)
@@ -443,23 +445,23 @@ private struct GuessCounts {
   }
 }
 
-// MARK: - Answers that stay open
+// MARK: - Long-running responses
 //
-// A revoked token ends them within a second.
+// Ends long-running responses within a second after their token is revoked.
 
-/// A live answer, or one that waits.
+/// A live stream or a long poll.
 final class OpenAnswer {
   fileprivate weak var request: Request?
   fileprivate weak var exchange: (any Exchange)?
   fileprivate let needed: Rights
   fileprivate let name: String?
   fileprivate var access: Access
-  /// The form of an answer that has begun.
+  /// The format of a response that has started.
   enum Form { case events, other }
   var form: Form?
-  /// Gives the answer in place of the problem alone, if it is not begun: for who has more to tell.
+  /// Replaces the default error response, for a handler that has more to report.
   var onEnd: ((Problem) -> Void)?
-  /// Whether what was written last was whole.
+  /// Whether the output so far ends at an event boundary.
   var isBetweenEvents: () -> Bool = { true }
 
   init(_ request: Request, needed: Rights, name: String?) {
@@ -477,7 +479,7 @@ final class OpenAnswer {
     exchange.onDrain = nil
     exchange.onInputEnd = nil
     let isWhole = isBetweenEvents()
-    // For whoever writes it, it is as if the client had gone.
+    // The handler cleans up as if the client had disconnected.
     leave()
     switch form {
     case nil: request?.fail(problem)

@@ -1,32 +1,30 @@
-// Who did what: each administrative call is a record of the stream `_audit`.
+// The audit log: records each administrative request in the stream `_audit`.
 import Engine
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// What is written down of one call. Neither its query nor its body, where secrets are.
+/// One audit record. It omits the query and the body, which may contain secrets.
 private struct AuditEntry: Sendable {
   var time: Timestamp
-  /// The name of the token; nil: of whoever asked it was not known who they are.
+  /// The token's name, or nil if the client was not authenticated.
   var token: String?
   var address: String?
-  /// That was asked.
+  /// The node that received the request.
   var node: String
   var operation: String
   var method: String
   var path: String
-  /// What a ticket opens.
+  /// The path for which a ticket was requested.
   var target: String?
-  /// nil: the client was gone before there was an answer.
+  /// Nil if the client disconnected before the response.
   var status: Int?
-  /// The problem's.
+  /// The error code of a failed request.
   var code: String?
   var requestID: String
 
-  /// - Parameters:
-  ///   - refusalsOmitted: since the entry before.
-  ///   - entriesLost: the same.
+  /// Encodes the entry as JSON. Both counts are since the previous entry.
   func text(refusalsOmitted: Int, entriesLost: Int) -> ByteBuffer {
     func text(_ text: String?) -> JSONValue { text.map { .string($0) } ?? .null }
     var document: JSONObject = [
@@ -45,13 +43,12 @@ private struct AuditEntry: Sendable {
   }
 }
 
-/// An administrative call, from its arrival until it is written down: once, whatever becomes of it. Lives with its
-/// request.
+/// Tracks an administrative request and records it exactly once, whatever its outcome. Owned by the request.
 final class AuditedCall {
   private let trail: AuditTrail
   private var entry: AuditEntry
   private(set) var isOver = false
-  /// What a ticket opens.
+  /// The path for which a ticket was requested.
   var target: String? {
     get { entry.target }
     set { entry.target = newValue }
@@ -59,13 +56,13 @@ final class AuditedCall {
 
   private static let pathBytesMax = 1024
 
-  /// What is to be written down of a call; nil if its route is not administrative: most are not, and make no object.
+  /// Returns nil, without allocating, unless the route is administrative.
   static func begin(
     _ head: RequestHead, _ origin: @autoclosure () -> RequestOrigin, _ route: Route?,
     of gateway: Gateway
   ) -> AuditedCall? {
     guard let route, route.isAdministrative else { return nil }
-    // Asked now: whoever hangs up at once leaves no address behind.
+    // Read the address now, because it is unavailable after the client disconnects.
     return AuditedCall(head, origin(), route, of: gateway)
   }
 
@@ -79,7 +76,7 @@ final class AuditedCall {
       path: Self.shown(head.path), requestID: origin.requestID)
   }
 
-  /// One of IPv4 as such, also where the server listens on IPv6.
+  /// Formats an address, showing IPv4-mapped IPv6 addresses as IPv4.
   private static func shown(_ address: SocketAddress) -> String? {
     let mapped = "::ffff:"
     return address.ipAddress.map {
@@ -87,21 +84,21 @@ final class AuditedCall {
     }
   }
 
-  /// Without what somebody took for the name of a token: its secret.
+  /// Truncates a path, and masks any secret that the client sent in place of a token's name.
   private static func shown(_ path: String) -> String {
     let path = path.utf8.count > pathBytesMax ? path.prefix(pathBytesMax) + "…" : path[...]
     return path.split(separator: "/", omittingEmptySubsequences: false).map { segment in
-      // A signed one begins with `{"` in base64.
+      // A JWT begins with `{"` in base64.
       TokenSecret.isWellFormed(String(segment.prefix(TokenSecret.characterCount)))
         || segment.hasPrefix("eyJ") && SignedText.isOne(String(segment))
         ? "****" : String(segment)
     }.joined(separator: "/")
   }
 
-  /// Writes down what came of it, unless that was done before.
+  /// Records the outcome, unless it has been recorded already.
   /// - Parameters:
-  ///   - status: nil if nobody was told.
-  ///   - answer: called once that is durable, or at once if it cannot be for now, or nothing was done.
+  ///   - status: nil if no response was sent.
+  ///   - answer: called once the entry is durable. Called at once for a rejection, or while the log is unwritable.
   func end(
     _ access: Access, _ status: Int? = nil, code: String? = nil,
     answer: @escaping @Sendable () -> Void = {}
@@ -111,7 +108,7 @@ final class AuditedCall {
     entry.token = access.holder
     entry.status = status
     entry.code = code
-    // A token over its limits could fill the disk by what is refused.
+    // Rejections are rate-limited, because a client could otherwise fill the disk with them.
     guard access === Access.none || [401, 403, 429].contains(status) else {
       return trail.add(entry, isRefusal: false, answer: answer)
     }
@@ -120,42 +117,42 @@ final class AuditedCall {
   }
 }
 
-/// Writes the entries, a batch at a time. Nobody waits long for it: while it cannot write, calls are answered all the
-/// same, and what it could not write is in the server's log and written later.
+/// Writes audit entries in batches. While the stream is unwritable, requests are still served, and their entries go to
+/// the server log and are written later.
 final class AuditTrail: Sendable {
   fileprivate typealias Answer = @Sendable () -> Void
 
   private struct Waiting {
     var text: ByteBuffer
-    /// nil once it is given.
+    /// Sends the response. Nil once it has been called.
     var answer: Answer?
   }
 
-  /// Kept until it is durable: sent again under its number, it is there once.
+  /// Kept until it is durable. Retries use the same sequence number and are deduplicated.
   private struct Batch {
     var sequence: UInt64
     var entries: [Waiting]
   }
 
   private struct State {
-    /// Where it is written; nil until there is such a place.
+    /// The executor that writes. Nil until `start` is called.
     var executor: (any Executor)?
     var waiting: [Waiting] = []
-    /// Of `waiting` and `batch`.
+    /// The total size of `waiting` and `batch`.
     var bytes = 0
     var batch: Batch?
     var sequence: UInt64 = 0
     var isWriting = false
-    /// The last attempt failed, or takes too long.
+    /// Whether the last write failed or is taking too long.
     var isBehind = false
-    /// By whose they are: whoever tries tokens or doors must not fill the disk.
+    /// Limits the recorded rejections for each token, so that probing clients cannot fill the disk.
     private var refusals: [String: TokenBucket] = [:]
     var refusalsOmitted = 0
     var entriesLost = 0
     var totals = Totals()
 
-    /// Whether one more is written down.
-    /// - Parameter sender: a token; all who have none share the empty one.
+    /// Returns whether another rejection may be recorded.
+    /// - Parameter sender: the token's name. All unauthenticated clients share the empty name.
     mutating func takesRefusal(of sender: String, at now: Duration) -> Bool {
       if refusals.count >= AuditTrail.refusedSendersMax, refusals[sender] == nil { refusals = [:] }
       let rate = AuditTrail.refusalRate
@@ -166,7 +163,7 @@ final class AuditTrail: Sendable {
       return true
     }
 
-    /// Whoever waits is to be answered now; with what their entries say.
+    /// Returns the entries whose responses are still waiting, and makes the caller responsible for sending those.
     mutating func letGo() -> [Waiting] {
       var found: [Waiting] = []
       func take(_ entries: inout [Waiting]) {
@@ -191,7 +188,7 @@ final class AuditTrail: Sendable {
   private static let batchEntriesMax = 500
   private static let refusalRate = TokenBucket.Rate(perSecond: 0.1, burst: 1000)
   private static let refusedSendersMax = 10_000
-  /// How long the first call waits whose entry is not written.
+  /// How long responses wait for a slow write. After that, none waits until a write succeeds.
   private static let maxWait = Duration.seconds(1)
   private static let retryDelay = Duration.seconds(1)
 
@@ -212,7 +209,7 @@ final class AuditTrail: Sendable {
     producer = "_audit." + String(buffer: name)
   }
 
-  /// Writes on `executor`, unless another one was named before.
+  /// Starts writing on `executor`. Only the first call has an effect.
   func start(on executor: any Executor) {
     let isFirst = state.withLock { state in
       guard state.executor == nil else { return false }
@@ -223,7 +220,7 @@ final class AuditTrail: Sendable {
     if isFirst { executor.execute { [self] in write(on: executor) } }
   }
 
-  /// - Parameter answer: called once it is durable, at once if that may take long.
+  /// - Parameter answer: called once the entry is durable, or at once if writes are failing or slow.
   fileprivate func add(_ entry: AuditEntry, isRefusal: Bool, answer: @escaping Answer) {
     guard isAlwaysOn || engine.hasTokens || entry.token != nil else { return answer() }
     enum Outcome { case waits, isBehind(ByteBuffer), isOmitted }
@@ -311,7 +308,7 @@ final class AuditTrail: Sendable {
     return builder.finish()
   }
 
-  /// The stream, made if there is none: what is in it stays until somebody says otherwise.
+  /// Finds the audit stream, or creates it without a retention age.
   private func findStream(
     on executor: any Executor, reply: @escaping @Sendable (Result<Stream, CatalogError>) -> Void
   ) {
@@ -325,7 +322,7 @@ final class AuditTrail: Sendable {
       switch result {
       case .success(.created(let stream)), .success(.exists(let stream)): reply(.success(stream))
       case .failure(let error):
-        // Another node may have been quicker.
+        // Another node may have created it first.
         let made = engine.stream(named: ResourceName.auditStream)
         reply(made.map { .success($0) } ?? .failure(error))
       }
@@ -346,14 +343,14 @@ final class AuditTrail: Sendable {
     write(on: executor)
   }
 
-  /// - Parameter reason: nil if the server stops: then there is no other time.
+  /// - Parameter reason: nil if the server is stopping, in which case there is no retry.
   private func tryAgain(_ reason: String?, on executor: any Executor) {
     fallBehind(reason ?? "the server is shutting down")
     guard reason != nil else { return }
     executor.schedule(after: Self.retryDelay) { [weak self] in self?.write(on: executor) }
   }
 
-  /// Answers whoever waits, and lets nobody wait from now on.
+  /// Sends all waiting responses, and stops later ones from waiting.
   private func fallBehind(_ reason: String) {
     let (entries, isNews) = state.withLock { state -> ([Waiting], Bool) in
       defer { state.isBehind = true }
@@ -373,7 +370,7 @@ final class AuditTrail: Sendable {
     }
   }
 
-  // MARK: Figures
+  // MARK: Metrics
 
   var samples: [MetricSample] {
     let (totals, waiting) = state.withLock { state in
@@ -399,7 +396,7 @@ final class AuditTrail: Sendable {
 }
 
 extension Gateway {
-  /// Writes down that a token was made beside the server.
+  /// Records that a token was created from the command line instead of through the API.
   public func noteToken(_ name: String) {
     let entry = AuditEntry(
       time: clock.now, node: configuration.nodeName, operation: "ensureToken", method: "PUT",
@@ -415,7 +412,7 @@ extension Problem {
     "Only the server can create or write to \(ResourceName.auditStream). Use PATCH to change its "
       + "retention.")
 
-  /// How there comes to be a stream of this name.
+  /// Returns a hint on how to create a missing stream.
   static func advice(onMissing stream: String) -> String {
     stream == ResourceName.auditStream
       ? "the server creates it on the next administrative request, once a token exists"
@@ -424,6 +421,6 @@ extension Problem {
 }
 
 extension ByteBuffer {
-  /// That of a problem's document.
+  /// The `code` field, if the buffer holds a problem document.
   var problemCode: String? { (try? JSONValue.parse(self))?["code"]?.asString }
 }

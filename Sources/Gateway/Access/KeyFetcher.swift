@@ -1,19 +1,18 @@
-// The keys that an identity provider shows at a URL (a JWK set, RFC 7517): fetched at the start, again in time, and
-// when a token names one that is not known.
+// Fetches an identity provider's JWK set (RFC 7517) at startup, periodically, and when a token has an unknown key.
 import Engine
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// Has a thread of its own, on which keys are read. Requests never wait for it unless they need what it fetches.
+/// Parses keys on its own thread. A request waits for a fetch only if its token's key is unknown.
 public final class KeyFetcher: Sendable {
   private struct State {
     var isFetching = false
-    /// When keys last came; before that, when it began.
+    /// The time of the last successful fetch, or the start time before the first one.
     var freshAt = Duration.zero
     var endedAt: Duration?
-    /// When a token last had it fetch.
+    /// When a token with an unknown key last triggered a fetch.
     var wantedAt: Duration?
     var failures = 0
     var next: ScheduledJob?
@@ -26,7 +25,7 @@ public final class KeyFetcher: Sendable {
   private static let usualAge = Duration.seconds(3600)
   private static let ages = Duration.seconds(300)...Duration.seconds(86_400)
   private static let firstPause = Duration.seconds(1)
-  /// Anybody can send tokens that name keys.
+  /// The minimum interval between fetches that tokens trigger, because any client can send an unknown key ID.
   private static let wantedInterval = Duration.seconds(10)
   private static let waitingMax = 1024
 
@@ -39,7 +38,7 @@ public final class KeyFetcher: Sendable {
   private let logger: Logger
   private let state = Mutex(State())
 
-  /// - Parameter target: as `target(url:)` gives it.
+  /// - Parameter target: a URL that `target(url:)` has validated.
   public init(
     _ target: OutboundTarget, userAgent: String, trust: TrustStore, clock: any TimeSource,
     logger: Logger
@@ -72,11 +71,11 @@ public final class KeyFetcher: Sendable {
     return OutboundClient(settings, trust: trust)
   }
 
-  /// The operator names the URL, so it may lead into the operator's own network; the certificate says who answers.
+  /// The operator configures the URL, so it may be on a private network. TLS authenticates the server.
   private static let everywhere = ["0.0.0.0/0", "::/0"].compactMap { AddressRange($0) }
   private static let thisMachine = ["127.0.0.0/8", "::1/128"].compactMap { AddressRange($0) }
 
-  /// A URL that keys may come from: whoever could change them on their way would sign tokens.
+  /// Validates a key set URL. It must use https or loopback, because an attacker who can replace keys can forge tokens.
   public static func target(url: String) throws(OutboundURLFault) -> OutboundTarget {
     let target = try OutboundTarget(url: url)
     if target.isTLS { return target }
@@ -89,7 +88,7 @@ public final class KeyFetcher: Sendable {
     return target
   }
 
-  /// - Parameter take: gets all keys each time that they were fetched, on a thread of this one's.
+  /// - Parameter take: receives the complete key set after each fetch, on the fetcher's thread.
   func start(_ take: @escaping @Sendable ([SignatureKey]) -> Void) {
     state.withLock {
       $0.take = take
@@ -102,7 +101,7 @@ public final class KeyFetcher: Sendable {
   func stop() {
     state.withLock {
       $0.next?.cancel()
-      // Nothing begins any more.
+      // This prevents any further fetch from starting.
       $0.isFetching = true
     }
     client.stop()
@@ -134,7 +133,7 @@ public final class KeyFetcher: Sendable {
 
   var isFetching: Bool { state.withLock { $0.isFetching } }
 
-  /// After which time it is worth to ask again with a token whose key is not known.
+  /// How long a client should wait before it retries with a token whose key is unknown.
   var pause: Duration {
     let now = clock.monotonic
     return state.withLock { state in
@@ -143,7 +142,8 @@ public final class KeyFetcher: Sendable {
     }
   }
 
-  /// Calls `job` on `executor` when what is being fetched is there, or was a moment ago; else returns false.
+  /// Runs `job` on `executor` when the current fetch ends, or at once if one has just ended. Returns false, without
+  /// running it, if there is no such fetch or too many jobs are waiting.
   func whenFetched(on executor: any Executor, _ job: @escaping @Sendable () -> Void) -> Bool {
     let now = clock.monotonic
     let isThere: Bool? = state.withLock { state in
@@ -205,7 +205,7 @@ public final class KeyFetcher: Sendable {
         metadata: ["from": "\(target.origin)", "keys": "\(keys.count)"])
     } catch {
       age = nil
-      // Once for each time of trouble; those from before go on.
+      // Log only the first of consecutive failures. The previous keys stay in use.
       if state.withLock({ $0.failures }) == 0 {
         logger.warning(
           "could not fetch the JWT signing keys; retrying",
@@ -234,7 +234,7 @@ public final class KeyFetcher: Sendable {
     if begins { fetch() }
   }
 
-  /// The keys of an answer, and for how long they are good if it says so.
+  /// Returns the keys in a response, and its `max-age` if it has one.
   private static func keys(
     in result: Result<OutboundAnswer, OutboundFailure>
   ) throws(SignatureKeyFault) -> ([SignatureKey], Duration?) {
@@ -267,7 +267,7 @@ public final class KeyFetcher: Sendable {
     return (document, answer.cacheControl.flatMap(age))
   }
 
-  /// `public, max-age=600`: ten minutes (RFC 9111 §5.2.2.1).
+  /// Parses `max-age` from a value such as `public, max-age=600` (RFC 9111 §5.2.2.1).
   static func age(_ cacheControl: String) -> Duration? {
     for part in cacheControl.lowercased().split(separator: ",") {
       let words = part.split(separator: "=").map { $0.trimmed() }

@@ -1,10 +1,10 @@
-// What tokens and streams may use: held against each request, and told with the answer.
+// Enforces the rate limits and quotas of tokens and streams, and reports them in response headers.
 import Engine
 import NIOCore
 import Wire
 
 extension Request {
-  /// Counts it against the limits of its sender, unless it is refused.
+  /// Counts the request against its token's limits. A rejected request is not counted.
   /// - Throws: `rate_limited`
   func countUse(readsMuch: Bool) throws(Problem) {
     guard let quota = access.basis?.token.quota else { return }
@@ -12,10 +12,10 @@ extension Request {
     try count(against: quota, readsMuch: readsMuch)
   }
 
-  /// Counts an append against the limits of its stream, unless it is refused.
+  /// Counts an append against its stream's limits. A rejected append is not counted.
   /// - Throws: `rate_limited`
   func countAppend(to stream: Stream) throws(Problem) {
-    // It may be served again by what the catalog says then.
+    // Count only once, although a request may be served again after a catalog change.
     guard let quota = stream.quota, !quotas.contains(where: { $0.subject == quota.subject })
     else { return }
     quotas.append(quota)
@@ -29,10 +29,10 @@ extension Request {
     }
   }
 
-  /// Keeps room for `bytes` until the answer, if somebody has set a limit.
+  /// Reserves `bytes` of the storage quotas until the response is sent.
   /// - Throws: `quota_full`
   func holdRoom(for bytes: @autoclosure () -> Int, in stream: Stream) throws(Problem) {
-    // Empty for most.
+    // Most requests have no quotas.
     if quotas.isEmpty { return }
     let bytes = bytes()
     if let quota = access.basis?.token.quota {
@@ -45,7 +45,7 @@ extension Request {
     }
   }
 
-  /// Keeps a place for a stream that it makes until the answer.
+  /// Reserves one stream of the token's quota until the response is sent.
   /// - Throws: `quota_full`
   func holdStream(_ name: String) throws(Problem) {
     guard let quota = access.basis?.token.quota else { return }
@@ -54,12 +54,12 @@ extension Request {
     }
   }
 
-  /// Its answer goes on, or waits: it takes one of its sender's live connections until it is over.
+  /// Counts a live stream or long poll against the token's live connections until it ends.
   /// - Throws: `quota_full`
   func countLive() throws(Problem) { try metered?.enter() }
 
-  /// Answers with a problem. A page's EventSource gives up for good on any answer but 200, so it hears of a limit by an
-  /// event that says when to come back; whoever sends a token is none.
+  /// Responds with `problem`. A browser's EventSource never reconnects after a status other than 200, so it receives a
+  /// limit error as an event with a retry delay. A client that sends `Authorization` cannot be an EventSource.
   func refuse(_ problem: Problem) {
     guard problem.code == .rateLimited || problem.code == .quotaFull,
       head.headers["authorization"] == nil, head.headers["accept"] == ReadFormat.eventStream
@@ -70,7 +70,7 @@ extension Request {
 }
 
 extension Access {
-  /// Refuses a request by its head, if its body would be read for nothing.
+  /// Checks the limits before the body is read, without counting the request.
   /// - Throws: `rate_limited`
   func checkUse(at now: Duration) throws(Problem) {
     guard let quota = basis?.token.quota else { return }
@@ -81,13 +81,13 @@ extension Access {
 }
 
 extension Gateway {
-  /// Refuses an append by its head, if its stream takes nothing at the moment.
+  /// Rejects an append before its body is read, if the stream is over a limit.
   /// - Throws: `rate_limited`, `quota_full`
   func refuseAppend(_ head: RequestHead, to name: String, _ access: Access) throws(Problem) {
     guard let stream = engine.stream(named: name), let quota = stream.quota,
       access.scopes.allow(.appendToStreams, on: name)
     else { return }
-    // It may have been stored before.
+    // A retry of a stored append must succeed even if the stream is now full.
     let isDeduplicated = ["idempotency-key", "producer-id"].contains {
       head.sharedHeaders[$0] != nil
     }
@@ -100,8 +100,8 @@ extension Gateway {
 }
 
 extension Quota {
-  /// Does what one of its limits may refuse.
-  /// - Parameter now: set for an answer that no handler gives: what is left is told with the problem.
+  /// Runs `body` and converts its rejection into a `Problem`.
+  /// - Parameter now: set if no handler will run, so that the problem itself carries the rate limit headers.
   /// - Throws: `rate_limited`, `quota_full`
   fileprivate func check<Value>(
     early now: Duration? = nil, _ body: () throws(Refusal) -> Value
@@ -150,7 +150,7 @@ extension Problem {
 enum RateLimitFields {
   static let policy = "ratelimit-policy"
   static let current = "ratelimit"
-  /// Integers of structured fields have 15 digits (RFC 9651 §3.3.1).
+  /// Integers in structured fields have at most 15 digits (RFC 9651 §3.3.1).
   private static let max = 999_999_999_999_999
 
   static func add(
@@ -180,7 +180,7 @@ enum RateLimitFields {
     fields.append((current, limits.joined(separator: ", ")))
   }
 
-  /// As in `Retry-After`.
+  /// Rounds up to at least one second, like `Retry-After`.
   private static func seconds(_ wait: Duration) -> Int {
     Int(clamping: Swift.max(1, (wait.milliseconds + 999) / 1000))
   }
@@ -197,11 +197,11 @@ enum RateLimitFields {
   }
 }
 
-/// Limits in documents: `{"requests_per_second":100,"bytes_per_second":"1048576"}`.
+/// Converts limits to and from JSON, such as `{"requests_per_second":100,"bytes_per_second":"1048576"}`.
 enum LimitText {
   private static let countMax = 1_000_000_000
 
-  /// nil if there are none.
+  /// Returns nil if there are no limits.
   static func value(_ limits: Limits) -> JSONValue? {
     if limits.isEmpty { return nil }
     let members = LimitKind.allCases.compactMap { kind -> (String, JSONValue)? in
@@ -212,7 +212,7 @@ enum LimitText {
     return .object(JSONObject(members))
   }
 
-  /// Those that the member `limits` of `document` names; null takes one away.
+  /// Parses the field `limits` of `document`. A null value removes that limit.
   static func changes(
     in document: JSONFields, _ kinds: [LimitKind]
   ) throws(Problem) -> Field<LimitChanges> {
@@ -233,8 +233,8 @@ enum LimitText {
   }
 }
 
-/// Passes everything on to the exchange behind it, and counts it against the limits of a token. To whoever writes an
-/// answer that is too fast for them it looks as if the client were slow.
+/// Counts a response against a token's limits. A response that exceeds the byte rate gets the same backpressure as it
+/// would from a slow client.
 final class MeteredExchange: ExchangeWrapper {
   let exchange: any Exchange
   private let quota: Quota
@@ -242,7 +242,7 @@ final class MeteredExchange: ExchangeWrapper {
   private let executor: any Executor
   private var isLive = false
   private var isClosed = false
-  /// While it is too fast.
+  /// The timer that resumes the response. Set only while it is throttled.
   private var rest: ScheduledJob?
 
   init(_ exchange: any Exchange, _ quota: Quota, _ clock: any TimeSource, on executor: any Executor)
@@ -262,7 +262,7 @@ final class MeteredExchange: ExchangeWrapper {
 
   deinit { if isLive { quota.leave() } }
 
-  /// Takes the place of a live connection.
+  /// Counts this exchange as a live connection.
   func enter() throws(Problem) {
     if isLive || isClosed { return }
     try quota.check { () throws(Quota.Refusal) in try quota.enter() }
@@ -276,7 +276,7 @@ final class MeteredExchange: ExchangeWrapper {
     isLive = false
   }
 
-  /// The answer is given: the two let go of each other.
+  /// Breaks the reference cycle with the wrapped exchange once the response is finished.
   private func finished() {
     end()
     onClose = nil

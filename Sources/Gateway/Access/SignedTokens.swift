@@ -1,20 +1,20 @@
-// Tokens that others sign (JWT, RFC 7519 and 9068): an application's backend, or a company's identity provider.
+// Verifies JSON Web Tokens (RFC 7519 and 9068) from an application's backend or an identity provider.
 import Engine
 import NIOCore
 import Synchronization
 import Wire
 
-/// What an operator demands of signed tokens, and what their claims allow.
+/// The requirements for a JWT, and the mapping from its claims to scopes.
 public struct SignedTokenRules: Sendable, Equatable {
-  /// A token is for one of them at least.
+  /// The token's `aud` must include at least one of these.
   public var audiences: [String]
-  /// nil: whoever has one of the keys.
+  /// The required `iss`. If nil, any issuer is accepted.
   public var issuer: String?
-  /// Where scopes are: the name of a claim, or a JSON pointer to what is deeper.
+  /// The claims that hold scopes, each as a name or a JSON pointer.
   public var scopeClaims = ["scope", "scp"]
-  /// What may stand there in place of scopes; it wins over what reads like one.
+  /// Maps claim values, such as group names, to scopes. A mapping takes precedence over parsing the value as a scope.
   public var meanings: [String: [Scope]] = [:]
-  /// How far clocks may be apart.
+  /// The tolerated clock skew.
   public var leeway = Duration.seconds(60)
   /// Whether a token's name in the audit log includes `issuer`, because a subject is unique only within its issuer.
   public var qualifiesSubjects = false
@@ -24,18 +24,18 @@ public struct SignedTokenRules: Sendable, Equatable {
   public init(for audiences: [String]) { self.audiences = audiences }
 }
 
-/// Why a signed token is not taken, in words for whoever has it.
+/// Why a JWT was rejected. The messages are sent to the client.
 enum SignedTokenFault: Error, Equatable {
   case malformed(String)
-  /// No key that is known has signed it. Nothing in it is believed, so nothing more is said.
+  /// No trusted key has signed the token. Its contents are untrusted, so no details are reported.
   case unknownKey
-  /// It was signed as it should be, but does not hold.
+  /// The signature is valid, but the claims are not acceptable.
   case refused(String)
 
   static let wrongIssuer = refused("The token's issuer (iss) does not match a configured issuer.")
 }
 
-/// A token's three parts (RFC 7515 §3.1), read and not yet believed.
+/// A parsed but unverified JWT in compact serialization (RFC 7515 §3.1).
 struct SignedText {
   private static let types: Set = ["jwt", "at+jwt", "application/at+jwt", "application/jwt"]
 
@@ -46,11 +46,11 @@ struct SignedText {
   /// Untrusted until the signature is verified. Nil if the claims are not a JSON object.
   let claims: JSONValue?
   private let text: String
-  /// Of what is signed, from the beginning on.
+  /// The length of the prefix of `text` that the signature covers.
   private let signedBytes: Int
   private let signature: [UInt8]
 
-  /// Whether it has the form of one.
+  /// Whether `text` has the form of a JWT.
   static func isOne(_ text: String) -> Bool {
     !text.hasPrefix(TokenSecret.prefix) && text.utf8.count { $0 == UInt8(ascii: ".") } == 2
   }
@@ -60,7 +60,7 @@ struct SignedText {
     guard parts.count == 3, let header = Self.object(parts[0]),
       let signature = Base64.decode(String(parts[2]), .url)
     else { throw .malformed("The JWT is malformed or incomplete.") }
-    // "none" is no algorithm here, and no extension is known that a token could insist on (RFC 7515 §4.1.11).
+    // The algorithm "none" and all critical extensions (RFC 7515 §4.1.11) are unsupported.
     guard let algorithm = header["alg"]?.asString.flatMap(SignatureAlgorithm.init(name:)),
       header["crit"] == nil
     else { throw .unknownKey }
@@ -99,7 +99,7 @@ struct SignedText {
 
 // MARK: - Claims
 
-/// What a signed token says, once it is believed.
+/// The identity and permissions from a verified JWT.
 struct SignedClaims: Equatable {
   var holder: String
   var scopes: Scopes
@@ -150,7 +150,7 @@ extension SignedTokenRules {
     return Timestamp(milliseconds: Int64(seconds * 1000))
   }
 
-  /// Of the year 9999.
+  /// The last second of the year 9999.
   private static let lastSecond = 253_402_300_799.0
 
   private func isForUs(_ claims: JSONValue) -> Bool {
@@ -158,7 +158,7 @@ extension SignedTokenRules {
       switch claims["aud"] {
       case .string(let one): [one]
       case .array(let all): all.compactMap(\.asString)
-      // Amazon Cognito's access tokens say for which client they are, and nothing else.
+      // Amazon Cognito's access tokens have `client_id` instead of `aud`.
       case nil where claims["token_use"] == "access":
         claims["client_id"]?.asString.map { [$0] } ?? []
       default: [String]()
@@ -166,7 +166,7 @@ extension SignedTokenRules {
     return named.contains { audiences.contains($0) }
   }
 
-  /// What is no scope here is for somebody else, and allows nothing.
+  /// Values that are not Millrace scopes are meant for other services and are ignored.
   private func scopes(_ claims: JSONValue) throws(SignedTokenFault) -> Scopes {
     var found: [Scope] = []
     for place in scopeClaims {
@@ -197,7 +197,7 @@ extension SignedTokenRules {
     return pointer.tokens.reduce(claims) { value, name in value?[name] }
   }
 
-  /// Who has it, in a form that fits into a line and is no name of a token in the catalog.
+  /// Returns the client's name for logs. It is printable, bounded in length, and distinct from all catalog token names.
   private func holder(_ claims: JSONValue) -> String {
     let names = ["sub", "client_id", "azp"].lazy.compactMap { claims[$0]?.asString }
     var text = ""
@@ -219,7 +219,7 @@ extension SignedTokenRules {
   }
 }
 
-// MARK: - Who signs, and what was signed
+// MARK: - Verification
 
 /// An issuer whose JWTs the server accepts. Its keys are never used with another issuer's rules.
 package struct TrustedIssuer: Sendable {
@@ -233,12 +233,12 @@ package struct TrustedIssuer: Sendable {
   }
 }
 
-/// Judges signed tokens. Each is checked once, and then known until it ends. Any thread may call it.
+/// Verifies JWTs, and caches each valid one until it expires. Safe to call from any thread.
 public final class SignedTokens: Sendable {
   private struct Signer {
     let key: SignatureKey
     let standing = TokenSigner()
-    /// As seals name it.
+    /// The key's identifier in tickets and session cookies.
     var name: String { key.fingerprint[..<8].map(SignedTokenRules.hexadecimal).joined() }
   }
 
@@ -246,7 +246,7 @@ public final class SignedTokens: Sendable {
     /// Keys from files and from key set URLs. Both are indexed like `issuers`.
     var configured: [[Signer]]
     var fetched: [[Signer]]
-    /// By the SHA-256 of each token.
+    /// Verified tokens, keyed by their SHA-256 hash.
     var known: [[UInt8]: Token] = [:]
     var all: [Signer] { Array((configured + fetched).joined()) }
   }
@@ -256,7 +256,7 @@ public final class SignedTokens: Sendable {
   private let issuers: [TrustedIssuer]
   private let clock: any TimeSource
   private let state = Mutex(State(configured: [], fetched: []))
-  /// What tickets and sessions are sealed with on a server by itself: a restart ends them.
+  /// Signs tickets and sessions on a standalone server. It is random, so a restart invalidates them.
   private let sealing = HMACKey(SecretBytes.generate(count: 32))
 
   /// Accepts the tokens of a single issuer.
@@ -332,16 +332,16 @@ public final class SignedTokens: Sendable {
     }
   }
 
-  /// - Parameter hash: its SHA-256.
+  /// Looks up a verified token by its SHA-256 hash.
   func known(_ hash: [UInt8]) -> Token? { state.withLock { $0.known[hash] } }
 
-  /// What `text` allows its holder.
+  /// Verifies the JWT `text`, and converts it into a `Token`.
   func token(_ text: String, hash: [UInt8]) throws(SignedTokenFault) -> Token {
     let now = clock.now
     if let known = known(hash), known.isCurrent, known.holds(at: now) { return known }
     let signed = try SignedText(text)
     let index = issuerIndex(of: signed)
-    // With an unknown issuer, all keys are tried only to choose the error: a valid signature earns a specific one.
+    // With an unknown issuer, all keys are tried only to choose the error, which is specific if the signature is valid.
     let signers = state.withLock { state in
       index.map { state.configured[$0] + state.fetched[$0] } ?? state.all
     }
@@ -362,7 +362,8 @@ public final class SignedTokens: Sendable {
     state.withLock { state in
       if state.known.count >= Self.knownMax {
         state.known = state.known.filter { $0.value.holds(at: now) }
-        // All are in use: better to check some again than to look through them each time.
+        // If most entries are still valid, clear the cache. Verifying them again is cheaper than scanning on every
+        // insert.
         if state.known.count > Self.knownMax / 2 { state.known = [:] }
       }
       state.known[hash] = token
@@ -370,9 +371,10 @@ public final class SignedTokens: Sendable {
     return token
   }
 
-  // MARK: Seals
+  // MARK: Tickets and sessions
 
-  /// What a seal says of a signed token, which no node could look up: `jwt:ada 5d41402abc4b2a76 1790000000000 SCOPES`.
+  /// Describes a JWT for a ticket or session, because it is not in the catalog. An example is `jwt:ada 5d41402abc4b2a76
+  /// 1790000000000 SCOPES`.
   func reference(to token: Token, _ scopes: Scopes) -> String? {
     let signer = state.withLock { state in
       state.all.first { $0.standing === token.signer }
@@ -381,7 +383,8 @@ public final class SignedTokens: Sendable {
     return "\(token.name) \(signer.name) \(end.milliseconds) \(scopes.text)"
   }
 
-  /// - Parameter nodes: what the nodes of a cluster have in common.
+  /// Derives the keys that sign a ticket or session for `reference`.
+  /// - Parameter nodes: the cluster's keys, or nil on a standalone server.
   func keys(of reference: String, _ nodes: [HMACKey]?) -> [TokenKey] {
     let text = Array("millrace signed token \(reference)".utf8)
     return (nodes ?? [sealing]).map { key in
@@ -390,7 +393,7 @@ public final class SignedTokens: Sendable {
     }
   }
 
-  /// The token that a seal speaks of, if the seal is true.
+  /// Reconstructs the token that `reference` describes. The caller must still verify the seal's signature.
   func token(behind reference: String, _ nodes: [HMACKey]?) -> Token? {
     let parts = reference.split(separator: " ", maxSplits: 3, omittingEmptySubsequences: false)
     guard parts.count == 4, parts[0].hasPrefix(SignedTokenRules.holderPrefix),
@@ -407,7 +410,7 @@ extension Token {
   fileprivate func holds(at now: Timestamp) -> Bool { spec.expiresAt.map { now < $0 } != false }
 }
 
-// MARK: - At the gateway
+// MARK: - Gateway integration
 
 extension Problem {
   private static let unknownKey =
@@ -426,16 +429,16 @@ extension Problem {
     }
   }
 
-  /// Whether the keys that are being fetched may change it.
+  /// Whether fetching new keys might resolve this error.
   var isOfUnknownKey: Bool { headers.first?.value == Self.unknownKey }
 }
 
 extension Gateway {
-  /// What the nodes of a cluster have in common; nil for a server by itself.
+  /// The cluster's keys, or nil on a standalone server.
   private var nodeKeys: [HMACKey]? { attachedPeers?.clients.book.secret.keys }
 
-  /// What a seal says of the token behind it, and the key that closes it.
-  /// - Parameter scopes: no more than are needed, for a signed token's stand in the seal.
+  /// Returns the token reference to put into a ticket or session, and the key to sign it with.
+  /// - Parameter scopes: should be minimal, because a JWT's scopes are embedded in the reference.
   func sealed(
     _ token: Token, _ key: TokenKey, _ scopes: Scopes
   ) throws(Problem) -> (token: String, key: TokenKey) {
@@ -449,7 +452,7 @@ extension Gateway {
     return (reference, key)
   }
 
-  /// The tokens that a seal may speak of.
+  /// Returns the tokens that the reference in a ticket or session may denote.
   func tokens(behind text: String) -> [Token] {
     guard text.hasPrefix(SignedTokenRules.holderPrefix) else { return engine.tokens(behind: text) }
     return signedTokens?.token(behind: text, nodeKeys).map { [$0] } ?? []
@@ -463,7 +466,7 @@ extension Gateway {
     return signedTokens?.fetcher(for: token)
   }
 
-  /// The token that `text` is, if it is one that others have signed.
+  /// Verifies `text` if it is a JWT, and otherwise returns nil.
   /// - Throws: `unauthenticated`
   func signedToken(_ text: String, hash: [UInt8]) throws(Problem) -> Token? {
     guard let signedTokens, SignedText.isOne(text), engine.token(ofHash: hash) == nil else {
@@ -480,8 +483,8 @@ extension Gateway {
 extension GatewayLoop {
   private static let keyPatience = Duration.seconds(3)
 
-  /// Has `request` wait for the keys that are being fetched, if `problem` may be for want of one; then `proceed` judges
-  /// it once more. False if there is nothing to wait for.
+  /// If `problem` is an unknown key and keys are being fetched, waits for them and then calls `proceed` to authenticate
+  /// the request again. Returns false if there is nothing to wait for.
   func waitsForKeys(
     _ request: Request, _ problem: Problem, then proceed: @escaping () -> Void
   ) -> Bool {
@@ -498,12 +501,12 @@ extension GatewayLoop {
         exchange.onInputEnd = nil
         exchange.onClose = nil
         proceed()
-        // Said while nobody listened.
+        // Replay the event that arrived before the handler could listen for it.
         if isInputOver { exchange.onInputEnd?() }
       }, to: executor)
     guard fetcher.whenFetched(on: executor, { resume.value() }) else { return false }
     exchange.onInputEnd = { isInputOver = true }
-    // Its body is gone with its client.
+    // The request body is freed when the client disconnects, so the request must not resume.
     exchange.onClose = { isOver = true }
     let maxWait = min(Self.keyPatience, request.timeLeft ?? Self.keyPatience)
     executor.schedule(after: maxWait) { resume.value() }

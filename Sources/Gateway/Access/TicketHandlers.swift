@@ -1,4 +1,4 @@
-// How browsers get in: `POST /v1/tickets` for a page's EventSource, `/console/session` for the console's own.
+// The routes that authenticate browsers: `POST /v1/tickets` for EventSource, and `/console/session` for the console.
 import Engine
 import NIOCore
 import Wire
@@ -45,7 +45,7 @@ enum TicketHandlers {
   private static let sessionTime = Duration.seconds(12 * 3600)
   private static let attributes = "; Path=/; HttpOnly; Secure; SameSite=Strict; Max-Age="
 
-  /// `PUT /console/session` with a token: from then on the browser's cookie stands for it, on the console's own pages.
+  /// `PUT /console/session` exchanges a token for a session cookie, which is valid only on the console's own pages.
   static func signIn(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let now = request.loop.gateway.clock.now
@@ -66,7 +66,7 @@ enum TicketHandlers {
 }
 
 extension Router {
-  /// The route of a path that somebody names, and what its first parameter is.
+  /// Returns the route that matches `path`, and the stream name in its first parameter.
   fileprivate func find(_ method: String, _ path: String) -> (route: Route, name: String)? {
     let match = match(method: method, path: path)
     guard case .route(let index) = match.outcome, let range = match.first,
@@ -77,17 +77,17 @@ extension Router {
   }
 }
 
-// MARK: - Sealing and telling
+// MARK: - Issuing and verifying
 
 extension Gateway {
-  /// This node, as others call it.
+  /// The name by which other nodes call this one.
   var ownName: String { attachedPeers?.clients.book.node.text ?? configuration.nodeName }
 
   /// - Throws: `overloaded`
   func makeTicket(
     _ access: Access, _ path: String, of stream: String, until end: Timestamp, now: Timestamp
   ) throws(Problem) -> String {
-    // While nobody is asked who they are, nobody looks at it.
+    // While authentication is off, tickets are never checked.
     guard let basis = access.basis else { return "none-needed" }
     let scopes = Scopes([Scope("streams:read:\(stream)")].compactMap { $0 })
     let (token, key) = try sealed(basis.token, basis.key, scopes)
@@ -104,7 +104,7 @@ extension Gateway {
     return AccessSeal(.session, until: end, node: "", token: token).text(key.sealing)
   }
 
-  /// The token behind a seal that is true.
+  /// Verifies a ticket or session, and returns the token and key that it was issued for.
   func basis(
     of text: String, _ purpose: AccessSeal.Purpose, for path: String = ""
   ) -> (seal: AccessSeal, token: Token, key: TokenKey)? {

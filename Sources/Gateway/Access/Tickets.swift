@@ -1,12 +1,12 @@
-// What a browser is let in with: tickets for EventSource, which cannot send headers, and the console's cookie. Both are
-// sealed with a key that follows from the token behind them, so that every node can tell a good one, a restart changes
-// nothing, and they end with their token.
+// Browser credentials: tickets for EventSource, which cannot send headers, and the console's session cookie. Both are
+// signed with a key derived from their token. Every node can therefore verify them, even after a restart, and revoking
+// the token invalidates them.
 import Engine
 import NIOCore
 import Synchronization
 import Wire
 
-/// What is sealed: who stands behind it, and until when.
+/// The signed contents of a ticket or session cookie.
 struct AccessSeal: Sendable {
   enum Purpose: UInt8 {
     case ticket = 1
@@ -14,13 +14,13 @@ struct AccessSeal: Sendable {
   }
   var purpose: Purpose
   var expiresAt: Timestamp
-  /// Never drawn twice.
+  /// A random value that identifies this seal.
   var nonce: [UInt8]
-  /// The node that remembers whether it was used.
+  /// The node that tracks whether the ticket has been used.
   var node: String
   var token: String
 
-  /// What fits into a cookie with all the rest.
+  /// Keeps the encoded seal within the size limit of a cookie.
   static let tokenBytesMax = 2560
   private static let textBytesMax = 4096
   private static let nonceBytes = 16
@@ -45,7 +45,7 @@ struct AccessSeal: Sendable {
     return head
   }
 
-  /// - Parameter path: that it is good for; empty: for all.
+  /// Computes the MAC. `path` is the only path for which the seal is valid, or empty for a session.
   private func code(_ key: HMACKey, _ path: String) -> [UInt8] {
     let head = head()
     return head.withUnsafeReadableBytes { head in
@@ -64,7 +64,7 @@ struct AccessSeal: Sendable {
     return String(buffer: text)
   }
 
-  /// What `text` says of itself, true or not, with the code that shows it.
+  /// Parses a seal and its MAC without verifying them.
   static func read(_ text: String) -> (seal: AccessSeal, code: [UInt8])? {
     guard text.utf8.count <= textBytesMax, let bytes = Base64.decode(text, .url) else { return nil }
     var buffer = ByteBuffer(bytes: bytes)
@@ -74,7 +74,7 @@ struct AccessSeal: Sendable {
       let nonce = buffer.readBytes(length: nonceBytes),
       let nodeBytes = buffer.readInteger(as: UInt8.self),
       let node = buffer.readString(length: Int(nodeBytes)),
-      // What is not UTF-8 is read as something longer, whose length may not fit into a byte again.
+      // Invalid UTF-8 grows when it is decoded, and its length might then overflow a byte.
       node.utf8.count == Int(nodeBytes)
     else { return nil }
     var seal = AccessSeal(
@@ -89,14 +89,14 @@ struct AccessSeal: Sendable {
 }
 
 extension TokenKey {
-  /// Follows from the secret's hash, and tells nothing of it.
+  /// The signing key for seals. It is derived from the secret's hash and reveals nothing about it.
   var sealing: HMACKey {
     HMACKey(
       KeyDerivation.hkdfSHA256(
         secret: hash, salt: [], info: Array("millrace ticket 1".utf8), count: 32))
   }
 
-  /// What ends the ids of events that were opened with a ticket: whoever comes back with such an id has had one.
+  /// Returns the suffix for event IDs in a stream opened with a ticket. It proves that a reconnecting client had one.
   func mark(of path: String) -> String {
     var path = path
     let code = path.withUTF8 {
@@ -108,12 +108,12 @@ extension TokenKey {
   }
 }
 
-/// Tickets that this node gave out and nobody has used yet. A restart forgets them: pages ask for another.
+/// The unused tickets that this node issued. They are lost on restart, and pages must then request new ones.
 final class UnusedTickets: Sendable {
   private static let countMax = 100_000
   private let ends = Mutex<[[UInt8]: Timestamp]>([:])
 
-  /// False if there are too many.
+  /// Returns false if there are too many unused tickets.
   func add(_ seal: AccessSeal, at now: Timestamp) -> Bool {
     ends.withLock { ends in
       if ends.count >= Self.countMax { ends = ends.filter { now < $0.value } }
@@ -123,7 +123,7 @@ final class UnusedTickets: Sendable {
     }
   }
 
-  /// Whether it may be used now, which it may no more afterwards.
+  /// Redeems a ticket. Returns false if it is unknown, already used or expired.
   func use(_ nonce: [UInt8], at now: Timestamp) -> Bool {
     guard let end = ends.withLock({ $0.removeValue(forKey: nonce) }) else { return false }
     return now < end

@@ -1,4 +1,4 @@
-// Tokens: made, listed, shown, changed, given a new secret, and revoked.
+// The routes that create, list, show, update, rotate and revoke tokens.
 import Engine
 import NIOCore
 import Wire
@@ -35,7 +35,7 @@ enum TokenHandlers {
     show(try request.token(), request)
   }
 
-  /// - Parameter secret: shown this once.
+  /// - Parameter secret: a new secret, which is shown only in this response.
   private static func show(
     _ token: Token, status: Int = 200, headers: [(name: String, value: String)] = [],
     secret: TokenSecret? = nil, _ request: Request
@@ -74,8 +74,8 @@ enum TokenHandlers {
 
   private static let expireAfter = Duration.zero...Duration.seconds(365 * 86_400)
 
-  /// `POST /v1/tokens/{token}/secrets:rotate {"expire_after":"24h"}`: for so long the old secret holds beside
-  /// the new one.
+  /// `POST /v1/tokens/{token}/secrets:rotate {"expire_after":"24h"}` adds a new secret. The old one stays valid for
+  /// `expire_after`.
   static func rotate(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let token = try request.token()
@@ -106,7 +106,7 @@ enum TokenHandlers {
     }
   }
 
-  // MARK: All of them
+  // MARK: Listing
 
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix"])
@@ -134,7 +134,7 @@ extension Request {
   }
 }
 
-// MARK: - As clients see it
+// MARK: - JSON representation
 
 enum TokenDocument {
   static func value(_ token: Token, secret: TokenSecret? = nil) -> JSONValue {
@@ -156,7 +156,7 @@ enum TokenDocument {
     return .object(document)
   }
 
-  /// The fields that a PUT names, or that a PATCH changes (`isPatch`: a label may be null to be removed).
+  /// Parses the body of a PUT or PATCH. In a PATCH, a null label is removed.
   static func fields(of body: JSONValue?, isPatch: Bool) throws(Problem) -> TokenFields {
     var fields = TokenFields()
     guard let body else { return fields }

@@ -1,9 +1,9 @@
-// A request about something that another node owns: passed on whole, and its answer given back as it is.
+// Proxies a request to the node that owns its resource, and relays the response unchanged.
 import Engine
 import NIOCore
 import Wire
 
-/// Lives on the event loop of the client's connection, until the client has its answer or is gone.
+/// Confined to the event loop of the client's connection. It lives until the response ends or the client disconnects.
 final class ForwardedRequest: SlotListMember {
   var listSlot = 0
   private let request: Request
@@ -13,20 +13,19 @@ final class ForwardedRequest: SlotListMember {
   private var attempt: ForwardAttempt?
   private var isOver = false
   private var isStreaming = false
-  /// The client will say no more.
+  /// Whether the client has finished sending.
   private var hasInputEnded = false
   private var isEvents = false
-  /// The last bytes passed on end an event: another may follow.
+  /// Whether the relayed bytes end at an event boundary, so that another event may follow.
   private var endsEvent = false
   private var isWatching = false
-  /// Of the streamed answer, and not yet asked for again.
+  /// Relayed bytes that have not been returned to the peer's flow-control window yet.
   private var heldBytes = 0
   private var pause = Duration.milliseconds(25)
-  /// Until when an owner is looked for, monotonic; nil while nothing has failed and the client has not said how long it
-  /// waits.
+  /// The monotonic deadline for finding the owner. Nil until the first failure, unless the client set a deadline.
   private var end: Duration?
 
-  /// Views of two nodes differ for a moment; owners change within seconds.
+  /// Long enough for the nodes' views to converge and for a failover to finish.
   private static let maxWait = Duration.seconds(6)
   private static let pauseMax = Duration.milliseconds(400)
 
@@ -53,7 +52,7 @@ final class ForwardedRequest: SlotListMember {
     go()
   }
 
-  /// Looks for the owner, and asks it.
+  /// Looks up the owner and sends it the request.
   private func go() {
     if isOver { return }
     guard let journal = request.journal(of: route) else { return serveHere() }
@@ -79,7 +78,7 @@ final class ForwardedRequest: SlotListMember {
     case pass(ForwardAttempt)
   }
 
-  /// Nothing was applied: tries once more after a while, or gives the answer there is.
+  /// Retries after a delay, or responds with `answer` if time is up. The failed attempt must be safe to repeat.
   private func goAgain(or answer: Answer) {
     attempt = nil
     let now = request.loop.gateway.clock.monotonic
@@ -98,7 +97,7 @@ final class ForwardedRequest: SlotListMember {
     pause = min(pause * 2, Self.pauseMax)
   }
 
-  // MARK: The answer
+  // MARK: Response
 
   fileprivate func began(_ attempt: ForwardAttempt) {
     isStreaming = true
@@ -112,7 +111,7 @@ final class ForwardedRequest: SlotListMember {
     let bytes = attempt.answer
     attempt.answer = ByteBuffer()
     if bytes.readableBytes == 0 { return }
-    // A heartbeat between two events is a comment line.
+    // Heartbeats are comment lines, which leave the stream at an event boundary.
     endsEvent =
       bytes.getInteger(at: bytes.writerIndex - 2, as: UInt16.self) == 0x0A0A
       || endsEvent && Self.isComments(bytes.readableBytesView)
@@ -130,14 +129,14 @@ final class ForwardedRequest: SlotListMember {
       && bytes.split(separator: newline).allSatisfy { $0.first == UInt8(ascii: ":") }
   }
 
-  /// Asks for as much as the client has taken. Slow clients hold back the other node, whose handler knows what to do.
+  /// Reopens the flow-control window as the client reads, so that a slow client applies backpressure to the owner.
   private func takeMore() {
     guard heldBytes > 0, let attempt else { return }
     if exchange.unsentBytes <= request.loop.configuration.unsentBytesMax {
       attempt.session?.consume(attempt, heldBytes)
       heldBytes = 0
     } else if !isWatching {
-      // The transport says when it has drained; this is for what it never held.
+      // Poll as well, because `onDrain` is called only for output that the transport itself was holding.
       isWatching = true
       let passed = Confined(self, to: request.executor)
       request.executor.schedule(after: .milliseconds(100)) {
@@ -176,9 +175,9 @@ final class ForwardedRequest: SlotListMember {
     request.respond(attempt.status, attempt.headers, attempt.answer)
   }
 
-  // MARK: The client
+  // MARK: Client events
 
-  /// Says so where it is listened to: a pull then leases nothing to somebody who may be gone.
+  /// Tells the owner that the client has finished sending, so that a pull leases no records to a disconnected client.
   fileprivate func forwardInputEnd() {
     guard hasInputEnded, let attempt, let session = attempt.session, !session.isRetiring
     else { return }
@@ -187,7 +186,7 @@ final class ForwardedRequest: SlotListMember {
     session.send(PeerCall(PeerPath.inputEnd, stream, deadline: attempt.deadline) { _ in })
   }
 
-  /// The server stops: live answers end, those that wait are told that there is nothing.
+  /// Handles server shutdown: a streamed response ends, and a long poll returns an empty result.
   func drain() {
     if isOver { return }
     if isStreaming {
@@ -215,15 +214,15 @@ final class ForwardedRequest: SlotListMember {
   }
 }
 
-/// One attempt to have another node serve a request.
+/// One attempt to forward a request.
 private final class ForwardAttempt: PeerTransfer {
   private unowned let passed: ForwardedRequest
 
   init(_ request: Request, _ route: Route, to passed: ForwardedRequest) {
     self.passed = passed
     let head = request.head
-    // The length of a HEAD's answer is that of GET's, whose body the client's connection leaves out; but a live answer
-    // has none, and would begin for nobody.
+    // Forward HEAD as GET to learn the body's length; the client's connection omits the body. A live response has no
+    // length and would run without a reader, so it keeps its method.
     let method = request.isHead && route.staysOpen == nil ? "GET" : head.method
     var fields = head.sharedHeaders.fields.filter { !Self.ownFields.contains($0.name) }
     fields.append((RequestID.name, request.exchange.requestID))
@@ -238,17 +237,17 @@ private final class ForwardAttempt: PeerTransfer {
       request.exchange.body, deadline: .distantFuture)
   }
 
-  /// What each connection says for itself (RFC 9110 §7.6.1), or the transport does.
+  /// Headers that are not forwarded: hop-by-hop headers (RFC 9110 §7.6.1) and those that the transport sets.
   private static let ownFields: Set = [
     "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "te", "host",
     "http2-settings", "expect", "content-length", "date", RequestID.name,
     "prefer", ClientDeadline.forwardedHeader,
-    // Who asks is judged once, and secrets go no further.
+    // Only the receiving node authenticates the client, so credentials are not forwarded.
     "authorization", "cookie", Access.header,
   ]
 
   override var keepsHeaders: Bool { true }
-  /// An answer of known length is taken whole, as the other node held it; others as fast as the client takes them.
+  /// A response of known length is buffered completely, as it was on the owner. Others are read at the client's pace.
   override var isEager: Bool { answerBytesExpected != nil }
 
   override func taken() { passed.forwardInputEnd() }
@@ -261,7 +260,7 @@ private final class ForwardAttempt: PeerTransfer {
   override func answerGrew() { if !isEager { passed.grew(self) } }
   override func ended(_ error: PeerError?) { passed.ended(self, error) }
 
-  /// The other node has another view, or stops, and has done nothing.
+  /// Whether the peer did not apply the request, because it is not the owner in its own view or is stopping.
   var saysToLookAgain: Bool {
     guard status == 503, let problem = try? JSONValue.parse(answer),
       let code = problem["code"]?.asString.flatMap(ProblemCode.init)

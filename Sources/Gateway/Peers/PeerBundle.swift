@@ -1,20 +1,21 @@
-// Short calls to one node that are made in the same tick, as one request: a stream of HTTP/2 for each would cost both
-// nodes as much as the append that it carries.
+// Combines the small calls to one node from one event-loop iteration into a single request. A separate HTTP/2 stream
+// for each call would cost both nodes as much as the append that it carries.
 //
-// The request is the messages, each behind its length. The answer is a `PeerFeed`'s: as each call is done, its place in
-// the request and its answer. So none waits for another. Lengths are UInt32, places UInt16, little-endian.
+// The request is a sequence of length-prefixed messages. The response is a `PeerFeed` in which each message holds a
+// call's index and its result. Results are sent as they complete, so no call waits for another. Lengths are UInt32 and
+// indexes are UInt16, both little-endian.
 import Engine
 import NIOCore
 
-/// The calls that wait for the end of the tick.
+/// The calls that are waiting for the end of the event-loop iteration.
 struct PeerBundle {
-  /// One frame of HTTP/2: a longer request could be overtaken by the next one.
+  /// The size of one HTTP/2 frame. A longer request could be overtaken by the next one.
   private static let bytesMax = 16 << 10
 
   private(set) var calls: [PeerCall] = []
   private var bytes = 0
 
-  /// They share a deadline, the latest of theirs.
+  /// Bundled calls share the latest of their deadlines, so the deadlines must be close together.
   func hasRoom(for call: PeerCall) -> Bool {
     guard bytes + 4 + call.bodyBytes <= Self.bytesMax else { return false }
     guard let first = calls.first?.deadline else { return true }
@@ -26,7 +27,7 @@ struct PeerBundle {
     bytes += 4 + call.bodyBytes
   }
 
-  /// What is sent for all of them, and ends each.
+  /// The transfer that sends all calls and completes each of them.
   var transfer: PeerTransfer {
     if calls.count == 1 { return calls[0] }
     var body = ByteBufferAllocator().buffer(capacity: bytes)
@@ -49,7 +50,7 @@ struct PeerBundle {
   }
 }
 
-/// The other end of a bundle.
+/// The server side of a bundle.
 final class PeerBundleAnswer {
   private let exchange: any Exchange
   private let count: Int
@@ -60,7 +61,7 @@ final class PeerBundleAnswer {
     self.count = count
   }
 
-  /// Has `host` answer each message, or none if they are not whole.
+  /// Passes each message to `host`. If the bundle is malformed, no message is processed.
   static func give(to exchange: any Exchange, by host: any PeerHost, on executor: any Executor) {
     var (body, messages) = (exchange.body, [ByteBuffer]())
     while messages.count < UInt16.max,
@@ -69,7 +70,7 @@ final class PeerBundleAnswer {
       messages.append(message)
     }
     guard body.readableBytes == 0, !messages.isEmpty else {
-      // A bundle of none asks whether bundles are known here.
+      // An empty bundle is a probe for whether this node supports bundles.
       exchange.respond(body.readableBytes == 0 ? 200 : 400, Headers(), nil)
       return
     }

@@ -1,13 +1,13 @@
-// Calls to the other nodes of the cluster over HTTP/2, from whichever event loop they come.
+// The client for calls to other cluster nodes over HTTP/2.
 import Engine
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// Where a node's HTTP is reached.
+/// The address of a node's HTTP listener.
 public struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
-  /// An address or a name; IPv6 without brackets.
+  /// An IP address or host name. An IPv6 address has no brackets.
   public var host: String
   public var port: Int
   public var isTLS: Bool
@@ -17,21 +17,21 @@ public struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
     self.isTLS = isTLS
   }
 
-  /// `https://10.0.0.7:8420`.
+  /// The address as a URL, such as `https://10.0.0.7:8420`.
   public var description: String { (isTLS ? "https://" : "http://") + authority }
   var authority: String { (host.contains(":") ? "[\(host)]" : host) + ":\(port)" }
 }
 
-/// Each event loop has a connection of its own to each node that it speaks to, so a call crosses no thread.
+/// Each event loop has its own connection to each node that it calls, so a call never changes threads.
 public final class PeerClients: PeerNetwork {
   let book: PeerDirectory
   private let loops: [ObjectIdentifier: Confined<PeerLoop>]
-  /// For executors that are no event loops.
+  /// Serves callers whose executor is not an event loop.
   private let anyLoop: Confined<PeerLoop>
 
   /// - Parameters:
-  ///   - node: this one.
-  ///   - executors: the event loops that calls come from; at least one.
+  ///   - node: the local node.
+  ///   - executors: the event loops that make calls. There must be at least one.
   public init(
     as node: NodeID, secret: PeerSecret, on executors: [EventLoopExecutor], logger: Logger
   ) {
@@ -44,18 +44,18 @@ public final class PeerClients: PeerNetwork {
     anyLoop = made[0]
   }
 
-  /// Says where the other nodes are, all of them; to be called from any thread whenever that changes. What waits for
-  /// one that is not among them ends as `.lost`.
+  /// Replaces the addresses of all other nodes, and may be called from any thread. Calls in flight to a node that is no
+  /// longer listed fail with `.lost`.
   public func know(_ nodes: [NodeID: PeerAddress]) {
     book.write(nodes)
     for loop in loops.values { loop.executor.execute { loop.value.knownChanged() } }
   }
 
-  /// The cluster's keys were changed. Connections stay; those that others have made with a key that is none any more
-  /// end within minutes.
+  /// Replaces the cluster keys. Connections stay open, except that incoming ones that authenticated with a removed key
+  /// are closed within minutes.
   public func use(_ secret: PeerSecret) { book.secret = secret }
 
-  /// Ends every connection, and fails what waits. Returns once every event loop has turned.
+  /// Closes every connection and fails all pending calls. Returns once every event loop has done so.
   public func stop() async {
     book.write([:])
     for loop in loops.values {
@@ -68,7 +68,7 @@ public final class PeerClients: PeerNetwork {
     }
   }
 
-  /// The connections of `executor`'s event loop; another's if it is none.
+  /// Returns the connections of `executor`'s event loop, or those of `anyLoop` if it has none.
   func loop(of executor: any Executor) -> Confined<PeerLoop> {
     guard let executor = executor as? EventLoopExecutor else { return anyLoop }
     return loops[ObjectIdentifier(executor.eventLoop)] ?? anyLoop
@@ -118,20 +118,20 @@ public final class PeerClients: PeerNetwork {
   }
 }
 
-// MARK: - Who is where
+// MARK: - Directory
 //
-// Who this node is, where the others are, and what it proves itself with: read by all event loops.
+// The local node's identity and credentials, and the other nodes' addresses. Shared by all event loops.
 
 final class PeerDirectory: Sendable {
   private struct Pages {
     var addresses: [NodeID: PeerAddress] = [:]
-    /// Of those, the ones that the last attempt to connect did not reach.
+    /// The nodes for which the last connection attempt failed.
     var unreached: Set<NodeID> = []
     var secret: PeerSecret
     var certificates: TLSCertificates?
   }
 
-  /// This one.
+  /// The local node.
   let node: NodeID
   private let pages: Mutex<Pages>
 
@@ -148,7 +148,7 @@ final class PeerDirectory: Sendable {
   }
   func address(of node: NodeID) -> PeerAddress? { pages.withLock { $0.addresses[node] } }
 
-  /// Whether that is news: every event loop has a connection of its own, and people want to hear it once.
+  /// Records a node's reachability and returns whether it changed, so that only one event loop logs the change.
   func note(_ node: NodeID, isReached: Bool) -> Bool {
     pages.withLock { pages in
       if isReached { return pages.unreached.remove(node) != nil }
@@ -161,7 +161,7 @@ final class PeerDirectory: Sendable {
     set { pages.withLock { $0.secret = newValue } }
   }
 
-  /// This server's own, for calling nodes that speak TLS.
+  /// This server's certificates, for calling nodes that use TLS.
   var certificates: TLSCertificates? {
     get { pages.withLock { $0.certificates } }
     set { pages.withLock { $0.certificates = newValue } }
@@ -170,19 +170,19 @@ final class PeerDirectory: Sendable {
 
 // MARK: - Peer link
 //
-// The way from one event loop to one node: its connection, and what waits for it.
+// One event loop's connection to one node, with reconnection and a queue for requests that wait for it.
 
 final class PeerLink {
   let node: NodeID
   let address: PeerAddress
   private unowned let loop: PeerLoop
   private var current: PeerConnection?
-  /// They end what they have begun.
+  /// Connections that accept no new requests but are finishing those in flight.
   private var retiring: [PeerConnection] = []
   private var bundle = PeerBundle()
   private var waiting: [PeerTransfer] = []
   private var waitingBytes = 0
-  /// Attempts to connect that failed one after the other.
+  /// The number of consecutive failed connection attempts.
   private var failures = 0
   private var nextAttempt = NIODeadline.uptimeNanoseconds(0)
 
@@ -197,20 +197,20 @@ final class PeerLink {
     self.loop = loop
   }
 
-  /// Whether ticks are of any use.
+  /// Whether any timeout needs to be checked.
   var isBusy: Bool {
     if !waiting.isEmpty || !bundle.calls.isEmpty { return true }
     if let current, !current.isReady || !current.session.isIdle { return true }
     return !retiring.isEmpty
   }
 
-  /// Everything leaves in the order in which it was given.
+  /// Sends the pending bundle first, so that requests leave in order.
   func send(_ transfer: PeerTransfer) {
     sendBundle()
     sendAlone(transfer)
   }
 
-  /// Along with the others of this tick, if it can.
+  /// Adds `call` to the current bundle if possible, and otherwise sends it on its own.
   func gather(_ call: PeerCall) {
     if !bundle.hasRoom(for: call) { sendBundle() }
     guard current?.takesBundles == true, bundle.hasRoom(for: call) else { return send(call) }
@@ -265,7 +265,7 @@ final class PeerLink {
     connect()
   }
 
-  // MARK: From its connections
+  // MARK: Connection events
 
   func ready(_ connection: PeerConnection) {
     failures = 0
@@ -287,7 +287,7 @@ final class PeerLink {
     guard connection === current else { return }
     current = nil
     if wasReady { return connect() }
-    // One failure tells all who wait: whoever wants to try again knows better how long it is worth it.
+    // One failure fails all queued requests, because their callers know better whether a retry is worthwhile.
     let pause = min(
       Self.backOffMax, .nanoseconds(Self.backOffFirst.nanoseconds << min(failures, 10)))
     if failures == 0, loop.book.note(node, isReached: false) {
@@ -302,7 +302,7 @@ final class PeerLink {
     for transfer in takeWaiting() { transfer.end(.unreachable("\(node): \(reason)")) }
   }
 
-  /// Nobody speaks to this node at this address any more.
+  /// Closes the link for good, because the node has left or changed its address.
   func close(_ reason: String) {
     nextAttempt = .distantFuture
     for connection in retiring + [current].compactMap(\.self) { connection.close(reason) }
@@ -312,9 +312,9 @@ final class PeerLink {
   }
 }
 
-// MARK: - All of a loop
+// MARK: - Peer loop
 //
-// All connections of one event loop to other nodes, and the clock of what waits there.
+// One event loop's links to all other nodes, and the timer that enforces their deadlines.
 
 final class PeerLoop {
   let eventLoop: any EventLoop
@@ -326,7 +326,7 @@ final class PeerLoop {
   private var links: [NodeID: PeerLink] = [:]
   private var isTicking = false
 
-  /// The grain of all deadlines.
+  /// The resolution of all deadlines.
   static let tick = TimeAmount.milliseconds(25)
 
   static func ticks(_ time: TimeAmount) -> Int { Int(time.nanoseconds / tick.nanoseconds) }
@@ -341,10 +341,10 @@ final class PeerLoop {
     link(for: transfer, to: node)?.send(transfer)
   }
 
-  /// One for the other node's Engine, which may leave along with others.
+  /// Sends a call to the other node's Engine, possibly in a bundle.
   func gather(_ call: PeerCall, for node: NodeID) { link(for: call, to: node)?.gather(call) }
 
-  /// nil: it is refused.
+  /// Fails `transfer` and returns nil if the node's address is unknown.
   private func link(for transfer: PeerTransfer, to node: NodeID) -> PeerLink? {
     guard let link = link(to: node) else {
       refuse(transfer, "the address of \(node) is unknown")
@@ -362,12 +362,12 @@ final class PeerLoop {
     return link
   }
 
-  /// Fails it later in this tick: whoever sends it is not called back within the call.
+  /// Fails `transfer` asynchronously, so that its sender is not called back reentrantly.
   func refuse(_ transfer: PeerTransfer, _ reason: String) {
     eventLoop.assumeIsolated().execute { transfer.end(.unreachable(reason)) }
   }
 
-  /// Lets go of nodes that are gone, or elsewhere.
+  /// Closes the links to nodes that have left or changed their address.
   func knownChanged() {
     for (node, link) in links where book.address(of: node) != link.address {
       links[node] = nil
@@ -387,60 +387,58 @@ final class PeerLoop {
 }
 
 // MARK: - Peer transfer
-//
-// One request to another node and what comes back, whichever connection carries it.
 
-/// What a request begins with.
+/// The method, target and headers of a request to another node.
 struct PeerRequestHead {
   var method = "POST"
-  /// With the query.
+  /// The path and query.
   var target: String
-  /// Nil: the node's own address.
+  /// If nil, the called node's address is used.
   var authority: String?
   var headers = Headers()
 }
 
-/// Lives on its event loop. Subclasses say what becomes of the answer; nothing here calls them from inside nghttp2.
+/// One request to another node and its response. Subclasses process the response, and are never called from inside an
+/// nghttp2 callback. Confined to its event loop.
 class PeerTransfer {
   let head: PeerRequestHead
   let bodyBytes: Int
-  /// What waits for its windows.
+  /// The part of the request body that has not been sent yet.
   private(set) var body: ByteBuffer
-  /// `.distantFuture` for one that may last.
+  /// `.distantFuture` if the transfer has no time limit.
   let deadline: NIODeadline
-  /// Nil until a connection has taken it, and once it is over.
+  /// Nil before a connection has accepted the transfer, and after the transfer has ended.
   var session: PeerSession?
   var stream: Int32 = 0
-  /// Its head has left: from here on nobody knows what the other node did, until it answers.
+  /// Whether the request head has been sent. After that, a failure leaves the outcome unknown.
   var isSent = false
   private(set) var isOver = false
 
-  // The answer.
   var status = 0
   var headers = Headers()
-  /// As far as it came and was not taken.
+  /// The response bytes that have arrived and have not been consumed.
   var answer = ByteBuffer()
   var answerBytesExpected: Int?
   var answerBytesSeen = 0
-  /// Its last byte has come.
+  /// Whether the whole response has arrived.
   var isAnswered = false
   var isWindowWide = false
-  /// Not yet told to the subclass.
+  /// Events that have not been delivered to the subclass yet.
   var news: News = []
 
   struct News: OptionSet {
     let rawValue: UInt8
     static let head = News(rawValue: 1)
     static let body = News(rawValue: 2)
-    /// The head is all there is.
+    /// The response has no body.
     static let onlyHead = News(rawValue: 4)
     static let end = News(rawValue: 8)
   }
   var error: PeerError?
 
-  /// Whether the answer's headers are wanted.
+  /// Whether to collect the response headers.
   var keepsHeaders: Bool { false }
-  /// Whether the other node may send on before `answer` was taken; if not, `session.consume` says when.
+  /// Whether the flow-control window reopens as data arrives. If not, the subclass must call `session.consume`.
   var isEager: Bool { true }
 
   init(_ head: PeerRequestHead, _ body: ByteBuffer, deadline: NIODeadline) {
@@ -457,13 +455,13 @@ class PeerTransfer {
     return slice
   }
 
-  /// A connection has it: `session` and `stream` are there.
+  /// Called once `session` and `stream` are set.
   func taken() {}
-  /// `status` and `headers` are there.
+  /// Called once `status` and `headers` are set.
   func answerBegan(isWhole: Bool) {}
-  /// There is more in `answer`.
+  /// Called when data has been appended to `answer`.
   func answerGrew() {}
-  /// Called once, and nothing after it. nil: the answer is whole.
+  /// Called once, as the last callback. A nil error means that the response is complete.
   func ended(_ error: PeerError?) {}
 
   func end(_ error: PeerError?) {
@@ -474,7 +472,7 @@ class PeerTransfer {
     ended(error)
   }
 
-  /// Wants no answer any more, and is told nothing.
+  /// Abandons the transfer without any further callbacks.
   func cancel() {
     if isOver { return }
     isOver = true
@@ -483,7 +481,6 @@ class PeerTransfer {
     body = ByteBuffer()
   }
 
-  /// What has come since the last time.
   func deliverEvents() {
     let news = news
     self.news = []
@@ -493,7 +490,7 @@ class PeerTransfer {
   }
 }
 
-/// A message and its answer.
+/// A call with one request message and one response message.
 final class PeerCall: PeerTransfer {
   private let reply: (Result<ByteBuffer, PeerError>) -> Void
 
@@ -505,7 +502,7 @@ final class PeerCall: PeerTransfer {
     super.init(PeerRequestHead(target: path), message, deadline: deadline)
   }
 
-  /// It went in a bundle.
+  /// Completes a call that was sent in a bundle.
   func answered(by message: ByteBuffer) {
     (status, answer) = (200, message)
     end(nil)
@@ -517,13 +514,13 @@ final class PeerCall: PeerTransfer {
     } else if status == 200 {
       reply(.success(answer))
     } else {
-      // Whoever answers a message says 200: this was refused before it was read.
+      // A processed message always gets status 200, so this one was rejected without any effect.
       reply(.failure(.unreachable("the peer rejected the message (status \(status))")))
     }
   }
 }
 
-/// A message and the messages that answer it, each behind its length.
+/// A call with one request message and a stream of length-prefixed response messages.
 final class PeerFeed: PeerTransfer {
   private let receive: (PeerEvent) -> Void
   static let messageBytesMax = 64 << 20
@@ -557,7 +554,7 @@ final class PeerFeed: PeerTransfer {
     if answer.readableBytes == 0 { answer = ByteBuffer() }
   }
 
-  /// The messages before this one are slices of the same memory: it goes on in memory of its own.
+  /// Moves an incomplete message to its own buffer, because earlier messages are slices of the current one.
   private func makeRoom(_ count: Int) {
     if answer.readerIndex == 0, answer.capacity >= count { return }
     var buffer = ByteBufferAllocator().buffer(capacity: count)

@@ -1,4 +1,4 @@
-// The socket of one connection to another node: TLS, who both are, and bytes for the session above.
+// An outgoing connection to another node: the socket, TLS, mutual authentication and liveness checks.
 import Engine
 import Glibc
 import NIOCore
@@ -11,7 +11,7 @@ final class PeerConnection: ChannelInboundHandler {
 
   private enum Stage {
     case connecting
-    /// Connected; each side proves that it is a node.
+    /// Connected, with mutual authentication in progress.
     case greeting
     case ready
     case closed
@@ -27,9 +27,9 @@ final class PeerConnection: ChannelInboundHandler {
   private var outgoing = ByteBuffer()
   private var isWritable = true
   private var isDirty = false
-  /// The other node has said that it knows a `PeerBundle`.
+  /// Whether the peer has confirmed that it supports `PeerBundle`.
   private(set) var takesBundles = false
-  /// Ticks since anything was heard, counted while somebody waits.
+  /// Ticks since the last input, counted only while requests are in flight.
   private var silentTicks = 0
   private var greetingTicks = 0
   private var reason = "the peer closed the connection"
@@ -38,9 +38,9 @@ final class PeerConnection: ChannelInboundHandler {
 
   private static let connectTime = TimeAmount.seconds(2)
   private static let greetingTicksMax = PeerLoop.ticks(.seconds(3))
-  /// A node that waits for an answer this long asks whether the other is there at all …
+  /// The silence after which a PING is sent.
   private static let pingTicks = PeerLoop.ticks(.milliseconds(500))
-  /// … and gives up on it after so much silence.
+  /// The silence after which the connection is closed.
   private static let silentTicksMax = PeerLoop.ticks(.milliseconds(1750))
 
   init(_ link: PeerLink, on loop: PeerLoop) {
@@ -88,7 +88,7 @@ final class PeerConnection: ChannelInboundHandler {
     markDirty()
   }
 
-  /// Each side shows that it holds the cluster's key, for this connection only.
+  /// Starts the handshake, in which each side proves for this connection that it has the cluster key.
   private func greet() {
     let nonce = SecretBytes.generate(count: PeerChallenge.nonceBytes)
     let me = loop.book.node
@@ -131,7 +131,7 @@ final class PeerConnection: ChannelInboundHandler {
     _ path: String, _ body: ByteBuffer,
     _ answered: @escaping (PeerConnection, ByteBuffer) -> Void
   ) {
-    // Its goodbye may come in one read with its last answer.
+    // The peer's GOAWAY may have arrived in the same read as its previous response.
     guard !session.isRetiring else { return close("the peer is not accepting new connections") }
     session.send(
       PeerCall(path, body, deadline: .distantFuture) { [weak self] result in
@@ -187,7 +187,7 @@ final class PeerConnection: ChannelInboundHandler {
   private func flush() {
     isDirty = false
     guard let context, !isClosed else { return }
-    // In TLS nothing can be said before the handshake's end.
+    // Nothing can be sent until the TLS handshake has finished.
     if tls == nil || tls?.state == .established { session.pump() }
     let isFull = outgoing.readableBytes >= PeerSession.pumpBytesMax
     if outgoing.readableBytes > 0 {
@@ -202,12 +202,12 @@ final class PeerConnection: ChannelInboundHandler {
     if isFull, isWritable { markDirty() }
   }
 
-  /// Runs `job` later in this tick, outside whatever is running now.
+  /// Runs `job` later in this event-loop iteration, outside the current call stack.
   func later(_ job: @escaping (PeerConnection) -> Void) {
     loop.eventLoop.assumeIsolated().execute { job(self) }
   }
 
-  // MARK: The connection's fate
+  // MARK: Lifecycle
 
   private var isClosed: Bool { if case .closed = stage { true } else { false } }
 
@@ -232,7 +232,7 @@ final class PeerConnection: ChannelInboundHandler {
     }
   }
 
-  /// Takes no more requests; ends with those it has.
+  /// Stops accepting requests, and closes once those in flight have finished.
   func retire() {
     if isClosed { return }
     guard isReady else { return close("the peer is not accepting new connections") }
@@ -244,8 +244,8 @@ final class PeerConnection: ChannelInboundHandler {
     if session.isIdle { close("the peer accepts no more requests on this connection") }
   }
 
-  /// What the system still has for the other side must not reach it minutes later, when a network is whole again: by
-  /// then it was said to be lost.
+  /// Makes the close discard the kernel's send buffer. Otherwise, requests that were reported as lost could still reach
+  /// the peer minutes later, when a network partition heals.
   private func dropUnsent() {
     guard let socket = context?.channel as? any SocketOptionProvider else { return }
     _ = socket.setSoLinger(linger(l_onoff: 1, l_linger: 0))

@@ -1,16 +1,16 @@
-// The side of a node that other nodes call: who they are, their messages, and streams of answers.
+// Serves requests from other nodes, and forwards client requests to the nodes that own their resources.
 import Engine
 import NIOCore
 import Wire
 
-/// What a gateway that is one of several answers other nodes with.
+/// The services that a gateway needs when it is part of a cluster.
 struct PeerServices: Sendable {
   let clients: PeerClients
   let host: any PeerHost
   let home: @Sendable (Shard) -> Engine.Home
 }
 
-/// On one event loop.
+/// Confined to one event loop.
 final class PeerServer {
   private let services: PeerServices
   private unowned let loop: GatewayLoop
@@ -23,20 +23,21 @@ final class PeerServer {
     self.loop = loop
   }
 
-  /// Whether a request below `/_node/` may be read: a node's, or the few bytes with which one says who it is.
+  /// Whether a `/_node/` request from an unauthenticated peer may be read. Only small handshake requests may.
   static func admits(_ head: RequestHead, contentLength: Int?) -> Bool {
     head.isHTTP2 && (contentLength ?? .max) <= greetingBytesMax && isGreeting(head)
   }
 
   private static let greetingBytesMax = 512
 
-  /// No web page can send it: browsers name a page's origin with every POST.
+  /// Web pages cannot send a handshake request, because browsers add `Origin` to every POST.
   private static func isGreeting(_ head: RequestHead) -> Bool {
     head.method == "POST" && head.headers["origin"] == nil
       && (head.path == PeerPath.hello || head.path == PeerPath.proof)
   }
 
-  /// Answers what only nodes ask. Returns false if there is nothing here for this caller: strangers learn no more.
+  /// Handles a `/_node/` request. Returns false if the path does not exist for this caller, which reveals nothing to
+  /// unauthenticated clients.
   func answers(_ exchange: any Exchange) -> Bool {
     guard let caller = exchange.caller else { return false }
     let head = exchange.request
@@ -59,7 +60,7 @@ final class PeerServer {
     return true
   }
 
-  // MARK: Who they are
+  // MARK: Authentication
 
   private func greet(_ exchange: any Exchange, _ caller: Caller) -> Bool {
     if caller.isRefused { return false }
@@ -74,7 +75,7 @@ final class PeerServer {
     caller.challenge = nil
     let book = services.clients.book
     let proof = Array(buffer: exchange.body)
-    // Every key is tried, so that the time tells nothing of which one is right.
+    // Try every key, so that timing does not reveal which one matched.
     var right: HMACKey?
     for key in book.secret.keys {
       let expected = challenge.proof(of: .caller, to: book.node, binding: binding, with: key)
@@ -100,7 +101,7 @@ final class PeerServer {
     return true
   }
 
-  // MARK: What they ask
+  // MARK: Calls
 
   private func call(_ exchange: any Exchange) {
     let asked = Confined(exchange, to: loop.executor)
@@ -120,11 +121,11 @@ final class PeerServer {
     answer.start(services.host, on: loop.executor)
   }
 
-  // MARK: What is passed on
+  // MARK: Forwarding
 
-  /// Has the node serve `request` that owns what it is about. Returns false if that is this one, or nobody's affair.
-  /// - Throws: `owner_moved` if another node has passed it on to this one, which is not the owner: it may look again,
-  ///   and nothing goes round in circles. `stopping`.
+  /// Forwards `request` to the node that owns its resource. Returns false if it must be served locally.
+  /// - Throws: `stopping`, or `owner_moved` if the request was already forwarded once. That prevents forwarding loops,
+  ///   and the first node then looks up the owner again.
   func passesOn(_ request: Request, _ route: Route) throws(Problem) -> Bool {
     guard let journal = request.journal(of: route) else { return false }
     if case .here = services.home(journal) { return false }
@@ -132,7 +133,7 @@ final class PeerServer {
       throw Problem(
         .ownerMoved, "This node does not own the resource. The request was not applied.")
     }
-    // Reads refuse by themselves where they are served.
+    // Start no new reads during shutdown. Local read handlers make the same check.
     if loop.tails.isDraining, request.head.method == "GET" { throw Problem.stopping }
     if request.metered != nil, try route.staysOpen?(request) == true { try request.countLive() }
     passed.compact()
@@ -142,21 +143,21 @@ final class PeerServer {
     return true
   }
 
-  /// The server stops: streams break off, and whoever follows asks another node.
+  /// Aborts all streams at shutdown, so that their readers reconnect to another node.
   func drain() {
     for slot in 0..<streams.end { streams[slot]?.breakOff() }
     for slot in 0..<passed.end { passed[slot]?.drain() }
   }
 }
 
-/// One answer that goes on: messages, each behind its length.
+/// A streamed response to another node, as a sequence of length-prefixed messages.
 final class PeerStreamAnswer: SlotListMember {
   var listSlot = 0
   private let exchange: any Exchange
   private let left: (PeerStreamAnswer) -> Void
   private var stream: PeerStream?
   private var isOver = false
-  /// A node that leaves so much unread is cut off, and asks anew from where it is.
+  /// A peer that falls this far behind is disconnected, and resumes from its last position.
   private static let unsentBytesMax = 16 << 20
 
   init(_ exchange: any Exchange, left: @escaping (PeerStreamAnswer) -> Void) {
@@ -176,7 +177,7 @@ final class PeerStreamAnswer: SlotListMember {
   private func send(_ message: ByteBuffer?) {
     if isOver { return }
     guard let message else {
-      // It has ended by itself: there is nothing to cancel.
+      // The stream has ended by itself, so it needs no cancellation.
       stream = nil
       leave()
       return exchange.finish()
@@ -206,32 +207,32 @@ final class PeerStreamAnswer: SlotListMember {
 
 // MARK: - Peer proof
 //
-// How nodes prove to each other that they hold the cluster's key, without ever sending it.
+// The challenge-response protocol with which nodes prove that they have the cluster key, without sending it.
 
-/// Where nodes talk to each other: no part of the public contract.
+/// The paths for calls between nodes. They are not part of the public API.
 enum PeerPath {
   static let prefix = "/_node/"
-  /// Asks for a challenge.
+  /// Requests a challenge.
   static let hello = "/_node/hello"
-  /// Answers it; the answer proves the other side.
+  /// Submits the caller's proof. The response is the called node's proof.
   static let proof = "/_node/proof"
   static let call = "/_node/call"
-  /// Several at once; version 0.1 does not know it.
+  /// Submits a bundle of calls. Version 0.1 does not support it.
   static let calls = "/_node/calls"
-  /// Uses up a ticket that the called node gave out.
+  /// Redeems a ticket that the called node issued.
   static let ticket = "/_node/ticket"
   static let stream = "/_node/stream"
-  /// The client whose request was passed on as another stream of this connection will say no more.
+  /// Reports that the client of a request forwarded on this connection has finished sending.
   static let inputEnd = "/_node/input-end"
 }
 
-/// What only the nodes of one cluster know. The first key is used; the others are taken too, so that keys can be
-/// changed one node after the other: add the new one everywhere, then make it the first, then drop the old one.
+/// The keys that the nodes of a cluster share. A node authenticates with the first key and accepts all of them. This
+/// allows a rolling rotation: add the new key everywhere, then move it to the front, then remove the old one.
 public struct PeerSecret: Sendable {
   let keys: [HMACKey]
 
-  /// - Parameter clusterKeys: those of the membership's key file, in its order. What is used here is derived from
-  ///   them, so that neither use tells anything of the other.
+  /// - Parameter clusterKeys: the keys of the membership key file, in order. Separate keys are derived from them, so
+  ///   that neither protocol reveals anything about the other's keys.
   public init(clusterKeys: [[UInt8]]) {
     precondition(!clusterKeys.isEmpty, "nodes without a key cannot tell each other from strangers")
     keys = clusterKeys.map { key in
@@ -242,7 +243,7 @@ public struct PeerSecret: Sendable {
   }
 }
 
-/// What a node that calls was asked: its own nonce and name, and the nonce of the node that it calls.
+/// The inputs of a proof: the caller's name and both nodes' nonces.
 struct PeerChallenge {
   static let nonceBytes = 32
   private static let version: UInt8 = 1
@@ -259,7 +260,7 @@ struct PeerChallenge {
     return buffer
   }
 
-  /// nil if `hello` is none, or not from what may be called a node: its name goes into the log.
+  /// Fails if `hello` is malformed or the node name is invalid. The name is validated because it gets logged.
   init?(hello: ByteBuffer, nonce: [UInt8]) {
     var hello = hello
     guard hello.readInteger(as: UInt8.self) == Self.version,
@@ -283,7 +284,7 @@ struct PeerChallenge {
     case called = 2
   }
 
-  /// What `side` proves itself with to the other: good for these nonces, names and this connection only.
+  /// Computes the proof that `side` sends. It is valid only for these nonces, these names and this channel binding.
   func proof(
     of side: Side, to called: NodeID, binding: [UInt8], with key: HMACKey
   ) -> [UInt8] {

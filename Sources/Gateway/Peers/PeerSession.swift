@@ -1,4 +1,4 @@
-// One HTTP/2 connection to another node above its bytes: requests out, answers in, all at once.
+// The client side of HTTP/2 on one connection to another node, multiplexing all of its transfers.
 import CNghttp2
 import Engine
 import NIOCore
@@ -7,24 +7,24 @@ final class PeerSession: HTTP2Endpoint {
   private unowned let connection: PeerConnection
   private let fields: HTTP2Fields
   private var transfers: [Int32: PeerTransfer] = [:]
-  /// Those that have news, which are told outside nghttp2.
+  /// The transfers with pending events, which are delivered after nghttp2 has returned.
   private var fresh: [PeerTransfer] = []
   private var isReceiving = false
   private var isPumping = false
   private(set) var isOver = false
-  /// It takes no more requests: the other node said so, or the streams' numbers run out.
+  /// Whether the session accepts no more requests, because the peer sent GOAWAY or stream IDs are running out.
   private(set) var isRetiring = false
   private var nextDeadline = NIODeadline.distantFuture
 
-  /// What the other node may send before it is asked on. Answers that turn out large get a wide window at once; for
-  /// those that are passed on to slow clients it stays what waits here at most.
+  /// The initial flow-control window of a stream. It bounds the memory for a response that is relayed to a slow client.
+  /// Other large responses switch to `wideWindowBytes`.
   static let streamWindowBytes = 256 << 10
   static let wideWindowBytes = 8 << 20
   static let connectionWindowBytes = 64 << 20
   static let answerBytesMax = 64 << 20
-  /// What is handed to the connection before its socket is tried.
+  /// The output that one flush passes to the connection.
   static let pumpBytesMax = 256 << 10
-  /// Numbers run out at 2^31; a connection that has used half of them makes room for another.
+  /// Stream IDs end at 2^31. A connection is replaced once it has used half of them.
   private static let streamNumberMax: UInt32 = 1 << 30
 
   init(connection: PeerConnection, library: HTTP2Library, fields: HTTP2Fields) {
@@ -39,7 +39,7 @@ final class PeerSession: HTTP2Endpoint {
       ], windowBytes: Self.connectionWindowBytes)
   }
 
-  /// Nobody waits for anything.
+  /// Whether no transfer is in flight.
   var isIdle: Bool { transfers.isEmpty }
 
   // MARK: Requests
@@ -52,7 +52,7 @@ final class PeerSession: HTTP2Endpoint {
     fields.add(":authority", head.authority ?? connection.authority)
     fields.add(":path", head.target)
     for field in head.headers.fields { fields.add(field.name, field.value) }
-    // Worth a header where the other side can make room at once; strangers must say how little they send.
+    // The length lets the peer preallocate for a large body, and is required before authentication.
     if transfer.bodyBytes > Self.pumpBytesMax / 4 || !connection.isReady {
       fields.add("content-length", decimal: transfer.bodyBytes)
     }
@@ -74,7 +74,7 @@ final class PeerSession: HTTP2Endpoint {
     transfer.taken()
   }
 
-  /// The transfer's own `cancel`, and ends of ours.
+  /// Resets the transfer's stream if it is still open.
   func cancel(_ transfer: PeerTransfer) {
     guard transfers.removeValue(forKey: transfer.stream) != nil else { return }
     reset(transfer)
@@ -88,14 +88,14 @@ final class PeerSession: HTTP2Endpoint {
     connection.markDirty()
   }
 
-  /// The other node may send `count` more bytes of an answer that is not taken eagerly.
+  /// Returns `count` bytes to the flow-control window of a transfer that is not eager.
   func consume(_ transfer: PeerTransfer, _ count: Int) {
     if count == 0 || isOver { return }
     _ = nghttp2_session_consume_stream(session, transfer.stream, count)
     connection.markDirty()
   }
 
-  /// Ends those whose time is up.
+  /// Fails the transfers whose deadlines have passed.
   func expire(_ now: NIODeadline) {
     if now < nextDeadline { return }
     nextDeadline = .distantFuture
@@ -119,7 +119,7 @@ final class PeerSession: HTTP2Endpoint {
     connection.markDirty()
   }
 
-  // MARK: Answers
+  // MARK: Responses
 
   func receive(_ bytes: ByteBuffer) {
     if isOver { return }
@@ -163,7 +163,7 @@ final class PeerSession: HTTP2Endpoint {
 
   override func headersBegin(_ frame: nghttp2_frame) {
     guard let transfer = transfers[frame.hd.stream_id] else { return }
-    // Of an answer that begins anew after 100 Continue; trailers are dropped.
+    // Discard the headers of an interim response such as 100 Continue.
     if transfer.status < 200 { transfer.headers.fields.removeAll() }
   }
 
@@ -181,7 +181,7 @@ final class PeerSession: HTTP2Endpoint {
   }
 
   override func data(_ stream: Int32, _ bytes: UnsafeRawBufferPointer) {
-    // What slow clients do not take holds up their own streams, not the connection.
+    // Reopen the connection's window at once, so that a slow client blocks only its own stream.
     _ = nghttp2_session_consume_connection(session, bytes.count)
     guard let transfer = transfers[stream] else { return }
     transfer.answerBytesSeen += bytes.count
@@ -222,7 +222,7 @@ final class PeerSession: HTTP2Endpoint {
     }
   }
 
-  /// RFC 9113 §8.7: what was refused, or came after the last stream that GOAWAY names, was not looked at.
+  /// A stream that was refused, or that follows the last stream in a GOAWAY, was not processed (RFC 9113 §8.7).
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
     guard let transfer = transfers.removeValue(forKey: stream) else { return }
     if !transfer.isAnswered {
@@ -236,7 +236,7 @@ final class PeerSession: HTTP2Endpoint {
 
   // MARK: Output
 
-  /// Gives the connection what may be sent now.
+  /// Passes the frames that can be sent now to the connection.
   func pump() {
     if isReceiving || isPumping || isOver { return }
     isPumping = true
@@ -274,7 +274,7 @@ final class PeerSession: HTTP2Endpoint {
     transfers[frame.hd.stream_id]?.isSent = true
   }
 
-  /// A request that waited for its turn, which never comes.
+  /// Fails a queued request that will never be sent.
   override func frameNotSent(_ frame: nghttp2_frame) {
     guard nghttp2_frame_type(UInt32(frame.hd.type)) == NGHTTP2_HEADERS,
       let transfer = transfers.removeValue(forKey: frame.hd.stream_id)
@@ -283,7 +283,7 @@ final class PeerSession: HTTP2Endpoint {
     note(transfer, .end)
   }
 
-  /// The connection is gone: nothing comes any more.
+  /// Fails all transfers once the connection has closed.
   func closed(_ reason: String) {
     if isOver { return }
     isOver = true

@@ -7,7 +7,7 @@ final class Connection: ChannelInboundHandler {
   typealias OutboundOut = ByteBuffer
 
   private enum Session {
-    /// The first bytes, from which it will be seen what the peer speaks.
+    /// Holds the first bytes until they identify the protocol.
     case sniffing(ByteBuffer)
     case http1(HTTP1Session)
     case http2(HTTP2Session)
@@ -17,7 +17,7 @@ final class Connection: ChannelInboundHandler {
   let loop: LoopState
   let id: UInt64
   private var context: ChannelHandlerContext?
-  /// The context's, three objects nearer.
+  /// The context's channel, cached to save three pointer lookups.
   private var channel: (any Channel)?
   /// The channel's descriptor, cached because looking it up costs more than sending a small response.
   private var descriptor: NIOBSDSocket.Handle?
@@ -30,23 +30,23 @@ final class Connection: ChannelInboundHandler {
   /// The channel holds more than its high watermark, because the peer is not reading fast enough.
   private(set) var isOutputBlocked = false
   private var isReadingPaused = false
-  /// Read in this tick, and not looked at yet.
+  /// Input that was read in this event-loop iteration and has not been processed yet.
   private var incoming: ByteBuffer?
-  /// Small writes, together.
+  /// Collects small writes so that they are sent together.
   private var outgoing = ByteBuffer()
-  /// Others may share it: nothing is written behind it.
+  /// Whether other connections may share `outgoing`. Appending to it would then cause a copy.
   private var isOutgoingShared = false
   private var isDirty = false
-  /// The channel has bytes that the socket has not taken: whatever follows must queue behind them.
+  /// Whether the channel holds bytes that the socket has not accepted. Later output must queue after them.
   private var isChannelHolding = false
-  /// When the wheel will call, and the stamp it will show.
+  /// The tick of the pending timer. A timer with a stamp other than `wakeStamp` is stale.
   private var wakeTick = UInt64.max
   private var wakeStamp: UInt64 = 0
   private var openTick: UInt64 = 0
   /// The total of bytes given to the channel or straight to the socket.
   private var queuedBytes = 0
   private var progress = SendProgress()
-  /// This connection's part of the loop's `heldAnswerBytes`.
+  /// This connection's share of the loop's `heldAnswerBytes`.
   private var heldAnswerBytes = 0
 
   init(loop: LoopState) {
@@ -55,7 +55,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   var isTLS: Bool { tls != nil }
-  /// See `RequestHead.clientName`. Asked for once the handshake is over.
+  /// See `RequestHead.clientName`. Must not be read before the TLS handshake has finished.
   private(set) lazy var clientName = tls?.peerName
   var remoteAddress: SocketAddress? { context?.channel.remoteAddress }
 
@@ -76,7 +76,7 @@ final class Connection: ChannelInboundHandler {
 
   var now: NIODeadline { loop.hooks.accessLog == nil ? .uptimeNanoseconds(0) : .now() }
 
-  // MARK: From the channel
+  // MARK: Channel events
 
   func channelActive(context: ChannelHandlerContext) {
     self.context = context
@@ -88,7 +88,8 @@ final class Connection: ChannelInboundHandler {
     if !isAdmitted { refuse() }
   }
 
-  /// One connection too many: told so if that can be said in clear, and if not too many others are being told.
+  /// Rejects a connection above the limit. The client gets a 503 unless the port uses TLS or too many other rejections
+  /// are in progress.
   private func refuse() {
     isRefused = true
     if loop.certificates != nil || loop.refusedOpen > LoopState.refusedOpenMax {
@@ -118,11 +119,11 @@ final class Connection: ChannelInboundHandler {
     loop.markRead(self)
   }
 
-  /// Short requests wait until the tick's other sockets are read: the kernel's code and ours then each stay in the
-  /// processor's caches for a while. Long ones are looked at while their bytes are still there.
+  /// Input up to this size is processed after all ready sockets have been read, so that kernel code and server code
+  /// each stay in the CPU caches for longer. Larger input is processed at once, while it is still cached.
   private static let postponedBytesMax = 4 << 10
 
-  /// Looks at what was read: at the end of the tick, and before anything counts that happened later.
+  /// Processes deferred input. Called at the end of the event-loop iteration, and before any later event is handled.
   func takeIncoming() {
     if let bytes = incoming.take() { take(bytes) }
   }
@@ -165,14 +166,14 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  /// HTTP/2 with prior knowledge begins with 24 bytes that no HTTP/1 request begins with.
+  /// Detects the protocol. HTTP/2 with prior knowledge begins with 24 bytes that no HTTP/1 request begins with.
   private func sniff(_ held: ByteBuffer) {
     if tls == nil, let certificates = loop.certificates {
       if held.getInteger(at: held.readerIndex, as: UInt8.self) == 22 {
         let tls = TLSSession(certificates.context, bio: loop.tlsMethod)
         self.tls = tls
         session = .sniffing(ByteBuffer())
-        // The first bytes again, now that they are known to be TLS.
+        // Process the same bytes again, now through TLS.
         take(held)
       } else {
         refusing(.plainTextOnTLSPort)
@@ -197,7 +198,7 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  /// No handler follows this one.
+  /// Does not forward the event, because this is the last handler in the pipeline.
   func channelReadComplete(context: ChannelHandlerContext) {}
 
   func channelWritabilityChanged(context: ChannelHandlerContext) {
@@ -256,9 +257,9 @@ final class Connection: ChannelInboundHandler {
     channel = nil
   }
 
-  // MARK: To the channel
+  // MARK: Output
 
-  /// Appends to what will be sent at the end of the loop's tick.
+  /// Appends to the output that is sent at the end of the event-loop iteration.
   func write(_ body: (inout ByteBuffer) -> Void) {
     guard state.acceptsOutput else { return }
     if isOutgoingShared { pushOutgoing() }
@@ -274,12 +275,12 @@ final class Connection: ChannelInboundHandler {
 
   func append(_ bytes: UnsafeRawBufferPointer) { append { $0.writeBytes(bytes) } }
 
-  /// Whether the peer takes what is sent, and less than `bytes` wait to be tried.
+  /// Whether output is not blocked and fewer than `bytes` are waiting for the next flush.
   func mayWrite(upTo bytes: Int) -> Bool {
     !isOutputBlocked && outgoing.readableBytes < bytes
   }
 
-  /// Sends a buffer that others may share, without copying it.
+  /// Sends a buffer without copying it. Other connections may share the buffer.
   func send(_ buffer: ByteBuffer) {
     guard state.acceptsOutput else { return }
     pushOutgoing()
@@ -304,7 +305,7 @@ final class Connection: ChannelInboundHandler {
     return encrypted(buffer)
   }
 
-  /// As it goes over the wire.
+  /// Returns `buffer` unchanged if the connection does not use TLS.
   private func encrypted(_ buffer: ByteBuffer) -> ByteBuffer? {
     guard let tls else { return buffer }
     tls.send(buffer)
@@ -319,8 +320,8 @@ final class Connection: ChannelInboundHandler {
     context?.write(wrapOutboundOut(buffer), promise: nil)
   }
 
-  /// Gives a small answer straight to the socket: the channel's own bookkeeping would cost as much as the answer. What
-  /// is not taken, and whatever is wrong with the socket, is left to the channel.
+  /// Writes directly to the socket, because the channel's bookkeeping costs as much as sending a small response. The
+  /// channel handles any remaining bytes and any socket error.
   private func writeThrough(_ buffer: inout ByteBuffer) {
     let sent = socket?.send(buffer) ?? 0
     guard sent > 0 else { return }
@@ -329,7 +330,7 @@ final class Connection: ChannelInboundHandler {
     loop.counters.bytesOut += sent
   }
 
-  /// Less than this is not worth counting while it waits: small answers are bounded by reading no more requests.
+  /// Buffers up to this size do not count towards the response memory budget. Pausing input is enough to bound them.
   static let smallBytes = 16 << 10
 
   private func holdAnswer(_ bytes: Int) {
@@ -381,13 +382,13 @@ final class Connection: ChannelInboundHandler {
     return bytes
   }
 
-  /// Bytes that the peer's side has not taken. What the channel holds below its watermark, a quarter of what a
-  /// connection may leave unsent, does not count: asking for it costs a fan-out a part of every delivery.
+  /// The output that is waiting for the peer. This omits the channel's buffer while it is below its watermark (a
+  /// quarter of `unsentBytesMax`), because querying it would slow down every delivery of a fan-out.
   var unsentBytes: Int {
     outgoing.readableBytes + (isOutputBlocked ? channelUnsentBytes : 0)
   }
 
-  /// Runs `job` later in this tick, outside whatever is running now.
+  /// Runs `job` later in this event-loop iteration, outside the current call stack.
   func later(_ job: @escaping () -> Void) {
     loop.eventLoop.assumeIsolated().execute(job)
   }
@@ -484,9 +485,9 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  // MARK: Time
+  // MARK: Timeouts
 
-  /// Sees to it that `due` is called at `tick` or soon after it.
+  /// Ensures that `due` is called no later than about `tick`.
   func wake(at tick: UInt64) {
     if tick >= wakeTick { return }
     wakeStamp += 1

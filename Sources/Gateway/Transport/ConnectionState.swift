@@ -30,7 +30,7 @@ enum ConnectionState: Equatable {
     let expectsInput: Bool
   }
 
-  /// Where the last byte of output is. A drain passes through these steps in order.
+  /// The location of the last byte of output. A drain passes through these steps in order.
   enum Step: Equatable {
     /// In the connection's own buffer, until the end of the event-loop iteration.
     case flushing

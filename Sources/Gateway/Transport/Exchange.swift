@@ -1,19 +1,19 @@
-// One request and its answer, whichever protocol carried it: the seam between the transport and the handlers.
+// A request and its response in any HTTP version: the interface between the transport and the handlers.
 //
-// An exchange lives on its connection's event loop and is touched nowhere else. The transport hands it over once the
-// request's body is complete; the handler answers now or later, at once or in pieces.
+// An exchange is confined to its connection's event loop. The transport passes it to a handler once the request body is
+// complete. The handler may respond immediately or later, with a complete body or a stream of chunks.
 import Engine
 import NIOCore
 import Synchronization
 
-/// Request or response headers: names in lower case, in order, as they came.
+/// Request or response headers in their original order, with lowercase names.
 public struct Headers: Sendable {
   public var fields: [(name: String, value: String)]
   public init(_ fields: [(name: String, value: String)] = []) { self.fields = fields }
 
   /// The first value of `name`, which must be in lower case.
   public subscript(name: String) -> String? {
-    // Lengths first: strings that differ are compared by a call into the runtime.
+    // Compare the lengths first, because comparing unequal strings calls into the Swift runtime.
     let length = name.utf8.count
     return fields.first { $0.name.utf8.count == length && $0.name == name }?.value
   }
@@ -31,12 +31,12 @@ public struct RequestHead: Sendable {
     var clientName: String?
     var isHTTP2: Bool
   }
-  /// A head is handed on a dozen times and hardly ever changed: so a copy counts one reference, not six.
+  /// A head is copied many times and rarely changed. With a box, a copy retains one reference instead of six.
   private final class Box: Sendable {
     let parts: Parts
     let isHEAD: Bool
     let requestID: String?
-    // Not `AtomicLazyReference`, which looks its type up on each call.
+    // `AtomicLazyReference` would be slower, because it looks up its type metadata on each call.
     let reading = Mutex<HeadInfo?>(nil)
 
     init(_ parts: consuming Parts) {
@@ -46,7 +46,7 @@ public struct RequestHead: Sendable {
     }
   }
   private var box: Box
-  /// Its own `content-length`, where the box is that of an earlier request (see `KnownHeads`); else 0.
+  /// This request's `content-length` if the box is shared with an earlier request (see `KnownHeads`), otherwise 0.
   private var bodyBytes = 0
   private var parts: Parts {
     get {
@@ -57,20 +57,20 @@ public struct RequestHead: Sendable {
     set { (box, bodyBytes) = (Box(newValue), 0) }
   }
 
-  /// The head of a request that differs from this one's by the length of its body alone.
+  /// Returns the head of a request that differs from this one only in its body length.
   func with(bodyBytes: Int) -> RequestHead {
     var head = self
     head.bodyBytes = bodyBytes
     return head
   }
 
-  /// Cheaper than `headers`, for who does not look at `content-length`: that may be an earlier request's.
+  /// Cheaper than `headers`, but `content-length` may be that of an earlier request.
   var sharedHeaders: Headers { box.parts.headers }
   var isHEAD: Bool { box.isHEAD }
-  /// The client's own name for the request, if it is sane.
+  /// The client's `Request-Id` header, if it is valid.
   var requestID: String? { box.requestID }
 
-  /// What `make` gave when this head was asked first.
+  /// Returns the cached `HeadInfo`, and calls `make` to compute it on first use.
   func reading(_ make: () -> HeadInfo) -> HeadInfo {
     if let known = box.reading.withLock({ $0 }) { return known }
     let made = make()
@@ -78,17 +78,17 @@ public struct RequestHead: Sendable {
     return made
   }
 
-  /// As it came: "GET".
+  /// The method exactly as the client sent it, such as "GET".
   public var method: String {
     get { box.parts.method }
     set { parts.method = newValue }
   }
-  /// The raw path, percent-encoding and all, without the query.
+  /// The percent-encoded path, without the query.
   public var path: String {
     get { box.parts.path }
     set { parts.path = newValue }
   }
-  /// The raw query, without "?"; nil if there is none.
+  /// The percent-encoded query without the "?", or nil if there is none.
   public var query: String? {
     get { box.parts.query }
     set { parts.query = newValue }
@@ -105,7 +105,7 @@ public struct RequestHead: Sendable {
     }
     set { parts.headers = newValue }
   }
-  /// `Host` or `:authority`.
+  /// The value of `Host` or `:authority`.
   public var authority: String {
     get { box.parts.authority }
     set { parts.authority = newValue }
@@ -114,7 +114,7 @@ public struct RequestHead: Sendable {
     get { box.parts.isTLS }
     set { parts.isTLS = newValue }
   }
-  /// The name in the client's certificate, if it had to show one.
+  /// The common name in the client's TLS certificate, if one was required.
   public var clientName: String? {
     get { box.parts.clientName }
     set { parts.clientName = newValue }
@@ -135,7 +135,7 @@ public struct RequestHead: Sendable {
   }
 }
 
-/// Which request it is and where it comes from, as its exchange says.
+/// A request's ID and the address that it came from.
 public struct RequestOrigin {
   public var requestID: String
   public var address: SocketAddress?
@@ -146,19 +146,18 @@ public struct RequestOrigin {
   }
 }
 
-/// A piece of a streamed body, encoded once and written to any number of exchanges.
+/// A chunk of a streamed body, encoded once and written to any number of exchanges.
 ///
-/// `chunked` is the same bytes with HTTP/1.1's chunk framing around them, in one buffer, so that a fan-out to thousands
-/// of HTTP/1.1 readers writes the same memory to each.
+/// `chunked` includes the HTTP/1.1 chunk framing, so that a fan-out to thousands of readers shares one buffer.
 public struct BodyChunk: Sendable {
   public let chunked: ByteBuffer
-  /// The bytes alone: a slice of `chunked`.
+  /// The payload without framing, as a slice of `chunked`.
   public let bytes: ByteBuffer
 
-  /// Eight hexadecimal digits, leading zeros included, keep the head's length known before the body's is.
+  /// The size line always has eight hexadecimal digits and CRLF, so it can be reserved before the payload is written.
   private static let headBytes = 10
 
-  /// Frames what `write` writes. `bytesHint` reserves room.
+  /// Creates a chunk from the bytes that `write` produces, which must not be empty. `bytesHint` reserves capacity.
   public init(
     bytesHint: Int = 256, allocator: ByteBufferAllocator = .init(),
     _ write: (inout ByteBuffer) -> Void
@@ -169,7 +168,7 @@ public struct BodyChunk: Sendable {
     self.init(framing: buffer)
   }
 
-  /// Frames what `write` writes; nil if that is nothing.
+  /// Creates a chunk from the bytes that `write` produces, or returns nil if there are none.
   public static func unlessEmpty(
     bytesHint: Int = 256, allocator: ByteBufferAllocator = .init(),
     _ write: (inout ByteBuffer) -> Void
@@ -185,7 +184,7 @@ public struct BodyChunk: Sendable {
     return buffer
   }
 
-  /// `bytes` as they are, not copied, for an exchange that came by HTTP/2.
+  /// Wraps `bytes` without copying or framing them. Such a chunk may only be written to an HTTP/2 exchange.
   init(unframed bytes: ByteBuffer) {
     precondition(bytes.readableBytes > 0, "an empty chunk would end the body")
     chunked = bytes
@@ -213,7 +212,7 @@ extension Exchange {
   public var openBody: OpenBody? { nil }
   public var hasHungUp: Bool { false }
 
-  /// Calls `onClose` on the event loop's next turn: for handlers that ask for it when the client is gone already.
+  /// Calls `onClose` asynchronously, for a handler that sets it after the client has disconnected.
   func closeLater() {
     eventLoop.assumeIsolated().execute { [self] in
       let close = onClose
@@ -225,51 +224,53 @@ extension Exchange {
 
 public protocol Exchange: AnyObject {
   var request: RequestHead { get }
-  /// The whole body as it came, still compressed if the client compressed it.
+  /// The complete body as received. It is still compressed if the client compressed it.
   var body: ByteBuffer { get }
-  /// The body instead, if the handler takes it while it arrives.
+  /// Replaces `body` if the handler reads the body while it arrives.
   var openBody: OpenBody? { get }
   var eventLoop: any EventLoop { get }
-  /// Echoed or made by the transport; on every answer as `Request-Id`.
+  /// The client's request ID or a generated one. Every response carries it as `Request-Id`.
   var requestID: String { get }
-  /// Where it came from: a client, or the proxy before it.
+  /// The address of the client or its proxy.
   var remoteAddress: SocketAddress? { get }
-  /// Who sent it, where that can be a node of the cluster: nodes speak HTTP/2.
+  /// The peer's identity as a cluster node. Only HTTP/2 exchanges have one, because nodes use HTTP/2.
   var caller: Caller? { get }
-  /// The client will send no more than is on this machine already, read or not.
+  /// Whether the client has finished sending, even if some of its input is still unread.
   var hasHungUp: Bool { get }
 
-  /// Answers whole. The transport adds `content-length`, `date`, `request-id` and, for HEAD, leaves out the body.
-  /// - Returns: false if the client was told something else, or nothing: it is gone, or answers that nobody takes
-  ///   hold too much memory.
+  /// Sends a complete response. The transport adds `content-length`, `date` and `request-id`, and omits the body for
+  /// HEAD.
+  /// - Returns: false if this response was not sent, because the client has disconnected or because unread responses
+  ///   use too much memory. In the second case the client receives an error.
   @discardableResult
   func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool
 
-  /// Begins a streamed answer; on HTTP/1.1 it is chunked (or, for HTTP/1.0, ends with the connection).
+  /// Starts a streamed response. HTTP/1.1 uses chunked encoding, and HTTP/1.0 ends the body by closing the connection.
   func start(_ status: Int, _ headers: Headers)
-  /// Sends a piece. Always taken; mind `unsentBytes`.
+  /// Sends a chunk. This never blocks or fails, so the caller must apply backpressure using `unsentBytes`.
   func write(_ chunk: BodyChunk)
-  /// Ends a streamed answer.
+  /// Ends a streamed response.
   func finish()
   /// Ends a streamed response so that the client sees that it is incomplete. HTTP/1.0 resets the connection, HTTP/1.1
   /// closes it without the last chunk, and HTTP/2 resets the stream.
   func abort()
 
-  /// Why a large answer would be refused by now: so many wait to be taken. Asked by whoever is about to make one.
+  /// The error that a large response would get now because unread responses use too much memory. Check it before
+  /// building one.
   var refusal: TransportProblem? { get }
-  /// Bytes written but not yet taken by the peer's side.
+  /// The bytes that have been written and are still waiting for the peer.
   var unsentBytes: Int { get }
   /// Called when `unsentBytes` falls below a quarter of the connection's limit after having been above it.
   var onDrain: (() -> Void)? { get set }
-  /// Called once if the client goes away before the answer is finished, or did so before this was set; never within the
-  /// call that sets it. Nothing may be written afterwards.
+  /// Called once if the client disconnects before the response is finished, even if that happened before this was set.
+  /// It is never called from within the setter. Nothing may be written afterwards.
   var onClose: (() -> Void)? { get set }
-  /// Called once if the client will send no more while its answer is not begun. Most are gone for good and it shows
-  /// only when something is written; but some have just said all they had to say, and still read.
+  /// Called once if the client finishes sending before the response has started. Most such clients have disconnected,
+  /// which only a write can reveal, but some have half-closed the connection and are still reading.
   var onInputEnd: (() -> Void)? { get set }
 }
 
-/// Stands before another exchange, which answers what this one does not.
+/// A decorator for an exchange. The members that it does not implement are forwarded to `exchange`.
 protocol ExchangeWrapper: Exchange {
   var exchange: any Exchange { get }
 }
@@ -296,56 +297,55 @@ extension ExchangeWrapper {
 }
 
 extension Exchange {
-  /// If it is an append, it is read beside the event loop.
+  /// Whether the body is large enough that an append parses it off the event loop.
   var hasLongBody: Bool { hasBody(over: AppendHandlers.longBodyBytes) }
 
-  /// Of what gzip made smaller there may be a thousand times as much.
+  /// A compressed body always counts as large, because gzip can expand a thousandfold.
   func hasBody(over bytes: Int) -> Bool {
     let count = body.readableBytes
     return count > bytes || (count > 0 && request.sharedHeaders["content-encoding"] != nil)
   }
 }
 
-// MARK: - Open body
-//
-// A body that its handler takes while it arrives. What the handler leaves here holds the client back.
 
-/// Lives on its connection's event loop.
+/// A request body that the handler reads while it arrives. Unread bytes apply backpressure to the client.
+///
+/// Confined to its connection's event loop.
 public final class OpenBody {
   public enum End {
     case whole
-    /// The client went away, or said no more, in the middle.
+    /// The client disconnected or stopped sending before the end of the body.
     case cut
-    /// What came is no HTTP any more.
+    /// The input is no longer valid HTTP.
     case broken(TransportProblem)
   }
 
-  /// What one body may keep here, and what it may when bodies fill half of their budget.
+  /// The buffer limit for one body, and the lower limit that applies when all bodies use over half of their budget.
   private static let bytesMax = 512 << 10
   private static let bytesMaxInNeed = 32 << 10
-  /// Pieces below it are gathered: each would keep a buffer alive.
+  /// Smaller chunks are copied together, because each would otherwise keep a whole read buffer alive.
   private static let smallBytes = 4 << 10
 
   private let loop: LoopState?
   private var pieces: [ByteBuffer] = []
   private var isLastOwn = false
-  /// What has arrived and was not taken.
+  /// The bytes that have arrived and have not been taken.
   private(set) var count = 0
   private(set) var end: End?
   private var isTelling = false
-  /// Called soon after something has arrived, or the end.
+  /// Called asynchronously after data or the end of the body has arrived.
   var onArrival: (() -> Void)?
-  /// Called once there is room again after there was none.
+  /// Called when a full buffer has been emptied.
   var onRoom: (() -> Void)?
   private var wasFull = false
-  /// Bytes of it that the handler has taken and cannot use yet: they count as if they were still here.
+  /// Bytes that the handler has taken but cannot process yet. They still count towards the memory budget.
   var keptBytes = 0 {
     didSet { loop?.counters.heldBodyBytes += keptBytes - oldValue }
   }
 
   init(on loop: LoopState) { self.loop = loop }
 
-  /// One that was whole before its handler asked.
+  /// Wraps a body that is already complete.
   init(whole: ByteBuffer) {
     loop = nil
     pieces = [whole]
@@ -360,7 +360,7 @@ public final class OpenBody {
     return hasRoom
   }
 
-  /// Bodies hold much of what they may together.
+  /// Whether request bodies use more than half of their budget.
   var isMemoryShort: Bool { loop?.isBodyMemoryShort ?? false }
 
   func add(_ piece: ByteBuffer) {
@@ -395,7 +395,7 @@ public final class OpenBody {
     }
   }
 
-  /// Takes all that has arrived.
+  /// Removes and returns all buffered chunks.
   func take() -> [ByteBuffer] {
     let taken = pieces
     pieces = []
@@ -414,7 +414,7 @@ public final class OpenBody {
     if onArrival == nil { close() } else { finish(.cut) }
   }
 
-  /// Its handler is done with it.
+  /// Frees the buffer once the handler has finished with the body.
   func close() {
     onArrival = nil
     onRoom = nil
@@ -426,13 +426,13 @@ public final class OpenBody {
 
 // MARK: - Request ID
 //
-// The name of a request: the client's own if it is sane, else thirteen characters that cost nearly nothing.
+// A request's ID is the client's own if that is valid, otherwise 13 characters that are cheap to generate.
 
 enum RequestID {
   static let name = "request-id"
   static let generatedBytes = 13
 
-  /// Whether a client's own may be kept: it goes into logs, headers and documents as it is.
+  /// Whether a client's ID is safe to put into logs, headers and JSON without escaping.
   static func isSane(_ text: String) -> Bool {
     (1...128).contains(text.utf8.count)
       && text.utf8.allSatisfy { byte in
@@ -441,7 +441,7 @@ enum RequestID {
       }
   }
 
-  /// 65 bits of base 32, most significant first, into `target`.
+  /// Writes `bits` to `target` as 13 base-32 digits, most significant first.
   static func write(_ bits: UInt64, to target: UnsafeMutablePointer<UInt8>) {
     let alphabet: StaticString = "0123456789abcdefghjkmnpqrstvwxyz"
     var rest = bits
@@ -459,16 +459,15 @@ enum RequestID {
   }
 }
 
-// MARK: - Caller
-//
-// Who is at the other end of a connection: any client, until it has proved to be a node of the cluster.
 
-/// Lives on its connection's event loop; what a node has proved holds until the connection closes, which it does soon
-/// after the key is removed.
+/// The peer of an HTTP/2 connection, which is an ordinary client until it proves that it is a cluster node.
+///
+/// The proof holds until the connection closes, which happens soon after its key is removed. Confined to the
+/// connection's event loop.
 public final class Caller {
-  /// What it was asked to prove last; good for one answer.
+  /// The latest challenge sent to the peer. It is valid for one attempt.
   var challenge: PeerChallenge?
-  /// It gave a wrong proof: no other is looked at.
+  /// Whether the peer has sent a wrong proof. Further proofs are then ignored.
   var isRefused = false
   private(set) var node: NodeID?
   private var isKeyKnown: () -> Bool = { true }
@@ -476,20 +475,21 @@ public final class Caller {
 
   init(_ session: HTTP2Session) { self.session = session }
 
-  /// Ties a proof to this connection under TLS, so that nobody can pass one on; empty in clear. nil: TLS is too old.
+  /// The TLS channel binding, which prevents a proof from being relayed to another connection. It is empty without TLS,
+  /// and nil if the TLS version is too old.
   var binding: [UInt8]? { session.connection.binding }
 
-  /// Whether it proved to be a node with a key that has been removed since.
+  /// Whether the peer authenticated as a node with a key that has since been removed.
   var isOutdated: Bool { node != nil && !isKeyKnown() }
 
-  /// It has proved to be `node`: what it sends is trusted, and it may ask for more at once.
-  /// - Parameter isKeyKnown: whether it could do so still.
+  /// Marks the peer as `node`. Its requests are then trusted, and it gets higher concurrency limits.
+  /// - Parameter isKeyKnown: returns whether the key that it used is still configured.
   func prove(_ node: NodeID, isKeyKnown: @escaping () -> Bool) {
     self.node = node
     self.isKeyKnown = isKeyKnown
     session.trust()
   }
 
-  /// The client for whom the node asked by `stream` will say no more: told as if it were here.
+  /// Reports that the client whose request was forwarded on `stream` has finished sending.
   func endInput(of stream: Int32) { session.endInput(of: stream) }
 }

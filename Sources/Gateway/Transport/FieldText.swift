@@ -1,4 +1,4 @@
-// Which bytes HTTP allows where, and the names and values common enough to be kept as constants.
+// Validates and decodes the text of HTTP request lines and headers.
 import Glibc
 import Wire
 
@@ -31,20 +31,20 @@ struct ASCIISet: Sendable {
 }
 
 enum FieldText {
-  /// RFC 9110 §5.6.2: tchar. The bits are those of "!#$%&'*+-.^_`|~", digits and letters; a test holds them.
+  /// The tchar set of RFC 9110 §5.6.2: "!#$%&'*+-.^_`|~", digits and letters. A test verifies the bits.
   @inline(__always)
   static var token: ASCIISet { ASCIISet(low: 0x03FF_6CFA_0000_0000, high: 0x57FF_FFFF_C7FF_FFFE) }
 
-  /// What a request target may hold: RFC 3986's characters, and ^ ` { | } [ ] that browsers leave as they are.
+  /// The characters allowed in a request target: those of RFC 3986, and ^ ` { | } [ ], which browsers do not escape.
   @inline(__always)
   static var target: ASCIISet { ASCIISet(low: 0xAFFF_FFF2_0000_0000, high: 0x7FFF_FFFF_EFFF_FFFF) }
 
-  /// What a Host may hold: names, IP literals and the port's colon (RFC 3986, without the sub-delimiters).
+  /// The characters allowed in `Host`: names, IP literals and the port's colon (RFC 3986, without the sub-delimiters).
   @inline(__always)
   static var host: ASCIISet { ASCIISet(low: 0x07FF_6020_0000_0000, high: 0x47FF_FFFE_AFFF_FFFE) }
 
-  /// Whether every byte is a visible character, space or tab; bytes above ASCII are left to the UTF-8 check.
-  /// `isASCII` says that there are none.
+  /// Checks that every ASCII byte is a visible character, space or tab. Unless `isASCII` is true, the caller must also
+  /// validate UTF-8.
   static func isValue(_ bytes: UnsafeRawBufferPointer) -> (isValid: Bool, isASCII: Bool) {
     let ones: UInt64 = 0x0101_0101_0101_0101
     let tops: UInt64 = 0x8080_8080_8080_8080
@@ -52,7 +52,7 @@ enum FieldText {
     var index = 0
     while index &+ 8 <= bytes.count {
       let word = bytes.loadUnaligned(fromByteOffset: index, as: UInt64.self)
-      // A byte below 0x20 or equal to 0x7F (SWAR; exact as a whole-word test).
+      // Tests eight bytes at once for one that is below 0x20 or equal to 0x7F.
       let below = (word &- ones &* 0x20) & ~word & tops
       let delete = word ^ (ones &* 0x7F)
       let isDelete = (delete &- ones) & ~delete & tops
@@ -69,13 +69,13 @@ enum FieldText {
     return (true, high == 0)
   }
 
-  /// Where the "?" of a request's target is.
+  /// Returns the index of the first "?".
   private static func queryMark(in target: UnsafeRawBufferPointer) -> Int? {
     guard let start = target.baseAddress else { return nil }
     return memchr(start, CInt(UInt8(ascii: "?")), target.count).map { UnsafeRawPointer($0) - start }
   }
 
-  /// A target's path and query.
+  /// Splits a request target into its path and query.
   static func split(target: UnsafeRawBufferPointer) -> (path: String, query: String?) {
     let question = queryMark(in: target)
     return (
@@ -90,12 +90,12 @@ enum FieldText {
     String(validating: bytes, as: UTF8.self) != nil
   }
 
-  /// Stands for a value that is not UTF-8; no value that comes can be it.
+  /// The placeholder for a value that is not UTF-8. No valid header value can equal it.
   static let undecodable = "\0"
 
-  /// What is kept of such a value, like the cookie of another program on this host: nothing where the server has no use
-  /// for the header (RFC 9110 §5.5), else the mark, so that a refusal can name it.
-  /// - Throws: `malformed` where the transport itself minds it.
+  /// Returns the replacement for a header value that is not UTF-8, such as another program's cookie. Headers that the
+  /// server does not use are dropped (RFC 9110 §5.5). The others get the placeholder, so that an error can name them.
+  /// - Throws: `malformed` if the transport itself needs the header.
   static func undecodable(_ name: String) throws(TransportProblem) -> String? {
     switch name {
     case "host": throw .malformed(.hostInvalid)
@@ -103,7 +103,7 @@ enum FieldText {
     case "connection": throw .malformed(.connection)
     case "content-length": throw .malformed(.contentLength)
     case "transfer-encoding": throw .malformed(.transferEncoding)
-    // Whatever else they hold that is none is passed over, or is a wrong token: so is this.
+    // Any other invalid value of these headers is ignored or counts as a wrong token, so this one does too.
     case "authorization", "traceparent": return "?"
     default:
       if name.hasPrefix(":") { throw .malformed(.fieldValue) }
@@ -111,7 +111,6 @@ enum FieldText {
     }
   }
 
-  /// `bytes` as a string in lower case.
   static func lowercased(_ bytes: UnsafeRawBufferPointer) -> String {
     String(unsafeUninitializedCapacity: bytes.count) { target in
       for index in 0..<bytes.count {
@@ -122,7 +121,8 @@ enum FieldText {
     }
   }
 
-  /// Whether `bytes`, letters in either case, is `name`: lower-case letters, digits and hyphens, of the same length.
+  /// Compares `bytes` with `name`, ignoring case. `name` must have the same length and contain only lowercase letters,
+  /// digits and hyphens.
   @inline(__always)
   static func matches(_ bytes: UnsafeRawBufferPointer, _ name: StaticString) -> Bool {
     let expected = name.utf8Start
@@ -131,13 +131,13 @@ enum FieldText {
     return difference == 0
   }
 
-  /// Whether `bytes`, letters in either case, is `word`: lower-case letters, digits and hyphens.
+  /// Like `matches`, but the lengths may differ.
   @inline(__always)
   static func isWord(_ bytes: UnsafeRawBufferPointer, _ word: StaticString) -> Bool {
     bytes.count == word.utf8CodeUnitCount && matches(bytes, word)
   }
 
-  /// The name in lower case, which must be a token: a constant if it is common, so that no memory is taken for it.
+  /// Returns a header name, which must be a token, in lowercase. Common names are constants and need no allocation.
   static func name(_ bytes: UnsafeRawBufferPointer) -> String {
     switch bytes.count {
     case 4:
@@ -178,7 +178,7 @@ enum FieldText {
     return lowercased(bytes)
   }
 
-  /// The value as a string: a constant if it is common and longer than the 15 bytes a string holds in itself.
+  /// Decodes a header value. Common values that exceed the 15 bytes of an inline string are constants.
   static func value(_ bytes: UnsafeRawBufferPointer) -> String {
     if bytes.count == 16, matchesExactly(bytes, "application/json") { return "application/json" }
     if bytes.count == 20, matchesExactly(bytes, "application/x-ndjson") {
@@ -199,10 +199,10 @@ enum FieldText {
 
 // MARK: - Date text
 //
-// HTTP's dates, RFC 9110 §5.6.7: the `date` header's text, made once a second, and those that peers send.
+// Formats and parses HTTP dates (RFC 9110 §5.6.7).
 
 enum DateText {
-  /// `date: Sun, 06 Nov 1994 08:49:37 GMT` and CRLF.
+  /// Returns a line such as `date: Sun, 06 Nov 1994 08:49:37 GMT`, including its CRLF.
   static func headerLine(_ text: String) -> [UInt8] { Array("date: \(text)\r\n".utf8) }
 
   static func text(secondsSince1970 seconds: Int) -> String {
@@ -216,13 +216,13 @@ enum DateText {
 
   static func now() -> Int { time(nil) }
 
-  /// Seconds since 1970 of a date in any of the three forms that a recipient must know; nil for anything else:
+  /// Returns seconds since 1970, or nil unless `text` has one of the three standard forms:
   /// `Sun, 06 Nov 1994 08:49:37 GMT`, `Sunday, 06-Nov-94 08:49:37 GMT`, `Sun Nov  6 08:49:37 1994`.
   static func parse(_ text: String) -> Int? {
     var words = text.split { $0 == " " || $0 == "," || $0 == "-" }.map(String.init)
     guard words.count >= 5, let weekday = words.first, weekday.count >= 3 else { return nil }
     words.removeFirst()
-    if words.count == 4, words[0].count == 3 {  // asctime: the year is last
+    if words.count == 4, words[0].count == 3 {  // The asctime form has the year last.
       words = [words[1], words[0], words[3], words[2], "GMT"]
     }
     guard words.count == 5, words[4] == "GMT", let day = Int(words[0]),
@@ -232,7 +232,7 @@ enum DateText {
     return RFC3339.parse(date).map { Int($0.milliseconds / 1000) }
   }
 
-  /// Two digits are the nearest year that is not far in the future, as RFC 9110 wants it; 70 is taken as 1970.
+  /// Expands a two-digit year to one from 1970 to 2069.
   private static func year(_ text: String) -> String? {
     switch text.utf8.count {
     case 4: return text
@@ -248,7 +248,7 @@ enum DateText {
 
   private static func two(_ number: Int) -> String { number < 10 ? "0\(number)" : "\(number)" }
 
-  /// Howard Hinnant's `civil_from_days`: the proleptic Gregorian calendar.
+  /// Converts to the proleptic Gregorian calendar with Howard Hinnant's `civil_from_days` algorithm.
   private static func civil(daysSince1970: Int) -> (year: Int, month: Int, day: Int) {
     let shifted = daysSince1970 + 719_468
     let era = (shifted >= 0 ? shifted : shifted - 146_096) / 146_097

@@ -1,7 +1,7 @@
-// Answers as HTTP/1.1 bytes: a head written in one pass into room reserved once.
+// Encodes the status line and headers of an HTTP/1.1 response in one pass, with a single capacity check.
 import NIOCore
 
-/// Bytes written one after another into memory that is known to suffice.
+/// Writes sequentially into memory that the caller has reserved. Traps on overflow.
 struct RawWriter {
   private let start: UnsafeMutableRawPointer
   private(set) var count = 0
@@ -26,7 +26,7 @@ struct RawWriter {
     write(UnsafeRawBufferPointer(start: text.utf8Start, count: text.utf8CodeUnitCount))
   }
 
-  // Not `write`: literals would be taken for strings, and each be made and let go of.
+  // Without the label, string literals would select this overload and create a temporary `String`.
   @inline(__always)
   mutating func write(text: String) {
     var text = text
@@ -36,7 +36,7 @@ struct RawWriter {
   @inline(__always)
   mutating func write(_ bytes: [UInt8]) { bytes.withUnsafeBytes { write($0) } }
 
-  /// A header's value; a control character in it, which could forge another header, becomes a space.
+  /// Writes a header value. Control characters become spaces, which prevents header injection.
   mutating func writeValue(_ text: String) {
     let from = count
     write(text: text)
@@ -71,32 +71,32 @@ struct RawWriter {
   }
 }
 
-/// How an answer's body is framed.
+/// How the end of a response body is indicated.
 enum HTTP1AnswerFraming {
-  /// `content-length: n`.
+  /// Sends `content-length`.
   case length(Int)
   case chunked
-  /// No word about it: 204, 304, the handler's own content-length, or HTTP/1.0 until the end of the connection.
+  /// Sends no framing header: for 204, 304, a handler's own `content-length`, or an HTTP/1.0 body that ends at close.
   case none
 }
 
 enum HTTP1Connection {
   case unsaid
   case close
-  /// Said to HTTP/1.0 clients that asked for it.
+  /// Sent to HTTP/1.0 clients that requested it.
   case keepAlive
 }
 
 enum HTTP1Encoder {
   static let continueLine: StaticString = "HTTP/1.1 100 Continue\r\n\r\n"
 
-  /// Writes a status line and headers. `date` is a whole line; `requestID` is text, or bits to be spelt.
+  /// Writes a status line and headers. `date` is a complete header line. `requestIDBits` is used if `requestID` is nil.
   static func writeHead(
     into buffer: inout ByteBuffer, status: Int, headers: Headers, framing: HTTP1AnswerFraming,
     connection: HTTP1Connection, date: [UInt8], requestID: String?, requestIDBits: UInt64,
     bodyBytes: Int = 0
   ) {
-    // Everything that is not the handler's fits 256 bytes but for the request's own name (128 at most).
+    // The transport's own lines need at most 256 bytes, plus 128 for the request ID.
     var room = 384 + date.count
     for field in headers.fields { room += field.name.utf8.count + field.value.utf8.count + 4 }
     buffer.reserveCapacity(minimumWritableBytes: room + bodyBytes)

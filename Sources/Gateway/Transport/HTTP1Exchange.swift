@@ -15,30 +15,30 @@ final class HTTP1Exchange: Exchange {
   var body = ByteBuffer()
   let eventLoop: any EventLoop
   var phase = Phase.receiving
-  /// The one behind it on its connection.
+  /// The next pipelined exchange on the connection.
   var next: HTTP1Exchange?
-  /// Nil once the answer is finished or the client is gone.
+  /// Nil once the response is finished or the client has disconnected.
   var session: HTTP1Session?
   let requestIDBits: UInt64
   let keepsAlive: Bool
   let isHTTP10: Bool
   let isHEAD: Bool
-  /// Answered before its body came, which is dropped.
+  /// Whether the response was sent before the body arrived. The body is then discarded.
   var isAnsweredEarly = false
   var openBody: OpenBody?
-  /// It sends its body only when told to.
+  /// Whether the client is waiting for `100 Continue` before it sends the body.
   var owesContinue = false
-  /// This answer is the connection's last.
+  /// Whether the connection closes after this response.
   var closes = false
   var isChunked = false
   var sendsBody = true
   var isEventStream = false
   /// The body so far ends with a complete line, so an event stream can continue with a comment.
   var isAtLineStart = true
-  /// Written while earlier answers were not finished.
+  /// Output that was written while earlier responses were unfinished.
   var held: [ByteBuffer] = []
   var heldBytes = 0
-  /// Counted in the loop's budget.
+  /// The request body's share of the loop's memory budget.
   var heldBodyBytes = 0
   let receivedAt: NIODeadline
   var status = 0
@@ -61,7 +61,6 @@ final class HTTP1Exchange: Exchange {
     self.receivedAt = receivedAt
   }
 
-  /// The client's own name for the request, if it is sane.
   var clientRequestID: String? { request.requestID }
 
   var requestID: String { keptRequestID ?? clientRequestID ?? RequestID.text(requestIDBits) }
@@ -87,7 +86,7 @@ final class HTTP1Exchange: Exchange {
     guard let session else { return }
     precondition(phase == .handling, "an exchange was answered twice")
     session.start(self, status, headers)
-    // A stream may last for days: what it was asked with is let go.
+    // A streamed response may last for days, so free the request's headers and body.
     keptRequestID = clientRequestID
     request.headers = Headers()
     session.release(self)

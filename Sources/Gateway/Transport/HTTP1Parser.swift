@@ -1,40 +1,41 @@
-// HTTP/1.x requests from bytes: a strict state machine that knows no socket. Bytes in, events out.
+// A strict HTTP/1.x request parser, as a state machine without I/O.
 import Glibc
 
-/// How a request's body ends.
+/// How the end of a request body is indicated.
 public enum HTTP1Framing: Sendable, Equatable {
   case none
   case length(Int)
   case chunked
 }
 
-/// A request's head and what it says about its connection.
+/// A request head, with the framing and connection options that it specifies.
 public struct HTTP1Head: Sendable {
   public var request: RequestHead
   public var framing: HTTP1Framing
   public var keepsAlive: Bool
   public var expectsContinue: Bool
   public var isHTTP10: Bool
-  /// Its handler takes the body while it arrives, however long that is.
+  /// Whether the handler reads the body while it arrives. Such a body has no length limit.
   public var hasOpenBody = false
 }
 
 public enum HTTP1Event: Sendable {
-  /// Nothing more can be said before more bytes come.
+  /// The parser needs more input.
   case needsMore
   case head(HTTP1Head)
-  /// A piece of the body: where it lies in the bytes given.
+  /// A chunk of the body, as a range of the input.
   case body(Range<Int>)
-  /// The request is complete; the next byte begins another.
+  /// The request is complete, and the next byte begins a new one.
   case end
-  /// The peer broke the rules: no further byte of it can be trusted, and every later call says the same.
+  /// The input is invalid and the rest of it cannot be trusted. Every later call returns the same event.
   case failed(TransportProblem)
 }
 
-/// Takes requests apart line by line, as RFC 9112 has it, and refuses what two implementations might read differently.
+/// Parses requests line by line according to RFC 9112. It rejects anything that two implementations might interpret
+/// differently, which prevents request smuggling.
 ///
-/// The events do not depend on how the bytes are cut into pieces. The parser keeps no bytes: what it has not
-/// consumed must be given again, with what came since behind it.
+/// The events do not depend on how the input is split. The parser buffers nothing, so the caller must pass unconsumed
+/// bytes again, followed by any new input.
 /// - SeeAlso: docs/decisions/003-http1-parser.md
 public struct HTTP1Parser: Sendable {
   enum State: Sendable {
@@ -51,13 +52,13 @@ public struct HTTP1Parser: Sendable {
 
   let limits: TransportLimits
   let isTLS: Bool
-  /// Whether a request's body is taken while it arrives, so that its length has no limit.
+  /// Decides whether a request's body is read while it arrives, and therefore has no length limit.
   var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
   var hasOpenBody = false
   var state = State.requestLine
-  /// Bytes after the position in which no LF is; they need not be searched again.
+  /// The number of bytes after the current position that are known to contain no LF.
   private var scanned = 0
-  /// Bytes of the head, or of the trailers, so far.
+  /// The size of the head or the trailers so far.
   private var headBytes = 0
   private var hasSkippedEmptyLine = false
   var draft = HTTP1HeadDraft()
@@ -75,7 +76,7 @@ public struct HTTP1Parser: Sendable {
     return true
   }
 
-  /// The next event of the request that goes on at `position`, which moves past what was consumed.
+  /// Returns the next event, and advances `position` past the bytes that were consumed.
   public mutating func next(in bytes: UnsafeRawBufferPointer, at position: inout Int) -> HTTP1Event
   {
     while true {
@@ -129,11 +130,11 @@ public struct HTTP1Parser: Sendable {
     case incomplete
     case tooLong
     case bareLF
-    /// Without its CRLF.
+    /// A complete line, without its CRLF.
     case line(UnsafeRawBufferPointer)
   }
 
-  /// The line at `position`, if its LF is there. With its CRLF it may take `bytesMax`.
+  /// Reads the line at `position` if it is complete. `bytesMax` includes the CRLF.
   mutating func line(
     _ bytes: UnsafeRawBufferPointer, _ position: inout Int, bytesMax: Int
   ) -> Line {
@@ -155,7 +156,7 @@ public struct HTTP1Parser: Sendable {
     return .line(line)
   }
 
-  /// A line of a head or of trailers, within what is left of `headBytesMax`.
+  /// Reads a header or trailer line, which must fit into the remainder of `headBytesMax`.
   mutating func fieldLine(_ bytes: UnsafeRawBufferPointer, _ position: inout Int) -> Line {
     let line = line(bytes, &position, bytesMax: limits.headBytesMax - headBytes)
     if case .line(let text) = line { headBytes += text.count + 2 }
@@ -168,7 +169,7 @@ public struct HTTP1Parser: Sendable {
     state = .trailers
   }
 
-  // MARK: The head
+  // MARK: Request head
 
   private mutating func headLine(
     _ bytes: UnsafeRawBufferPointer, _ position: inout Int
@@ -180,7 +181,7 @@ public struct HTTP1Parser: Sendable {
       case .bareLF: return fail(.bareLF)
       case .line(let text):
         if text.isEmpty {
-          // RFC 9112 §2.2: one empty line before a request is an old client's habit.
+          // RFC 9112 §2.2 allows one empty line before a request, which some old clients send.
           if hasSkippedEmptyLine { return fail(.emptyLines) }
           hasSkippedEmptyLine = true
           return nil
@@ -236,9 +237,10 @@ public struct HTTP1Parser: Sendable {
     }
   }
 
-  // MARK: Heads that came before
+  // MARK: Header cache
 
-  /// The same events as without `known`, sooner. Parsers that share it are set up alike.
+  /// Returns the same events as `next(in:at:)`, but skips parsing for cached heads. Parsers that share a cache must
+  /// have the same configuration.
   mutating func next(
     in bytes: UnsafeRawBufferPointer, at position: inout Int, known: KnownHeads<HTTP1Head>
   ) -> HTTP1Event {
@@ -262,7 +264,7 @@ public struct HTTP1Parser: Sendable {
     }
   }
 
-  /// What looks like a whole head of a POST, PUT or PATCH with a length, and where it ends. Nothing is checked.
+  /// Finds the end of what looks like a complete POST, PUT or PATCH head with a `content-length`. Validates nothing.
   private func wholeHead(
     _ bytes: UnsafeRawBufferPointer, from start: Int
   ) -> (text: HeadText, end: Int)? {
@@ -279,7 +281,7 @@ public struct HTTP1Parser: Sendable {
           bytes[start..<digits.lowerBound], bytes[digits], bytes[digits.upperBound..<end]
         ).map { ($0, end) }
       }
-      // "content-length: ", a digit at least, CRLF.
+      // The shortest match is "content-length: ", one digit and CRLF.
       if end - line >= 19, bytes[line + 14] == UInt8(ascii: ":"), bytes[line + 15] == 32,
         FieldText.matches(.init(rebasing: bytes[line..<(line + 14)]), "content-length")
       {
@@ -293,7 +295,7 @@ public struct HTTP1Parser: Sendable {
 
 // MARK: - Heads
 //
-// A request's head while its lines come in: each checked as it comes, the whole when it is complete.
+// Builds a request head. Each line is validated as it arrives, and the combination is validated at the end.
 
 struct HTTP1HeadDraft: Sendable {
   private(set) var fields: [(name: String, value: String)] = []
@@ -322,7 +324,7 @@ struct HTTP1HeadDraft: Sendable {
     }
     guard space > 0, space <= 24 else { throw .malformed(.method) }
     method = String(decoding: line[..<space], as: UTF8.self)
-    // The version's length is fixed, so the target lies between; were there more spaces, they would be in it.
+    // The version has a fixed length, so the target is everything in between. Extra spaces make the target invalid.
     let versionBytes = 8
     let targetStart = space + 1
     let targetEnd = line.count - versionBytes - 1
@@ -353,7 +355,7 @@ struct HTTP1HeadDraft: Sendable {
     }
   }
 
-  /// RFC 9112 §3.2.2: what a client sends to a proxy, and any server must take.
+  /// Parses the absolute form, which clients send to proxies and every server must accept (RFC 9112 §3.2.2).
   private mutating func absoluteTarget(_ text: UnsafeRawBufferPointer) throws(TransportProblem) {
     let separator: StaticString = "://"
     let schemeBytes: Int
@@ -387,7 +389,7 @@ struct HTTP1HeadDraft: Sendable {
       if let kept = try FieldText.undecodable(nameText) { append(nameText, kept) }
       return
     }
-    // The few names that the transport itself minds, told apart by length first.
+    // These are the headers that the transport itself uses. Comparing lengths first is faster.
     switch name.count {
     case 4 where nameText == "host":
       if host != nil { throw .malformed(.hostRepeated) }
@@ -424,7 +426,7 @@ struct HTTP1HeadDraft: Sendable {
     fields.append((name, value))
   }
 
-  /// The name as it came and the value without the white space around it, both checked.
+  /// Validates a header line, and returns its name in the original case and its value without surrounding whitespace.
   private static func split(
     _ line: UnsafeRawBufferPointer
   ) throws(TransportProblem) -> (
@@ -464,7 +466,7 @@ struct HTTP1HeadDraft: Sendable {
     return number
   }
 
-  /// HOST, HOST:PORT, [IPV6] or [IPV6]:PORT, by its characters and its colons.
+  /// Whether `text` has the form HOST, HOST:PORT, [IPV6] or [IPV6]:PORT. Only characters and colons are checked.
   static func isHost(_ text: UnsafeRawBufferPointer) -> Bool {
     guard !text.isEmpty, text[0] != UInt8(ascii: ":") else { return false }
     var nameEnd = text.count
@@ -490,7 +492,7 @@ struct HTTP1HeadDraft: Sendable {
     return !isLiteral && text.count - nameEnd <= 6
   }
 
-  /// Whether the value's list of options names one of the two that matter.
+  /// Looks for `close` and `keep-alive` in a `Connection` header.
   private mutating func connection(_ value: UnsafeRawBufferPointer) {
     var start = 0
     while start < value.count {
@@ -514,7 +516,7 @@ struct HTTP1HeadDraft: Sendable {
       isChunked = true
       return
     }
-    // "gzip, chunked" is framed as this parser would frame it, but means something that it does not know.
+    // A list such as "gzip, chunked" has valid framing but an unsupported coding.
     var comma = value.count - 1
     while comma >= 0, value[comma] != UInt8(ascii: ",") { comma -= 1 }
     guard comma > 0 else { throw .malformed(.transferEncoding) }
@@ -526,7 +528,7 @@ struct HTTP1HeadDraft: Sendable {
     hasUnknownCoding = true
   }
 
-  // MARK: The whole
+  // MARK: Final validation
 
   func finished(isTLS: Bool) throws(TransportProblem) -> HTTP1Head {
     if host == nil, !isHTTP10 { throw .malformed(.hostMissing) }
@@ -558,12 +560,12 @@ struct HTTP1HeadDraft: Sendable {
 
 // MARK: - Chunks
 //
-// The chunked half of the HTTP/1.1 parser: sizes, extensions, trailers. RFC 9112 §7.1.
+// Parses chunked bodies: sizes, extensions and trailers (RFC 9112 §7.1).
 
 extension HTTP1Parser {
-  /// A chunk's size line: eight hexadecimal digits and a short extension are plenty.
+  /// The limit for a chunk's size line, which needs only eight hexadecimal digits and a short extension.
   private static var chunkLineBytesMax: Int { 512 }
-  /// All extensions of one body: they carry nothing, so many of them are an attack (CVE-2023-39326 in another server).
+  /// The limit for all chunk extensions of one body. They carry no data and can be abused (compare CVE-2023-39326).
   private static var extensionBytesMax: Int { 16 << 10 }
 
   mutating func chunkLine(
@@ -624,7 +626,7 @@ extension HTTP1Parser {
     return nil
   }
 
-  /// Trailers are checked as headers are, and dropped: nothing here has a use for them.
+  /// Validates a trailer like a header and then discards it, because the server uses no trailers.
   private mutating func trailer(_ text: UnsafeRawBufferPointer) -> HTTP1Event? {
     if text.isEmpty {
       state = .headDone

@@ -1,32 +1,36 @@
-// One HTTP/1.x connection above its bytes: requests in, answers out in the order of their requests.
+// The HTTP/1.x protocol on one connection: parses requests and sends their responses in request order.
 import NIOCore
 
-/// Requests overlap on a connection only where no client can tell: all of them safe, or all posts to one path.
+/// Pipelined requests run concurrently only if a client cannot notice: all are safe, or all are POSTs to one path.
+///
+/// Invariants:
+/// - `count` is the length of the list from `first` to `last`, and `heldBytes` is the sum over that list.
+/// - Only `first` writes to the connection. Later exchanges buffer their output.
 final class HTTP1Session {
   let loop: LoopState
-  /// Which lets go of this when it closes.
+  /// The connection breaks this reference cycle when it closes.
   let connection: Connection
   private var parser: HTTP1Parser
-  /// Bytes not yet parsed: an incomplete line, or requests that wait for their turn.
+  /// Unparsed input: an incomplete line, or pipelined requests that cannot start yet.
   private var inbound = ByteBuffer()
-  /// The exchanges without a finished answer, oldest first, linked by `next`.
+  /// The exchanges whose responses are outstanding, oldest first, linked by `next`.
   private(set) var first: HTTP1Exchange?
   private(set) var last: HTTP1Exchange?
   private var count = 0
-  /// Written for exchanges that are not the first.
+  /// The output buffered for exchanges other than the first.
   var heldBytes = 0
-  /// The one whose body is coming in: the last one, if any.
+  /// The exchange whose body is arriving. It is always the last one.
   private var receiving: HTTP1Exchange?
   private var bodyExpected = 0
-  /// It is at it, or others have their turn before it goes on.
+  /// Whether `process` is running, or has yielded to other connections and will resume.
   private var isProcessing = false
-  /// No request of this connection will be read any more.
+  /// Whether the session has stopped reading requests for good.
   private(set) var isInputOver = false
   private(set) var hasInputEnded = false
   private(set) var isDraining = false
   /// A request was rejected before its end, so the client may still be sending it.
   private var hasUnreadInput = false
-  /// When the phase that `due` looks at began, and what had come by then.
+  /// The tick at which the current timeout started.
   private var phaseStart: UInt64
   private var bodyBytesSeen = 0
   private var bodyBytesChecked = 0
@@ -54,7 +58,7 @@ final class HTTP1Session {
     process()
   }
 
-  /// Parses what is there until it is used up or enough requests wait.
+  /// Parses buffered input until it is exhausted or backpressure applies.
   private func process() {
     if isProcessing { return }
     isProcessing = true
@@ -96,7 +100,7 @@ final class HTTP1Session {
     if isResting { rest() }
   }
 
-  /// Many requests that came at once do not keep the loop's other connections waiting.
+  /// Yields the event loop, so that a long pipeline does not delay other connections.
   private func rest() {
     loop.eventLoop.assumeIsolated().execute { [self] in
       isProcessing = false
@@ -104,7 +108,7 @@ final class HTTP1Session {
     }
   }
 
-  /// An idle connection holds no buffer, and a waiting one none that its bytes do not need.
+  /// Frees consumed input, so that an idle connection holds no buffer and a waiting one holds only what it needs.
   private func shrinkInbound() {
     if inbound.readableBytes == 0 {
       inbound = ByteBuffer()
@@ -116,16 +120,16 @@ final class HTTP1Session {
   private var mayTakeMore: Bool {
     // After the end of input, the rest of an upload is in memory already, and backpressure has no purpose.
     if let receiving { return hasInputEnded || receiving.openBody?.hasRoom ?? true }
-    // Answers that nobody takes are waited for, or one read's requests could ask for any number of pages.
+    // Wait for unread responses. Otherwise a single socket read could request an unbounded number of pages.
     let bytesMax = loop.limits.unsentBytesMax
     guard connection.mayWrite(upTo: bytesMax), heldBytes < bytesMax else { return false }
     guard let last else { return true }
     if count >= loop.limits.pipelinedMax || isDraining { return false }
-    // Whether the next one may overlap is known once its head is; see `headComplete`.
+    // Whether the next request may overlap is decided after it has been parsed; see `mayOverlap`.
     return last.phase != .streaming && waiting == nil
   }
 
-  /// A request that must not begin before all earlier ones are answered.
+  /// A request that must not start until all earlier responses are finished.
   private var waiting: HTTP1Exchange?
 
   private func headComplete(_ parsed: HTTP1Head) {
@@ -182,7 +186,8 @@ final class HTTP1Session {
     return body
   }
 
-  /// Answers before the body. A short body is then passed over, a long or uncertain one ends the connection.
+  /// Responds before the body has arrived. A short body is skipped. A long body or one of unknown length closes the
+  /// connection.
   private func answerEarly(_ exchange: HTTP1Exchange, _ answer: Answer, _ head: HTTP1Head) {
     exchange.isAnsweredEarly = true
     switch head.framing {
@@ -212,12 +217,12 @@ final class HTTP1Session {
     if exchange.body.readableBytes == 0, range.count == bodyExpected,
       range.count * 4 >= inbound.storageCapacity
     {
-      // Whole, and most of its buffer: no copy. A small slice would keep a large buffer alive.
+      // Slice a complete body that fills at least a quarter of its buffer. A smaller slice would waste too much memory.
       exchange.body = inbound.getSlice(at: start, length: range.count)!
       return
     }
     if exchange.body.capacity == 0 {
-      // A client that promises much and sends little gets little room.
+      // Limit the reservation, because a client may declare a large body and never send it.
       exchange.body.reserveCapacity(min(max(bodyExpected, range.count), 64 << 10))
     }
     inbound.withUnsafeReadableBytes { _ = exchange.body.writeBytes($0[range]) }
@@ -231,7 +236,7 @@ final class HTTP1Session {
     loop.counters.heldBodyBytes += bytes
   }
 
-  /// Gives an exchange's body back to the budget.
+  /// Frees a request body and returns its bytes to the memory budget.
   func release(_ exchange: HTTP1Exchange) {
     loop.counters.heldBodyBytes -= exchange.heldBodyBytes
     exchange.heldBodyBytes = 0
@@ -265,16 +270,16 @@ final class HTTP1Session {
     }
   }
 
-  /// Answers a request in its turn with a refusal, and goes on.
+  /// Responds with an error and keeps the connection open.
   func refuse(_ exchange: HTTP1Exchange, _ problem: TransportProblem) {
     loop.counters.requestsRefused += 1
     let answer = loop.hooks.render(problem, exchange.requestID)
     exchange.respond(answer.status, answer.headers, answer.body)
   }
 
-  /// RFC 9112 §9.3.2 lets safe requests overlap. Posts to one path may too: one handler takes them in their order, but
-  /// for long ones, which it reads elsewhere.
-  /// Large reads do not: their answers would wait in memory for one another.
+  /// RFC 9112 §9.3.2 lets safe requests overlap. POSTs to one path may too, because their handler processes them in
+  /// order, except for long bodies, which it parses on another thread. Large reads do not overlap, because their
+  /// responses would wait for each other in memory.
   private func mayOverlap(_ exchange: HTTP1Exchange) -> Bool {
     var earlier = first
     while let other = earlier, other !== exchange {
@@ -295,9 +300,9 @@ final class HTTP1Session {
     method == "GET" || method == "HEAD" || method == "OPTIONS"
   }
 
-  // MARK: Refusals
+  // MARK: Fatal errors
 
-  /// Answers with `problem`, and reads no further.
+  /// Responds with `problem` and stops reading from the connection.
   func fail(_ problem: TransportProblem) {
     loop.counters.requestsRefused += 1
     let exchange: HTTP1Exchange
@@ -322,7 +327,7 @@ final class HTTP1Session {
     exchange.respond(answer.status, answer.headers, answer.body)
   }
 
-  // MARK: The order of answers
+  // MARK: Response order
 
   private func enqueue(_ exchange: HTTP1Exchange) {
     if let last { last.next = exchange } else { first = exchange }
@@ -330,7 +335,7 @@ final class HTTP1Session {
     count += 1
   }
 
-  /// Lets go of finished answers at the front, and sends what the next ones have held back.
+  /// Removes finished exchanges from the front of the queue, and sends the output that their successors buffered.
   func advance() {
     while let exchange = first, exchange.phase == .finished, exchange !== receiving {
       first = exchange.next
@@ -406,19 +411,19 @@ final class HTTP1Session {
     for listener in listeners { listener() }
   }
 
-  /// All that came before the end of input has been read.
+  /// Handles the end of input, once everything before it has been parsed.
   private func cutOff() {
     isInputOver = true
     inbound = ByteBuffer()
     if let exchange = receiving {
       receiving = nil
       if let body = exchange.openBody, !exchange.isAnsweredEarly {
-        // It may still read how far it got.
+        // The client may still read the response, which reports how much was stored.
         exchange.closes = true
         return body.finish(.cut)
       }
       if !exchange.isAnsweredEarly {
-        // Its body will never be whole; those before it are still answered.
+        // This body can never be completed. Earlier requests still get their responses.
         loop.counters.connectionsBroken += 1
         exchange.closes = true
         exchange.phase = .finished
@@ -428,7 +433,7 @@ final class HTTP1Session {
       advance()
       return
     }
-    // The last answer may still be on its way to the socket.
+    // The close is graceful, because the last response may still be unsent.
     if first == nil { close() }
   }
 
@@ -437,7 +442,7 @@ final class HTTP1Session {
     if first == nil, !parser.isMidRequest, inbound.readableBytes == 0 { close() }
   }
 
-  /// The connection is gone.
+  /// Called when the connection has closed.
   func closed() { dropAll() }
 
   private func dropAll() {
@@ -467,7 +472,7 @@ final class HTTP1Session {
     if lost { loop.counters.connectionsBroken += 1 }
   }
 
-  // MARK: Time limits
+  // MARK: Timeouts
 
   private func armForPartial() {
     let limits = loop.limits
@@ -479,7 +484,7 @@ final class HTTP1Session {
     }
   }
 
-  /// Looks at the clock; returns when to look again.
+  /// Enforces the timeouts, and returns the tick of the next check.
   func due() -> UInt64 {
     let now = loop.tick
     let limits = loop.limits
@@ -514,9 +519,7 @@ final class HTTP1Session {
   }
 }
 
-// MARK: - Answers
-//
-// The answering half of an HTTP/1.x session: what is written goes out in the order of the requests.
+// MARK: - Responses
 
 extension HTTP1Session {
   func output(of exchange: HTTP1Exchange, _ write: (inout ByteBuffer) -> Void) {
@@ -555,7 +558,7 @@ extension HTTP1Session {
     _ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers, _ body: ByteBuffer?
   ) -> Bool {
     if exchange === receiving, exchange.openBody != nil {
-      // The rest of its body is not wanted.
+      // The rest of the request body is no longer needed.
       exchange.isAnsweredEarly = true
       stopInput(exchange)
     }
@@ -568,7 +571,7 @@ extension HTTP1Session {
       return false
     }
     let sent = hasBody && !exchange.isHEAD ? bodyBytes : 0
-    // Small bodies are copied behind their heads: one buffer, one write.
+    // A small body is copied after the head, so that both are sent with one write.
     let isCopied = sent <= 16 << 10
     writeHead(
       exchange, status, headers, hasBody ? .length(bodyBytes) : .none,

@@ -21,17 +21,16 @@ final class HTTP2Exchange: Exchange {
   let isHEAD: Bool
   let receivedAt: NIODeadline
   private var keptRequestID: String?
-  /// Between nodes: the answer's head says no more than it must.
+  /// Whether this is a call between nodes, whose response omits `date` and `request-id`.
   var isPlain = false
-  /// The node that passed it on says that its client will send no more.
+  /// Whether the client has finished sending. For a forwarded request, the forwarding node reports this.
   var hasInputEnded = false
 
-  // The request's body.
   var isRequestComplete = false
-  /// Answered before its body came, which is dropped.
+  /// Whether the response was sent before the body arrived. The body is then discarded.
   var isAnsweredEarly = false
   var openBody: OpenBody?
-  /// Its handler takes the body while it arrives.
+  /// Whether the handler is reading the body while it arrives.
   var isOpen: Bool { openBody != nil && phase == .handling }
   /// Bytes that were received and not yet returned to the stream's flow-control window.
   var windowOwed = 0
@@ -42,18 +41,17 @@ final class HTTP2Exchange: Exchange {
   var bodyBytesSeen = 0
   var bodyBytesChecked = 0
   var bodyCheckedTick: UInt64 = 0
-  /// Answered in full while the body still comes: how long the rest of it is taken and dropped.
+  /// If the response finished before the request, the rest of the body is discarded until this tick.
   var restEndTick = UInt64.max
 
-  // The answer.
-  /// The piece whose turn it is, and those behind it: most answers are one.
+  // The chunk being sent. It is stored apart from the queue, so that a response with one chunk needs no allocation.
   private var piece: ByteBuffer?
   private var pieces: [ByteBuffer] = []
   private var piecesTaken = 0
   private(set) var pendingBytes = 0
-  /// No more pieces will come.
+  /// Whether the last chunk has been written.
   var isLast = false
-  /// nghttp2 has been told that there is nothing to send at the moment.
+  /// Whether nghttp2 has deferred the stream because no data was available.
   var isDeferred = false
   var owesDrain = false
   var status = 0
@@ -100,7 +98,7 @@ final class HTTP2Exchange: Exchange {
   var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
   var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
   var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
-  /// What waits for this stream's turn; what the connection has taken is bounded for all its streams together.
+  /// Counts only this stream's queue. The connection's buffer has its own limit, which all streams share.
   var unsentBytes: Int { pendingBytes }
 
   @discardableResult
@@ -137,7 +135,7 @@ final class HTTP2Exchange: Exchange {
     session.breakOff(self)
   }
 
-  // MARK: Pieces
+  // MARK: Response chunks
 
   func append(_ piece: ByteBuffer) {
     if self.piece == nil { self.piece = piece } else { pieces.append(piece) }

@@ -1,17 +1,16 @@
-// The head of what is sent by HTTP/2, as nghttp2 takes it.
+// Builds the list of outgoing HTTP/2 header fields in the form that nghttp2 requires.
 import CNghttp2
 
-/// Header fields laid end to end, and the list of them that nghttp2 takes (and copies). A loop has one, whose memory
-/// serves one head after the other.
+/// Stores the fields contiguously until nghttp2 has copied them. Each event loop reuses one instance for all heads.
 final class HTTP2Fields {
   private var bytes = UnsafeMutableRawBufferPointer.allocate(byteCount: 4096, alignment: 1)
   private var used = 0
-  /// Without their addresses, for `bytes` may move until the last is there.
+  /// The pointers are filled in by `submit`, because `bytes` may be reallocated until then.
   private var list: [nghttp2_nv] = []
 
   deinit { bytes.deallocate() }
 
-  /// A control character in the value becomes a space.
+  /// Adds a field. Control characters in the value become spaces.
   func add(_ name: String, _ value: String) {
     let nameBytes = write(bytesMax: name.utf8.count) { $0.write(text: name) }
     let valueBytes = write(bytesMax: value.utf8.count) { $0.writeValue(value) }
@@ -27,16 +26,16 @@ final class HTTP2Fields {
     add("date", valueBytes: write(bytesMax: date.utf8.count) { $0.write(text: date) })
   }
 
-  /// The client's own, which is sane, or else what `bits` spell.
+  /// Adds the client's validated request ID, or else one generated from `bits`.
   func add(requestID: String?, bits: UInt64) {
     let count = write(bytesMax: requestID?.utf8.count ?? RequestID.generatedBytes) {
       if let requestID { $0.write(text: requestID) } else { $0.write(requestID: bits) }
     }
-    // Never the same twice: indexing it would push everything else out of the peer's table.
+    // The value never repeats, so indexing it would only evict useful entries from the peer's HPACK table.
     add("request-id", valueBytes: count, NGHTTP2_NV_FLAG_NO_INDEX)
   }
 
-  /// The name is in lower case and stays where it is: nghttp2 neither copies nor changes it.
+  /// `name` must be lowercase, because nghttp2 neither copies nor converts it.
   private func add(
     _ name: StaticString, valueBytes: Int, _ flags: nghttp2_nv_flag = NGHTTP2_NV_FLAG_NONE
   ) {
@@ -64,7 +63,7 @@ final class HTTP2Fields {
     bytes = larger
   }
 
-  /// Hands over what was added, and forgets it.
+  /// Passes the fields to `body` and then clears them.
   func submit(_ body: (UnsafePointer<nghttp2_nv>, Int) -> Void) {
     var next = bytes.baseAddress!.assumingMemoryBound(to: UInt8.self)
     list.withUnsafeMutableBufferPointer { list in

@@ -1,24 +1,24 @@
-// An HTTP/2 request's head from its fields; nghttp2 has checked the framing.
+// Builds and validates an HTTP/2 request head from its fields. nghttp2 has already checked the framing.
 
 struct HTTP2Head {
-  /// With a `problem` it is what could be read of it.
+  /// Incomplete if `problem` is set.
   var request: RequestHead
   var contentLength: Int?
   var expectsContinue: Bool
   var problem: TransportProblem?
 }
 
-/// Takes one head after the other. The fields of a short one are only noted while they come: it may be known.
+/// Reads one head at a time. The fields of a short head are buffered unparsed, because the head may be cached.
 struct HTTP2HeadReader: ~Copyable {
-  /// Names and values, each behind its length as a UInt16.
+  /// Names and values, each preceded by its length as a `UInt16`.
   private let noted = UnsafeMutableRawBufferPointer.allocate(
     byteCount: HeadText.bytesMax, alignment: 1)
   private var count = 0
-  /// As RFC 9113 §6.5.2 counts them, which is more than they take here.
+  /// The size of the fields according to RFC 9113 §6.5.2, which exceeds their size in `noted`.
   private var fieldBytes = 0
-  /// Of the value of `content-length`.
+  /// The location of the `content-length` value in `noted`.
   private var digits: Range<Int>?
-  /// The fields are read as they come, into `draft`.
+  /// Whether fields are parsed into `draft` as they arrive, instead of being buffered.
   private var isDrafting = false
   private var draft = HTTP2HeadDraft()
   private let limits: TransportLimits
@@ -100,7 +100,7 @@ struct HTTP2HeadReader: ~Copyable {
   }
 }
 
-/// Checks what the fields mean, one by one.
+/// Validates and collects the fields of one head.
 struct HTTP2HeadDraft {
   private var method = ""
   private var path = ""
@@ -114,7 +114,7 @@ struct HTTP2HeadDraft {
   private var expectsContinue = false
   private var problem: TransportProblem?
 
-  /// Adds a field. Above a limit nothing more is kept, and `problem` says so.
+  /// Adds a field. Once a limit is exceeded, `problem` is set and further fields are discarded.
   mutating func add(
     _ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer, limits: TransportLimits
   ) {
@@ -150,7 +150,7 @@ struct HTTP2HeadDraft {
         refuse(.unknownExpectation)
       }
     case 14 where nameText == "content-length":
-      // nghttp2 has seen that it is a number, that it comes once, and will see that the body is as long.
+      // nghttp2 has checked that this is a single number, and will check that the body has this length.
       contentLength = Int(valueText)
     default: break
     }

@@ -1,10 +1,9 @@
-// nghttp2 as the server and its calls to other nodes use it: its options, and its callbacks turned into methods.
+// Wraps nghttp2 for the server and for calls to other nodes: sets its options and turns its callbacks into methods.
 import CNghttp2
 
-/// One end of an HTTP/2 connection above its bytes. nghttp2 calls the methods below `Callbacks`: a session overrides
-/// those that it cares for.
+/// One end of an HTTP/2 connection, without I/O. Subclasses override the callbacks that they need.
 class HTTP2Endpoint {
-  /// Owned; freed in `deinit`, never inside one of its own callbacks.
+  /// Freed in `deinit`, which must never run inside one of the session's own callbacks.
   let session: OpaquePointer
 
   init(_ library: HTTP2Library) {
@@ -20,10 +19,10 @@ class HTTP2Endpoint {
 
   static var noFlags: UInt8 { UInt8(NGHTTP2_FLAG_NONE.rawValue) }
 
-  /// nghttp2's submissions fail for want of memory, or through a mistake of ours.
+  /// Traps on failure, because a submission fails only through lack of memory or a bug.
   func check(_ result: Int32) { precondition(result == 0, "nghttp2: error \(result)") }
 
-  /// - Parameter windowBytes: what the other end may send before it is asked on, over all streams.
+  /// - Parameter windowBytes: the connection's flow-control window, which all streams share.
   func submit(_ settings: [(nghttp2_settings_id, Int)], windowBytes: Int) {
     let entries = settings.map {
       nghttp2_settings_entry(settings_id: Int32($0.0.rawValue), value: UInt32($0.1))
@@ -45,15 +44,15 @@ class HTTP2Endpoint {
   func streamClosed(_ stream: Int32, _ error: UInt32) {}
   func frameSent(_ frame: nghttp2_frame) {}
   func frameNotSent(_ frame: nghttp2_frame) {}
-  /// How many bytes of DATA may go now, `room` at the most. None, unless they are the last: it is asked again once the
-  /// stream is resumed.
+  /// Returns how many bytes of DATA can be sent now, up to `room`. Returning 0 without `isLast` defers the stream until
+  /// it is resumed.
   func dataAvailable(_ stream: Int32, room: Int) -> (count: Int, isLast: Bool) { (0, true) }
   func sendData(_ stream: Int32, header: UnsafeRawBufferPointer, count: Int) -> Int32 {
     NGHTTP2_ERR_CALLBACK_FAILURE.rawValue
   }
 }
 
-/// The callbacks and options that the HTTP/2 sessions of a loop are made with. Owns two C objects.
+/// Owns the nghttp2 callbacks and options that the HTTP/2 sessions of one event loop share.
 final class HTTP2Library {
   let isServer: Bool
   let callbacks: OpaquePointer
@@ -83,16 +82,16 @@ final class HTTP2Library {
   }
 
   private func setOptions() {
-    // Windows open when the work is done, not when bytes arrive.
+    // Flow-control windows reopen when data has been processed, not when it arrives.
     nghttp2_option_set_no_auto_window_update(options, 1)
-    // Closed streams are kept for RFC 7540 priorities only, which nobody here reads.
+    // nghttp2 keeps closed streams only for RFC 7540 priorities, which the server does not use.
     nghttp2_option_set_no_closed_streams(options, 1)
     guard isServer else { return }
-    // A browser that leaves a page resets a handful of streams; rapid reset (CVE-2023-44487) thousands a second.
+    // A browser that leaves a page resets a few streams. Rapid reset (CVE-2023-44487) resets thousands per second.
     nghttp2_option_set_stream_reset_rate_limit(options, 500, 50)
     // CVE-2024-28182: a head within the limit needs few CONTINUATION frames.
     nghttp2_option_set_max_continuations(options, 8)
-    // Acknowledgements of PING and SETTINGS that may wait for a peer that does not read.
+    // Limits the PING and SETTINGS acknowledgements that are queued for a peer that does not read.
     nghttp2_option_set_max_outbound_ack(options, 256)
     nghttp2_option_set_max_settings(options, 32)
   }
@@ -150,7 +149,7 @@ final class HTTP2Library {
     }
   }
 
-  /// Where DATA comes from; the bytes themselves are copied once, in `sendData`.
+  /// Returns a provider that reports only lengths, so that the bytes are copied just once, in `sendData`.
   static func dataProvider() -> nghttp2_data_provider {
     nghttp2_data_provider(
       source: nghttp2_data_source(fd: 0),

@@ -1,4 +1,4 @@
-// One HTTP/2 connection above its bytes: nghttp2 does the protocol, this decides what a peer may ask of it.
+// The server side of one HTTP/2 connection. nghttp2 implements the protocol, and the session enforces the limits.
 import CNghttp2
 import NIOCore
 
@@ -9,30 +9,30 @@ import NIOCore
 /// - Input is read while output is blocked, so new requests and window updates always arrive.
 final class HTTP2Session: HTTP2Endpoint {
   let loop: LoopState
-  /// Which lets go of this when it closes.
+  /// The connection breaks this reference cycle when it closes.
   let connection: Connection
   private var streams: [Int32: HTTP2Exchange] = [:]
-  /// Of `streams`, the one that was wanted last: nghttp2 tells of one several times in a row.
+  /// Caches the last lookup in `streams`, because nghttp2 makes several consecutive callbacks for one stream.
   private var current: HTTP2Exchange?
-  /// The head that is coming in. HTTP/2 lets no other frame come between.
+  /// The head being received. One reader is enough, because HTTP/2 allows no other frames within a head.
   private var incoming: HTTP2HeadReader
   private var isMidHead = false
   private var isTrailer = false
   private var trailerBytes = 0
   private var headStart: UInt64 = 0
-  /// Bytes of bodies that are being received or not yet answered, for this connection's share.
+  /// The request body bytes that this connection holds, from their arrival until the response.
   var heldBytes = 0
   private var floodBudget: HTTP2FloodBudget
   private var isReceiving = false
   private var isPumping = false
   private(set) var isOver = false
   private var drainStage = 0
-  /// When the last stream ended.
+  /// The tick at which the last stream ended.
   var idleStart: UInt64
   private(set) lazy var caller = Caller(self)
-  /// The other end has proved to be a node of the cluster.
+  /// Whether the peer has authenticated as a cluster node.
   private(set) var isNode = false
-  /// When a node whose key was removed is cut off, whatever it still does.
+  /// The tick at which a node whose key was removed is disconnected, even if it has requests in flight.
   private var outdatedEndTick = UInt64.max
   /// The peer has finished sending, so no window will open again.
   private var hasInputEnded = false
@@ -90,7 +90,7 @@ final class HTTP2Session: HTTP2Endpoint {
     isReceiving = false
     if isOver { return }
     if taken < 0 {
-      // BAD_CLIENT_MAGIC, FLOODED, or no memory: nothing of what follows can be understood.
+      // After BAD_CLIENT_MAGIC, FLOODED or an allocation failure, no further input can be parsed.
       loop.counters.requestsRefused += 1
       terminate(taken == Int(NGHTTP2_ERR_FLOODED.rawValue) ? .enhanceYourCalm : .protocolError)
       return
@@ -116,7 +116,7 @@ final class HTTP2Session: HTTP2Endpoint {
     case enhanceYourCalm = 11
   }
 
-  /// Says why, and closes.
+  /// Sends GOAWAY with the given error code and closes the connection.
   private func terminate(_ why: GoAwayCode) {
     _ = nghttp2_session_terminate_session(session, why.rawValue)
     connection.close(expectsInput: true)
@@ -142,7 +142,7 @@ final class HTTP2Session: HTTP2Endpoint {
     _ stream: Int32, _ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer
   ) {
     if isTrailer {
-      // Dropped, as HTTP/1.1's are; but the peer pays for a flood of them.
+      // Trailers are discarded, as in HTTP/1.1, but oversized ones count as flooding.
       trailerBytes += name.count + value.count + 32
       if trailerBytes > loop.limits.headBytesMax { floodBudget.spend(100) }
       return
@@ -231,7 +231,7 @@ final class HTTP2Session: HTTP2Endpoint {
       refuse(exchange, problem)
     } else {
       loop.handle(exchange)
-      // Said by a node while the body was still on its way.
+      // A forwarding node reported this while the body was still arriving.
       if exchange.hasInputEnded { endInput(of: exchange.stream) }
     }
   }
@@ -268,7 +268,7 @@ final class HTTP2Session: HTTP2Endpoint {
 
   // MARK: Output
 
-  /// Gives the connection what may be sent now.
+  /// Passes the frames that can be sent now to the connection.
   func pump() {
     if isReceiving || isPumping || isOver { return }
     isPumping = true
@@ -296,10 +296,10 @@ final class HTTP2Session: HTTP2Endpoint {
     return (count, isLast)
   }
 
-  /// Copies one DATA frame behind what the connection will send.
+  /// Appends one DATA frame to the connection's output.
   override func sendData(_ stream: Int32, header: UnsafeRawBufferPointer, count: Int) -> Int32 {
     if !maySend { return NGHTTP2_ERR_WOULDBLOCK.rawValue }
-    // An answer may break off between a frame's promise and its turn; nghttp2 then resets the stream.
+    // The response may have been aborted since `dataAvailable`. nghttp2 then resets the stream.
     let exchange = exchange(of: stream)
     let pending = exchange?.pendingBytes ?? 0
     if count > pending { return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE.rawValue }
@@ -320,26 +320,25 @@ final class HTTP2Session: HTTP2Endpoint {
     if type == NGHTTP2_RST_STREAM, frame.rst_stream.error_code != NGHTTP2_NO_ERROR.rawValue,
       frame.rst_stream.error_code != NGHTTP2_INTERNAL_ERROR.rawValue
     {
-      // "MadeYouReset" (CVE-2025-8671): a peer whose mistakes make the server reset streams costs as much as one that
-      // resets them.
+      // "MadeYouReset" (CVE-2025-8671): provoking the server to reset streams is as expensive as resetting them.
       floodBudget.spend(20)
     }
     let endsStream = frame.hd.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0
     guard endsStream, type == NGHTTP2_HEADERS || type == NGHTTP2_DATA,
       let exchange = exchange(of: frame.hd.stream_id), !exchange.isRequestComplete
     else { return }
-    // RFC 9113 §8.1: answered in full, the rest of the request is not wanted. Said only after a while, in which what
-    // still comes is dropped: curl before 8.0, as in Debian 12, shows no answer if it is reset while it sends.
+    // RFC 9113 §8.1 lets a server reset the request once its response is complete. The reset is delayed, and input is
+    // discarded meanwhile, because curl before 8.0 (Debian 12) drops the response if it is reset while sending.
     exchange.restEndTick = loop.tick + loop.ticks(loop.limits.lingerTime)
     connection.wake(at: exchange.restEndTick)
   }
 
-  // MARK: Nodes
+  // MARK: Cluster nodes
 
-  /// Of a request's body.
+  /// The size limit for a request body.
   var bodyBytesMax: Int { isNode ? Self.nodeBodyBytesMax : loop.limits.bodyBytesMax }
 
-  /// The other end is a node: it passes on what many clients ask, and sends what it has at once.
+  /// Raises the limits for an authenticated node, which forwards the requests of many clients.
   func trust() {
     isNode = true
     connection.socket?.limitUntransmitted(to: Self.nodeStreamWindowBytes)
@@ -352,7 +351,7 @@ final class HTTP2Session: HTTP2Endpoint {
     connection.markDirty()
   }
 
-  /// What the Engine sends in one message is far below it.
+  /// The Engine's largest message is far below this limit.
   static let nodeBodyBytesMax = 64 << 20
   static let nodeStreamWindowBytes = 4 << 20
   static let nodeConnectionWindowBytes = 32 << 20
@@ -391,7 +390,7 @@ final class HTTP2Session: HTTP2Endpoint {
     connection.wake(at: loop.tick + 1)
   }
 
-  /// RFC 9113 §6.8: first a notice, then, a round trip later, the last stream that will be answered.
+  /// Starts a graceful shutdown (RFC 9113 §6.8): first a notice, then, a round trip later, the final GOAWAY.
   func drain() {
     if drainStage > 0 || isOver { return }
     drainStage = 1
@@ -408,7 +407,7 @@ final class HTTP2Session: HTTP2Endpoint {
     if streams.isEmpty { connection.close(expectsInput: true) }
   }
 
-  /// The connection is gone, or will say nothing more.
+  /// Drops all streams once the connection has closed or can send nothing more.
   func closed() {
     isOver = true
     let gone = streams.values.sorted { $0.stream < $1.stream }
@@ -418,7 +417,7 @@ final class HTTP2Session: HTTP2Endpoint {
     for exchange in gone { drop(exchange) }
   }
 
-  // MARK: Time limits
+  // MARK: Timeouts
 
   func due() -> UInt64 {
     let now = loop.tick
@@ -460,7 +459,8 @@ final class HTTP2Session: HTTP2Endpoint {
     return next
   }
 
-  /// nil unless the node's key was removed: it is told to connect anew, and given a while to end what it has begun.
+  /// Returns the disconnect deadline for a node whose key was removed, or nil for any other node. The node is sent
+  /// GOAWAY and has until then to finish its requests.
   private func outdatedEnd(_ now: UInt64) -> UInt64? {
     if outdatedEndTick == .max, caller.isOutdated {
       outdatedEndTick = now + loop.ticks(loop.limits.lingerTime)
@@ -522,12 +522,10 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 }
 
-// MARK: - Answers
-//
-// The answering half of an HTTP/2 session, and the windows of the bodies it receives.
+// MARK: - Request bodies and responses
 
 extension HTTP2Session {
-  // MARK: Bodies and their windows
+  // MARK: Request bodies and flow control
 
   private func addToBody(of stream: Int32, _ bytes: UnsafeRawBufferPointer) {
     _ = nghttp2_session_consume_connection(session, bytes.count)
@@ -552,7 +550,7 @@ extension HTTP2Session {
       return
     }
     if exchange.body.capacity == 0 {
-      // A node's word is good for memory; a client's is not.
+      // Only a node is trusted to send the whole length that it declared.
       exchange.body = loop.takeBuffer(
         room: min(
           max(exchange.bodyExpected ?? 0, bytes.count), isNode ? bodyBytesMax : 64 << 10))
@@ -614,7 +612,7 @@ extension HTTP2Session {
     if isResumeScheduled, freedBytes > 0 { resumeWaitingRequests() }
   }
 
-  // MARK: Answers
+  // MARK: Responses
 
   func respond(
     _ exchange: HTTP2Exchange, _ status: Int, _ headers: Headers, _ body: ByteBuffer?
@@ -657,7 +655,7 @@ extension HTTP2Session {
     complete(exchange)
   }
 
-  /// Resets the stream: its answer is not whole.
+  /// Resets the stream, so that the client sees that the response is incomplete.
   func breakOff(_ exchange: HTTP2Exchange) {
     exchange.dropPieces()
     reset(exchange)
@@ -717,7 +715,7 @@ extension HTTP2Session {
       let result = withUnsafePointer(to: &provider) {
         nghttp2_submit_response(session, exchange.stream, list, count, hasBody ? $0 : nil)
       }
-      // The stream may have been reset within the same read; then there is nobody to answer.
+      // The client may have reset the stream within the same read, so these errors are expected.
       precondition(
         result == 0 || result == NGHTTP2_ERR_DATA_EXIST.rawValue
           || result == NGHTTP2_ERR_PROTO.rawValue, "nghttp2: error \(result)")

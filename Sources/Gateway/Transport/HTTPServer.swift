@@ -1,4 +1,4 @@
-// The HTTP server: one listening socket, its connections spread over the event loops, and their graceful end.
+// The HTTP server: listens on one socket, spreads connections over the event loops, and shuts down gracefully.
 import Glibc
 import Logging
 import NIOCore
@@ -6,35 +6,35 @@ import NIOPosix
 import Synchronization
 
 public final class HTTPServer: Sendable {
-  /// Makes a loop's handler, on that loop. Every exchange of the loop's connections is given to it once its body is
-  /// whole.
+  /// Creates the request handler for an event loop, and is called on that loop. The handler receives each exchange once
+  /// its body is complete.
   public typealias HandlerFactory = @Sendable (any EventLoop) -> (any Exchange) -> Void
 
   public struct Configuration: Sendable {
-    /// An address or a name; IPv6 without brackets.
+    /// An IP address or host name. An IPv6 address has no brackets.
     public var host: String
-    /// 0 takes any free port.
+    /// Port 0 selects any free port.
     public var port: Int
     public var limits = TransportLimits()
-    /// Nil speaks in clear.
+    /// Nil serves plain HTTP.
     public var tls: TLSConfiguration?
     public var logger: Logger
-    /// Called with a complete head, the body's length, nil if that is not known, and what tells the request's name and
-    /// sender. An answer is given without the body being read; on a request that expects 100-continue its body is then
-    /// never asked for.
+    /// Called when a head is complete. `contentLength` is nil if the length is unknown. A returned response is sent
+    /// without reading the body, and without sending `100 Continue`.
     public var admit:
       @Sendable (RequestHead, _ contentLength: Int?, _ origin: () -> RequestOrigin) -> Answer? = {
         _, _, _ in nil
       }
-    /// Whether an answer may be large, so that the request is refused while too much is unsent.
+    /// Decides whether a response may be large. Such requests are rejected while unread responses use too much memory.
     public var isBulk: @Sendable (RequestHead) -> Bool = { $0.method == "GET" }
-    /// Whether the handler gets the exchange as soon as its head is there, and takes the body while it arrives.
+    /// Decides whether the handler gets the exchange as soon as the head is complete, and reads the body while it
+    /// arrives.
     public var takesOpenBody: @Sendable (RequestHead) -> Bool = { _ in false }
-    /// Makes the answer to what never reaches a handler.
+    /// Builds the response for a request that the transport rejects.
     public var render: @Sendable (TransportProblem, _ requestID: String) -> Answer = {
       Problem($0).answer(requestID: $1)
     }
-    /// Called after each answer; nil logs nothing.
+    /// Called after each response. Nil disables the access log.
     public var accessLog: (@Sendable (AccessRecord) -> Void)?
 
     public init(host: String, port: Int, logger: Logger) {
@@ -49,7 +49,7 @@ public final class HTTPServer: Sendable {
   private let totals: TransportTotals
   let certificates: TLSCertificates?
   private let logger: Logger
-  /// Where the server listens; the port is the real one.
+  /// The bound address, with the actual port.
   public let address: SocketAddress
 
   private init(
@@ -69,8 +69,8 @@ public final class HTTPServer: Sendable {
 
   public var port: Int { address.port ?? 0 }
 
-  /// Listens, and serves on every loop of `group`.
-  /// - Throws: the operating system's refusal to bind, or of the host's name; `TLSError`.
+  /// Starts listening, and serves connections on every event loop of `group`.
+  /// - Throws: `TLSError`, or the system's error if the host cannot be resolved or bound.
   public static func start(
     _ configuration: Configuration, on group: any EventLoopGroup,
     handlers: @escaping HandlerFactory
@@ -106,7 +106,7 @@ public final class HTTPServer: Sendable {
     return server
   }
 
-  /// No more connections than there are descriptors, but for those that files and clients of our own need.
+  /// Lowers the connection limit to fit the open-file limit, leaving descriptors for files and outbound connections.
   private static func affordable(_ limits: TransportLimits, _ logger: Logger) -> TransportLimits {
     var limits = limits
     var files = rlimit()
@@ -135,7 +135,7 @@ public final class HTTPServer: Sendable {
       .serverChannelOption(.maxMessagesPerRead, value: UInt(batchMax))
       .serverChannelInitializer { channel in
         channel.eventLoop.makeCompletedFuture {
-          // Out of descriptors: accept again a little later, instead of spinning on a socket that stays readable.
+          // When descriptors run out, retry after a delay instead of spinning on a socket that stays readable.
           try channel.pipeline.syncOperations.addHandler(
             AcceptBackoffHandler(
               shouldForwardIOErrorCaught: false, backoffProvider: { _ in .milliseconds(50) }))
@@ -175,7 +175,8 @@ public final class HTTPServer: Sendable {
 
   // MARK: Certificates
 
-  /// Reads certificate, key and authorities again, as on SIGHUP. What cannot be used is logged, and the old ones stay.
+  /// Reloads the certificate, key and CA files, for example on SIGHUP. On failure, logs the error and keeps the old
+  /// ones.
   public func reloadCertificates() { reloadCertificates(isForced: true) }
 
   private func reloadCertificates(isForced: Bool) {
@@ -191,7 +192,7 @@ public final class HTTPServer: Sendable {
     }
   }
 
-  /// Looks at the files every ten seconds, on a thread that may block.
+  /// Checks the files for changes every ten seconds, on a thread that may block.
   private func watchCertificates() {
     let eventLoop = loops[0].eventLoop
     eventLoop.scheduleRepeatedAsyncTask(
@@ -209,17 +210,17 @@ public final class HTTPServer: Sendable {
 
   // MARK: Counters
 
-  /// What all loops had counted at most a tick ago; from any thread.
+  /// The counters of all event loops, at most one tick old. Safe to read from any thread.
   public var recentCounters: TransportCounters { totals.counters }
 
-  /// What all loops have counted so far.
+  /// Returns the current counters, summed over all event loops.
   public func counters() async throws -> TransportCounters {
     var sum = TransportCounters()
     for loop in loops { sum += try await loop.eventLoop.submit { loop.value.counters }.get() }
     return sum
   }
 
-  /// As `counters()`, for those who cannot wait; replies on any loop.
+  /// The callback form of `counters()`. `reply` may be called on any event loop.
   func counters(reply: @escaping @Sendable (TransportCounters) -> Void) {
     count(loops[...], TransportCounters(), reply)
   }
@@ -236,7 +237,7 @@ public final class HTTPServer: Sendable {
     }
   }
 
-  /// Accepts no more, lets what is in flight finish within `deadline`, then closes every connection.
+  /// Stops accepting connections, gives requests in flight until `deadline` to finish, and closes every connection.
   public func drain(within deadline: Duration) async throws {
     try? await listener.close()
     let waits = loops.map { loop in
@@ -251,7 +252,7 @@ public final class HTTPServer: Sendable {
     for loop in loops { try await loop.eventLoop.submit { loop.value.stopTicking() }.get() }
   }
 
-  /// Raises the soft limit of open files to the hard one. Returns the limit now in force.
+  /// Raises the soft open-file limit to the hard limit, and returns the resulting limit.
   @discardableResult
   public static func raiseOpenFilesLimit() -> Int {
     var limit = rlimit()

@@ -1,26 +1,26 @@
-// The heads that a loop has read lately. A producer sends the same one with every record, but for the body's length:
-// finding it again costs a tenth of reading it, and whatever was worked out from it is found along.
+// Caches parsed request heads. A producer sends the same head with every record, except for the body length. A lookup
+// costs a tenth of parsing, and also finds the values that were derived from the head.
 import Glibc
 import Wire
 
-/// A request's head as it came, in whichever protocol, with the length of its body cut out.
+/// The cache key: the raw bytes of an HTTP/1 or HTTP/2 request head, without the digits of the body length.
 struct HeadText {
-  /// Longer ones are read each time. A signed token has room.
+  /// Longer heads are not cached. The limit leaves enough space for a JWT.
   static let bytesMax = 2 << 10
 
   let before: UnsafeRawBufferPointer
   let after: UnsafeRawBufferPointer
-  /// 0 if it does not say.
+  /// The `content-length`, or 0 if there is none.
   let bodyBytes: Int
 
-  /// One that says no length.
+  /// Creates the key for a head without a `content-length`.
   init(_ whole: Slice<UnsafeRawBufferPointer>) {
     before = UnsafeRawBufferPointer(rebasing: whole)
     after = UnsafeRawBufferPointer(rebasing: whole.suffix(0))
     bodyBytes = 0
   }
 
-  /// nil unless `digits` are a length above zero, as it is commonly written.
+  /// Fails unless `digits` is a positive number of at most nine digits, without leading zeros.
   init?(
     _ before: Slice<UnsafeRawBufferPointer>, _ digits: Slice<UnsafeRawBufferPointer>,
     _ after: Slice<UnsafeRawBufferPointer>
@@ -37,8 +37,8 @@ struct HeadText {
   }
 }
 
-/// Belongs to one event loop. Only heads without a fault are kept, and only what their bytes say: who may do what is
-/// judged anew for each request.
+/// Confined to one event loop. The cache holds only valid heads, and only what follows from their bytes. Authorization
+/// is still checked for every request.
 final class KnownHeads<Head> {
   private final class Known {
     let text: [UInt8]
@@ -63,12 +63,12 @@ final class KnownHeads<Head> {
   private struct Place {
     var known: Known?
     var hash: UInt64 = 0
-    /// Of the last head that was looked for here in vain.
+    /// The hash of the last head that missed in this slot.
     var missed: UInt64 = 0
   }
 
   private var places = [Place](repeating: Place(), count: 512)
-  /// Nobody outside can aim at a place, or have bytes compared with somebody else's token.
+  /// A secret seed prevents a client from targeting a slot, and so from timing comparisons with another client's token.
   private let seed = SecretBytes.generate(count: 8).withUnsafeBytes {
     $0.loadUnaligned(as: UInt64.self)
   }
@@ -76,7 +76,8 @@ final class KnownHeads<Head> {
   enum Finding {
     case known(Head)
     case new
-    /// It came last time, too: worth keeping. Most that come once hold a key or a sequence number.
+    /// The head missed twice in a row and is worth caching. Heads that occur once usually hold a key or sequence
+    /// number.
     case repeated
   }
 

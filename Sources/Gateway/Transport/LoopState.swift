@@ -1,23 +1,23 @@
-// What all connections of one event loop share: handlers, counters, the clock's ticks, and who has something to flush.
+// The state that all connections of one event loop share: handlers, counters, timers, buffers and the flush queue.
 import Logging
 import NIOCore
 import Synchronization
 import Wire
 
-/// One line of an access log.
+/// One entry of the access log.
 public struct AccessRecord: Sendable {
   public var method: String
-  /// Without the query, which may hold a ticket.
+  /// Excludes the query, which may contain a ticket.
   public var path: String
   public var status: Int
-  /// The answer's body, without framing.
+  /// The size of the response body, without framing.
   public var bodyBytes: Int
-  /// From the complete head to the end of the answer.
+  /// The time from the end of the request head to the end of the response.
   public var duration: Duration
   public var requestID: String
 }
 
-/// What the transport asks of those who use it; shared by all loops.
+/// The callbacks from `HTTPServer.Configuration`, which all event loops share.
 struct TransportHooks: Sendable {
   var admit: @Sendable (RequestHead, Int?, () -> RequestOrigin) -> Answer?
   var isBulk: @Sendable (RequestHead) -> Bool
@@ -26,7 +26,7 @@ struct TransportHooks: Sendable {
   var accessLog: (@Sendable (AccessRecord) -> Void)?
 }
 
-/// What loops share: how many connections are open, and the counters as each loop last published them.
+/// The totals over all event loops: the number of open connections, and each loop's last published counters.
 final class TransportTotals: Sendable {
   let connectionsOpen = Atomic<Int>(0)
   private let published: Mutex<[TransportCounters]>
@@ -48,7 +48,7 @@ final class LoopState {
   let hooks: TransportHooks
   let logger: Logger
   let handle: (any Exchange) -> Void
-  /// Nil where the server speaks in clear.
+  /// Nil if the server does not use TLS.
   let certificates: TLSCertificates?
   lazy var tlsMethod = TLSBIOMethod()
   lazy var http2 = HTTP2Library(isServer: true)
@@ -57,29 +57,29 @@ final class LoopState {
   let http2Heads = KnownHeads<HTTP2Head>()
   private let index: Int
   private let totals: TransportTotals
-  /// Connections that are being told that there are too many.
+  /// The open connections that were rejected for exceeding the connection limit.
   private(set) var refusedOpen = 0
   static let refusedOpenMax = 256
-  /// The budget of body bytes of this loop alone.
+  /// This loop's memory budget for request bodies.
   let heldBodyBytesMax: Int
-  /// And of answers that wait.
+  /// This loop's memory budget for unread responses.
   let heldAnswerBytesMax: Int
   var counters = TransportCounters()
   private(set) var isDraining = false
-  /// `date: …` and CRLF.
+  /// The `date` header line, including its CRLF.
   private(set) var dateLine: [UInt8]
   private(set) var dateText: String
-  /// SplitMix64 from a random start repeats no number within 2^64.
+  /// SplitMix64 has a period of 2^64, so a loop never repeats a request ID.
   private var requestIDs: Random
 
   private(set) var connections: [UInt64: Connection] = [:]
   private var connectionIDs: UInt64 = 0
-  /// Those that have read something which is not looked at yet, and those that have something to send.
+  /// The connections with unprocessed input. Those in `dirty` have output to flush.
   private var read: [Connection] = []
   private var dirty: [Connection] = []
   private var flushing: [Connection] = []
   private var isFlushScheduled = false
-  /// Answers were sent from them, or bodies gathered in them. They are the loop's, for an idle connection holds none.
+  /// Reusable buffers for responses and request bodies. The loop owns them, so that idle connections hold none.
   private var spareBuffers: [ByteBuffer] = []
   private static let spareBuffersMax = 512
   private static let spareBufferBytesMax = 8 << 10
@@ -89,7 +89,7 @@ final class LoopState {
   private let tickNanoseconds: Int64
   private var whenEmpty: (() -> Void)?
 
-  /// The last chunk of a body.
+  /// The chunk that ends a chunked body.
   let lastChunk = ByteBuffer(string: "0\r\n\r\n")
 
   init(
@@ -115,7 +115,7 @@ final class LoopState {
 
   func nextRequestID() -> UInt64 { requestIDs.next() }
 
-  /// Why `bytes` more of untaken answers are too many; nil if they are not.
+  /// Returns an error if `bytes` more of unread responses would exceed the budget.
   func refusal(ofHolding bytes: Int) -> TransportProblem? {
     guard counters.heldAnswerBytes + bytes > heldAnswerBytesMax else { return nil }
     return .tooManyAnswers(bytesMax: heldAnswerBytesMax)
@@ -131,7 +131,7 @@ final class LoopState {
     return connectionIDs
   }
 
-  /// Takes a connection in. Returns whether there was room for it.
+  /// Registers a connection. Returns false if it exceeds the connection limit.
   func opened(_ connection: Connection) -> Bool {
     connections[connection.id] = connection
     let open = totals.connectionsOpen.add(1, ordering: .relaxed).newValue
@@ -158,7 +158,7 @@ final class LoopState {
     if connections.isEmpty { whenEmpty?() }
   }
 
-  /// Tells every connection to finish what is in flight; `done` is called once none is left.
+  /// Closes every connection gracefully, and calls `done` once none is left.
   func drain(_ done: @escaping () -> Void) {
     isDraining = true
     whenEmpty = { [unowned self] in
@@ -173,7 +173,7 @@ final class LoopState {
     for connection in Array(connections.values) { connection.abort() }
   }
 
-  // MARK: Requests and answers, once a tick of the loop
+  // MARK: Batched input and output
 
   func markDirty(_ connection: Connection) {
     dirty.append(connection)
@@ -196,7 +196,7 @@ final class LoopState {
       swap(&read, &flushing)
       for connection in flushing { connection.takeIncoming() }
       flushing.removeAll(keepingCapacity: true)
-      // Behind what the handlers have asked for: the disk is at work while the answers go out.
+      // Flush after the tasks that the handlers have queued, so that the disk works while responses are being sent.
       return eventLoop.assumeIsolated().execute { self.flush() }
     }
     isFlushScheduled = false
@@ -205,7 +205,7 @@ final class LoopState {
     flushing.removeAll(keepingCapacity: true)
   }
 
-  /// An empty buffer for answers or a body.
+  /// Returns an empty buffer, from the pool if possible.
   func takeBuffer(room: Int = 1024) -> ByteBuffer {
     guard room <= Self.spareBufferBytesMax, var buffer = spareBuffers.popLast() else {
       return ByteBufferAllocator().buffer(capacity: room)
@@ -214,7 +214,7 @@ final class LoopState {
     return buffer
   }
 
-  /// Takes back one whose bytes are not needed any more.
+  /// Returns a buffer to the pool once its contents are no longer needed.
   func keep(_ buffer: ByteBuffer) {
     if spareBuffers.count < Self.spareBuffersMax,
       (1...Self.spareBufferBytesMax).contains(buffer.capacity)
@@ -223,7 +223,7 @@ final class LoopState {
     }
   }
 
-  /// Writes a line of the access log, if there is one.
+  /// Writes an access log entry if the log is enabled.
   func log(
     _ request: RequestHead, _ status: Int, _ bodyBytes: Int, _ receivedAt: NIODeadline,
     _ requestID: () -> String
@@ -236,7 +236,7 @@ final class LoopState {
         requestID: requestID()))
   }
 
-  // MARK: Time
+  // MARK: Timers
 
   func ticks(_ duration: Duration) -> UInt64 { limits.ticks(duration) }
 
@@ -257,7 +257,7 @@ final class LoopState {
     }
   }
 
-  /// Calls `connection.due(stamp)` at `tick` or a little later. Returns when that will be.
+  /// Schedules a call of `connection.due(stamp:)` for about `tick`, and returns the actual tick.
   func schedule(_ connection: Connection, stamp: UInt64, at tick: UInt64) -> UInt64 {
     wheel.add((connection.id, stamp), at: tick)
   }
@@ -271,25 +271,23 @@ final class LoopState {
 }
 
 // MARK: - Deadlines
-//
-// Coarse deadlines of many connections in one ring: setting one costs an array append, and no timer of the loop's.
 
-/// Entries that fall due at ticks. A deadline beyond the ring's horizon falls due at the horizon; whoever set it then
-/// sets it again.
+/// Coarse timers for many connections. Setting one costs an array append, and needs no event-loop timer.
 ///
-/// Entries are never taken out: whoever owns one marks it stale by its `stamp`.
+/// A deadline beyond the wheel's horizon fires at the horizon, and its owner must then set it again. Entries cannot be
+/// cancelled, so the owner must recognize stale ones.
 struct TimerWheel<Entry> {
   private var slots: [[Entry]]
-  /// The next tick to be looked at.
+  /// The current tick.
   private(set) var now: UInt64 = 0
 
-  /// - Parameter slots: the horizon in ticks; a power of two.
+  /// - Parameter slots: the horizon in ticks, which must be a power of two.
   init(slots count: Int) {
     precondition(count > 1 && count & (count - 1) == 0, "\(count) slots are no power of two")
     slots = Array(repeating: [], count: count)
   }
 
-  /// Adds `entry`, due at `tick` but no sooner than the next tick. Returns the tick at which it will fall due.
+  /// Schedules `entry` for `tick`, but no earlier than the next tick. Returns the tick at which it will fire.
   @discardableResult
   mutating func add(_ entry: Entry, at tick: UInt64) -> UInt64 {
     let due = min(max(tick, now + 1), now + UInt64(slots.count) - 1)
@@ -297,7 +295,7 @@ struct TimerWheel<Entry> {
     return due
   }
 
-  /// Moves on by one tick and gives what falls due.
+  /// Advances by one tick and returns the entries that are due.
   mutating func advance() -> [Entry] {
     now += 1
     let slot = Int(now) & (slots.count - 1)
@@ -309,27 +307,27 @@ struct TimerWheel<Entry> {
 
 // MARK: - Counters
 //
-// What a loop's transport has counted: plain integers of one loop, added up when somebody asks.
+// Each event loop counts in plain integers, which are summed on demand.
 
 public struct TransportCounters: Sendable, Equatable {
   public var connectionsOpen = 0
   public var connectionsTotal = 0
-  /// Turned away because `connectionsMax` was reached.
+  /// Connections rejected because `connectionsMax` was reached.
   public var connectionsRefused = 0
   public var requestsHTTP1 = 0
   public var requestsHTTP2 = 0
   public var bytesIn = 0
   public var bytesOut = 0
-  /// Requests refused by the transport itself.
+  /// Requests rejected by the transport itself.
   public var requestsRefused = 0
   /// HTTP/2 streams that the peer reset.
   public var streamsReset = 0
-  /// Connections that ended with requests unanswered, by error, by time limit or for flooding.
+  /// Connections that ended with outstanding requests, because of an error, a timeout or flooding.
   public var connectionsBroken = 0
   public var tlsHandshakesFailed = 0
-  /// Bytes of bodies being received or not yet answered.
+  /// Bytes of request bodies that are being received or are waiting for a response.
   public var heldBodyBytes = 0
-  /// Bytes of large answers that peers have not taken.
+  /// Bytes of large responses that peers have not read.
   public var heldAnswerBytes = 0
 
   public init() {}

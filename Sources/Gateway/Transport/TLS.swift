@@ -1,20 +1,20 @@
-// OpenSSL's context: certificate, key, protocols. Immutable once made; a reload makes another.
+// The OpenSSL context, which holds the certificate, key and protocol options. A reload creates a new context.
 import COpenSSL
 import Glibc
 import NIOCore
 import Synchronization
 
-/// Owns an `SSL_CTX`, which OpenSSL lets any number of threads make sessions from.
+/// Owns an immutable `SSL_CTX`. OpenSSL lets any number of threads create sessions from it.
 final class TLSContext: @unchecked Sendable {
   let context: OpaquePointer
 
   enum Role {
     case server
-    /// Calls other nodes, with this server's own certificate.
+    /// The client side of calls to other nodes, which presents this server's own certificate.
     case peer
   }
 
-  /// - Throws: what is wrong with which file.
+  /// - Throws: an error that names the unusable file and the reason.
   init(_ configuration: TLSConfiguration, as role: Role = .server) throws(TLSError) {
     let method = role == .server ? TLS_server_method() : TLS_client_method()
     guard let context = SSL_CTX_new(method) else {
@@ -28,9 +28,9 @@ final class TLSContext: @unchecked Sendable {
       context,
       UInt64(millrace_SSL_OP_NO_RENEGOTIATION()) | UInt64(millrace_SSL_OP_NO_COMPRESSION())
         | UInt64(millrace_SSL_OP_CIPHER_SERVER_PREFERENCE()))
-    // An idle connection gives its record buffers (34 KiB) back.
+    // Idle connections release their record buffers (34 KiB).
     _ = millrace_SSL_CTX_set_mode(context, Int(SSL_MODE_RELEASE_BUFFERS))
-    // Tickets resume sessions; a cache in memory would be one more thing to bound.
+    // Sessions resume with tickets, which avoids an in-memory cache that would need its own limit.
     _ = millrace_SSL_CTX_set_session_cache_mode(context, Int(SSL_SESS_CACHE_OFF))
     let name: StaticString = "millrace"
     SSL_CTX_set_session_id_context(context, name.utf8Start, UInt32(name.utf8CodeUnitCount))
@@ -51,7 +51,7 @@ final class TLSContext: @unchecked Sendable {
       throw .certificate(file: configuration.certificateFile, reason: Self.lastError())
     }
     try checkDates(configuration)
-    // Without this OpenSSL would ask the terminal for a passphrase, and wait.
+    // Without this callback, OpenSSL would block while it prompts for a passphrase on the terminal.
     SSL_CTX_set_default_passwd_cb(context) { _, _, _, _ in -1 }
     guard SSL_CTX_use_PrivateKey_file(context, configuration.keyFile, SSL_FILETYPE_PEM) == 1,
       SSL_CTX_check_private_key(context) == 1
@@ -60,17 +60,17 @@ final class TLSContext: @unchecked Sendable {
     guard SSL_CTX_load_verify_locations(context, authorities, nil) == 1,
       let names = SSL_load_client_CA_file(authorities)
     else { throw .clientAuthority(file: authorities, reason: Self.lastError()) }
-    // Names that a server shows its clients. What a node verifies is the chain: the cluster's key says who it is.
+    // The server advertises these CA names to clients. Nodes verify only the chain; the cluster key proves identity.
     SSL_CTX_set_client_CA_list(context, names)
     SSL_CTX_set_verify(context, SSL_VERIFY_PEER | SSL_VERIFY_FAIL_IF_NO_PEER_CERT, nil)
   }
 
-  /// No client would take a certificate out of its time: better said at start than found out by them.
+  /// Rejects a certificate outside its validity period when it is loaded, because every client would reject it later.
   private func checkDates(_ configuration: TLSConfiguration) throws(TLSError) {
     guard let certificate = SSL_CTX_get0_certificate(context) else {
       preconditionFailure("a context has the certificate that it was given")
     }
-    // Zero means that a date cannot be read, which OpenSSL has refused before.
+    // A result of zero means an unreadable date, which OpenSSL has already rejected.
     if X509_cmp_current_time(X509_get0_notAfter(certificate)) < 0 {
       throw .notInForce(
         file: configuration.certificateFile,
@@ -90,7 +90,7 @@ final class TLSContext: @unchecked Sendable {
     return "\(parts.tm_year + 1900)-\(padded(parts.tm_mon + 1))-\(padded(parts.tm_mday))"
   }
 
-  /// RFC 7301: h2 before http/1.1 before http/1.0; a client that offers none of them is refused.
+  /// Selects h2, then http/1.1, then http/1.0 (RFC 7301). A client that offers none of them is rejected.
   private static let selectProtocol:
     @convention(c) (
       OpaquePointer?, UnsafeMutablePointer<UnsafePointer<UInt8>?>?, UnsafeMutablePointer<UInt8>?,
@@ -106,7 +106,7 @@ final class TLSContext: @unchecked Sendable {
       return SSL_TLSEXT_ERR_OK
     }
 
-  /// The oldest of OpenSSL's errors on this thread, in its words; the others are forgotten.
+  /// Returns the text of the oldest OpenSSL error on this thread, and clears the error queue.
   static func lastError() -> String {
     let code = ERR_get_error()
     ERR_clear_error()
@@ -118,16 +118,14 @@ final class TLSContext: @unchecked Sendable {
   }
 }
 
-// MARK: - What an operator says
-//
-// What an operator says about TLS, and what can be wrong with it.
+// MARK: - Configuration
 
-/// PEM files. They are read again when they change, without a restart.
+/// The paths of the PEM files. They are reloaded when they change, without a restart.
 public struct TLSConfiguration: Sendable, Equatable {
-  /// The certificate, followed by those that lead to its authority.
+  /// The server's certificate, followed by its intermediate certificates.
   public var certificateFile: String
   public var keyFile: String
-  /// The authorities whose clients alone are let in; nil asks no client for a certificate.
+  /// The CAs that must have signed a client's certificate. If nil, no client certificate is requested.
   public var clientAuthorityFile: String?
 
   public init(certificateFile: String, keyFile: String, clientAuthorityFile: String? = nil) {
@@ -139,11 +137,11 @@ public struct TLSConfiguration: Sendable, Equatable {
 
 public enum TLSError: Error, Equatable, CustomStringConvertible {
   case certificate(file: String, reason: String)
-  /// Expired, or not valid yet.
+  /// The certificate has expired or is not valid yet.
   case notInForce(file: String, reason: String)
   case key(file: String, reason: String)
   case clientAuthority(file: String, reason: String)
-  /// Of servers that we call.
+  /// The CA file for outbound connections cannot be used.
   case authority(file: String, reason: String)
 
   public var description: String {
@@ -158,13 +156,11 @@ public enum TLSError: Error, Equatable, CustomStringConvertible {
   }
 }
 
-// MARK: - Certificates that change
-//
-// The context in force, and its replacement when the files it was made from change.
+// MARK: - Certificate reloading
 
-/// Shared by all loops; new connections use the newest context that could be loaded.
+/// Holds the newest TLS contexts that loaded successfully, for new connections. Shared by all event loops.
 final class TLSCertificates: Sendable {
-  /// What tells one version of a file from another; a symbolic link set anew changes the inode.
+  /// Identifies a version of a file. The inode detects a symbolic link that has been redirected.
   private struct Stamp: Equatable {
     var seconds = 0
     var nanoseconds = 0
@@ -184,7 +180,7 @@ final class TLSCertificates: Sendable {
   private struct State {
     var context: TLSContext
     var peerContext: TLSContext
-    /// Of the files last tried, whether they could be used or not.
+    /// The file versions of the last load attempt, whether or not it succeeded.
     var tried: [Stamp]
   }
 
@@ -201,11 +197,11 @@ final class TLSCertificates: Sendable {
   }
 
   var context: TLSContext { state.withLock { $0.context } }
-  /// For calling other nodes.
+  /// The context for calls to other nodes.
   var peerContext: TLSContext { state.withLock { $0.peerContext } }
 
-  /// Loads the files again if they have changed, or in any case if `isForced`. Returns whether there is a new context.
-  /// - Throws: what is wrong with the new files; the old context stays in force.
+  /// Reloads the files if they have changed or if `isForced` is set. Returns whether there is a new context.
+  /// - Throws: if the new files are unusable. The old context then stays in use.
   func reload(isForced: Bool) throws(TLSError) -> Bool {
     let stamps = Self.stamps(configuration)
     let isDue = state.withLock { state in
@@ -231,27 +227,27 @@ final class TLSCertificates: Sendable {
 
 // MARK: - TLSSession
 //
-// One connection's TLS: ciphertext in, plaintext out, and the other way round. Knows no socket.
+// Encrypts and decrypts the bytes of one connection, without I/O.
 
-/// Owns an `SSL` whose BIO reads from `incoming` and writes to `outgoing`, so that no byte is copied more than needed.
+/// Owns an `SSL` whose BIO reads from `incoming` and writes to `outgoing`, which avoids extra copies.
 final class TLSSession {
   enum State {
     case handshaking
     case established
-    /// The peer will send no more.
+    /// The peer has finished sending.
     case ended
     case failed
   }
 
   private let ssl: OpaquePointer
-  /// Keeps the context alive whatever is reloaded meanwhile.
+  /// Keeps the context alive across certificate reloads.
   private let context: TLSContext
   private(set) var state = State.handshaking
   fileprivate var incoming = ByteBuffer()
   /// Ciphertext for the peer.
   fileprivate(set) var outgoing = ByteBuffer()
 
-  /// - Parameter isClient: it speaks first: see `start`.
+  /// - Parameter isClient: a client must call `start` to begin the handshake.
   init(_ context: TLSContext, bio method: TLSBIOMethod, isClient: Bool = false) {
     self.context = context
     guard let ssl = SSL_new(context.context), let bio = BIO_new(method.method) else {
@@ -260,14 +256,14 @@ final class TLSSession {
     self.ssl = ssl
     BIO_set_data(bio, Unmanaged.passUnretained(self).toOpaque())
     BIO_set_init(bio, 1)
-    // Both directions hold the one reference.
+    // The read and write sides share one reference to the BIO.
     SSL_set_bio(ssl, bio, bio)
     if isClient { SSL_set_connect_state(ssl) } else { SSL_set_accept_state(ssl) }
   }
 
   deinit { SSL_free(ssl) }
 
-  /// Takes what the peer sent, and returns what it meant. `outgoing` may hold something afterwards.
+  /// Consumes ciphertext and returns the plaintext. This may also add handshake messages to `outgoing`.
   func receive(_ bytes: ByteBuffer) -> ByteBuffer {
     var plaintext = ByteBuffer()
     if incoming.readableBytes == 0 {
@@ -281,7 +277,7 @@ final class TLSSession {
     return plaintext
   }
 
-  /// A client's first words, into `outgoing`.
+  /// Writes the client's first handshake message to `outgoing`.
   func start() { handshake() }
 
   private func handshake() {
@@ -295,7 +291,7 @@ final class TLSSession {
   }
 
   private func read(into plaintext: inout ByteBuffer) {
-    // Plaintext is shorter than its ciphertext; a record that came in pieces may be longer than the last of them.
+    // Plaintext is shorter than ciphertext, but a record that arrived in fragments can exceed its last fragment.
     var room = max(incoming.readableBytes, 512)
     while true {
       var result: Int32 = 0
@@ -317,7 +313,7 @@ final class TLSSession {
     }
   }
 
-  /// Encrypts `plaintext` behind `outgoing`.
+  /// Encrypts `plaintext` and appends it to `outgoing`.
   func send(_ plaintext: ByteBuffer) {
     guard state == .established || state == .ended, plaintext.readableBytes > 0 else { return }
     let isSent = plaintext.withUnsafeReadableBytes { bytes in
@@ -328,7 +324,7 @@ final class TLSSession {
     if !isSent { state = .failed }
   }
 
-  /// Says goodbye; nothing may be sent after it.
+  /// Writes the close_notify alert. Nothing may be sent afterwards.
   func end() {
     guard state == .established || state == .ended else { return }
     ERR_clear_error()
@@ -342,8 +338,8 @@ final class TLSSession {
     return taken
   }
 
-  /// What both ends of this connection know, and nobody between them (RFC 9266). nil before TLS 1.3, where more is
-  /// needed for that.
+  /// The channel binding (RFC 9266), a secret that only the two ends of this connection share. Nil before TLS 1.3,
+  /// where it is not safe without extensions.
   var binding: [UInt8]? {
     guard SSL_version(ssl) == TLS1_3_VERSION else { return nil }
     let label: StaticString = "EXPORTER-Channel-Binding"
@@ -357,7 +353,7 @@ final class TLSSession {
     return result == 1 ? binding : nil
   }
 
-  /// What ALPN chose: h2, or anything else.
+  /// Whether ALPN selected h2.
   var isHTTP2: Bool {
     var name: UnsafePointer<UInt8>?
     var count: UInt32 = 0
@@ -365,7 +361,7 @@ final class TLSSession {
     return count == 2 && name?[0] == UInt8(ascii: "h") && name?[1] == UInt8(ascii: "2")
   }
 
-  /// The common name (CN) in the peer's certificate, which an authority of ours has signed; nil if it showed none.
+  /// The common name (CN) in the peer's verified certificate, or nil if the peer presented none.
   var peerName: String? {
     guard let certificate = SSL_get1_peer_certificate(ssl) else { return nil }
     defer { X509_free(certificate) }
@@ -377,7 +373,7 @@ final class TLSSession {
       validating: name[..<Int(length)].map { UInt8(bitPattern: $0) }, as: UTF8.self)
   }
 
-  /// Whether ALPN took place.
+  /// Whether ALPN selected any protocol.
   var hasChosenProtocol: Bool {
     var name: UnsafePointer<UInt8>?
     var count: UInt32 = 0
@@ -386,10 +382,10 @@ final class TLSSession {
   }
 }
 
-/// The BIO that connects OpenSSL to a session's two buffers. Owns a `BIO_METHOD`; immutable once made.
+/// Connects OpenSSL to a session's two buffers. Owns an immutable `BIO_METHOD`.
 final class TLSBIOMethod: @unchecked Sendable {
   let method: OpaquePointer
-  /// `BIO_clear_retry_flags`.
+  /// The flags that the C macro `BIO_clear_retry_flags` clears.
   private static let retryFlags =
     BIO_FLAGS_READ | BIO_FLAGS_WRITE | BIO_FLAGS_IO_SPECIAL | BIO_FLAGS_SHOULD_RETRY
 
@@ -432,23 +428,23 @@ final class TLSBIOMethod: @unchecked Sendable {
 
 // MARK: - Trust store
 //
-// Whose signature makes another server's certificate good: the system's authorities, and one file more.
+// The CA certificates that outbound connections trust: the system's, and those of one optional file.
 
-/// Owns an `X509_STORE`, immutable and counted by OpenSSL; read once, however many connections use it.
+/// Owns an immutable, reference-counted `X509_STORE`, which is loaded once and shared by all connections.
 public final class TrustStore: @unchecked Sendable {
   private let store: OpaquePointer
 
-  /// The system's authorities are looked up when they are needed (/etc/ssl/certs on Debian), so new ones need no
-  /// restart; those of `file` (PEM) are read now.
-  /// - Throws: what is wrong with the file.
+  /// The system's CA certificates (/etc/ssl/certs on Debian) are looked up on demand, so new ones need no restart.
+  /// Those in `file` (PEM) are read now.
+  /// - Throws: `TLSError.authority` if the file cannot be used.
   public init(adding file: String? = nil) throws(TLSError) {
     guard let store = X509_STORE_new() else { preconditionFailure("no memory for certificates") }
     self.store = store
     ERR_clear_error()
-    // It fails only without memory; an empty directory means that nobody is trusted.
+    // This fails only without memory. An empty directory means that no CA is trusted.
     precondition(X509_STORE_set_default_paths(store) == 1, "OpenSSL has no default paths")
     ERR_clear_error()
-    // As libcurl does by itself: an authority in the middle of a chain may be the one that is trusted.
+    // As in libcurl's default, an intermediate CA may be the trust anchor.
     X509_STORE_set_flags(store, UInt(X509_V_FLAG_PARTIAL_CHAIN))
     guard let file else { return }
     guard X509_STORE_load_locations(store, file, nil) == 1 else {
@@ -458,7 +454,7 @@ public final class TrustStore: @unchecked Sendable {
 
   deinit { X509_STORE_free(store) }
 
-  /// Makes an `SSL_CTX` of libcurl's check certificates against these.
+  /// Makes one of libcurl's `SSL_CTX` objects verify certificates against this store.
   func install(in context: UnsafeMutableRawPointer) {
     SSL_CTX_set1_cert_store(OpaquePointer(context), store)
   }

@@ -1,43 +1,43 @@
-// How much a peer may ask of the transport: bytes, counts and times, each with its reason.
+// The transport's limits on sizes, counts and times.
 import NIOCore
 
-/// The transport's limits. Times are monotonic and kept to within one `tick`.
+/// Times use the monotonic clock and are accurate to one `tick`.
 public struct TransportLimits: Sendable, Equatable {
-  /// Connections held at once, over all loops; the next ones are answered 503 and closed.
+  /// Open connections over all event loops. Further connections get a 503 and are closed.
   public var connectionsMax = 50_000
   /// Further connections that may be open to receive that 503. The listener pauses rather than exceed it.
   public var rejectedConnectionsMax = 1024
-  /// A request line, 414 above it. Cursors take at most 512 bytes of it.
+  /// The size of a request line (414 if exceeded). A cursor uses at most 512 bytes of it.
   public var requestLineBytesMax = 8 << 10
-  /// A request's whole head, and a chunked body's trailers; 431 above it.
+  /// The size of a request head, or of a chunked body's trailers (431 if exceeded).
   public var headBytesMax = 32 << 10
-  /// Header fields in a head; 431 above it.
+  /// The number of header fields in a head (431 if exceeded).
   public var headFieldsMax = 128
-  /// A request's body as sent, before any decompression; 413 above it.
+  /// The size of a request body before decompression (413 if exceeded).
   public var bodyBytesMax = 4 << 20
-  /// Bytes of bodies being received or not yet answered, over all loops; 503 above it.
+  /// The memory for request bodies that have no response yet, over all event loops (503 if exceeded).
   public var heldBodyBytesMax = 512 << 20
-  /// Bytes of large answers that peers have not taken, over all loops; reads of records are 429 above it.
+  /// The memory for large unread responses, over all event loops. Above it, reads of records get a 429.
   public var heldAnswerBytesMax = 512 << 20
-  /// Unsent bytes above which a connection is not read; `onDrain` comes below a quarter of it.
+  /// The unsent output above which a connection is not read. `onDrain` is called below a quarter of it.
   public var unsentBytesMax = 256 << 10
-  /// Requests of one HTTP/1.1 connection that wait for their answers.
+  /// The outstanding requests on one HTTP/1.1 connection.
   public var pipelinedMax = 32
-  /// Streams of one HTTP/2 connection that wait for their answers.
+  /// The concurrent streams on one HTTP/2 connection.
   public var concurrentStreamsMax = 256
-  /// From the first byte of a head to its last: 408 after it (slow headers).
+  /// The time from the first byte of a head to its last (408 if exceeded).
   public var headTime = Duration.seconds(10)
-  /// A body is looked at this often, and must have grown by `bytesPerSecondMin` since (slow bodies).
+  /// The interval at which a request body is checked against `bytesPerSecondMin`.
   public var bodyStallTime = Duration.seconds(30)
-  /// What bodies must come at and answers must be taken at: less keeps memory busy for nothing.
+  /// The minimum rate for sending a body or reading a response, so that slow clients cannot tie up memory.
   public var bytesPerSecondMin = 64
-  /// A connection without a request is closed after it.
+  /// How long a connection without requests stays open.
   public var idleTime = Duration.seconds(75)
   /// How long output may wait for a peer that has not been reading; see `SendProgress`.
   public var writeStallTime = Duration.seconds(30)
-  /// How long the peer may go on sending after an answer that closes, so that it can read that answer.
+  /// How long a peer may keep sending after the connection's last response, so that it can still read that response.
   public var lingerTime = Duration.seconds(5)
-  /// The timers' grain.
+  /// The resolution of the timers.
   public var tick = Duration.milliseconds(500)
 
   public init() {}
@@ -48,7 +48,7 @@ public struct TransportLimits: Sendable, Equatable {
     return UInt64(max(1, (duration.nanoseconds + tickNanoseconds - 1) / tickNanoseconds)) + 1
   }
 
-  /// What must have moved within `time`.
+  /// Returns the minimum number of bytes that must be transferred within `time`.
   func bytesWanted(within time: Duration) -> Int {
     max(1, Int(time / .seconds(1) * Double(bytesPerSecondMin)))
   }
@@ -56,9 +56,9 @@ public struct TransportLimits: Sendable, Equatable {
 
 // MARK: - Transport problem
 //
-// What the transport refuses before a handler exists, with its facts. How that reads is Problem.swift's affair.
+// The errors that the transport reports without a handler. Problem.swift turns them into responses.
 
-/// An answer given whole.
+/// A complete HTTP response.
 public struct Answer: Sendable {
   public var status: Int
   public var headers: Headers
@@ -100,7 +100,7 @@ public enum Malformation: String, Error, Sendable, CaseIterable {
   case http2Messaging = "the header fields of an HTTP/2 request are malformed"
 }
 
-/// A refusal that needs no handler. Nothing has been applied when one is answered.
+/// A reason to reject a request in the transport. The rejected request has had no effect.
 public enum TransportProblem: Error, Sendable, Equatable {
   case malformed(Malformation)
   case requestLineTooLong(bytesMax: Int)

@@ -1,9 +1,9 @@
-// The last attempts of one webhook, for people who look for what went wrong. In memory, since the start of the server.
+// The recent delivery attempts of one webhook, kept in memory for troubleshooting.
 import Engine
 import NIOCore
 import Wire
 
-/// One request that was made, or tried to be.
+/// One attempt to send a request to the endpoint.
 struct WebhookAttempt: Sendable {
   enum Status: String, Sendable, CaseIterable { case succeeded, failed }
   enum Cause: String, Sendable {
@@ -12,42 +12,41 @@ struct WebhookAttempt: Sendable {
     case test
   }
 
-  /// Grows with each attempt of the subscription; 0 until it is in the log.
+  /// Increases with each attempt of the subscription. It is 0 until the attempt is added to the log.
   var serial: UInt64 = 0
   var cause: Cause
-  /// The message's, the same for every attempt of it.
+  /// The message's ID, which is the same for all of its attempts.
   var webhookID: String
-  /// What it carried: offsets by shard, in order. Empty for a test.
+  /// The records in the request, in order. Empty for a test message.
   var records: [AttemptRecords]
-  /// Of its first record.
+  /// The delivery count of the first record.
   var delivery: Int
   var startedAt: Timestamp
   var latency: Duration
   var status: Status
   var httpStatus: Int?
-  /// Why there is no answer, or what is wrong with it; for people.
+  /// A readable description of the failure.
   var error: String?
-  /// The first `AttemptLog.answerBytesMax` bytes of the answer.
+  /// The first `AttemptLog.answerBytesMax` bytes of the response body.
   var answer: ByteBuffer?
-  /// True if the answer was longer than that.
+  /// Whether the response body was truncated.
   var isCut = false
-  /// nil: there is none.
+  /// Nil if no retry is scheduled.
   var nextAttemptAt: Timestamp?
 
-  /// What it takes in memory, about.
+  /// The approximate memory use.
   var byteCount: Int {
     320 + (answer?.readableBytes ?? 0) + (error?.utf8.count ?? 0) + 48 * records.count
   }
 }
 
-/// Offsets of one shard.
+/// The offsets of the records from one shard.
 struct AttemptRecords: Sendable, Equatable {
   var shard: Int
   var offsets: [Offset]
 }
 
-/// Bounded in count and bytes, each for those that succeeded and those that failed: a thousand successes a second must
-/// not wash away the one failure that somebody looks for.
+/// Successes and failures have separate count and size limits, so that frequent successes cannot evict a rare failure.
 struct AttemptLog: Sendable {
   static let answerBytesMax = 4 << 10
   private var succeeded: Ring
@@ -59,14 +58,14 @@ struct AttemptLog: Sendable {
     failed = Ring(countMax: failedCountMax, bytesMax: bytesMax)
   }
 
-  /// Gives the attempt its serial.
+  /// Stores the attempt, and returns it with its serial number.
   @discardableResult
   mutating func add(_ attempt: WebhookAttempt) -> WebhookAttempt {
     var attempt = attempt
     attempt.serial = nextSerial
     nextSerial += 1
     if let answer = attempt.answer {
-      // A copy: a slice would keep all of what was received.
+      // Copy the bytes, because a slice would keep the whole response alive.
       let kept = min(answer.readableBytes, Self.answerBytesMax)
       attempt.isCut = attempt.isCut || kept < answer.readableBytes
       attempt.answer =
@@ -80,7 +79,7 @@ struct AttemptLog: Sendable {
     failed.first { $0.serial == serial } ?? succeeded.first { $0.serial == serial }
   }
 
-  /// Up to `limit`, newest first, older than `before`.
+  /// Returns up to `limit` attempts that are older than `before`, newest first.
   func page(
     status: WebhookAttempt.Status?, before: UInt64?, limit: Int
   ) -> [WebhookAttempt] {
@@ -110,7 +109,6 @@ struct AttemptLog: Sendable {
   private struct Ring: Sendable {
     private let countMax: Int
     private let bytesMax: Int
-    /// From `start` on they count; what is before has been let go of.
     private var entries: [WebhookAttempt] = []
     private var start = 0
     private var bytes = 0
@@ -131,7 +129,6 @@ struct AttemptLog: Sendable {
         entries[start].error = nil
         start += 1
       }
-      // Moved together once as many are gone as are left, so that adding costs the same whatever the size.
       if start > countMax {
         entries.removeFirst(start)
         start = 0
@@ -141,7 +138,7 @@ struct AttemptLog: Sendable {
     func older(than serial: UInt64?) -> ArraySlice<WebhookAttempt> {
       let all = entries[start...]
       guard let serial else { return all }
-      // Serials grow: a binary search would do, but a page is asked for by hand.
+      // A linear scan is fast enough, because the log is small and rarely read.
       return all.prefix { $0.serial < serial }
     }
 
@@ -152,20 +149,18 @@ struct AttemptLog: Sendable {
 }
 
 // MARK: - Attempt outcome
-//
-// What an attempt's answer means: for the record, and for the endpoint.
 
-/// One class for every way an attempt can end.
+/// Classifies the result of an attempt.
 enum AttemptOutcome: Equatable, Sendable {
-  /// 2xx.
+  /// The endpoint returned 2xx.
   case delivered
-  /// The endpoint lives and will not take this record. What it says is about the record, not about the endpoint.
+  /// The endpoint is healthy but rejects this record.
   case refused
-  /// Everything else: no answer, a redirect, 5xx, a password asked for. It may be about all records alike.
+  /// Any other failure, such as no response, a redirect, 401 or 5xx. It may affect all records.
   case failed
-  /// 410: nobody wants them any more.
+  /// The endpoint returned 410 and wants no more deliveries.
   case gone
-  /// Nothing was sent, or nothing can be known of the endpoint; the attempt is as good as not made.
+  /// The attempt failed locally and says nothing about the endpoint, so it does not count.
   case void
 
   init(status: Int) {
@@ -177,22 +172,22 @@ enum AttemptOutcome: Equatable, Sendable {
     }
   }
 
-  /// Whether the endpoint's own program failed, perhaps over this record alone; 502 to 504 say that it is away.
+  /// Whether the endpoint's application failed, possibly only for this record. 502 to 504 mean that it is unavailable.
   static func isOwnError(status: Int) -> Bool {
     (500...599).contains(status) && !(502...504).contains(status)
   }
 }
 
-/// `Retry-After`: a number of seconds or a date (RFC 9110 §10.2.3).
+/// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110 §10.2.3).
 enum RetryAfter {
-  /// Nobody may put us off for longer.
+  /// The longest delay that an endpoint can request.
   static let max = Duration.seconds(3600)
 
-  /// How long to wait; nil if the text is neither. At most `max`; a date that has passed is no wait.
+  /// Returns the delay, between zero and `max`, or nil if `text` is invalid.
   static func parse(_ text: String, now: Timestamp) -> Duration? {
     let text = text.trimmed()
     if !text.isEmpty, text.utf8.allSatisfy({ $0 &- 48 < 10 }) {
-      // More digits than an Int has are more than `max`.
+      // A number that overflows `Int` is also above `max`.
       return min(.seconds(Int(text) ?? .max >> 1), max)
     }
     guard let seconds = DateText.parse(text) else { return nil }
@@ -201,14 +196,14 @@ enum RetryAfter {
   }
 }
 
-// MARK: - Answers
+// MARK: - Attempt result
 //
-// What came back from an endpoint, in the words of the core, of the log and of people.
+// Interprets an endpoint's response for the core, the attempt log and the metrics.
 
 struct AttemptAnswer: Sendable {
   let result: WebhookCore.Result
   let httpStatus: Int?
-  /// Why it is no success; nil if it is.
+  /// The reason for the failure, or nil on success.
   let error: String?
   private let answer: ByteBuffer?
   private let isCut: Bool
@@ -240,7 +235,7 @@ struct AttemptAnswer: Sendable {
     let status = answer.status
     switch status {
     case 300...399:
-      // What follows the path may be secret.
+      // The query and fragment may contain secrets.
       let target = answer.location.map { " to \($0.prefix { $0 != "?" && $0 != "#" }.prefix(500))" }
       return "the endpoint returned \(status)\(target ?? ""); redirects are not followed"
     case 410: return "the endpoint returned 410, so the webhook is disabled"
@@ -248,7 +243,7 @@ struct AttemptAnswer: Sendable {
     }
   }
 
-  /// The verdict with the last reason in it.
+  /// Adds this attempt's error to the reason of an `exhausted` verdict.
   func explained(_ verdict: UnitVerdict) -> UnitVerdict {
     guard case .exhausted(let reason) = verdict, let error else { return verdict }
     return .exhausted(reason: "\(reason); last error: \(error)")
@@ -277,22 +272,22 @@ struct AttemptAnswer: Sendable {
 
 // MARK: - Attempt text
 //
-// Attempts and the state of a webhook as JSON.
+// The JSON representations of a webhook's attempts and status.
 
-/// How a webhook is doing.
+/// A snapshot of a webhook's health.
 struct WebhookStatus: Sendable {
   var circuit: Circuit.State
   var concurrency: Int
   var inFlight: Int
   var consecutiveFailures: Int
-  /// Nothing begins before.
+  /// No request starts before this time.
   var heldUntil: Timestamp?
   var lastSuccessAt: Timestamp?
   var lastFailure: WebhookAttempt?
 }
 
 enum WebhookStatusText {
-  /// Writes `{"circuit":"closed","concurrency":4,"in_flight":3,"consecutive_failures":0,…}`.
+  /// Writes a document such as `{"circuit":"closed","concurrency":4,"in_flight":3,"consecutive_failures":0,…}`.
   static func write(_ status: WebhookStatus, into buffer: inout ByteBuffer) {
     buffer.writeString(
       "{\"circuit\":\"\(status.circuit.rawValue)\",\"concurrency\":\(status.concurrency)"
@@ -314,7 +309,7 @@ enum WebhookStatusText {
 }
 
 enum AttemptText {
-  /// - Parameter epoch: of the server's life; serials begin anew with each.
+  /// - Parameter epoch: identifies the server process, because serial numbers restart with it.
   static func write(
     _ attempt: WebhookAttempt, epoch: UInt64, into buffer: inout ByteBuffer
   ) {
@@ -332,7 +327,7 @@ enum AttemptText {
     }
     buffer.writeString("],\"delivery\":\(attempt.delivery),\"started_at\":\"")
     RFC3339.write(attempt.startedAt, into: &buffer)
-    // Rounded up: nothing takes no time.
+    // Round up, so that the latency is never shown as zero.
     let latency = attempt.latency + .microseconds(999)
     buffer.writeString("\",\"latency\":\"\(latency.milliseconds)ms\"")
     if let status = attempt.httpStatus { buffer.writeString(",\"http_status\":\(status)") }
@@ -348,7 +343,7 @@ enum AttemptText {
     buffer.writeString("}")
   }
 
-  /// As text if it is UTF-8 as far as it goes, but for a character cut off at the end.
+  /// Writes the body as text if it is UTF-8, ignoring a truncated last character, and otherwise as base64.
   private static func writeAnswer(_ answer: ByteBuffer, into buffer: inout ByteBuffer) {
     answer.withUnsafeReadableBytes { bytes in
       for cut in 0...min(3, bytes.count) {
@@ -374,7 +369,7 @@ enum AttemptText {
 
   static func id(_ serial: UInt64, epoch: UInt64) -> String { "\(epoch)-\(serial)" }
 
-  /// The serial in an id of this life of the server; nil for any other text.
+  /// Returns the serial number in `id`, or nil unless the ID is from this server process.
   static func serial(_ id: String, epoch: UInt64) -> UInt64? {
     let prefix = "\(epoch)-"
     guard id.hasPrefix(prefix) else { return nil }

@@ -1,18 +1,17 @@
-// Which addresses requests of others may make this server dial: public ones, and ranges that the operator allows.
+// Prevents server-side request forgery: outbound requests may reach only public addresses and allowed ranges.
 import Glibc
 
-/// Decides on the very address that is about to be dialled; so names, redirects and answers of the DNS that change
-/// (rebinding) need no thought here.
+/// The policy is applied to the exact address of each connection, so DNS rebinding and redirects cannot bypass it.
 public struct EgressPolicy: Sendable, Equatable {
-  /// Dialled whatever they are.
+  /// Ranges that are allowed even if they are not public.
   public var allowed: [AddressRange]
 
   public init(allowing allowed: [AddressRange] = []) { self.allowed = allowed }
 
-  /// What kind of address it is that may not be dialled, as in "loopback"; nil if it may.
+  /// Returns the kind of a blocked address, such as "loopback", or nil if the address is allowed.
   public func refusal(of address: IPAddress) -> String? {
     if allowed.contains(where: { $0.contains(address) }) { return nil }
-    // What an address of IPv6 carries of IPv4 is where the packets go.
+    // Packets for an IPv6 address with an embedded IPv4 address go to that IPv4 address.
     if let embedded = Self.embeddedIPv4(of: address) { return refusal(of: embedded) }
     let ranges = address.isIPv6 ? Self.ipv6 : Self.ipv4
     if let found = ranges.first(where: { $0.range.contains(address) }) { return found.kind }
@@ -22,7 +21,7 @@ public struct EgressPolicy: Sendable, Equatable {
 
   static let wayOut = "the operator can allow address ranges with --webhook-allow"
 
-  /// What people are told of a refusal, and what they can do.
+  /// Returns the error message for a blocked address, including how to allow it.
   static func words(for address: IPAddress, _ kind: String) -> String {
     "\(address) is not a public address (\(kind)) and is blocked; \(wayOut)"
   }
@@ -36,31 +35,30 @@ public struct EgressPolicy: Sendable, Equatable {
     return nil
   }
 
-  /// RFC 4291 §2.5.5.2; a socket of IPv6 that connects there speaks IPv4.
+  /// IPv4-mapped addresses (RFC 4291 §2.5.5.2), for which an IPv6 socket uses IPv4.
   private static let mapped = AddressRange(special: "::ffff:0:0/96")
-  /// RFC 6052: where a network without IPv4 finds a NAT64.
+  /// The well-known NAT64 prefix (RFC 6052).
   private static let translated = AddressRange(special: "64:ff9b::/96")
-  /// RFC 3056.
+  /// 6to4 addresses (RFC 3056).
   private static let sixToFour = AddressRange(special: "2002::/16")
-  /// All that has been given out to networks so far: RFC 4291 §2.4, IANA's "IPv6 Global Unicast Address Assignments".
+  /// The only block allocated to networks so far (RFC 4291 §2.4, IANA's "IPv6 Global Unicast Address Assignments").
   private static let globalUnicast = AddressRange(special: "2000::/3")
 
   typealias Special = (range: AddressRange, kind: String)
 
-  /// IANA's "IPv4 Special-Purpose Address Registry" (RFC 6890 and later) with all that it does not call globally
-  /// reachable, and the few anycast addresses in 192.0.0.0/24, which no webhook is behind; multicast and class E from
-  /// "IPv4 Address Space".
+  /// The ranges in IANA's "IPv4 Special-Purpose Address Registry" (RFC 6890 and later) that are not globally reachable.
+  /// Also includes multicast, class E, and the few anycast addresses in 192.0.0.0/24, which host no webhooks.
   static let ipv4: [Special] = [
     (AddressRange(special: "0.0.0.0/8"), "unspecified"),  // RFC 791: this network
     (AddressRange(special: "10.0.0.0/8"), "private"),  // RFC 1918
-    (AddressRange(special: "100.64.0.0/10"), "shared"),  // RFC 6598: carriers' NAT
+    (AddressRange(special: "100.64.0.0/10"), "shared"),  // RFC 6598: carrier-grade NAT
     (AddressRange(special: "127.0.0.0/8"), "loopback"),  // RFC 1122
-    // RFC 3927; in clouds it is here that machines are given their secrets.
+    // RFC 3927. Cloud metadata services, which hand out credentials, are in this range.
     (AddressRange(special: "169.254.0.0/16"), "link-local"),
     (AddressRange(special: "172.16.0.0/12"), "private"),  // RFC 1918
     (AddressRange(special: "192.0.0.0/24"), "reserved"),  // RFC 6890: protocol assignments
     (AddressRange(special: "192.0.2.0/24"), "documentation"),  // RFC 5737
-    (AddressRange(special: "192.88.99.0/24"), "reserved"),  // RFC 7526: what was 6to4's relay
+    (AddressRange(special: "192.88.99.0/24"), "reserved"),  // RFC 7526: former 6to4 relays
     (AddressRange(special: "192.168.0.0/16"), "private"),  // RFC 1918
     (AddressRange(special: "198.18.0.0/15"), "benchmarking"),  // RFC 2544
     (AddressRange(special: "198.51.100.0/24"), "documentation"),  // RFC 5737
@@ -68,39 +66,39 @@ public struct EgressPolicy: Sendable, Equatable {
     (AddressRange(special: "224.0.0.0/4"), "multicast"),  // RFC 5771
     (AddressRange(special: "255.255.255.255/32"), "broadcast"),  // RFC 919
     (AddressRange(special: "240.0.0.0/4"), "reserved"),  // RFC 1112
-    // In nobody's registry, but Azure's hypervisor answers here, to its own machines only ("What is IP address
+    // Not in any registry, but Azure's host agent serves its virtual machines here ("What is IP address
     // 168.63.129.16?", learn.microsoft.com).
     (AddressRange(special: "168.63.129.16/32"), "link-local"),
   ]
 
-  /// IANA's "IPv6 Special-Purpose Address Registry", by the same rule. What lies outside 2000::/3 is refused anyway;
-  /// it stands here to be called by its name.
+  /// The same selection from IANA's "IPv6 Special-Purpose Address Registry". Ranges outside 2000::/3 are blocked
+  /// anyway, and are listed so that errors can name their kind.
   static let ipv6: [Special] = [
     (AddressRange(special: "::/128"), "unspecified"),  // RFC 4291
     (AddressRange(special: "::1/128"), "loopback"),  // RFC 4291
-    // RFC 8215: a NAT64 of the network's own; where in it IPv4 lies is not known.
+    // RFC 8215: local-use NAT64, where the position of the embedded IPv4 address is unknown.
     (AddressRange(special: "64:ff9b:1::/48"), "private"),
     (AddressRange(special: "100::/64"), "discard"),  // RFC 6666
     (AddressRange(special: "2001::/32"), "tunnel"),  // RFC 4380: Teredo
     (AddressRange(special: "2001:2::/48"), "benchmarking"),  // RFC 5180
-    // RFC 2928 and its sub-ranges: ORCHID, ORCHIDv2, drones, anycast of PCP, TURN and AMT: no web server is there.
+    // RFC 2928 and its sub-ranges (ORCHID, ORCHIDv2, drone IDs, anycast for PCP, TURN and AMT) host no web servers.
     (AddressRange(special: "2001::/23"), "reserved"),
     (AddressRange(special: "2001:db8::/32"), "documentation"),  // RFC 3849
     (AddressRange(special: "3fff::/20"), "documentation"),  // RFC 9637
     (AddressRange(special: "5f00::/16"), "reserved"),  // RFC 9602: segment routing
     (AddressRange(special: "fc00::/7"), "private"),  // RFC 4193
     (AddressRange(special: "fe80::/10"), "link-local"),  // RFC 4291
-    (AddressRange(special: "fec0::/10"), "private"),  // RFC 3879: what was site-local
+    (AddressRange(special: "fec0::/10"), "private"),  // RFC 3879: formerly site-local
     (AddressRange(special: "ff00::/8"), "multicast"),  // RFC 4291
   ]
 }
 
 // MARK: - Addresses
 //
-// Addresses of IPv4 and IPv6 as numbers, and the ranges (CIDR) they lie in.
+// IPv4 and IPv6 addresses and CIDR ranges.
 
 public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
-  /// The 128 bits of IPv6, most significant first; of IPv4 the 32 bits in `low`.
+  /// The upper 64 bits of an IPv6 address. An IPv4 address uses only the lower 32 bits of `low`.
   let high: UInt64
   let low: UInt64
   let isIPv6: Bool
@@ -117,7 +115,8 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
     isIPv6 = false
   }
 
-  /// "127.0.0.1" or "::1", nothing but the usual spellings: no brackets, zones, hexadecimal or missing parts.
+  /// Parses the standard notation, such as "127.0.0.1" or "::1". Rejects brackets, zones, and hexadecimal or short
+  /// IPv4.
   public init?(_ text: String) {
     var ipv4 = in_addr()
     if inet_pton(AF_INET, text, &ipv4) == 1 {
@@ -139,7 +138,7 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
     isIPv6 = true
   }
 
-  /// What `connect` would dial; nil for any family but the two.
+  /// Fails unless the socket address is IPv4 or IPv6.
   init?(_ address: UnsafePointer<sockaddr>, bytes: Int) {
     let raw = UnsafeRawPointer(address)
     switch CInt(address.pointee.sa_family) {
@@ -152,7 +151,7 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
     }
   }
 
-  /// The lower 32 bits, as an address of IPv4.
+  /// The lower 32 bits as an IPv4 address.
   var lowIPv4: IPAddress { IPAddress(ipv4: UInt32(truncatingIfNeeded: low)) }
 
   public var description: String {
@@ -169,12 +168,12 @@ public struct IPAddress: Hashable, Sendable, CustomStringConvertible {
   }
 }
 
-/// All addresses of one family that begin with the same bits.
+/// A CIDR range of IPv4 or IPv6 addresses.
 public struct AddressRange: Hashable, Sendable, CustomStringConvertible {
   let first: IPAddress
   let prefixBits: Int
 
-  /// "10.0.0.0/8" or "fc00::/7"; nil for anything else: a prefix must be given, and no bit beyond it set.
+  /// Parses a range such as "10.0.0.0/8" or "fc00::/7". The prefix length is required, and no host bits may be set.
   public init?(_ text: String) {
     let parts = text.split(separator: "/", omittingEmptySubsequences: false)
     guard parts.count == 2, let address = IPAddress(String(parts[0])),
@@ -189,7 +188,7 @@ public struct AddressRange: Hashable, Sendable, CustomStringConvertible {
     }
   }
 
-  /// A range of the house's own tables.
+  /// Parses a built-in range, and traps if it is invalid.
   init(special text: StaticString) {
     guard let range = AddressRange("\(text)") else {
       preconditionFailure("\(text) is no range of addresses")

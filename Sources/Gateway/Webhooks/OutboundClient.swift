@@ -1,11 +1,11 @@
-// Sends requests to other servers by libcurl, on a thread of its own. Requests and answers cross in batches.
+// The HTTP client for external servers. It runs libcurl on its own thread, and exchanges work with it in batches.
 import CCurl
 import CPlatform
 import Engine
 import Glibc
 import Synchronization
 
-/// Any thread may call it. What it dials is decided by the settings' policy, on each address that is dialled.
+/// Safe to call from any thread. Every address is checked against the egress policy before it is connected to.
 /// - SeeAlso: docs/decisions/009-libcurl.md
 public final class OutboundClient: Sendable {
   public typealias Reply = @Sendable (Result<OutboundAnswer, OutboundFailure>) -> Void
@@ -32,7 +32,7 @@ public final class OutboundClient: Sendable {
     self.thread = Mutex(thread)
   }
 
-  /// Sends `request`; `reply` runs once, on `executor`, whatever happens.
+  /// Sends `request`. `reply` is called exactly once, on `executor`.
   @discardableResult
   public func send(
     _ request: OutboundRequest, on executor: any Executor, reply: @escaping Reply
@@ -42,11 +42,11 @@ public final class OutboundClient: Sendable {
     return OutboundTicket(call: call, inbox: inbox)
   }
 
-  /// What it is doing.
+  /// The client's current metrics.
   public var figures: OutboundFigures { inbox.figures.withLock { $0 } }
 
-  /// Answers `.stopped` to all that is in flight or waits, closes every connection, and ends the thread; later requests
-  /// get `.stopped` too. Waits for that: a few milliseconds. Not to be called by a reply that runs on that thread.
+  /// Fails all current and future requests with `.stopped`, closes every connection, and ends the thread. This blocks
+  /// for a few milliseconds, and must not be called on the client's own thread.
   public func stop() {
     guard
       let thread = thread.withLock({ thread in
@@ -59,16 +59,16 @@ public final class OutboundClient: Sendable {
   }
 }
 
-/// A request that was sent.
+/// A handle for cancelling a request.
 public struct OutboundTicket: Sendable {
   fileprivate let call: OutboundCall
   fileprivate let inbox: OutboundInbox
 
-  /// Ends the request: the reply is `.cancelled`, unless another one is already on its way.
+  /// Cancels the request. Its result is `.cancelled` unless it has already completed.
   public func cancel() { _ = inbox.post(.cancel(call)) }
 }
 
-/// Gauges and counts since the start.
+/// The client's metrics: gauges, and counters since it started.
 public struct OutboundFigures: Sendable, Equatable {
   public var inFlight = 0
   public var waiting = 0
@@ -88,7 +88,7 @@ private final class ThreadStart: Sendable {
     self.trust = trust
   }
 
-  /// A peer that closes must be an error of the call, not a signal to the process.
+  /// Names the thread and blocks SIGPIPE, so that a closed connection fails the request instead of killing the process.
   static func prepare() {
     millrace_name_thread("outbound")
     var signals = sigset_t()
@@ -98,7 +98,7 @@ private final class ThreadStart: Sendable {
   }
 }
 
-/// A request on its way, the same object for whoever sent it and for the thread.
+/// A pending request. Its sender and the libcurl thread identify it by object identity.
 final class OutboundCall: Sendable {
   let request: OutboundRequest
   let executor: any Executor
@@ -112,14 +112,14 @@ final class OutboundCall: Sendable {
     self.reply = reply
   }
 
-  /// Answers a request that never got to the thread.
+  /// Fails a request that never reached the thread.
   func fail(_ reason: OutboundFailure.Reason) {
     let reply = reply
     executor.execute { reply(.failure(OutboundFailure(reason))) }
   }
 }
 
-/// What others want of the thread, and how it is woken.
+/// The command queue of the libcurl thread, with an eventfd to wake it.
 final class OutboundInbox: Sendable {
   enum Command: Sendable {
     case send(OutboundCall)
@@ -134,7 +134,7 @@ final class OutboundInbox: Sendable {
 
   private let state = Mutex(State())
   let figures = Mutex(OutboundFigures())
-  /// Readable when the thread is to look here.
+  /// Becomes readable when the thread must check the queue.
   let wakeUp: CInt
 
   init() {
@@ -144,7 +144,7 @@ final class OutboundInbox: Sendable {
 
   deinit { Glibc.close(wakeUp) }
 
-  /// False once closed.
+  /// Returns false if the inbox is closed.
   func post(_ command: Command) -> Bool {
     let (isTaken, wakes) = state.withLock { state in
       if state.isClosed { return (false, false) }
@@ -161,7 +161,7 @@ final class OutboundInbox: Sendable {
     wake()
   }
 
-  /// Takes all; `batch` comes empty. False once closed, with the last of them.
+  /// Moves all commands into `batch`, which must be empty. Returns false if the inbox is closed and these are the last.
   func drain(into batch: inout [Command]) -> Bool {
     state.withLock { state in
       swap(&state.commands, &batch)
@@ -169,7 +169,7 @@ final class OutboundInbox: Sendable {
     }
   }
 
-  /// Whether the thread may sleep: nothing is here, and whatever comes will wake it.
+  /// Returns true if there is nothing to do. The next command then wakes the thread.
   func maySleep() -> Bool {
     state.withLock { state in
       state.isAsleep = state.commands.isEmpty && !state.isClosed
@@ -190,18 +190,19 @@ final class OutboundInbox: Sendable {
 
 // MARK: - Outbound scheduler
 //
-// Decides which requests go out now and which wait: so many in all, so many to one origin, turns between origins.
+// Limits concurrent requests in total and per origin, and serves waiting origins in round-robin order.
 
-/// A value; it starts nothing itself.
+/// Only makes decisions. The caller starts the requests.
+///
+/// Invariant: an origin is in `turns` at most once, and only while it is below its own concurrency limit.
 struct OutboundScheduler {
   enum Arrival { case start, wait, busy }
 
   private final class Origin {
     var inFlight = 0
     var waiting: [OutboundCall] = []
-    /// Of `waiting`; those before it have gone.
     var first = 0
-    /// Whether it stands in `turns`.
+    /// Whether the origin is in `turns`.
     var hasTurn = false
     var isIdle: Bool { inFlight == 0 && first == waiting.count }
   }
@@ -210,9 +211,9 @@ struct OutboundScheduler {
   private let callsPerOriginMax: Int
   private let waitingMax: Int
   private var origins: [String: Origin] = [:]
-  /// Origins kept when those without work were last dropped.
+  /// The number of origins that remained when idle ones were last removed.
   private var originsKept = 0
-  /// Origins that have something waiting and may have more in flight.
+  /// The origins that have waiting requests and are below their own limit, in round-robin order.
   private var turns: [Origin] = []
   private var firstTurn = 0
   private(set) var inFlight = 0
@@ -241,7 +242,7 @@ struct OutboundScheduler {
     return .wait
   }
 
-  /// The answer to `call` is there, or it was given up: its place is free.
+  /// Frees the slot of a request that has completed or was cancelled.
   mutating func ended(_ call: OutboundCall) {
     let origin = origin(of: call)
     precondition(origin.inFlight > 0 && inFlight > 0, "nothing ends that has not begun")
@@ -250,7 +251,7 @@ struct OutboundScheduler {
     giveTurn(origin)
   }
 
-  /// One that waited and is to start now.
+  /// Returns the next waiting request that may start.
   mutating func next() -> OutboundCall? {
     while inFlight < callsMax, firstTurn < turns.count {
       let origin = turns[firstTurn]
@@ -263,7 +264,6 @@ struct OutboundScheduler {
       guard origin.first < origin.waiting.count else { continue }
       let call = origin.waiting[origin.first]
       origin.first += 1
-      // Moved down now and then, so that what has gone does not stay.
       if origin.first == origin.waiting.count || origin.first >= 1024 {
         origin.waiting.removeFirst(origin.first)
         origin.first = 0
@@ -277,7 +277,7 @@ struct OutboundScheduler {
     return nil
   }
 
-  /// Whether it waited, and does no more.
+  /// Removes a waiting request. Returns false if it was not waiting.
   mutating func withdraw(_ call: OutboundCall) -> Bool {
     guard let origin = origins[call.request.target.origin],
       let place = origin.waiting[origin.first...].firstIndex(where: { $0 === call })
@@ -324,10 +324,10 @@ struct OutboundScheduler {
 
 // MARK: - Outbound loop
 //
-// The thread that drives libcurl: takes requests, tells libcurl which sockets are ready, hands out answers.
+// The event loop that drives libcurl: starts requests, reports ready sockets, and delivers results.
 
-/// Everything here belongs to one thread. libcurl's multi handle with sockets and timer of our own: a transfer that
-/// only waits costs nothing, where curl_multi_poll would visit each one on every turn.
+/// Confined to the client's thread. It uses libcurl's socket interface with its own epoll set and timer, so idle
+/// transfers cost nothing. `curl_multi_poll` would visit every transfer on every iteration.
 final class OutboundLoop {
   let settings: OutboundSettings
   let trust: TrustStore
@@ -341,7 +341,7 @@ final class OutboundLoop {
   private var outbox: [ObjectIdentifier: Replies] = [:]
   private var figures = OutboundFigures()
   private var shownFigures = OutboundFigures()
-  /// When libcurl wants to be called though no socket is ready.
+  /// When libcurl must be called even if no socket is ready.
   private var timer: Duration?
 
   private struct Replies {
@@ -363,7 +363,7 @@ final class OutboundLoop {
     configure()
   }
 
-  /// Closes what is left. All transfers must have ended.
+  /// All transfers must have ended by now.
   deinit {
     precondition(running.isEmpty, "transfers end before their loop")
     for transfer in idle { transfer.close() }
@@ -391,14 +391,14 @@ final class OutboundLoop {
       multi, CURLMOPT_SOCKETDATA, Unmanaged.passUnretained(sockets).toOpaque())
     millrace_curlm_set_timer(multi, timerCallback)
     millrace_curlm_set_pointer(multi, CURLMOPT_TIMERDATA, Unmanaged.passUnretained(self).toOpaque())
-    // Those in use are bounded by the scheduler; this bounds what is kept for later.
+    // The scheduler limits active connections. This option limits the idle ones that are kept for reuse.
     millrace_curlm_set_long(multi, CURLMOPT_MAXCONNECTS, settings.requestsMax)
     millrace_curlm_set_long(multi, CURLMOPT_PIPELINING, Int(CURLPIPE_MULTIPLEX))
   }
 
-  // MARK: - Turns
+  // MARK: - Event loop
 
-  /// Until the inbox is closed.
+  /// Runs until the inbox is closed.
   func run() {
     while true {
       let isOpen = inbox.drain(into: &commands)
@@ -406,7 +406,7 @@ final class OutboundLoop {
       commands.removeAll(keepingCapacity: true)
       if !isOpen { break }
       turn()
-      // What the answers have made room for.
+      // Completed requests may have freed slots for waiting ones.
       if startWaiting() { turn() }
       deliver()
       sockets.apply()
@@ -427,7 +427,7 @@ final class OutboundLoop {
       timer = nil
       act(CURL_SOCKET_TIMEOUT, 0)
       if timer == nil {
-        // Called a moment too early, libcurl does not repeat the time that it has told once.
+        // If libcurl is called slightly early, it does not report the same timeout again, so query it.
         var milliseconds = 0
         curl_multi_timeout(multi, &milliseconds)
         if milliseconds >= 0 {
@@ -472,7 +472,7 @@ final class OutboundLoop {
     }
   }
 
-  /// True if any could be started.
+  /// Returns whether any request was started.
   private func startWaiting() -> Bool {
     var isAny = false
     while let call = scheduler.next() {
@@ -514,7 +514,7 @@ final class OutboundLoop {
       .all.append((call.reply, result))
   }
 
-  /// One wake-up for each executor that has answers coming.
+  /// Publishes the metrics, and delivers the results with one wake-up for each executor.
   private func deliver() {
     figures.inFlight = running.count
     figures.waiting = scheduler.waiting
@@ -541,19 +541,19 @@ final class OutboundLoop {
 
 // MARK: - Outbound sockets
 //
-// The sockets that libcurl waits for, in an epoll set that is told only what has really changed.
+// Tracks libcurl's sockets in an epoll set, with as few system calls as possible.
 
-/// Belongs to its loop's thread.
+/// Confined to the client's thread.
 ///
-/// A request on a kept connection makes libcurl drop its socket and want it again. Wishes are therefore only noted, and
-/// compared with what epoll knows before the next wait: mostly nothing has changed. An idle socket stays in the set
-/// until it speaks.
+/// For each request on a reused connection, libcurl unregisters the socket and registers it again. Changes are
+/// therefore only recorded, and applied before the next wait, by which time most have cancelled out. An idle socket
+/// stays in the set until it has an event.
 final class OutboundSockets {
   private struct Place {
-    /// In epoll's bits.
+    /// The epoll events that libcurl wants. `known` holds those that are registered.
     var wanted: UInt32 = 0
     var known: UInt32 = 0
-    /// Opened by us, so that its closing passes through `close`; others are libcurl's own pipes.
+    /// Whether `open` created the socket, so that `close` will see it close. Other descriptors are libcurl's own pipes.
     var isOurs = false
     var isNoted = false
   }
@@ -564,11 +564,11 @@ final class OutboundSockets {
   private let epoll: CInt
   private let wakeUp: CInt
   private var places: [Place] = []
-  /// Sockets to be looked at before the next wait.
+  /// The sockets whose registration may need to change before the next wait.
   private var noted: [CInt] = []
   private let events = UnsafeMutablePointer<epoll_event>.allocate(capacity: eventsMax)
   private static let eventsMax = 256
-  /// Connections tried so far.
+  /// The number of connection attempts so far.
   private(set) var opened: UInt64 = 0
 
   init(wakeUp: CInt) {
@@ -584,7 +584,7 @@ final class OutboundSockets {
     events.deallocate()
   }
 
-  /// A socket for libcurl, or -1.
+  /// Creates a socket for libcurl. Returns -1 on failure.
   func open(_ family: CInt, _ type: CInt, _ transport: CInt) -> CInt {
     let flags = CInt(SOCK_CLOEXEC.rawValue) | CInt(SOCK_NONBLOCK.rawValue)
     let socket = Glibc.socket(family, type | flags, transport)
@@ -599,7 +599,7 @@ final class OutboundSockets {
     return Glibc.close(socket)
   }
 
-  /// Notes what libcurl waits for: one of CURL_POLL_….
+  /// Records the events that libcurl is waiting for, given as a `CURL_POLL_*` value.
   func wish(_ wish: CInt, for socket: CInt) {
     let wanted =
       switch wish {
@@ -611,7 +611,7 @@ final class OutboundSockets {
     let isGone = withPlace(socket) { place in
       place.wanted = wanted
       if wanted == 0, !place.isOurs {
-        // Closed behind our back from now on: its number may come back as another file.
+        // libcurl may now close this descriptor without notice, and its number may be reused.
         place.known = 0
         return true
       }
@@ -626,26 +626,26 @@ final class OutboundSockets {
 
   func isWanted(_ socket: CInt) -> Bool {
     if places[Int(socket)].wanted != 0 { return true }
-    // An idle connection that speaks or ends: libcurl will see when it wants to use it.
+    // An idle connection has received data or closed. libcurl detects that when it tries to reuse the connection.
     forget(socket)
     return false
   }
 
-  /// Tells epoll what has changed.
+  /// Applies the recorded changes to the epoll set.
   func apply() {
     for socket in noted {
       let place = places[Int(socket)]
       places[Int(socket)].isNoted = false
       if place.wanted == place.known { continue }
       if place.wanted == 0 {
-        // Kept as it is, unless it would be ready all the time.
+        // Keep the registration, unless it is for writability, which would fire constantly.
         if place.known & Self.writable != 0 { forget(socket) }
         continue
       }
       var event = epoll_event(events: place.wanted, data: epoll_data(fd: socket))
       let change = place.known == 0 ? EPOLL_CTL_ADD : EPOLL_CTL_MOD
       if epoll_ctl(epoll, change, socket, &event) != 0 {
-        // A number that was closed and opened again behind our back.
+        // The descriptor was closed and its number reused without notice.
         let other = errno == EEXIST ? EPOLL_CTL_MOD : EPOLL_CTL_ADD
         let result = epoll_ctl(epoll, other, socket, &event)
         precondition(result == 0, "epoll: socket \(socket), errno \(errno)")
@@ -657,16 +657,16 @@ final class OutboundSockets {
 
   struct Event {
     var socket: CInt
-    /// CURL_CSELECT_…; libcurl finds out itself what is wrong with a socket.
+    /// The `CURL_CSELECT_*` flags. libcurl detects socket errors by itself.
     var mask: CInt
   }
 
-  /// Waits until a socket is ready or that time has come; nil: as long as it takes.
+  /// Waits until a socket is ready or the monotonic time `due` is reached. Nil waits indefinitely.
   func wait(until due: Duration?) -> [Event] {
     var milliseconds: CInt = -1
     if let due {
       let left = due - SystemTime().monotonic
-      // Rounded up: to be early means to be called again.
+      // Round up, because waking early would need another wait.
       milliseconds = left <= .zero ? 0 : CInt(min(left / .milliseconds(1), 60_000)) + 1
     }
     let count = epoll_wait(epoll, events, CInt(Self.eventsMax), milliseconds)

@@ -1,16 +1,15 @@
-// What is sent to somebody else's server, and what comes back: an answer, or why there is none.
+// The requests, responses, failures and settings of `OutboundClient`.
 import CCurl
 import NIOCore
 import Wire
 
-/// What it holds is not copied on its way to the socket.
+/// A request to an external server. Its headers and body are passed to libcurl without copying.
 public struct OutboundRequest: Sendable {
   public var method = "POST"
   public var target: OutboundTarget
   public var headers: OutboundHeaders
   public var body: ByteBuffer
-  /// For all of it, from the first look-up of the name to the last byte of the answer. Waiting for other requests to
-  /// the same origin does not count.
+  /// The time limit from DNS resolution to the last byte of the response. Time spent queued does not count.
   public var timeout: Duration
 
   public init(
@@ -23,63 +22,63 @@ public struct OutboundRequest: Sendable {
   }
 }
 
-/// An answer's head was read, whatever its status: 3xx, 4xx and 5xx are answers too.
+/// An HTTP response with any status, including 3xx, 4xx and 5xx.
 public struct OutboundAnswer: Sendable {
   public var status: Int
-  /// As sent; read of 429 and 503 only.
+  /// The raw `Retry-After` header. Set only for status 429 and 503.
   public var retryAfter: String?
-  /// Where a redirect leads, as sent.
+  /// The raw `Location` header of a redirect.
   public var location: String?
-  /// As sent; read of answers to GET only.
+  /// The raw `Cache-Control` header. Set only for responses to GET.
   public var cacheControl: String?
-  /// The first `OutboundSettings.answerBytesMax` bytes.
+  /// The first `OutboundSettings.answerBytesMax` bytes of the body.
   public var body: ByteBuffer
-  /// There was more, which was not waited for.
+  /// Whether the body was truncated.
   public var isCut: Bool
   public var latency: Duration
-  /// Of the peer, as `IPAddress` writes it.
+  /// The server's IP address.
   public var remoteAddress: String
   public var protocolVersion: OutboundProtocol
 }
 
 public enum OutboundProtocol: String, Sendable { case http1 = "HTTP/1.1", http2 = "HTTP/2" }
 
-/// Why there is no answer. Nothing in it is secret: it holds no path, query, header or body.
+/// Why a request got no response. It is safe to log, because it contains no path, query, header or body.
 public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertible {
   public enum Reason: Sendable, Equatable {
-    /// The host's name stands for nothing.
+    /// The host name could not be resolved.
     case resolve
-    /// What the name stands for may not be dialled; `range` is the kind of address it is.
+    /// The egress policy blocks the host's address. `range` is the kind of address, such as "loopback".
     case refusedAddress(IPAddress, range: String)
-    /// Nobody listens, or no way leads there.
+    /// The connection was refused, or the host is unreachable.
     case connect
-    /// No agreement on TLS, or a certificate that is not trusted.
+    /// The TLS handshake failed, or the certificate is not trusted.
     case tls
     case timeout
-    /// The peer closed before its answer was complete.
+    /// The server closed the connection before its response was complete.
     case closed
-    /// What came is not HTTP, or breaks its limits.
+    /// The response is not valid HTTP or exceeds a limit.
     case badAnswer
-    /// Too many requests wait already; this one was not tried.
+    /// The queue is full, so the request was not attempted.
     case busy
-    /// `OutboundTicket.cancel()`.
+    /// The request was cancelled with `OutboundTicket.cancel()`.
     case cancelled
-    /// The client has ended.
+    /// The client has been stopped.
     case stopped
-    /// libcurl's own trouble, such as no memory.
+    /// A local error occurred, such as a lack of memory or sockets.
     case internalTrouble
   }
 
   public var reason: Reason
-  /// A sentence's worth for people.
+  /// A readable description of the failure.
   public var text: String
-  /// Whether a connection was made, so that the peer may have seen the request.
+  /// Set if a connection was established, in which case the server may have received the request.
   public var remoteAddress: String?
   public var latency: Duration
 
   public var description: String { text }
 
-  /// Whether it says anything about the endpoint; if not, the attempt is as good as not made.
+  /// Whether the endpoint caused the failure. Other failures do not count as delivery attempts.
   public var isAboutEndpoint: Bool {
     switch reason {
     case .busy, .cancelled, .stopped, .internalTrouble: false
@@ -88,23 +87,22 @@ public struct OutboundFailure: Error, Sendable, Equatable, CustomStringConvertib
   }
 }
 
-/// Header lines of one request, laid down as libcurl takes them.
+/// The header lines of one request, stored in the form that libcurl requires.
 public struct OutboundHeaders: Sendable {
-  /// Lines, each with a zero byte behind it.
+  /// The lines, each terminated by a NUL byte.
   private(set) var lines = ByteBuffer()
   private(set) var count = 0
   private(set) var hasContentType = false
 
   public init() {}
 
-  /// Adds `name: value`. What would end the line early (CR, LF, NUL) becomes a space, so that no value can make
-  /// another header.
+  /// Adds `name: value`. CR, LF and NUL become spaces, which prevents header injection.
   public mutating func add(_ name: String, _ value: String) {
     if name.utf8.count == 12, name.lowercased() == "content-type" { hasContentType = true }
     let start = lines.writerIndex
     lines.writeString(name)
     if value.isEmpty {
-      lines.writeInteger(UInt8(ascii: ";"))  // how libcurl is told of an empty value
+      lines.writeInteger(UInt8(ascii: ";"))  // This is libcurl's syntax for an empty value.
     } else {
       lines.writeStaticString(": ")
       lines.writeString(value)
@@ -123,23 +121,23 @@ public struct OutboundHeaders: Sendable {
 public struct OutboundSettings: Sendable {
   public var userAgent: String
   public var policy = EgressPolicy()
-  /// At a time in all; more wait.
+  /// The limit on concurrent requests. Further requests are queued.
   public var requestsMax = 1024
-  /// At a time to one scheme, host and port; more wait.
+  /// The limit on concurrent requests to one scheme, host and port.
   public var requestsPerOriginMax = 128
-  /// Beyond these `.busy`.
+  /// The limit on queued requests. Further requests fail with `.busy`.
   public var waitingMax = 65_536
-  /// For the look-up of the name, TCP and TLS together.
+  /// The time limit for DNS resolution and the TCP and TLS handshakes together.
   public var connectTimeout = Duration.seconds(10)
   public var answerBytesMax = 64 << 10
-  /// Shown to servers that ask for one; files in PEM.
+  /// The PEM files of the client certificate, for servers that request one.
   public var certificate: (chainFile: String, keyFile: String)?
-  /// A longer head is no answer.
+  /// A response with a longer head counts as a failure.
   public var answerHeadBytesMax = 64 << 10
-  /// A connection older than this takes no more requests: what its host's name stands for may have changed.
+  /// Older connections are not reused, because the host's DNS records may have changed.
   public var connectionAgeMax = Duration.seconds(600)
 
-  /// "host:port:address[,address…]": what a name stands for, for tests, which cannot rely on a resolver.
+  /// Fixed DNS entries for tests, in the form "host:port:address[,address…]".
   var pinnedNames: [String] = []
 
   public init(userAgent: String) { self.userAgent = userAgent }
@@ -147,19 +145,19 @@ public struct OutboundSettings: Sendable {
 
 // MARK: - Outbound target
 //
-// Where requests are sent: a URL as libcurl itself understands it, so that who checks and who dials agree.
+// Parses URLs with libcurl's own parser, so that validation and connection agree on what a URL means.
 
-/// Why a URL cannot be an endpoint, for people; it repeats nothing of the URL but its host or scheme.
+/// Why a URL is unusable. The message quotes at most the URL's host or scheme.
 public struct OutboundURLFault: Error, Sendable, Equatable, CustomStringConvertible {
   public var reason: String
   public var description: String { reason }
 }
 
-/// An endpoint: http or https, a host, no user.
+/// An http or https URL with a host and without credentials.
 public struct OutboundTarget: Sendable, Hashable {
-  /// As libcurl writes it: numbers that stand for addresses of IPv4 (127.1, 0x7f000001) in four parts.
+  /// The normalized URL. IPv4 forms such as 127.1 and 0x7f000001 become dotted quads.
   public let url: String
-  /// Scheme, host and port: what connections are shared for.
+  /// The scheme, host and port. Requests to one origin share connections.
   public let origin: String
   /// The host without brackets or zone.
   public let host: String
@@ -167,7 +165,7 @@ public struct OutboundTarget: Sendable, Hashable {
 
   public static let bytesMax = 2048
 
-  /// - Throws: what is wrong, as a sentence's worth.
+  /// - Throws: an error that explains why the URL is invalid.
   public init(url text: String) throws(OutboundURLFault) {
     guard text.utf8.count <= Self.bytesMax else {
       throw OutboundURLFault(reason: "the URL is longer than \(Self.bytesMax) bytes")
@@ -192,7 +190,7 @@ public struct OutboundTarget: Sendable, Hashable {
     guard let scheme = parsed.part(CURLUPART_SCHEME), scheme == "http" || scheme == "https" else {
       throw OutboundURLFault(reason: "the URL scheme must be http or https")
     }
-    // libcurl forgives up to three slashes, where others see a path without a host.
+    // libcurl accepts up to three slashes, where other parsers see a path without a host.
     guard text.dropFirst(scheme.count).hasPrefix("://"),
       !text.dropFirst(scheme.count + 3).hasPrefix("/")
     else { throw OutboundURLFault(reason: "the URL has no host") }
@@ -214,15 +212,15 @@ public struct OutboundTarget: Sendable, Hashable {
 }
 
 extension EgressPolicy {
-  /// Refuses what could never be dialled: a URL that is none, a literal address that is not allowed, a name that
-  /// always means this machine. Other names are judged when they are dialled.
+  /// Rejects a URL that can never be used: an invalid one, a blocked IP address, or a blocked localhost name. Other
+  /// names are checked on each connection.
   public func check(url: String) throws(OutboundURLFault) {
     let target = try OutboundTarget(url: url)
     if let address = IPAddress(target.host) {
       guard let kind = refusal(of: address) else { return }
       throw OutboundURLFault(reason: EgressPolicy.words(for: address, kind))
     }
-    // libcurl answers for these without asking anyone (RFC 6761 §6.3).
+    // libcurl resolves these names to loopback without DNS (RFC 6761 §6.3).
     var name = target.host.lowercased()
     if name.hasSuffix(".") { name.removeLast() }
     guard name == "localhost" || name.hasSuffix(".localhost") else { return }
@@ -258,12 +256,12 @@ private final class ParsedURL {
   }
 }
 
-// MARK: - Outbound trouble
+// MARK: - Outbound failure
 //
-// libcurl's results as typed failures, in words that hold no secret.
+// Converts libcurl's result codes into typed failures whose messages contain no secrets.
 
 extension OutboundFailure {
-  /// Of a request that libcurl did not see through.
+  /// Creates a failure that did not come from libcurl.
   init(_ reason: Reason) {
     let text =
       switch reason {
@@ -276,8 +274,8 @@ extension OutboundFailure {
   }
 
   /// - Parameters:
-  ///   - refused: the last address that the policy refused, if none was dialled.
-  ///   - libcurlSays: may hold names of hosts, certificates and protocols; used of TLS only.
+  ///   - refused: the last address that the policy blocked, if no connection was attempted.
+  ///   - libcurlSays: libcurl's error text. It may name hosts and certificates, and is used only for TLS errors.
   init(
     _ result: CURLcode, refused: (address: IPAddress, kind: String)?, target: OutboundTarget,
     libcurlSays: String, remoteAddress: String?, latency: Duration
@@ -318,7 +316,7 @@ extension OutboundFailure {
       reason = .internalTrouble
       text = "the request could not be sent: \(Self.words(result))"
     default:
-      // Whatever else it is must use up attempts, or it would be tried for ever.
+      // Unknown errors must count as attempts, or they would be retried forever.
       reason = .badAnswer
       text = "no response: \(Self.words(result))"
     }

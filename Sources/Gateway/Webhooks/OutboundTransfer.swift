@@ -1,41 +1,41 @@
-// One easy handle of libcurl and the request it carries; reused for request after request.
+// A reusable libcurl easy handle and its current request.
 import CCurl
 import Engine
 import Glibc
 import NIOCore
 
-/// Belongs to its loop's thread. libcurl holds an unretained pointer to it while the handle lives.
+/// Confined to the client's thread. libcurl holds an unretained pointer to this object for the handle's lifetime.
 final class OutboundTransfer {
   let easy: UnsafeMutableRawPointer
   private unowned let loop: OutboundLoop
   private var call: OutboundCall?
-  /// What the handle was last told.
+  /// The options that are currently set on the handle, so that unchanged ones are not set again.
   private var url = ""
   private var method = "POST"
   private var timeoutMilliseconds = 0
-  /// Header lines for libcurl: nodes that point into the request's own bytes.
+  /// libcurl's header list, whose nodes point into the request's own buffer.
   private var nodes: UnsafeMutablePointer<curl_slist>
   private var nodesMax: Int
-  /// What keeps the request's bytes in place.
+  /// Retains the request's buffers while libcurl uses them.
   private var held: [Unmanaged<AnyObject>] = []
   private var body = ByteBuffer()
   private var isCut = false
-  /// Of the answer's head and those of 1xx before it.
+  /// The size of the response head, including any preceding 1xx heads.
   private var headBytes = 0
   private var hasWholeHead = false
   private var refused: (address: IPAddress, kind: String)?
   private var hasDialled = false
-  /// This process may open no more: nothing that the endpoint could help.
+  /// Whether creating a socket failed locally, which is not the endpoint's fault.
   private var lacksSockets = false
   private var pinned: UnsafeMutablePointer<curl_slist>?
   private let errorText = UnsafeMutablePointer<CChar>.allocate(capacity: Int(CURL_ERROR_SIZE))
 
-  /// Text that libcurl wants as a pointer for ever.
+  /// A C string that is never freed, because libcurl keeps the pointer.
   private struct Constant: @unchecked Sendable {
     let text: UnsafeMutablePointer<CChar>
     init(_ string: String) { text = strdup(string) }
   }
-  /// A line without a value: the header is not sent.
+  /// A header line without a value stops libcurl from sending that header.
   private static let noExpect = Constant("Expect:")
   private static let noContentType = Constant("Content-Type:")
 
@@ -48,7 +48,7 @@ final class OutboundTransfer {
     configure()
   }
 
-  /// Frees the handle; it must not be in use.
+  /// Frees the handle, which must not be in use.
   func close() {
     precondition(call == nil, "a transfer is released before its handle is")
     curl_easy_cleanup(easy)
@@ -57,7 +57,7 @@ final class OutboundTransfer {
     errorText.deallocate()
   }
 
-  /// The transfer that a handle of libcurl belongs to.
+  /// Returns the transfer that owns a libcurl handle.
   static func of(_ easy: UnsafeMutableRawPointer) -> OutboundTransfer {
     var context: UnsafeMutablePointer<CChar>?
     millrace_curl_get_text(easy, CURLINFO_PRIVATE, &context)
@@ -81,19 +81,19 @@ final class OutboundTransfer {
     precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
   }
 
-  /// What holds for every request.
+  /// Sets the options that apply to every request.
   private func configure() {
     let me = UnsafeRawPointer(Unmanaged.passUnretained(self).toOpaque())
     set(CURLOPT_PRIVATE, pointer: me)
     set(CURLOPT_ERRORBUFFER, pointer: errorText)
     set(CURLOPT_NOSIGNAL, 1)
-    // Ending a request whose name is still being looked up must not wait for the resolver.
+    // Aborting a request must not wait for a DNS lookup in progress.
     set(CURLOPT_QUICK_EXIT, 1)
     set(CURLOPT_PROTOCOLS_STR, "http,https")
     set(CURLOPT_REDIR_PROTOCOLS_STR, "http,https")
     set(CURLOPT_FOLLOWLOCATION, 0)
     set(CURLOPT_DISALLOW_USERNAME_IN_URL, 1)
-    set(CURLOPT_PROXY, "")  // whatever the environment says
+    set(CURLOPT_PROXY, "")  // Ignore proxy environment variables.
     set(CURLOPT_NETRC, Int(CURL_NETRC_IGNORED.rawValue))
     set(CURLOPT_USERAGENT, loop.settings.userAgent)
     set(CURLOPT_TCP_NODELAY, 1)
@@ -122,8 +122,8 @@ final class OutboundTransfer {
     set(CURLOPT_SSL_VERIFYPEER, 1)
     set(CURLOPT_SSL_VERIFYHOST, 2)
     set(CURLOPT_SSLVERSION, Int(CURL_SSLVERSION_TLSv1_2))
-    // Debian's libcurl would read the whole bundle of authorities for each connection: its cache is off beside a
-    // CAPATH, which it has by default. Ours is read once.
+    // Use the shared `TrustStore`. Debian's libcurl would reread the CA bundle for each connection, because its default
+    // CAPATH disables its cache.
     set(CURLOPT_CAINFO, nil)
     set(CURLOPT_CAPATH, nil)
     if let certificate = loop.settings.certificate {
@@ -145,7 +145,7 @@ final class OutboundTransfer {
     }
     millrace_curl_set_open_socket(easy, open)
     set(CURLOPT_OPENSOCKETDATA, pointer: me)
-    // A connection outlives the transfer that made it, so its end is told to what outlives both.
+    // A connection outlives the transfer that opened it, so the close callback goes to `OutboundSockets`.
     let close: curl_closesocket_callback = { context, socket in
       Unmanaged<OutboundSockets>.fromOpaque(context!).takeUnretainedValue().close(socket)
     }
@@ -153,9 +153,9 @@ final class OutboundTransfer {
     set(CURLOPT_CLOSESOCKETDATA, pointer: Unmanaged.passUnretained(loop.sockets).toOpaque())
   }
 
-  // MARK: - A request
+  // MARK: - Requests
 
-  /// Loads the handle with `call`.
+  /// Configures the handle for `call`.
   func prepare(_ call: OutboundCall) {
     precondition(self.call == nil, "a transfer carries one request at a time")
     self.call = call
@@ -163,7 +163,7 @@ final class OutboundTransfer {
     if request.target.url != url {
       url = request.target.url
       set(CURLOPT_URL, url)
-      // Over TLS the first connection may turn out to carry many requests (HTTP/2): worth waiting for.
+      // A TLS connection may negotiate HTTP/2, so wait for it instead of opening more connections.
       set(CURLOPT_PIPEWAIT, request.target.isTLS ? 1 : 0)
     }
     if request.method != method {
@@ -181,7 +181,7 @@ final class OutboundTransfer {
     set(CURLOPT_POSTFIELDS, pointer: hold(request.body) ?? UnsafeRawPointer(Self.noExpect.text))
     millrace_curl_set_size(
       easy, CURLOPT_POSTFIELDSIZE_LARGE, curl_off_t(request.body.readableBytes))
-    // Without it there would be a body, if only of no bytes; the next POSTFIELDS undoes it.
+    // Otherwise libcurl would send an empty body. Setting POSTFIELDS for the next request reverts this.
     if method == "GET" { set(CURLOPT_HTTPGET, 1) }
     errorText.pointee = 0
   }
@@ -211,7 +211,7 @@ final class OutboundTransfer {
     millrace_curl_set_list(easy, CURLOPT_HTTPHEADER, nodes)
   }
 
-  /// Keeps a buffer's bytes where they are until `release`, and says where that is.
+  /// Retains a buffer's storage until `release`, and returns the address of its bytes.
   private func hold(_ buffer: ByteBuffer) -> UnsafeRawPointer? {
     guard buffer.readableBytes > 0 else { return nil }
     return buffer.withUnsafeReadableBytesWithStorageManagement { bytes, storage in
@@ -220,7 +220,7 @@ final class OutboundTransfer {
     }
   }
 
-  /// Lets go of the request; libcurl must have let go of the handle.
+  /// Resets the transfer and returns its call. The handle must already be removed from the multi handle.
   func release() -> OutboundCall {
     guard let call else { preconditionFailure("nothing to release") }
     self.call = nil
@@ -236,11 +236,11 @@ final class OutboundTransfer {
     return call
   }
 
-  // MARK: - What libcurl calls
+  // MARK: - libcurl callbacks
 
   private func open(_ address: UnsafeMutablePointer<curl_sockaddr>) -> curl_socket_t {
     let bytes = Int(address.pointee.addrlen)
-    // The very address that connect() is called with: nothing can change between this look and the call.
+    // This is the exact address that connect() will use, so it cannot change after the check.
     let found = withUnsafePointer(to: &address.pointee.addr) { IPAddress($0, bytes: bytes) }
     guard let found else { return CURL_SOCKET_BAD }
     if let kind = loop.settings.policy.refusal(of: found) {
@@ -254,8 +254,8 @@ final class OutboundTransfer {
     return socket
   }
 
-  /// A line of the head, with its end; an empty one ends it. libcurl takes a head that breaks off for an answer. After
-  /// an interim answer (1xx) another head begins; trailers come here, too, and have no empty line behind them.
+  /// Tracks whether the head is complete, because libcurl reports a truncated head as a success. An empty line ends a
+  /// head, and another head follows a 1xx response. Trailers arrive here too, without a final empty line.
   private func receiveHead(_ line: UnsafeRawBufferPointer) -> Int {
     headBytes += line.count
     hasWholeHead = line.count <= 2 || (hasWholeHead && !line.starts(with: "HTTP/".utf8))
@@ -267,12 +267,12 @@ final class OutboundTransfer {
     body.writeBytes(bytes.prefix(room))
     if bytes.count <= room { return bytes.count }
     isCut = true
-    return 0  // an error to libcurl, which ends the transfer
+    return 0  // libcurl treats this as an error and ends the transfer.
   }
 
-  // MARK: - The outcome
+  // MARK: - Results
 
-  /// What `result` means, read while the handle still knows.
+  /// Converts libcurl's result. Must be called before `release`.
   func outcome(_ result: CURLcode) -> Result<OutboundAnswer, OutboundFailure> {
     var microseconds: curl_off_t = 0
     millrace_curl_get_size(easy, CURLINFO_TOTAL_TIME_T, &microseconds)
@@ -299,8 +299,8 @@ final class OutboundTransfer {
         protocolVersion: long(CURLINFO_HTTP_VERSION) == CURL_HTTP_VERSION_2_0 ? .http2 : .http1))
   }
 
-  /// Whether all of the answer came that its head spoke of. Over HTTP/2 a server may answer before it has read the
-  /// request, and then end the stream (RFC 9113 §8.1; nginx does), which libcurl takes for a failure.
+  /// Whether the whole declared body has arrived. An HTTP/2 server such as nginx may respond before it has read the
+  /// request and then reset the stream (RFC 9113 §8.1), which libcurl reports as a failure.
   private var isWhole: Bool {
     var announced: curl_off_t = -1
     millrace_curl_get_size(easy, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &announced)

@@ -1,57 +1,61 @@
-// Decides for one endpoint: how many requests may begin now, what an answer means for its records, when to try again.
+// The delivery decisions for one webhook endpoint: concurrency, rate limiting, retries and disabling.
 import Engine
 import Wire
 
-/// What of a webhook's settings the core goes by.
+/// The webhook settings that the core uses.
 struct WebhookPolicy: Sendable, Equatable {
   var concurrency = 8
-  /// Requests a second; nil: no limit.
+  /// Requests per second, or nil for no limit.
   var rateLimit: Int?
-  /// The n-th failure waits for the n-th of these; after the last the record is given up.
+  /// The delay after each successive failure. A record that fails once more is dead-lettered.
   var retry: [Duration]
-  /// Failing for so long without one success disables the subscription; nil: never.
+  /// The subscription is disabled after failing for this long without a success. Nil never disables it.
   var disableAfter: Duration?
 
-  /// What was not used may be made up for at once up to a tenth of a second's worth.
+  /// Allows bursts of a tenth of a second's requests.
   fileprivate var rate: TokenBucket.Rate? {
     rateLimit.map { TokenBucket.Rate(perSecond: Double($0), burst: max(Double($0) / 10, 1)) }
   }
 }
 
-/// A struct without clock or socket. The runner asks for `credit`, says `begin` and `finish` for each request, and
-/// looks again at `nextDue`. `now` is monotonic.
+/// A state machine without I/O. The runner reads `credit`, calls `begin` and `finish` for each request, and checks
+/// again at `nextDue`. All times are monotonic.
+///
+/// Invariants:
+/// - Every probe is a request in flight: `0 <= circuit.probesInFlight <= inFlight`.
+/// - The concurrency limit is at least 1.
 struct WebhookCore: Sendable {
-  /// A request under way.
+  /// A request in flight.
   struct Attempt: Sendable {
     fileprivate var startedAt: Duration
     fileprivate var isProbe: Bool
     fileprivate var restarts: Int
   }
 
-  /// What a request carried.
+  /// Describes the records in a request.
   struct Cargo: Sendable {
-    /// The same for every attempt, and another for every other record or batch.
+    /// Identifies the record or batch across all of its attempts.
     var identity: UInt64
-    /// 1 for the first attempt; attempts that did not count do not count here either.
+    /// The delivery count, starting at 1. It excludes attempts that did not count as failures.
     var delivery: Int
     var records: Int
   }
 
-  /// What came of it.
+  /// The result of a request.
   struct Result: Sendable {
     var outcome: AttemptOutcome
     var latency: Duration
-    /// Of a 429 or 503.
+    /// The `Retry-After` delay of a 429 or 503 response.
     var retryAfter: Duration?
-    /// A failure that may be about the record alone.
+    /// Whether the failure may be specific to this record.
     var isOwnError = false
   }
 
   struct Decision: Sendable, Equatable {
     var verdict: UnitVerdict
-    /// Why the subscription has to be disabled; nil: it goes on.
+    /// The reason to disable the subscription, or nil if it continues.
     var disable: String?
-    /// The circuit opened or closed by this.
+    /// Whether this result opened or closed the circuit.
     var circuitChanged = false
   }
 
@@ -60,7 +64,7 @@ struct WebhookCore: Sendable {
   private(set) var circuit = Circuit()
   private(set) var inFlight = 0
   private var bucket = TokenBucket()
-  /// Nothing begins before.
+  /// No request starts before this time.
   private(set) var heldUntil: Duration?
   private var failingSince: Duration?
   private var succeededAt: Duration?
@@ -72,7 +76,7 @@ struct WebhookCore: Sendable {
     concurrency = AdaptiveConcurrency(max: policy.concurrency)
   }
 
-  /// Takes other settings; what is known of the endpoint stays.
+  /// Applies new settings and keeps the endpoint's health state.
   mutating func change(_ policy: WebhookPolicy) {
     if policy.concurrency != self.policy.concurrency {
       concurrency.change(max: policy.concurrency)
@@ -81,7 +85,7 @@ struct WebhookCore: Sendable {
     self.policy = policy
   }
 
-  /// Forgets what is known of the endpoint: it is another one, or somebody says that it is well again.
+  /// Resets the endpoint's health state, because the URL has changed or the subscription was re-enabled.
   mutating func restart(_ policy: WebhookPolicy) {
     let old = self
     self = WebhookCore(policy)
@@ -90,15 +94,15 @@ struct WebhookCore: Sendable {
     circuit = Circuit(probesInFlight: old.circuit.probesInFlight)
   }
 
-  // MARK: Beginning
+  // MARK: Starting requests
 
-  /// How many requests may begin now beside those under way.
+  /// Returns how many more requests may start now.
   mutating func credit(now: Duration) -> Int {
     if isDisabled { return 0 }
     if let heldUntil, now < heldUntil { return 0 }
     var room: Int
     if let probes = circuit.room(now: now) {
-      // One goes whatever is still under way from before.
+      // Allow one probe even if older requests still use all of the concurrency.
       room = max(0, min(probes, max(policy.concurrency - inFlight, 1 - circuit.probesInFlight)))
     } else {
       room = max(0, concurrency.current - inFlight)
@@ -109,7 +113,7 @@ struct WebhookCore: Sendable {
     return room
   }
 
-  /// When `credit` may grow by the mere passing of time; nil if not.
+  /// Returns the next time at which `credit` may grow without any other event, if there is one.
   func nextDue(now: Duration) -> Duration? {
     if isDisabled { return nil }
     var due: [Duration] = []
@@ -117,10 +121,10 @@ struct WebhookCore: Sendable {
     if let openUntil = circuit.openUntil, openUntil > now { due.append(openUntil) }
     var bucket = bucket
     if let rate = policy.rate, let wait = bucket.wait(of: rate, at: now) {
-      // A microsecond more, lest rounding wake us a moment too early.
+      // Add a microsecond, so that rounding cannot cause an early wake-up.
       due.append(now + wait + .microseconds(1))
     }
-    // All of them must be over.
+    // Every one of the delays must have passed.
     return due.max()
   }
 
@@ -130,7 +134,7 @@ struct WebhookCore: Sendable {
     return Attempt(startedAt: now, isProbe: circuit.begin(), restarts: restarts)
   }
 
-  // MARK: Ending
+  // MARK: Finishing requests
 
   mutating func finish(
     _ attempt: Attempt, _ cargo: Cargo, _ result: Result, now: Duration, random: inout Random
@@ -138,7 +142,7 @@ struct WebhookCore: Sendable {
     precondition(inFlight > 0 && cargo.delivery > 0 && cargo.records > 0)
     defer { inFlight -= 1 }
     if attempt.restarts != restarts, result.outcome != .delivered {
-      // It speaks of an endpoint that is not asked any more, or that was looked after since.
+      // The attempt started before the last restart, so its failure says nothing about the current endpoint.
       circuit.void(wasProbe: attempt.isProbe)
       return Decision(verdict: .retry(after: .zero, countsAsFailure: false))
     }
@@ -162,13 +166,13 @@ struct WebhookCore: Sendable {
         disable: "the endpoint returned 410 Gone")
     case .void:
       circuit.void(wasProbe: attempt.isProbe)
-      // Whatever it was, it is not over in no time.
+      // Pause briefly, because a local failure is unlikely to clear at once.
       hold(until: now + Self.pauseAfterVoid)
       return Decision(verdict: .retry(after: Self.pauseAfterVoid, countsAsFailure: false))
     case .refused:
       let closed = circuit.lives(wasProbe: attempt.isProbe)
       if closed { concurrency.restart() }
-      // A batch is no record: whichever of it was meant, the others need not wait.
+      // Split a rejected batch, so that its valid records do not wait for the invalid one.
       let verdict =
         cargo.records > 1 ? UnitVerdict.split : next(cargo, result, random: &random)
       return Decision(verdict: verdict, disable: disabling(now), circuitChanged: closed)
@@ -197,7 +201,7 @@ struct WebhookCore: Sendable {
       disable: disabling(now), circuitChanged: opened)
   }
 
-  /// True for a batch that failed twice while the endpoint took others in between.
+  /// Whether a batch has failed repeatedly while the endpoint accepted other requests in between.
   private func isAtFault(_ cargo: Cargo, now: Duration) -> Bool {
     guard cargo.records > 1, cargo.delivery > 1, let succeededAt,
       let waited = policy.retry.indices.contains(cargo.delivery - 2)
@@ -230,55 +234,56 @@ struct WebhookCore: Sendable {
   }
 
   static let exhausted = "every attempt failed"
-  /// After a failure that follows another one: a dead endpoint is not hammered until its circuit opens.
+  /// The pause after consecutive failures, which protects a failing endpoint until the circuit opens.
   static let pauseAfterFailure = Duration.milliseconds(20)
   static let pauseAfterVoid = Duration.milliseconds(100)
 }
 
 // MARK: - Circuit
-//
-// Whether an endpoint is worth asking: closed while it answers, open while it does not, with a probe now and then.
 
-/// Closed, everything goes. Open, nothing goes until its time is over; then (half-open) a request is the probe: any
-/// sign of life closes the circuit, a failure opens it for longer. An endpoint that answers with errors of its own
-/// may have trouble with some records only: it is probed with ever more different ones at once. Times are monotonic.
+/// The circuit breaker for an endpoint. All times are monotonic.
+///
+/// A closed circuit allows all requests. An open one allows none until its interval ends, and is then half-open and
+/// allows a probe. Any sign of health closes the circuit, and a failure opens it for longer. Application errors may
+/// affect only some records, so an endpoint that returns them gets a growing number of concurrent probes.
 struct Circuit: Sendable {
   enum State: String, Sendable { case closed, open, halfOpen = "half_open" }
 
-  /// Failures of so many different records in a row, without one success between them. One record that fails alone
-  /// says nothing about the endpoint.
+  /// The circuit opens when this many different records fail without a success in between. A single failing record says
+  /// nothing about the endpoint.
   static let distinctToOpen = 5
-  /// And these over at least so long, or so many: a schedule of milliseconds has its way first.
+  /// Those failures must also last this long or number `consecutiveToOpen`, so that a fast retry schedule can run
+  /// first.
   static let failingToOpen = Duration.seconds(1)
   static let consecutiveToOpen = 50
-  /// Or so many of the last 64 answers, if so many different records are among them.
+  /// The circuit also opens when this many of the last 64 attempts failed, for at least `distinctToOpen` records.
   static let failuresOf64ToOpen = 58
   static let probeInterval = Duration.seconds(1)
   static let probeIntervalMax = Duration.seconds(60)
-  /// Records that failed as probes and are remembered as such.
+  /// The number of records whose failed probes are remembered.
   static let probedMax = 64
-  /// A record that fails as probe again and again waits for at most so many intervals, so that others are tried, too.
+  /// The maximum delay, in probe intervals, for a record that keeps failing as a probe. The delay lets others be tried.
   static let waitIntervalsMax = 64
 
   private(set) var consecutiveFailures = 0
   private var failingSince: Duration?
-  /// Different records among the consecutive failures, up to `distinctToOpen`.
+  /// The distinct records among the consecutive failures, up to `distinctToOpen`.
   private var distinct: [UInt64] = []
-  /// The last 64 outcomes while closed, newest lowest; 1 is a failure.
+  /// The last 64 outcomes while closed. The lowest bit is the newest, and 1 is a failure.
   private var history: UInt64 = 0
   private var historyCount = 0
-  /// Different records among the failures since it closed, up to `distinctToOpen`.
+  /// The distinct records that have failed since the circuit closed, up to `distinctToOpen`.
   private var failing: [UInt64] = []
   /// Set while open or half-open.
   private(set) var openUntil: Duration?
   private var interval = Duration.zero
-  /// Probes at once.
+  /// The limit on concurrent probes.
   private var width = 1
   private(set) var probesInFlight = 0
   /// How often each record failed as a probe since the circuit opened.
   private var probed: [(record: UInt64, times: Int)] = []
 
-  /// - Parameter probesInFlight: of a circuit that this one takes the place of.
+  /// - Parameter probesInFlight: carried over from the circuit that this one replaces.
   init(probesInFlight: Int = 0) { self.probesInFlight = probesInFlight }
 
   func state(now: Duration) -> State {
@@ -286,7 +291,7 @@ struct Circuit: Sendable {
     return now < openUntil ? .open : .halfOpen
   }
 
-  /// Requests that may begin now; nil: no limit of the circuit's.
+  /// Returns how many requests may start now, or nil if the circuit imposes no limit.
   func room(now: Duration) -> Int? {
     switch state(now: now) {
     case .closed: nil
@@ -295,14 +300,14 @@ struct Circuit: Sendable {
     }
   }
 
-  /// A request begins; true if it is a probe.
+  /// Records the start of a request, and returns whether it is a probe.
   mutating func begin() -> Bool {
     guard openUntil != nil else { return false }
     probesInFlight += 1
     return true
   }
 
-  /// A sign of life.
+  /// Records a response that shows that the endpoint is healthy.
   /// - Returns: true if that closed the circuit.
   @discardableResult
   mutating func lives(wasProbe: Bool) -> Bool {
@@ -322,12 +327,12 @@ struct Circuit: Sendable {
     return true
   }
 
-  /// It says nothing of the endpoint.
+  /// Records an attempt that says nothing about the endpoint.
   mutating func void(wasProbe: Bool) {
     if wasProbe { probesInFlight -= 1 }
   }
 
-  /// A request that began while the circuit was closed failed.
+  /// Records the failure of a request that started while the circuit was closed.
   /// - Returns: true if that opened the circuit.
   mutating func failed(_ record: UInt64, now: Duration, random: inout Random) -> Bool {
     consecutiveFailures += 1
@@ -350,19 +355,20 @@ struct Circuit: Sendable {
     return true
   }
 
-  /// A probe failed. Returns how long its record waits: longer each time, so that no record is all that is tried.
-  /// - Parameter widthMax: how many may go at once if it may have been about the record alone; nil: it was not.
+  /// Records a failed probe, and returns the record's retry delay. The delay grows so that other records get probed
+  /// too.
+  /// - Parameter widthMax: the limit on concurrent probes if the failure may be specific to the record, otherwise nil.
   mutating func probeFailed(
     _ record: UInt64, widthMax: Int?, now: Duration, random: inout Random
   ) -> Duration {
     probesInFlight -= 1
     consecutiveFailures += 1
     guard let openUntil else { return .zero }
-    // The first failure ends the round for all.
+    // The first failed probe of a round reopens the circuit.
     if now >= openUntil {
       width = min(width * 2, widthMax ?? 1)
       interval = min(interval * 2, Self.probeIntervalMax)
-      // About a probe a second until one gets through: each may be the one.
+      // Keep to about one probe per second, because any other record might succeed.
       if widthMax != nil { interval = min(interval, Self.probeInterval * width) }
       self.openUntil = now + interval.jittered(&random)
     }
@@ -389,28 +395,26 @@ struct Circuit: Sendable {
 }
 
 extension Duration {
-  /// Give or take a fifth, so that what failed together does not come back together.
+  /// Varies the duration by up to 20% either way, so that simultaneous failures are not retried simultaneously.
   func jittered(_ random: inout Random) -> Duration {
     let milli = Double(random.below(401)) / 1000
     return self * (0.8 + milli)
   }
 }
 
-// MARK: - Pace
-//
-// How many requests at once and how many a second an endpoint is given.
+// MARK: - Adaptive concurrency
 
-/// Adapts the number of requests at once to what an endpoint can take: additive increase, multiplicative decrease
-/// (Chiu and Jain, 1989), started slowly as TCP is (RFC 5681 §3.1), held back when answers grow slow as in Netflix'
-/// concurrency-limits (Gradient2). Times are monotonic.
+/// Adapts the number of concurrent requests to an endpoint's capacity. It uses additive increase and multiplicative
+/// decrease (Chiu and Jain, 1989), TCP's slow start (RFC 5681 §3.1), and a decrease on rising latency like Gradient2 in
+/// Netflix's concurrency-limits. All times are monotonic.
 struct AdaptiveConcurrency: Sendable {
-  /// As the operator allows it.
+  /// The configured upper limit.
   private(set) var max: Int
   private var limit = 1.0
-  /// Below it one more for each success, above it one more for each round of them.
+  /// Below this threshold the limit grows by one per success, and above it by one per round of successes.
   private var slowStartBelow: Double
   private var decreasedAt: Duration?
-  /// Seconds that a success takes: of late, and in the long run.
+  /// The short-term and long-term moving averages of successful requests' latency, in seconds.
   private var shortLatency: Double?
   private var longLatency: Double = 0
 
@@ -419,7 +423,7 @@ struct AdaptiveConcurrency: Sendable {
     slowStartBelow = Double(max)
   }
 
-  /// Requests at once, now: 1 to `max`.
+  /// The current limit, from 1 to `max`.
   var current: Int { Int(limit) }
 
   mutating func change(max: Int) {
@@ -428,7 +432,7 @@ struct AdaptiveConcurrency: Sendable {
     slowStartBelow = Double(max)
   }
 
-  /// - Parameter inFlight: with this one. A limit that nobody reaches proves nothing and does not grow.
+  /// - Parameter inFlight: includes this request. The limit grows only while at least half of it is in use.
   mutating func succeeded(latency: Duration, startedAt: Duration, inFlight: Int, now: Duration) {
     let seconds = latency / .seconds(1)
     let short = shortLatency.map { $0 + (seconds - $0) / 16 } ?? seconds
@@ -445,14 +449,14 @@ struct AdaptiveConcurrency: Sendable {
     decrease(to: 0.5, startedAt: startedAt, now: now)
   }
 
-  /// Begins anew: the endpoint was away.
+  /// Returns to slow start after an outage.
   mutating func restart() {
     slowStartBelow = Swift.max(limit / 2, 2)
     limit = 1
     shortLatency = nil
   }
 
-  /// Once for all requests that were under way at the last decrease: they tell of the same trouble.
+  /// Ignores requests that started before the last decrease, because they report the same overload.
   private mutating func decrease(to share: Double, startedAt: Duration, now: Duration) {
     if let decreasedAt, startedAt < decreasedAt { return }
     decreasedAt = now
@@ -460,6 +464,6 @@ struct AdaptiveConcurrency: Sendable {
     slowStartBelow = limit
   }
 
-  /// Slower by less than this is no sign of anything.
+  /// Latency increases below this many seconds are noise.
   private static let slack = 0.02
 }

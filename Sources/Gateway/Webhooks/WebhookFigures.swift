@@ -1,11 +1,11 @@
-// What webhooks count, for /metrics: by subscription for the first ones, in sum for all.
+// The webhook metrics. The first subscriptions get their own series, and the others are summed.
 import Engine
 import Synchronization
 import Wire
 
-/// Of one subscription. Written on its executor, read by whoever answers `/metrics`.
+/// The metrics of one subscription. Written on its executor and read from any thread.
 final class WebhookFigures: Sendable {
-  /// Of an answer's status; `none`: there was no answer.
+  /// The class of a response status. `none` means that there was no response.
   enum StatusClass: String, CaseIterable, Sendable {
     case success = "2xx"
     case redirect = "3xx"
@@ -16,7 +16,7 @@ final class WebhookFigures: Sendable {
 
   struct Values: Sendable {
     var attempts = [Int](repeating: 0, count: StatusClass.allCases.count)
-    /// nil: it does not deliver now.
+    /// Nil while the webhook is inactive.
     var circuit: Circuit.State?
     var concurrency = 0
     var inFlight = 0
@@ -41,16 +41,16 @@ final class WebhookFigures: Sendable {
   func read() -> Values { values.withLock { $0 } }
 }
 
-/// Of all together.
+/// The metrics of all webhooks together.
 final class WebhookTotals: Sendable {
   private let latency = Mutex(LatencyHistogram())
 
-  /// From a record's append to the 2xx that it got.
+  /// Records the time from a record's append to its 2xx response.
   func delivered(after duration: Duration) {
     latency.withLock { $0.record(max(duration, .zero)) }
   }
 
-  /// - Parameter webhooks: by name.
+  /// - Parameter webhooks: sorted by name.
   func samples(_ webhooks: [(name: String, figures: WebhookFigures)]) -> [MetricSample] {
     let all = webhooks.map { (name: $0.name, values: $0.figures.read()) }
     var samples: [MetricSample] = []
