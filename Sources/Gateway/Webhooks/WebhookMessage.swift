@@ -1,18 +1,18 @@
-// What is posted for a delivery: its body, its headers, and its id, which is the same for every attempt.
+// Builds the body, headers and ID of a webhook request.
 import Engine
 import NIOCore
 import Wire
 
-/// One message, the same for every attempt but for what `seal` adds.
+/// The parts of a request that are the same for every attempt. `WebhookSetup.request` adds the timestamp and signature.
 struct WebhookMessage: Sendable {
-  /// `webhook-id`.
+  /// The value of the `webhook-id` header.
   var id: String
   var identity: UInt64
   var headers: OutboundHeaders
   var body: ByteBuffer
   var records: [AttemptRecords]
   var recordCount: Int
-  /// Of the first record.
+  /// The delivery count of the first record.
   var delivery: Int
   /// When the last record was appended.
   var appendedAt: Timestamp
@@ -24,10 +24,10 @@ struct WebhookMessageWriter: Sendable {
   private let source: EventSource
   private let subscription: String
   private let stream: String
-  /// Part of every message's id.
+  /// Included in every message ID.
   private let incarnation: UInt64
   private let shards: [ShardID]
-  /// The operator's own, in order of name.
+  /// The configured custom headers, sorted by name.
   private let headers: [(name: String, value: String)]
 
   init(
@@ -43,7 +43,7 @@ struct WebhookMessageWriter: Sendable {
     headers = webhook.headers.map { ($0.key, $0.value) }.sorted { $0.0 < $1.0 }
   }
 
-  /// The message of these records; never none.
+  /// Builds the message for `pieces`, which must contain at least one record.
   func message(_ pieces: [Delivery.Piece]) -> WebhookMessage {
     let records = Self.runs(of: pieces)
     let digest = digest(of: records)
@@ -76,7 +76,7 @@ struct WebhookMessageWriter: Sendable {
     return message
   }
 
-  /// A message that is no record's: an event of type `millrace.test`.
+  /// Builds a test message: an event of type `millrace.test` without a record.
   func test(at now: Timestamp, id: UInt64) -> WebhookMessage {
     let name = "test-" + String(id, radix: 36)
     var message = WebhookMessage(
@@ -100,7 +100,7 @@ struct WebhookMessageWriter: Sendable {
     } else {
       message.headers.add(
         "content-type", format == .batch ? DeliveryText.structuredBatch : DeliveryText.structured)
-      // Names and times need no escapes.
+      // Names and times need no JSON escaping.
       let members = attributes.map { "\"\($0.0)\":\"\($0.1)\"" }.joined(separator: ",")
       let event = "{\(members),\"datacontenttype\":\"application/json\",\"data\":\(data)}"
       message.body.writeString(format == .batch ? "[\(event)]" : event)
@@ -110,7 +110,7 @@ struct WebhookMessageWriter: Sendable {
 
   private static let testType = "millrace.test"
 
-  /// The records in order of delivery, what one shard gave in a row together.
+  /// Groups the records, in delivery order, into ascending runs from one shard.
   private static func runs(of pieces: [Delivery.Piece]) -> [AttemptRecords] {
     var runs: [AttemptRecords] = []
     for piece in pieces {
@@ -124,8 +124,8 @@ struct WebhookMessageWriter: Sendable {
     return runs
   }
 
-  /// SHA-256 over what names the records for ever, by shard and offset: after a restart the same records may come in
-  /// another order, and in other chunks.
+  /// Hashes the records' shards and offsets in sorted order. The ID must stay the same after a restart, when the
+  /// records may arrive in a different order and in different chunks.
   private func digest(of records: [AttemptRecords]) -> [UInt8] {
     var offsets: [(shard: Int, offsets: [Offset])] = []
     for run in records.count == 1 ? records : records.sorted(by: { $0.shard < $1.shard }) {

@@ -1,10 +1,10 @@
-// One webhook at work: takes deliveries as fast as its endpoint can take them, posts them, and settles what came of it.
+// Runs one webhook: receives deliveries at the endpoint's pace, posts them, and settles them according to the result.
 import Engine
 import Logging
 import NIOCore
 import Wire
 
-/// What every runner works with.
+/// The dependencies that all runners share.
 struct WebhookServices: Sendable {
   let engine: Engine
   let client: OutboundClient
@@ -13,7 +13,7 @@ struct WebhookServices: Sendable {
   let totals: WebhookTotals
 }
 
-/// Lives on the executor of its subscription's owner. The core decides, this obeys.
+/// Performs the I/O for a `WebhookCore`. Confined to the executor of the subscription's owner.
 final class WebhookRunner {
   private let services: WebhookServices
   private let executor: any Executor
@@ -23,11 +23,11 @@ final class WebhookRunner {
   private var setup: WebhookSetup?
   private var core: WebhookCore
   private(set) var log = AttemptLog()
-  /// Requests under way that settle a delivery.
+  /// The delivery requests in flight, excluding tests and resends.
   private var inFlight = 0
   private var link = Link.none
   private var attachFailures = 0
-  /// Deliveries that the owner may still hand over.
+  /// The number of deliveries that the owner may still send.
   private var granted = 0
   private var asksForNew = false
   private var timer: (due: Duration, job: ScheduledJob)?
@@ -39,7 +39,7 @@ final class WebhookRunner {
     case none
     case joining
     case joined(Attachment)
-    /// The link is to be made anew once nothing is in flight: batches come by another one than records.
+    /// The runner detaches once nothing is in flight. A change of the batching settings needs a new attachment.
     case leaving(Attachment)
   }
 
@@ -55,9 +55,9 @@ final class WebhookRunner {
     core = WebhookCore(WebhookPolicy(retry: []))
   }
 
-  // MARK: What it is meant to be
+  // MARK: Configuration
 
-  /// Takes the subscription as it is now. To be called once at the beginning, too.
+  /// Applies the subscription's current settings. Must also be called once after initialization.
   func update(to subscription: Subscription) {
     let old = setup
     let wasActive = self.subscription.spec.state == .active
@@ -69,12 +69,12 @@ final class WebhookRunner {
     do throws(OutboundURLFault) {
       setup = try WebhookSetup(webhook, subscription, stream)
     } catch {
-      // It was checked when it was taken; a later version may be stricter.
+      // The URL was valid when it was stored, but a later version may be stricter.
       retire()
       return disable("the webhook URL cannot be used: \(error)")
     }
     self.setup = setup
-    // Another endpoint, or one that somebody says is well again, is not judged by what was.
+    // Earlier failures do not count against a new URL or a re-enabled subscription.
     if old?.webhook.url != webhook.url || !wasActive {
       core.restart(WebhookPolicy(webhook))
     } else {
@@ -84,14 +84,14 @@ final class WebhookRunner {
     pump()
   }
 
-  /// It is no webhook, or has no stream any more.
+  /// Stops delivering, because the subscription is no longer a webhook or its stream was deleted.
   private func retire() {
     setup = nil
     leave()
     pump()
   }
 
-  /// Takes no more over this link: it was made for other settings.
+  /// Stops requesting deliveries on the current attachment.
   private func leave() {
     guard case .joined(let attachment) = link else { return }
     link = .leaving(attachment)
@@ -99,13 +99,13 @@ final class WebhookRunner {
     attachment.credit(0)
   }
 
-  /// The subscription is no more.
+  /// Stops for good, because the subscription was deleted or has moved to another node.
   func end() {
     isStopping = true
     retire()
   }
 
-  /// Begins no more requests and calls `whenIdle` once those under way are settled.
+  /// Starts no more requests, and calls `whenIdle` once those in flight are settled.
   func drain(_ whenIdle: @escaping () -> Void) {
     isStopping = true
     self.whenIdle = whenIdle
@@ -116,7 +116,7 @@ final class WebhookRunner {
     !isStopping && setup != nil && subscription.spec.state == .active
   }
 
-  // MARK: The link to the owner
+  // MARK: Attaching to the owner
 
   private func join(_ setup: WebhookSetup) {
     link = .joining
@@ -129,7 +129,7 @@ final class WebhookRunner {
       reply: { runner.value.joined($0, units: setup.units) })
   }
 
-  /// - Parameter units: what was asked for; the settings may have changed since.
+  /// - Parameter units: the batching that was requested. The settings may have changed since.
   private func joined(
     _ result: Result<Attachment, SubscriptionError>, units: ConsumerOptions.Units?
   ) {
@@ -149,7 +149,7 @@ final class WebhookRunner {
     }
   }
 
-  /// The owner cannot serve now: its disk is full, say. It is asked again, ever less often.
+  /// Retries with backoff while the owner is unavailable, for example because its disk is full.
   private func joinLater(_ error: SubscriptionError) {
     attachFailures += 1
     let wait = min(Duration.seconds(1 << min(attachFailures - 1, 5)), .seconds(30))
@@ -177,7 +177,7 @@ final class WebhookRunner {
     }
   }
 
-  /// Says how many deliveries may come, and looks again when the core wants it. After everything that happens.
+  /// Updates the attachment, the credit and the timer. Must be called after every event.
   private func pump() {
     if inFlight == 0 {
       if case .leaving(let attachment) = link {
@@ -194,7 +194,7 @@ final class WebhookRunner {
     var credit = 0
     if case .joined(let attachment) = link {
       credit = isActive ? core.credit(now: now) : 0
-      // A few events that the endpoint cannot take would be all that it is ever probed with.
+      // Prefer new records as probes. Otherwise a few records that always fail could keep the circuit open.
       let newFirst = core.circuit.state(now: now) != .closed
       if credit != granted || newFirst != asksForNew {
         (granted, asksForNew) = (credit, newFirst)
@@ -221,9 +221,9 @@ final class WebhookRunner {
     )
   }
 
-  // MARK: A delivery
+  // MARK: Deliveries
 
-  /// A request under way, and what it settles.
+  /// A request in flight and the lease that it settles.
   private struct Flight: Sendable {
     var lease: LeaseID
     var attempt: WebhookCore.Attempt
@@ -232,7 +232,7 @@ final class WebhookRunner {
   }
 
   private func post(_ delivery: Delivery) {
-    // Over a link that is being left, several records may come where one request carries one.
+    // Return deliveries from an outdated attachment, whose batching may not match the current format.
     guard let setup, isActive, case .joined = link else {
       return settle(delivery.lease, .retry(after: .zero, countsAsFailure: false))
     }
@@ -276,7 +276,7 @@ final class WebhookRunner {
 
   private func settle(_ lease: LeaseID, _ verdict: UnitVerdict) {
     switch link {
-    // An answer that is stale, or cannot be stored, means that the owner has begun anew: it delivers again.
+    // If the settlement is stale or cannot be stored, the owner has restarted and will redeliver the records.
     case .joined(let attachment), .leaving(let attachment): attachment.settle(lease, verdict)
     case .none, .joining: break
     }
@@ -290,7 +290,7 @@ final class WebhookRunner {
   }
 
   private func disable(_ reason: String) {
-    // Said once: the change comes back to `update`.
+    // Disable only once. The state change comes back through `update`.
     if case .disabled = subscription.spec.state { return }
     services.logger.warning(
       "a webhook was disabled",
@@ -300,7 +300,7 @@ final class WebhookRunner {
     services.engine.setState(
       of: subscription, to: .disabled(reason: reason, at: services.clock.now), on: executor
     ) {
-      // Until a restart the core holds everything back all the same.
+      // The core still blocks all requests until the server restarts.
       if case .failure(let error) = $0 {
         logger.error(
           "could not disable a webhook",
@@ -309,9 +309,9 @@ final class WebhookRunner {
     }
   }
 
-  // MARK: By hand
+  // MARK: Tests and resends
 
-  /// Posts a message that settles nothing, whatever the state; `reply` runs on this executor.
+  /// Posts a message without settling any record, even if the webhook is inactive. `reply` runs on this executor.
   func postAside(
     _ cause: WebhookAttempt.Cause, _ message: WebhookMessage,
     reply: @escaping (WebhookAttempt) -> Void
@@ -328,10 +328,10 @@ final class WebhookRunner {
     }
   }
 
-  /// How messages are written now; nil: it is no webhook, or its stream is gone.
+  /// Nil if the subscription is not a webhook or its stream was deleted.
   var messages: WebhookMessageWriter? { setup?.messages }
 
-  /// A message for `:test`; nil as `messages`.
+  /// Returns a message for `:test`, or nil if `messages` is nil.
   func testMessage() -> WebhookMessage? {
     messages?.test(at: services.clock.now, id: random.next())
   }
@@ -351,20 +351,20 @@ final class WebhookRunner {
 
 // MARK: - Webhook setup
 //
-// What follows from a webhook's settings, made once for each change of them.
+// The values that are derived from a webhook's settings, rebuilt whenever those change.
 
 struct WebhookSetup: Sendable {
   let webhook: WebhookSpec
   let messages: WebhookMessageWriter
-  /// nil: a record a request.
+  /// The batching options, or nil for one record per request.
   let units: ConsumerOptions.Units?
   private let target: OutboundTarget
-  /// By every key there is, and by those that do not expire.
+  /// Signs with all secrets until `expiry`. After that, `laterSigner` signs with those that remain.
   private let signer: WebhookSigner
   private let laterSigner: WebhookSigner
   private let expiry: Timestamp?
 
-  /// - Throws: what is wrong with its URL.
+  /// - Throws: if the webhook's URL is invalid.
   init(
     _ webhook: WebhookSpec, _ subscription: Subscription, _ stream: Stream
   ) throws(OutboundURLFault) {
@@ -377,7 +377,7 @@ struct WebhookSetup: Sendable {
       webhook.format == .batch
       ? ConsumerOptions.Units(recordsMax: webhook.batchRecordsMax, linger: webhook.batchLinger)
       : nil
-    // More than one secret can be there only while one of them is being replaced.
+    // There is more than one secret only during a rotation.
     let expiry = webhook.secrets.compactMap(\.expiresAt).min()
     self.expiry = expiry
     let start = Timestamp(milliseconds: .min)
@@ -385,7 +385,7 @@ struct WebhookSetup: Sendable {
     laterSigner = WebhookSigner(secrets: webhook.keys(at: expiry ?? start))
   }
 
-  /// One attempt of `message`.
+  /// Builds the signed request for one attempt of `message`.
   func request(_ message: WebhookMessage, at now: Timestamp) -> OutboundRequest {
     let signer = expiry.map { now < $0 } ?? true ? signer : laterSigner
     var headers = message.headers

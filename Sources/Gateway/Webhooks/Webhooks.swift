@@ -1,4 +1,4 @@
-// Every webhook's runner: made when its subscription is, told of changes, found for routes, drained at the end.
+// Manages the webhook runners: creates one for each webhook subscription, updates it, and drains it at shutdown.
 import Engine
 import Logging
 import NIOCore
@@ -11,7 +11,7 @@ public final class Webhooks: Sendable {
   private let random: Mutex<Random>
   private let isStopping = Atomic<Bool>(false)
 
-  /// - Parameter seed: of the jitter; another one for each process.
+  /// - Parameter seed: seeds the retry jitter, and should differ between processes.
   public init(
     engine: Engine, client: OutboundClient, clock: any TimeSource, logger: Logger, seed: UInt64
   ) {
@@ -20,10 +20,10 @@ public final class Webhooks: Sendable {
     random = Mutex(Random(seed: seed))
   }
 
-  /// Begins to deliver for every subscription that there is, some at a time, and follows what changes.
+  /// Starts the runners of all existing webhooks in batches, and then follows subscription changes.
   public func start(on executor: any Executor) {
     services.engine.watchSubscriptions { [weak self] in self?.receive($0) }
-    // Each node delivers for the subscriptions that live there.
+    // Each node delivers only for the subscriptions that it owns.
     services.engine.watchPlacement { [weak self, executor] in
       guard let self else { return }
       executor.execute { self.start(on: executor, after: nil) }
@@ -38,7 +38,7 @@ public final class Webhooks: Sendable {
     executor.execute { [weak self, executor] in self?.start(on: executor, after: last.name) }
   }
 
-  /// Subscriptions looked at in one go: beginning with many holds no event loop for long.
+  /// The subscriptions processed per task, so that starting many does not block an event loop.
   private static let startSlice = 100
 
   private func receive(_ change: SubscriptionChange) {
@@ -67,7 +67,7 @@ public final class Webhooks: Sendable {
         return
       }
       if let runner = holder.runner {
-        // What was read at the start may come after a change.
+        // The initial scan may report a subscription after a newer change to it.
         guard runner.subscription.revision <= subscription.revision else { return }
         return runner.update(to: subscription)
       }
@@ -78,7 +78,7 @@ public final class Webhooks: Sendable {
     }
   }
 
-  /// The slot of a webhook, made now if there is none; nil for a subscription that never was one.
+  /// Returns a webhook's slot, creating it if necessary. Returns nil for a subscription that has never been a webhook.
   private func slot(for subscription: Subscription) -> WebhookSlot? {
     let seed = random.withLock { $0.next() }
     return slots.withLock { slots in
@@ -90,13 +90,14 @@ public final class Webhooks: Sendable {
     }
   }
 
-  /// Calls `body` with the subscription's runner, on its executor; with nil if it has none.
+  /// Calls `body` on the subscription's executor with its runner, or with nil if it has none.
   func withRunner(
     of subscription: Subscription, _ body: @escaping @Sendable (WebhookRunner?) -> Void
   ) {
     let executor = subscription.journal.executor
     if slots.withLock({ $0[subscription.incarnation] }) == nil {
-      // It can be seen a moment before it is announced; should it be gone by now, that was announced already.
+      // A subscription is visible shortly before its creation is announced. If it has been deleted meanwhile, that
+      // notification has already passed, so remove the slot here.
       update(subscription)
       let known = services.engine.subscription(named: subscription.name)
       if known?.incarnation != subscription.incarnation { receive(.deleted(subscription)) }
@@ -104,7 +105,7 @@ public final class Webhooks: Sendable {
     guard let slot = slots.withLock({ $0[subscription.incarnation] }) else {
       return executor.run { body(nil) }
     }
-    // Behind the job that makes the runner, which may have been queued on this very thread.
+    // Always enqueue, because the task that creates the runner may be queued on this same thread.
     executor.execute { body(slot.holder.value.runner) }
   }
 
@@ -113,8 +114,8 @@ public final class Webhooks: Sendable {
     return services.totals.samples(webhooks.map { ($0.name, $0.figures) })
   }
 
-  /// Begins no more requests, and returns once those under way are settled or `grace` is over; what is then still
-  /// under way is given up, and delivered again by the next start.
+  /// Starts no more requests, and returns once those in flight are settled or `grace` has passed. Requests that are
+  /// still in flight are then aborted, and their records are redelivered after the next start.
   public func drain(within grace: Duration, on executor: any Executor) async {
     isStopping.store(true, ordering: .releasing)
     let slots = slots.withLock { Array($0.values) }
@@ -134,7 +135,7 @@ public final class Webhooks: Sendable {
 }
 
 extension Gateway {
-  /// Calls `body` with the subscription's runner, on its executor; with nil if it has none.
+  /// Calls `body` on the subscription's executor with its runner, or with nil if it has none.
   func withRunner(
     of subscription: Subscription, _ body: @escaping @Sendable (WebhookRunner?) -> Void
   ) {
@@ -145,7 +146,7 @@ extension Gateway {
   }
 }
 
-/// A webhook's place, for as long as its subscription lives.
+/// Holds a webhook's runner and metrics for the lifetime of its subscription.
 private final class WebhookSlot: Sendable {
   final class Holder {
     var runner: WebhookRunner?
@@ -163,7 +164,7 @@ private final class WebhookSlot: Sendable {
   }
 }
 
-/// Opens once, when its count is down to nothing or it is told to.
+/// Opens once, when its count reaches zero or `open` is called.
 private final class Latch: Sendable {
   private struct State {
     var count: Int

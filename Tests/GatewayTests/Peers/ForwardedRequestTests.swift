@@ -1,4 +1,4 @@
-// Requests that reach a node which does not own what they are about.
+// Tests requests that reach a node which does not own their resource.
 import Engine
 import NIOCore
 import Testing
@@ -28,7 +28,7 @@ extension TestNode {
   }
 }
 
-/// Two nodes with the same subscription, which the second owns and the first does not.
+/// Runs `body` with two nodes that have the same subscription, which the second node owns.
 private func withOwner(
   _ gateway: GatewayConfiguration = GatewayConfiguration(),
   _ body: @Sendable @escaping (TestNode, TestNode) async throws -> Void
@@ -50,7 +50,7 @@ private func pull(_ client: Client, wait: String, _ lines: String = "") throws -
 }
 
 struct PassedRequestTests {
-  @Test func `a request is served by the owner, under its own name`() async throws {
+  @Test func `the owner serves a forwarded request under the same request ID`() async throws {
     try await withOwner { one, two in
       try await two.append("1\n2\n")
       let client = try Client(port: one.server.port)
@@ -59,13 +59,13 @@ struct PassedRequestTests {
       #expect(answer.headers["request-id"] == "mine")
       #expect(answer.headers["content-type"] == "application/json")
       #expect(try client.get("/v1/subscriptions/work").status == 200)
-      // What does not exist, and what belongs to nobody, is answered here.
+      // Requests for missing resources and for resources without an owner are served locally.
       #expect(try client.get("/v1/subscriptions/other").status == 404)
       #expect(try client.get("/v1/streams/orders").status == 200)
     }
   }
 
-  @Test func `events come through as they happen, and end with their client`() async throws {
+  @Test func `events are relayed as they happen until the client disconnects`() async throws {
     try await withOwner { one, two in
       let client = try Client(port: one.server.port)
       try client.send(
@@ -86,7 +86,7 @@ struct PassedRequestTests {
     }
   }
 
-  @Test func `a pull whose client says no more is answered with nothing`() async throws {
+  @Test func `a pull returns no messages once its client has half-closed`() async throws {
     try await withOwner { one, two in
       let client = try Client(port: one.server.port)
       let body = "{\"wait\":\"30s\"}"
@@ -99,13 +99,13 @@ struct PassedRequestTests {
     }
   }
 
-  @Test func `an owner that is looked for is found`() async throws {
+  @Test func `forwarding retries until the owner is known`() async throws {
     try await withOwner { one, two in
       one.home.withLock { $0 = .nowhere("it is on its way") }
       one.executor.schedule(after: .milliseconds(200)) {
         one.home.withLock { $0 = .node(two.id) }
       }
-      // Its own view comes later still: until then it says that it is not the owner.
+      // The owner's own view changes even later. Until then it responds that it is not the owner.
       two.home.withLock { $0 = .node(one.id) }
       two.executor.schedule(after: .milliseconds(500)) { two.home.withLock { $0 = .here } }
       let client = try Client(port: one.server.port)
@@ -113,7 +113,7 @@ struct PassedRequestTests {
     }
   }
 
-  @Test func `an owner that stops does not have the last word`() async throws {
+  @Test func `a request that a stopping owner rejects is retried`() async throws {
     try await withOwner { one, two in
       await two.test.gateway.drain()
       one.executor.schedule(after: .milliseconds(300)) { one.home.withLock { $0 = .here } }
@@ -122,7 +122,7 @@ struct PassedRequestTests {
     }
   }
 
-  @Test func `HEAD says how long GET's answer is, and attaches no consumer`() async throws {
+  @Test func `HEAD reports the length of GET and attaches no consumer`() async throws {
     try await withOwner { one, two in
       let client = try Client(port: one.server.port)
       func head(_ path: String) throws -> ClientAnswer {
@@ -138,7 +138,7 @@ struct PassedRequestTests {
     }
   }
 
-  @Test func `what was passed on is not passed on again`() async throws {
+  @Test func `a forwarded request is not forwarded again`() async throws {
     try await withOwner { one, two in
       two.home.withLock { $0 = .node(one.id) }
       var raw = try RawNode(two)
@@ -152,7 +152,7 @@ struct PassedRequestTests {
   }
 
   @Test(arguments: [false, true])
-  func `a server that stops sends passed-on readers away with an event`(isQuiet: Bool)
+  func `a stopping server ends forwarded event streams with an event`(isQuiet: Bool)
     async throws
   {
     var gateway = GatewayConfiguration()

@@ -1,4 +1,4 @@
-// Calls that leave in one tick, and so in one request: each is as if it had gone alone.
+// Tests that bundled calls behave as if each had been sent on its own.
 import Engine
 import NIOCore
 import Samples
@@ -8,7 +8,7 @@ import Wire
 @testable import Gateway
 
 extension TestNode {
-  /// Makes the calls in one tick; the answers come with their places.
+  /// Makes all calls in one event-loop iteration, and yields each result with its call's index.
   fileprivate func burst(
     _ calls: [(text: String, time: Duration)], to other: TestNode
   ) -> AsyncStream<(place: Int, text: String)> {
@@ -23,7 +23,7 @@ extension TestNode {
     return answers
   }
 
-  /// The second answer comes behind the word on bundles.
+  /// Connects and makes two calls. The second result arrives after the peer has confirmed that it supports bundles.
   fileprivate func meet(_ other: TestNode) async {
     for _ in 0..<2 { #expect(await call(other, "hello").text == "hello") }
     other.host.heard.withLock { $0 = [] }
@@ -33,7 +33,7 @@ extension TestNode {
 private let long = Duration.seconds(120)
 
 struct PeerBundleTests {
-  @Test(arguments: seeds()) func `each gets its own answer, and short ones come in order`(
+  @Test(arguments: seeds()) func `each call gets its own result, and small calls arrive in order`(
     seed: UInt64
   ) async throws {
     try await withNodes { one, two in
@@ -65,7 +65,7 @@ struct PeerBundleTests {
     }
   }
 
-  @Test func `a hundred are one request, and none waits for another`() async throws {
+  @Test func `a hundred calls share one request and complete independently`() async throws {
     try await withNodes { one, two in
       await one.meet(two)
       let before = try await two.server.counters().requestsHTTP2
@@ -81,7 +81,7 @@ struct PeerBundleTests {
     }
   }
 
-  @Test func `each has its own time`() async throws {
+  @Test func `each call keeps its own timeout`() async throws {
     try await withNodes { one, two in
       await one.meet(two)
       let brief = Duration.milliseconds(50)
@@ -89,12 +89,12 @@ struct PeerBundleTests {
       var answers: [Int: String] = [:]
       for await (place, text) in one.burst(calls, to: two).prefix(4) { answers[place] = text }
       #expect(answers[0] == "later" && answers[3] == "later")
-      // On a busy machine the time may be up before they have left.
+      // On a busy machine, the calls may time out before they are sent.
       for place in 1...2 { #expect(["lost", "unreachable"].contains(answers[place])) }
     }
   }
 
-  @Test func `nothing is done for a stranger, or of a bundle that is not whole`() async throws {
+  @Test func `an unauthenticated or malformed bundle has no effect`() async throws {
     try await withNodes { _, two in
       let first: [UInt8] = [2, 0, 0, 0, 104, 105]
       var raw = try RawNode(two)

@@ -1,4 +1,4 @@
-// Messages between two nodes over real sockets: answers, streams, limits, and every way in which one can be gone.
+// Tests calls and streams between two nodes over real sockets, including timeouts and connection failures.
 import Engine
 import NIOCore
 import NIOPosix
@@ -20,7 +20,7 @@ private func feed(
 }
 
 struct PeerCallTests {
-  @Test func `a message is answered, small or large, either way`() async throws {
+  @Test func `small and large calls succeed in both directions`() async throws {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       #expect(await two.call(one, "and back").text == "and back")
@@ -30,7 +30,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `a thousand messages at once are answered, each with its own`() async throws {
+  @Test func `a thousand concurrent calls each get their own response`() async throws {
     try await withNodes { one, two in
       await withTaskGroup(of: Bool.self) { group in
         for number in 0..<1000 {
@@ -41,7 +41,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `a stream comes whole and in order, and ends`() async throws {
+  @Test func `a stream delivers all messages in order and then ends`() async throws {
     try await withNodes { one, two in
       var sizes: [Int] = []
       for await event in feed(one, two, "count 600").0 {
@@ -57,7 +57,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `a stream that is let go of ends at the other node`() async throws {
+  @Test func `cancelling a stream ends it on the other node`() async throws {
     try await withNodes { one, two in
       let (events, stream) = feed(one, two, "flow 10")
       for await _ in events { break }
@@ -67,7 +67,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `a message is not answered in time`() async throws {
+  @Test func `a call that times out is lost, and later calls succeed`() async throws {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       #expect(await one.call(two, "never", within: .milliseconds(50)).text == "lost")
@@ -75,8 +75,8 @@ struct PeerCallTests {
     }
   }
 
-  /// nghttp2 tells a peer that resets hundreds of streams at once to go, which clients do that leave together.
-  @Test func `a connection that takes no more requests ends what it has begun`() async throws {
+  /// nghttp2 sends GOAWAY to a peer that resets hundreds of streams at once, as happens when many clients disconnect.
+  @Test func `calls in flight finish after GOAWAY`() async throws {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       async let later = one.call(two, "later", within: .seconds(120))
@@ -85,7 +85,7 @@ struct PeerCallTests {
           group.addTask { _ = await one.call(two, "never", within: .milliseconds(300)) }
         }
       }
-      // One that leaves before the connection's end was heard of is not looked at, and may be sent again.
+      // A call that is sent before the GOAWAY arrives is not processed, and may be retried.
       var another = await one.call(two, "on another").text
       if another == "unreachable" { another = await one.call(two, "on another").text }
       #expect(another == "on another")
@@ -93,7 +93,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `a node that nobody knows, or that does not listen, got nothing`() async throws {
+  @Test func `a node with an unknown address or a closed port is unreachable`() async throws {
     try await withNodes { one, two in
       one.peers.know([:])
       #expect(await one.call(two, "hello").text == "unreachable")
@@ -104,7 +104,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `what waits for a node that is gone is lost`() async throws {
+  @Test func `calls in flight to a removed node are lost`() async throws {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       async let answer = one.call(two, "never")
@@ -114,7 +114,7 @@ struct PeerCallTests {
     }
   }
 
-  @Test func `a server stops while it is asked`() async throws {
+  @Test func `a call in flight is lost when the server stops`() async throws {
     try await withNodes { one, two in
       #expect(await one.call(two, "hello").text == "hello")
       async let answer = one.call(two, "never")
@@ -126,7 +126,7 @@ struct PeerCallTests {
   }
 
   @Test(arguments: [false, true])
-  func `a connection that is cut, or silent, is noticed while somebody waits`(isCut: Bool)
+  func `a closed or silent connection is detected while a call is in flight`(isCut: Bool)
     async throws
   {
     try await withNodes { one, two in
@@ -146,14 +146,14 @@ struct PeerCallTests {
   }
 }
 
-/// Passes bytes on between two ports until it is told not to.
+/// A TCP proxy that a test can freeze or disconnect.
 private final class Relay: Sendable {
   private let valve: Valve
   private let listener: any Channel
   var port: Int { listener.localAddress?.port ?? 0 }
 
   final class Valve: Sendable {
-    /// What goes in does not come out.
+    /// While this is set, the proxy discards all data.
     let isFrozen = Atomic<Bool>(false)
     let channels = Mutex<[any Channel]>([])
   }

@@ -1,4 +1,4 @@
-// Who is let in as a node: proofs made by hand, used twice, or made with another key.
+// Tests node authentication with hand-built, replayed and wrong proofs.
 import Engine
 import NIOCore
 import NIOPosix
@@ -7,7 +7,7 @@ import Wire
 
 @testable import Gateway
 
-/// A client that speaks just enough HTTP/2 to say what no node would.
+/// A minimal HTTP/2 client that can send requests that no real node would.
 struct RawNode {
   let client: Client
   private var stream: UInt8 = 1
@@ -16,7 +16,7 @@ struct RawNode {
   init(_ node: TestNode, receiveBufferBytes: Int? = nil) throws {
     self.node = node
     client = try Client(port: node.server.port, receiveBufferBytes: receiveBufferBytes)
-    // Windows as wide as they go.
+    // Use the largest flow-control windows.
     try client.send(
       Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8)
         + Self.frame(4, 0, 0, [0, 4, 0x7f, 0xff, 0xff, 0xff])
@@ -38,7 +38,7 @@ struct RawNode {
       [":method", method, ":scheme", "http", ":path", path, ":authority", "node.example"] + headers
       + ["content-length", String(body.count)]
     for (index, text) in fields.enumerated() {
-      // Literals that are never indexed; names and values below 127 bytes.
+      // Fields are never-indexed literals, with names and values below 127 bytes.
       if index % 2 == 0 { block.append(0x10) }
       block += [UInt8(text.utf8.count)] + Array(text.utf8)
     }
@@ -47,7 +47,7 @@ struct RawNode {
     stream += 2
   }
 
-  /// The first byte of the next answer's head, which is its status in HPACK's table, and its body.
+  /// Reads the next response. Status 200 is recognized by its index in HPACK's static table.
   func answer() throws -> (isOK: Bool, body: [UInt8]) {
     var body: [UInt8] = []
     var isOK = false
@@ -56,7 +56,7 @@ struct RawNode {
       let count = Int(head[0]) << 16 | Int(head[1]) << 8 | Int(head[2])
       let payload = try client.receive(count: count)
       if head[3] == 1 {
-        // The dynamic table's size may come first.
+        // A dynamic table size update may come first.
         isOK = payload.first { $0 & 0xe0 != 0x20 } == 0x88
       }
       if head[3] == 0 { body += payload }
@@ -69,7 +69,7 @@ struct RawNode {
     return try answer()
   }
 
-  /// Says hello as `name`, and gives the challenge with the proof that answers it.
+  /// Starts the handshake as `name`, and returns the challenge and its proof.
   mutating func greet(
     as name: String = "one", key: [UInt8] = clusterKey
   ) throws -> (PeerChallenge, proof: [UInt8]) {
@@ -90,7 +90,7 @@ struct RawNode {
   }
 }
 
-/// A node that stops: it says goodbye in one breath with its first answer.
+/// Simulates a stopping node, which sends GOAWAY together with its first response.
 private final class LeavingNode: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
   typealias OutboundOut = ByteBuffer
@@ -112,7 +112,7 @@ private final class LeavingNode: ChannelInboundHandler {
 private let hello = Array("hello".utf8)
 
 struct PeerProofTests {
-  @Test func `a proof lets a node in, and the other side proves itself too`() async throws {
+  @Test func `the handshake authenticates both nodes`() async throws {
     try await withNodes { _, two in
       var raw = try RawNode(two)
       #expect(try !raw.ask(PeerPath.call, hello).isOK)
@@ -125,23 +125,23 @@ struct PeerProofTests {
     }
   }
 
-  @Test func `a proof is good once, on its own connection`() async throws {
+  @Test func `a proof is valid only once and only on its own connection`() async throws {
     try await withNodes { _, two in
       var first = try RawNode(two)
       let (_, proof) = try first.greet()
       var second = try RawNode(two)
       _ = try second.greet()
       #expect(try !second.ask(PeerPath.proof, proof).isOK)
-      // Who was wrong once is not listened to again, right or not.
+      // After one wrong proof, a connection gets no second attempt.
       try second.send("POST", PeerPath.hello, Array(repeating: 1, count: 36))
       #expect(try !second.answer().isOK)
       #expect(try first.ask(PeerPath.proof, proof).isOK)
-      // Let in, it is a node until it goes: there is nothing to prove.
+      // An authenticated connection has no pending challenge.
       #expect(try !first.ask(PeerPath.proof, proof).isOK)
     }
   }
 
-  @Test func `the other side's own proof, and one of another key, are none`() async throws {
+  @Test func `a reflected proof and a proof with another key are rejected`() async throws {
     try await withNodes { _, two in
       var mirror = try RawNode(two)
       let (challenge, _) = try mirror.greet()
@@ -152,7 +152,7 @@ struct PeerProofTests {
     }
   }
 
-  @Test func `nodes with other keys do not speak, until both know both`() async throws {
+  @Test func `a node accepts calls only with a key that it knows`() async throws {
     let newKey = [UInt8](repeating: 9, count: 32)
     try await withNodes(keys: (clusterKey, newKey)) { one, two in
       #expect(await one.call(two, "hello").text == "unreachable")
@@ -164,9 +164,9 @@ struct PeerProofTests {
     }
   }
 
-  @Test func `a node is sent away when the key that it proved is removed`() async throws {
+  @Test func `a node is disconnected when its key is removed`() async throws {
     var limits = TransportLimits()
-    // So often a connection is looked at.
+    // This sets how often the server checks a connection.
     limits.writeStallTime = .milliseconds(300)
     limits.headTime = .milliseconds(600)
     limits.lingerTime = .milliseconds(200)
@@ -177,12 +177,12 @@ struct PeerProofTests {
       try raw.send("POST", PeerPath.call, Array("never".utf8))
       #expect(await two.isRequested())
       two.peers.use(PeerSecret(clusterKeys: [[UInt8](repeating: 9, count: 32)]))
-      // What it waits for does not keep it here. Reading gives up, with an error, after a minute.
+      // A pending call does not keep the connection open. The read would fail after a minute.
       _ = try raw.client.receiveToEnd()
     }
   }
 
-  @Test func `a node that stops may say goodbye with its first answer`() async throws {
+  @Test func `a GOAWAY during the handshake makes the node unreachable`() async throws {
     try await withNodes { one, two in
       let leaving = try await ServerBootstrap(group: one.executor.eventLoop)
         .childChannelInitializer { channel in
@@ -198,7 +198,7 @@ struct PeerProofTests {
     }
   }
 
-  @Test func `only what may be a node's name is one`() {
+  @Test func `a handshake with an invalid node name is rejected`() {
     let nonce = [UInt8](repeating: 1, count: PeerChallenge.nonceBytes)
     func isHello(_ name: String) -> Bool {
       let hello = PeerChallenge.writeHello(NodeID(name), nonce)
@@ -210,7 +210,7 @@ struct PeerProofTests {
     }
   }
 
-  @Test func `a web page gets nowhere near it`() async throws {
+  @Test func `a web page cannot start the handshake`() async throws {
     try await withNodes { _, two in
       var page = try RawNode(two)
       let nonce = [UInt8](repeating: 1, count: PeerChallenge.nonceBytes)
@@ -222,19 +222,19 @@ struct PeerProofTests {
     }
   }
 
-  @Test func `a node that reads no more is cut off`() async throws {
+  @Test func `a stream to a node that stops reading is aborted`() async throws {
     try await withNodes { _, two in
       var raw = try RawNode(two, receiveBufferBytes: 4096)
       let (_, proof) = try raw.greet()
       #expect(try raw.ask(PeerPath.proof, proof).isOK)
       try raw.send("POST", PeerPath.stream, Array("flow 1000000".utf8))
-      // It may be over within milliseconds.
+      // The stream may already have ended within milliseconds.
       #expect(await two.until { two.host.opened.load(ordering: .relaxed) == 1 })
       #expect(await two.until { two.host.open.load(ordering: .relaxed) == 0 })
     }
   }
 
-  @Test func `nodes speak TLS with each other, each with its server's certificate`() async throws {
+  @Test func `nodes use TLS with their server certificates`() async throws {
     let certificates = try TestCertificates()
     var tls = certificates.tls
     for authority in [nil, certificates.authority] {

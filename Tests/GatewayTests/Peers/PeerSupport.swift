@@ -1,4 +1,4 @@
-// Two nodes in one process, each with an engine, a gateway and a server on a free port of loopback.
+// Two nodes in one process, each with an engine, a gateway and a server on a free loopback port.
 import Engine
 import Logging
 import NIOCore
@@ -11,15 +11,15 @@ import Wire
 
 let clusterKey = [UInt8](repeating: 7, count: 32)
 
-/// Answers messages by what they say.
+/// A peer host whose behaviour is selected by the first word of each message.
 final class TestHost: PeerHost {
-  /// Streams that are open.
+  /// The number of open streams.
   let open = Atomic<Int>(0)
-  /// Streams that were ever asked for.
+  /// The number of streams that were ever opened.
   let opened = Atomic<Int>(0)
-  /// Messages that it will never answer.
+  /// The number of received messages that never get a response.
   let unanswered = Atomic<Int>(0)
-  /// How each message began, in their order.
+  /// The first bytes of each received message, in order.
   let heard = Mutex<[String]>([])
 
   func answer(
@@ -67,7 +67,7 @@ final class TestHost: PeerHost {
     }
   }
 
-  /// Sends without end.
+  /// Sends messages until it is cancelled.
   private final class Flow: Sendable {
     let isOver = Atomic<Bool>(false)
     let executor: any Executor
@@ -100,7 +100,7 @@ final class TestNode: Sendable {
   let host = TestHost()
   let executor: EventLoopExecutor
   let server: HTTPServer
-  /// Where every journal is at home.
+  /// The owner that this node reports for every journal.
   let home = Mutex<Engine.Home>(.here)
 
   init(
@@ -147,7 +147,7 @@ final class TestNode: Sendable {
     }
   }
 
-  /// Waits until `isTrue`, a minute at most.
+  /// Waits up to a minute for `isTrue`.
   func until(_ isTrue: @escaping @Sendable () -> Bool) async -> Bool {
     for _ in 0..<6000 {
       if isTrue() { return true }
@@ -158,7 +158,7 @@ final class TestNode: Sendable {
     return false
   }
 
-  /// Waits until a message has come that it will not answer.
+  /// Waits until the node has received a message that never gets a response.
   func isRequested() async -> Bool {
     await until { [host] in host.unanswered.load(ordering: .relaxed) > 0 }
   }

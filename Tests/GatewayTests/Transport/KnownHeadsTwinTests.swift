@@ -1,4 +1,4 @@
-// Heads that a loop has read before, held against reading each anew.
+// Tests that the header cache gives the same results as parsing every head.
 import Samples
 import Testing
 import Wire
@@ -15,14 +15,14 @@ private typealias Field = (name: String, value: String)
     return limits
   }()
 
-  /// What a client sends again and again; nil stands for its length.
+  /// Generates a head that a client sends repeatedly. A nil field stands for `content-length`.
   private func habit(_ random: inout Random) -> (path: String, fields: [Field?]) {
     let some: [Field] = [
       ("content-type", "application/json"), ("expect", "100-continue"), ("request-id", "r-1"),
       ("connection", "close"), ("authorization", "Bearer a"), ("authorization", "Bearer b"),
       ("transfer-encoding", "chunked"), ("content-length", "7"), ("x-content-length", "7"),
       ("x-note", "content-length: 9"), ("x-name", "Zoë"),
-      // About as much as there is room for: the length's digits decide.
+      // This is close to the size limit, so the number of digits in the length decides whether the head fits.
       ("x-fill", String(repeating: "f", count: random.element(of: [330, 500]) + random.below(30))),
     ]
     let fields: [Field?] = (0..<random.below(3)).map { _ in random.element(of: some) }
@@ -44,7 +44,7 @@ private typealias Field = (name: String, value: String)
     bytes[random.below(bytes.count)] = random.element(of: [0, 9, 10, 13, 32, 48, 58, 80, 99, 200])
   }
 
-  @Test(arguments: seeds()) func `HTTP 1 is read alike`(seed: UInt64) {
+  @Test(arguments: seeds()) func `cached and uncached HTTP 1 heads parse identically`(seed: UInt64) {
     var random = Random(seed: seed)
     let known = KnownHeads<HTTP1Head>()
     let habits = (0..<6).map { _ in habit(&random) }
@@ -68,7 +68,7 @@ private typealias Field = (name: String, value: String)
     }
   }
 
-  @Test(arguments: seeds()) func `HTTP 2 is read alike`(seed: UInt64) {
+  @Test(arguments: seeds()) func `cached and uncached HTTP 2 heads parse identically`(seed: UInt64) {
     var random = Random(seed: seed)
     let known = KnownHeads<HTTP2Head>()
     var reader = HTTP2HeadReader(limits: Self.limits)
@@ -98,7 +98,7 @@ private typealias Field = (name: String, value: String)
     }
   }
 
-  @Test func `the third of its kind is the second's, but for its length`() throws {
+  @Test func `the third identical head comes from the cache with its own body length`() throws {
     let (first, second) = (KnownHeads<HTTP1Head>(), KnownHeads<HTTP2Head>())
     var reader = HTTP2HeadReader(limits: Self.limits)
     for (length, shared) in [("5", "5"), ("60", "60"), ("700", "60")] {

@@ -1,4 +1,4 @@
-// HTTP/2 over real sockets, in frames made by hand: what clients that keep the rules never bring about.
+// Tests HTTP/2 over real sockets with hand-built frames, for situations that ordinary clients do not produce.
 import Testing
 
 @testable import Gateway
@@ -13,7 +13,7 @@ private func frame(_ type: UInt8, _ flags: UInt8, _ stream: UInt8, _ payload: [U
   [0, UInt8(payload.count >> 8), UInt8(payload.count & 255), type, flags, 0, 0, 0, stream] + payload
 }
 
-/// A GET as a whole stream; fields are literals that are never indexed.
+/// Builds a complete GET request, with all fields as never-indexed literals.
 private func request(_ stream: UInt8, _ path: String) -> [UInt8] {
   var block: [UInt8] = []
   for text in [":method", "GET", ":scheme", "http", ":path", path, ":authority", "a"] {
@@ -35,16 +35,16 @@ extension Client {
   }
 }
 
-@Test func `an answer breaks off while its next frame waits for the socket`() async throws {
+@Test func `aborting a response whose next frame is blocked resets only its stream`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port, receiveBufferBytes: 4096)
-    // Windows as wide as they go: the socket alone holds the answer back.
+    // Use the largest windows, so that only the socket applies backpressure.
     let wide: [UInt8] = [0, 4, 0x7f, 0xff, 0xff, 0xff]
     try client.send(
       preface + frame(settings, 0, 0, wide) + frame(windowUpdate, 0, 0, [0x7f, 0xff, 0, 0])
         + request(1, "/breaks"))
     _ = try client.frame(headers, 1)
-    // Read no more until the answer must have broken off: a second connection's later answer says when.
+    // Stop reading until the response has been aborted. A slower response on a second connection marks that time.
     let other = try Client(port: server.port)
     #expect(try other.get("/later?150").body == "later")
     _ = try client.frame(reset, 1)

@@ -1,9 +1,9 @@
-// How the parser's tests feed it: whole, byte by byte, or cut where a seed says.
+// Feeds input to the HTTP/1 parser, all at once or split at given positions.
 import NIOCore
 
 @testable import Gateway
 
-/// What one request came to, in a form that tests can compare.
+/// A parsed request in a form that tests can compare.
 struct ParsedRequest: Equatable {
   var line: String
   var authority: String
@@ -17,11 +17,11 @@ struct ParsedRequest: Equatable {
 struct ParsedInput: Equatable {
   var requests: [ParsedRequest] = []
   var problem: TransportProblem?
-  /// Bytes that were left for a request not yet begun or complete.
+  /// Whether the input ended within a request.
   var isMidRequest = false
 }
 
-/// Parses `input`, given in pieces that end at `cuts`.
+/// Parses `input` in chunks that end at `cuts`.
 func parse(
   _ input: [UInt8], cuts: [Int] = [], limits: TransportLimits = TransportLimits(),
   known: KnownHeads<HTTP1Head>? = nil

@@ -1,4 +1,4 @@
-// What the HTTP/1.1 parser takes, and that it takes it alike however the bytes come.
+// Tests which requests the HTTP/1 parser accepts, and that the result does not depend on how the input is split.
 import Samples
 import Testing
 import Wire
@@ -41,7 +41,7 @@ private let accepted: [AcceptedCase] = [
     name: "an absolute target without a path",
     input: "GET https://a?q HTTP/1.1\r\nHost: a\r\n\r\n", expected: [request("GET /?q")]),
   AcceptedCase(
-    name: "OPTIONS of everything", input: "OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n",
+    name: "OPTIONS with an asterisk", input: "OPTIONS * HTTP/1.1\r\nHost: a\r\n\r\n",
     expected: [request("OPTIONS *")]),
   AcceptedCase(
     name: "an IPv6 host", input: "GET / HTTP/1.1\r\nHost: [::1]:8080\r\n\r\n",
@@ -118,13 +118,13 @@ private let accepted: [AcceptedCase] = [
 ]
 
 @Test(arguments: accepted)
-func `a well-formed request is read as it was meant`(_ accepted: AcceptedCase) {
+func `a well-formed request is parsed correctly`(_ accepted: AcceptedCase) {
   let parsed = parse(accepted.input)
   #expect(parsed == ParsedInput(requests: accepted.expected))
 }
 
 @Test(arguments: accepted)
-func `a well-formed request is read alike byte by byte and at any cut`(_ accepted: AcceptedCase) {
+func `a well-formed request parses identically wherever it is split`(_ accepted: AcceptedCase) {
   let bytes = Array(accepted.input.utf8)
   let whole = parse(bytes)
   #expect(parse(bytes, cuts: Array(1..<bytes.count)) == whole)
@@ -132,7 +132,7 @@ func `a well-formed request is read alike byte by byte and at any cut`(_ accepte
 }
 
 @Test(arguments: seeds(40))
-func `mutated requests are read alike however they are cut`(seed: UInt64) {
+func `mutated requests parse identically wherever they are split`(seed: UInt64) {
   var random = Random(seed: seed)
   let inputs = accepted.map(\.input) + Smuggling.cases.map(\.input)
   let spice = Array("\r\n\0 \t:;,0aZ\u{7F}é%/?#HTTP/1.1".utf8)
@@ -167,7 +167,7 @@ func `mutated requests are read alike however they are cut`(seed: UInt64) {
   }
 }
 
-@Test func `limits are named when they are passed, and hold to the byte`() {
+@Test func `limits are exact and are reported when exceeded`() {
   var limits = TransportLimits()
   limits.requestLineBytesMax = 64
   limits.headBytesMax = 128
@@ -222,7 +222,7 @@ func `mutated requests are read alike however they are cut`(seed: UInt64) {
   }
 }
 
-@Test func `a value's bytes are checked at every place and length`() {
+@Test func `header values are validated at every position and length`() {
   for count in 1..<40 {
     var bytes = [UInt8](repeating: 65, count: count)
     for at in 0..<count {

@@ -1,4 +1,4 @@
-// A real server on a free port for one test, and a client of plain blocking sockets that sends exactly what it is told.
+// A real HTTP server on a free port, and a blocking client that sends raw bytes.
 import Glibc
 import Logging
 import NIOCore
@@ -6,7 +6,7 @@ import NIOPosix
 
 @testable import Gateway
 
-/// Runs `body` against a server, and takes it down afterwards.
+/// Runs `body` against a server, and stops the server afterwards.
 func withServer<Result>(
   limits: TransportLimits = TransportLimits(),
   configure: (inout HTTPServer.Configuration) -> Void = { _ in },
@@ -31,7 +31,7 @@ func withServer<Result>(
   return try result.get()
 }
 
-/// A handler for tests: what it does is in the path.
+/// A handler whose behaviour is selected by the request path.
 let testHandlers: HTTPServer.HandlerFactory = { eventLoop in
   { exchange in
     let request = exchange.request
@@ -39,7 +39,7 @@ let testHandlers: HTTPServer.HandlerFactory = { eventLoop in
     case "/echo":
       exchange.respond(200, Headers([("content-type", "text/plain")]), exchange.body)
     case "/head":
-      // What the transport read, for tests of heads.
+      // Reports the parsed head.
       let text =
         "\(request.method) \(request.query ?? "-") \(request.authority) \(exchange.requestID)"
       exchange.respond(200, Headers(), ByteBuffer(string: text))
@@ -59,7 +59,7 @@ let testHandlers: HTTPServer.HandlerFactory = { eventLoop in
       for index in 0..<count { exchange.write(BodyChunk { $0.writeString("{\"n\":\(index)}\n") }) }
       exchange.finish()
     case "/breaks":
-      // More than a connection takes at once, broken off while the rest waits for its turn.
+      // Writes more than the connection can buffer, and aborts while the rest is still queued.
       exchange.start(200, Headers())
       for _ in 0..<32 { exchange.write(BodyChunk { $0.writeRepeatingByte(98, count: 64 << 10) }) }
       nonisolated(unsafe) let exchange = exchange
@@ -72,7 +72,7 @@ let testHandlers: HTTPServer.HandlerFactory = { eventLoop in
   }
 }
 
-/// Streams many bytes, never letting more than the limit wait.
+/// Streams a large response while respecting backpressure.
 private final class Flood {
   private let exchange: any Exchange
   private var left: Int
@@ -99,13 +99,13 @@ private final class Flood {
 
 struct ClientError: Error { var what: String }
 
-/// A blocking socket. Reads give up after a minute, so that a server that says nothing fails a test, not the run.
+/// A blocking socket. Reads time out after a minute, so that a silent server fails one test instead of hanging the run.
 final class Client {
   private let descriptor: CInt
   private var received: [UInt8] = []
 
   init(port: Int, receiveBufferBytes: Int? = nil) throws {
-    // A program that another test starts meanwhile would keep the connection open.
+    // Without CLOEXEC, a process that another test starts would keep the connection open.
     descriptor = socket(AF_INET, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
     var limit = timeval(tv_sec: 60, tv_usec: 0)
     setsockopt(descriptor, SOL_SOCKET, SO_RCVTIMEO, &limit, socklen_t(MemoryLayout<timeval>.size))
@@ -142,14 +142,14 @@ final class Client {
 
   func endSending() { shutdown(descriptor, CInt(SHUT_WR)) }
 
-  /// Closes with a reset instead of an orderly end.
+  /// Closes with a TCP reset.
   func reset() {
     var linger = linger(l_onoff: 1, l_linger: 0)
     setsockopt(descriptor, SOL_SOCKET, SO_LINGER, &linger, socklen_t(MemoryLayout<linger>.size))
     shutdown(descriptor, CInt(SHUT_RDWR))
   }
 
-  /// More bytes; nil at the end of the connection.
+  /// Returns the next bytes, or nil at the end of the connection.
   func receive() throws -> [UInt8]? {
     var buffer = [UInt8](repeating: 0, count: 64 << 10)
     let count = recv(descriptor, &buffer, buffer.count, 0)
@@ -160,7 +160,7 @@ final class Client {
     return Array(buffer.prefix(count))
   }
 
-  /// All that comes until the server ends the connection.
+  /// Reads until the server closes the connection.
   func receiveToEnd() throws -> String {
     var all = received
     received = []
@@ -168,7 +168,7 @@ final class Client {
     return String(decoding: all, as: UTF8.self)
   }
 
-  /// What has come up to and with `mark`.
+  /// Reads up to and including `mark`.
   func receive(through mark: String) throws -> String {
     let mark = Array(mark.utf8)
     while true {
@@ -193,7 +193,7 @@ final class Client {
     return Array(received.prefix(count))
   }
 
-  /// One answer with a length or chunks.
+  /// Reads one response, framed by its length or by chunks.
   func answer(toHEAD: Bool = false) throws -> ClientAnswer {
     let head = try receive(through: "\r\n\r\n")
     var lines = head.split(separator: "\r\n", omittingEmptySubsequences: true).map(String.init)

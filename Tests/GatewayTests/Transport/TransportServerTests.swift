@@ -1,9 +1,9 @@
-// The server over real sockets: what a client of HTTP/1.1 sees.
+// Tests the server's HTTP/1.1 behaviour over real sockets.
 import Testing
 
 @testable import Gateway
 
-@Test func `a connection is kept and carries one request after another`() async throws {
+@Test func `a persistent connection serves consecutive requests`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     for _ in 0..<3 {
@@ -22,7 +22,7 @@ import Testing
   }
 }
 
-@Test func `a client's own request id is kept if it is sane`() async throws {
+@Test func `a client's request ID is used if it is valid`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     let kept = try client.get("/head", "Request-Id: my.own_id~1\r\n")
@@ -37,7 +37,7 @@ import Testing
 }
 
 @Test(arguments: [0, 1, 1000, 5000, 100_000, 4 << 20])
-func `a body comes whole, by length and in chunks`(count: Int) async throws {
+func `a body arrives intact with either framing`(count: Int) async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     let body = String(repeating: "0123456789abcdef", count: (count + 15) / 16).prefix(count)
@@ -59,7 +59,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `pipelined requests are answered in their order, whatever takes longer`() async throws {
+@Test func `pipelined responses are sent in request order`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     var text = ""
@@ -75,7 +75,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `an unsafe request waits for those before it, a streamed answer too`() async throws {
+@Test func `an unsafe request and a streamed response wait for earlier responses`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     try client.send(
@@ -89,7 +89,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `answers without a body say so`() async throws {
+@Test func `HEAD, 204 and 304 responses have no body`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     try client.send("HEAD /large?5000 HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -105,7 +105,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `a value cannot forge a header`() async throws {
+@Test func `a header value cannot inject another header`() async throws {
   try await withServer { server in
     let answer = try Client(port: server.port).get("/forged")
     #expect(answer.headers["x"] == "a  set-cookie: b")
@@ -113,7 +113,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `HTTP 1.0 gets its answer and the end of the connection`() async throws {
+@Test func `an HTTP 1.0 connection closes after the response unless it is kept alive`() async throws {
   try await withServer { server in
     let plain = try Client(port: server.port)
     try plain.send("GET /stream?2 HTTP/1.0\r\n\r\n")
@@ -129,7 +129,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `connection close is obeyed, and nothing behind it is read`() async throws {
+@Test func `no request is read after Connection close`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     try client.send("GET /head?1 HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
@@ -141,7 +141,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `a malformed request gets a problem document and the end`() async throws {
+@Test func `a malformed request gets a problem document and closes the connection`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     try client.send(
@@ -156,7 +156,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `good requests before a malformed one are answered first`() async throws {
+@Test func `valid requests before a malformed one get their responses first`() async throws {
   try await withServer { server in
     let client = try Client(port: server.port)
     try client.send("GET /later?20 HTTP/1.1\r\nHost: a\r\n\r\nGET / HTTP/1.1\nHost: a\r\n\r\n")
@@ -166,13 +166,13 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `an oversized body is refused before it is sent, and the answer can be read`()
+@Test func `an oversized body is rejected early with a readable response`()
   async throws
 {
   try await withServer { server in
     let client = try Client(port: server.port)
     try client.send("POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 8000000\r\n\r\n")
-    // A client that goes on sending must not lose the answer to a reset.
+    // A client that keeps sending must not lose the response to a TCP reset.
     for _ in 0..<20 { try client.send([UInt8](repeating: 97, count: 100_000)) }
     let answer = try client.answer()
     #expect(answer.status == 413)
@@ -182,7 +182,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `a body is asked for only if its request is admitted`() async throws {
+@Test func `100 Continue is sent only for an admitted request`() async throws {
   try await withServer(configure: { configuration in
     configuration.admit = { head, length, _ in
       head.headers["content-type"] == "text/html"
@@ -196,14 +196,14 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
     try client.send("ok")
     #expect(try client.answer().body == "ok")
 
-    // Refused with its body already here: passed over, and the connection kept.
+    // A short rejected body is skipped, and the connection stays open.
     let refused = "POST /echo HTTP/1.1\r\nHost: a\r\nContent-Type: text/html\r\n"
     try client.send(refused + "Content-Length: 2\r\n\r\nno")
     let early = try client.answer()
     #expect(early.status == 415 && early.headers["x-length"] == "2")
     #expect(early.headers["connection"] == nil)
 
-    // Refused while the client waits for leave: nobody knows whether the body will come.
+    // After rejecting a request that expects 100 Continue, the server cannot know whether a body follows.
     try client.send(refused + "Expect: 100-continue\r\nContent-Length: 2\r\n\r\n")
     let last = try client.answer()
     #expect(last.status == 415 && last.headers["connection"] == "close")
@@ -216,7 +216,7 @@ func `a body comes whole, by length and in chunks`(count: Int) async throws {
   }
 }
 
-@Test func `a client that ends its side still gets its answer`() async throws {
+@Test func `a client that half-closes still gets its response`() async throws {
   try await withServer { server in
     for target in ["/later?30", "/stream?5", "/head"] {
       let client = try Client(port: server.port)

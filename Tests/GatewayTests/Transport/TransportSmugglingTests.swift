@@ -1,7 +1,7 @@
-// What request smuggling is made of: each message that two servers might read differently, and what this one says.
+// Tests that the parser rejects the ambiguous messages that request smuggling relies on.
 //
-// The cases are those of RFC 9112 §11, of PortSwigger's "HTTP Desync Attacks", of the http-garden and llhttp advisories
-// (CVE-2021-22959, -22960, CVE-2022-32213 … -32215, -35256, CVE-2023-30589), and of nginx's and Node's own suites.
+// The cases come from RFC 9112 §11, PortSwigger's "HTTP Desync Attacks", the http-garden and llhttp advisories
+// (CVE-2021-22959, -22960, CVE-2022-32213 … -32215, -35256, CVE-2023-30589), and the nginx and Node.js test suites.
 import Testing
 
 @testable import Gateway
@@ -98,7 +98,7 @@ enum Smuggling {
       "POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
       .transferEncodingInHTTP10),
     SmugglingCase(
-      "a coding that is known, but not here",
+      "an unsupported coding",
       "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip, chunked\r\n\r\n",
       .unsupportedTransferCoding),
     .post(
@@ -188,11 +188,11 @@ enum Smuggling {
   ]
 
   static let requestLines: [SmugglingCase] = [
-    SmugglingCase("two blanks behind the method", "GET  / HTTP/1.1\r\nHost: a\r\n\r\n", .target),
+    SmugglingCase("two blanks after the method", "GET  / HTTP/1.1\r\nHost: a\r\n\r\n", .target),
     SmugglingCase("two blanks before the version", "GET /  HTTP/1.1\r\nHost: a\r\n\r\n", .target),
-    SmugglingCase("a tab behind the method", "GET\t/ HTTP/1.1\r\nHost: a\r\n\r\n", .method),
+    SmugglingCase("a tab after the method", "GET\t/ HTTP/1.1\r\nHost: a\r\n\r\n", .method),
     SmugglingCase("a blank before the method", " GET / HTTP/1.1\r\nHost: a\r\n\r\n", .method),
-    SmugglingCase("a blank behind the version", "GET / HTTP/1.1 \r\nHost: a\r\n\r\n", .requestLine),
+    SmugglingCase("a blank after the version", "GET / HTTP/1.1 \r\nHost: a\r\n\r\n", .requestLine),
     SmugglingCase("no version", "GET /\r\nHost: a\r\n\r\n", .requestLine),
     SmugglingCase("no target", "GET HTTP/1.1\r\nHost: a\r\n\r\n", .requestLine),
     SmugglingCase("a target that is blank", "GET  HTTP/1.1\r\nHost: a\r\n\r\n", .requestLine),
@@ -217,13 +217,13 @@ enum Smuggling {
     SmugglingCase("another scheme", "GET ftp://a/ HTTP/1.1\r\nHost: a\r\n\r\n", .target),
     SmugglingCase("a user in the target", "GET http://u:p@a/ HTTP/1.1\r\nHost: a\r\n\r\n", .target),
     SmugglingCase("CONNECT", "CONNECT a:443 HTTP/1.1\r\nHost: a:443\r\n\r\n", .unsupportedMethod),
-    SmugglingCase("a TLS hello in clear", "\u{16}\u{03}\u{01}\r\n", .requestLine),
+    SmugglingCase("a TLS hello on a plain connection", "\u{16}\u{03}\u{01}\r\n", .requestLine),
   ]
 }
 
 @Test(arguments: Smuggling.cases)
-func `a message that two servers might read differently is refused`(_ attack: SmugglingCase) {
-  // What follows must never be read as a request, whatever came before it.
+func `an ambiguous message is rejected`(_ attack: SmugglingCase) {
+  // The following bytes must never be parsed as a request.
   let input = attack.input + "GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
   let parsed = parse(input)
   #expect(parsed.problem == attack.problem)
@@ -233,7 +233,7 @@ func `a message that two servers might read differently is refused`(_ attack: Sm
 }
 
 @Test(arguments: Smuggling.cases)
-func `a refusal does not depend on how the bytes are cut`(_ attack: SmugglingCase) {
+func `a rejection does not depend on where the input is split`(_ attack: SmugglingCase) {
   let bytes = Array(attack.input.utf8)
   let whole = parse(bytes)
   #expect(parse(bytes, cuts: Array(1..<bytes.count)) == whole)

@@ -1,4 +1,4 @@
-// Names, values, framing and dates by the transport's fast ways, held against the plain ones.
+// Compares the transport's fast paths for names, values, framing and dates with simple implementations.
 import NIOCore
 import Samples
 import Testing
@@ -7,7 +7,7 @@ import Wire
 @testable import Gateway
 
 @Suite struct TransportTwinTests {
-  /// Those that are kept as constants, and some that are nearly such a one.
+  /// The header names that have constants, and a few that do not.
   private static let names = [
     "host", "accept", "expect", "user-agent", "connection", "request-id", "content-type",
     "producer-seq", "authorization", "last-event-id", "if-none-match", "cache-control",
@@ -16,7 +16,7 @@ import Wire
     "transfer-encoding", "x-forwarded-proto", "x", "record-header-trace",
   ]
 
-  @Test(arguments: seeds()) func `a name is the same constant or not`(seed: UInt64) {
+  @Test(arguments: seeds()) func `header names decode correctly with and without a constant`(seed: UInt64) {
     var random = Random(seed: seed)
     let token = (UInt8(0)...127).filter { FieldText.token.contains($0) }
     for name in Self.names {
@@ -35,7 +35,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `a value is checked in words as in bytes, and kept as it is`(
+  @Test(arguments: seeds()) func `the word-wise value check matches a byte-wise one`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -58,7 +58,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `a piece framed once is its size, itself and a line end`(
+  @Test(arguments: seeds()) func `a body chunk consists of its size line, its payload and CRLF`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -73,7 +73,7 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `numbers and dates are as others write them`(seed: UInt64) {
+  @Test(arguments: seeds()) func `numbers and dates are formatted in their standard forms`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<100 {
       let number = Int(random.anySize() >> 1)

@@ -1,4 +1,4 @@
-// What is remembered of attempts, and what of them is let go.
+// Tests the attempt log's paging, eviction and JSON format.
 import NIOCore
 import Testing
 import Wire
@@ -19,7 +19,7 @@ import Wire
       answer: answer.map { ByteBuffer(string: $0) })
   }
 
-  @Test func `the newest come first, in pages`() {
+  @Test func `pages list the newest attempts first`() {
     var log = AttemptLog()
     for place in 0..<10 { log.add(attempt(place % 3 == 0 ? .failed : .succeeded)) }
     let all = log.page(status: nil, before: nil, limit: 100).map(\.serial)
@@ -35,7 +35,7 @@ import Wire
     #expect(log[11] == nil)
   }
 
-  @Test func `successes do not wash away failures`() {
+  @Test func `successes do not evict failures`() {
     var log = AttemptLog(countMax: 10, failedCountMax: 10)
     log.add(attempt(.failed))
     for _ in 0..<10_000 { log.add(attempt(.succeeded)) }
@@ -46,7 +46,7 @@ import Wire
     #expect(log[500] == nil)
   }
 
-  @Test func `it is bounded in bytes, and an answer to its first 4 KiB`() {
+  @Test func `the log is bounded in bytes and keeps 4 KiB of each response`() {
     var log = AttemptLog(countMax: 1000, failedCountMax: 1000, bytesMax: 64 << 10)
     let long = String(repeating: "x", count: 60_000)
     for _ in 0..<1000 { log.add(attempt(.failed, answer: long)) }
@@ -63,7 +63,7 @@ import Wire
     return String(buffer: buffer)
   }
 
-  @Test func `an attempt reads so`() {
+  @Test func `an attempt is encoded as JSON`() {
     var log = AttemptLog()
     var failed = attempt(.failed, answer: "out of \"order\"")
     failed.nextAttemptAt = Timestamp(milliseconds: 1_767_225_605_000)
@@ -79,7 +79,7 @@ import Wire
     #expect(AttemptText.serial("6-1", epoch: 7) == nil)
   }
 
-  @Test func `an answer cut within a character is still text, bytes are base64`() {
+  @Test func `a response truncated within a character stays text, and binary data is base64`() {
     var log = AttemptLog()
     let umlauts = String(repeating: "ä", count: 3000)
     #expect(

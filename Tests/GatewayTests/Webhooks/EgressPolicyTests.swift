@@ -1,4 +1,4 @@
-// Which addresses may be dialled, at the borders of every range and in every disguise.
+// Tests the egress policy at the boundaries of every range, and with IPv4 addresses embedded in IPv6.
 import Testing
 
 @testable import Gateway
@@ -33,7 +33,7 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     ("ff02::1", "multicast"), ("64:ff9b:1::808:808", "private"), ("64:ff9a::1", "reserved"),
     ("1fff:ffff::1", "reserved"), ("fbff::1", "reserved"),
   ])
-  func `what is not public is refused by its name`(address: String, kind: String) throws {
+  func `a non-public address is blocked and its kind is reported`(address: String, kind: String) throws {
     #expect(try refusal(address) == kind)
   }
 
@@ -46,7 +46,7 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     ("2002:7f00:1::", "loopback"), ("2002:a00:1::1", "private"),
     ("2002:a9fe:a9fe::a9fe:a9fe", "link-local"), ("2002:e000:1::1", "multicast"),
   ])
-  func `an address of IPv4 inside one of IPv6 is judged as what it is`(
+  func `an IPv4 address embedded in IPv6 is checked as IPv4`(
     address: String, kind: String
   ) throws {
     #expect(try refusal(address) == kind)
@@ -62,11 +62,11 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     "2003::1", "2606:4700::1111", "3ffe:ffff::1", "3fff:1000::1", "::ffff:8.8.8.8",
     "64:ff9b::8.8.8.8", "2002:808:808::1",
   ])
-  func `what is public may be dialled, next to the borders too`(address: String) throws {
+  func `public addresses are allowed, even next to blocked ranges`(address: String) throws {
     #expect(try refusal(address) == nil)
   }
 
-  @Test func `an allowed range opens itself and nothing beside it`() throws {
+  @Test func `allowing a range does not allow its neighbours`() throws {
     let allowed = ["127.0.0.0/8", "10.1.0.0/16", "fd12::/16", "::1/128"]
     for open in ["127.9.9.9", "10.1.255.255", "fd12:ffff::1", "::1", "8.8.8.8"] {
       #expect(try refusal(open, allowing: allowed) == nil)
@@ -76,7 +76,7 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     }
   }
 
-  @Test func `an allowed range of IPv4 holds for what carries it, for no other`() throws {
+  @Test func `an allowed IPv4 range covers only IPv6 addresses that embed it`() throws {
     #expect(try refusal("::ffff:127.0.0.1", allowing: ["127.0.0.0/8"]) == nil)
     #expect(try refusal("64:ff9b::10.0.0.1", allowing: ["10.0.0.0/8"]) == nil)
     #expect(try refusal("::1", allowing: ["127.0.0.0/8"]) == "loopback")
@@ -89,7 +89,7 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     "0.0.0.0/0", "127.0.0.0/8", "127.0.0.1/32", "192.0.2.0/31", "::/0", "::1/128", "fc00::/7",
     "2001:db8::/33", "2001:db8:8000::/33", "::ffff:0.0.0.0/96", "1:2:3:4:8000::/65",
   ])
-  func `a range is written as it is read`(text: String) throws {
+  func `a range survives parsing and formatting`(text: String) throws {
     #expect(try #require(AddressRange(text)).description == text)
   }
 
@@ -99,11 +99,11 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     "0xa.0.0.0/8", "::1/127", "::/129", "[::1]/128", "fe80::%eth0/10", "localhost/8", "::1",
     "1.2.3.4.5/32", "10.0.0.0/8 ", "::ffff:1.2.3.4/95",
   ])
-  func `anything else is no range`(text: String) {
+  func `a malformed range is rejected`(text: String) {
     #expect(AddressRange(text) == nil)
   }
 
-  @Test func `every range of the tables is refused from its first address to its last`() {
+  @Test func `every built-in range is blocked from its first address to its last`() {
     let policy = EgressPolicy()
     for (range, _) in EgressPolicy.ipv4 + EgressPolicy.ipv6 {
       let first = range.first

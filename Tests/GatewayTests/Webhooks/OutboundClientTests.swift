@@ -1,4 +1,4 @@
-// The outbound client against peers that misbehave, over real sockets.
+// Tests the outbound client against misbehaving servers, over real sockets.
 import NIOCore
 import Synchronization
 import Testing
@@ -6,7 +6,7 @@ import Testing
 @testable import Gateway
 
 @Suite struct OutboundClientTests {
-  @Test func `a request arrives as it was made, with nothing added that was not asked for`()
+  @Test func `a request is sent without unexpected headers`()
     async throws
   {
     let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
@@ -39,7 +39,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `an empty body and no headers are a request too`() async throws {
+  @Test func `a request may have no headers and an empty body`() async throws {
     let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { caller in
       let answer = try await caller.post("http://127.0.0.1:\(peer.port)", body: "").get()
@@ -51,7 +51,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `requests one after another share a connection`() async throws {
+  @Test func `consecutive requests share a connection`() async throws {
     let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { caller in
       for _ in 0..<50 {
@@ -64,7 +64,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `a connection that the peer closes while it is idle costs a new one, no failure`()
+  @Test func `an idle connection that the server closes is replaced without a failure`()
     async throws
   {
     let peer = try await Peer.start { channel, _, number in
@@ -82,7 +82,7 @@ import Testing
   }
 
   @Test(arguments: [201, 204, 301, 302, 307, 308, 400, 401, 410, 429, 500, 503])
-  func `any status is an answer, and nothing is followed`(status: Int) async throws {
+  func `every status is returned, and redirects are not followed`(status: Int) async throws {
     let peer = try await Peer.start { channel, _, _ in
       let body = status == 204 ? "" : "Content-Length: 0\r\n"
       channel.send(
@@ -101,7 +101,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `a gigabyte for an answer is cut after 64 KiB`() async throws {
+  @Test func `a huge response is truncated at 64 KiB`() async throws {
     let sent = Mutex(0)
     let chunk = ByteBuffer(repeating: 120, count: 64 << 10)
     let peer = try await Peer.start { channel, _, _ in
@@ -121,11 +121,11 @@ import Testing
       #expect(answer.body.readableBytes == 64 << 10)
     }
     try await peer.stop()
-    // What fits into the sockets' buffers beside it.
+    // The limit allows for the sockets' buffers.
     #expect(sent.withLock { $0 } < 32 << 20)
   }
 
-  @Test func `an answer of exactly 64 KiB is whole`() async throws {
+  @Test func `a response of exactly 64 KiB is not truncated`() async throws {
     let peer = try await Peer.start { channel, _, _ in
       channel.send("HTTP/1.1 200 OK\r\nContent-Length: 65536\r\n\r\n")
       channel.send(String(repeating: "x", count: 64 << 10))
@@ -141,7 +141,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `a peer that never answers, or never ends, is given up in time`() async throws {
+  @Test func `a missing or unfinished response times out`() async throws {
     let peer = try await Peer.start { channel, request, _ in
       if request.contains("/trickle") {
         channel.send("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nx")
@@ -168,7 +168,7 @@ import Testing
     ("HTTP/1.1 200 OK\r\nX: ", .closed), ("no HTTP at all\r\n\r\n", .badAnswer),
     ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nab", .closed),
   ])
-  func `an answer that breaks off is none`(text: String, reason: OutboundFailure.Reason)
+  func `an incomplete or invalid response is a failure`(text: String, reason: OutboundFailure.Reason)
     async throws
   {
     let peer = try await Peer.start { channel, _, _ in
@@ -184,7 +184,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `headers without end are not kept`() async throws {
+  @Test func `endless response headers are rejected`() async throws {
     let line = ByteBuffer(string: "X-More: " + String(repeating: "y", count: 8000) + "\r\n")
     let sent = Mutex(0)
     let peer = try await Peer.start { channel, _, _ in
@@ -206,9 +206,9 @@ import Testing
     #expect(sent.withLock { $0 } < 32 << 20)
   }
 
-  @Test func `a port where nobody listens, and a name that stands for nothing`() async throws {
+  @Test func `a closed port and an unknown host name fail with different reasons`() async throws {
     try await withOutbound { caller in
-      // tcpmux: the port of a peer that has stopped may be another's by then.
+      // Use port 1, because a stopped test server's port could be reused by another test.
       let failure = try await caller.failure("http://127.0.0.1:1/")
       #expect(failure.reason == .connect)
       let other = try await caller.failure("http://nothing.invalid/")
@@ -216,7 +216,7 @@ import Testing
     }
   }
 
-  @Test func `many requests at once all get their own answers, over bounded connections`()
+  @Test func `concurrent requests get their own responses over a bounded number of connections`()
     async throws
   {
     let peer = try await Peer.start { channel, request, _ in
@@ -244,7 +244,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `a large body goes out whole`() async throws {
+  @Test func `a large body is sent completely`() async throws {
     let peer = try await Peer.start { channel, request, _ in
       channel.send("HTTP/1.1 200 OK\r\nX: y\r\nContent-Length: 7\r\n\r\n\(request.utf8.count)")
     }

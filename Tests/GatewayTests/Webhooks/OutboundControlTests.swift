@@ -1,4 +1,4 @@
-// Limits, cancelling and stopping of the outbound client.
+// Tests the outbound client's limits, cancellation and shutdown.
 import NIOCore
 import Synchronization
 import Testing
@@ -6,7 +6,7 @@ import Testing
 @testable import Gateway
 
 @Suite struct OutboundControlTests {
-  @Test func `a request is cancelled in flight and while it waits, and answered once`()
+  @Test func `a running or queued request can be cancelled and completes once`()
     async throws
   {
     let peer = try await Peer.start { _, _, _ in }
@@ -40,7 +40,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `stopping answers everything that is owed, at once`() async throws {
+  @Test func `stopping fails all pending requests immediately`() async throws {
     let peer = try await Peer.start { _, _, _ in }
     try await withOutbound { settings in
       settings.requestsPerOriginMax = 4
@@ -64,7 +64,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `more than may wait are told at once`() async throws {
+  @Test func `requests beyond the queue limit fail immediately`() async throws {
     let peer = try await Peer.start { channel, request, _ in
       if !request.contains("/hang") { channel.send(.ok) }
     }
@@ -89,7 +89,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `an origin that hangs leaves others their turn`() async throws {
+  @Test func `an origin that hangs does not block other origins`() async throws {
     let dead = try await Peer.start { _, _, _ in }
     let alive = try await Peer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { settings in

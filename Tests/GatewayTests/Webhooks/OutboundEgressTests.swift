@@ -1,4 +1,4 @@
-// What the client dials and what not, and whom it trusts: over real sockets, TLS and names.
+// Tests which addresses the outbound client connects to and which certificates it trusts, over real sockets.
 import Glibc
 import NIOCore
 import Testing
@@ -10,7 +10,7 @@ import Testing
     "127.0.0.1", "127.1", "0x7f.1", "2130706433", "017700000001", "0.0.0.0", "0", "[::1]", "[::]",
     "[::ffff:127.0.0.1]", "[::ffff:7f00:1]", "localhost", "a.localhost", "127.0.0.%31",
   ])
-  func `nothing that leads to this machine is dialled`(host: String) async throws {
+  func `no spelling of a local address is connected to`(host: String) async throws {
     let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound(allowing: []) { caller in
       let failure = try await caller.failure("http://\(host):\(peer.port)/")
@@ -27,7 +27,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `a name is judged by what it stands for when it is dialled`() async throws {
+  @Test func `a host name is checked by its resolved address on connection`() async throws {
     let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
     let name = "svc.example:\(peer.port)"
     try await withOutbound(allowing: ["127.0.0.2/32"]) { settings in
@@ -36,7 +36,7 @@ import Testing
       let failure = try await caller.failure("http://\(name)/")
       #expect(failure.reason == .refusedAddress(IPAddress("127.0.0.1")!, range: "loopback"))
     }
-    // One of two addresses may be dialled: that one is.
+    // If only one of a name's addresses is allowed, the client uses that one.
     try await withOutbound(allowing: ["127.0.0.1/32"]) { settings in
       settings.pinnedNames = ["\(name):127.0.0.3,127.0.0.1"]
     } _: { caller in
@@ -48,7 +48,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `what the environment says about proxies does not count`() async throws {
+  @Test func `proxy environment variables are ignored`() async throws {
     setenv("http_proxy", "http://127.0.0.1:1", 1)
     setenv("all_proxy", "http://127.0.0.1:1", 1)
     defer {
@@ -63,7 +63,7 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `TLS speaks HTTP/2 with whoever the operator trusts, many requests on a connection`()
+  @Test func `requests to a trusted TLS server share an HTTP/2 connection`()
     async throws
   {
     let certificates = try TestCertificates()
@@ -88,13 +88,13 @@ import Testing
         }
         let named = try await caller.post("https://localhost:\(server.port)/echo").get()
         #expect(named.status == 200)
-        // One for each of the two names.
+        // Each of the two host names needs its own connection.
         #expect(caller.client.figures.connections <= 3)
       }
     }
   }
 
-  @Test func `an endless answer over HTTP/2 is cut, and its connection goes on`() async throws {
+  @Test func `an endless HTTP/2 response is truncated and its connection is reused`() async throws {
     let certificates = try TestCertificates()
     let tls = certificates.tls
     let trust = try TrustStore(adding: certificates.authority)
@@ -114,7 +114,7 @@ import Testing
     }
   }
 
-  @Test func `a certificate of an authority that nobody trusts is refused, or of another name`()
+  @Test func `a certificate from an untrusted CA or for another name is rejected`()
     async throws
   {
     let certificates = try TestCertificates()
@@ -135,7 +135,7 @@ import Testing
     }
   }
 
-  @Test func `authorities that cannot be read are refused by the file's name`() {
+  @Test func `an unreadable CA file is rejected`() {
     #expect(throws: TLSError.self) { try TrustStore(adding: "/nonexistent/ca.pem") }
     #expect(throws: TLSError.self) { try TrustStore(adding: "/dev/null") }
   }

@@ -1,4 +1,4 @@
-// The scheduler that decides which requests go out: against a plain reckoning, by random schedules.
+// Compares the outbound scheduler with a simple model under random schedules.
 import Engine
 import NIOCore
 import Samples
@@ -19,7 +19,7 @@ private func calls(_ count: Int, origins: Int, on executor: any Executor) throws
 
 @Suite struct OutboundDeskTests {
   @Test(arguments: seeds(from: 1))
-  func `every request starts once or is withdrawn, within the limits, and none is forgotten`(
+  func `every request starts once or is withdrawn, and the limits hold`(
     seed: UInt64
   ) throws {
     var random = Random(seed: seed)
@@ -51,13 +51,13 @@ private func calls(_ count: Int, origins: Int, on executor: any Executor) throws
         scheduler.ended(running.remove(at: random.below(running.count)))
         while let call = scheduler.next() {
           let place = try #require(waiting.firstIndex { $0 === call })
-          // First come, first served within an origin.
+          // Requests to one origin start in arrival order.
           let origin = call.request.target.origin
           #expect(!waiting[..<place].contains { $0.request.target.origin == origin })
           waiting.remove(at: place)
           running.append(call)
         }
-        // Nothing waits that could run.
+        // No request waits while it could run.
         for call in waiting where running.count < callsMax {
           let origin = call.request.target.origin
           #expect(running.count { $0.request.target.origin == origin } == perOriginMax)
@@ -72,14 +72,14 @@ private func calls(_ count: Int, origins: Int, on executor: any Executor) throws
     }
   }
 
-  @Test func `origins take turns, however many requests one of them has`() throws {
+  @Test func `origins are served round-robin regardless of their queue lengths`() throws {
     let executor = ThreadExecutor(name: "scheduler")
     defer { executor.stop() }
     var scheduler = OutboundScheduler(callsMax: 1, callsPerOriginMax: 1, waitingMax: 1000)
     let all = try calls(300, origins: 3, on: executor)
     let first = scheduler.arrive(all[0])
     #expect(first == .start)
-    // A hundred for the first, then a few for each of the others.
+    // Queue 99 requests for the first origin, then one for each of the others.
     for call in all[1...] where call.request.target.origin == all[0].request.target.origin {
       let arrival = scheduler.arrive(call)
       #expect(arrival == .wait)
@@ -99,7 +99,7 @@ private func calls(_ count: Int, origins: Int, on executor: any Executor) throws
     #expect(Set(order.prefix(3)) == ["host0.example", "host1.example", "host2.example"])
   }
 
-  @Test func `all that waits is given up at once, and what runs still ends`() throws {
+  @Test func `withdrawing all queued requests leaves running ones intact`() throws {
     let executor = ThreadExecutor(name: "scheduler")
     defer { executor.stop() }
     var scheduler = OutboundScheduler(callsMax: 2, callsPerOriginMax: 1, waitingMax: 100)

@@ -1,4 +1,4 @@
-// A client for one test, and certificates made for it.
+// An outbound client and temporary certificates for tests.
 import Engine
 import Glibc
 import NIOCore
@@ -6,7 +6,7 @@ import NIOPosix
 
 @testable import Gateway
 
-/// Runs `body` with a client that may dial 127.0.0.0/8, and ends it afterwards.
+/// Runs `body` with a client that may connect to 127.0.0.0/8, and stops the client afterwards.
 func withOutbound<Result>(
   allowing ranges: [String] = ["127.0.0.0/8"], trust: TrustStore? = nil,
   configure: (inout OutboundSettings) -> Void = { _ in },
@@ -37,13 +37,13 @@ struct OutboundCaller: Sendable {
       to: target, headers: headers, body: ByteBuffer(string: body), timeout: timeout)
     return await withCheckedContinuation { continuation in
       client.send(request, on: executor) { [executor] result in
-        precondition(executor.isCurrent, "a reply came to the wrong place")
+        precondition(executor.isCurrent, "the reply ran on the wrong executor")
         continuation.resume(returning: result)
       }
     }
   }
 
-  /// Why there is no answer; traps the test if there is one.
+  /// Returns the request's failure, and throws if the request gets a response.
   func failure(_ url: String, timeout: Duration = .seconds(120)) async throws -> OutboundFailure {
     switch try await post(url, timeout: timeout) {
     case .success(let answer): throw ClientError(what: "answered \(answer.status)")
@@ -52,7 +52,7 @@ struct OutboundCaller: Sendable {
   }
 }
 
-/// An authority and a certificate that it signed for localhost and 127.0.0.1, in a directory of their own.
+/// A CA and a certificate that it signed for localhost and 127.0.0.1, in a temporary directory.
 final class TestCertificates: Sendable {
   let directory: String
   var authority: String { directory + "/ca.pem" }

@@ -1,4 +1,4 @@
-// Which URLs can be endpoints, and which are refused before anything is dialled.
+// Tests which URLs are valid endpoints, and which are rejected without connecting.
 import Testing
 
 @testable import Gateway
@@ -11,7 +11,7 @@ import Testing
     ("http://127.1/", "http://127.0.0.1:80", "127.0.0.1"),
     ("HTTP://0x7f.1/", "http://127.0.0.1:80", "127.0.0.1"),
   ])
-  func `an endpoint is read as libcurl reads it`(url: String, origin: String, host: String) throws {
+  func `a URL is parsed as libcurl parses it`(url: String, origin: String, host: String) throws {
     let target = try OutboundTarget(url: url)
     #expect(target.origin == origin)
     #expect(target.host == host)
@@ -29,11 +29,11 @@ import Testing
     "http://\u{ff11}\u{ff12}\u{ff17}.0.0.1/", "http://127\u{3002}0.0.1/",
     "http://b\u{fc}cher.example/", "http://" + String(repeating: "a", count: 2048),
   ])
-  func `anything else is no endpoint`(url: String) {
+  func `an invalid URL is rejected`(url: String) {
     #expect(throws: OutboundURLFault.self) { try OutboundTarget(url: url) }
   }
 
-  @Test func `what is wrong is said without the URL's secrets`() {
+  @Test func `a URL error does not contain the URL's secrets`() {
     do {
       _ = try OutboundTarget(url: "http://user:hunter2@svc.example/?token=hunter2")
       Issue.record("a user was let through")
@@ -51,7 +51,7 @@ import Testing
     "http://169.254.169.254/latest/meta-data/", "http://[64:ff9b::7f00:1]/",
     "http://[2002:7f00:1::]/", "https://192.168.1.1/", "http://127.0.0.%31/",
   ])
-  func `a literal that is not public is refused at once, with the way out`(url: String) throws {
+  func `a non-public IP address is rejected early with a hint`(url: String) throws {
     let fault = try #require(
       throws: OutboundURLFault.self
     ) { try EgressPolicy().check(url: url) }
@@ -59,11 +59,11 @@ import Testing
   }
 
   @Test(arguments: ["https://svc.example/hook", "http://8.8.8.8/", "http://[2606:4700::1111]/"])
-  func `a public literal passes, and a name, which is judged when it is dialled`(url: String) {
+  func `a public IP address and a host name pass the early check`(url: String) {
     #expect(throws: Never.self) { try EgressPolicy().check(url: url) }
   }
 
-  @Test func `what the operator allows passes`() throws {
+  @Test func `an allowed address passes the early check`() throws {
     let range = try #require(AddressRange("127.0.0.0/8"))
     let policy = EgressPolicy(allowing: [range])
     for url in ["http://127.0.0.1:1/", "http://2130706433/", "http://localhost/"] {

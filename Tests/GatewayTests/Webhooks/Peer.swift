@@ -1,11 +1,11 @@
-// A server for one test that does exactly what it is told with the bytes it gets: hang, close, lie, or never stop.
+// A scripted HTTP server for tests, which can hang, close early, or send invalid or endless responses.
 import NIOCore
 import NIOPosix
 import Synchronization
 
 /// Listens on a free port of 127.0.0.1.
 final class Peer: Sendable {
-  /// What is done once a request is there whole. `number` counts the requests of this connection from 1.
+  /// Called for each complete request. `number` counts the connection's requests from 1.
   typealias Answer = @Sendable (_ channel: any Channel, _ request: String, _ number: Int) -> Void
 
   let port: Int
@@ -68,7 +68,7 @@ final class Peer: Sendable {
       context.close(promise: nil)
     }
 
-    /// A head, and as many bytes more as its Content-Length says.
+    /// Removes one complete request, framed by its Content-Length, from the buffer.
     private func takeRequest() -> String? {
       let text = String(buffer: received)
       guard let head = text.firstRange(of: "\r\n\r\n") else { return nil }

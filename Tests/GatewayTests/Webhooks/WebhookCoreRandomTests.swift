@@ -1,4 +1,4 @@
-// The core of a webhook against endpoints that behave by chance: what holds whatever happens.
+// Tests the webhook core's guarantees against endpoints that behave randomly.
 import Samples
 import Testing
 import Wire
@@ -6,11 +6,11 @@ import Wire
 @testable import Engine
 @testable import Gateway
 
-/// Plays a runner, its subscription and an endpoint in virtual time.
+/// Simulates a runner, its subscription and an endpoint in virtual time.
 private struct CorePlay {
   struct Job {
     var record: UInt64
-    /// Counted failures so far.
+    /// The failures that have counted so far.
     var failures = 0
     var notBefore = Duration.zero
   }
@@ -31,7 +31,7 @@ private struct CorePlay {
   var delivered: Set<UInt64> = []
   var buried: Set<UInt64> = []
   var begun: [Duration] = []
-  /// Before it the endpoint is away; then it takes everything.
+  /// The endpoint mostly fails before this time, and mostly succeeds after it.
   var healthyFrom: Duration
   let records: Int
 
@@ -65,7 +65,7 @@ private struct CorePlay {
     }
   }
 
-  /// Begins what may begin now.
+  /// Starts every request that may start now.
   mutating func begin() throws {
     while core.credit(now: now) > 0 {
       guard let place = waiting.firstIndex(where: { $0.notBefore <= now }) else { return }
@@ -107,18 +107,18 @@ private struct CorePlay {
         try #require(after <= max(planned * 1.21, flight.result.retryAfter ?? .zero))
         flight.job.failures += 1
       } else {
-        try #require(flight.wasOpen || flight.result.outcome == .void, "an attempt was given away")
+        try #require(flight.wasOpen || flight.result.outcome == .void, "a failure was not counted")
       }
       flight.job.notBefore = now + after
       waiting.append(flight.job)
     case .exhausted:
-      try #require(flight.job.failures == policy.retry.count, "given up too soon")
+      try #require(flight.job.failures == policy.retry.count, "exhausted before the last retry")
       buried.insert(flight.job.record)
     case .split: Issue.record("there is nothing to split")
     }
   }
 
-  /// Goes on to the next thing that happens; false once nothing will.
+  /// Advances to the next event. Returns false if there is none.
   mutating func step() throws -> Bool {
     try begin()
     var next = flights.map(\.endsAt)
@@ -135,18 +135,18 @@ private struct CorePlay {
 
 @Suite struct WebhookCoreRandomTests {
   @Test(arguments: seeds(60, from: 1))
-  func `every record is delivered or given up after its whole schedule`(seed: UInt64) throws {
+  func `every record is delivered or exhausts its retry schedule`(seed: UInt64) throws {
     var play = CorePlay(seed: seed)
     var steps = 0
     while play.delivered.count + play.buried.count < play.records {
       steps += 1
-      try #require(steps < 100_000, "it does not come to an end")
+      try #require(steps < 100_000, "the simulation does not finish")
       guard try play.step() else { break }
     }
-    #expect(play.delivered.count + play.buried.count == play.records, "one was forgotten")
+    #expect(play.delivered.count + play.buried.count == play.records, "a record was lost")
     #expect(play.delivered.isDisjoint(with: play.buried))
     if let rate = play.policy.rateLimit {
-      // In no window more than the rate and the little that may be made up for.
+      // No window may exceed the rate plus the burst.
       let burst = max(Double(rate) / 10, 1)
       for (place, start) in play.begun.enumerated() {
         guard place + 50 < play.begun.count else { break }
@@ -156,9 +156,9 @@ private struct CorePlay {
     }
   }
 
-  /// Each of a key of its own; the subscription hands out fresh ones first unless the circuit is closed.
+  /// Each record has its own key. The subscription delivers new records first unless the circuit is closed.
   @Test(arguments: seeds(40, from: 1))
-  func `events that an endpoint fails over hold up others for minutes at most`(seed: UInt64) throws
+  func `records that always fail delay others for at most two minutes`(seed: UInt64) throws
   {
     var random = Random(seed: seed)
     let bad = UInt64(60)
@@ -184,7 +184,7 @@ private struct CorePlay {
         }
       }
       if flights.isEmpty {
-        // At the time for which there was no credit: a moment later the circuit's pause may be over.
+        // Use the time at which there was no credit, because the circuit's pause may end a moment later.
         let times = [core.nextDue(now: now)].compactMap(\.self) + due.map(\.at)
         now = try #require(times.filter { $0 > now }.min())
         continue
@@ -206,7 +206,7 @@ private struct CorePlay {
     #expect(now < .seconds(120))
   }
 
-  @Test func `the same seed decides the same`() throws {
+  @Test func `the same seed produces the same decisions`() throws {
     func run() throws -> [Duration] {
       var play = CorePlay(seed: 4)
       for _ in 0..<500 { guard try play.step() else { break } }

@@ -1,4 +1,4 @@
-// What the core of a webhook decides, a sentence each.
+// Tests the webhook core's decisions, one rule at a time.
 import Testing
 import Wire
 
@@ -6,7 +6,7 @@ import Wire
 @testable import Gateway
 
 @Suite struct WebhookCoreTests {
-  /// A core, a clock that stands still unless told, and chance from a seed.
+  /// A core with a manual clock and seeded randomness.
   private struct Stage {
     var core: WebhookCore
     var now = Duration.seconds(1000)
@@ -24,7 +24,7 @@ import Wire
     var credit: Int { mutating get { core.credit(now: now) } }
     var circuit: Circuit.State { core.circuit.state(now: now) }
 
-    /// One request from beginning to end.
+    /// Starts and finishes one request.
     @discardableResult
     mutating func attempt(
       _ outcome: AttemptOutcome, record: UInt64 = 1, delivery: Int = 1, records: Int = 1,
@@ -49,10 +49,10 @@ import Wire
         now: now, random: &random)
     }
 
-    /// Requests under way, oldest first.
+    /// The requests in flight, oldest first.
     var flying: [WebhookCore.Attempt] = []
 
-    /// Successes one after another, with as many requests under way as may be; the limit after each.
+    /// Completes `count` requests successfully at full concurrency, and returns the limit after each.
     @discardableResult
     mutating func flow(_ count: Int, latency: Duration = .milliseconds(5)) -> [Int] {
       (0..<count).map { _ in
@@ -65,7 +65,7 @@ import Wire
       }
     }
 
-    /// So many records fail one after another, each over a good while.
+    /// Fails enough distinct records, slowly enough, to open the circuit.
     mutating func openCircuit() {
       for record in 0..<UInt64(Circuit.distinctToOpen) {
         attempt(.failed, record: 100 + record, latency: .milliseconds(300))
@@ -73,7 +73,7 @@ import Wire
     }
   }
 
-  /// The wait of a verdict to try again, or nil.
+  /// Returns the delay of a retry verdict, or nil for any other verdict.
   private func pause(_ decision: WebhookCore.Decision, counted: Bool = true) -> Duration? {
     guard case .retry(let after, counted) = decision.verdict else { return nil }
     return after
@@ -81,7 +81,7 @@ import Wire
 
   // MARK: Retries
 
-  @Test func `the n-th failure waits for the n-th of the schedule, give or take a fifth`() throws {
+  @Test func `the n-th failure waits for the n-th delay, with 20 percent jitter`() throws {
     var stage = Stage()
     var seen: Set<Duration> = []
     for _ in 0..<50 {
@@ -89,22 +89,22 @@ import Wire
       #expect((Duration.seconds(240)...Duration.seconds(360)).contains(wait))
       seen.insert(wait)
     }
-    #expect(seen.count > 20, "what failed together does not come back together")
+    #expect(seen.count > 20, "retries are jittered")
   }
 
-  @Test func `after the last of the schedule the record is given up`() {
+  @Test func `a record is exhausted after its last retry`() {
     var stage = Stage()
     #expect(pause(stage.attempt(.failed, delivery: 2)) != nil)
     #expect(
       stage.attempt(.failed, delivery: 3).verdict == .exhausted(reason: WebhookCore.exhausted))
   }
 
-  @Test func `without a schedule the first failure is the last`() {
+  @Test func `without a retry schedule the first failure is final`() {
     var stage = Stage(retry: [])
     #expect(stage.attempt(.failed).verdict == .exhausted(reason: WebhookCore.exhausted))
   }
 
-  @Test func `a batch is tried record by record before any of it is given up`() {
+  @Test func `a batch is split before any of its records is exhausted`() {
     var stage = Stage()
     #expect(stage.attempt(.failed, delivery: 3, records: 10).verdict == .split)
     #expect(
@@ -112,23 +112,23 @@ import Wire
         == .exhausted(reason: WebhookCore.exhausted))
   }
 
-  @Test func `a batch that the endpoint refuses is tried record by record at once`() {
+  @Test func `a rejected batch is split immediately`() {
     var stage = Stage()
     #expect(stage.attempt(.refused, records: 10).verdict == .split)
   }
 
-  @Test func `a batch that fails again while others get through is tried record by record`() {
+  @Test func `a batch that keeps failing while others succeed is split`() {
     var stage = Stage(retry: [.seconds(5), .seconds(300), .seconds(300)])
     #expect(pause(stage.attempt(.failed, records: 10)) != nil)
     stage.now += .seconds(5)
-    #expect(pause(stage.attempt(.failed, delivery: 2, records: 10)) != nil, "nobody got through")
+    #expect(pause(stage.attempt(.failed, delivery: 2, records: 10)) != nil, "no other request has succeeded")
     stage.now += .seconds(200)
     stage.attempt(.delivered, record: 2)
     stage.now += .seconds(50)
     #expect(stage.attempt(.failed, delivery: 3, records: 10).verdict == .split)
   }
 
-  @Test func `Retry-After holds everything back, and its record at least as long`() throws {
+  @Test func `Retry-After delays all requests and the failed record`() throws {
     var stage = Stage(retry: [.seconds(1)])
     let decision = stage.attempt(.failed, retryAfter: .seconds(30))
     #expect(try #require(pause(decision)) == .seconds(30))
@@ -144,15 +144,15 @@ import Wire
     #expect(try #require(pause(decision)) >= .seconds(4))
   }
 
-  @Test func `an attempt that nothing is known of counts for nothing`() {
+  @Test func `a local failure does not count as an attempt`() {
     var stage = Stage(retry: [])
     #expect(pause(stage.attempt(.void), counted: false) == WebhookCore.pauseAfterVoid)
     #expect(stage.core.circuit.consecutiveFailures == 0)
   }
 
-  // MARK: The end
+  // MARK: Disabling
 
-  @Test func `410 disables, and the record is kept`() {
+  @Test func `410 disables the webhook and keeps the record`() {
     var stage = Stage(retry: [])
     let decision = stage.attempt(.gone)
     #expect(decision.disable != nil)
@@ -160,7 +160,7 @@ import Wire
     #expect(stage.credit == 0)
   }
 
-  @Test func `nothing but failures for long disables once`() {
+  @Test func `prolonged failure disables the webhook`() {
     var stage = Stage(retry: [.seconds(1)], disableAfter: .seconds(3600))
     #expect(stage.attempt(.failed).disable == nil)
     stage.now += .seconds(3599)
@@ -170,7 +170,7 @@ import Wire
     #expect(stage.credit == 0)
   }
 
-  @Test func `one success between is enough to stay`() {
+  @Test func `one success resets the time until disabling`() {
     var stage = Stage(retry: [.seconds(1)], disableAfter: .seconds(3600))
     stage.attempt(.failed)
     stage.now += .seconds(3000)
@@ -181,14 +181,14 @@ import Wire
 
   // MARK: Concurrency and rate
 
-  @Test func `one request at first, one more for each success, up to the limit`() {
+  @Test func `concurrency starts at one and grows with each success up to the limit`() {
     var stage = Stage(concurrency: 8)
     #expect(stage.credit == 1)
     #expect(stage.flow(10) == [2, 3, 4, 5, 6, 7, 8, 8, 8, 8])
     #expect(stage.credit == 0)
   }
 
-  @Test func `requests that fail together halve it once`() {
+  @Test func `concurrent failures halve the concurrency only once`() {
     var stage = Stage(concurrency: 8)
     stage.flow(10)
     stage.now += .milliseconds(1)
@@ -198,19 +198,19 @@ import Wire
     #expect(stage.core.concurrency.current == 4)
   }
 
-  @Test func `a limit that nobody reaches does not grow`() {
+  @Test func `an unused concurrency limit does not grow`() {
     var stage = Stage(concurrency: 100)
     for _ in 0..<1000 { stage.attempt(.delivered) }
     #expect(stage.core.concurrency.current <= 3)
   }
 
-  @Test func `answers that grow slow make it smaller`() {
+  @Test func `rising latency reduces the concurrency`() {
     var stage = Stage(concurrency: 64)
     #expect(stage.flow(500, latency: .milliseconds(20)).last == 64)
     #expect(stage.flow(500, latency: .seconds(2)).last! < 50)
   }
 
-  @Test func `no more requests a second than the rate allows`() {
+  @Test func `requests do not exceed the rate limit`() {
     var stage = Stage(concurrency: 8, rateLimit: 5)
     #expect(stage.credit == 1)
     stage.attempt(.delivered, latency: .milliseconds(1))
@@ -223,14 +223,14 @@ import Wire
 
   // MARK: The circuit
 
-  @Test func `many records failing one after another open the circuit`() {
+  @Test func `consecutive failures of many records open the circuit`() {
     var stage = Stage()
     stage.openCircuit()
     #expect(stage.circuit == .open)
     #expect(stage.credit == 0)
   }
 
-  @Test func `one record failing again and again does not`() {
+  @Test func `repeated failures of one record do not open the circuit`() {
     var stage = Stage()
     for _ in 0..<200 {
       stage.attempt(.failed, latency: .milliseconds(300))
@@ -238,7 +238,7 @@ import Wire
     #expect(stage.circuit == .closed)
   }
 
-  @Test func `what an endpoint says about records does not open it`() {
+  @Test func `rejected records do not open the circuit`() {
     var stage = Stage()
     for record in 0..<200 {
       stage.attempt(.refused, record: UInt64(record), latency: .milliseconds(300))
@@ -246,7 +246,7 @@ import Wire
     #expect(stage.circuit == .closed)
   }
 
-  @Test func `a moment of failures does not open it, so that a short schedule has its way`() {
+  @Test func `a brief burst of failures does not open the circuit`() {
     var stage = Stage()
     for record in 0..<UInt64(20) {
       stage.attempt(.failed, record: record, latency: .milliseconds(10))
@@ -254,7 +254,7 @@ import Wire
     #expect(stage.circuit == .closed)
   }
 
-  @Test func `once its time is over one probe goes, and its success closes it`() {
+  @Test func `a half-open circuit allows one probe and closes if it succeeds`() {
     var stage = Stage()
     stage.openCircuit()
     stage.now = stage.core.nextDue(now: stage.now)!
@@ -268,7 +268,7 @@ import Wire
     #expect(stage.credit == 1, "it begins slowly again")
   }
 
-  @Test func `a probe that fails uses up no attempt, and the next comes later`() throws {
+  @Test func `a failed probe uses no retry and delays the next probe`() throws {
     var stage = Stage(retry: [])
     stage.openCircuit()
     var before = Duration.zero
@@ -282,7 +282,7 @@ import Wire
     }
   }
 
-  @Test func `records that an endpoint fails over are tried ever more at once`() {
+  @Test func `application errors increase the number of concurrent probes`() {
     for (concurrency, widths) in [
       (8, [1, 2, 4, 8, 8]), (3, [1, 2, 3, 3, 3]), (1, [1, 1, 1, 1, 1]),
     ] {
@@ -304,13 +304,13 @@ import Wire
       }
       #expect(found == widths)
       #expect(stage.now - start < .seconds(widths.reduce(0, +) * 2), "about one a second")
-      // One that is taken is enough.
+      // One success is enough to close the circuit.
       stage.now = stage.core.nextDue(now: stage.now)!
       #expect(stage.attempt(.delivered).circuitChanged)
     }
   }
 
-  @Test func `an endpoint that is away is probed with one again`() {
+  @Test func `an unavailable endpoint returns to a single probe`() {
     var stage = Stage()
     stage.openCircuit()
     stage.now = stage.core.nextDue(now: stage.now)!
@@ -322,7 +322,7 @@ import Wire
     #expect(stage.credit == 1)
   }
 
-  @Test func `a record that fails as probe again and again gives way to others`() throws {
+  @Test func `a record that keeps failing as a probe waits longer than others`() throws {
     var stage = Stage()
     stage.openCircuit()
     for _ in 0..<6 {
@@ -336,7 +336,7 @@ import Wire
     #expect(worn > fresh * 8)
   }
 
-  @Test func `a refusal is a sign of life`() {
+  @Test func `a rejected probe closes the circuit`() {
     var stage = Stage()
     stage.openCircuit()
     stage.now = stage.core.nextDue(now: stage.now)!
@@ -344,7 +344,7 @@ import Wire
     #expect(stage.circuit == .closed)
   }
 
-  @Test func `what was under way when it opened counts, and its success closes it`() {
+  @Test func `requests from before the circuit opened count and can close it`() {
     var stage = Stage(concurrency: 4)
     stage.flow(10)
     let slow = stage.flying.removeFirst()
@@ -356,7 +356,7 @@ import Wire
     #expect(stage.circuit == .closed)
   }
 
-  @Test func `an endpoint that nearly always fails opens it, too`() {
+  @Test func `a high failure rate opens the circuit`() {
     var stage = Stage()
     var opened = false
     for round in 0..<70 {
@@ -367,19 +367,19 @@ import Wire
     #expect(opened)
   }
 
-  @Test func `another endpoint is not judged by the one before`() {
+  @Test func `a restart resets the circuit`() {
     var stage = Stage()
     let old = stage.core.begin(now: stage.now)
     stage.openCircuit()
     stage.core.restart(WebhookPolicy(concurrency: 2, retry: []))
     #expect(stage.circuit == .closed)
-    #expect(stage.credit == 0, "one is still under way")
+    #expect(stage.credit == 0, "one request is still in flight")
     _ = stage.end(old, .delivered)
     #expect(stage.credit >= 1)
   }
 
   @Test(arguments: [AttemptOutcome.gone, .failed, .refused, .void])
-  func `what an endpoint says that is not asked any more is not held against the next`(
+  func `failures from before a restart are ignored`(
     outcome: AttemptOutcome
   ) {
     var stage = Stage()
@@ -398,7 +398,7 @@ import Wire
     (413, .refused), (422, .refused), (429, .failed), (500, .failed), (503, .failed),
     (999, .failed),
   ])
-  func `a status says what became of the record`(status: Int, outcome: AttemptOutcome) {
+  func `each status maps to an outcome`(status: Int, outcome: AttemptOutcome) {
     #expect(AttemptOutcome(status: status) == outcome)
   }
 
@@ -419,7 +419,7 @@ import Wire
     "", "soon", "-1", "1.5", "1s", "Sun, 06 Nov 1994", "Sun, 06 Xxx 1994 08:50:07 GMT",
     "Sun, 32 Nov 1994 08:50:07 GMT", "Sun, 06 Nov 1994 08:50:07 CET",
   ])
-  func `anything else is no Retry-After`(text: String) {
+  func `an invalid Retry-After is ignored`(text: String) {
     #expect(RetryAfter.parse(text, now: now) == nil)
   }
 }

@@ -1,4 +1,4 @@
-// What is posted: bodies, headers and ids, as receivers see them.
+// Tests the bodies, headers and IDs of webhook requests.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import Engine
 @testable import Gateway
 
-/// A record as a test writes it.
+/// The contents of a test record.
 private struct Written {
   var value: String
   var key: String?
@@ -75,7 +75,7 @@ private struct Written {
 
   // MARK: Records
 
-  @Test func `a JSON record is its value, with the event's attributes beside it`() {
+  @Test func `a JSON record is sent as the body with CloudEvents headers`() {
     let message = message(Written(value: #"{"n": 1}"#, key: "u1"), headers: ["x-env": "prod"])
     #expect(text(message) == #"{"n": 1}"#)
     #expect(
@@ -96,7 +96,7 @@ private struct Written {
     #expect(lines(message)["content-type"] == "text/csv; header=present")
   }
 
-  @Test func `a record's headers go along, those that HTTP can carry`() {
+  @Test func `record headers are forwarded if HTTP can carry them`() {
     let message = message(
       Written(
         value: "1",
@@ -116,7 +116,7 @@ private struct Written {
     #expect(lines(message(Written(value: "1", key: "ä \"%")))["millrace-key"] == "%C3%A4%20%22%25")
   }
 
-  // MARK: What came in as events
+  // MARK: Records that were appended as CloudEvents
 
   private let binary = Written(
     value: #"{"a":1}"#, key: "k",
@@ -127,7 +127,7 @@ private struct Written {
   private let structured = Written(
     value: #"{"specversion":"1.0","id":"B","source":"/mine","type":"t.y","data":{"a":1}}"#)
 
-  @Test func `an event in binary mode goes out in binary mode as it came`() {
+  @Test func `a binary-mode event is delivered unchanged in binary mode`() {
     let found = lines(message(binary))
     #expect(found["ce-id"] == "A%201")
     #expect(found["ce-comexampleext"] == "%C3%A9")
@@ -136,7 +136,7 @@ private struct Written {
     #expect(found["record-header-trace"] == "a")
   }
 
-  @Test func `and structured as one object`() {
+  @Test func `a binary-mode event is converted to structured mode`() {
     let message = message(binary, .cloudevents)
     #expect(lines(message)["content-type"] == "application/cloudevents+json")
     #expect(
@@ -146,7 +146,7 @@ private struct Written {
         """)
   }
 
-  @Test func `a structured event goes out as it came, whatever the format`() {
+  @Test func `a structured event is delivered unchanged in every format`() {
     let single = message(structured)
     #expect(text(single) == structured.value)
     #expect(lines(single)["content-type"] == "application/cloudevents+json")
@@ -155,7 +155,7 @@ private struct Written {
     #expect(text(message(structured, .batch)) == "[\(structured.value)]")
   }
 
-  @Test func `what only looks like an event is a record`() {
+  @Test func `an incomplete event is treated as an ordinary record`() {
     let look = Written(value: #"{"specversion":"1.0","id":"B"}"#)
     #expect(lines(message(look))["ce-type"] == "millrace.record")
     let text = text(message(look, .cloudevents))
@@ -163,7 +163,7 @@ private struct Written {
     #expect(text.hasSuffix(#","data":{"specversion":"1.0","id":"B"}}"#))
   }
 
-  @Test func `any other record becomes an event`() {
+  @Test func `an ordinary record is wrapped in an event`() {
     let message = message(
       Written(value: "hi", key: "u1", type: "text/plain", headers: [("trace", "a"), ("id", "no")]),
       .cloudevents)
@@ -176,7 +176,7 @@ private struct Written {
         """)
   }
 
-  @Test func `a batch is an array of what was picked`() throws {
+  @Test func `a batch is an array of the selected records`() throws {
     let records = (0..<6).map { Written(value: "\($0)") }
     let message = envelope(.batch).message([
       piece(records, picks: [1045, 1048], delivery: 3), piece(records, picks: [1049]),
@@ -198,7 +198,7 @@ private struct Written {
 
   // MARK: Ids
 
-  @Test func `an id is the same for every attempt, and another for all else`() {
+  @Test func `a message ID is stable across attempts and differs between messages`() {
     let records = (0..<6).map { Written(value: "\($0)") }
     func id(_ picks: [UInt64], incarnation: UInt64 = 77, delivery: UInt32 = 1) -> String {
       envelope(.batch, incarnation: incarnation)
@@ -214,7 +214,7 @@ private struct Written {
     #expect(Set(others).count == 5)
   }
 
-  @Test func `an id is the same however the records were read`() {
+  @Test func `a message ID does not depend on how the records were read`() {
     func piece(_ shard: Int, _ picks: [UInt64], in range: Range<UInt64>) -> Delivery.Piece {
       Delivery.Piece(
         track: UInt32(shard), shardIndex: shard,
@@ -235,7 +235,7 @@ private struct Written {
       AttemptRecords(shard: 1, offsets: [Offset(10), Offset(11), Offset(13)]),
     ]
     #expect(fromLog.records == runs)
-    #expect(live.records.map(\.shard) == [1, 0, 1], "in order of delivery, for who sends it again")
+    #expect(live.records.map(\.shard) == [1, 0, 1], "in order of delivery, which a resend needs")
   }
 
   @Test func `an id does not change with the version of the server`() {
@@ -244,7 +244,7 @@ private struct Written {
   }
 
   @Test(arguments: WebhookSpec.Format.allCases)
-  func `a test is an event that says so`(format: WebhookSpec.Format) throws {
+  func `a test message is marked as a test`(format: WebhookSpec.Format) throws {
     let message = envelope(format).test(at: time, id: 35)
     let body = try JSONValue.parse(message.body)
     switch format {

@@ -1,4 +1,4 @@
-// Signatures as Standard Webhooks' own libraries make them.
+// Tests that signatures match those of the Standard Webhooks reference libraries.
 import NIOCore
 import Testing
 import Wire
@@ -15,7 +15,7 @@ import Wire
     #expect(signature == "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=")
   }
 
-  @Test func `two secrets make two signatures, each what it alone would make`() {
+  @Test func `two secrets produce two independent signatures`() {
     let secrets = [SigningSecret.generate(), SigningSecret.generate()]
     let body = ByteBuffer(string: "{}")
     let each = secrets.map {
