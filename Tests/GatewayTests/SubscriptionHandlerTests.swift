@@ -1,4 +1,4 @@
-// Subscriptions over their handlers, a real engine behind them: documents, conditions, secrets, and what streams owe.
+// Tests the subscription routes against a real engine: documents, preconditions, secrets and stream deletion.
 import Engine
 import NIOCore
 import Testing
@@ -11,16 +11,16 @@ private let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 private let otherSecret = "whsec_AAECAwQFBgcICQoLDA0ODxAREhMUFRYX"
 
 struct SubscriptionHandlerTests {
-  @Test func `a subscription is made with the contract's defaults, and then found to be so`()
+  @Test func `creating a subscription applies the defaults and is idempotent`()
     async throws
   {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders", shards: 2)
-      let made = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
-      #expect(made.status == 201, "\(made.text)")
-      #expect(made.headers["location"] == path)
-      let tag = try #require(made.headers["etag"])
-      let document = made.json
+      let created = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
+      #expect(created.status == 201, "\(created.text)")
+      #expect(created.headers["location"] == path)
+      let tag = try #require(created.headers["etag"])
+      let document = created.json
       #expect(document["name"] == "billing")
       #expect(document["stream"] == "orders")
       #expect(document["start"] == "earliest")
@@ -40,8 +40,8 @@ struct SubscriptionHandlerTests {
       }
       let shown = try await gateway.send("GET", path)
       #expect(shown.status == 200)
-      // And what it is at work, behind all else.
-      #expect(shown.text.hasPrefix(made.text.dropLast() + ",\"status\":{"))
+      // The status follows all other members.
+      #expect(shown.text.hasPrefix(created.text.dropLast() + ",\"status\":{"))
       #expect(shown.json["status"]?["in_flight"]?.asInteger == 0)
       #expect(try await gateway.send("HEAD", path).status == 200)
 
@@ -57,7 +57,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `where it starts is fixed when it is made`() async throws {
+  @Test func `the start position cannot be changed after creation`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s", shards: 2)
       _ = try await gateway.append("/v1/streams/s/shards/0/records", "application/json", "1")
@@ -66,9 +66,9 @@ struct SubscriptionHandlerTests {
         ("@2999-01-01T00:00:00Z", [1, 0]),
       ] as [(String, [UInt64])] {
         let name = "at-\(offsets[0])-\(start.count)"
-        let made = try await gateway.json(
+        let created = try await gateway.json(
           "PUT", "/v1/subscriptions/\(name)", #"{"stream":"s","start":"\#(start)"}"#)
-        #expect(made.status == 201, "\(made.text)")
+        #expect(created.status == 201, "\(created.text)")
         let spec = try #require(gateway.engine.subscription(named: name)).spec
         #expect(spec.startPlaces.map(\.rawValue) == offsets, "\(start)")
       }
@@ -80,7 +80,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `a patch merges, and is refused when the race is lost`() async throws {
+  @Test func `a patch merges fields and is rejected after a concurrent change`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       try await gateway.makeStream("orders.dead")
@@ -116,15 +116,15 @@ struct SubscriptionHandlerTests {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       let body = #"{"stream":"orders","delivery":{"type":"webhook","url":"https://a.example/h"}}"#
-      let made = try await gateway.json("PUT", path, body)
-      #expect(made.status == 201, "\(made.text)")
-      #expect(made.headers["cache-control"] == "no-store")
-      let text = try #require(made.json["delivery"]?["secret"]?.asString)
+      let created = try await gateway.json("PUT", path, body)
+      #expect(created.status == 201, "\(created.text)")
+      #expect(created.headers["cache-control"] == "no-store")
+      let text = try #require(created.json["delivery"]?["secret"]?.asString)
       #expect(SigningSecret(text) != nil, "\(text)")
-      #expect(made.json["ack_deadline"] == nil)
-      #expect(made.json["delivery"]?["retry"]?.asArray?.count == 9)
-      #expect(made.json["delivery"]?["batch"] == ["max_records": 100, "linger": "100ms"])
-      #expect(made.json["delivery"]?["disable_after"] == "5d")
+      #expect(created.json["ack_deadline"] == nil)
+      #expect(created.json["delivery"]?["retry"]?.asArray?.count == 9)
+      #expect(created.json["delivery"]?["batch"] == ["max_records": 100, "linger": "100ms"])
+      #expect(created.json["delivery"]?["disable_after"] == "5d")
 
       for again in [
         try await gateway.json("PUT", path, body), try await gateway.send("GET", path),
@@ -148,7 +148,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `secrets rotate: the old one signs beside the new one, a third is forgotten`()
+  @Test func `rotation keeps the previous secret and discards older ones`()
     async throws
   {
     try await TestGateway.with { gateway in
@@ -169,9 +169,9 @@ struct SubscriptionHandlerTests {
       let again = try await gateway.json("POST", rotate, #"{"secret":"\#(otherSecret)"}"#)
       #expect(again.json == first.json)
 
-      let made = try await gateway.json("POST", rotate, #"{"expire_after":"24h"}"#)
-      let fresh = try #require(made.json["secret"]?.asString)
-      #expect(made.json["previous"]?["expires_at"]?.asString != nil)
+      let created = try await gateway.json("POST", rotate, #"{"expire_after":"24h"}"#)
+      let fresh = try #require(created.json["secret"]?.asString)
+      #expect(created.json["previous"]?["expires_at"]?.asString != nil)
       #expect(try keys() == [fresh, otherSecret])
       let webhook = try #require(gateway.engine.subscription(named: "billing")?.spec.webhook)
       let expiry = try #require(webhook.secrets[1].expiresAt)
@@ -190,7 +190,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `the way of delivery may change, and back`() async throws {
+  @Test func `the delivery type can be changed in both directions`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       _ = try await gateway.json("PUT", path, #"{"stream":"orders","ack_deadline":"5s"}"#)
@@ -223,15 +223,15 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `a stream that a subscription needs is not deleted, but by force`() async throws {
+  @Test func `deleting a stream that a subscription uses requires force`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       try await gateway.makeStream("dead")
       for number in 10..<22 {
-        let made = try await gateway.json(
+        let created = try await gateway.json(
           "PUT", "/v1/subscriptions/s\(number)",
           #"{"stream":"orders","dead_letter":{"stream":"dead"}}"#)
-        #expect(made.status == 201)
+        #expect(created.status == 201)
       }
       for stream in ["orders", "dead"] {
         let kept = try await gateway.send("DELETE", "/v1/streams/\(stream)")
@@ -249,8 +249,8 @@ struct SubscriptionHandlerTests {
         try await gateway.send("GET", "/v1/subscriptions?stream=none").json["items"] == [])
 
       #expect(try await gateway.send("DELETE", "/v1/streams/orders?force=true").status == 204)
-      for isMadeAgain in [false, true] {
-        if isMadeAgain { try await gateway.makeStream("orders") }
+      for isRecreated in [false, true] {
+        if isRecreated { try await gateway.makeStream("orders") }
         let shown = try await gateway.send("GET", "/v1/subscriptions/s10")
         #expect(shown.json["state"] == "stream_replaced")
         for method in ["PUT", "PATCH"] {
@@ -260,7 +260,7 @@ struct SubscriptionHandlerTests {
           #expect(response.code == "stream_replaced")
         }
       }
-      // Those of the old stream do not hold the new one.
+      // Subscriptions to the old stream do not prevent deleting the new one.
       #expect(try await gateway.send("DELETE", "/v1/streams/orders").status == 204)
       for number in 10..<22 {
         #expect(
@@ -270,7 +270,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `a subscription made again is another one`() async throws {
+  @Test func `a recreated subscription has a new incarnation`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       let first = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
@@ -295,7 +295,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `states are kept and shown`() async throws {
+  @Test func `the subscription state is stored and reported`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       _ = try await gateway.json("PUT", path, #"{"stream":"orders"}"#)
@@ -323,7 +323,7 @@ struct SubscriptionHandlerTests {
     }
   }
 
-  @Test func `lists come in pages, by name and prefix`() async throws {
+  @Test func `lists are paginated by name and filtered by prefix`() async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("orders")
       for name in ["b.1", "b.2", "b.3", "a", "c"] {
@@ -381,7 +381,7 @@ struct SubscriptionFieldTests {
     ),
     ("[]", "wrong_type", ""),
   ])
-  func `a wrong field is named and nothing is made`(
+  func `an invalid field is identified and nothing is created`(
     body: String, code: String, pointer: String
   ) async throws {
     try await TestGateway.with { gateway in
@@ -425,7 +425,7 @@ struct SubscriptionFieldTests {
     (#""headers":{"x":"a\r\nb: c"}"#, "/delivery/headers/x"),
     (#""headers":{"x":"1","X":"2"}"#, "/delivery/headers/X"),
   ])
-  func `a webhook's fields are read strictly`(field: String, pointer: String) async throws {
+  func `invalid webhook fields are rejected`(field: String, pointer: String) async throws {
     try await TestGateway.with { gateway in
       try await gateway.makeStream("s")
       let url = field.hasPrefix(#""url""#) ? "" : #","url":"https://a.example/""#
@@ -437,7 +437,7 @@ struct SubscriptionFieldTests {
     }
   }
 
-  @Test func `an address that the operator allows may be named`() async throws {
+  @Test func `a webhook may use an address that the operator allows`() async throws {
     var configuration = GatewayConfiguration()
     configuration.egressPolicy = EgressPolicy(allowing: [try #require(AddressRange("127.0.0.0/8"))])
     try await TestGateway.with(configuration) { gateway in
@@ -447,9 +447,9 @@ struct SubscriptionFieldTests {
           "PUT", path, #"{"stream":"s","delivery":{"type":"webhook","url":"\#(url)"}}"#)
       }
       #expect(try await webhook("http://10.0.0.1/").code == "bad_value")
-      let made = try await webhook("http://127.0.0.1:9000/hook")
-      #expect(made.status == 201, "\(made.text)")
-      #expect(made.json["delivery"]?["url"] == "http://127.0.0.1:9000/hook")
+      let created = try await webhook("http://127.0.0.1:9000/hook")
+      #expect(created.status == 201, "\(created.text)")
+      #expect(created.json["delivery"]?["url"] == "http://127.0.0.1:9000/hook")
     }
   }
 }

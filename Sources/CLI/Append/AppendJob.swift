@@ -36,7 +36,7 @@ final class AppendJob {
   /// Batches with a lower sequence number may have been appended by the interrupted run.
   private let firstNewSequence: Int
   /// The records before an invalid one are appended before this error is reported.
-  private var inputError: Fault?
+  private var inputError: CommandError?
 
   /// - Parameter resumed: The verified state of an interrupted run. `source` must be at its start position.
   init(
@@ -59,16 +59,16 @@ final class AppendJob {
     recordsBefore = source.position.records
     batch = Batch(after: source.position)
     progress = ProgressLine(totalBytes: settings.totalBytes)
-    client.willSpeak = progress.clear
+    client.willPrint = progress.clear
     warnings.willPrint = progress.clear
   }
 
-  func run() throws(Fault) {
+  func run() throws(CommandError) {
     defer {
       progress.clear()
       source.reportReplacedBytes()
     }
-    do throws(Fault) {
+    do throws(CommandError) {
       try uploadAll()
     } catch {
       if error.signal != nil { try drainAfterSignal() }
@@ -82,7 +82,7 @@ final class AppendJob {
     throw explained(error)
   }
 
-  private func uploadAll() throws(Fault) {
+  private func uploadAll() throws(CommandError) {
     while true {
       let status = uploader.failure == nil ? fillBatch() : .finished
       let lingerLeft = batch.firstRecordAt.map { max(.zero, Self.linger - (Clock.now - $0)) }
@@ -109,7 +109,7 @@ final class AppendJob {
     while inputError == nil {
       if isBatchFull { return .full }
       let start = batch.body.writerIndex
-      do throws(Fault) {
+      do throws(CommandError) {
         switch try source.next(into: &batch.body) {
         case .wouldBlock: return .waitingForInput
         case .finished: return .finished
@@ -154,8 +154,8 @@ final class AppendJob {
 
   /// Waits up to five seconds for the in-flight batches. Input that was read from a pipe is sent too, because it
   /// cannot be read again.
-  private func drainAfterSignal() throws(Fault) {
-    client.isEnding = true
+  private func drainAfterSignal() throws(CommandError) {
+    client.isShuttingDown = true
     let deadline = Clock.now + .seconds(5)
     var isInputDone = resumeFile != nil
     if isInputDone { batch = Batch(after: batch.start) }
@@ -169,7 +169,7 @@ final class AppendJob {
     progress.clear()
     if uploader.isIdle, uploader.failure == nil { saveProgress(batch.start, ends: endsToResend) }
     Messages.notice(
-      "interrupted: \(Words.count(appended, "record")) appended"
+      "interrupted: \(Readable.count(appended, "record")) appended"
         + (resumeFile == nil ? "" : "; run the same command again to resume"))
   }
 
@@ -186,16 +186,16 @@ final class AppendJob {
   }
 
   /// Restates an error in terms of the command, and adds how far the append got.
-  private func explained(_ error: Fault) -> Fault {
+  private func explained(_ error: CommandError) -> CommandError {
     var error = error
     switch error.problem?.code {
     case "sequence_reused":
-      return Fault(
+      return CommandError(
         "cannot resume: the files or options have changed since the interrupted run",
-        remedy: ResumeCheck.restartHint)
+        hint: ResumeCheck.restartHint)
     case "body_too_large", "batch_too_large":
       error.reason = String(error.reason.split(separator: " Send ").first ?? "")
-      error.remedy = "Raise this limit on the server, or append smaller inputs."
+      error.hint = "Raise this limit on the server, or append smaller inputs."
     default: break
     }
     if let rejected = uploader.rejected, [400, 413].contains(error.problem?.status) {
@@ -204,14 +204,15 @@ final class AppendJob {
     let count = appended + recordsBefore
     guard count > 0 else { return error }
     var note =
-      "\(Words.count(count, "record")) \(count == 1 ? "was" : "were") appended before this error."
+      "\(Readable.count(count, "record")) \(count == 1 ? "was" : "were") appended before this "
+      + "error."
     if resumeFile != nil { note += " Fix the problem, then run the same command again to resume." }
-    error.remedy = (error.remedy.map { $0 + "\n" } ?? "") + note
+    error.hint = (error.hint.map { $0 + "\n" } ?? "") + note
     return error
   }
 
   /// Replaces the server's pointer into the request body with the flag or the input lines that it stands for.
-  private func describeRejection(_ error: Fault, of batch: Batch) -> String {
+  private func describeRejection(_ error: CommandError, of batch: Batch) -> String {
     var reason = error.reason
     if let pointer = error.problem?.document["pointer"]?.asString, reason.hasPrefix(pointer) {
       reason = String(reason.dropFirst(pointer.count).drop { $0 == ":" || $0 == " " })

@@ -56,11 +56,11 @@ struct RecordEncoder {
 
   /// Builds the request that appends `records`, which `finishRecord` completed.
   func request(path: String, records: ByteBuffer) -> Request {
-    var request = Request("POST", path, isRepeatable: true)
+    var request = Request("POST", path, isIdempotent: true)
     guard sharedMembers != nil else {
       if let keyField { request.query = [("key_pointer", keyField.description)] }
       request.headers = [("content-type", "application/x-ndjson")]
-      request.body = .bytes(records)
+      request.body = records
       return request
     }
     var body = ByteBuffer(staticString: "{\"records\":[")
@@ -68,7 +68,7 @@ struct RecordEncoder {
     body.moveWriterIndex(to: body.writerIndex - 1)
     body.writeStaticString("]}")
     request.headers = [("content-type", "application/vnd.millrace.records+json")]
-    request.body = .bytes(body)
+    request.body = body
     return request
   }
 }

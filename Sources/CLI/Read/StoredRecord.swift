@@ -1,16 +1,16 @@
-// One record as the server writes it in JSON, and what its parts mean.
+// Decodes a record from the JSON that the server returns.
 import Wire
 
 struct StoredRecord {
   enum Value {
-    /// As it was sent.
+    /// The exact JSON text that was appended.
     case json(JSONSlice)
     case opaque([UInt8], type: String)
   }
 
   var shard = 0
   var offset: UInt64 = 0
-  /// RFC 3339.
+  /// An RFC 3339 timestamp.
   var time = ""
   var key: String?
   var headers: [(name: String, value: String)] = []
@@ -44,9 +44,9 @@ struct StoredRecord {
     if let opaque { value = .opaque(opaque, type: type) }
   }
 
-  static func checked(_ json: JSONSlice) throws(Fault) -> StoredRecord {
+  static func checked(_ json: JSONSlice) throws(CommandError) -> StoredRecord {
     if let record = StoredRecord(json) { return record }
-    throw Fault(
+    throw CommandError(
       "the server returned a record without a valid shard and offset", code: ExitCodes.unreachable)
   }
 
@@ -72,7 +72,7 @@ struct StoredRecord {
     }
   }
 
-  /// The value as people read it, if it is JSON or text: `"\u00f6"` is `"ö"`.
+  /// The value for display, or nil if it is neither JSON nor text.
   var text: String? {
     switch value {
     case .json: Self.readable(bytes)
@@ -81,33 +81,34 @@ struct StoredRecord {
     }
   }
 
-  /// A JSON text with letters in place of their numbers. Those of ASCII stay: they may be quotes, or steer a terminal.
+  /// Decodes `\u` escapes, so that `"\u00f6"` becomes `"ö"`. ASCII escapes stay, because they may be quotes or control
+  /// characters.
   private static func readable(_ json: [UInt8]) -> String {
     let backslash = UInt8(ascii: "\\")
     guard json.contains(backslash) else { return String(decoding: json, as: UTF8.self) }
-    func unit(at place: Int) -> UInt16? {
-      guard place + 6 <= json.count, json[place] == backslash, json[place + 1] == UInt8(ascii: "u")
+    func unit(at index: Int) -> UInt16? {
+      guard index + 6 <= json.count, json[index] == backslash, json[index + 1] == UInt8(ascii: "u")
       else { return nil }
-      return UInt16(String(decoding: json[place + 2..<place + 6], as: UTF8.self), radix: 16)
+      return UInt16(String(decoding: json[index + 2..<index + 6], as: UTF8.self), radix: 16)
     }
     var result: [UInt8] = []
-    var place = 0
-    while place < json.count {
-      guard json[place] == backslash else {
-        result.append(json[place])
-        place += 1
+    var index = 0
+    while index < json.count {
+      guard json[index] == backslash else {
+        result.append(json[index])
+        index += 1
         continue
       }
       var units: [UInt16] = []
-      if let first = unit(at: place), first >= 0x80 {
+      if let first = unit(at: index), first >= 0x80 {
         units.append(first)
-        if UTF16.isLeadSurrogate(first), let second = unit(at: place + 6) { units.append(second) }
+        if UTF16.isLeadSurrogate(first), let second = unit(at: index + 6) { units.append(second) }
       }
-      let letters = String(validating: units, as: UTF16.self) ?? ""
-      // `\\` and `\"` are passed over whole, so that what follows is not taken for an escape.
+      let decoded = String(validating: units, as: UTF16.self) ?? ""
+      // Other escapes are copied as a pair, so that the second backslash of `\\` does not start an escape.
       result +=
-        letters.isEmpty ? Array(json[place..<min(place + 2, json.count)]) : Array(letters.utf8)
-      place += letters.isEmpty ? 2 : 6 * units.count
+        decoded.isEmpty ? Array(json[index..<min(index + 2, json.count)]) : Array(decoded.utf8)
+      index += decoded.isEmpty ? 2 : 6 * units.count
     }
     return String(decoding: result, as: UTF8.self)
   }

@@ -1,22 +1,23 @@
-// One stream's live tail on one event loop: follows its shards, encodes each round once, serves the readers in slices.
+// Broadcasts a stream's new records to the live readers on one event loop.
+import DequeModule
 import Engine
 import NIOCore
 import Wire
 
-/// Why a tail ends for all its readers.
+/// The reason why a tail ends for all its readers.
 enum TailEnd: Sendable { case deleted, stopping }
 
-/// Records that came to a tail in one commit of one shard.
+/// The records of one commit to one shard.
 struct TailChunk {
   let slot: Int
   let chunk: FrameChunk
 }
 
-/// Readers that are level with the tail and take the same bytes.
+/// The caught-up readers that use the same format, and so receive the same buffers.
 final class TailChannel {
   let format: LiveFormat
   var readers = SlotList<TailReader>()
-  /// When it last wrote, in the hub's ticks.
+  /// The heartbeat tick of the last write.
   var lastWriteTick: Int
   init(_ format: LiveFormat, tick: Int) {
     self.format = format
@@ -24,7 +25,7 @@ final class TailChannel {
   }
 }
 
-/// Whoever wants to hear, once, that there is more than it has seen: a long poll.
+/// A long poll that is woken once when records beyond `offsets` exist.
 final class TailPoller: SlotListMember {
   var listSlot = 0
   let offsets: [Offset]
@@ -35,13 +36,18 @@ final class TailPoller: SlotListMember {
   }
 }
 
-/// Three kinds of readers are here. *Level* ones have everything before `level`; a round encodes what came since, once
-/// for each shape, and writes the same buffer to all of them. *Feeds* get the round's pieces and encode for themselves:
-/// those with a filter, and those about to become level. *Pollers* are told that something came.
+/// Follows a stream's shards and sends new records in *rounds* to three kinds of readers:
+/// - *Shared* readers have everything before `sharedOffsets`. A round encodes the new records once per format and
+///   writes the same buffer to all of them.
+/// - *Individual* readers receive the round's frames and encode them themselves. They have a filter or are still
+///   joining.
+/// - *Pollers* are only notified.
 ///
-/// Rounds follow one another; what is committed while one is under way waits and goes out together in the next. So
-/// every reader gets all rounds in order, each from where it became level, and none twice: whoever joins stands behind
-/// the end of the round under way.
+/// One round runs at a time, and records committed meanwhile wait for a later round. A reader that joins during a round
+/// takes part from the next one, so every reader gets each record once and in order.
+///
+/// Invariants: `pendingBytes` is the size of `pending`, and never stays above its limit. `pending` is empty during an
+/// overrun. An open tail follows all of its shards.
 final class StreamTail {
   unowned let hub: TailHub
   let scope: ReadScope
@@ -49,24 +55,24 @@ final class StreamTail {
   private enum Phase: Equatable { case opening, open, ending(TailEnd), closed }
   private var phase = Phase.opening
   private var followings: [Following?]
-  /// Shards not yet followed.
+  /// The number of shards that are not followed yet.
   private var unopened: Int
-  /// What level readers have, or will have at the end of the round under way. Holds once it is open.
+  /// The offsets that shared readers have reached, or will reach when the current round ends. Valid once the tail is
+  /// open.
   private(set) var sharedOffsets: [Offset]
-  private var pending: [TailChunk] = []
+  private var pending: Deque<TailChunk> = []
   private var pendingBytes = 0
-  /// Where the shards are by now, if pieces had to be dropped.
+  /// The latest offsets of the shards, if pending records had to be dropped.
   private var overrun: [Offset]?
   private var channels: [TailChannel] = []
   private var individualReaders = SlotList<TailReader>()
   private var pollers = SlotList<TailPoller>()
   private var round: TailRound?
-  private var tasks: [ReaderTask] = []
-  private var tasksDone = 0
+  private var tasks: Deque<ReaderTask> = []
   private var isScheduled = false
   private var idleTicks = 0
 
-  /// What is done for one reader at a time, outside rounds.
+  /// Work for a single reader, which runs between rounds.
   private enum ReaderTask {
     case wake(TailPoller)
     case catchUp(TailReader)
@@ -82,11 +88,20 @@ final class StreamTail {
     unopened = shards.count
   }
 
-  /// False once it has ended or is closed: `hub.tail(of:shardIndex:)` then makes another.
+  /// False once the tail is ending or closed. `TailHub` then creates a new one.
   var isUsable: Bool { phase == .opening || phase == .open }
   var isOpen: Bool { phase == .open }
-  /// True when nobody has been here for a while.
+  /// Whether the tail is closed or has had no readers for two ticks.
   var isIdle: Bool { idleTicks >= 2 || phase == .closed }
+
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    precondition(
+      pendingBytes == pending.reduce(0) { $0 + $1.chunk.byteCount }, "pendingBytes is wrong")
+    precondition(pendingBytes <= hub.settings.pendingBytesMax, "the backlog exceeds its limit")
+    precondition(overrun == nil || pending.isEmpty, "records are pending during an overrun")
+    precondition(!isOpen || followings.allSatisfy { $0 != nil }, "a shard is not followed")
+  }
 
   // MARK: Following
 
@@ -146,27 +161,21 @@ final class StreamTail {
     return received
   }
 
-  /// More is committed than the readers can be served: after the round under way they all go to the log.
+  /// Drops the backlog when records are committed faster than they can be sent. All readers then fall back to the log.
   private func dropPending() {
     overrun = received
     pending = []
     pendingBytes = 0
   }
 
-  /// Everybody has what was in the last round; what was dropped after it they read from the log.
+  /// Sends all readers to the log for the records that were dropped after the last round.
   private func recover(to offsets: [Offset]) {
     overrun = nil
-    fallBehind { .catchUp($0) }
-    for slot in 0..<individualReaders.end {
-      guard let reader = individualReaders[slot] else { continue }
-      individualReaders.remove(reader)
-      reader.detachFromTail()
-      tasks.append(.catchUp(reader))
-    }
+    removeAllReaders { .catchUp($0) }
     sharedOffsets = offsets
   }
 
-  private func fallBehind(_ task: (TailReader) -> ReaderTask) {
+  private func removeAllReaders(_ task: (TailReader) -> ReaderTask) {
     for channel in channels {
       for slot in 0..<channel.readers.end {
         guard let reader = channel.readers[slot] else { continue }
@@ -175,16 +184,22 @@ final class StreamTail {
         tasks.append(task(reader))
       }
     }
+    for slot in 0..<individualReaders.end {
+      guard let reader = individualReaders[slot] else { continue }
+      individualReaders.remove(reader)
+      reader.detachFromTail()
+      tasks.append(task(reader))
+    }
   }
 
   // MARK: Ending
 
-  /// After what is pending is served, readers hear why it ends.
+  /// Stops following. Readers receive the pending records first, and then `reason`.
   func end(_ reason: TailEnd) {
     guard isUsable else { return }
     cancelFollowings()
     if phase == .opening {
-      // Nothing was served from here yet.
+      // No reader has started to receive records from this tail.
       pending = []
       pendingBytes = 0
     }
@@ -193,14 +208,8 @@ final class StreamTail {
   }
 
   private func endAll(_ reason: TailEnd) {
-    fallBehind { .end($0, reason) }
-    for slot in 0..<individualReaders.end {
-      guard let reader = individualReaders[slot] else { continue }
-      individualReaders.remove(reader)
-      reader.detachFromTail()
-      tasks.append(.end(reader, reason))
-    }
-    wakeAllPollers()
+    removeAllReaders { .end($0, reason) }
+    wakePollers { _ in true }
     phase = .closed
   }
 
@@ -224,7 +233,7 @@ final class StreamTail {
 
   func remove(individual reader: TailReader) { individualReaders.remove(reader) }
 
-  /// `reader` has exactly what is before `level`, and takes part in every round that begins from now on.
+  /// Adds a reader that has exactly the records before `sharedOffsets`. It takes part in all later rounds.
   func addShared(_ reader: TailReader, _ format: LiveFormat) -> TailChannel {
     idleTicks = 0
     let channel: TailChannel
@@ -238,7 +247,7 @@ final class StreamTail {
     return channel
   }
 
-  /// Wakes `poller` once when there is more than it has seen. False if that is so already.
+  /// Registers `poller` to be woken once. Returns false if newer records already exist or the tail has ended.
   func add(_ poller: TailPoller) -> Bool {
     guard isUsable else { return false }
     if isOpen, isAhead(received, of: poller.offsets) { return false }
@@ -248,7 +257,7 @@ final class StreamTail {
   }
 
   func remove(_ poller: TailPoller) {
-    // It may be about to be woken, out of the roster already.
+    // A poller that is about to be woken has already been removed.
     if pollers[poller.listSlot] === poller { pollers.remove(poller) }
   }
 
@@ -259,17 +268,12 @@ final class StreamTail {
   private func wakePollers() {
     guard isOpen, !pollers.isEmpty else { return }
     let offsets = received
-    for slot in 0..<pollers.end {
-      guard let poller = pollers[slot], isAhead(offsets, of: poller.offsets) else { continue }
-      pollers.remove(poller)
-      tasks.append(.wake(poller))
-    }
-    pollers.compact()
+    wakePollers { isAhead(offsets, of: $0.offsets) }
   }
 
-  private func wakeAllPollers() {
+  private func wakePollers(where isDue: (TailPoller) -> Bool) {
     for slot in 0..<pollers.end {
-      guard let poller = pollers[slot] else { continue }
+      guard let poller = pollers[slot], isDue(poller) else { continue }
       pollers.remove(poller)
       tasks.append(.wake(poller))
     }
@@ -278,7 +282,7 @@ final class StreamTail {
 
   // MARK: Rounds
 
-  /// Runs at the end of the event loop's tick, so that all commits of one tick share a round.
+  /// Defers the work to a later task, so that all commits of one event-loop iteration share a round.
   private func schedule() {
     guard !isScheduled else { return }
     isScheduled = true
@@ -286,14 +290,15 @@ final class StreamTail {
     hub.executor.execute { tail.value.run() }
   }
 
-  /// Serves one slice; the rest after the event loop has looked at its sockets.
+  /// Serves a limited number of readers, and continues after the event loop has polled its sockets.
   private func run() {
+    defer { checkInvariants() }
     isScheduled = false
     var budget = hub.settings.sliceReadersMax
     while budget > 0 {
-      if round != nil {
-        serve(&budget)
-      } else if tasksDone < tasks.count {
+      if let round {
+        serve(round, &budget)
+      } else if !tasks.isEmpty {
         runTasks(&budget)
       } else if !beginRound() {
         return
@@ -301,14 +306,12 @@ final class StreamTail {
     }
     isScheduled = true
     let tail = Confined(self, to: hub.executor)
-    // NIO runs tasks that are due before it polls: a later one lets it poll.
+    // SwiftNIO runs all due tasks before it polls, so only a delayed task lets it poll.
     hub.executor.schedule(after: .microseconds(10)) { tail.value.run() }
   }
 
   private func runTasks(_ budget: inout Int) {
-    while tasksDone < tasks.count, budget > 0 {
-      let task = tasks[tasksDone]
-      tasksDone += 1
+    while budget > 0, let task = tasks.popFirst() {
       budget -= 8
       switch task {
       case .wake(let poller): poller.wake()
@@ -316,12 +319,11 @@ final class StreamTail {
       case .end(let reader, let reason): reader.end(reason)
       }
     }
-    guard tasksDone == tasks.count else { return }
-    tasks = []
-    tasksDone = 0
+    // Release the storage, which can have an entry for every reader.
+    if tasks.isEmpty { tasks = [] }
   }
 
-  /// Begins the next round, or does what was put off until the end of one. False if there is nothing to do.
+  /// Begins the next round, or handles an overrun or the end of the tail. Returns false if there is nothing to do.
   private func beginRound() -> Bool {
     if phase == .opening || phase == .closed { return false }
     if let offsets = overrun {
@@ -373,44 +375,45 @@ final class StreamTail {
     }
   }
 
-  private func serve(_ budget: inout Int) {
-    while round!.nextBroadcast < round!.broadcasts.count {
-      let broadcast = round!.broadcasts[round!.nextBroadcast]
-      let end = min(broadcast.end, round!.slot + budget)
-      budget -= end - round!.slot
-      serve(broadcast, round!.slot..<end)
-      round!.slot = end
-      guard end == broadcast.end else { return }
-      round!.nextBroadcast += 1
-      round!.slot = 0
+  private func serve(_ current: TailRound, _ budget: inout Int) {
+    var round = current
+    while round.nextBroadcast < round.broadcasts.count {
+      let broadcast = round.broadcasts[round.nextBroadcast]
+      let end = min(broadcast.end, round.slot + budget)
+      budget -= end - round.slot
+      serve(broadcast, round.slot..<end, of: round)
+      round.slot = end
+      guard end == broadcast.end else { return self.round = round }
+      round.nextBroadcast += 1
+      round.slot = 0
     }
-    while round!.slot < round!.individualEnd, budget > 0 {
-      let slot = round!.slot
-      round!.slot += 1
+    while round.slot < round.individualEnd, budget > 0 {
+      let slot = round.slot
+      round.slot += 1
       budget -= 4
-      individualReaders[slot]?.deliver(round!.chunks)
+      individualReaders[slot]?.deliver(round.chunks)
     }
-    guard round!.slot == round!.individualEnd else { return }
-    round = nil
+    guard round.slot == round.individualEnd else { return self.round = round }
+    self.round = nil
     channels.removeAll { $0.readers.isEmpty }
     for channel in channels { channel.readers.compact() }
     individualReaders.compact()
   }
 
-  private func serve(_ broadcast: TailRound.Broadcast, _ slots: Range<Int>) {
+  private func serve(_ broadcast: TailRound.Broadcast, _ slots: Range<Int>, of round: TailRound) {
     let unsentBytesMax = hub.settings.unsentBytesMax
     for slot in slots {
       guard let reader = broadcast.channel.readers[slot] else { continue }
       if reader.exchange.unsentBytes <= unsentBytesMax {
         reader.exchange.write(broadcast.chunk)
-      } else if !round!.isHeartbeat {
+      } else if !round.isHeartbeat {
         broadcast.channel.readers.remove(reader)
-        reader.fallBehind(at: round!.start)
+        reader.fallBehind(at: round.start)
       }
     }
   }
 
-  // MARK: Time
+  // MARK: Heartbeats
 
   func ticked() {
     for slot in 0..<individualReaders.end { individualReaders[slot]?.ticked() }
@@ -433,16 +436,16 @@ final class StreamTail {
   }
 }
 
-/// A pass over everybody who was there when it began.
+/// One iteration over the readers that were registered when it began.
 struct TailRound {
   struct Broadcast {
     let channel: TailChannel
     let chunk: BodyChunk
-    /// One past the last reader of this round.
+    /// One past the slot of the last reader in this round.
     let end: Int
   }
   let chunks: [TailChunk]
-  /// What level readers had before it.
+  /// The offsets of the shared readers before this round.
   let start: [Offset]
   let broadcasts: [Broadcast]
   let individualEnd: Int

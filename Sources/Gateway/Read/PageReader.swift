@@ -1,45 +1,74 @@
-// A read of a bounded size: one JSON document, or as many lines or raw values. Waits for the first record if asked to.
+// Reads one page of records, and waits for the first record if the read is a long poll.
 import Engine
 import NIOCore
 import Wire
 
-/// Takes the shards in turns of an equal part of the page each, so that a page below the tail depends only on where it
-/// begins: then it never changes and has an ETag.
-final class PageReader: HistoryResponse, HistoryConsumer {
-  /// Frames looked at for one page: a key that is rare gives short pages, not long waits.
+struct RecordPage {
+  let plan: ReadPlan
+  let body: ByteBuffer
+  let recordCount: Int
+  /// The position after the page.
+  let cursor: Cursor
+  let isUpToDate: Bool
+  /// Nil if later appends could change the page.
+  let entityTag: String?
+}
+
+/// Shards are read in round-robin order, each for an equal quantum of the page. A page that ends before the tail
+/// therefore depends only on its start, never changes, and can have an ETag.
+///
+/// The request supplies the client's deadline, quotas and connection state. The caller sends the response.
+final class PageReader: HistoryConsumer {
+  /// Called once, unless the client disconnects first. It receives the request, so that it need not capture anything.
+  typealias Completion = (Request, Result<RecordPage, Problem>) -> Void
+
+  /// The maximum bytes of frames scanned for one page, so that a selective filter gives short pages instead of slow
+  /// ones.
   private static let scanBytesMax = 32 << 20
-  /// Milliseconds. Records with many headers take long to write.
+  /// The milliseconds after which encoding yields to other work. Records with many headers are slow to encode.
   private static let yieldAfter: Int64 = 5
 
+  private let request: Request
+  private let exchange: any Exchange
+  private let tails: TailHub
+  private let plan: ReadPlan
+  private let shards: [Shard]
+  private let history: HistoryReader
+  private var isFinished = false
+  private let completion: Completion
   private let deadline: Duration
   private var page: PageBody
   private var scannedBytes = 0
   private var quantumRecords = 0
   private var quantumBytes = 0
-  /// What this page was let in for; nil while it waits.
+  /// The bytes reserved with the `PageLimiter`, or nil while the page is waiting.
   private var reservedBytes: Int?
   private var waiting: (tail: StreamTail, poller: TailPoller, timer: ScheduledJob)?
 
-  init(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
-    page = PageBody(query, shardCount: target.shards.count)
-    let end = request.arrivalTime + (query.wait ?? .zero)
+  init(_ plan: ReadPlan, for request: Request, then completion: @escaping Completion) {
+    self.request = request
+    self.plan = plan
+    exchange = request.exchange
+    tails = request.loop.tails
+    shards = plan.target.shards
+    self.completion = completion
+    page = PageBody(plan.query, shardCount: shards.count)
+    let end = request.arrivalTime + (plan.query.wait ?? .zero)
     deadline = min(end, request.deadline ?? end)
-    // Whoever reads up to a time has to see the first record behind it.
-    var sought = query.key
-    if case .time = query.until { sought = nil }
-    super.init(request, query, target, range, key: sought)
+    // A read up to a time must see the first later record, whatever its key, so it cannot use the key index.
+    var key = plan.query.filter.indexKey
+    if case .time = plan.query.filter.until { key = nil }
+    history = plan.historyReader(key: key, on: tails)
   }
 
   func start() {
     history.consumer = self
     exchange.onClose = { [self] in close() }
-    finishReached()
+    history.scan.stopFinishedShards(until: plan.query.filter.until)
     readWhenAdmitted()
   }
 
-  /// Goes on when it is this page's turn.
+  /// Continues reading once the `PageLimiter` admits the page.
   private func readWhenAdmitted() {
     let bytes = page.bytesLeft
     tails.pages.acquire(bytes: bytes) { [self] in
@@ -62,7 +91,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   var isReady: Bool { !isFinished }
 
-  /// A page of few records does not need the whole of a read's size.
+  /// Reads less from storage when the page needs only a few records.
   var readBytesMax: Int {
     let estimate = min(page.bytesLeft, page.recordsLeft.multipliedReportingOverflow(by: 2048).0)
     return min(tails.historyBytesMax, max(16 << 10, estimate))
@@ -70,22 +99,22 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   func skipped(scannedBytes: Int, hasMoved: Bool) {
     self.scannedBytes += scannedBytes
-    finishReached()
-    answerIfFull()
+    history.scan.stopFinishedShards(until: plan.query.filter.until)
+    completeIfFull()
   }
 
   func reachedStops() -> Bool {
     if page.records == 0, mayWait {
       if wait() { return false }
-      // Something has come meanwhile.
-      history.scan.setStops(stopsNow)
+      // Records arrived in the meantime.
+      history.scan.setStops(shards.map(\.tail))
       if !history.scan.isAtStops { return true }
     }
     complete()
     return false
   }
 
-  private func answerIfFull() {
+  private func completeIfFull() {
     if !isFinished, page.isFull || scannedBytes > Self.scanBytesMax { complete() }
   }
 
@@ -97,13 +126,14 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     case .beyondTail(let tail):
       fail(
         ReadProblem.beyondTail(history.scan.offsets[slot], tail: tail, shard: shards[slot].index))
-    // What is here is given; the next page meets the fault.
+    // Return the records read so far. The request for the next page gets the error.
     case .failed(let error): if page.records > 0 { complete() } else { fail(Problem(error)) }
     }
   }
 
   private func add(_ chunk: FrameChunk, _ slot: Int) {
-    let isForLines = query.format == .raw(.newline)
+    let isForLines = plan.query.format == .raw(.newline)
+    let filter = plan.query.filter
     var isOpaque = false
     let start = LoopWatch.now
     var mustYield = false
@@ -114,11 +144,11 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     var isQuantumUsed = false
     chunk.forEachRecord(from: offset) { record in
       if record.offset >= stop || isQuantumUsed || mustYield || page.isFull { return false }
-      if page.filter.isPast(record) {
-        page.finishedSlots |= 1 << UInt64(slot)
+      if filter.isPast(record) {
+        history.scan.finish(slot)
         return false
       }
-      if page.filter.matches(record) {
+      if filter.matches(record) {
         if isForLines, record.contentType != nil {
           isOpaque = true
           return false
@@ -130,7 +160,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       quantumBytes += record.value.count + 64
       isQuantumUsed =
         quantumRecords >= page.quantumRecordsMax || quantumBytes >= page.quantumBytesMax
-      // Others on the loop have their turn; the rest is read again, from memory.
+      // Yield to other work on the event loop. The remainder of the chunk is read again from the cache.
       mustYield = offset.rawValue & 31 == 0 && LoopWatch.now - start > Self.yieldAfter
       return true
     }
@@ -139,34 +169,25 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       ? chunk.byteCount * offset.distance(from: first) / chunk.end.distance(from: chunk.start)
       : chunk.byteCount
     history.scan.move(slot, to: offset)
-    // What is before it is given; the next page meets it.
+    // Return the records before the non-JSON value. The request for the next page gets the error.
     if isOpaque { return page.records > 0 ? complete() : fail(RawEncoder.opaque) }
-    finishReached()
+    history.scan.stopFinishedShards(until: plan.query.filter.until)
     if isQuantumUsed || offset >= history.scan.stops[slot] {
       quantumRecords = 0
       quantumBytes = 0
       history.scan.advanceShard(of: slot)
     }
-    answerIfFull()
-  }
-
-  /// Shards that hold nothing more before `until` are not read on.
-  private func finishReached() {
-    for slot in shards.indices {
-      if case .offset(let until) = query.until, history.scan.offsets[slot] >= until {
-        page.finishedSlots |= 1 << UInt64(slot)
-      }
-      if page.isFinished(slot) { history.scan.stop(slot, at: history.scan.offsets[slot]) }
-    }
+    completeIfFull()
   }
 
   private func trimmed(_ slot: Int, _ earliest: Offset) {
     if page.records > 0 {
-      // What is here is given; the next page meets the gap.
+      // Return the records read so far. The request for the next page gets the error.
       complete()
-    } else if range.isFixed || history.scan.offsets[slot] > range.start[slot] {
+    } else if plan.range.isFixed || history.scan.offsets[slot] > plan.range.start[slot] {
       fail(
-        ReadProblem.trimmed(target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
+        ReadProblem.trimmed(
+          plan.target, slot: slot, offsets: history.scan.offsets, earliest: earliest))
     } else {
       history.scan.move(slot, to: max(history.scan.offsets[slot], earliest))
     }
@@ -176,10 +197,10 @@ final class PageReader: HistoryResponse, HistoryConsumer {
 
   private var mayWait: Bool {
     deadline > tails.clock.monotonic && !request.isHead && !tails.isDraining
-      && !shards.indices.allSatisfy(page.isFinished)
+      && !history.scan.isFinished
   }
 
-  /// Waits for a record; false if there is one already.
+  /// Starts waiting for a record. Returns false if one is already available.
   private func wait() -> Bool {
     do throws(Problem) {
       try request.countLive()
@@ -187,7 +208,7 @@ final class PageReader: HistoryResponse, HistoryConsumer {
       fail(error)
       return true
     }
-    let tail = tails.tail(of: target.stream, shardIndex: target.shardIndex)
+    let tail = tails.tail(of: plan.target.stream, shardIndex: plan.target.shardIndex)
     let poller = TailPoller(offsets: history.scan.offsets) { [self] in woken() }
     guard tail.add(poller) else { return false }
     let reader = Confined(self, to: tails.executor)
@@ -196,22 +217,19 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     }
     waiting = (tail, poller, timer)
     request.staysOpen()
-    // Whoever says no more is nearly always gone, and would keep one of its token's places for the whole wait.
+    // A client that half-closes has almost always left, and would use one of its token's live connections until the
+    // timeout.
     if request.metered != nil { exchange.onInputEnd = { [self] in timedOut() } }
     tails.metrics.countLive(.poll, 1)
     releaseReservation()
     return true
   }
 
-  private var stopsNow: [Offset] {
-    shards.indices.map { page.isFinished($0) ? history.scan.offsets[$0] : shards[$0].tail }
-  }
-
   private func woken() {
     stopWaiting()
     guard !isFinished else { return }
     if shards.contains(where: \.isRemoved) { return fail(Problem(LogError.gone)) }
-    history.scan.setStops(stopsNow)
+    history.scan.setStops(shards.map(\.tail))
     scannedBytes = 0
     readWhenAdmitted()
   }
@@ -229,67 +247,43 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     tail.remove(poller)
   }
 
-  // MARK: Answering
+  // MARK: Completion
 
-  /// Nothing that may still come could change this page: its own limits ended it before the tail of every shard.
+  /// Whether the page's own limits ended it before the tail of every shard, so that later appends cannot change it.
   private var isBelowTail: Bool {
-    (page.isFull || shards.indices.allSatisfy(page.isFinished))
+    (page.isFull || history.scan.isFinished)
       && shards.indices.allSatisfy {
-        page.isFinished($0) || history.scan.offsets[$0] < history.scan.stops[$0]
+        history.scan.isFinished($0) || history.scan.offsets[$0] < history.scan.stops[$0]
       }
   }
 
   private func complete() {
     close()
-    let cursor = target.scope.cursor(at: history.scan.offsets)
+    let cursor = plan.target.scope.cursor(at: history.scan.offsets)
     let isUpToDate = history.scan.isAtStops
-    var headers: [(name: String, value: String)] = [
-      ("content-type", query.format.contentType), ("vary", "Accept"),
-    ]
-    if isBelowTail {
-      let tag = entityTag
-      headers.append(("etag", tag))
-      headers.append(("cache-control", cacheControl))
-      let known = request.head.headers.all("if-none-match").joined(separator: ",")
-      if !known.isEmpty, EntityTags(known).matchesWeakly(tag) {
-        return request.respond(304, Headers(headers), nil)
-      }
-    } else {
-      headers.append(("cache-control", "no-cache"))
-    }
-    if query.format != .page {
-      headers.append((ReadHeader.cursor, cursor.encoded()))
-      headers.append((ReadHeader.upToDate, isUpToDate ? "true" : "false"))
-    }
-    request.loop.metrics.countRead(records: page.records)
-    request.respond(200, Headers(headers), page.finish(cursor, isUpToDate: isUpToDate))
+    let result = RecordPage(
+      plan: plan, body: page.finish(cursor, isUpToDate: isUpToDate), recordCount: page.records,
+      cursor: cursor, isUpToDate: isUpToDate, entityTag: isBelowTail ? entityTag : nil)
+    completion(request, .success(result))
   }
 
-  /// Records never change, so where the page begins and ends, and its form, say what is in it.
+  /// Records never change, so the offset range, the format and the filter determine the content.
   private var entityTag: String {
     var seed = ByteBuffer()
-    target.scope.cursor(at: range.start).write(into: &seed)
+    plan.target.scope.cursor(at: plan.range.start).write(into: &seed)
     seed.writeStaticString(" ")
-    target.scope.cursor(at: history.scan.offsets).write(into: &seed)
-    seed.writeString(" \(query.format.contentType) ")
-    if let key = query.key { seed.writeBytes(key) }
+    plan.target.scope.cursor(at: history.scan.offsets).write(into: &seed)
+    seed.writeString(" \(plan.query.format.contentType) ")
+    plan.query.filter.writeETagInput(into: &seed)
     let tag = seed.withUnsafeReadableBytes { bytes in
       [KeyHash.xxh64(bytes), KeyHash.xxh64(bytes, seed: 1)]
     }
     return tag.withUnsafeBytes { "\"\(Base64.encode($0, .url))\"" }
   }
 
-  private var cacheControl: String {
-    guard query.incarnation != nil, range.isFixed else { return "no-cache" }
-    // Whoever asks next may not be allowed it.
-    let isPrivate =
-      request.access.holder != nil || request.head.headers["authorization"] != nil
-    return "\(isPrivate ? "private" : "public"), max-age=31536000, immutable"
-  }
-
   private func fail(_ problem: Problem) {
     close()
-    request.fail(problem)
+    completion(request, .failure(problem))
   }
 
   private func close() {
@@ -300,121 +294,4 @@ final class PageReader: HistoryResponse, HistoryConsumer {
     stopWaiting()
     exchange.onClose = nil
   }
-}
-
-// MARK: - Its text
-//
-// The body of a page while it grows, within its limits of records and bytes.
-
-struct PageBody {
-  private let format: ReadFormat
-  private let recordsMax: Int
-  private let bytesMax: Int
-  let filter: RecordFilter
-  private var buffer: ByteBuffer
-  private(set) var records = 0
-  private(set) var isFull = false
-  /// A bit for each shard that holds nothing more before `until`.
-  var finishedSlots: UInt64 = 0
-  /// One shard's part of a turn.
-  let quantumRecordsMax: Int
-  let quantumBytesMax: Int
-
-  init(_ query: ReadQuery, shardCount: Int) {
-    format = query.format
-    recordsMax = query.limit ?? ReadQuery.limitDefault
-    bytesMax = query.bytesMax ?? ReadQuery.bytesMaxDefault
-    filter = RecordFilter(key: query.key, remaining: nil, until: query.until, clock: query.clock)
-    quantumRecordsMax = max(1, recordsMax / shardCount)
-    quantumBytesMax = max(4096, bytesMax / shardCount)
-    buffer = ByteBufferAllocator().buffer(capacity: 4096)
-    if format == .page { buffer.writeStaticString("{\"records\":[") }
-  }
-
-  var recordsLeft: Int { recordsMax - records }
-  var bytesLeft: Int { max(0, bytesMax - buffer.readableBytes) }
-  func isFinished(_ slot: Int) -> Bool { finishedSlots & (1 << UInt64(slot)) != 0 }
-
-  /// Adds `record`; false, and the page is full, if it has no room for it. The first one always has.
-  mutating func append(_ record: RecordView, _ encoder: inout RecordEncoder) -> Bool {
-    let start = buffer.writerIndex
-    switch format {
-    case .raw(let framing): RawEncoder.write(record.value, framing, into: &buffer)
-    case .lines, .events:
-      encoder.write(record, into: &buffer)
-      buffer.writeInteger(UInt8(ascii: "\n"))
-    case .page:
-      if records > 0 { buffer.writeInteger(UInt8(ascii: ",")) }
-      encoder.write(record, into: &buffer)
-    }
-    if buffer.writerIndex > bytesMax, records > 0 {
-      buffer.moveWriterIndex(to: start)
-      isFull = true
-      return false
-    }
-    records += 1
-    if records == recordsMax || buffer.writerIndex >= bytesMax { isFull = true }
-    return true
-  }
-
-  mutating func finish(_ cursor: Cursor, isUpToDate: Bool) -> ByteBuffer {
-    if format == .page {
-      buffer.writeStaticString("],\"cursor\":\"")
-      cursor.write(into: &buffer)
-      buffer.writeStaticString(
-        isUpToDate ? "\",\"up_to_date\":true}\n" : "\",\"up_to_date\":false}\n")
-    }
-    return buffer
-  }
-}
-
-// MARK: - Raw values
-//
-// Values alone, as they lie in frames: the fastest way out.
-
-enum RawEncoder {
-  /// Room for what `write` writes of `chunk`.
-  static func bytesHint(_ chunk: FrameChunk, _ framing: RawFraming) -> Int {
-    framing == .newline ? chunk.byteCount : chunk.byteCount + chunk.byteCount / 8
-  }
-
-  /// Writes the values of the records from `start` up to `end`. With newline framing a whole frame is one copy: its
-  /// values lie there as they are wanted. `chunk` must then hold no opaque values.
-  static func write(
-    _ chunk: FrameChunk, from start: Offset, to end: Offset, _ framing: RawFraming,
-    into buffer: inout ByteBuffer
-  ) {
-    chunk.forEachFrame { header, frame in
-      guard header.endOffset > start, header.baseOffset < end else { return }
-      if framing == .newline, header.baseOffset >= start, header.endOffset <= end {
-        buffer.writeBytes(
-          UnsafeRawBufferPointer(rebasing: frame[header.valuesStart..<header.metaStart]))
-        return
-      }
-      _ = header.forEachRecord(in: frame, from: start) { record in
-        guard record.offset < end else { return false }
-        write(record.value, framing, into: &buffer)
-        return true
-      }
-    }
-  }
-
-  @inline(__always)
-  static func write(
-    _ value: UnsafeRawBufferPointer, _ framing: RawFraming, into buffer: inout ByteBuffer
-  ) {
-    switch framing {
-    case .newline:
-      buffer.writeBytes(value)
-      buffer.writeInteger(UInt8(ascii: "\n"))
-    case .length:
-      buffer.writeInteger(UInt32(value.count))
-      buffer.writeBytes(value)
-    }
-  }
-
-  static let opaque = Problem(
-    .opaqueValues,
-    "Newline framing supports only JSON values, and this range contains a non-JSON value. Request "
-      + "\(ReadFormat.octets);framing=length instead.")
 }

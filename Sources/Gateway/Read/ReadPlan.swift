@@ -1,14 +1,42 @@
-// From where in each shard a read begins, and where it may end: names and times become offsets.
+// Validates a read against its stream, and resolves its start and end to an offset in each shard.
 import Engine
 import Wire
 
-/// What a read covers.
+/// A validated read with resolved offsets. `PageReader`, `StreamedResponse` and `TailReader` each execute one,
+/// whichever protocol supplied the query.
+struct ReadPlan {
+  let query: ReadQuery
+  let target: ReadTarget
+  let range: ReadRange
+
+  /// Resolves the offsets of a read. Calls `done` exactly once on the hub's event loop, possibly before returning.
+  static func resolve(
+    _ query: ReadQuery, _ target: ReadTarget, on hub: TailHub,
+    done: @escaping (Result<ReadPlan, Problem>) -> Void
+  ) {
+    let (source, executor) = (hub.source, hub.executor)
+    let confined = Confined((target, query, done), to: executor)
+    source.refresh(target.shards, on: executor) { error in
+      let (target, query, done) = confined.value
+      if let error { return done(.failure(Problem(LogError(error)))) }
+      ReadRangeResolver(target, query, source, executor, done).start()
+    }
+  }
+
+  /// Returns a reader for the stored records of the range.
+  func historyReader(key: [UInt8]?, on hub: TailHub) -> HistoryReader {
+    let scan = HistoryScan(from: range.start, to: range.stops ?? target.tails)
+    return HistoryReader(target.shards, scan, key: key, on: hub)
+  }
+}
+
+/// The shards that a read covers. A *slot* is an index into `shards`.
 struct ReadTarget {
   let stream: Stream
-  /// The one shard's index, or nil for all.
+  /// The index of the single shard to read, or nil for all shards.
   let shardIndex: Int?
 
-  /// Reading more shards at once is refused: a cursor would be too long.
+  /// The maximum number of shards in one read, which limits the length of a cursor.
   static let shardsMax = 64
 
   init(_ stream: Stream, _ shardIndex: Int?, _ query: ReadQuery) throws(Problem) {
@@ -27,18 +55,11 @@ struct ReadTarget {
     if shards.count > 1 { try rejectSingleShardOptions(query) }
   }
 
-  /// The same offset means something else in each shard, and raw values do not say where they are from.
+  /// Offsets are specific to one shard, and raw values do not identify their shard.
   private func rejectSingleShardOptions(_ query: ReadQuery) throws(Problem) {
-    switch query.start {
-    case .offset:
-      throw Query.invalid(
-        "from", "An offset applies to one shard. Read from \(shardPath).")
-    default: break
-    }
-    if case .offset = query.until {
-      throw Query.invalid(
-        "until", "An offset applies to one shard. Read from \(shardPath).")
-    }
+    let reason = { "An offset applies to one shard. Read from \(shardPath)." }
+    if case .offset = query.start { throw Query.invalid("from", reason()) }
+    if case .offset = query.filter.until { throw Query.invalid("until", reason()) }
     if case .raw = query.format {
       throw Problem(
         .notAcceptable,
@@ -64,9 +85,9 @@ struct ReadTarget {
       facts: [("incarnation", .text(String(stream.incarnation)))])
   }
 
-  /// The places a cursor of this stream holds.
-  /// - Throws: `stream_replaced`, `bad_cursor` if the cursor is for other shards, or `beyond_tail` if it had passed
-  ///   records that a restore lost.
+  /// Returns the offsets in `cursor`.
+  /// - Throws: `stream_replaced`, `bad_cursor` if the cursor is for other shards, or `beyond_tail` if it is past
+  ///   records that were lost in a restore.
   func offsets(of cursor: Cursor) throws(Problem) -> [Offset] {
     let validity = stream.restores.validity(of: cursor, incarnation: stream.incarnation)
     if validity == .unknown { throw replaced(by: cursor.incarnation) }
@@ -94,17 +115,17 @@ struct ReadTarget {
   }
 }
 
-/// Where a read begins and ends in each shard.
+/// The start and end offsets of a read, by slot.
 struct ReadRange {
   var start: [Offset]
-  /// Where `until` falls, for reads that end at the tail; nil: not asked.
+  /// The offsets that correspond to `until`. Set only for streamed reads that have that parameter.
   var stops: [Offset]?
-  /// The start was named, not counted: an offset or cursor, so it means the same tomorrow.
+  /// Whether the start is an explicit offset or cursor, and so does not change over time.
   var isFixed: Bool
 }
 
-/// Finds the places of one read; times take a look into each shard.
-final class ReadRangeResolver {
+/// Resolves the range of one read. A timestamp requires a lookup in each shard.
+private final class ReadRangeResolver {
   private let target: ReadTarget
   private let query: ReadQuery
   private let source: any RecordSource
@@ -112,24 +133,11 @@ final class ReadRangeResolver {
   private var range: ReadRange
   private var pendingLookups = 1
   private var failure: Problem?
-  private let done: (Result<ReadRange, Problem>) -> Void
+  private let done: (Result<ReadPlan, Problem>) -> Void
 
-  /// Calls `done` once, now or later.
-  static func find(
+  init(
     _ target: ReadTarget, _ query: ReadQuery, _ source: any RecordSource,
-    on executor: any Executor, done: @escaping (Result<ReadRange, Problem>) -> Void
-  ) {
-    let confined = Confined((target, query, done), to: executor)
-    source.refresh(target.shards, on: executor) { error in
-      let (target, query, done) = confined.value
-      if let error { return done(.failure(Problem(LogError(error)))) }
-      ReadRangeResolver(target, query, source, executor, done).start()
-    }
-  }
-
-  private init(
-    _ target: ReadTarget, _ query: ReadQuery, _ source: any RecordSource,
-    _ executor: any Executor, _ done: @escaping (Result<ReadRange, Problem>) -> Void
+    _ executor: any Executor, _ done: @escaping (Result<ReadPlan, Problem>) -> Void
   ) {
     self.target = target
     self.query = query
@@ -139,7 +147,7 @@ final class ReadRangeResolver {
     range = ReadRange(start: target.tails, stops: nil, isFixed: false)
   }
 
-  private func start() {
+  func start() {
     do throws(Problem) {
       try findStart()
     } catch {
@@ -177,9 +185,9 @@ final class ReadRangeResolver {
     }
   }
 
-  /// Only an answer that says beforehand where it ends needs to know; others look at each record.
+  /// Only a streamed response needs its end in advance, for its cursor header. Other reads check each record.
   private func findStops() {
-    guard !query.isLive, !query.isPage, let until = query.until else { return }
+    guard !query.isLive, !query.isPage, let until = query.filter.until else { return }
     let tails = target.tails
     range.stops = tails
     switch until {
@@ -209,11 +217,13 @@ final class ReadRangeResolver {
   private func finishLookup() {
     pendingLookups -= 1
     guard pendingLookups == 0 else { return }
-    done(failure.map { .failure($0) } ?? .success(range))
+    done(
+      failure.map { .failure($0) } ?? .success(ReadPlan(query: query, target: target, range: range))
+    )
   }
 }
 
-/// The problems of places in a shard.
+/// Errors for offsets outside a shard's stored range.
 enum ReadProblem {
   static func beyondTail(_ offset: Offset, tail: Offset, shard: Int) -> Problem {
     Problem(
@@ -221,7 +231,8 @@ enum ReadProblem {
       facts: [("shard", .number(shard)), ("tail", .text(tail.description))])
   }
 
-  /// Records from `places` on are partly gone; the cursor goes on with what is left.
+  /// Reports that the next records of `slot` were trimmed. The problem's cursor resumes at the earliest remaining
+  /// records.
   static func trimmed(_ target: ReadTarget, slot: Int, offsets: [Offset], earliest: Offset)
     -> Problem
   {

@@ -1,4 +1,4 @@
-// Delivered records as text: each in its envelope, in the order of the delivery, from whatever frames they lie in.
+// Tests that delivered records are encoded as messages in delivery order, whichever frames contain them.
 import Engine
 import NIOCore
 import Testing
@@ -9,7 +9,7 @@ import Wire
 private let salt: UInt64 = 5
 private let lease = LeaseID(serial: 40, epoch: 3)
 
-/// Frames of these many records from `start` on; record n is n.
+/// Builds frames with the given record counts, beginning at `start`. Each record's value is its offset.
 private func chunk(_ counts: [Int], from start: UInt64) -> FrameChunk {
   var next = start
   let frames = counts.map { count in
@@ -40,7 +40,7 @@ private func text(_ pieces: [Delivery.Piece], deadline: Int64? = 1_767_225_630_0
   var buffer = ByteBuffer()
   var text = MessageEncoder(.events, salt: salt)
   text.write(delivery, into: &buffer)
-  // Twice by one writer is twice the same: nothing is left over from the first.
+  // Encoding twice must give the same text, which shows that the encoder keeps no stale state.
   var again = ByteBuffer()
   text.write(delivery, into: &again)
   #expect(buffer == again)
@@ -60,14 +60,14 @@ private func message(
 }
 
 struct MessageEncoderTests {
-  @Test func `a message is an envelope with the record as reads give it`() {
+  @Test func `a message contains its record in the format of reads`() {
     #expect(
       text([piece(chunk([1], from: 7), shard: 2, track: 2, [7])]) == [
         message(7, shard: 2, track: 2)
       ])
   }
 
-  @Test func `only the records that were picked, over frames, shards and tracks`() {
+  @Test func `only the selected records are encoded, across frames, shards and replays`() {
     let found = text([
       piece(chunk([3, 4, 2], from: 10), shard: 0, track: 0, [11, 13, 16, 18]),
       piece(chunk([2], from: 0), shard: 3, track: 3, [0, 1]),
@@ -79,7 +79,7 @@ struct MessageEncoderTests {
         + [0, 1].map { message($0, shard: 3, track: 3) } + [message(2, shard: 0, track: 9)])
   }
 
-  @Test func `each has its own count of deliveries`() {
+  @Test func `each message has its own delivery count`() {
     let whole = chunk([4], from: 0)
     let found = text([
       piece(whole, shard: 0, track: 0, [0]),
@@ -93,13 +93,13 @@ struct MessageEncoderTests {
       ])
   }
 
-  @Test func `without a deadline there is none`() {
+  @Test func `the deadline is omitted if there is none`() {
     #expect(
       text([piece(chunk([1], from: 0), shard: 0, track: 0, [0])], deadline: nil)
         == [message(0, shard: 0, track: 0, deadline: "")])
   }
 
-  @Test func `the parts of an array have commas between them`() throws {
+  @Test func `array elements are separated by commas`() throws {
     let delivery = Delivery(
       lease: lease, pieces: [piece(chunk([2, 1], from: 0), shard: 0, track: 0, [0, 1, 2])],
       recordCount: 3, deadline: nil, isUnit: false)

@@ -1,4 +1,4 @@
-// Records on their way out by the fast ways, held against each record for itself.
+// Checks that the fast paths for encoding records match encoding each record separately.
 import NIOCore
 import Samples
 import Testing
@@ -14,7 +14,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
 }
 
 @Suite struct RecordFastPathTests {
-  /// Each record's text; by one writer for all, or each by its own.
+  /// Encodes each record, either with one shared encoder or with a new encoder per record.
   private func texts(_ frame: Frame, _ shared: inout RecordEncoder?, shard: Int) -> [String] {
     var texts: [String] = []
     FrameChunk([frame]).forEachRecord(from: frame.baseOffset) { record in
@@ -29,7 +29,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     return texts
   }
 
-  @Test(arguments: seeds()) func `a plain record is written as one with a key, but for the key`(
+  @Test(arguments: seeds()) func `the fast path for plain records matches the general path`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -55,7 +55,8 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     }
   }
 
-  @Test(arguments: seeds()) func `raw values by one copy are as one by one`(seed: UInt64) {
+  @Test(arguments: seeds()) func `copying whole frames matches copying each raw value`(seed: UInt64)
+  {
     var random = Random(seed: seed)
     for _ in 0..<10 {
       let frames = random.frames(1 + random.below(5), from: Offset(random.anySize() >> 8))
@@ -83,7 +84,9 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     .events(EventFormat(isBatched: true)), .events(EventFormat(name: .record, isBatched: true)),
   ]
 
-  @Test(arguments: seeds()) func `a filter that wants everything changes nothing`(seed: UInt64) {
+  @Test(arguments: seeds()) func `a filter that matches every record does not change the output`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     for format in Self.formats {
       let frames = random.frames(1 + random.below(6), from: Offset(random.anySize() >> 8))
@@ -107,9 +110,8 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     }
   }
 
-  /// Readers that are level with the tail share each round's bytes; a filter, or a place in history, has a reader's own
-  /// made for it.
-  @Test(arguments: seeds(8)) func `events encoded once for all are what each would get alone`(
+  /// Caught-up readers share each round's buffer, while filtered or lagging readers encode their own.
+  @Test(arguments: seeds(8)) func `shared encoding matches individual encoding`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -117,7 +119,7 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
     settings.unsentBytesMax = 1000 + random.below(4000)
     settings.roundBytesMax = 200 + random.below(2000)
     let fixture = LiveFixture(settings: settings)
-    // Where a batch ends depends on when its records came.
+    // Batch boundaries depend on when the records arrived.
     let formats = Self.formats.filter {
       if case .events(let events) = $0 { !events.isBatched } else { true }
     }
@@ -155,11 +157,13 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
 
   // MARK: Deliveries
 
-  @Test(arguments: seeds(8)) func `messages by one writer are as each by its own`(seed: UInt64) {
+  @Test(arguments: seeds(8)) func `a reused message encoder matches a new encoder per message`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     let salt = random.anySize()
-    for form in [MessageEncoder.Framing.array, .events] {
-      var shared = MessageEncoder(form, salt: salt)
+    for framing in [MessageEncoder.Framing.array, .events] {
+      var shared = MessageEncoder(framing, salt: salt)
       for _ in 0..<10 {
         let delivery = delivery(&random)
         let together = text { shared.write(delivery, into: &$0) }
@@ -173,12 +177,12 @@ private func text(_ write: (inout ByteBuffer) -> Void) -> String {
             ]
             apart.append(
               text {
-                var own = MessageEncoder(form, salt: salt)
+                var own = MessageEncoder(framing, salt: salt)
                 own.write(single, into: &$0)
               })
           }
         }
-        #expect(together == apart.joined(separator: "\(form.separator)"))
+        #expect(together == apart.joined(separator: "\(framing.separator)"))
       }
     }
   }

@@ -28,15 +28,15 @@ final class InputBytes {
   ///   - path: `-` is standard input.
   ///   - isText: Whether to decompress gzip and reject well-known binary formats. The first chunk of text has at
   ///     least four bytes, unless the input or its first line is shorter.
-  init(_ path: String, isText: Bool) throws(Fault) {
+  init(_ path: String, isText: Bool) throws(CommandError) {
     name = Self.name(of: path)
     prefix = isText ? [] : nil
     descriptor = path == "-" ? STDIN_FILENO : open(path, O_RDONLY | O_CLOEXEC)
     var status = stat()
     guard descriptor >= 0, fstat(descriptor, &status) == 0 else { throw Self.readError(name) }
     guard status.st_mode & S_IFMT != S_IFDIR else {
-      throw Fault(
-        "\(path) is a directory", remedy: "Specify the files in it: \(path)/*",
+      throw CommandError(
+        "\(path) is a directory", hint: "Specify the files in it: \(path)/*",
         code: ExitCodes.noInput)
     }
     isRegularFile = status.st_mode & S_IFMT == S_IFREG
@@ -47,11 +47,12 @@ final class InputBytes {
   static func name(of path: String) -> String { path == "-" ? "standard input" : path }
 
   /// Describes the current `errno`.
-  static func readError(_ name: String) -> Fault {
-    Fault("cannot read \(name): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
+  static func readError(_ name: String) -> CommandError {
+    CommandError(
+      "cannot read \(name): \(String(cString: strerror(errno)))", code: ExitCodes.noInput)
   }
 
-  func next() throws(Fault) -> Chunk {
+  func next() throws(CommandError) -> Chunk {
     while var start = prefix {
       switch try nextDecompressed() {
       case .wouldBlock: return .wouldBlock
@@ -69,8 +70,8 @@ final class InputBytes {
         continue
       }
       if let (kind, hint) = Self.binaryFormat(of: start) {
-        throw Fault(
-          "\(name) is \(kind)", remedy: "\(hint)\nTo append the file as one record, use --binary.",
+        throw CommandError(
+          "\(name) is \(kind)", hint: "\(hint)\nTo append the file as one record, use --binary.",
           code: ExitCodes.badInput)
       }
       prefix = nil
@@ -79,7 +80,7 @@ final class InputBytes {
     return try nextDecompressed()
   }
 
-  private func nextDecompressed() throws(Fault) -> Chunk {
+  private func nextDecompressed() throws(CommandError) -> Chunk {
     guard let gunzip else { return try read() }
     while gunzip.isHungry {
       switch try read() {
@@ -87,18 +88,18 @@ final class InputBytes {
       case .wouldBlock: return .wouldBlock
       case .ended:
         if gunzip.isWhole { return .ended }
-        throw Fault("\(name): the compressed file is truncated", code: ExitCodes.badInput)
+        throw CommandError("\(name): the compressed file is truncated", code: ExitCodes.badInput)
       }
     }
     var bytes = [UInt8](repeating: 0, count: Self.chunkBytes)
     guard let count = bytes.withUnsafeMutableBytes({ try? gunzip.open(into: $0) }) else {
-      throw Fault("\(name) is corrupt and cannot be decompressed", code: ExitCodes.badInput)
+      throw CommandError("\(name) is corrupt and cannot be decompressed", code: ExitCodes.badInput)
     }
     bytes.removeLast(bytes.count - count)
     return .bytes(bytes)
   }
 
-  private func read() throws(Fault) -> Chunk {
+  private func read() throws(CommandError) -> Chunk {
     if isAtEnd { return .ended }
     var request = pollfd(fd: descriptor, events: Int16(POLLIN), revents: 0)
     guard isRegularFile || poll(&request, 1, 0) > 0 else { return .wouldBlock }

@@ -22,7 +22,9 @@ enum InputFormat: String, CaseIterable, ExpressibleByArgument {
 
   /// Chooses between `.ndjson` and `.json`. Returns nil if it needs more input.
   /// - Parameter isNamedNDJSON: Whether the file's extension says that each line is a record.
-  static func detectJSON(in text: InputText, isNamedNDJSON: Bool) throws(Fault) -> InputFormat? {
+  static func detectJSON(in text: InputText, isNamedNDJSON: Bool) throws(CommandError)
+    -> InputFormat?
+  {
     let window = text.window
     guard let start = window[window.byteOrderMarkLength()...].firstIndex(where: { !$0.isBlank })
     else {

@@ -13,7 +13,7 @@ enum ReadResult {
 /// Parses one input.
 protocol RecordReader: AnyObject {
   /// Writes the next value as JSON without line breaks. Writes nothing unless the result is `.record`.
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> ReadResult
 }
 
 extension ByteBuffer {
@@ -30,7 +30,7 @@ extension ByteBuffer {
 
 /// Reads one JSON value per line, and skips blank lines.
 final class NDJSONReader: RecordReader {
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> ReadResult {
     while let (content, length) = try text.peekLine() {
       do throws(JSONFault) {
         body.writeValue(try JSONScanner.extent(content), of: content)
@@ -54,7 +54,7 @@ final class JSONReader: RecordReader {
 
   private var state = State.start
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> ReadResult {
     while true {
       let window = text.window
       let blank = window.firstIndex { !$0.isBlank } ?? window.count
@@ -84,7 +84,8 @@ final class JSONReader: RecordReader {
     }
   }
 
-  private func readValue(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult
+  private func readValue(_ text: InputText, into body: inout ByteBuffer) throws(CommandError)
+    -> ReadResult
   {
     let (window, line) = (text.window, text.line)
     let extent: JSONExtent
@@ -123,7 +124,7 @@ final class TextLineReader: RecordReader {
   /// The number of lines in which invalid UTF-8 was replaced.
   private(set) var invalidLineCount = 0
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> ReadResult {
     guard let (content, length) = try text.peekLine() else {
       return text.isEnded ? .ended : .needsInput
     }
@@ -153,7 +154,7 @@ final class SingleValueReader: RecordReader {
 
   init(_ kind: Kind) { self.kind = kind }
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> ReadResult {
     if isDone { return .ended }
     try text.checkSize(of: "the input")
     guard text.isEnded else { return .needsInput }

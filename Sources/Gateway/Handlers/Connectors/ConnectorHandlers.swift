@@ -1,4 +1,4 @@
-// Connectors: made, listed, shown, changed, told what to do, and deleted.
+// Handles the routes that create, list, change, control and delete connectors.
 import Engine
 import IO
 import NIOCore
@@ -65,7 +65,7 @@ enum ConnectorHandlers {
       command, connector, at: request.runLocation, reply: responder(request))
   }
 
-  /// Answers with the connector, and how it is doing.
+  /// Returns a callback that responds with the connector's settings and status.
   private static func responder(_ request: Request) -> Connectors.Reply<Connectors.Shown> {
     let confined = request.confined
     return { result in
@@ -80,9 +80,8 @@ enum ConnectorHandlers {
         let tag = EntityTags.tag(of: shown.connector.version)
         var headers = [("etag", tag), ("cache-control", "no-store")]
         if shown.isNew { headers.append(("location", "/v1/connectors/\(name)")) }
-        request.respondJSON(shown.isNew ? 201 : 200, headers: headers, bytesHint: 1024) {
-          request.document(shown, view).write(into: &$0)
-        }
+        request.respond(
+          request.document(shown, view), status: shown.isNew ? 201 : 200, headers: headers)
       }
     }
   }
@@ -100,7 +99,7 @@ enum ConnectorHandlers {
     }
   }
 
-  /// `GET /v1/connectors/{connector}/state`: where it goes on from.
+  /// `GET /v1/connectors/{connector}/state`: returns the checkpoint from which the connector resumes.
   static func state(_ request: Request) throws(Problem) {
     _ = try request.query([])
     let connector = try request.connector()
@@ -110,7 +109,8 @@ enum ConnectorHandlers {
       switch result {
       case .failure(let error): request.fail(Problem(error))
       case .success(let checkpoint):
-        request.respondJSON(headers: [("cache-control", "no-store")]) { buffer in
+        // The checkpoint is copied verbatim, because `JSONValue` cannot represent every number.
+        request.respondJSON(headers: Request.noStore) { buffer in
           buffer.writeStaticString("{\"checkpoint\":")
           buffer.writeImmutableBuffer(checkpoint ?? ByteBuffer(string: "null"))
           buffer.writeStaticString("}")
@@ -119,7 +119,7 @@ enum ConnectorHandlers {
     }
   }
 
-  // MARK: All of them
+  // MARK: Listing
 
   static func list(_ request: Request) throws(Problem) {
     let query = try request.query(["page_size", "page_token", "prefix"])
@@ -133,12 +133,12 @@ enum ConnectorHandlers {
     listing.proceed(request, try request.connectors())
   }
 
-  /// Gathers the documents of a page, one after another: each connector lives on an executor of its own.
+  /// Collects the documents of a page one at a time, because each connector runs on its own executor.
   private final class Listing {
     private let connectors: [Connector]
     private let page: Page
     private let next: String?
-    private var documents: [JSONValue] = []
+    private var documents: [JSONObject] = []
 
     init(_ connectors: [Connector], _ page: Page, next: String?) {
       self.connectors = connectors
@@ -148,9 +148,7 @@ enum ConnectorHandlers {
 
     func proceed(_ request: Request, _ source: Connectors) {
       guard documents.count < connectors.count else {
-        return request.respondJSON(headers: [("cache-control", "no-store")]) { buffer in
-          page.write(documents, next: next, into: &buffer) { $0.write(into: &$1) }
-        }
+        return request.respond(page, documents, next: next) { $0 }
       }
       let connector = connectors[documents.count]
       let listing = Confined(self, to: request.executor)
@@ -170,8 +168,8 @@ enum ConnectorHandlers {
 }
 
 extension Request {
-  /// Whoever says where records go has the right to them.
-  /// - Throws: `forbidden`
+  /// Checks that the client may access the streams that it assigns to the connector.
+  /// - Throws: `forbidden`.
   fileprivate func requireStreams(of fields: ConnectorFields) throws(Problem) {
     if case .set(let streams) = fields.streams {
       for stream in streams { try require(.appendToStreams, on: stream.stream) }
@@ -179,293 +177,11 @@ extension Request {
     if case .set(let stream) = fields.stream { try require(.readStreams, on: stream) }
   }
 
-  fileprivate func document(_ shown: Connectors.Shown, _ view: ConnectorView?) -> JSONValue {
+  fileprivate func document(_ shown: Connectors.Shown, _ view: ConnectorView?) -> JSONObject {
     ConnectorDocument.value(
       shown, view, node: loop.configuration.nodeName, now: loop.gateway.clock.now)
   }
 }
-
-// MARK: - Connector reader
-//
-// The fields of a request about a connector, read strictly.
-
-enum ConnectorParser {
-  private static let known = [
-    "type", "config", "streams", "stream", "mode", "target", "namespace", "primary_key", "schema",
-    "schedule",
-  ]
-  private static let streamFields = [
-    "name", "namespace", "stream", "sync_mode", "cursor_field", "primary_key",
-  ]
-
-  static func fields(of body: JSONValue?) throws(Problem) -> ConnectorFields {
-    var fields = ConnectorFields()
-    guard let body else { return fields }
-    let object = try JSONFields(body, known: known)
-    if let type = try object.name("type") { fields.type = .set(type) }
-    if object["config"] != nil { fields.config = .set(try config(object)) }
-    if let text = try object.text("schedule") {
-      guard let schedule = Schedule(text) else {
-        throw JSONFields.badValue(
-          "/schedule",
-          "the value must be continuous, once, an interval such as \"every 1h\", or a five-field "
-            + "cron expression in UTC.")
-      }
-      fields.schedule = .set(schedule)
-    }
-    fields.streams = try streams(object)
-    if let stream = try object.name("stream", allowsSystemStream: true) {
-      fields.stream = .set(stream)
-    }
-    if let mode = try object.choice("mode", of: SinkPlan.Mode.self) { fields.mode = .set(mode) }
-    if let target = try object.text("target") { fields.target = .set(target) }
-    if object["namespace"] != nil { fields.namespace = .set(try namespace(object)) }
-    if let key = try paths("primary_key", of: object) { fields.primaryKey = .set(key) }
-    if let schema = object["schema"] {
-      _ = try JSONFields(schema, at: "/schema", known: nil)
-      fields.schema = .set(schema)
-    }
-    return fields
-  }
-
-  /// A connector's configuration: any object, for only its program knows more.
-  static func config(_ object: JSONFields) throws(Problem) -> JSONValue {
-    _ = try object.object("config", known: nil)
-    return object["config"] ?? .object(JSONObject())
-  }
-
-  private static func streams(_ object: JSONFields) throws(Problem) -> Field<[SourceStream]> {
-    guard let value = object["streams"] else { return .absent }
-    guard let elements = value.asArray, !elements.isEmpty else {
-      throw JSONFields.wrongType("/streams", "an array of at least one stream")
-    }
-    var streams: [SourceStream] = []
-    for (index, element) in elements.enumerated() {
-      streams.append(try stream(JSONFields(element, at: "/streams/\(index)", known: streamFields)))
-    }
-    return .set(streams)
-  }
-
-  private static func stream(_ object: JSONFields) throws(Problem) -> SourceStream {
-    func missing(_ name: String) -> Problem {
-      Problem(
-        .missingField,
-        "Each source stream requires name (its name in the source) and stream (the Millrace stream "
-          + "that receives its records).",
-        facts: [("pointer", .text(JSONFields.pointer(object.pointer, name)))])
-    }
-    guard let name = try object.text("name") else { throw missing("name") }
-    guard let target = try object.name("stream") else { throw missing("stream") }
-    var stream = SourceStream(name: name, stream: target)
-    stream.namespace = try namespace(object)
-    if object["sync_mode"] != .null {
-      stream.syncMode = try object.choice("sync_mode", of: SourceStream.SyncMode.self)
-    }
-    if let field = object["cursor_field"] {
-      guard let path = field.asTexts else {
-        throw JSONFields.wrongType(
-          JSONFields.pointer(object.pointer, "cursor_field"), "an array of field names")
-      }
-      stream.cursorField = path
-    }
-    stream.primaryKey = try paths("primary_key", of: object)
-    return stream
-  }
-
-  private static func namespace(_ object: JSONFields) throws(Problem) -> String? {
-    object["namespace"] == .null ? nil : try object.text("namespace")
-  }
-
-  /// Paths of members; nil if they are not there or null.
-  private static func paths(
-    _ name: String, of object: JSONFields
-  ) throws(Problem) -> [[String]]? {
-    guard let value = object[name], value != .null else { return nil }
-    guard let paths = value.asPaths, !paths.contains(where: \.isEmpty) else {
-      throw JSONFields.wrongType(
-        JSONFields.pointer(object.pointer, name), "an array of paths such as [[\"id\"]]")
-    }
-    return paths
-  }
-}
-
-// MARK: - Connector document
-//
-// A connector as clients see it: what it is meant to do, and how it is doing.
-
-enum ConnectorDocument {
-  /// - Parameters:
-  ///   - view: nil while its runner is not there.
-  ///   - node: this one, as clients see it.
-  static func value(
-    _ shown: Connectors.Shown, _ view: ConnectorView?, node: String, now: Timestamp
-  ) -> JSONValue {
-    let connector = shown.connector
-    let settings = shown.settings
-    var document: JSONObject = [
-      "name": .string(connector.name), "incarnation": .string(String(connector.incarnation)),
-      "type": .string(settings.type),
-    ]
-    switch settings.work {
-    case .source(let streams):
-      document["kind"] = "source"
-      document["config"] = shown.config
-      document["streams"] = .array(streams.map(\.document))
-    case .sink(let plan):
-      document["kind"] = "destination"
-      document["config"] = shown.config
-      for (name, value) in plan.document.asObject ?? JSONObject() { document[name] = value }
-    }
-    document["schedule"] = .string(settings.schedule.description)
-    document["desired_state"] = settings.isPaused ? "paused" : "running"
-    document["node"] = .string(node)
-    write(view, of: settings, now: now, into: &document)
-    document["created_at"] = .string(RFC3339.text(connector.createdAt))
-    return .object(document)
-  }
-
-  private static func write(
-    _ view: ConnectorView?, of settings: ConnectorSettings, now: Timestamp,
-    into document: inout JSONObject
-  ) {
-    let statistics = view?.figures ?? ConnectorFigures()
-    document["state"] = .string(view?.state ?? (settings.isPaused ? "paused" : "created"))
-    document["next_run_at"] = view?.nextRunAt.map { .string(RFC3339.text($0)) } ?? .null
-    document["pause_between_runs"] =
-      view?.pause.map { .string(DurationText.format($0)) } ?? .null
-    document["restarts"] = .integer(Int64(view?.restarts ?? 0))
-    document["last_error"] =
-      view?.lastFault.map { last -> JSONValue in
-        [
-          "type": .string(last.fault.kind.rawValue), "message": .string(last.fault.message),
-          "at": .string(RFC3339.text(last.at)),
-        ]
-      } ?? .null
-    document["checkpoint"] =
-      statistics.checkpointAt.map { at -> JSONValue in
-        [
-          "at": .string(RFC3339.text(at)),
-          "age": .string(DurationText.format(.seconds(max(0, (now - at).components.seconds)))),
-        ]
-      } ?? .null
-    document["records"] = .string(String(statistics.records))
-    document["bytes"] = .string(String(statistics.bytes))
-    document["bad_lines"] = .string(String(statistics.badLines))
-    document["ignored_records"] = .string(String(statistics.ignoredRecords))
-    document["repaired_records"] = .string(String(statistics.repairedRecords))
-    document["lag"] = view?.lag.map { .string(String($0)) } ?? .null
-    document["guarantee"] = view?.isAtLeastOnce == true ? "at_least_once" : "exactly_once"
-  }
-}
-
-// MARK: - Connector type handlers
-//
-// Connector types: what the operator has registered, and what their programs say.
-
-enum ConnectorTypeHandlers {
-  /// `GET /v1/connector_types`.
-  static func list(_ request: Request) throws(Problem) {
-    let query = try request.query(["page_size", "page_token", "prefix"])
-    let page = try Page(query)
-    let prefix = query["prefix"] ?? ""
-    let found = try request.connectors().types.all.filter { type in
-      type.name.hasPrefix(prefix) && (page.after.map { type.name > $0 } ?? true)
-    }
-    let shown = found.prefix(page.size)
-    request.respondJSON { buffer in
-      page.write(shown, next: found.count > page.size ? shown.last?.name : nil, into: &buffer) {
-        JSONValue.object(document(of: $0)).write(into: &$1)
-      }
-    }
-  }
-
-  private static func document(of type: ConnectorType) -> JSONObject {
-    ["name": .string(type.name), "kind": .string(type.kind.rawValue)]
-  }
-
-  /// `GET /v1/connector_types/{type}`: with its own specification.
-  static func get(_ request: Request) throws(Problem) {
-    _ = try request.query([])
-    let name = try request.name()
-    let connectors = try request.connectors()
-    let confined = request.confined
-    connectors.specification(ofType: name, at: request.runLocation) { result in
-      let request = confined.value
-      switch result {
-      case .failure(let error): request.fail(Problem(error))
-      case .success(let specification):
-        guard let type = connectors.types[name] else {
-          return request.fail(Problem(.unknownType(name)))
-        }
-        var document = document(of: type)
-        document["spec"] = specification.document
-        request.respond(document)
-      }
-    }
-  }
-
-  /// `POST /v1/connector_types/{type}:check {"config":{…}}`.
-  static func check(_ request: Request) throws(Problem) {
-    try withConfiguration(request) { request, name, config throws(Problem) in
-      let confined = request.confined
-      try request.connectors().check(type: name, config, at: request.runLocation) { result in
-        let request = confined.value
-        switch result {
-        case .failure(let error): request.fail(Problem(error))
-        case .success(let failure):
-          request.respond([
-            "status": failure == nil ? "succeeded" : "failed",
-            "message": failure.map { .string($0.message) } ?? .null,
-          ])
-        }
-      }
-    }
-  }
-
-  /// `POST /v1/connector_types/{type}:discover {"config":{…}}`.
-  static func discover(_ request: Request) throws(Problem) {
-    try withConfiguration(request) { request, name, config throws(Problem) in
-      let confined = request.confined
-      try request.connectors().discover(type: name, config, at: request.runLocation) { result in
-        let request = confined.value
-        switch result {
-        // Programs seldom tell a wrong configuration from other troubles.
-        case .failure(.program(let failure)) where failure.kind != .transient:
-          request.fail(Problem(.connectorRefused, failure.message))
-        case .failure(let error): request.fail(Problem(error))
-        case .success(let catalog): request.respond(["streams": catalog["streams"] ?? .array([])])
-        }
-      }
-    }
-  }
-
-  private static func withConfiguration(
-    _ request: Request,
-    _ perform: @escaping (Request, _ type: String, _ config: JSONValue) throws(Problem) -> Void
-  ) throws(Problem) {
-    _ = try request.query([])
-    let name = try request.name()
-    try request.withDocument { body throws(Problem) in
-      let object = try JSONFields(body ?? .object(JSONObject()), known: ["config"])
-      return try ConnectorParser.config(object)
-    } then: { request, config throws(Problem) in
-      try perform(request, name, config)
-    }
-  }
-}
-
-extension Request {
-  /// Answers with a document that may have held secrets: no cache keeps it.
-  func respond(_ document: JSONObject, status: Int = 200) {
-    respondJSON(status, headers: [("cache-control", "no-store")]) {
-      JSONValue.object(document).write(into: &$0)
-    }
-  }
-}
-
-// MARK: - Connector problem
-//
-// The problems of connectors and their types.
 
 extension Problem {
   init(_ error: ConnectorError) {
@@ -493,7 +209,7 @@ extension Problem {
 }
 
 extension Request {
-  /// The connector that the first path parameter names.
+  /// Returns the connector named by the first path parameter.
   func connector() throws(Problem) -> Connector {
     let name = try name()
     guard let connector = engine.connector(named: name) else {
@@ -507,12 +223,12 @@ extension Request {
     return connector
   }
 
-  /// The connectors that run beside the gateway.
+  /// Returns the connector runtime.
   func connectors() throws(Problem) -> Connectors {
     guard let connectors = loop.gateway.attachedConnectors else { throw Problem.stopping }
     return connectors
   }
 
-  /// This event loop, for a connector's program that is asked something.
+  /// The event loop on which to run a one-off connector command for this request.
   var runLocation: RunPlace { RunPlace(executor, loop.eventLoop) }
 }

@@ -1,10 +1,10 @@
-// Reading: one URL, four ways. Finds out what is asked and where it begins, and hands over to the answer of that kind.
+// Handles reads: parses the request and chooses a page, a streamed response or a live response.
 import Engine
 import NIOCore
 import Wire
 
 enum ReadHandlers {
-  /// `GET /v1/streams/{stream}/records`: all shards, ordered within each.
+  /// `GET /v1/streams/{stream}/records`: reads all shards. Records are ordered only within each shard.
   static func readStream(_ request: Request) throws(Problem) {
     try read(request) { () throws(Problem) in (try request.stream(), nil) }
   }
@@ -17,7 +17,7 @@ enum ReadHandlers {
     }
   }
 
-  /// `GET /v1/connectors/{connector}/logs`: a connector's log is a stream of one shard like any other.
+  /// `GET /v1/connectors/{connector}/logs`: a connector's log is an ordinary stream with one shard.
   static func readLogs(_ request: Request) throws(Problem) {
     try read(request) { () throws(Problem) in (try request.connector().log, 0) }
   }
@@ -32,48 +32,45 @@ enum ReadHandlers {
   ) throws(Problem) {
     _ = try request.name()
     let query = try ReadQuery(request)
-    // Before the stream is looked for: it may be gone, and whoever was told of its end need not come back either.
+    // Check this before looking up the stream. A client that received the end event must get 204 even if the stream was
+    // deleted.
     if query.hasEnded { return request.respond(204, Headers(), nil) }
     if request.loop.tails.isDraining { return fail(request, query, .stopping) }
     let (stream, shardIndex) = try find()
     let target = try ReadTarget(stream, shardIndex, query)
-    let tails = request.loop.tails
     if request.isHead, query.isLive { return request.respondHead(200, query.format.liveHeaders) }
-    ReadRangeResolver.find(target, query, tails.source, on: request.executor) { found in
-      switch found {
+    ReadPlan.resolve(query, target, on: request.loop.tails) { result in
+      switch result {
       case .failure(let problem): fail(request, query, problem)
-      case .success(let range): respond(request, query, target, range)
+      case .success(let plan): respond(request, plan)
       }
     }
   }
 
-  private static func respond(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
-    if query.isLive {
+  private static func respond(_ request: Request, _ plan: ReadPlan) {
+    if plan.query.isLive {
       do throws(Problem) { try request.countLive() } catch { return request.refuse(error) }
-      respondLive(request, query, target, range)
-    } else if query.isPage {
-      PageReader(request, query, target, range).start()
+      respondLive(request, plan)
+    } else if plan.query.isPage {
+      PageReader(plan, for: request) { PageResponse.send($0, $1) }.start()
     } else {
-      StreamedResponse(request, query, target, range).start()
+      StreamedResponse(request, plan).start()
     }
   }
 
   // MARK: Live
 
-  private static func respondLive(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange
-  ) {
+  private static func respondLive(_ request: Request, _ plan: ReadPlan) {
+    let (query, target, range) = (plan.query, plan.target, plan.range)
     let exchange = request.exchange
     let tails = request.loop.tails
-    // It may have begun while the places were looked for.
+    // Shutdown may have begun while the offsets were being resolved.
     if tails.isDraining { return fail(request, query, .stopping) }
     var headers = query.format.liveHeaders
     var cursor = target.scope.cursor(at: range.start)
     if query.format == .events { cursor.mark = request.access.mark }
     if query.format == .lines {
-      // It cannot speak of a gap later, and would have to break off.
+      // NDJSON cannot report a gap once the response has started, so report it now.
       if let slot = firstTrimmed(target, range) {
         return request.fail(
           ReadProblem.trimmed(
@@ -86,13 +83,13 @@ enum ReadHandlers {
       exchange.write(
         BodyChunk { buffer in
           LiveEventEncoder.writeOpen(
-            stream: target.stream.name, heartbeat: tails.settings.heartbeatInterval,
+            ["stream": target.stream.name], heartbeat: tails.settings.heartbeatInterval,
             retry: tails.settings.reconnectDelay, at: cursor, into: &buffer)
         })
     }
     let tailRequest = TailRequest(
       stream: target.stream, shardIndex: target.shardIndex, format: query.liveFormat,
-      filter: query.filter, mark: cursor.mark)
+      filter: query.filter.allowsSharedEncoding ? nil : query.filter, mark: cursor.mark)
     TailReader(tailRequest, from: range.start, exchange, on: tails).start()
   }
 
@@ -102,7 +99,7 @@ enum ReadHandlers {
     return shards.indices.first { range.start[$0] < shards[$0].earliest }
   }
 
-  /// A browser's EventSource gives up for good on any answer but 200, so a trouble that passes is an event.
+  /// Sends a retryable error as an event, because a browser's EventSource stops reconnecting after any status but 200.
   private static func fail(_ request: Request, _ query: ReadQuery, _ problem: Problem) {
     guard query.format == .events, problem.retryable else { return request.fail(problem) }
     request.start(200, query.format.liveHeaders)
@@ -110,166 +107,8 @@ enum ReadHandlers {
   }
 }
 
-/// What an answer from history goes by, and reads with.
-class HistoryResponse {
-  let request: Request
-  let exchange: any Exchange
-  let tails: TailHub
-  let query: ReadQuery
-  let target: ReadTarget
-  let shards: [Shard]
-  let range: ReadRange
-  let history: HistoryReader
-  var isFinished = false
-
-  /// - Parameter key: only records with it are needed; others may come all the same.
-  init(
-    _ request: Request, _ query: ReadQuery, _ target: ReadTarget, _ range: ReadRange,
-    key: [UInt8]?
-  ) {
-    self.request = request
-    exchange = request.exchange
-    tails = request.loop.tails
-    self.query = query
-    self.target = target
-    self.range = range
-    shards = target.shards
-    history = HistoryReader(
-      shards, HistoryScan(from: range.start, to: range.stops ?? target.tails), key: key,
-      on: tails)
-  }
-}
-
-/// Headers of answers that have no room for them in their bodies.
+/// The response headers for formats whose body cannot carry a cursor.
 enum ReadHeader {
   static let cursor = "millrace-cursor"
   static let upToDate = "millrace-up-to-date"
-}
-
-// MARK: - In which form
-//
-// In which form a read is answered: by `Accept` (RFC 9110 §12.5.1), unless `live` says.
-
-/// How values lie one after another in a raw answer.
-enum RawFraming: String, Sendable {
-  /// Each value, then LF: for JSON, which is one line.
-  case newline
-  /// Four bytes big-endian, then as many of the value: for any bytes.
-  case length
-}
-
-enum ReadFormat: Equatable, Sendable {
-  /// One JSON document.
-  case page
-  /// NDJSON.
-  case lines
-  /// Values alone, of one shard.
-  case raw(RawFraming)
-  case events
-
-  static let json = "application/json"
-  static let ndjson = "application/x-ndjson"
-  static let octets = "application/octet-stream"
-  static let eventStream = "text/event-stream"
-  static let offered = "\(json), \(ndjson), \(octets);framing=newline|length, \(eventStream)"
-
-  var contentType: String {
-    switch self {
-    case .page: Self.json
-    case .lines: Self.ndjson
-    case .raw(let framing): "\(Self.octets);framing=\(framing.rawValue)"
-    case .events: "\(Self.eventStream); charset=utf-8"
-    }
-  }
-
-  /// Of an answer that does not end by itself: nobody on its way may keep it or hold it back.
-  var liveHeaders: Headers {
-    Headers([
-      ("content-type", contentType), ("cache-control", "no-cache, no-transform"),
-      ("x-accel-buffering", "no"), ("vary", "Accept"),
-    ])
-  }
-
-  /// The form that the client likes best; of several equally liked the one it named most exactly, then first.
-  /// No header, or `*/*`, is JSON.
-  init(accept: [String], live: String?) throws(Problem) {
-    switch live {
-    case nil: break
-    case "sse":
-      self = .events
-      return
-    case "ndjson":
-      self = .lines
-      return
-    default: throw Query.invalid("live", "The value must be sse or ndjson.")
-    }
-    let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
-    if ranges.isEmpty {
-      self = .page
-      return
-    }
-    let excluded = ranges.filter { $0.quality == 0 }.map(\.type)
-    var best: (format: ReadFormat, range: MediaRange)?
-    for range in ranges where range.quality > 0 {
-      guard let format = Self.format(for: range, excluding: excluded) else { continue }
-      if let best, !range.isBetter(than: best.range) { continue }
-      best = (format, range)
-    }
-    guard let best else {
-      throw Problem(
-        .notAcceptable, "Records are available as \(Self.offered).",
-        facts: [("offered", .text(Self.offered))])
-    }
-    self = best.format
-  }
-
-  /// Whether server-sent events are among what the client takes. No header takes anything.
-  static func acceptsEvents(_ accept: [String]) -> Bool {
-    let ranges = accept.flatMap { $0.split(separator: ",") }.compactMap { MediaRange($0) }
-    let wanted = [eventStream, "text/*", "*/*"]
-    // The most exact one counts (RFC 9110 §12.5.1).
-    let best = wanted.lazy.compactMap { type in ranges.first { $0.type == type } }.first
-    return ranges.isEmpty || (best?.quality ?? 0) > 0
-  }
-
-  private static func format(for range: MediaRange, excluding excluded: [String]) -> ReadFormat? {
-    switch range.type {
-    case ndjson: .lines
-    case eventStream: .events
-    case json: .page
-    case octets: RawFraming(rawValue: range.framing ?? "newline").map { .raw($0) }
-    case "application/*", "*/*":
-      if !excluded.contains(json) { .page } else { excluded.contains(ndjson) ? nil : .lines }
-    case "text/*": excluded.contains(eventStream) ? nil : .events
-    default: nil
-    }
-  }
-}
-
-/// One range of an Accept header.
-private struct MediaRange {
-  /// In lower case, without parameters.
-  let type: String
-  var quality = 1.0
-  var framing: String?
-
-  init?(_ text: Substring) {
-    var parts = text.split(separator: ";", omittingEmptySubsequences: false).map { $0.trimmed() }
-    guard !parts[0].isEmpty else { return nil }
-    type = parts.removeFirst().lowercased()
-    for part in parts {
-      guard let equals = part.firstIndex(of: "=") else { continue }
-      let name = part[..<equals].trimmed().lowercased()
-      let value = part[part.index(after: equals)...].trimmed().filter { $0 != "\"" }
-      if name == "q" { quality = min(1, max(0, Double(value) ?? 1)) }
-      if name == "framing" { framing = value.lowercased() }
-    }
-  }
-
-  private var specificity: Int { type == "*/*" ? 0 : type.hasSuffix("/*") ? 1 : 2 }
-
-  func isBetter(than other: MediaRange) -> Bool {
-    if quality != other.quality { return quality > other.quality }
-    return specificity > other.specificity
-  }
 }

@@ -1,0 +1,119 @@
+// The `millrace tokens` subcommands that use HTTP. The executable adds `create`, which can also write to storage.
+import ArgumentParser
+import Wire
+
+struct TokensList: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "list", abstract: "List the tokens. Secrets are not shown.",
+    discussion: ExitCodes.help, aliases: ["ls"])
+
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    try response.list(
+      Request.path("tokens"),
+      [
+        Column("NAME", "id"), Column("SCOPES", "scopes"),
+        Column("EXPIRES") { $0["expires_at"]?.asString ?? "never" },
+        Column("LABELS", "labels"), Column("CREATED", "created_at"),
+      ],
+      none:
+        "There are no tokens. Unless an admin token file or JWT authentication is configured, "
+        + "any client that can reach the server has full access.")
+  }
+}
+
+struct TokensChange: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "change",
+    abstract: "Change a token's scopes, expiry or labels. The secret does not change.",
+    discussion: """
+        millrace tokens change ci --scope 'streams:append:*' --scope 'streams:read:*'
+
+      Settings that you omit are not changed.
+
+      \(ExitCodes.help)
+      """, aliases: ["update"])
+
+  @Argument(help: "Token name.") var name: String
+  @Option(
+    parsing: .singleValue,
+    help: ArgumentHelp(
+      "Scope to grant. Can be repeated. Replaces all existing scopes.", valueName: "SCOPE"))
+  var scope: [String] = []
+  @Option(
+    help: ArgumentHelp(
+      "Time from now until the token expires, such as 30d, or `none` for no expiry.",
+      valueName: "DURATION"))
+  var expireAfter: String?
+  @Option(
+    help: ArgumentHelp(
+      "Label to set, or NAME= to remove a label. Can be repeated.", valueName: "NAME=VALUE"))
+  var label: [NameValue] = []
+  @OptionGroup var extra: SettingOptions
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    var fields = JSONObject()
+    if !scope.isEmpty { fields["scopes"] = .array(scope.map { .string($0) }) }
+    if let expireAfter {
+      fields["expires_at"] = .some(
+        expireAfter == "none" ? .null : try TokenExpiry.json(after: expireAfter))
+    }
+    if !label.isEmpty { fields["labels"] = NameValue.object(label, isChange: true) }
+    let body = try extra.merged(fields)
+    try response.change(Request.path("tokens", name), body)
+  }
+}
+
+struct TokensRotate: ClientCommand {
+  static let configuration = CommandConfiguration(
+    commandName: "rotate", abstract: "Rotate a token's secret and print the new secret.",
+    discussion: ExitCodes.help)
+
+  @Argument(help: "Token name.") var name: String
+  @Option(
+    help: ArgumentHelp(
+      "How long the old secret remains valid. (default: 24h)", valueName: "DURATION"))
+  var expireAfter: String?
+  @OptionGroup var response: ResponseOptions
+
+  func execute() throws(CommandError) {
+    let body: JSONValue = expireAfter.map { ["expire_after": DurationArgument.json($0)] } ?? [:]
+    let client = try response.client()
+    let result = try client.send(
+      Request("POST", Request.path("tokens", name, "secrets:rotate"), json: body))
+    if response.json { return Terminal.output.write(json: result.body) }
+    Terminal.output.write((try client.parsed(result)["secret"]?.displayText ?? "") + "\n")
+  }
+}
+
+enum TokenExpiry {
+  static func json(after text: String) throws(CommandError) -> JSONValue {
+    guard let duration = DurationArgument.parse(text), duration > .zero else {
+      throw CommandError(
+        "--expire-after must be a duration such as 12h or 30d.", code: ExitCodes.usage)
+    }
+    return .string(RFC3339.text(Clock.today + duration))
+  }
+}
+
+extension ClientCommands {
+  /// Creates a token over HTTP and prints its secret.
+  public static func createToken(
+    _ name: String, scopes: [String], expireAfter: String?, at serverOptions: ServerOptions
+  ) throws {
+    try CommandError.reportingErrors { () throws(CommandError) in
+      var fields: JSONObject = ["scopes": .array(scopes.map { .string($0) })]
+      if let expireAfter { fields["expires_at"] = try TokenExpiry.json(after: expireAfter) }
+      // A retry would only report that the token exists, because the secret is returned once.
+      var request = Request(
+        "PUT", Request.path("tokens", name), json: .object(fields), isIdempotent: false)
+      request.headers.append(("if-none-match", "*"))
+      let client = Client(try serverOptions.server())
+      let secret = try client.json(request)["secret"]?.displayText ?? ""
+      Terminal.error.write("Token \(name) was created and is now valid on \(client.server.url).\n")
+      Terminal.output.write(secret + "\n")
+    }
+  }
+}

@@ -1,0 +1,124 @@
+// Parses and builds the JSON representation of a subscription.
+import Engine
+import NIOCore
+import Wire
+
+enum SubscriptionDocument {
+  /// The placeholder for secrets in responses.
+  static let redacted = "****"
+
+  // MARK: Responses
+
+  /// - Parameters:
+  ///   - isReplaced: Whether the subscription's stream was deleted.
+  ///   - secret: A new webhook secret to reveal.
+  static func value(
+    _ subscription: Subscription, isReplaced: Bool, secret: SigningSecret? = nil
+  ) -> JSONObject {
+    let spec = subscription.spec
+    var document: JSONObject = [
+      "name": .string(subscription.name), "incarnation": "\(subscription.incarnation)",
+      "stream": .string(spec.stream), "stream_incarnation": "\(spec.streamIncarnation)",
+      "start": "\(spec.start)", "ordering": .string(spec.ordering.rawValue),
+    ]
+    if spec.webhook == nil {
+      document["ack_deadline"] = .duration(spec.ackDeadline)
+      document["max_deliveries"] = .int(spec.maxDeliveries)
+      document["backoff"] = .array(spec.backoff.map(JSONValue.duration))
+    }
+    document["max_in_flight"] = .int(spec.maxInFlight)
+    document["dead_letter"] = spec.deadLetter.map { ["stream": .string($0)] } ?? JSONValue.null
+    document["delivery"] = delivery(spec.delivery, secret)
+    document["state"] = isReplaced ? "stream_replaced" : "\(spec.state.name)"
+    if !isReplaced, case .disabled(let reason, let at) = spec.state {
+      document["disabled"] = ["reason": .string(reason), "at": .time(at)]
+    }
+    document["created_at"] = .time(subscription.createdAt)
+    return document
+  }
+
+  private static func delivery(_ delivery: SubscriptionSpec.Delivery, _ secret: SigningSecret?)
+    -> JSONValue
+  {
+    guard case .webhook(let webhook) = delivery else { return ["type": "pull"] }
+    let headers = webhook.headers.map {
+      (key: $0.key, value: WebhookHeaders.isCredential($0.key) ? redacted : $0.value)
+    }
+    return [
+      "type": "webhook", "url": .string(webhook.url), "format": .string(webhook.format.rawValue),
+      "secret": .string(secret?.text ?? redacted), "timeout": .duration(webhook.timeout),
+      "concurrency": .int(webhook.concurrency),
+      "rate_limit": webhook.rateLimit.map(JSONValue.int) ?? .null,
+      "batch": [
+        "max_records": .int(webhook.batchRecordsMax), "linger": .duration(webhook.batchLinger),
+      ],
+      "retry": .array(webhook.retry.map(JSONValue.duration)),
+      "disable_after": webhook.disableAfter.map(JSONValue.duration) ?? .null,
+      "headers": .strings(headers),
+    ]
+  }
+
+  // MARK: Requests
+
+  private static let known = [
+    "stream", "start", "ordering", "ack_deadline", "max_in_flight", "max_deliveries", "backoff",
+    "dead_letter", "delivery",
+  ]
+
+  /// Parses the body of a PUT or PATCH.
+  /// - Parameter policy: Rejects a webhook URL that the server would never be allowed to call.
+  static func fields(
+    of body: JSONValue?, isPatch: Bool, _ policy: EgressPolicy
+  ) throws(Problem) -> SubscriptionFields {
+    var fields = SubscriptionFields()
+    guard let body else { return fields }
+    let object = try JSONFields(body, known: known)
+    if let stream = try object.name("stream", allowsSystemStream: true) {
+      fields.stream = .set(stream)
+    }
+    if let text = try object.text("start") {
+      guard let start = SubscriptionStart(text) else {
+        throw JSONFields.badValue(
+          "/start",
+          "the value must be earliest, tail or a time such as \"@2026-01-01T00:00:00Z\"."
+            + TimeZoneHint.text(text))
+      }
+      fields.start = .set(start)
+    }
+    if let ordering = try object.choice("ordering", of: SubscriptionSpec.Ordering.self) {
+      fields.ordering = .set(ordering)
+    }
+    if let deadline = try object.duration("ack_deadline", in: SubscriptionLimits.ackDeadline) {
+      fields.ackDeadline = .set(deadline)
+    }
+    if let count = try object.integer("max_in_flight", in: SubscriptionLimits.maxInFlight) {
+      fields.maxInFlight = .set(count)
+    }
+    if let count = try object.integer("max_deliveries", in: SubscriptionLimits.maxDeliveries) {
+      fields.maxDeliveries = .set(count)
+    }
+    if let backoff = try object.durations(
+      "backoff", in: SubscriptionLimits.backoff, countMax: SubscriptionLimits.backoffCountMax)
+    {
+      fields.backoff = .set(backoff)
+    }
+    fields.deadLetter = try deadLetter(object)
+    if let delivery = try object.object("delivery", known: DeliveryParser.known) {
+      fields.delivery = .set(try DeliveryParser.fields(of: delivery, isPatch: isPatch, policy))
+    }
+    return fields
+  }
+
+  private static func deadLetter(_ object: JSONFields) throws(Problem) -> Field<String?> {
+    if object["dead_letter"] == .null { return .set(nil) }
+    guard let deadLetter = try object.object("dead_letter", known: ["stream"]) else {
+      return .absent
+    }
+    guard let stream = try deadLetter.name("stream") else {
+      throw Problem(
+        .missingField, "The field \"dead_letter.stream\" is required.",
+        facts: [("pointer", .text("/dead_letter/stream"))])
+    }
+    return .set(stream)
+  }
+}
