@@ -1,25 +1,17 @@
 // One HTTP/1.x request and its response, which waits while earlier responses on the connection are unfinished.
 import NIOCore
 
-final class HTTP1Exchange: Exchange {
-  enum Phase {
-    /// Its body is still coming in.
-    case receiving
-    /// With its handler.
-    case handling
-    case streaming
-    case finished
-  }
-
-  private(set) var request: RequestHead
+final class HTTP1Exchange: SessionExchange {
+  var request: RequestHead
   var body = ByteBuffer()
   let eventLoop: any EventLoop
-  var phase = Phase.receiving
+  var phase = ExchangePhase.receiving
   /// The next pipelined exchange on the connection.
   var next: HTTP1Exchange?
   /// Nil once the response is finished or the client has disconnected.
   var session: HTTP1Session?
   let requestIDBits: UInt64
+  var keptRequestID: String?
   let keepsAlive: Bool
   let isHTTP10: Bool
   let isHEAD: Bool
@@ -61,52 +53,9 @@ final class HTTP1Exchange: Exchange {
     self.receivedAt = receivedAt
   }
 
-  var clientRequestID: String? { request.requestID }
-
-  var requestID: String { keptRequestID ?? clientRequestID ?? RequestID.text(requestIDBits) }
-  private var keptRequestID: String?
-
   private(set) lazy var isBulk = session?.loop.hooks.isBulk(request) ?? false
-  var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
-  var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
-  var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
   var unsentBytes: Int {
     guard let session else { return 0 }
     return session.unsentBytes(of: self)
-  }
-
-  @discardableResult
-  func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
-    guard let session else { return false }
-    precondition(phase == .handling || phase == .receiving, "an exchange was answered twice")
-    return session.respond(self, status, headers, body)
-  }
-
-  func start(_ status: Int, _ headers: Headers) {
-    guard let session else { return }
-    precondition(phase == .handling, "an exchange was answered twice")
-    session.start(self, status, headers)
-    // A streamed response may last for days, so free the request's headers and body.
-    keptRequestID = clientRequestID
-    request.headers = Headers()
-    session.release(self)
-  }
-
-  func write(_ chunk: BodyChunk) {
-    guard let session else { return }
-    precondition(phase == .streaming, "a piece was written outside a streamed answer")
-    session.write(self, chunk)
-  }
-
-  func finish() {
-    guard let session else { return }
-    precondition(phase == .streaming, "a streamed answer was ended twice, or before it began")
-    session.finish(self)
-  }
-
-  func abort() {
-    guard let session else { return }
-    precondition(phase == .streaming, "only a streaming response can be aborted")
-    session.breakOff(self)
   }
 }

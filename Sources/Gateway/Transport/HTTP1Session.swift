@@ -1,12 +1,13 @@
 // The HTTP/1.x protocol on one connection: parses requests and sends their responses in request order.
 import NIOCore
+import Wire
 
 /// Pipelined requests run concurrently only if a client cannot notice: all are safe, or all are POSTs to one path.
 ///
 /// Invariants:
 /// - `count` is the length of the list from `first` to `last`, and `heldBytes` is the sum over that list.
 /// - Only `first` writes to the connection. Later exchanges buffer their output.
-final class HTTP1Session {
+final class HTTP1Session: HTTPSession {
   let loop: LoopState
   /// The connection breaks this reference cycle when it closes.
   let connection: Connection
@@ -45,10 +46,21 @@ final class HTTP1Session {
     phaseStart = loop.tick
   }
 
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    var (length, bytes, next) = (0, 0, first)
+    while let exchange = next {
+      (length, bytes, next) = (length + 1, bytes + exchange.heldBytes, exchange.next)
+    }
+    precondition(length == count && bytes == heldBytes, "the totals differ from the exchanges")
+    precondition(first?.held.isEmpty != false, "the first exchange has buffered output")
+  }
+
   // MARK: Input
 
   func receive(_ data: ByteBuffer) {
     if isInputOver { return }
+    checkInvariants()
     if inbound.readableBytes == 0 {
       if first == nil, !parser.isMidRequest { phaseStart = loop.tick }
       inbound = data
@@ -260,7 +272,7 @@ final class HTTP1Session {
   private func handle(_ exchange: HTTP1Exchange) {
     exchange.phase = .handling
     if let problem = loop.refusal(ofHolding: 0), exchange.isBulk {
-      refuse(exchange, problem)
+      exchange.reject(problem, on: loop)
     } else {
       loop.handle(exchange)
       if exchange.owesContinue, exchange.phase == .handling {
@@ -268,13 +280,6 @@ final class HTTP1Session {
       }
       if hasInputEnded { notifyInputEnd() }
     }
-  }
-
-  /// Responds with an error and keeps the connection open.
-  func refuse(_ exchange: HTTP1Exchange, _ problem: TransportProblem) {
-    loop.counters.requestsRefused += 1
-    let answer = loop.hooks.render(problem, exchange.requestID)
-    exchange.respond(answer.status, answer.headers, answer.body)
   }
 
   /// RFC 9112 §9.3.2 lets safe requests overlap. POSTs to one path may too, because their handler processes them in
@@ -463,9 +468,7 @@ final class HTTP1Session {
       if gone.phase != .finished {
         lost = true
         let onClose = gone.onClose
-        gone.onClose = nil
-        gone.onInputEnd = nil
-        gone.onDrain = nil
+        gone.removeCallbacks()
         onClose?()
       }
     }
@@ -567,7 +570,7 @@ extension HTTP1Session {
     if bodyBytes > Connection.smallBytes, exchange.isBulk,
       let problem = loop.refusal(ofHolding: bodyBytes)
     {
-      refuse(exchange, problem)
+      exchange.reject(problem, on: loop)
       return false
     }
     let sent = hasBody && !exchange.isHEAD ? bodyBytes : 0
@@ -636,7 +639,7 @@ extension HTTP1Session {
   }
 
   /// Makes the failure visible: a chunked body lacks its last chunk, and any other body ends with a reset.
-  func breakOff(_ exchange: HTTP1Exchange) {
+  func abort(_ exchange: HTTP1Exchange) {
     if !exchange.isChunked { return connection.abort() }
     exchange.closes = true
     complete(exchange)
@@ -645,14 +648,10 @@ extension HTTP1Session {
   private func complete(_ exchange: HTTP1Exchange) {
     exchange.phase = .finished
     exchange.session = nil
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     exchange.openBody?.abandon()
     release(exchange)
-    loop.log(exchange.request, exchange.status, exchange.bodyBytesSent, exchange.receivedAt) {
-      exchange.requestID
-    }
+    exchange.logResponse(on: loop)
     advance()
   }
 }

@@ -1,26 +1,19 @@
 // One HTTP/2 request and its response, whose chunks wait here until flow control lets them be sent.
 import NIOCore
 
-final class HTTP2Exchange: Exchange {
-  enum Phase {
-    case receiving
-    case handling
-    case streaming
-    case finished
-  }
-
+final class HTTP2Exchange: SessionExchange {
   let stream: Int32
-  private(set) var request: RequestHead
+  var request: RequestHead
   var body = ByteBuffer()
   let eventLoop: any EventLoop
   private let loop: LoopState
-  var phase = Phase.receiving
+  var phase = ExchangePhase.receiving
   /// Nil once the stream is closed.
   var session: HTTP2Session?
   let requestIDBits: UInt64
   let isHEAD: Bool
   let receivedAt: NIODeadline
-  private var keptRequestID: String?
+  var keptRequestID: String?
   /// Whether this is a call between nodes, whose response omits `date` and `request-id`.
   var isPlain = false
   /// Whether the client has finished sending. For a forwarded request, the forwarding node reports this.
@@ -44,7 +37,7 @@ final class HTTP2Exchange: Exchange {
   /// If the response finished before the request, the rest of the body is discarded until this tick.
   var restEndTick = UInt64.max
 
-  // The chunk being sent. It is stored apart from the queue, so that a response with one chunk needs no allocation.
+  /// The chunk being sent. It is stored apart from the queue, so that a response with one chunk needs no allocation.
   private var piece: ByteBuffer?
   private var pieces: [ByteBuffer] = []
   private var piecesTaken = 0
@@ -89,51 +82,10 @@ final class HTTP2Exchange: Exchange {
     bodyCheckedTick = session.loop.tick
   }
 
-  var clientRequestID: String? { keptRequestID ?? request.requestID }
-
-  var requestID: String { clientRequestID ?? RequestID.text(requestIDBits) }
-
   var caller: Caller? { session?.caller }
 
-  var refusal: TransportProblem? { session?.loop.refusal(ofHolding: 0) }
-  var remoteAddress: SocketAddress? { session?.connection.remoteAddress }
-  var hasHungUp: Bool { session?.connection.hasHungUp ?? true }
   /// Counts only this stream's queue. The connection's buffer has its own limit, which all streams share.
   var unsentBytes: Int { pendingBytes }
-
-  @discardableResult
-  func respond(_ status: Int, _ headers: Headers, _ body: ByteBuffer?) -> Bool {
-    guard let session else { return false }
-    precondition(phase == .handling || phase == .receiving, "an exchange was answered twice")
-    return session.respond(self, status, headers, body)
-  }
-
-  func start(_ status: Int, _ headers: Headers) {
-    guard let session else { return }
-    precondition(phase == .handling, "an exchange was answered twice")
-    session.start(self, status, headers)
-    keptRequestID = clientRequestID
-    request.headers = Headers()
-    session.release(self)
-  }
-
-  func write(_ chunk: BodyChunk) {
-    guard let session else { return }
-    precondition(phase == .streaming, "a piece was written outside a streamed answer")
-    session.write(self, chunk.bytes)
-  }
-
-  func finish() {
-    guard let session else { return }
-    precondition(phase == .streaming, "a streamed answer was ended twice, or before it began")
-    session.finish(self)
-  }
-
-  func abort() {
-    guard let session else { return }
-    precondition(phase == .streaming, "only a streaming response can be aborted")
-    session.breakOff(self)
-  }
 
   // MARK: Response chunks
 

@@ -7,7 +7,7 @@ import NIOCore
 /// - The oldest incomplete request is never held back, so some request can always complete.
 /// - Responses take turns frame by frame, and little output is buffered below the session.
 /// - Input is read while output is blocked, so new requests and window updates always arrive.
-final class HTTP2Session: HTTP2Endpoint {
+final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   let loop: LoopState
   /// The connection breaks this reference cycle when it closes.
   let connection: Connection
@@ -236,11 +236,9 @@ final class HTTP2Session: HTTP2Endpoint {
     }
   }
 
-  func refuse(_ exchange: HTTP2Exchange, _ problem: TransportProblem) {
-    loop.counters.requestsRefused += 1
+  private func refuse(_ exchange: HTTP2Exchange, _ problem: TransportProblem) {
     exchange.isAnsweredEarly = true
-    let answer = loop.hooks.render(problem, exchange.requestID)
-    exchange.respond(answer.status, answer.headers, answer.body)
+    exchange.reject(problem, on: loop)
   }
 
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
@@ -260,9 +258,7 @@ final class HTTP2Session: HTTP2Endpoint {
     exchange.dropPieces()
     release(exchange)
     let onClose = exchange.onClose
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     if isLost { onClose?() }
   }
 
@@ -641,10 +637,10 @@ extension HTTP2Session {
     submit(exchange, status, headers, contentLength: nil, hasBody: exchange.sendsBody)
   }
 
-  func write(_ exchange: HTTP2Exchange, _ bytes: ByteBuffer) {
+  func write(_ exchange: HTTP2Exchange, _ chunk: BodyChunk) {
     if !exchange.sendsBody { return }
-    exchange.bodyBytesSent += bytes.readableBytes
-    exchange.append(bytes)
+    exchange.bodyBytesSent += chunk.bytes.readableBytes
+    exchange.append(chunk.bytes)
     if exchange.pendingBytes > loop.limits.unsentBytesMax / 4 { exchange.owesDrain = true }
     resume(exchange)
   }
@@ -656,7 +652,7 @@ extension HTTP2Session {
   }
 
   /// Resets the stream, so that the client sees that the response is incomplete.
-  func breakOff(_ exchange: HTTP2Exchange) {
+  func abort(_ exchange: HTTP2Exchange) {
     exchange.dropPieces()
     reset(exchange)
     complete(exchange)
@@ -673,14 +669,10 @@ extension HTTP2Session {
 
   private func complete(_ exchange: HTTP2Exchange) {
     exchange.phase = .finished
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     release(exchange)
     openWindow(for: exchange)
-    loop.log(exchange.request, exchange.status, exchange.bodyBytesSent, exchange.receivedAt) {
-      exchange.requestID
-    }
+    exchange.logResponse(on: loop)
   }
 
   private func submitContinue(_ exchange: HTTP2Exchange) {

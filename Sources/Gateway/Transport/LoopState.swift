@@ -223,19 +223,6 @@ final class LoopState {
     }
   }
 
-  /// Writes an access log entry if the log is enabled.
-  func log(
-    _ request: RequestHead, _ status: Int, _ bodyBytes: Int, _ receivedAt: NIODeadline,
-    _ requestID: () -> String
-  ) {
-    guard let log = hooks.accessLog else { return }
-    log(
-      AccessRecord(
-        method: request.method, path: request.path, status: status, bodyBytes: bodyBytes,
-        duration: .nanoseconds((NIODeadline.now() - receivedAt).nanoseconds),
-        requestID: requestID()))
-  }
-
   // MARK: Timers
 
   func ticks(_ duration: Duration) -> UInt64 { limits.ticks(duration) }
