@@ -416,6 +416,7 @@ extension Problem {
 private struct GuessCounts {
   private static let addressesMax = 10_000
   private static let forgivenMax = 8
+  private static let backoff = Backoff(from: .milliseconds(10), upTo: .milliseconds(5120))
   private static let forgetting = Duration.seconds(60)
   private var counts: [UInt64: (count: Int, at: Duration)] = [:]
 
@@ -431,7 +432,7 @@ private struct GuessCounts {
     let count = min(before.count >> min(quiet, 62), 64) + 1
     counts[address] = (count, now)
     let excess = count - Self.forgivenMax
-    return excess <= 0 ? .zero : .milliseconds(10 << min(excess - 1, 9))
+    return excess <= 0 ? .zero : Self.backoff.delay(afterFailures: excess)
   }
 
   /// IPv6 addresses are grouped by their /64 prefix, because one client usually controls all of it.

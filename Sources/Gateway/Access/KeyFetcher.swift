@@ -25,6 +25,7 @@ public final class KeyFetcher: Sendable {
   private static let usualAge = Duration.seconds(3600)
   private static let ages = Duration.seconds(300)...Duration.seconds(86_400)
   private static let firstPause = Duration.seconds(1)
+  private static let backoff = Backoff(from: firstPause, upTo: .seconds(256))
   /// The minimum interval between fetches that tokens trigger, because any client can send an unknown key ID.
   private static let wantedInterval = Duration.seconds(10)
   private static let waitingMax = 1024
@@ -215,7 +216,7 @@ public final class KeyFetcher: Sendable {
     let waiting = state.withLock { state in
       state.failures = age == nil ? state.failures + 1 : 0
       if age != nil { state.freshAt = clock.monotonic }
-      let pause = age ?? Self.firstPause * (1 << min(state.failures - 1, 8))
+      let pause = age ?? Self.backoff.delay(afterFailures: state.failures)
       state.next?.cancel()
       state.next = thread.schedule(after: pause) { [weak self] in self?.again() }
       state.isFetching = false

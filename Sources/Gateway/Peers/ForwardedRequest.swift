@@ -21,13 +21,13 @@ final class ForwardedRequest: SlotListMember {
   private var isWatching = false
   /// Relayed bytes that have not been returned to the peer's flow-control window yet.
   private var heldBytes = 0
-  private var pause = Duration.milliseconds(25)
+  private var failures = 0
   /// The monotonic deadline for finding the owner. Nil until the first failure, unless the client set a deadline.
   private var end: Duration?
 
   /// Long enough for the nodes' views to converge and for a failover to finish.
   private static let maxWait = Duration.seconds(6)
-  private static let pauseMax = Duration.milliseconds(400)
+  private static let backoff = Backoff(from: .milliseconds(25), upTo: .milliseconds(400))
 
   init(
     _ request: Request, _ route: Route, _ services: PeerServices,
@@ -84,6 +84,8 @@ final class ForwardedRequest: SlotListMember {
     let now = request.loop.gateway.clock.monotonic
     let end = end ?? now + Self.maxWait
     self.end = end
+    failures += 1
+    let pause = Self.backoff.delay(afterFailures: failures)
     guard now + pause < end, !request.loop.tails.isDraining else {
       leave()
       switch answer {
@@ -94,7 +96,6 @@ final class ForwardedRequest: SlotListMember {
     }
     let passed = Confined(self, to: request.executor)
     request.executor.schedule(after: pause) { passed.value.go() }
-    pause = min(pause * 2, Self.pauseMax)
   }
 
   // MARK: Response

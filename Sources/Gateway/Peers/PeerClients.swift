@@ -188,8 +188,7 @@ final class PeerLink {
 
   private static let waitingMax = 10_000
   private static let waitingBytesMax = 128 << 20
-  private static let backOffFirst = TimeAmount.milliseconds(50)
-  private static let backOffMax = TimeAmount.seconds(1)
+  private static let backoff = Backoff(from: .milliseconds(50), upTo: .seconds(1))
 
   init(_ node: NodeID, at address: PeerAddress, on loop: PeerLoop) {
     self.node = node
@@ -287,9 +286,6 @@ final class PeerLink {
     guard connection === current else { return }
     current = nil
     if wasReady { return connect() }
-    // One failure fails all queued requests, because their callers know better whether a retry is worthwhile.
-    let pause = min(
-      Self.backOffMax, .nanoseconds(Self.backOffFirst.nanoseconds << min(failures, 10)))
     if failures == 0, loop.book.note(node, isReached: false) {
       loop.logger.warning(
         """
@@ -298,7 +294,8 @@ final class PeerLink {
         """, metadata: ["other": "\(node)", "http": "\(address)", "reason": "\(reason)"])
     }
     failures += 1
-    nextAttempt = .now() + pause
+    nextAttempt = .now() + TimeAmount(Self.backoff.delay(afterFailures: failures))
+    // One failure fails all queued requests, because their callers know better whether a retry is worthwhile.
     for transfer in takeWaiting() { transfer.end(.unreachable("\(node): \(reason)")) }
   }
 

@@ -1,5 +1,6 @@
 // One client connection: moves bytes between a channel, TLS and an HTTP session, and closes without losing output.
 import NIOCore
+import Wire
 
 /// `ConnectionState` describes the lifecycle and its invariants.
 final class Connection: ChannelInboundHandler {
@@ -440,7 +441,7 @@ final class Connection: ChannelInboundHandler {
     // SwiftNIO closes a socket once both directions have ended, so a half-closed peer gets its FIN after delivery.
     let isDelivered = undeliveredBytes(drain) == 0
     if !drain.hasInputEnded { context.close(mode: .output, promise: nil) }
-    if isDelivered { outputDelivered() } else { awaitDelivery(after: .milliseconds(2)) }
+    if isDelivered { outputDelivered() } else { awaitDelivery(poll: 1) }
   }
 
   /// The bytes in the kernel that closing the socket could still lose. Once the peer's input has ended, nothing can
@@ -450,14 +451,14 @@ final class Connection: ChannelInboundHandler {
   }
 
   /// Polls with backoff, because the kernel has no event for an empty send buffer.
-  private func awaitDelivery(after delay: Duration) {
+  private func awaitDelivery(poll: Int) {
+    let backoff = Backoff(from: .milliseconds(2), upTo: loop.limits.tick)
+    let delay = backoff.delay(afterFailures: poll)
     loop.eventLoop.assumeIsolated().scheduleTask(in: .nanoseconds(delay.nanoseconds)) {
       [weak self] in
       guard let self else { return }
       closeIfDelivered()
-      if case .delivering = state.drain?.step {
-        awaitDelivery(after: min(delay * 2, loop.limits.tick))
-      }
+      if case .delivering = state.drain?.step { awaitDelivery(poll: poll + 1) }
     }
   }
 

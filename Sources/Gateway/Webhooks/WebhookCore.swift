@@ -380,8 +380,8 @@ struct Circuit: Sendable {
       if probed.count == Self.probedMax { probed.removeFirst() }
       probed.append((record, 0))
     }
-    let intervals = min(1 << min(times, 16), Self.waitIntervalsMax)
-    return (interval * intervals).jittered(&random)
+    let backoff = Backoff(from: interval, upTo: interval * Self.waitIntervalsMax)
+    return backoff.delay(afterFailures: times + 1).jittered(&random)
   }
 
   private static func insert(_ record: UInt64, into list: inout [UInt64]) {

@@ -152,7 +152,7 @@ final class WebhookRunner {
   /// Retries with backoff while the owner is unavailable, for example because its disk is full.
   private func joinLater(_ error: SubscriptionError) {
     attachFailures += 1
-    let wait = min(Duration.seconds(1 << min(attachFailures - 1, 5)), .seconds(30))
+    let wait = Backoff(from: .seconds(1), upTo: .seconds(30)).delay(afterFailures: attachFailures)
     services.logger.warning(
       "could not start a webhook",
       metadata: ["subscription": "\(subscription.name)", "error": "\(error)"])
