@@ -1,4 +1,5 @@
 // The recent delivery attempts of one webhook, kept in memory for troubleshooting.
+import DequeModule
 import Engine
 import NIOCore
 import Wire
@@ -83,7 +84,7 @@ struct AttemptLog: Sendable {
   func page(
     status: WebhookAttempt.Status?, before: UInt64?, limit: Int
   ) -> [WebhookAttempt] {
-    var rest = [ArraySlice<WebhookAttempt>]()
+    var rest = [Slice<Deque<WebhookAttempt>>]()
     if status != .succeeded { rest.append(failed.older(than: before)) }
     if status != .failed { rest.append(succeeded.older(than: before)) }
     var page: [WebhookAttempt] = []
@@ -109,8 +110,7 @@ struct AttemptLog: Sendable {
   private struct Ring: Sendable {
     private let countMax: Int
     private let bytesMax: Int
-    private var entries: [WebhookAttempt] = []
-    private var start = 0
+    private var entries: Deque<WebhookAttempt> = []
     private var bytes = 0
 
     init(countMax: Int, bytesMax: Int) {
@@ -123,27 +123,20 @@ struct AttemptLog: Sendable {
     mutating func add(_ attempt: WebhookAttempt) {
       entries.append(attempt)
       bytes += attempt.byteCount
-      while entries.count - start > 1, entries.count - start > countMax || bytes > bytesMax {
-        bytes -= entries[start].byteCount
-        entries[start].answer = nil
-        entries[start].error = nil
-        start += 1
-      }
-      if start > countMax {
-        entries.removeFirst(start)
-        start = 0
+      while entries.count > 1, entries.count > countMax || bytes > bytesMax {
+        bytes -= entries.removeFirst().byteCount
       }
     }
 
-    func older(than serial: UInt64?) -> ArraySlice<WebhookAttempt> {
-      let all = entries[start...]
+    func older(than serial: UInt64?) -> Slice<Deque<WebhookAttempt>> {
+      let all = entries[...]
       guard let serial else { return all }
       // A linear scan is fast enough, because the log is small and rarely read.
       return all.prefix { $0.serial < serial }
     }
 
     func first(where isWanted: (WebhookAttempt) -> Bool) -> WebhookAttempt? {
-      entries[start...].first(where: isWanted)
+      entries.first(where: isWanted)
     }
   }
 }

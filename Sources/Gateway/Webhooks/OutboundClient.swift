@@ -1,9 +1,11 @@
 // The HTTP client for external servers. It runs libcurl on its own thread, and exchanges work with it in batches.
 import CCurl
 import CPlatform
+import DequeModule
 import Engine
 import Glibc
 import Synchronization
+import Wire
 
 /// Safe to call from any thread. Every address is checked against the egress policy before it is connected to.
 /// - SeeAlso: docs/decisions/009-libcurl.md
@@ -194,17 +196,16 @@ final class OutboundInbox: Sendable {
 
 /// Only makes decisions. The caller starts the requests.
 ///
-/// Invariant: an origin is in `turns` at most once, and only while it is below its own concurrency limit.
+/// Invariants: at most `callsMax` requests are in flight, and every origin in `turns` is below its own limit.
 struct OutboundScheduler {
   enum Arrival { case start, wait, busy }
 
   private final class Origin {
     var inFlight = 0
-    var waiting: [OutboundCall] = []
-    var first = 0
+    var waiting: Deque<OutboundCall> = []
     /// Whether the origin is in `turns`.
     var hasTurn = false
-    var isIdle: Bool { inFlight == 0 && first == waiting.count }
+    var isIdle: Bool { inFlight == 0 && waiting.isEmpty }
   }
 
   private let callsMax: Int
@@ -214,8 +215,7 @@ struct OutboundScheduler {
   /// The number of origins that remained when idle ones were last removed.
   private var originsKept = 0
   /// The origins that have waiting requests and are below their own limit, in round-robin order.
-  private var turns: [Origin] = []
-  private var firstTurn = 0
+  private var turns: Deque<Origin> = []
   private(set) var inFlight = 0
   private(set) var waiting = 0
 
@@ -227,9 +227,8 @@ struct OutboundScheduler {
 
   mutating func arrive(_ call: OutboundCall) -> Arrival {
     let origin = origin(of: call)
-    if inFlight < callsMax, origin.inFlight < callsPerOriginMax,
-      origin.first == origin.waiting.count,
-      firstTurn == turns.count
+    if inFlight < callsMax, origin.inFlight < callsPerOriginMax, origin.waiting.isEmpty,
+      turns.isEmpty
     {
       origin.inFlight += 1
       inFlight += 1
@@ -245,7 +244,7 @@ struct OutboundScheduler {
   /// Frees the slot of a request that has completed or was cancelled.
   mutating func ended(_ call: OutboundCall) {
     let origin = origin(of: call)
-    precondition(origin.inFlight > 0 && inFlight > 0, "nothing ends that has not begun")
+    precondition(origin.inFlight > 0 && inFlight > 0, "a request ended without having started")
     origin.inFlight -= 1
     inFlight -= 1
     giveTurn(origin)
@@ -253,21 +252,10 @@ struct OutboundScheduler {
 
   /// Returns the next waiting request that may start.
   mutating func next() -> OutboundCall? {
-    while inFlight < callsMax, firstTurn < turns.count {
-      let origin = turns[firstTurn]
-      firstTurn += 1
-      if firstTurn == turns.count {
-        turns.removeAll(keepingCapacity: true)
-        firstTurn = 0
-      }
+    checkInvariants()
+    while inFlight < callsMax, let origin = turns.popFirst() {
       origin.hasTurn = false
-      guard origin.first < origin.waiting.count else { continue }
-      let call = origin.waiting[origin.first]
-      origin.first += 1
-      if origin.first == origin.waiting.count || origin.first >= 1024 {
-        origin.waiting.removeFirst(origin.first)
-        origin.first = 0
-      }
+      guard let call = origin.waiting.popFirst() else { continue }
       origin.inFlight += 1
       inFlight += 1
       waiting -= 1
@@ -280,7 +268,7 @@ struct OutboundScheduler {
   /// Removes a waiting request. Returns false if it was not waiting.
   mutating func withdraw(_ call: OutboundCall) -> Bool {
     guard let origin = origins[call.request.target.origin],
-      let place = origin.waiting[origin.first...].firstIndex(where: { $0 === call })
+      let place = origin.waiting.firstIndex(where: { $0 === call })
     else { return false }
     origin.waiting.remove(at: place)
     waiting -= 1
@@ -288,22 +276,25 @@ struct OutboundScheduler {
   }
 
   mutating func withdrawAll() -> [OutboundCall] {
-    let all = origins.values.flatMap { $0.waiting[$0.first...] }
+    let all = origins.values.flatMap { $0.waiting }
     origins = origins.filter { $0.value.inFlight > 0 }
     for origin in origins.values {
       origin.waiting = []
-      origin.first = 0
       origin.hasTurn = false
     }
     turns = []
-    firstTurn = 0
     waiting = 0
     return all
   }
 
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    precondition(inFlight <= max(callsMax, 0), "too many requests are in flight")
+    precondition(turns.allSatisfy { $0.inFlight < callsPerOriginMax }, "a full origin has a turn")
+  }
+
   private mutating func giveTurn(_ origin: Origin) {
-    guard !origin.hasTurn, origin.first < origin.waiting.count,
-      origin.inFlight < callsPerOriginMax
+    guard !origin.hasTurn, !origin.waiting.isEmpty, origin.inFlight < callsPerOriginMax
     else { return }
     origin.hasTurn = true
     turns.append(origin)

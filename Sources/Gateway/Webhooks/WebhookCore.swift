@@ -21,9 +21,7 @@ struct WebhookPolicy: Sendable, Equatable {
 /// A state machine without I/O. The runner reads `credit`, calls `begin` and `finish` for each request, and checks
 /// again at `nextDue`. All times are monotonic.
 ///
-/// Invariants:
-/// - Every probe is a request in flight: `0 <= circuit.probesInFlight <= inFlight`.
-/// - The concurrency limit is at least 1.
+/// Invariant: every probe is a request in flight, so `0 <= circuit.probesInFlight <= inFlight`.
 struct WebhookCore: Sendable {
   /// A request in flight.
   struct Attempt: Sendable {
@@ -94,6 +92,11 @@ struct WebhookCore: Sendable {
     circuit = Circuit(probesInFlight: old.circuit.probesInFlight)
   }
 
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    precondition((0...inFlight).contains(circuit.probesInFlight), "a probe is not in flight")
+  }
+
   // MARK: Starting requests
 
   /// Returns how many more requests may start now.
@@ -140,6 +143,7 @@ struct WebhookCore: Sendable {
     _ attempt: Attempt, _ cargo: Cargo, _ result: Result, now: Duration, random: inout Random
   ) -> Decision {
     precondition(inFlight > 0 && cargo.delivery > 0 && cargo.records > 0)
+    checkInvariants()
     defer { inFlight -= 1 }
     if attempt.restarts != restarts, result.outcome != .delivered {
       // The attempt started before the last restart, so its failure says nothing about the current endpoint.
