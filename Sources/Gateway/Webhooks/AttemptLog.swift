@@ -300,61 +300,39 @@ extension WebhookStatus {
 
 enum AttemptText {
   /// - Parameter epoch: identifies the server process, because serial numbers restart with it.
-  static func write(
-    _ attempt: WebhookAttempt, epoch: UInt64, into buffer: inout ByteBuffer
-  ) {
-    buffer.writeString(
-      "{\"id\":\"\(id(attempt.serial, epoch: epoch))\",\"cause\":\"\(attempt.cause.rawValue)\""
-        + ",\"status\":\"\(attempt.status.rawValue)\",\"webhook_id\":\"\(attempt.webhookID)\"")
-    buffer.writeString(",\"records\":[")
-    for (place, records) in attempt.records.enumerated() {
-      buffer.writeString("\(place > 0 ? "," : ""){\"shard\":\(records.shard),\"offsets\":[")
-      for (place, offset) in records.offsets.enumerated() {
-        if place > 0 { buffer.writeString(",") }
-        JSONText.writeDecimalString(offset.rawValue, into: &buffer)
-      }
-      buffer.writeString("]}")
+  static func document(_ attempt: WebhookAttempt, epoch: UInt64) -> JSONValue {
+    let records = attempt.records.map { run -> JSONValue in
+      ["shard": .int(run.shard), "offsets": .array(run.offsets.map { .string("\($0.rawValue)") })]
     }
-    buffer.writeString("],\"delivery\":\(attempt.delivery),\"started_at\":\"")
-    RFC3339.write(attempt.startedAt, into: &buffer)
     // Round up, so that the latency is never shown as zero.
     let latency = attempt.latency + .microseconds(999)
-    buffer.writeString("\",\"latency\":\"\(latency.milliseconds)ms\"")
-    if let status = attempt.httpStatus { buffer.writeString(",\"http_status\":\(status)") }
-    if let error = attempt.error {
-      buffer.writeString(",\"error\":")
-      JSONText.writeEscapedString(error, into: &buffer)
-    }
-    if let answer = attempt.answer {
-      writeAnswer(answer, into: &buffer)
-      if attempt.isCut { buffer.writeString(",\"answer_cut\":true") }
-    }
-    write("next_attempt", attempt.nextAttemptAt, into: &buffer)
-    buffer.writeString("}")
-  }
-
-  /// Writes the body as text if it is UTF-8, ignoring a truncated last character, and otherwise as base64.
-  private static func writeAnswer(_ answer: ByteBuffer, into buffer: inout ByteBuffer) {
-    answer.withUnsafeReadableBytes { bytes in
-      for cut in 0...min(3, bytes.count) {
-        let kept = UnsafeRawBufferPointer(rebasing: bytes[..<(bytes.count - cut)])
-        guard FieldText.isUTF8(kept) else { continue }
-        buffer.writeString(",\"answer\":")
-        return JSONText.writeEscapedString(kept, into: &buffer)
+    var document: JSONObject = [
+      "id": .string(id(attempt.serial, epoch: epoch)), "cause": .string(attempt.cause.rawValue),
+      "status": .string(attempt.status.rawValue), "webhook_id": .string(attempt.webhookID),
+      "records": .array(records), "delivery": .int(attempt.delivery),
+      "started_at": .time(attempt.startedAt), "latency": .string("\(latency.milliseconds)ms"),
+    ]
+    if let status = attempt.httpStatus { document["http_status"] = .int(status) }
+    if let error = attempt.error { document["error"] = .string(error) }
+    if let body = attempt.answer {
+      if let text = text(of: body) {
+        document["answer"] = .string(text)
+      } else {
+        document["answer_base64"] = .string(body.withUnsafeReadableBytes { Base64.encode($0) })
       }
-      buffer.writeString(",\"answer_base64\":\"")
-      Base64.encode(bytes, into: &buffer)
-      buffer.writeString("\"")
+      if attempt.isCut { document["answer_cut"] = true }
     }
+    if let next = attempt.nextAttemptAt { document["next_attempt"] = .time(next) }
+    return .object(document)
   }
 
-  static func write(
-    _ name: StaticString, _ time: Timestamp?, into buffer: inout ByteBuffer
-  ) {
-    guard let time else { return }
-    buffer.writeString(",\"\(name)\":\"")
-    RFC3339.write(time, into: &buffer)
-    buffer.writeString("\"")
+  /// Decodes a body that is UTF-8, ignoring a truncated last character.
+  private static func text(of body: ByteBuffer) -> String? {
+    for cut in 0...min(3, body.readableBytes) {
+      let bytes = body.readableBytesView.dropLast(cut)
+      if let text = String(validating: bytes, as: UTF8.self) { return text }
+    }
+    return nil
   }
 
   static func id(_ serial: UInt64, epoch: UInt64) -> String { "\(epoch)-\(serial)" }

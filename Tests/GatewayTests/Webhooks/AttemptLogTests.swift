@@ -59,7 +59,7 @@ import Wire
 
   private func text(_ attempt: WebhookAttempt) -> String {
     var buffer = ByteBuffer()
-    AttemptText.write(attempt, epoch: 7, into: &buffer)
+    AttemptText.document(attempt, epoch: 7).write(into: &buffer)
     return String(buffer: buffer)
   }
 

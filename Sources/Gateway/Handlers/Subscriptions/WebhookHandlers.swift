@@ -38,7 +38,7 @@ enum WebhookHandlers {
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
       page.write(
         shown, next: next.map { AttemptText.id($0.serial, epoch: epoch) }, into: &buffer
-      ) { AttemptText.write($0, epoch: epoch, into: &$1) }
+      ) { AttemptText.document($0, epoch: epoch).write(into: &$1) }
     }
   }
 
@@ -120,7 +120,7 @@ enum WebhookHandlers {
       let request = confined.value
       let epoch = request.engine.epoch.rawValue
       request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
-        AttemptText.write(attempt, epoch: epoch, into: &$0)
+        AttemptText.document(attempt, epoch: epoch).write(into: &$0)
       }
     }
   }
