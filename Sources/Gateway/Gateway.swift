@@ -59,7 +59,7 @@ public final class Gateway: Sendable {
   /// Attaches the HTTP server, whose counters appear in `/metrics`.
   public func attach(_ server: HTTPServer) {
     self.server.withLock { $0 = server }
-    attachedPeers?.clients.book.certificates = server.certificates
+    attachedPeers?.clients.directory.certificates = server.certificates
   }
   var attachedServer: HTTPServer? { server.withLock { $0 } }
 
@@ -91,7 +91,7 @@ public final class Gateway: Sendable {
   public func attach(
     peers: PeerClients, host: any PeerHost, home: @escaping @Sendable (Shard) -> Engine.Home
   ) {
-    peers.book.certificates = attachedServer?.certificates
+    peers.directory.certificates = attachedServer?.certificates
     self.peers.withLock { $0 = PeerServices(clients: peers, host: host, home: home) }
   }
   var attachedPeers: PeerServices? { peers.withLock { $0 } }
@@ -152,9 +152,9 @@ public final class Gateway: Sendable {
         return nil
       }
       if let route = try route(of: head, headInfo) {
-        let access = try refuseStrangers(head, at: route)
+        let access = try authenticateEarly(head, at: route)
         if route.resource == .stream, route.needs == .appendToStreams, let name = headInfo.name {
-          try refuseAppend(head, to: name, access)
+          try checkAppendLimits(head, to: name, access)
         }
       }
       return nil

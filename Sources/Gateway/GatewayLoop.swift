@@ -114,7 +114,7 @@ public final class GatewayLoop {
   /// Runs the route's handler, or forwards the request to the node that owns the resource.
   private func serve(_ request: Request, by route: Route) throws(Problem) {
     do throws(Problem) {
-      if route.resource.hasOwner, let peerServer, try peerServer.passesOn(request, route) { return }
+      if route.resource.hasOwner, let peerServer, try peerServer.forwards(request, route) { return }
       guard route.traits.contains(.refreshesCatalog), engine.isOneOfSeveral,
         !request.hasRefreshedCatalog
       else {

@@ -58,7 +58,7 @@ extension Gateway {
 
   /// - Throws: The errors of `BrowserRules.admit`.
   func checkBrowserRules(_ head: RequestHead, _ headInfo: HeadInfo) throws(Problem) {
-    if headInfo.hasValidFields, headInfo.hasAllowedHost || asksWhoCalls { return }
-    try browserRules.admit(head, allowsAnyHost: asksWhoCalls)
+    if headInfo.hasValidFields, headInfo.hasAllowedHost || requiresAuthentication { return }
+    try browserRules.admit(head, allowsAnyHost: requiresAuthentication)
   }
 }

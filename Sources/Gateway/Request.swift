@@ -35,7 +35,7 @@ final class Request {
   private(set) var metered: MeteredExchange?
   /// How long to delay the response after failed authentication.
   var authFailureDelay = Duration.zero
-  private var openResponse: OpenAnswer?
+  private var openResponse: OpenResponse?
 
   init(_ exchange: any Exchange, _ head: RequestHead, _ headInfo: HeadInfo, on loop: GatewayLoop) {
     self.head = head
@@ -252,10 +252,10 @@ final class Request {
 
   /// Registers a long-running response, so that it ends when the client loses authorization.
   @discardableResult
-  func staysOpen() -> OpenAnswer? {
+  func staysOpen() -> OpenResponse? {
     if let openResponse { return openResponse }
     guard !isForwarded, let route, let needed = route.needs else { return nil }
-    let response = OpenAnswer(
+    let response = OpenResponse(
       self, needed: needed, name: route.resource.hasScopedName ? try? name() : nil)
     openResponse = response
     loop.access.watch(response)

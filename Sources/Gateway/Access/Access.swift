@@ -63,10 +63,10 @@ final class Access: Sendable {
   /// The header in which a forwarding node sends the client's name and scopes.
   static let header = "millrace-access"
 
-  var passedOn: String { (holder ?? "-") + " " + scopes.text }
+  var forwardedHeader: String { (holder ?? "-") + " " + scopes.text }
 
   /// - Parameter text: nil if the forwarding node's version has no tokens.
-  fileprivate convenience init(passedOn text: String?) {
+  fileprivate convenience init(forwardedHeader text: String?) {
     let parts = (text ?? "").split(separator: " ", maxSplits: 1)
     let scopes = parts.count == 2 ? Scopes(String(parts[1])) : nil
     self.init(scopes ?? .nothing, holder: parts.first.flatMap { $0 == "-" ? nil : String($0) })
@@ -82,7 +82,7 @@ extension Request {
     let isAllowed =
       if let name { may(rights, name) } else { access.scopes.allow(rights) }
     guard !isAllowed else { return }
-    if name == ResourceName.auditStream, rights == .appendToStreams { throw Problem.auditIsOurs }
+    if name == ResourceName.auditStream, rights == .appendToStreams { throw Problem.auditIsReadOnly }
     let wanted = Rights.words.filter { rights.contains($0.right) }.map { _, word, isNamed in
       isNamed ? "\(word):\(name ?? "*")" : word
     }
@@ -112,7 +112,7 @@ extension Request {
 
 /// Authorizes the requests of one event loop.
 final class AccessControl {
-  private struct Known {
+  private struct CacheEntry {
     var authorization: String
     var access: Access
   }
@@ -121,16 +121,16 @@ final class AccessControl {
   private let executor: any Executor
   /// Recently accepted `Authorization` headers, so that most requests need one lookup and no lock. The hash has a
   /// secret seed, so clients cannot target a slot.
-  private var known = [Known?](repeating: nil, count: 1024)
+  private var known = [CacheEntry?](repeating: nil, count: 1024)
   private let seed: UInt64
-  private var guesses = GuessCounts()
-  private let open: OpenAnswers
+  private var authFailures = AuthFailureCounts()
+  private let open: OpenResponseWatcher
 
   init(_ gateway: Gateway, on executor: any Executor) {
     self.gateway = gateway
     self.executor = executor
     seed = SecretBytes.generate(count: 8).withUnsafeBytes { $0.loadUnaligned(as: UInt64.self) }
-    open = OpenAnswers(on: executor)
+    open = OpenResponseWatcher(on: executor)
   }
 
   /// Authorizes `request` for `route` and sets `request.access`.
@@ -141,13 +141,13 @@ final class AccessControl {
       let text = request.head.sharedHeaders[Access.header]
       // Older nodes do not authenticate clients and do not send this header.
       request.access =
-        text == nil && !gateway.asksWhoCalls ? .anybody : Access(passedOn: text)
-    } else if gateway.asksWhoCalls {
+        text == nil && !gateway.requiresAuthentication ? .anybody : Access(forwardedHeader: text)
+    } else if gateway.requiresAuthentication {
       do throws(Problem) {
         request.access = try access(for: request.head)
       } catch {
         if error.isGuess {
-          request.authFailureDelay = guesses.count(request.exchange, at: gateway.clock.monotonic)
+          request.authFailureDelay = authFailures.count(request.exchange, at: gateway.clock.monotonic)
         }
         throw error
       }
@@ -166,21 +166,21 @@ final class AccessControl {
 
   /// - Throws: `unauthenticated`
   private func access(for head: RequestHead) throws(Problem) -> Access {
-    let credential = try AccessText(head, certificates: gateway.configuration.certificatesAreTokens)
+    let credential = try PresentedCredential(head, certificates: gateway.configuration.certificatesAreTokens)
     guard case .authorization(let authorization) = credential else {
       return try gateway.access(for: credential, head)
     }
     var text = authorization
-    let place = Int(
+    let slot = Int(
       truncatingIfNeeded: text.withUTF8 { KeyHash.xxh64(UnsafeRawBufferPointer($0), seed: seed) }
         & 1023)
-    if let known = known[place], TokenSecret.areEqual(known.authorization, authorization),
+    if let known = known[slot], TokenSecret.areEqual(known.authorization, authorization),
       known.access.holds(at: gateway.clock.now)
     {
       return known.access
     }
     let access = try gateway.access(for: credential, head)
-    known[place] = Known(authorization: authorization, access: access)
+    known[slot] = CacheEntry(authorization: authorization, access: access)
     return access
   }
 
@@ -197,8 +197,8 @@ final class AccessControl {
     guard let clients = gateway.attachedPeers?.clients else { return request.fail(used) }
     let call = PeerCall(
       PeerPath.ticket, ByteBuffer(bytes: ticket.nonce), deadline: .now() + .seconds(2)
-    ) { answer in
-      guard case .success(let answer) = answer, answer.readableBytes > 0 else {
+    ) { response in
+      guard case .success(let response) = response, response.readableBytes > 0 else {
         return request.fail(used)
       }
       proceed()
@@ -206,11 +206,11 @@ final class AccessControl {
     clients.loop(of: executor).value.send(call, to: NodeID(ticket.node))
   }
 
-  /// Ends `answer` as soon as its client would no longer be authorized to start it.
-  func watch(_ answer: OpenAnswer) {
-    open.add(answer) { [unowned self] access throws(Problem) in
+  /// Ends `response` as soon as its client would no longer be authorized to start it.
+  func watch(_ response: OpenResponse) {
+    open.add(response) { [unowned self] access throws(Problem) in
       guard let credential = access.credential else {
-        if gateway.asksWhoCalls {
+        if gateway.requiresAuthentication {
           throw Problem(unauthenticated: "The server now requires a token.")
         }
         return access
@@ -222,7 +222,7 @@ final class AccessControl {
 }
 
 /// The unverified credential in a request.
-private enum AccessText {
+private enum PresentedCredential {
   case authorization(String)
   case ticket(String)
   case session(String)
@@ -231,7 +231,7 @@ private enum AccessText {
   /// - Parameter certificates: whether a client certificate counts as a credential.
   /// - Throws: `unauthenticated` if the request has no credential or more than one.
   init(_ head: RequestHead, certificates: Bool) throws(Problem) {
-    var found: AccessText?
+    var found: PresentedCredential?
     let fields = head.sharedHeaders.fields
     for index in fields.indices
     where fields[index].name.utf8.count == 13 && fields[index].name == "authorization" {
@@ -297,27 +297,27 @@ private enum AccessText {
 
 extension Gateway {
   /// Whether clients must authenticate.
-  var asksWhoCalls: Bool { configuration.alwaysAsksWhoCalls || engine.hasTokens }
+  var requiresAuthentication: Bool { configuration.alwaysAsksWhoCalls || engine.hasTokens }
 
   /// Rejects unauthenticated and rate-limited clients before the body is read. Scopes are checked later.
   /// - Throws: `unauthenticated`, `rate_limited`
-  func refuseStrangers(_ head: RequestHead, at route: Route) throws(Problem) -> Access {
-    guard route.needs != nil, asksWhoCalls else { return .anybody }
-    let text = try AccessText(head, certificates: configuration.certificatesAreTokens)
+  func authenticateEarly(_ head: RequestHead, at route: Route) throws(Problem) -> Access {
+    guard route.needs != nil, requiresAuthentication else { return .anybody }
+    let text = try PresentedCredential(head, certificates: configuration.certificatesAreTokens)
     do throws(Problem) {
       let access = try access(for: text, head)
       try access.checkUse(at: clock.monotonic)
       return access
     } catch {
       // While keys are being fetched, let the request through. It waits for them and is authenticated again.
-      guard error.isOfUnknownKey, keyFetcher(for: head)?.isFetching == true else { throw error }
+      guard error.isUnknownKey, keyFetcher(for: head)?.isFetching == true else { throw error }
       return .none
     }
   }
 
   /// - Throws: `unauthenticated`
   fileprivate func access(
-    for text: AccessText, _ head: RequestHead
+    for text: PresentedCredential, _ head: RequestHead
   ) throws(Problem) -> Access {
     switch text {
     case .session(let session): return try access(by: .session(session))
@@ -325,7 +325,7 @@ extension Gateway {
     case .ticket(let ticket):
       let last =
         head.sharedHeaders["last-event-id"]
-        ?? head.query.flatMap { AccessText.value(of: "lastEventId", in: $0) }
+        ?? head.query.flatMap { PresentedCredential.value(of: "lastEventId", in: $0) }
       let mark = last.flatMap { last in
         last.lastIndex(of: ".").map { String(last[last.index(after: $0)...]) }
       }
@@ -413,25 +413,25 @@ extension Problem {
 }
 
 /// Counts wrong tokens per client address, to delay the responses to brute-force attempts.
-private struct GuessCounts {
+private struct AuthFailureCounts {
   private static let addressesMax = 10_000
-  private static let forgivenMax = 8
+  private static let undelayedFailuresMax = 8
   private static let backoff = Backoff(from: .milliseconds(10), upTo: .milliseconds(5120))
-  private static let forgetting = Duration.seconds(60)
+  private static let halfLife = Duration.seconds(60)
   private var counts: [UInt64: (count: Int, at: Duration)] = [:]
 
   /// Counts a failure, and returns how long to delay its response.
   mutating func count(_ exchange: any Exchange, at now: Duration) -> Duration {
     guard let address = exchange.remoteAddress.flatMap(Self.number) else { return .zero }
     if counts.count >= Self.addressesMax, counts[address] == nil {
-      counts = counts.filter { now - $0.value.at < Self.forgetting }
+      counts = counts.filter { now - $0.value.at < Self.halfLife }
       if counts.count >= Self.addressesMax { counts = [:] }
     }
     let before = counts[address] ?? (0, now)
-    let quiet = Int((now - before.at) / Self.forgetting)
+    let quiet = Int((now - before.at) / Self.halfLife)
     let count = min(before.count >> min(quiet, 62), 64) + 1
     counts[address] = (count, now)
-    let excess = count - Self.forgivenMax
+    let excess = count - Self.undelayedFailuresMax
     return excess <= 0 ? .zero : Self.backoff.delay(afterFailures: excess)
   }
 
@@ -451,7 +451,7 @@ private struct GuessCounts {
 // Ends long-running responses within a second after their token is revoked.
 
 /// A live stream or a long poll.
-final class OpenAnswer {
+final class OpenResponse {
   fileprivate weak var request: Request?
   fileprivate weak var exchange: (any Exchange)?
   fileprivate let needed: Rights
@@ -490,47 +490,47 @@ final class OpenAnswer {
   }
 }
 
-private final class OpenAnswers {
-  typealias Judge = (Access) throws(Problem) -> Access
+private final class OpenResponseWatcher {
+  typealias Authorize = (Access) throws(Problem) -> Access
   private static let interval = Duration.milliseconds(400)
   private let executor: any Executor
-  private var answers: [OpenAnswer] = []
+  private var responses: [OpenResponse] = []
   private var isTicking = false
 
   init(on executor: any Executor) { self.executor = executor }
 
-  func add(_ answer: OpenAnswer, judge: @escaping Judge) {
-    answers.append(answer)
-    tick(judge)
+  func add(_ response: OpenResponse, authorize: @escaping Authorize) {
+    responses.append(response)
+    tick(authorize)
   }
 
-  private func tick(_ judge: @escaping Judge) {
-    if isTicking || answers.isEmpty { return }
+  private func tick(_ authorize: @escaping Authorize) {
+    if isTicking || responses.isEmpty { return }
     isTicking = true
-    let held = Confined((self, judge), to: executor)
+    let held = Confined((self, authorize), to: executor)
     executor.schedule(after: Self.interval) {
-      let (open, judge) = held.value
+      let (open, authorize) = held.value
       open.isTicking = false
-      open.look(judge)
-      open.tick(judge)
+      open.recheck(authorize)
+      open.tick(authorize)
     }
   }
 
-  private func look(_ judge: Judge) {
-    answers.removeAll { $0.exchange?.onClose == nil }
-    for answer in answers {
+  private func recheck(_ authorize: Authorize) {
+    responses.removeAll { $0.exchange?.onClose == nil }
+    for response in responses {
       do throws(Problem) {
-        let access = try judge(answer.access)
-        if access === answer.access { continue }
+        let access = try authorize(response.access)
+        if access === response.access { continue }
         guard
-          answer.name.map({ access.scopes.allow(answer.needed, on: $0) })
-            ?? access.scopes.allow(answer.needed)
+          response.name.map({ access.scopes.allow(response.needed, on: $0) })
+            ?? access.scopes.allow(response.needed)
         else {
           throw Problem(.forbidden, "The token no longer has the scope that this request requires.")
         }
-        answer.access = access
+        response.access = access
       } catch {
-        answer.end(error, retry: .seconds(5))
+        response.end(error, retry: .seconds(5))
       }
     }
   }

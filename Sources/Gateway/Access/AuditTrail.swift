@@ -25,7 +25,7 @@ private struct AuditEntry: Sendable {
   var requestID: String
 
   /// Encodes the entry as JSON. Both counts are since the previous entry.
-  func text(refusalsOmitted: Int, entriesLost: Int) -> ByteBuffer {
+  func text(rejectionsOmitted: Int, entriesLost: Int) -> ByteBuffer {
     func text(_ text: String?) -> JSONValue { text.map { .string($0) } ?? .null }
     var document: JSONObject = [
       "time": .string(RFC3339.text(time)), "token": text(token), "address": text(address),
@@ -35,7 +35,7 @@ private struct AuditEntry: Sendable {
       "request_id": .string(requestID),
     ]
     if let target { document["target"] = .string(target) }
-    if refusalsOmitted > 0 { document["refusals_omitted"] = .integer(Int64(refusalsOmitted)) }
+    if rejectionsOmitted > 0 { document["refusals_omitted"] = .integer(Int64(rejectionsOmitted)) }
     if entriesLost > 0 { document["entries_lost"] = .integer(Int64(entriesLost)) }
     var buffer = ByteBufferAllocator().buffer(capacity: 384)
     JSONValue.object(document).write(into: &buffer)
@@ -71,13 +71,13 @@ final class AuditedCall {
   ) {
     trail = gateway.audit
     entry = AuditEntry(
-      time: gateway.clock.now, address: origin.address.flatMap(Self.shown),
+      time: gateway.clock.now, address: origin.address.flatMap(Self.formatted),
       node: gateway.configuration.nodeName, operation: route.operation, method: head.method,
-      path: Self.shown(head.path), requestID: origin.requestID)
+      path: Self.formatted(head.path), requestID: origin.requestID)
   }
 
   /// Formats an address, showing IPv4-mapped IPv6 addresses as IPv4.
-  private static func shown(_ address: SocketAddress) -> String? {
+  private static func formatted(_ address: SocketAddress) -> String? {
     let mapped = "::ffff:"
     return address.ipAddress.map {
       $0.hasPrefix(mapped) && $0.contains(".") ? String($0.dropFirst(mapped.count)) : $0
@@ -85,12 +85,12 @@ final class AuditedCall {
   }
 
   /// Truncates a path, and masks any secret that the client sent in place of a token's name.
-  private static func shown(_ path: String) -> String {
+  private static func formatted(_ path: String) -> String {
     let path = path.utf8.count > pathBytesMax ? path.prefix(pathBytesMax) + "…" : path[...]
     return path.split(separator: "/", omittingEmptySubsequences: false).map { segment in
       // A JWT begins with `{"` in base64.
       TokenSecret.isWellFormed(String(segment.prefix(TokenSecret.characterCount)))
-        || segment.hasPrefix("eyJ") && SignedText.isOne(String(segment))
+        || segment.hasPrefix("eyJ") && UnverifiedJWT.isOne(String(segment))
         ? "****" : String(segment)
     }.joined(separator: "/")
   }
@@ -101,31 +101,31 @@ final class AuditedCall {
   ///   - answer: called once the entry is durable. Called at once for a rejection, or while the log is unwritable.
   func end(
     _ access: Access, _ status: Int? = nil, code: String? = nil,
-    answer: @escaping @Sendable () -> Void = {}
+    respond: @escaping @Sendable () -> Void = {}
   ) {
-    guard !isOver else { return answer() }
+    guard !isOver else { return respond() }
     isOver = true
     entry.token = access.holder
     entry.status = status
     entry.code = code
     // Rejections are rate-limited, because a client could otherwise fill the disk with them.
     guard access === Access.none || [401, 403, 429].contains(status) else {
-      return trail.add(entry, isRefusal: false, answer: answer)
+      return trail.add(entry, isRejection: false, respond: respond)
     }
-    trail.add(entry, isRefusal: true) {}
-    answer()
+    trail.add(entry, isRejection: true) {}
+    respond()
   }
 }
 
 /// Writes audit entries in batches. While the stream is unwritable, requests are still served, and their entries go to
 /// the server log and are written later.
 final class AuditTrail: Sendable {
-  fileprivate typealias Answer = @Sendable () -> Void
+  fileprivate typealias Respond = @Sendable () -> Void
 
   private struct Waiting {
     var text: ByteBuffer
     /// Sends the response. Nil once it has been called.
-    var answer: Answer?
+    var respond: Respond?
   }
 
   /// Kept until it is durable. Retries use the same sequence number and are deduplicated.
@@ -146,30 +146,30 @@ final class AuditTrail: Sendable {
     /// Whether the last write failed or is taking too long.
     var isBehind = false
     /// Limits the recorded rejections for each token, so that probing clients cannot fill the disk.
-    private var refusals: [String: TokenBucket] = [:]
-    var refusalsOmitted = 0
+    private var rejections: [String: TokenBucket] = [:]
+    var rejectionsOmitted = 0
     var entriesLost = 0
     var totals = Totals()
 
     /// Returns whether another rejection may be recorded.
     /// - Parameter sender: the token's name. All unauthenticated clients share the empty name.
-    mutating func takesRefusal(of sender: String, at now: Duration) -> Bool {
-      if refusals.count >= AuditTrail.refusedSendersMax, refusals[sender] == nil { refusals = [:] }
-      let rate = AuditTrail.refusalRate
-      guard refusals[sender, default: TokenBucket()].wait(of: rate, at: now) == nil else {
+    mutating func allowsRejection(of sender: String, at now: Duration) -> Bool {
+      if rejections.count >= AuditTrail.rejectedSendersMax, rejections[sender] == nil { rejections = [:] }
+      let rate = AuditTrail.rejectionRate
+      guard rejections[sender, default: TokenBucket()].wait(of: rate, at: now) == nil else {
         return false
       }
-      refusals[sender]?.take(of: rate, at: now)
+      rejections[sender]?.take(of: rate, at: now)
       return true
     }
 
     /// Returns the entries whose responses are still waiting, and makes the caller responsible for sending those.
-    mutating func letGo() -> [Waiting] {
+    mutating func takePendingResponses() -> [Waiting] {
       var found: [Waiting] = []
       func take(_ entries: inout [Waiting]) {
-        for place in entries.indices where entries[place].answer != nil {
-          found.append(entries[place])
-          entries[place].answer = nil
+        for index in entries.indices where entries[index].respond != nil {
+          found.append(entries[index])
+          entries[index].respond = nil
         }
       }
       if batch != nil { take(&batch!.entries) }
@@ -180,14 +180,14 @@ final class AuditTrail: Sendable {
 
   private struct Totals {
     var written = 0
-    var refusalsOmitted = 0
+    var rejectionsOmitted = 0
     var entriesLost = 0
   }
 
   private static let bytesMax = 4 << 20
   private static let batchEntriesMax = 500
-  private static let refusalRate = TokenBucket.Rate(perSecond: 0.1, burst: 1000)
-  private static let refusedSendersMax = 10_000
+  private static let rejectionRate = TokenBucket.Rate(perSecond: 0.1, burst: 1000)
+  private static let rejectedSendersMax = 10_000
   /// How long responses wait for a slow write. After that, none waits until a write succeeds.
   private static let maxWait = Duration.seconds(1)
   private static let retryDelay = Duration.seconds(1)
@@ -221,25 +221,25 @@ final class AuditTrail: Sendable {
   }
 
   /// - Parameter answer: called once the entry is durable, or at once if writes are failing or slow.
-  fileprivate func add(_ entry: AuditEntry, isRefusal: Bool, answer: @escaping Answer) {
-    guard isAlwaysOn || engine.hasTokens || entry.token != nil else { return answer() }
+  fileprivate func add(_ entry: AuditEntry, isRejection: Bool, respond: @escaping Respond) {
+    guard isAlwaysOn || engine.hasTokens || entry.token != nil else { return respond() }
     enum Outcome { case waits, isBehind(ByteBuffer), isOmitted }
     let (outcome, executor) = state.withLock { state -> (Outcome, (any Executor)?) in
-      if isRefusal, !state.takesRefusal(of: entry.token ?? "", at: clock.monotonic) {
-        state.refusalsOmitted += 1
-        state.totals.refusalsOmitted += 1
+      if isRejection, !state.allowsRejection(of: entry.token ?? "", at: clock.monotonic) {
+        state.rejectionsOmitted += 1
+        state.totals.rejectionsOmitted += 1
         return (.isOmitted, nil)
       }
       let text = entry.text(
-        refusalsOmitted: state.refusalsOmitted, entriesLost: state.entriesLost)
+        rejectionsOmitted: state.rejectionsOmitted, entriesLost: state.entriesLost)
       guard state.bytes + text.readableBytes <= Self.bytesMax else {
         state.entriesLost += 1
         state.totals.entriesLost += 1
         return (.isBehind(text), nil)
       }
-      (state.refusalsOmitted, state.entriesLost) = (0, 0)
+      (state.rejectionsOmitted, state.entriesLost) = (0, 0)
       state.bytes += text.readableBytes
-      state.waiting.append(Waiting(text: text, answer: state.isBehind ? nil : answer))
+      state.waiting.append(Waiting(text: text, respond: state.isBehind ? nil : respond))
       let outcome = state.isBehind ? Outcome.isBehind(text) : .waits
       guard let executor = state.executor, !state.isWriting else { return (outcome, nil) }
       state.isWriting = true
@@ -248,10 +248,10 @@ final class AuditTrail: Sendable {
     if let executor { executor.run { [self] in write(on: executor) } }
     switch outcome {
     case .waits: break
-    case .isOmitted: answer()
+    case .isOmitted: respond()
     case .isBehind(let text):
       log(text)
-      answer()
+      respond()
     }
   }
 
@@ -323,8 +323,8 @@ final class AuditTrail: Sendable {
       case .success(.created(let stream)), .success(.exists(let stream)): reply(.success(stream))
       case .failure(let error):
         // Another node may have created it first.
-        let made = engine.stream(named: ResourceName.auditStream)
-        reply(made.map { .success($0) } ?? .failure(error))
+        let created = engine.stream(named: ResourceName.auditStream)
+        reply(created.map { .success($0) } ?? .failure(error))
       }
     }
   }
@@ -339,7 +339,7 @@ final class AuditTrail: Sendable {
       return (entries, state.isBehind)
     }
     if wasBehind { logger.notice("writing to the audit log _audit has resumed") }
-    for entry in entries { entry.answer?() }
+    for entry in entries { entry.respond?() }
     write(on: executor)
   }
 
@@ -352,11 +352,11 @@ final class AuditTrail: Sendable {
 
   /// Sends all waiting responses, and stops later ones from waiting.
   private func fallBehind(_ reason: String) {
-    let (entries, isNews) = state.withLock { state -> ([Waiting], Bool) in
+    let (entries, isFirstFailure) = state.withLock { state -> ([Waiting], Bool) in
       defer { state.isBehind = true }
-      return (state.letGo(), !state.isBehind)
+      return (state.takePendingResponses(), !state.isBehind)
     }
-    if isNews {
+    if isFirstFailure {
       logger.error(
         """
         cannot write to the audit log _audit; administrative requests are still served, and their \
@@ -366,7 +366,7 @@ final class AuditTrail: Sendable {
     }
     for entry in entries {
       log(entry.text)
-      entry.answer?()
+      entry.respond?()
     }
   }
 
@@ -390,7 +390,7 @@ final class AuditTrail: Sendable {
       MetricSample(
         "millrace_audit_waiting", .gauge, "Administrative requests not yet written to _audit.",
         value: Double(waiting)),
-      missing("refused", totals.refusalsOmitted), missing("unwritten", totals.entriesLost),
+      missing("refused", totals.rejectionsOmitted), missing("unwritten", totals.entriesLost),
     ]
   }
 }
@@ -402,12 +402,12 @@ extension Gateway {
       time: clock.now, node: configuration.nodeName, operation: "ensureToken", method: "PUT",
       path: "/v1/tokens/\(name)",
       status: 201, requestID: "tokens-create")
-    audit.add(entry, isRefusal: false) {}
+    audit.add(entry, isRejection: false) {}
   }
 }
 
 extension Problem {
-  static let auditIsOurs = Problem(
+  static let auditIsReadOnly = Problem(
     .forbidden,
     "Only the server can create or write to \(ResourceName.auditStream). Use PATCH to change its "
       + "retention.")

@@ -13,7 +13,7 @@ public final class KeyFetcher: Sendable {
     var freshAt = Duration.zero
     var endedAt: Duration?
     /// When a token with an unknown key last triggered a fetch.
-    var wantedAt: Duration?
+    var onDemandAt: Duration?
     var failures = 0
     var next: ScheduledJob?
     var waiting: [(executor: any Executor, job: @Sendable () -> Void)] = []
@@ -22,12 +22,12 @@ public final class KeyFetcher: Sendable {
 
   private static let answerBytesMax = 256 << 10
   private static let timeout = Duration.seconds(10)
-  private static let usualAge = Duration.seconds(3600)
+  private static let defaultAge = Duration.seconds(3600)
   private static let ages = Duration.seconds(300)...Duration.seconds(86_400)
   private static let firstPause = Duration.seconds(1)
   private static let backoff = Backoff(from: firstPause, upTo: .seconds(256))
   /// The minimum interval between fetches that tokens trigger, because any client can send an unknown key ID.
-  private static let wantedInterval = Duration.seconds(10)
+  private static let onDemandInterval = Duration.seconds(10)
   private static let waitingMax = 1024
 
   /// The key set, or the discovery document if `discovery` is set.
@@ -113,9 +113,9 @@ public final class KeyFetcher: Sendable {
   func want() {
     let now = clock.monotonic
     let begins = state.withLock { state in
-      guard !state.isFetching, state.wantedAt.map({ now - $0 >= Self.wantedInterval }) != false
+      guard !state.isFetching, state.onDemandAt.map({ now - $0 >= Self.onDemandInterval }) != false
       else { return false }
-      state.wantedAt = now
+      state.onDemandAt = now
       state.isFetching = true
       return true
     }
@@ -139,7 +139,7 @@ public final class KeyFetcher: Sendable {
     let now = clock.monotonic
     return state.withLock { state in
       state.isFetching
-        ? Self.firstPause : state.wantedAt.map { $0 + Self.wantedInterval - now } ?? .zero
+        ? Self.firstPause : state.onDemandAt.map { $0 + Self.onDemandInterval - now } ?? .zero
     }
   }
 
@@ -147,7 +147,7 @@ public final class KeyFetcher: Sendable {
   /// running it, if there is no such fetch or too many jobs are waiting.
   func whenFetched(on executor: any Executor, _ job: @escaping @Sendable () -> Void) -> Bool {
     let now = clock.monotonic
-    let isThere: Bool? = state.withLock { state in
+    let isReady: Bool? = state.withLock { state in
       guard state.isFetching else {
         return state.endedAt.map { now - $0 < Self.firstPause } == true ? true : nil
       }
@@ -155,8 +155,8 @@ public final class KeyFetcher: Sendable {
       state.waiting.append((executor, job))
       return false
     }
-    if isThere == true { executor.execute(job) }
-    return isThere != nil
+    if isReady == true { executor.execute(job) }
+    return isReady != nil
   }
 
   private func fetch() {
@@ -198,9 +198,9 @@ public final class KeyFetcher: Sendable {
   ) {
     let age: Duration?
     do throws(SignatureKeyFault) {
-      let (keys, agreed) = try result.get()
+      let (keys, maxAge) = try result.get()
       state.withLock { $0.take }(keys)
-      age = min(max(agreed ?? Self.usualAge, Self.ages.lowerBound), Self.ages.upperBound)
+      age = min(max(maxAge ?? Self.defaultAge, Self.ages.lowerBound), Self.ages.upperBound)
       logger.info(
         "fetched the JWT signing keys",
         metadata: ["from": "\(target.origin)", "keys": "\(keys.count)"])
@@ -218,7 +218,7 @@ public final class KeyFetcher: Sendable {
       if age != nil { state.freshAt = clock.monotonic }
       let pause = age ?? Self.backoff.delay(afterFailures: state.failures)
       state.next?.cancel()
-      state.next = thread.schedule(after: pause) { [weak self] in self?.again() }
+      state.next = thread.schedule(after: pause) { [weak self] in self?.refresh() }
       state.isFetching = false
       state.endedAt = clock.monotonic
       defer { state.waiting = [] }
@@ -227,7 +227,7 @@ public final class KeyFetcher: Sendable {
     for (executor, job) in waiting { executor.execute(job) }
   }
 
-  private func again() {
+  private func refresh() {
     let begins = state.withLock { state in
       defer { state.isFetching = true }
       return !state.isFetching
@@ -251,28 +251,28 @@ public final class KeyFetcher: Sendable {
   private static func read(
     _ result: Result<OutboundAnswer, OutboundFailure>
   ) throws(SignatureKeyFault) -> (document: JSONValue, maxAge: Duration?) {
-    let answer: OutboundAnswer
+    let response: OutboundAnswer
     switch result {
-    case .success(let success): answer = success
+    case .success(let success): response = success
     case .failure(let failure): throw SignatureKeyFault(reason: failure.text)
     }
-    guard answer.status == 200 else {
-      throw SignatureKeyFault(reason: "the response has status \(answer.status)")
+    guard response.status == 200 else {
+      throw SignatureKeyFault(reason: "the response has status \(response.status)")
     }
-    guard !answer.isCut else {
+    guard !response.isCut else {
       throw SignatureKeyFault(reason: "the response is larger than \(answerBytesMax) bytes")
     }
-    guard let document = try? JSONValue.parse(answer.body) else {
+    guard let document = try? JSONValue.parse(response.body) else {
       throw SignatureKeyFault(reason: "the response is not valid JSON")
     }
-    return (document, answer.cacheControl.flatMap(age))
+    return (document, response.cacheControl.flatMap(age))
   }
 
   /// Parses `max-age` from a value such as `public, max-age=600` (RFC 9111 §5.2.2.1).
   static func age(_ cacheControl: String) -> Duration? {
     for part in cacheControl.lowercased().split(separator: ",") {
-      let words = part.split(separator: "=").map { $0.trimmed() }
-      if words.count == 2, words[0] == "max-age", let seconds = UInt32(words[1]) {
+      let parts = part.split(separator: "=").map { $0.trimmed() }
+      if parts.count == 2, parts[0] == "max-age", let seconds = UInt32(parts[1]) {
         return .seconds(Int64(seconds))
       }
     }

@@ -83,7 +83,7 @@ extension Access {
 extension Gateway {
   /// Rejects an append before its body is read, if the stream is over a limit.
   /// - Throws: `rate_limited`, `quota_full`
-  func refuseAppend(_ head: RequestHead, to name: String, _ access: Access) throws(Problem) {
+  func checkAppendLimits(_ head: RequestHead, to name: String, _ access: Access) throws(Problem) {
     guard let stream = engine.stream(named: name), let quota = stream.quota,
       access.scopes.allow(.appendToStreams, on: name)
     else { return }
@@ -198,7 +198,7 @@ enum RateLimitFields {
 }
 
 /// Converts limits to and from JSON, such as `{"requests_per_second":100,"bytes_per_second":"1048576"}`.
-enum LimitText {
+enum LimitsDocument {
   private static let countMax = 1_000_000_000
 
   /// Returns nil if there are no limits.

@@ -25,7 +25,7 @@ public struct SignedTokenRules: Sendable, Equatable {
 }
 
 /// Why a JWT was rejected. The messages are sent to the client.
-enum SignedTokenFault: Error, Equatable {
+enum SignedTokenError: Error, Equatable {
   case malformed(String)
   /// No trusted key has signed the token. Its contents are untrusted, so no details are reported.
   case unknownKey
@@ -36,7 +36,7 @@ enum SignedTokenFault: Error, Equatable {
 }
 
 /// A parsed but unverified JWT in compact serialization (RFC 7515 §3.1).
-struct SignedText {
+struct UnverifiedJWT {
   private static let types: Set = ["jwt", "at+jwt", "application/at+jwt", "application/jwt"]
 
   let algorithm: SignatureAlgorithm
@@ -55,7 +55,7 @@ struct SignedText {
     !text.hasPrefix(TokenSecret.prefix) && text.utf8.count { $0 == UInt8(ascii: ".") } == 2
   }
 
-  init(_ text: String) throws(SignedTokenFault) {
+  init(_ text: String) throws(SignedTokenError) {
     let parts = text.split(separator: ".", omittingEmptySubsequences: false)
     guard parts.count == 3, let header = Self.object(parts[0]),
       let signature = Base64.decode(String(parts[2]), .url)
@@ -108,7 +108,7 @@ struct SignedClaims: Equatable {
 
 extension SignedTokenRules {
   func read(_ claims: JSONValue, hasAccessTokenType: Bool, at now: Timestamp)
-    throws(SignedTokenFault) -> SignedClaims
+    throws(SignedTokenError) -> SignedClaims
   {
     guard let end = try time("exp", in: claims) else {
       throw .refused("The token has no expiration time (exp).")
@@ -123,7 +123,7 @@ extension SignedTokenRules {
       }
     }
     if let issuer, claims["iss"]?.asString != issuer { throw .wrongIssuer }
-    guard isForUs(claims) else {
+    guard hasValidAudience(claims) else {
       throw .refused("The token's audience (aud) does not match the configured audience.")
     }
     if let reason = TokenKind.unusableKind(of: claims) {
@@ -142,7 +142,7 @@ extension SignedTokenRules {
       holder: holder(claims), scopes: try scopes(claims), expiresAt: expiresAt)
   }
 
-  private func time(_ name: String, in claims: JSONValue) throws(SignedTokenFault) -> Timestamp? {
+  private func time(_ name: String, in claims: JSONValue) throws(SignedTokenError) -> Timestamp? {
     guard let value = claims[name] else { return nil }
     guard let seconds = value.asReal, (0...Self.lastSecond).contains(seconds) else {
       throw .refused("The token's \(name) claim must be a Unix time in seconds.")
@@ -153,7 +153,7 @@ extension SignedTokenRules {
   /// The last second of the year 9999.
   private static let lastSecond = 253_402_300_799.0
 
-  private func isForUs(_ claims: JSONValue) -> Bool {
+  private func hasValidAudience(_ claims: JSONValue) -> Bool {
     let named =
       switch claims["aud"] {
       case .string(let one): [one]
@@ -167,18 +167,18 @@ extension SignedTokenRules {
   }
 
   /// Values that are not Millrace scopes are meant for other services and are ignored.
-  private func scopes(_ claims: JSONValue) throws(SignedTokenFault) -> Scopes {
+  private func scopes(_ claims: JSONValue) throws(SignedTokenError) -> Scopes {
     var found: [Scope] = []
-    for place in scopeClaims {
-      let words: [String] =
-        switch value(at: place, in: claims) {
+    for location in scopeClaims {
+      let values: [String] =
+        switch value(at: location, in: claims) {
         // Some providers send a single group as a string, and its name can contain spaces.
         case .string(let text) where meanings[text] != nil: [text]
         case .string(let text): text.split(separator: " ").map(String.init)
         case .array(let all): all.compactMap(\.asString)
         default: []
         }
-      for scope in words.flatMap({ meanings[$0] ?? Scope($0).map { [$0] } ?? [] })
+      for scope in values.flatMap({ meanings[$0] ?? Scope($0).map { [$0] } ?? [] })
       where !found.contains(scope) {
         guard found.count < Scopes.countMax else { throw Self.tooMany }
         found.append(scope)
@@ -189,11 +189,11 @@ extension SignedTokenRules {
     return scopes
   }
 
-  private static let tooMany = SignedTokenFault.refused(
+  private static let tooMany = SignedTokenError.refused(
     "The token's scopes exceed the limit of \(Scopes.countMax) scopes or \(Scopes.bytesMax) bytes.")
 
-  private func value(at place: String, in claims: JSONValue) -> JSONValue? {
-    guard place.hasPrefix("/"), let pointer = JSONPointer(place) else { return claims[place] }
+  private func value(at location: String, in claims: JSONValue) -> JSONValue? {
+    guard location.hasPrefix("/"), let pointer = JSONPointer(location) else { return claims[location] }
     return pointer.tokens.reduce(claims) { value, name in value?[name] }
   }
 
@@ -237,7 +237,7 @@ package struct TrustedIssuer: Sendable {
 public final class SignedTokens: Sendable {
   private struct Signer {
     let key: SignatureKey
-    let standing = TokenSigner()
+    let identity = TokenSigner()
     /// The key's identifier in tickets and session cookies.
     var name: String { key.fingerprint[..<8].map(SignedTokenRules.hexadecimal).joined() }
   }
@@ -302,7 +302,7 @@ public final class SignedTokens: Sendable {
   }
 
   /// The index of the issuer that the token claims to be from, or else of the one that accepts any `iss`.
-  private func issuerIndex(of signed: SignedText) -> Int? {
+  private func issuerIndex(of signed: UnverifiedJWT) -> Int? {
     let claimed = signed.claims?["iss"]?.asString
     return issuers.firstIndex { $0.rules.issuer == claimed }
       ?? issuers.firstIndex { $0.rules.issuer == nil }
@@ -311,22 +311,22 @@ public final class SignedTokens: Sendable {
   /// The fetcher that could provide the signing key of the JWT `text`.
   func fetcher(for text: String) -> KeyFetcher? {
     // A key set never contains shared secrets.
-    guard let signed = try? SignedText(text), signed.algorithm != .hs256 else { return nil }
+    guard let signed = try? UnverifiedJWT(text), signed.algorithm != .hs256 else { return nil }
     return issuerIndex(of: signed).flatMap { issuers[$0].fetcher }
   }
 
-  private func take(_ keys: [SignatureKey], as place: WritableKeyPath<State, [Signer]>) {
+  private func take(_ keys: [SignatureKey], as location: WritableKeyPath<State, [Signer]>) {
     state.withLock { state in
-      let before = state[keyPath: place]
-      state[keyPath: place] = keys.map { key in
+      let before = state[keyPath: location]
+      state[keyPath: location] = keys.map { key in
         before.first {
           $0.key.fingerprint == key.fingerprint && $0.key.id == key.id
             && $0.key.algorithms == key.algorithms
         } ?? Signer(key: key)
       }
-      let now = Set(state[keyPath: place].map { ObjectIdentifier($0.standing) })
-      for signer in before where !now.contains(ObjectIdentifier(signer.standing)) {
-        signer.standing.retire()
+      let now = Set(state[keyPath: location].map { ObjectIdentifier($0.identity) })
+      for signer in before where !now.contains(ObjectIdentifier(signer.identity)) {
+        signer.identity.retire()
       }
       state.known = state.known.filter { $0.value.isCurrent }
     }
@@ -336,10 +336,10 @@ public final class SignedTokens: Sendable {
   func known(_ hash: [UInt8]) -> Token? { state.withLock { $0.known[hash] } }
 
   /// Verifies the JWT `text`, and converts it into a `Token`.
-  func token(_ text: String, hash: [UInt8]) throws(SignedTokenFault) -> Token {
+  func token(_ text: String, hash: [UInt8]) throws(SignedTokenError) -> Token {
     let now = clock.now
     if let known = known(hash), known.isCurrent, known.holds(at: now) { return known }
-    let signed = try SignedText(text)
+    let signed = try UnverifiedJWT(text)
     let index = issuerIndex(of: signed)
     // With an unknown issuer, all keys are tried only to choose the error, which is specific if the signature is valid.
     let signers = state.withLock { state in
@@ -357,7 +357,7 @@ public final class SignedTokens: Sendable {
     let claims = try issuers[index].rules.read(
       document, hasAccessTokenType: signed.hasAccessTokenType, at: now)
     let token = Token(
-      signedBy: signer.standing, claims.holder, claims.scopes, until: claims.expiresAt,
+      signedBy: signer.identity, claims.holder, claims.scopes, until: claims.expiresAt,
       keys: [TokenKey(hash: hash, createdAt: now)])
     state.withLock { state in
       if state.known.count >= Self.knownMax {
@@ -377,7 +377,7 @@ public final class SignedTokens: Sendable {
   /// 1790000000000 SCOPES`.
   func reference(to token: Token, _ scopes: Scopes) -> String? {
     let signer = state.withLock { state in
-      state.all.first { $0.standing === token.signer }
+      state.all.first { $0.identity === token.signer }
     }
     guard let signer, let end = token.spec.expiresAt else { return nil }
     return "\(token.name) \(signer.name) \(end.milliseconds) \(scopes.text)"
@@ -401,7 +401,7 @@ public final class SignedTokens: Sendable {
       let signer = state.withLock({ state in state.all.first { $0.name == parts[1] } })
     else { return nil }
     return Token(
-      signedBy: signer.standing, String(parts[0]), scopes, until: Timestamp(milliseconds: end),
+      signedBy: signer.identity, String(parts[0]), scopes, until: Timestamp(milliseconds: end),
       keys: keys(of: reference, nodes))
   }
 }
@@ -416,8 +416,8 @@ extension Problem {
   private static let unknownKey =
     "Bearer error=\"invalid_token\", error_description=\"not signed with a known key\""
 
-  init(_ fault: SignedTokenFault, comeBackAfter pause: Duration?) {
-    switch fault {
+  init(_ error: SignedTokenError, retryAfter pause: Duration?) {
+    switch error {
     case .malformed(let detail), .refused(let detail):
       self.init(unauthenticated: detail)
     case .unknownKey:
@@ -430,12 +430,12 @@ extension Problem {
   }
 
   /// Whether fetching new keys might resolve this error.
-  var isOfUnknownKey: Bool { headers.first?.value == Self.unknownKey }
+  var isUnknownKey: Bool { headers.first?.value == Self.unknownKey }
 }
 
 extension Gateway {
   /// The cluster's keys, or nil on a standalone server.
-  private var nodeKeys: [HMACKey]? { attachedPeers?.clients.book.secret.keys }
+  private var nodeKeys: [HMACKey]? { attachedPeers?.clients.directory.secret.keys }
 
   /// Returns the token reference to put into a ticket or session, and the key to sign it with.
   /// - Parameter scopes: should be minimal, because a JWT's scopes are embedded in the reference.
@@ -469,26 +469,26 @@ extension Gateway {
   /// Verifies `text` if it is a JWT, and otherwise returns nil.
   /// - Throws: `unauthenticated`
   func signedToken(_ text: String, hash: [UInt8]) throws(Problem) -> Token? {
-    guard let signedTokens, SignedText.isOne(text), engine.token(ofHash: hash) == nil else {
+    guard let signedTokens, UnverifiedJWT.isOne(text), engine.token(ofHash: hash) == nil else {
       return nil
     }
-    do throws(SignedTokenFault) {
+    do throws(SignedTokenError) {
       return try signedTokens.token(text, hash: hash)
     } catch {
-      throw Problem(error, comeBackAfter: signedTokens.fetcher(for: text)?.pause)
+      throw Problem(error, retryAfter: signedTokens.fetcher(for: text)?.pause)
     }
   }
 }
 
 extension GatewayLoop {
-  private static let keyPatience = Duration.seconds(3)
+  private static let keyWaitMax = Duration.seconds(3)
 
   /// If `problem` is an unknown key and keys are being fetched, waits for them and then calls `proceed` to authenticate
   /// the request again. Returns false if there is nothing to wait for.
   func waitsForKeys(
     _ request: Request, _ problem: Problem, then proceed: @escaping () -> Void
   ) -> Bool {
-    guard problem.isOfUnknownKey, let fetcher = gateway.keyFetcher(for: request.head) else {
+    guard problem.isUnknownKey, let fetcher = gateway.keyFetcher(for: request.head) else {
       return false
     }
     let exchange = request.exchange
@@ -508,7 +508,7 @@ extension GatewayLoop {
     exchange.onInputEnd = { isInputOver = true }
     // The request body is freed when the client disconnects, so the request must not resume.
     exchange.onClose = { isOver = true }
-    let maxWait = min(Self.keyPatience, request.timeLeft ?? Self.keyPatience)
+    let maxWait = min(Self.keyWaitMax, request.timeLeft ?? Self.keyWaitMax)
     executor.schedule(after: maxWait) { resume.value() }
     return true
   }

@@ -51,15 +51,15 @@ enum TicketHandlers {
     let now = request.loop.gateway.clock.now
     let end = now + sessionTime
     let session = try request.loop.gateway.makeSession(request.access, until: end)
-    answer(request, "\(session)\(attributes)\(sessionTime.components.seconds)")
+    setCookie(request, "\(session)\(attributes)\(sessionTime.components.seconds)")
   }
 
   static func signOut(_ request: Request) throws(Problem) {
     _ = try request.query([])
-    answer(request, "\(attributes)0")
+    setCookie(request, "\(attributes)0")
   }
 
-  private static func answer(_ request: Request, _ value: String) {
+  private static func setCookie(_ request: Request, _ value: String) {
     request.respond(
       204, Headers([("set-cookie", "\(cookie)=\(value)"), ("cache-control", "no-store")]), nil)
   }
@@ -81,7 +81,7 @@ extension Router {
 
 extension Gateway {
   /// The name by which other nodes call this one.
-  var ownName: String { attachedPeers?.clients.book.node.text ?? configuration.nodeName }
+  var ownName: String { attachedPeers?.clients.directory.node.text ?? configuration.nodeName }
 
   /// - Throws: `overloaded`
   func makeTicket(
@@ -110,7 +110,7 @@ extension Gateway {
   ) -> (seal: AccessSeal, token: Token, key: TokenKey)? {
     guard let (seal, code) = AccessSeal.read(text), seal.purpose == purpose else { return nil }
     for token in tokens(behind: seal.token) {
-      for key in token.spec.keys where seal.isTrue(code, key.sealing, for: path) {
+      for key in token.spec.keys where seal.verify(code, key.sealing, for: path) {
         return (seal, token, key)
       }
     }

@@ -83,7 +83,7 @@ struct AccessSeal: Sendable {
     return (seal, code)
   }
 
-  func isTrue(_ code: [UInt8], _ key: HMACKey, for path: String = "") -> Bool {
+  func verify(_ code: [UInt8], _ key: HMACKey, for path: String = "") -> Bool {
     HMACKey.areEqual(self.code(key, path), code)
   }
 }

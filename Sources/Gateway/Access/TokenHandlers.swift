@@ -151,7 +151,7 @@ enum TokenDocument {
           ["created_at": time(key.createdAt), "expires_at": time(key.expiresAt)]
         }),
     ]
-    if let limits = LimitText.value(token.spec.limits) { document["limits"] = limits }
+    if let limits = LimitsDocument.value(token.spec.limits) { document["limits"] = limits }
     if let secret { document["secret"] = .string(secret.text) }
     return .object(document)
   }
@@ -161,7 +161,7 @@ enum TokenDocument {
     var fields = TokenFields()
     guard let body else { return fields }
     let object = try JSONFields(body, known: ["scopes", "expires_at", "labels", "limits"])
-    fields.limits = try LimitText.changes(in: object, LimitKind.allCases)
+    fields.limits = try LimitsDocument.changes(in: object, LimitKind.allCases)
     if let value = object["scopes"] { fields.scopes = .set(try scopes(value)) }
     if let value = object["expires_at"] {
       guard value != .null else {

@@ -9,7 +9,7 @@ final class ForwardedRequest: SlotListMember {
   private let request: Request
   private let route: Route
   private let services: PeerServices
-  private let left: (ForwardedRequest) -> Void
+  private let onEnd: (ForwardedRequest) -> Void
   private var attempt: ForwardAttempt?
   private var isOver = false
   private var isStreaming = false
@@ -31,55 +31,55 @@ final class ForwardedRequest: SlotListMember {
 
   init(
     _ request: Request, _ route: Route, _ services: PeerServices,
-    left: @escaping (ForwardedRequest) -> Void
+    onEnd: @escaping (ForwardedRequest) -> Void
   ) {
     self.request = request
     self.route = route
     self.services = services
-    self.left = left
+    self.onEnd = onEnd
     end = request.deadline
   }
 
   private var exchange: any Exchange { request.exchange }
 
   func start() {
-    exchange.onClose = { [self] in leave() }
+    exchange.onClose = { [self] in close() }
     exchange.onInputEnd = { [self] in
       hasInputEnded = true
       forwardInputEnd()
     }
     request.staysOpen()?.isBetweenEvents = { [weak self] in self?.endsEvent ?? true }
-    go()
+    forward()
   }
 
   /// Looks up the owner and sends it the request.
-  private func go() {
+  private func forward() {
     if isOver { return }
-    guard let journal = request.journal(of: route) else { return serveHere() }
+    guard let journal = request.journal(of: route) else { return serveLocally() }
     switch services.home(journal) {
-    case .here: serveHere()
+    case .here: serveLocally()
     case .node(let node):
       let attempt = ForwardAttempt(request, route, to: self)
       self.attempt = attempt
       services.clients.loop(of: request.executor).value.send(attempt, to: node)
     case .nowhere(let reason):
-      goAgain(
+      retry(
         or: .fail(Problem(.ownerUnavailable, "No node currently owns this resource: \(reason).")))
     }
   }
 
-  private func serveHere() {
-    leave()
+  private func serveLocally() {
+    close()
     do throws(Problem) { try route.handler(request) } catch { request.fail(error) }
   }
 
-  private enum Answer {
+  private enum Fallback {
     case fail(Problem)
     case pass(ForwardAttempt)
   }
 
-  /// Retries after a delay, or responds with `answer` if time is up. The failed attempt must be safe to repeat.
-  private func goAgain(or answer: Answer) {
+  /// Retries after a delay, or responds with `fallback` if time is up. The failed attempt must be safe to repeat.
+  private func retry(or fallback: Fallback) {
     attempt = nil
     let now = request.loop.gateway.clock.monotonic
     let end = end ?? now + Self.maxWait
@@ -87,15 +87,15 @@ final class ForwardedRequest: SlotListMember {
     failures += 1
     let pause = Self.backoff.delay(afterFailures: failures)
     guard now + pause < end, !request.loop.tails.isDraining else {
-      leave()
-      switch answer {
+      close()
+      switch fallback {
       case .fail(let problem): request.fail(problem)
       case .pass(let attempt): respond(attempt)
       }
       return
     }
-    let passed = Confined(self, to: request.executor)
-    request.executor.schedule(after: pause) { passed.value.go() }
+    let forwarded = Confined(self, to: request.executor)
+    request.executor.schedule(after: pause) { forwarded.value.forward() }
   }
 
   // MARK: Response
@@ -104,13 +104,13 @@ final class ForwardedRequest: SlotListMember {
     isStreaming = true
     isEvents = attempt.headers["content-type"]?.hasPrefix("text/event-stream") ?? false
     exchange.onInputEnd = nil
-    exchange.onDrain = { [self] in takeMore() }
+    exchange.onDrain = { [self] in reopenWindow() }
     request.start(attempt.status, attempt.headers)
   }
 
   fileprivate func grew(_ attempt: ForwardAttempt) {
-    let bytes = attempt.answer
-    attempt.answer = ByteBuffer()
+    let bytes = attempt.response
+    attempt.response = ByteBuffer()
     if bytes.readableBytes == 0 { return }
     // Heartbeats are comment lines, which leave the stream at an event boundary.
     endsEvent =
@@ -121,7 +121,7 @@ final class ForwardedRequest: SlotListMember {
         ? BodyChunk(unframed: bytes)
         : BodyChunk(bytesHint: bytes.readableBytes) { $0.writeImmutableBuffer(bytes) })
     heldBytes += bytes.readableBytes
-    takeMore()
+    reopenWindow()
   }
 
   private static func isComments(_ bytes: ByteBufferView) -> Bool {
@@ -131,7 +131,7 @@ final class ForwardedRequest: SlotListMember {
   }
 
   /// Reopens the flow-control window as the client reads, so that a slow client applies backpressure to the owner.
-  private func takeMore() {
+  private func reopenWindow() {
     guard heldBytes > 0, let attempt else { return }
     if exchange.unsentBytes <= request.loop.configuration.unsentBytesMax {
       attempt.session?.consume(attempt, heldBytes)
@@ -139,10 +139,10 @@ final class ForwardedRequest: SlotListMember {
     } else if !isWatching {
       // Poll as well, because `onDrain` is called only for output that the transport itself was holding.
       isWatching = true
-      let passed = Confined(self, to: request.executor)
+      let forwarded = Confined(self, to: request.executor)
       request.executor.schedule(after: .milliseconds(100)) {
-        passed.value.isWatching = false
-        passed.value.takeMore()
+        forwarded.value.isWatching = false
+        forwarded.value.reopenWindow()
       }
     }
   }
@@ -150,21 +150,21 @@ final class ForwardedRequest: SlotListMember {
   fileprivate func ended(_ attempt: ForwardAttempt, _ error: PeerError?) {
     if isOver { return }
     if isStreaming {
-      leave()
+      close()
       if error == nil { exchange.finish() } else { exchange.abort() }
       return
     }
     switch error {
     case nil:
-      if attempt.saysToLookAgain { return goAgain(or: .pass(attempt)) }
-      leave()
+      if attempt.isRetryableRejection { return retry(or: .pass(attempt)) }
+      close()
       respond(attempt)
     case let error?:
       let reason = "The owner node did not respond: \(error.reason)."
       if error.allowsAnother(ofRepeatable: request.isSafe) {
-        return goAgain(or: .fail(Problem(.ownerUnavailable, reason)))
+        return retry(or: .fail(Problem(.ownerUnavailable, reason)))
       }
-      leave()
+      close()
       request.fail(Problem(.ownerUnavailable, reason, applied: .maybe))
     }
   }
@@ -173,7 +173,7 @@ final class ForwardedRequest: SlotListMember {
     if attempt.head.method == "HEAD" {
       return request.respondHead(attempt.status, attempt.headers)
     }
-    request.respond(attempt.status, attempt.headers, attempt.answer)
+    request.respond(attempt.status, attempt.headers, attempt.response)
   }
 
   // MARK: Client events
@@ -191,11 +191,11 @@ final class ForwardedRequest: SlotListMember {
   func drain() {
     if isOver { return }
     if isStreaming {
-      leave()
+      close()
       guard isEvents, endsEvent else { return exchange.abort() }
       exchange.finish(.stopping, retry: request.loop.tails.settings.errorRetryDelay)
     } else if attempt == nil {
-      leave()
+      close()
       request.fail(.stopping)
     } else {
       hasInputEnded = true
@@ -203,7 +203,7 @@ final class ForwardedRequest: SlotListMember {
     }
   }
 
-  private func leave() {
+  private func close() {
     if isOver { return }
     isOver = true
     attempt?.cancel()
@@ -211,25 +211,25 @@ final class ForwardedRequest: SlotListMember {
     exchange.onClose = nil
     exchange.onInputEnd = nil
     exchange.onDrain = nil
-    left(self)
+    onEnd(self)
   }
 }
 
 /// One attempt to forward a request.
 private final class ForwardAttempt: PeerTransfer {
-  private unowned let passed: ForwardedRequest
+  private unowned let forwarded: ForwardedRequest
 
-  init(_ request: Request, _ route: Route, to passed: ForwardedRequest) {
-    self.passed = passed
+  init(_ request: Request, _ route: Route, to forwarded: ForwardedRequest) {
+    self.forwarded = forwarded
     let head = request.head
     // Forward HEAD as GET to learn the body's length; the client's connection omits the body. A live response has no
     // length and would run without a reader, so it keeps its method.
     let method = request.isHead && route.staysOpen == nil ? "GET" : head.method
     var fields = head.sharedHeaders.fields.filter { !Self.ownFields.contains($0.name) }
     fields.append((RequestID.name, request.exchange.requestID))
-    fields.append((Access.header, request.access.passedOn))
-    if let left = request.timeLeft {
-      fields.append((ClientDeadline.forwardedHeader, String(max(1, left.milliseconds))))
+    fields.append((Access.header, request.access.forwardedHeader))
+    if let timeLeft = request.timeLeft {
+      fields.append((ClientDeadline.forwardedHeader, String(max(1, timeLeft.milliseconds))))
     }
     super.init(
       PeerRequestHead(
@@ -249,21 +249,21 @@ private final class ForwardAttempt: PeerTransfer {
 
   override var keepsHeaders: Bool { true }
   /// A response of known length is buffered completely, as it was on the owner. Others are read at the client's pace.
-  override var isEager: Bool { answerBytesExpected != nil }
+  override var isEager: Bool { responseBytesExpected != nil }
 
-  override func taken() { passed.forwardInputEnd() }
+  override func taken() { forwarded.forwardInputEnd() }
 
-  override func answerBegan(isWhole: Bool) {
+  override func responseStarted(isWhole: Bool) {
     headers.fields.removeAll { Self.ownFields.contains($0.name) }
-    if !isWhole, !isEager { passed.began(self) }
+    if !isWhole, !isEager { forwarded.began(self) }
   }
 
-  override func answerGrew() { if !isEager { passed.grew(self) } }
-  override func ended(_ error: PeerError?) { passed.ended(self, error) }
+  override func responseDataArrived() { if !isEager { forwarded.grew(self) } }
+  override func ended(_ error: PeerError?) { forwarded.ended(self, error) }
 
   /// Whether the peer did not apply the request, because it is not the owner in its own view or is stopping.
-  var saysToLookAgain: Bool {
-    guard status == 503, let problem = try? JSONValue.parse(answer),
+  var isRetryableRejection: Bool {
+    guard status == 503, let problem = try? JSONValue.parse(response),
       let code = problem["code"]?.asString.flatMap(ProblemCode.init)
     else { return false }
     return (code == .ownerMoved || code == .stopping)

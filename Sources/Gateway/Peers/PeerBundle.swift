@@ -1,7 +1,7 @@
 // Combines the small calls to one node from one event-loop iteration into a single request. A separate HTTP/2 stream
 // for each call would cost both nodes as much as the append that it carries.
 //
-// The request is a sequence of length-prefixed messages. The response is a `PeerFeed` in which each message holds a
+// The request is a sequence of length-prefixed messages. The response is a `PeerStreamCall` in which each message holds a
 // call's index and its result. Results are sent as they complete, so no call waits for another. Lengths are UInt32 and
 // indexes are UInt16, both little-endian.
 import Engine
@@ -36,13 +36,13 @@ struct PeerBundle {
       body.writeImmutableBuffer(call.body)
     }
     let deadline = calls.lazy.map(\.deadline).max() ?? .distantFuture
-    return PeerFeed(PeerPath.calls, body, deadline: deadline) { [calls] event in
+    return PeerStreamCall(PeerPath.calls, body, deadline: deadline) { [calls] event in
       switch event {
       case .message(var answer):
-        guard let place = answer.readInteger(endianness: .little, as: UInt16.self),
-          place < calls.count
+        guard let index = answer.readInteger(endianness: .little, as: UInt16.self),
+          index < calls.count
         else { return }
-        calls[Int(place)].answered(by: answer.slice())
+        calls[Int(index)].responded(by: answer.slice())
       case .ended(let error):
         for call in calls { call.end(error ?? .lost("the peer did not respond to a message")) }
       }
@@ -51,10 +51,10 @@ struct PeerBundle {
 }
 
 /// The server side of a bundle.
-final class PeerBundleAnswer {
+final class PeerBundleResponse {
   private let exchange: any Exchange
   private let count: Int
-  private var answered = 0
+  private var responded = 0
 
   private init(_ exchange: any Exchange, count: Int) {
     self.exchange = exchange
@@ -62,7 +62,7 @@ final class PeerBundleAnswer {
   }
 
   /// Passes each message to `host`. If the bundle is malformed, no message is processed.
-  static func give(to exchange: any Exchange, by host: any PeerHost, on executor: any Executor) {
+  static func serve(to exchange: any Exchange, by host: any PeerHost, on executor: any Executor) {
     var (body, messages) = (exchange.body, [ByteBuffer]())
     while messages.count < UInt16.max,
       let message = body.readLengthPrefixedSlice(endianness: .little, as: UInt32.self)
@@ -74,20 +74,20 @@ final class PeerBundleAnswer {
       exchange.respond(body.readableBytes == 0 ? 200 : 400, Headers(), nil)
       return
     }
-    let answer = Confined(PeerBundleAnswer(exchange, count: messages.count), to: executor)
-    for (place, message) in messages.enumerated() {
-      host.answer(message, on: executor) { answer.value.send($0, at: place) }
+    let answer = Confined(PeerBundleResponse(exchange, count: messages.count), to: executor)
+    for (index, message) in messages.enumerated() {
+      host.answer(message, on: executor) { answer.value.send($0, at: index) }
     }
   }
 
-  private func send(_ message: ByteBuffer, at place: Int) {
-    if answered == 0 { exchange.start(200, Headers()) }
-    answered += 1
+  private func send(_ message: ByteBuffer, at index: Int) {
+    if responded == 0 { exchange.start(200, Headers()) }
+    responded += 1
     var head = ByteBufferAllocator().buffer(capacity: 6)
     head.writeInteger(UInt32(2 + message.readableBytes), endianness: .little)
-    head.writeInteger(UInt16(place), endianness: .little)
+    head.writeInteger(UInt16(index), endianness: .little)
     exchange.write(BodyChunk(unframed: head))
     if message.readableBytes > 0 { exchange.write(BodyChunk(unframed: message)) }
-    if answered == count { exchange.finish() }
+    if responded == count { exchange.finish() }
   }
 }

@@ -24,7 +24,7 @@ public struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
 
 /// Each event loop has its own connection to each node that it calls, so a call never changes threads.
 public final class PeerClients: PeerNetwork {
-  let book: PeerDirectory
+  let directory: PeerDirectory
   private let loops: [ObjectIdentifier: Confined<PeerLoop>]
   /// Serves callers whose executor is not an event loop.
   private let anyLoop: Confined<PeerLoop>
@@ -36,32 +36,32 @@ public final class PeerClients: PeerNetwork {
     as node: NodeID, secret: PeerSecret, on executors: [EventLoopExecutor], logger: Logger
   ) {
     precondition(!executors.isEmpty, "calls need an event loop")
-    let book = PeerDirectory(node, secret)
-    self.book = book
-    let made = executors.map { Confined(PeerLoop($0.eventLoop, book, logger), to: $0) }
+    let directory = PeerDirectory(node, secret)
+    self.directory = directory
+    let created = executors.map { Confined(PeerLoop($0.eventLoop, directory, logger), to: $0) }
     loops = Dictionary(
-      uniqueKeysWithValues: zip(executors.map { ObjectIdentifier($0.eventLoop) }, made))
-    anyLoop = made[0]
+      uniqueKeysWithValues: zip(executors.map { ObjectIdentifier($0.eventLoop) }, created))
+    anyLoop = created[0]
   }
 
   /// Replaces the addresses of all other nodes, and may be called from any thread. Calls in flight to a node that is no
   /// longer listed fail with `.lost`.
   public func know(_ nodes: [NodeID: PeerAddress]) {
-    book.write(nodes)
-    for loop in loops.values { loop.executor.execute { loop.value.knownChanged() } }
+    directory.write(nodes)
+    for loop in loops.values { loop.executor.execute { loop.value.addressesChanged() } }
   }
 
   /// Replaces the cluster keys. Connections stay open, except that incoming ones that authenticated with a removed key
   /// are closed within minutes.
-  public func use(_ secret: PeerSecret) { book.secret = secret }
+  public func use(_ secret: PeerSecret) { directory.secret = secret }
 
   /// Closes every connection and fails all pending calls. Returns once every event loop has done so.
   public func stop() async {
-    book.write([:])
+    directory.write([:])
     for loop in loops.values {
       await withCheckedContinuation { continuation in
         loop.executor.execute {
-          loop.value.knownChanged()
+          loop.value.addressesChanged()
           continuation.resume()
         }
       }
@@ -95,10 +95,10 @@ public final class PeerClients: PeerNetwork {
     receive: @escaping @Sendable (PeerEvent) -> Void
   ) -> PeerStream {
     let loop = loop(of: executor)
-    let handle = Confined(FeedHandle(), to: loop.executor)
+    let handle = Confined(StreamHandle(), to: loop.executor)
     loop.executor.execute {
       if handle.value.isCancelled { return }
-      let feed = PeerFeed(PeerPath.stream, message, deadline: .distantFuture) { event in
+      let feed = PeerStreamCall(PeerPath.stream, message, deadline: .distantFuture) { event in
         executor.run { receive(event) }
       }
       handle.value.feed = feed
@@ -107,8 +107,8 @@ public final class PeerClients: PeerNetwork {
     return PeerStream { loop.executor.run { handle.value.cancel() } }
   }
 
-  private final class FeedHandle {
-    weak var feed: PeerFeed?
+  private final class StreamHandle {
+    weak var feed: PeerStreamCall?
     private(set) var isCancelled = false
 
     func cancel() {
@@ -123,7 +123,7 @@ public final class PeerClients: PeerNetwork {
 // The local node's identity and credentials, and the other nodes' addresses. Shared by all event loops.
 
 final class PeerDirectory: Sendable {
-  private struct Pages {
+  private struct State {
     var addresses: [NodeID: PeerAddress] = [:]
     /// The nodes for which the last connection attempt failed.
     var unreached: Set<NodeID> = []
@@ -133,38 +133,38 @@ final class PeerDirectory: Sendable {
 
   /// The local node.
   let node: NodeID
-  private let pages: Mutex<Pages>
+  private let state: Mutex<State>
 
   init(_ node: NodeID, _ secret: PeerSecret) {
     self.node = node
-    pages = Mutex(Pages(secret: secret))
+    state = Mutex(State(secret: secret))
   }
 
   func write(_ addresses: [NodeID: PeerAddress]) {
-    pages.withLock { pages in
-      pages.unreached.formIntersection(addresses.keys)
-      pages.addresses = addresses
+    state.withLock { state in
+      state.unreached.formIntersection(addresses.keys)
+      state.addresses = addresses
     }
   }
-  func address(of node: NodeID) -> PeerAddress? { pages.withLock { $0.addresses[node] } }
+  func address(of node: NodeID) -> PeerAddress? { state.withLock { $0.addresses[node] } }
 
   /// Records a node's reachability and returns whether it changed, so that only one event loop logs the change.
-  func note(_ node: NodeID, isReached: Bool) -> Bool {
-    pages.withLock { pages in
-      if isReached { return pages.unreached.remove(node) != nil }
-      return pages.addresses[node] != nil && pages.unreached.insert(node).inserted
+  func record(_ node: NodeID, isReached: Bool) -> Bool {
+    state.withLock { state in
+      if isReached { return state.unreached.remove(node) != nil }
+      return state.addresses[node] != nil && state.unreached.insert(node).inserted
     }
   }
 
   var secret: PeerSecret {
-    get { pages.withLock { $0.secret } }
-    set { pages.withLock { $0.secret = newValue } }
+    get { state.withLock { $0.secret } }
+    set { state.withLock { $0.secret = newValue } }
   }
 
   /// This server's certificates, for calling nodes that use TLS.
   var certificates: TLSCertificates? {
-    get { pages.withLock { $0.certificates } }
-    set { pages.withLock { $0.certificates = newValue } }
+    get { state.withLock { $0.certificates } }
+    set { state.withLock { $0.certificates = newValue } }
   }
 }
 
@@ -212,7 +212,7 @@ final class PeerLink {
   /// Adds `call` to the current bundle if possible, and otherwise sends it on its own.
   func gather(_ call: PeerCall) {
     if !bundle.hasRoom(for: call) { sendBundle() }
-    guard current?.takesBundles == true, bundle.hasRoom(for: call) else { return send(call) }
+    guard current?.supportsBundles == true, bundle.hasRoom(for: call) else { return send(call) }
     if bundle.calls.isEmpty { loop.eventLoop.assumeIsolated().execute { self.sendBundle() } }
     bundle.add(call)
   }
@@ -230,7 +230,7 @@ final class PeerLink {
     }
     guard waiting.count < Self.waitingMax,
       waitingBytes + transfer.bodyBytes <= Self.waitingBytesMax
-    else { return loop.refuse(transfer, "too much data is queued for the connection to the peer") }
+    else { return loop.reject(transfer, "too much data is queued for the connection to the peer") }
     waiting.append(transfer)
     waitingBytes += transfer.bodyBytes
     connect()
@@ -268,7 +268,7 @@ final class PeerLink {
 
   func ready(_ connection: PeerConnection) {
     failures = 0
-    if loop.book.note(node, isReached: true) {
+    if loop.directory.record(node, isReached: true) {
       loop.logger.notice("a peer node is reachable over HTTP again", metadata: ["other": "\(node)"])
     }
     for transfer in takeWaiting() where !transfer.isOver { send(transfer) }
@@ -286,7 +286,7 @@ final class PeerLink {
     guard connection === current else { return }
     current = nil
     if wasReady { return connect() }
-    if failures == 0, loop.book.note(node, isReached: false) {
+    if failures == 0, loop.directory.record(node, isReached: false) {
       loop.logger.warning(
         """
         a peer node is unreachable over HTTP, so requests for its resources fail on this node; if \
@@ -299,7 +299,7 @@ final class PeerLink {
     for transfer in takeWaiting() { transfer.end(.unreachable("\(node): \(reason)")) }
   }
 
-  /// Closes the link for good, because the node has left or changed its address.
+  /// Closes the link permanently, because the node has left or changed its address.
   func close(_ reason: String) {
     nextAttempt = .distantFuture
     for connection in retiring + [current].compactMap(\.self) { connection.close(reason) }
@@ -316,7 +316,7 @@ final class PeerLink {
 final class PeerLoop {
   let eventLoop: any EventLoop
   let logger: Logger
-  let book: PeerDirectory
+  let directory: PeerDirectory
   lazy var library = HTTP2Library(isServer: false)
   lazy var fields = HTTP2Fields()
   lazy var tlsMethod = TLSBIOMethod()
@@ -328,9 +328,9 @@ final class PeerLoop {
 
   static func ticks(_ time: TimeAmount) -> Int { Int(time.nanoseconds / tick.nanoseconds) }
 
-  init(_ eventLoop: any EventLoop, _ book: PeerDirectory, _ logger: Logger) {
+  init(_ eventLoop: any EventLoop, _ directory: PeerDirectory, _ logger: Logger) {
     self.eventLoop = eventLoop
-    self.book = book
+    self.directory = directory
     self.logger = logger
   }
 
@@ -344,7 +344,7 @@ final class PeerLoop {
   /// Fails `transfer` and returns nil if the node's address is unknown.
   private func link(for transfer: PeerTransfer, to node: NodeID) -> PeerLink? {
     guard let link = link(to: node) else {
-      refuse(transfer, "the address of \(node) is unknown")
+      reject(transfer, "the address of \(node) is unknown")
       return nil
     }
     if !isTicking { scheduleTick() }
@@ -353,20 +353,20 @@ final class PeerLoop {
 
   private func link(to node: NodeID) -> PeerLink? {
     if let link = links[node] { return link }
-    guard let address = book.address(of: node) else { return nil }
+    guard let address = directory.address(of: node) else { return nil }
     let link = PeerLink(node, at: address, on: self)
     links[node] = link
     return link
   }
 
   /// Fails `transfer` asynchronously, so that its sender is not called back reentrantly.
-  func refuse(_ transfer: PeerTransfer, _ reason: String) {
+  func reject(_ transfer: PeerTransfer, _ reason: String) {
     eventLoop.assumeIsolated().execute { transfer.end(.unreachable(reason)) }
   }
 
   /// Closes the links to nodes that have left or changed their address.
-  func knownChanged() {
-    for (node, link) in links where book.address(of: node) != link.address {
+  func addressesChanged() {
+    for (node, link) in links where directory.address(of: node) != link.address {
       links[node] = nil
       link.close("\(node) is no longer at this address")
     }
@@ -414,22 +414,22 @@ class PeerTransfer {
   var status = 0
   var headers = Headers()
   /// The response bytes that have arrived and have not been consumed.
-  var answer = ByteBuffer()
-  var answerBytesExpected: Int?
-  var answerBytesSeen = 0
+  var response = ByteBuffer()
+  var responseBytesExpected: Int?
+  var responseBytesSeen = 0
   /// Whether the whole response has arrived.
-  var isAnswered = false
+  var isResponseComplete = false
   var isWindowWide = false
   /// Events that have not been delivered to the subclass yet.
-  var news: News = []
+  var pendingEvents: Events = []
 
-  struct News: OptionSet {
+  struct Events: OptionSet {
     let rawValue: UInt8
-    static let head = News(rawValue: 1)
-    static let body = News(rawValue: 2)
+    static let head = Events(rawValue: 1)
+    static let body = Events(rawValue: 2)
     /// The response has no body.
-    static let onlyHead = News(rawValue: 4)
-    static let end = News(rawValue: 8)
+    static let onlyHead = Events(rawValue: 4)
+    static let end = Events(rawValue: 8)
   }
   var error: PeerError?
 
@@ -447,7 +447,7 @@ class PeerTransfer {
 
   func takeBody(_ count: Int) -> ByteBuffer {
     guard let slice = body.readSlice(length: count) else {
-      preconditionFailure("\(count) bytes asked of \(body.readableBytes)")
+      preconditionFailure("\(count) bytes requested of \(body.readableBytes)")
     }
     return slice
   }
@@ -455,9 +455,9 @@ class PeerTransfer {
   /// Called once `session` and `stream` are set.
   func taken() {}
   /// Called once `status` and `headers` are set.
-  func answerBegan(isWhole: Bool) {}
-  /// Called when data has been appended to `answer`.
-  func answerGrew() {}
+  func responseStarted(isWhole: Bool) {}
+  /// Called when data has been appended to `response`.
+  func responseDataArrived() {}
   /// Called once, as the last callback. A nil error means that the response is complete.
   func ended(_ error: PeerError?) {}
 
@@ -479,11 +479,11 @@ class PeerTransfer {
   }
 
   func deliverEvents() {
-    let news = news
-    self.news = []
-    if news.contains(.head), !isOver { answerBegan(isWhole: news.contains(.onlyHead)) }
-    if news.contains(.body), !isOver { answerGrew() }
-    if news.contains(.end) { end(error) }
+    let pendingEvents = pendingEvents
+    self.pendingEvents = []
+    if pendingEvents.contains(.head), !isOver { responseStarted(isWhole: pendingEvents.contains(.onlyHead)) }
+    if pendingEvents.contains(.body), !isOver { responseDataArrived() }
+    if pendingEvents.contains(.end) { end(error) }
   }
 }
 
@@ -500,8 +500,8 @@ final class PeerCall: PeerTransfer {
   }
 
   /// Completes a call that was sent in a bundle.
-  func answered(by message: ByteBuffer) {
-    (status, answer) = (200, message)
+  func responded(by message: ByteBuffer) {
+    (status, response) = (200, message)
     end(nil)
   }
 
@@ -509,7 +509,7 @@ final class PeerCall: PeerTransfer {
     if let error {
       reply(.failure(error))
     } else if status == 200 {
-      reply(.success(answer))
+      reply(.success(response))
     } else {
       // A processed message always gets status 200, so this one was rejected without any effect.
       reply(.failure(.unreachable("the peer rejected the message (status \(status))")))
@@ -518,7 +518,7 @@ final class PeerCall: PeerTransfer {
 }
 
 /// A call with one request message and a stream of length-prefixed response messages.
-final class PeerFeed: PeerTransfer {
+final class PeerStreamCall: PeerTransfer {
   private let receive: (PeerEvent) -> Void
   static let messageBytesMax = 64 << 20
 
@@ -530,39 +530,39 @@ final class PeerFeed: PeerTransfer {
     super.init(PeerRequestHead(target: path), message, deadline: deadline)
   }
 
-  override func answerGrew() {
+  override func responseDataArrived() {
     guard status == 200 else { return }
     while !isOver,
-      let length = answer.getInteger(
-        at: answer.readerIndex, endianness: .little, as: UInt32.self)
+      let length = response.getInteger(
+        at: response.readerIndex, endianness: .little, as: UInt32.self)
     {
       guard length <= Self.messageBytesMax else {
         session?.reset(self)
         return end(.lost("the peer sent an oversized message of \(length) bytes"))
       }
       let count = Int(length)
-      guard answer.readableBytes >= 4 + count else {
-        makeRoom(4 + count)
+      guard response.readableBytes >= 4 + count else {
+        reserve(4 + count)
         return
       }
-      answer.moveReaderIndex(forwardBy: 4)
-      receive(.message(answer.readSlice(length: count)!))
+      response.moveReaderIndex(forwardBy: 4)
+      receive(.message(response.readSlice(length: count)!))
     }
-    if answer.readableBytes == 0 { answer = ByteBuffer() }
+    if response.readableBytes == 0 { response = ByteBuffer() }
   }
 
   /// Moves an incomplete message to its own buffer, because earlier messages are slices of the current one.
-  private func makeRoom(_ count: Int) {
-    if answer.readerIndex == 0, answer.capacity >= count { return }
+  private func reserve(_ count: Int) {
+    if response.readerIndex == 0, response.capacity >= count { return }
     var buffer = ByteBufferAllocator().buffer(capacity: count)
-    buffer.writeBuffer(&answer)
-    answer = buffer
+    buffer.writeBuffer(&response)
+    response = buffer
   }
 
   override func ended(_ error: PeerError?) {
     if error == nil, status != 200 {
       receive(.ended(.unreachable("the peer rejected the streaming request (status \(status))")))
-    } else if error == nil, answer.readableBytes > 0 {
+    } else if error == nil, response.readableBytes > 0 {
       receive(.ended(.lost("the peer sent an incomplete message")))
     } else {
       receive(.ended(error))

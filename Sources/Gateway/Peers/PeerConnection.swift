@@ -12,7 +12,7 @@ final class PeerConnection: ChannelInboundHandler {
   private enum Stage {
     case connecting
     /// Connected, with mutual authentication in progress.
-    case greeting
+    case handshaking
     case ready
     case closed
   }
@@ -28,16 +28,16 @@ final class PeerConnection: ChannelInboundHandler {
   private var isWritable = true
   private var isDirty = false
   /// Whether the peer has confirmed that it supports `PeerBundle`.
-  private(set) var takesBundles = false
+  private(set) var supportsBundles = false
   /// Ticks since the last input, counted only while requests are in flight.
   private var silentTicks = 0
-  private var greetingTicks = 0
+  private var handshakeTicks = 0
   private var reason = "the peer closed the connection"
   let authority: String
   let isTLS: Bool
 
   private static let connectTime = TimeAmount.seconds(2)
-  private static let greetingTicksMax = PeerLoop.ticks(.seconds(3))
+  private static let handshakeTicksMax = PeerLoop.ticks(.seconds(3))
   /// The silence after which a PING is sent.
   private static let pingTicks = PeerLoop.ticks(.milliseconds(500))
   /// The silence after which the connection is closed.
@@ -56,7 +56,7 @@ final class PeerConnection: ChannelInboundHandler {
 
   func open() {
     if isTLS {
-      guard let certificates = loop.book.certificates else {
+      guard let certificates = loop.directory.certificates else {
         return later { $0.close("the peer uses TLS, but this node has no certificate") }
       }
       tls = TLSSession(certificates.peerContext, bio: loop.tlsMethod, isClient: true)
@@ -82,62 +82,62 @@ final class PeerConnection: ChannelInboundHandler {
   func channelActive(context: ChannelHandlerContext) {
     guard case .connecting = stage else { return context.close(promise: nil) }
     self.context = context
-    stage = .greeting
+    stage = .handshaking
     tls?.start()
-    greet()
+    startHandshake()
     markDirty()
   }
 
   /// Starts the handshake, in which each side proves for this connection that it has the cluster key.
-  private func greet() {
+  private func startHandshake() {
     let nonce = SecretBytes.generate(count: PeerChallenge.nonceBytes)
-    let me = loop.book.node
-    ask(PeerPath.hello, PeerChallenge.writeHello(me, nonce)) { connection, answer in
-      guard answer.readableBytes == PeerChallenge.nonceBytes, let binding = connection.binding
+    let me = loop.directory.node
+    call(PeerPath.hello, PeerChallenge.writeHello(me, nonce)) { connection, response in
+      guard response.readableBytes == PeerChallenge.nonceBytes, let binding = connection.binding
       else { return connection.close("the peer did not respond as a Millrace node") }
       connection.prove(
-        PeerChallenge(caller: me, callerNonce: nonce, calledNonce: Array(buffer: answer)), binding)
+        PeerChallenge(caller: me, callerNonce: nonce, calledNonce: Array(buffer: response)), binding)
     }
   }
 
   private var binding: [UInt8]? { tls == nil ? [] : tls?.binding }
 
   private func prove(_ challenge: PeerChallenge, _ binding: [UInt8]) {
-    let key = loop.book.secret.keys[0]
+    let key = loop.directory.secret.keys[0]
     let node = link.node
     func proof(_ side: PeerChallenge.Side) -> [UInt8] {
       challenge.proof(of: side, to: node, binding: binding, with: key)
     }
     let expected = proof(.called)
-    ask(PeerPath.proof, ByteBuffer(bytes: proof(.caller))) { connection, answer in
-      guard HMACKey.areEqual(Array(buffer: answer), expected) else {
+    call(PeerPath.proof, ByteBuffer(bytes: proof(.caller))) { connection, response in
+      guard HMACKey.areEqual(Array(buffer: response), expected) else {
         return connection.close("the peer does not have the cluster key")
       }
       connection.stage = .ready
-      connection.askForBundles()
+      connection.probeBundleSupport()
       connection.link.ready(connection)
     }
   }
 
-  private func askForBundles() {
+  private func probeBundleSupport() {
     if session.isRetiring { return }
     session.send(
       PeerCall(PeerPath.calls, ByteBuffer(), deadline: .distantFuture) { [weak self] result in
-        if case .success = result { self?.takesBundles = true }
+        if case .success = result { self?.supportsBundles = true }
       })
   }
 
-  private func ask(
+  private func call(
     _ path: String, _ body: ByteBuffer,
-    _ answered: @escaping (PeerConnection, ByteBuffer) -> Void
+    _ responded: @escaping (PeerConnection, ByteBuffer) -> Void
   ) {
     // The peer's GOAWAY may have arrived in the same read as its previous response.
     guard !session.isRetiring else { return close("the peer is not accepting new connections") }
     session.send(
       PeerCall(path, body, deadline: .distantFuture) { [weak self] result in
-        guard let self, case .greeting = stage else { return }
+        guard let self, case .handshaking = stage else { return }
         switch result {
-        case .success(let answer): answered(self, answer)
+        case .success(let response): responded(self, response)
         case .failure:
           close("the peer did not authenticate this node; check that both use the same cluster key")
         }
@@ -214,9 +214,9 @@ final class PeerConnection: ChannelInboundHandler {
   func ticked(_ now: NIODeadline) {
     switch stage {
     case .connecting, .closed: return
-    case .greeting:
-      greetingTicks += 1
-      if greetingTicks > Self.greetingTicksMax { close("the handshake with the peer timed out") }
+    case .handshaking:
+      handshakeTicks += 1
+      if handshakeTicks > Self.handshakeTicksMax { close("the handshake with the peer timed out") }
     case .ready:
       session.expire(now)
       if session.isIdle {

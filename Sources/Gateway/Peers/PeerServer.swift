@@ -14,8 +14,8 @@ struct PeerServices: Sendable {
 final class PeerServer {
   private let services: PeerServices
   private unowned let loop: GatewayLoop
-  private var streams = SlotList<PeerStreamAnswer>()
-  private var passed = SlotList<ForwardedRequest>()
+  private var streams = SlotList<PeerStreamResponse>()
+  private var forwarded = SlotList<ForwardedRequest>()
   private static let plain = Headers()
 
   init(_ services: PeerServices, on loop: GatewayLoop) {
@@ -25,13 +25,13 @@ final class PeerServer {
 
   /// Whether a `/_node/` request from an unauthenticated peer may be read. Only small handshake requests may.
   static func admits(_ head: RequestHead, contentLength: Int?) -> Bool {
-    head.isHTTP2 && (contentLength ?? .max) <= greetingBytesMax && isGreeting(head)
+    head.isHTTP2 && (contentLength ?? .max) <= handshakeBytesMax && isHandshake(head)
   }
 
-  private static let greetingBytesMax = 512
+  private static let handshakeBytesMax = 512
 
   /// Web pages cannot send a handshake request, because browsers add `Origin` to every POST.
-  private static func isGreeting(_ head: RequestHead) -> Bool {
+  private static func isHandshake(_ head: RequestHead) -> Bool {
     head.method == "POST" && head.headers["origin"] == nil
       && (head.path == PeerPath.hello || head.path == PeerPath.proof)
   }
@@ -41,11 +41,11 @@ final class PeerServer {
   func answers(_ exchange: any Exchange) -> Bool {
     guard let caller = exchange.caller else { return false }
     let head = exchange.request
-    guard caller.node != nil else { return Self.isGreeting(head) && greet(exchange, caller) }
+    guard caller.node != nil else { return Self.isHandshake(head) && handshake(exchange, caller) }
     guard head.method == "POST" else { return false }
     switch head.path {
     case PeerPath.call: call(exchange)
-    case PeerPath.calls: PeerBundleAnswer.give(to: exchange, by: services.host, on: loop.executor)
+    case PeerPath.calls: PeerBundleResponse.serve(to: exchange, by: services.host, on: loop.executor)
     case PeerPath.stream: stream(exchange)
     case PeerPath.ticket:
       let isFresh = loop.gateway.tickets.use(
@@ -62,7 +62,7 @@ final class PeerServer {
 
   // MARK: Authentication
 
-  private func greet(_ exchange: any Exchange, _ caller: Caller) -> Bool {
+  private func handshake(_ exchange: any Exchange, _ caller: Caller) -> Bool {
     if caller.isRefused { return false }
     if exchange.request.path == PeerPath.hello {
       let nonce = SecretBytes.generate(count: PeerChallenge.nonceBytes)
@@ -73,15 +73,15 @@ final class PeerServer {
     }
     guard let challenge = caller.challenge, let binding = caller.binding else { return false }
     caller.challenge = nil
-    let book = services.clients.book
+    let directory = services.clients.directory
     let proof = Array(buffer: exchange.body)
     // Try every key, so that timing does not reveal which one matched.
-    var right: HMACKey?
-    for key in book.secret.keys {
-      let expected = challenge.proof(of: .caller, to: book.node, binding: binding, with: key)
-      if HMACKey.areEqual(proof, expected), right == nil { right = key }
+    var matchingKey: HMACKey?
+    for key in directory.secret.keys {
+      let expected = challenge.proof(of: .caller, to: directory.node, binding: binding, with: key)
+      if HMACKey.areEqual(proof, expected), matchingKey == nil { matchingKey = key }
     }
-    guard let right else {
+    guard let matchingKey else {
       caller.isRefused = true
       loop.gateway.logger.warning(
         "a peer failed to authenticate as a node of this cluster",
@@ -89,24 +89,24 @@ final class PeerServer {
       return false
     }
     caller.prove(challenge.caller) {
-      book.secret.keys.contains { key in
+      directory.secret.keys.contains { key in
         HMACKey.areEqual(
-          proof, challenge.proof(of: .caller, to: book.node, binding: binding, with: key))
+          proof, challenge.proof(of: .caller, to: directory.node, binding: binding, with: key))
       }
     }
     exchange.respond(
       200, Self.plain,
       ByteBuffer(
-        bytes: challenge.proof(of: .called, to: book.node, binding: binding, with: right)))
+        bytes: challenge.proof(of: .called, to: directory.node, binding: binding, with: matchingKey)))
     return true
   }
 
   // MARK: Calls
 
   private func call(_ exchange: any Exchange) {
-    let asked = Confined(exchange, to: loop.executor)
+    let confined = Confined(exchange, to: loop.executor)
     services.host.answer(exchange.body, on: loop.executor) { answer in
-      _ = asked.value.respond(200, PeerServer.plain, answer)
+      _ = confined.value.respond(200, PeerServer.plain, answer)
     }
   }
 
@@ -115,7 +115,7 @@ final class PeerServer {
       exchange.respond(503, Self.plain, nil)
       return
     }
-    let answer = PeerStreamAnswer(exchange) { [self] in streams.remove($0) }
+    let answer = PeerStreamResponse(exchange) { [self] in streams.remove($0) }
     streams.compact()
     streams.add(answer)
     answer.start(services.host, on: loop.executor)
@@ -126,7 +126,7 @@ final class PeerServer {
   /// Forwards `request` to the node that owns its resource. Returns false if it must be served locally.
   /// - Throws: `stopping`, or `owner_moved` if the request was already forwarded once. That prevents forwarding loops,
   ///   and the first node then looks up the owner again.
-  func passesOn(_ request: Request, _ route: Route) throws(Problem) -> Bool {
+  func forwards(_ request: Request, _ route: Route) throws(Problem) -> Bool {
     guard let journal = request.journal(of: route) else { return false }
     if case .here = services.home(journal) { return false }
     if request.isForwarded {
@@ -136,39 +136,39 @@ final class PeerServer {
     // Start no new reads during shutdown. Local read handlers make the same check.
     if loop.tails.isDraining, request.head.method == "GET" { throw Problem.stopping }
     if request.metered != nil, try route.staysOpen?(request) == true { try request.countLive() }
-    passed.compact()
-    let passing = ForwardedRequest(request, route, services) { [self] in passed.remove($0) }
-    passed.add(passing)
-    passing.start()
+    forwarded.compact()
+    let forwarding = ForwardedRequest(request, route, services) { [self] in forwarded.remove($0) }
+    forwarded.add(forwarding)
+    forwarding.start()
     return true
   }
 
   /// Aborts all streams at shutdown, so that their readers reconnect to another node.
   func drain() {
-    for slot in 0..<streams.end { streams[slot]?.breakOff() }
-    for slot in 0..<passed.end { passed[slot]?.drain() }
+    for slot in 0..<streams.end { streams[slot]?.abort() }
+    for slot in 0..<forwarded.end { forwarded[slot]?.drain() }
   }
 }
 
 /// A streamed response to another node, as a sequence of length-prefixed messages.
-final class PeerStreamAnswer: SlotListMember {
+final class PeerStreamResponse: SlotListMember {
   var listSlot = 0
   private let exchange: any Exchange
-  private let left: (PeerStreamAnswer) -> Void
+  private let onEnd: (PeerStreamResponse) -> Void
   private var stream: PeerStream?
   private var isOver = false
   /// A peer that falls this far behind is disconnected, and resumes from its last position.
   private static let unsentBytesMax = 16 << 20
 
-  init(_ exchange: any Exchange, left: @escaping (PeerStreamAnswer) -> Void) {
+  init(_ exchange: any Exchange, onEnd: @escaping (PeerStreamResponse) -> Void) {
     self.exchange = exchange
-    self.left = left
+    self.onEnd = onEnd
   }
 
   func start(_ host: any PeerHost, on executor: any Executor) {
     let message = exchange.body
     exchange.start(200, Headers())
-    exchange.onClose = { [self] in leave() }
+    exchange.onClose = { [self] in close() }
     let answer = Confined(self, to: executor)
     let stream = host.stream(message, on: executor) { answer.value.send($0) }
     if isOver { stream.cancel() } else { self.stream = stream }
@@ -179,29 +179,29 @@ final class PeerStreamAnswer: SlotListMember {
     guard let message else {
       // The stream has ended by itself, so it needs no cancellation.
       stream = nil
-      leave()
+      close()
       return exchange.finish()
     }
-    if exchange.unsentBytes > Self.unsentBytesMax { return breakOff() }
+    if exchange.unsentBytes > Self.unsentBytesMax { return abort() }
     var length = ByteBuffer()
     length.writeInteger(UInt32(message.readableBytes), endianness: .little)
     exchange.write(BodyChunk(unframed: length))
     if message.readableBytes > 0 { exchange.write(BodyChunk(unframed: message)) }
   }
 
-  func breakOff() {
+  func abort() {
     if isOver { return }
-    leave()
+    close()
     exchange.abort()
   }
 
-  private func leave() {
+  private func close() {
     if isOver { return }
     isOver = true
     exchange.onClose = nil
     stream?.cancel()
     stream = nil
-    left(self)
+    onEnd(self)
   }
 }
 
@@ -234,7 +234,7 @@ public struct PeerSecret: Sendable {
   /// - Parameter clusterKeys: the keys of the membership key file, in order. Separate keys are derived from them, so
   ///   that neither protocol reveals anything about the other's keys.
   public init(clusterKeys: [[UInt8]]) {
-    precondition(!clusterKeys.isEmpty, "nodes without a key cannot tell each other from strangers")
+    precondition(!clusterKeys.isEmpty, "node authentication requires a key")
     keys = clusterKeys.map { key in
       HMACKey(
         KeyDerivation.hkdfSHA256(

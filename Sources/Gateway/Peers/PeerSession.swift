@@ -8,7 +8,7 @@ final class PeerSession: HTTP2Endpoint {
   private let fields: HTTP2Fields
   private var transfers: [Int32: PeerTransfer] = [:]
   /// The transfers with pending events, which are delivered after nghttp2 has returned.
-  private var fresh: [PeerTransfer] = []
+  private var withEvents: [PeerTransfer] = []
   private var isReceiving = false
   private var isPumping = false
   private(set) var isOver = false
@@ -21,7 +21,7 @@ final class PeerSession: HTTP2Endpoint {
   static let streamWindowBytes = 256 << 10
   static let wideWindowBytes = 8 << 20
   static let connectionWindowBytes = 64 << 20
-  static let answerBytesMax = 64 << 20
+  static let responseBytesMax = 64 << 20
   /// The output that one flush passes to the connection.
   static let pumpBytesMax = 256 << 10
   /// Stream IDs end at 2^31. A connection is replaced once it has used half of them.
@@ -45,7 +45,7 @@ final class PeerSession: HTTP2Endpoint {
   // MARK: Requests
 
   func send(_ transfer: PeerTransfer) {
-    precondition(!isOver && !isRetiring, "a request for a connection that takes none")
+    precondition(!isOver && !isRetiring, "the session no longer accepts requests")
     let head = transfer.head
     fields.add(":method", head.method)
     fields.add(":scheme", connection.isTLS ? "https" : "http")
@@ -137,15 +137,15 @@ final class PeerSession: HTTP2Endpoint {
     }
   }
 
-  private func note(_ transfer: PeerTransfer, _ news: PeerTransfer.News) {
-    if transfer.news.isEmpty { fresh.append(transfer) }
-    transfer.news.formUnion(news)
+  private func addEvents(_ transfer: PeerTransfer, _ pendingEvents: PeerTransfer.Events) {
+    if transfer.pendingEvents.isEmpty { withEvents.append(transfer) }
+    transfer.pendingEvents.formUnion(pendingEvents)
   }
 
   private func deliverEvents() {
-    while !fresh.isEmpty {
-      let delivering = fresh
-      fresh.removeAll(keepingCapacity: true)
+    while !withEvents.isEmpty {
+      let delivering = withEvents
+      withEvents.removeAll(keepingCapacity: true)
       for transfer in delivering { transfer.deliverEvents() }
     }
     closeIfDone()
@@ -174,7 +174,7 @@ final class PeerSession: HTTP2Endpoint {
     if name.first == UInt8(ascii: ":") {
       transfer.status = value.reduce(0) { $0 * 10 + Int($1 &- 48) }
     } else if FieldText.isWord(name, "content-length") {
-      transfer.answerBytesExpected = Int(decimal: String(decoding: value, as: UTF8.self))
+      transfer.responseBytesExpected = Int(decimal: String(decoding: value, as: UTF8.self))
     } else if transfer.keepsHeaders {
       transfer.headers.fields.append((FieldText.name(name), FieldText.value(value)))
     }
@@ -184,20 +184,20 @@ final class PeerSession: HTTP2Endpoint {
     // Reopen the connection's window at once, so that a slow client blocks only its own stream.
     _ = nghttp2_session_consume_connection(session, bytes.count)
     guard let transfer = transfers[stream] else { return }
-    transfer.answerBytesSeen += bytes.count
-    if transfer.answer.readableBytes + bytes.count > Self.answerBytesMax {
+    transfer.responseBytesSeen += bytes.count
+    if transfer.response.readableBytes + bytes.count > Self.responseBytesMax {
       reset(transfer)
-      transfer.error = .lost("the peer sent more than \(Self.answerBytesMax) bytes at once")
-      return note(transfer, .end)
+      transfer.error = .lost("the peer sent more than \(Self.responseBytesMax) bytes at once")
+      return addEvents(transfer, .end)
     }
-    if transfer.answer.capacity == 0, let expected = transfer.answerBytesExpected {
-      transfer.answer.reserveCapacity(min(expected, Self.answerBytesMax))
+    if transfer.response.capacity == 0, let expected = transfer.responseBytesExpected {
+      transfer.response.reserveCapacity(min(expected, Self.responseBytesMax))
     }
-    transfer.answer.writeBytes(bytes)
-    note(transfer, .body)
+    transfer.response.writeBytes(bytes)
+    addEvents(transfer, .body)
     guard transfer.isEager else { return }
     _ = nghttp2_session_consume_stream(session, stream, bytes.count)
-    if !transfer.isWindowWide, transfer.answerBytesSeen > Self.streamWindowBytes / 4 {
+    if !transfer.isWindowWide, transfer.responseBytesSeen > Self.streamWindowBytes / 4 {
       transfer.isWindowWide = true
       _ = nghttp2_session_set_local_window_size(
         session, Self.noFlags, stream, Int32(Self.wideWindowBytes))
@@ -209,14 +209,14 @@ final class PeerSession: HTTP2Endpoint {
     switch nghttp2_frame_type(UInt32(frame.hd.type)) {
     case NGHTTP2_HEADERS:
       guard let transfer = transfers[frame.hd.stream_id] else { return }
-      if endsStream { transfer.isAnswered = true }
-      if frame.headers.cat != NGHTTP2_HCAT_HEADERS || transfer.answerBytesSeen == 0,
+      if endsStream { transfer.isResponseComplete = true }
+      if frame.headers.cat != NGHTTP2_HCAT_HEADERS || transfer.responseBytesSeen == 0,
         transfer.status >= 200
       {
-        note(transfer, endsStream ? [.head, .onlyHead] : .head)
+        addEvents(transfer, endsStream ? [.head, .onlyHead] : .head)
       }
     case NGHTTP2_DATA:
-      if endsStream { transfers[frame.hd.stream_id]?.isAnswered = true }
+      if endsStream { transfers[frame.hd.stream_id]?.isResponseComplete = true }
     case NGHTTP2_GOAWAY: retire()
     default: break
     }
@@ -225,13 +225,13 @@ final class PeerSession: HTTP2Endpoint {
   /// A stream that was refused, or that follows the last stream in a GOAWAY, was not processed (RFC 9113 §8.7).
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
     guard let transfer = transfers.removeValue(forKey: stream) else { return }
-    if !transfer.isAnswered {
+    if !transfer.isResponseComplete {
       transfer.error =
         error == NGHTTP2_REFUSED_STREAM.rawValue
         ? .unreachable("the peer accepts no more requests on this connection")
         : Self.failure(of: transfer, "the peer aborted its response (HTTP/2 error \(error))")
     }
-    note(transfer, .end)
+    addEvents(transfer, .end)
   }
 
   // MARK: Output
@@ -280,7 +280,7 @@ final class PeerSession: HTTP2Endpoint {
       let transfer = transfers.removeValue(forKey: frame.hd.stream_id)
     else { return }
     transfer.error = .unreachable("the peer accepts no more requests on this connection")
-    note(transfer, .end)
+    addEvents(transfer, .end)
   }
 
   /// Fails all transfers once the connection has closed.
@@ -288,8 +288,8 @@ final class PeerSession: HTTP2Endpoint {
     if isOver { return }
     isOver = true
     deliverEvents()
-    let gone = transfers.values.sorted { $0.stream < $1.stream }
+    let failed = transfers.values.sorted { $0.stream < $1.stream }
     transfers = [:]
-    for transfer in gone { transfer.end(Self.failure(of: transfer, reason)) }
+    for transfer in failed { transfer.end(Self.failure(of: transfer, reason)) }
   }
 }

@@ -27,7 +27,7 @@ final class Connection: ChannelInboundHandler {
   private var state = ConnectionState.open
   /// Whether the session may still process requests.
   var isServing: Bool { state.isServing }
-  private var isRefused = false
+  private var isRejected = false
   /// The channel holds more than its high watermark, because the peer is not reading fast enough.
   private(set) var isOutputBlocked = false
   private var isReadingPaused = false
@@ -86,18 +86,18 @@ final class Connection: ChannelInboundHandler {
     openTick = loop.tick
     let isAdmitted = loop.opened(self)
     wake(at: loop.tick + loop.ticks(min(loop.limits.headTime, loop.limits.writeStallTime)))
-    if !isAdmitted { refuse() }
+    if !isAdmitted { rejectOverLimit() }
   }
 
   /// Rejects a connection above the limit. The client gets a 503 unless the port uses TLS or too many other rejections
   /// are in progress.
-  private func refuse() {
-    isRefused = true
-    if loop.certificates != nil || loop.refusedOpen > LoopState.refusedOpenMax {
+  private func rejectOverLimit() {
+    isRejected = true
+    if loop.certificates != nil || loop.rejectedOpen > LoopState.rejectedOpenMax {
       abort()
       return
     }
-    refusing(.tooManyConnections(countMax: loop.limits.connectionsMax))
+    reject(.tooManyConnections(countMax: loop.limits.connectionsMax))
     guard loop.hasManyRejected else { return }
     // The descriptor is needed for the next 503, so this client does not get the full linger time.
     loop.eventLoop.assumeIsolated().scheduleTask(in: .milliseconds(100)) { [weak self] in
@@ -105,27 +105,27 @@ final class Connection: ChannelInboundHandler {
     }
   }
 
-  private func refusing(_ problem: TransportProblem) {
-    let refusal = HTTP1Session(connection: self, loop: loop)
-    session = .http1(refusal)
-    refusal.fail(problem)
+  private func reject(_ problem: TransportProblem) {
+    let rejection = HTTP1Session(connection: self, loop: loop)
+    session = .http1(rejection)
+    rejection.fail(problem)
   }
 
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
     let bytes = unwrapInboundIn(data)
     loop.counters.bytesIn += bytes.readableBytes
-    takeIncoming()
-    guard bytes.readableBytes <= Self.postponedBytesMax else { return take(bytes) }
+    processIncoming()
+    guard bytes.readableBytes <= Self.deferredBytesMax else { return take(bytes) }
     incoming = bytes
     loop.markRead(self)
   }
 
   /// Input up to this size is processed after all ready sockets have been read, so that kernel code and server code
   /// each stay in the CPU caches for longer. Larger input is processed at once, while it is still cached.
-  private static let postponedBytesMax = 4 << 10
+  private static let deferredBytesMax = 4 << 10
 
   /// Processes deferred input. Called at the end of the event-loop iteration, and before any later event is handled.
-  func takeIncoming() {
+  func processIncoming() {
     if let bytes = incoming.take() { take(bytes) }
   }
 
@@ -177,18 +177,18 @@ final class Connection: ChannelInboundHandler {
         // Process the same bytes again, now through TLS.
         take(held)
       } else {
-        refusing(.plainTextOnTLSPort)
+        reject(.plainTextOnTLSPort)
       }
       return
     }
     let preface: StaticString = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
     let count = min(held.readableBytes, preface.utf8CodeUnitCount)
-    let isAlike = held.withUnsafeReadableBytes { bytes in
+    let matchesPreface = held.withUnsafeReadableBytes { bytes in
       (0..<count).allSatisfy { bytes[$0] == preface.utf8Start[$0] }
     }
-    if isAlike, count < preface.utf8CodeUnitCount {
+    if matchesPreface, count < preface.utf8CodeUnitCount {
       session = .sniffing(held)
-    } else if isAlike {
+    } else if matchesPreface {
       let http2 = HTTP2Session(connection: self, loop: loop)
       session = .http2(http2)
       http2.receive(held)
@@ -219,7 +219,7 @@ final class Connection: ChannelInboundHandler {
 
   func userInboundEventTriggered(context: ChannelHandlerContext, event: Any) {
     guard let event = event as? ChannelEvent, event == .inputClosed else { return }
-    takeIncoming()
+    processIncoming()
     inputEnded()
   }
 
@@ -237,7 +237,7 @@ final class Connection: ChannelInboundHandler {
 
   func errorCaught(context: ChannelHandlerContext, error: any Error) {
     loop.logger.debug("connection error", metadata: ["error": "\(error)"])
-    takeIncoming()
+    processIncoming()
     abort()
   }
 
@@ -245,7 +245,7 @@ final class Connection: ChannelInboundHandler {
     state.channelClosed()
     incoming = nil
     outgoing = ByteBuffer()
-    holdAnswer(-heldAnswerBytes)
+    countHeldResponse(-heldAnswerBytes)
     let ended = session
     session = .gone
     switch ended {
@@ -253,7 +253,7 @@ final class Connection: ChannelInboundHandler {
     case .http2(let session): session.closed()
     case .sniffing, .gone: break
     }
-    loop.closed(self, wasRefused: isRefused)
+    loop.closed(self, wasRejected: isRejected)
     self.context = nil
     channel = nil
   }
@@ -316,7 +316,7 @@ final class Connection: ChannelInboundHandler {
   private func queue(_ buffer: ByteBuffer) {
     queuedBytes += buffer.readableBytes
     loop.counters.bytesOut += buffer.readableBytes
-    if buffer.readableBytes > Self.smallBytes { holdAnswer(buffer.readableBytes) }
+    if buffer.readableBytes > Self.smallBytes { countHeldResponse(buffer.readableBytes) }
     isChannelHolding = true
     context?.write(wrapOutboundOut(buffer), promise: nil)
   }
@@ -334,13 +334,13 @@ final class Connection: ChannelInboundHandler {
   /// Buffers up to this size do not count towards the response memory budget. Pausing input is enough to bound them.
   static let smallBytes = 16 << 10
 
-  private func holdAnswer(_ bytes: Int) {
+  private func countHeldResponse(_ bytes: Int) {
     heldAnswerBytes += bytes
     loop.counters.heldAnswerBytes += bytes
   }
 
   private func recountHeld() {
-    if heldAnswerBytes > 0 { holdAnswer(channelUnsentBytes - heldAnswerBytes) }
+    if heldAnswerBytes > 0 { countHeldResponse(channelUnsentBytes - heldAnswerBytes) }
   }
 
   func markDirty() {
@@ -477,7 +477,7 @@ final class Connection: ChannelInboundHandler {
 
   /// The server is stopping: the session finishes the requests in flight and then closes.
   func drain() {
-    takeIncoming()
+    processIncoming()
     guard state.isServing else { return }
     switch session {
     case .http1(let session): session.drain()
@@ -496,7 +496,7 @@ final class Connection: ChannelInboundHandler {
   }
 
   func due(stamp: UInt64) {
-    takeIncoming()
+    processIncoming()
     guard stamp == wakeStamp, context != nil else { return }
     wakeTick = .max
     let now = loop.tick

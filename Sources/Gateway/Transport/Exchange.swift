@@ -41,12 +41,12 @@ public struct RequestHead: Sendable {
 
     init(_ parts: consuming Parts) {
       isHEAD = parts.method == "HEAD"
-      requestID = parts.headers[RequestID.name].flatMap { RequestID.isSane($0) ? $0 : nil }
+      requestID = parts.headers[RequestID.name].flatMap { RequestID.isValid($0) ? $0 : nil }
       self.parts = parts
     }
   }
   private var box: Box
-  /// This request's `content-length` if the box is shared with an earlier request (see `KnownHeads`), otherwise 0.
+  /// This request's `content-length` if the box is shared with an earlier request (see `HeaderCache`), otherwise 0.
   private var bodyBytes = 0
   private var parts: Parts {
     get {
@@ -73,9 +73,9 @@ public struct RequestHead: Sendable {
   /// Returns the cached `HeadInfo`, and calls `make` to compute it on first use.
   func reading(_ make: () -> HeadInfo) -> HeadInfo {
     if let known = box.reading.withLock({ $0 }) { return known }
-    let made = make()
-    box.reading.withLock { $0 = made }
-    return made
+    let info = make()
+    box.reading.withLock { $0 = info }
+    return info
   }
 
   /// The method exactly as the client sent it, such as "GET".
@@ -97,9 +97,9 @@ public struct RequestHead: Sendable {
     get {
       var headers = box.parts.headers
       if bodyBytes > 0,
-        let place = headers.fields.firstIndex(where: { $0.name == "content-length" })
+        let index = headers.fields.firstIndex(where: { $0.name == "content-length" })
       {
-        headers.fields[place].value = String(bodyBytes)
+        headers.fields[index].value = String(bodyBytes)
       }
       return headers
     }
@@ -162,7 +162,7 @@ public struct BodyChunk: Sendable {
     bytesHint: Int = 256, allocator: ByteBufferAllocator = .init(),
     _ write: (inout ByteBuffer) -> Void
   ) {
-    var buffer = Self.room(bytesHint, allocator)
+    var buffer = Self.makeBuffer(bytesHint, allocator)
     write(&buffer)
     precondition(buffer.writerIndex > Self.headBytes, "an empty chunk would end the body")
     self.init(framing: buffer)
@@ -173,12 +173,12 @@ public struct BodyChunk: Sendable {
     bytesHint: Int = 256, allocator: ByteBufferAllocator = .init(),
     _ write: (inout ByteBuffer) -> Void
   ) -> BodyChunk? {
-    var buffer = room(bytesHint, allocator)
+    var buffer = makeBuffer(bytesHint, allocator)
     write(&buffer)
     return buffer.writerIndex > headBytes ? BodyChunk(framing: buffer) : nil
   }
 
-  private static func room(_ bytesHint: Int, _ allocator: ByteBufferAllocator) -> ByteBuffer {
+  private static func makeBuffer(_ bytesHint: Int, _ allocator: ByteBufferAllocator) -> ByteBuffer {
     var buffer = allocator.buffer(capacity: bytesHint + headBytes + 2)
     buffer.writeRepeatingByte(UInt8(ascii: "0"), count: headBytes)
     return buffer
@@ -322,21 +322,21 @@ public final class OpenBody {
 
   /// The buffer limit for one body, and the lower limit that applies when all bodies use over half of their budget.
   private static let bytesMax = 512 << 10
-  private static let bytesMaxInNeed = 32 << 10
+  private static let bytesMaxUnderPressure = 32 << 10
   /// Smaller chunks are copied together, because each would otherwise keep a whole read buffer alive.
   private static let smallBytes = 4 << 10
 
   private let loop: LoopState?
-  private var pieces: [ByteBuffer] = []
+  private var chunks: [ByteBuffer] = []
   private var isLastOwn = false
   /// The bytes that have arrived and have not been taken.
   private(set) var count = 0
   private(set) var end: End?
-  private var isTelling = false
+  private var isNotifyScheduled = false
   /// Called asynchronously after data or the end of the body has arrived.
   var onArrival: (() -> Void)?
   /// Called when a full buffer has been emptied.
-  var onRoom: (() -> Void)?
+  var onCapacity: (() -> Void)?
   private var wasFull = false
   /// Bytes that the handler has taken but cannot process yet. They still count towards the memory budget.
   var keptBytes = 0 {
@@ -348,14 +348,14 @@ public final class OpenBody {
   /// Wraps a body that is already complete.
   init(whole: ByteBuffer) {
     loop = nil
-    pieces = [whole]
+    chunks = [whole]
     count = whole.readableBytes
     end = .whole
   }
 
   /// Whether the client may send more.
   var hasRoom: Bool {
-    let hasRoom = count < (isMemoryShort ? Self.bytesMaxInNeed : Self.bytesMax)
+    let hasRoom = count < (isMemoryShort ? Self.bytesMaxUnderPressure : Self.bytesMax)
     if !hasRoom { wasFull = true }
     return hasRoom
   }
@@ -363,48 +363,48 @@ public final class OpenBody {
   /// Whether request bodies use more than half of their budget.
   var isMemoryShort: Bool { loop?.isBodyMemoryShort ?? false }
 
-  func add(_ piece: ByteBuffer) {
-    let bytes = piece.readableBytes
+  func add(_ chunk: ByteBuffer) {
+    let bytes = chunk.readableBytes
     if bytes == 0 || end != nil { return }
     count += bytes
     loop?.counters.heldBodyBytes += bytes
     if bytes >= Self.smallBytes {
-      pieces.append(piece)
+      chunks.append(chunk)
       isLastOwn = false
     } else if isLastOwn {
-      pieces[pieces.count - 1].writeImmutableBuffer(piece)
+      chunks[chunks.count - 1].writeImmutableBuffer(chunk)
     } else {
-      pieces.append(ByteBuffer(bytes: piece.readableBytesView))
+      chunks.append(ByteBuffer(bytes: chunk.readableBytesView))
       isLastOwn = true
     }
-    tell()
+    notify()
   }
 
   func finish(_ end: End) {
     if self.end != nil { return }
     self.end = end
-    tell()
+    notify()
   }
 
-  private func tell() {
-    guard !isTelling, let loop else { return }
-    isTelling = true
+  private func notify() {
+    guard !isNotifyScheduled, let loop else { return }
+    isNotifyScheduled = true
     loop.eventLoop.assumeIsolated().execute { [self] in
-      isTelling = false
+      isNotifyScheduled = false
       onArrival?()
     }
   }
 
   /// Removes and returns all buffered chunks.
   func take() -> [ByteBuffer] {
-    let taken = pieces
-    pieces = []
+    let taken = chunks
+    chunks = []
     isLastOwn = false
     loop?.counters.heldBodyBytes -= count
     count = 0
     if wasFull {
       wasFull = false
-      onRoom?()
+      onCapacity?()
     }
     return taken
   }
@@ -417,7 +417,7 @@ public final class OpenBody {
   /// Frees the buffer once the handler has finished with the body.
   func close() {
     onArrival = nil
-    onRoom = nil
+    onCapacity = nil
     keptBytes = 0
     _ = take()
     if end == nil { end = .cut }
@@ -433,7 +433,7 @@ enum RequestID {
   static let generatedBytes = 13
 
   /// Whether a client's ID is safe to put into logs, headers and JSON without escaping.
-  static func isSane(_ text: String) -> Bool {
+  static func isValid(_ text: String) -> Bool {
     (1...128).contains(text.utf8.count)
       && text.utf8.allSatisfy { byte in
         byte &- 48 < 10 || (byte | 32) &- 97 < 26 || byte == 46 || byte == 95 || byte == 126
@@ -444,10 +444,10 @@ enum RequestID {
   /// Writes `bits` to `target` as 13 base-32 digits, most significant first.
   static func write(_ bits: UInt64, to target: UnsafeMutablePointer<UInt8>) {
     let alphabet: StaticString = "0123456789abcdefghjkmnpqrstvwxyz"
-    var rest = bits
+    var remaining = bits
     for index in (0..<generatedBytes).reversed() {
-      target[index] = alphabet.utf8Start[Int(rest & 31)]
-      rest >>= 5
+      target[index] = alphabet.utf8Start[Int(remaining & 31)]
+      remaining >>= 5
     }
   }
 

@@ -219,16 +219,16 @@ enum DateText {
   /// Returns seconds since 1970, or nil unless `text` has one of the three standard forms:
   /// `Sun, 06 Nov 1994 08:49:37 GMT`, `Sunday, 06-Nov-94 08:49:37 GMT`, `Sun Nov  6 08:49:37 1994`.
   static func parse(_ text: String) -> Int? {
-    var words = text.split { $0 == " " || $0 == "," || $0 == "-" }.map(String.init)
-    guard words.count >= 5, let weekday = words.first, weekday.count >= 3 else { return nil }
-    words.removeFirst()
-    if words.count == 4, words[0].count == 3 {  // The asctime form has the year last.
-      words = [words[1], words[0], words[3], words[2], "GMT"]
+    var tokens = text.split { $0 == " " || $0 == "," || $0 == "-" }.map(String.init)
+    guard tokens.count >= 5, let weekday = tokens.first, weekday.count >= 3 else { return nil }
+    tokens.removeFirst()
+    if tokens.count == 4, tokens[0].count == 3 {  // The asctime form has the year last.
+      tokens = [tokens[1], tokens[0], tokens[3], tokens[2], "GMT"]
     }
-    guard words.count == 5, words[4] == "GMT", let day = Int(words[0]),
-      let month = months.firstIndex(of: words[1]), let year = year(words[2])
+    guard tokens.count == 5, tokens[4] == "GMT", let day = Int(tokens[0]),
+      let month = months.firstIndex(of: tokens[1]), let year = year(tokens[2])
     else { return nil }
-    let date = "\(year)-\(two(month + 1))-\(two(day))T\(words[3])Z"
+    let date = "\(year)-\(two(month + 1))-\(two(day))T\(tokens[3])Z"
     return RFC3339.parse(date).map { Int($0.milliseconds / 1000) }
   }
 

@@ -7,14 +7,14 @@ struct RawWriter {
   private(set) var count = 0
   private let capacity: Int
 
-  init(_ room: UnsafeMutableRawBufferPointer) {
-    start = room.baseAddress!
-    capacity = room.count
+  init(_ reserved: UnsafeMutableRawBufferPointer) {
+    start = reserved.baseAddress!
+    capacity = reserved.count
   }
 
   @inline(__always)
   mutating func write(_ bytes: UnsafeRawBufferPointer) {
-    precondition(bytes.count <= capacity - count, "a head outgrew the room reserved for it")
+    precondition(bytes.count <= capacity - count, "a head exceeded its reserved capacity")
     if let base = bytes.baseAddress {
       (start + count).copyMemory(from: base, byteCount: bytes.count)
     }
@@ -49,30 +49,30 @@ struct RawWriter {
   }
 
   mutating func write(decimal number: Int) {
-    precondition(number >= 0, "\(number) is no length")
-    var rest = UInt64(number)
+    precondition(number >= 0, "\(number) is not a length")
+    var remaining = UInt64(number)
     var (digits, bound) = (1, UInt64(10))
-    while rest >= bound { (digits, bound) = (digits &+ 1, bound &* 10) }
-    precondition(digits <= capacity - count, "a head outgrew the room reserved for it")
+    while remaining >= bound { (digits, bound) = (digits &+ 1, bound &* 10) }
+    precondition(digits <= capacity - count, "a head exceeded its reserved capacity")
     var next = start + count + digits
     repeat {
       next -= 1
-      next.storeBytes(of: 48 &+ UInt8(truncatingIfNeeded: rest % 10), as: UInt8.self)
-      rest /= 10
-    } while rest > 0
+      next.storeBytes(of: 48 &+ UInt8(truncatingIfNeeded: remaining % 10), as: UInt8.self)
+      remaining /= 10
+    } while remaining > 0
     count += digits
   }
 
   mutating func write(requestID bits: UInt64) {
     precondition(
-      RequestID.generatedBytes <= capacity - count, "a head outgrew the room reserved for it")
+      RequestID.generatedBytes <= capacity - count, "a head exceeded its reserved capacity")
     RequestID.write(bits, to: (start + count).assumingMemoryBound(to: UInt8.self))
     count += RequestID.generatedBytes
   }
 }
 
 /// How the end of a response body is indicated.
-enum HTTP1AnswerFraming {
+enum HTTP1ResponseFraming {
   /// Sends `content-length`.
   case length(Int)
   case chunked
@@ -80,8 +80,8 @@ enum HTTP1AnswerFraming {
   case none
 }
 
-enum HTTP1Connection {
-  case unsaid
+enum HTTP1ConnectionHeader {
+  case omitted
   case close
   /// Sent to HTTP/1.0 clients that requested it.
   case keepAlive
@@ -92,20 +92,20 @@ enum HTTP1Encoder {
 
   /// Writes a status line and headers. `date` is a complete header line. `requestIDBits` is used if `requestID` is nil.
   static func writeHead(
-    into buffer: inout ByteBuffer, status: Int, headers: Headers, framing: HTTP1AnswerFraming,
-    connection: HTTP1Connection, date: [UInt8], requestID: String?, requestIDBits: UInt64,
+    into buffer: inout ByteBuffer, status: Int, headers: Headers, framing: HTTP1ResponseFraming,
+    connection: HTTP1ConnectionHeader, date: [UInt8], requestID: String?, requestIDBits: UInt64,
     bodyBytes: Int = 0
   ) {
     // The transport's own lines need at most 256 bytes, plus 128 for the request ID.
-    var room = 384 + date.count
-    for field in headers.fields { room += field.name.utf8.count + field.value.utf8.count + 4 }
-    buffer.reserveCapacity(minimumWritableBytes: room + bodyBytes)
-    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: room) { memory in
+    var reserved = 384 + date.count
+    for field in headers.fields { reserved += field.name.utf8.count + field.value.utf8.count + 4 }
+    buffer.reserveCapacity(minimumWritableBytes: reserved + bodyBytes)
+    buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: reserved) { memory in
       var writer = RawWriter(memory)
       if let line = statusLine(status) {
         writer.write(line)
       } else {
-        precondition((100...599).contains(status), "\(status) is no HTTP status")
+        precondition((100...599).contains(status), "\(status) is not an HTTP status")
         writer.write("HTTP/1.1 ")
         writer.write(decimal: status)
         writer.write(" \r\n")
@@ -127,7 +127,7 @@ enum HTTP1Encoder {
       switch connection {
       case .close: writer.write("connection: close\r\n")
       case .keepAlive: writer.write("connection: keep-alive\r\n")
-      case .unsaid: break
+      case .omitted: break
       }
       writer.write(date)
       writer.write("request-id: ")

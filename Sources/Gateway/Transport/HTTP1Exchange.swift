@@ -16,7 +16,7 @@ final class HTTP1Exchange: SessionExchange {
   let isHTTP10: Bool
   let isHEAD: Bool
   /// Whether the response was sent before the body arrived. The body is then discarded.
-  var isAnsweredEarly = false
+  var hasRespondedEarly = false
   var openBody: OpenBody?
   /// Whether the client is waiting for `100 Continue` before it sends the body.
   var owesContinue = false

@@ -61,7 +61,7 @@ public struct HTTP1Parser: Sendable {
   /// The size of the head or the trailers so far.
   private var headBytes = 0
   private var hasSkippedEmptyLine = false
-  var draft = HTTP1HeadDraft()
+  var builder = HTTP1HeadBuilder()
   var bodyBytes = 0
   var extensionBytes = 0
 
@@ -118,7 +118,7 @@ public struct HTTP1Parser: Sendable {
 
   mutating func fail(_ problem: TransportProblem) -> HTTP1Event {
     state = .failed(problem)
-    draft = HTTP1HeadDraft()
+    builder = HTTP1HeadBuilder()
     return .failed(problem)
   }
 
@@ -165,7 +165,7 @@ public struct HTTP1Parser: Sendable {
 
   mutating func beginTrailers() {
     headBytes = 0
-    draft = HTTP1HeadDraft()
+    builder = HTTP1HeadBuilder()
     state = .trailers
   }
 
@@ -188,7 +188,7 @@ public struct HTTP1Parser: Sendable {
         }
         headBytes = text.count + 2
         do throws(TransportProblem) {
-          try draft.requestLine(text)
+          try builder.requestLine(text)
         } catch {
           return fail(error)
         }
@@ -203,10 +203,10 @@ public struct HTTP1Parser: Sendable {
     case .line(let text):
       do throws(TransportProblem) {
         if text.isEmpty { return .head(try headComplete()) }
-        if draft.fields.count == limits.headFieldsMax {
+        if builder.fields.count == limits.headFieldsMax {
           throw .tooManyHeaders(countMax: limits.headFieldsMax)
         }
-        try draft.field(text)
+        try builder.field(text)
       } catch {
         return fail(error)
       }
@@ -215,8 +215,8 @@ public struct HTTP1Parser: Sendable {
   }
 
   private mutating func headComplete() throws(TransportProblem) -> HTTP1Head {
-    var head = try draft.finished(isTLS: isTLS)
-    draft = HTTP1HeadDraft()
+    var head = try builder.finished(isTLS: isTLS)
+    builder = HTTP1HeadBuilder()
     head.hasOpenBody = head.framing != .none && takesOpenBody(head.request)
     try beginBody(of: head)
     return head
@@ -242,10 +242,10 @@ public struct HTTP1Parser: Sendable {
   /// Returns the same events as `next(in:at:)`, but skips parsing for cached heads. Parsers that share a cache must
   /// have the same configuration.
   mutating func next(
-    in bytes: UnsafeRawBufferPointer, at position: inout Int, known: KnownHeads<HTTP1Head>
+    in bytes: UnsafeRawBufferPointer, at position: inout Int, known: HeaderCache<HTTP1Head>
   ) -> HTTP1Event {
     guard case .requestLine = state, scanned == 0,
-      let (text, end) = wholeHead(bytes, from: position)
+      let (text, end) = completeHead(bytes, from: position)
     else { return next(in: bytes, at: &position) }
     switch known.find(text) {
     case .new: return next(in: bytes, at: &position)
@@ -265,19 +265,19 @@ public struct HTTP1Parser: Sendable {
   }
 
   /// Finds the end of what looks like a complete POST, PUT or PATCH head with a `content-length`. Validates nothing.
-  private func wholeHead(
+  private func completeHead(
     _ bytes: UnsafeRawBufferPointer, from start: Int
-  ) -> (text: HeadText, end: Int)? {
+  ) -> (text: HeaderCacheKey, end: Int)? {
     guard start < bytes.count, bytes[start] == UInt8(ascii: "P"), let base = bytes.baseAddress
     else { return nil }
-    let limit = min(bytes.count, start + min(HeadText.bytesMax, limits.headBytesMax))
+    let limit = min(bytes.count, start + min(HeaderCacheKey.bytesMax, limits.headBytesMax))
     var digits: Range<Int>?
     var line = start
     while let found = memchr(base + line, 10, limit - line) {
       let end = UnsafeRawPointer(found) - base + 1
       if end - line <= 2 {
         guard let digits else { return nil }
-        return HeadText(
+        return HeaderCacheKey(
           bytes[start..<digits.lowerBound], bytes[digits], bytes[digits.upperBound..<end]
         ).map { ($0, end) }
       }
@@ -297,7 +297,7 @@ public struct HTTP1Parser: Sendable {
 //
 // Builds a request head. Each line is validated as it arrives, and the combination is validated at the end.
 
-struct HTTP1HeadDraft: Sendable {
+struct HTTP1HeadBuilder: Sendable {
   private(set) var fields: [(name: String, value: String)] = []
   private var method = ""
   private var path = ""
@@ -308,8 +308,8 @@ struct HTTP1HeadDraft: Sendable {
   private var host: String?
   private var contentLength: Int?
   private var isChunked = false
-  private var saysClose = false
-  private var saysKeepAlive = false
+  private var hasCloseOption = false
+  private var hasKeepAliveOption = false
   private var expectsContinue = false
   private var hasUnknownExpectation = false
   private var hasUnknownCoding = false
@@ -502,8 +502,8 @@ struct HTTP1HeadDraft: Sendable {
       while start < last, Self.isBlank(value[start]) { start += 1 }
       while last > start, Self.isBlank(value[last - 1]) { last -= 1 }
       let option = UnsafeRawBufferPointer(rebasing: value[start..<last])
-      if FieldText.isWord(option, "close") { saysClose = true }
-      if FieldText.isWord(option, "keep-alive") { saysKeepAlive = true }
+      if FieldText.isWord(option, "close") { hasCloseOption = true }
+      if FieldText.isWord(option, "keep-alive") { hasKeepAliveOption = true }
       start = end + 1
     }
   }
@@ -551,7 +551,7 @@ struct HTTP1HeadDraft: Sendable {
         method: method, path: path, query: query, headers: Headers(fields),
         authority: authority, isTLS: isTLS, isHTTP2: false),
       framing: framing,
-      keepsAlive: isHTTP10 ? saysKeepAlive && !saysClose : !saysClose,
+      keepsAlive: isHTTP10 ? hasKeepAliveOption && !hasCloseOption : !hasCloseOption,
       // RFC 9110 §10.1.1: an expectation in HTTP/1.0, or without a body, is ignored.
       expectsContinue: expectsContinue && !isHTTP10 && framing != .none,
       isHTTP10: isHTTP10)
@@ -630,14 +630,14 @@ extension HTTP1Parser {
   private mutating func trailer(_ text: UnsafeRawBufferPointer) -> HTTP1Event? {
     if text.isEmpty {
       state = .headDone
-      draft = HTTP1HeadDraft()
+      builder = HTTP1HeadBuilder()
       return nil
     }
-    if draft.fields.count == limits.headFieldsMax {
+    if builder.fields.count == limits.headFieldsMax {
       return fail(.tooManyHeaders(countMax: limits.headFieldsMax))
     }
     do throws(TransportProblem) {
-      try draft.trailer(text)
+      try builder.trailer(text)
     } catch {
       return fail(error)
     }

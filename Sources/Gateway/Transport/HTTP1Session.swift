@@ -25,7 +25,7 @@ final class HTTP1Session: HTTPSession {
   private var bodyExpected = 0
   /// Whether `process` is running, or has yielded to other connections and will resume.
   private var isProcessing = false
-  /// Whether the session has stopped reading requests for good.
+  /// Whether the session has permanently stopped reading requests.
   private(set) var isInputOver = false
   private(set) var hasInputEnded = false
   private(set) var isDraining = false
@@ -35,7 +35,7 @@ final class HTTP1Session: HTTPSession {
   private var phaseStart: UInt64
   private var bodyBytesSeen = 0
   private var bodyBytesChecked = 0
-  private static let turnMilliseconds: Int64 = 5
+  private static let timeSliceMilliseconds: Int64 = 5
 
   init(connection: Connection, loop: LoopState) {
     self.connection = connection
@@ -74,10 +74,10 @@ final class HTTP1Session: HTTPSession {
   private func process() {
     if isProcessing { return }
     isProcessing = true
-    var isResting = false
-    defer { isProcessing = isResting }
-    let (start, heads) = (LoopWatch.now, loop.http1Heads)
-    turn: while !isInputOver, mayTakeMore {
+    var isYielding = false
+    defer { isProcessing = isYielding }
+    let (start, heads) = (LoopWatch.now, loop.http1HeaderCache)
+    parsing: while !isInputOver, mayTakeMore {
       var position = 0
       let event = inbound.withUnsafeReadableBytes {
         parser.next(in: $0, at: &position, known: heads)
@@ -86,7 +86,7 @@ final class HTTP1Session: HTTPSession {
       case .needsMore:
         inbound.moveReaderIndex(forwardBy: position)
         shrinkInbound()
-        if hasInputEnded { return cutOff() }
+        if hasInputEnded { return finishInput() }
         armForPartial()
         updateReading()
         return
@@ -94,14 +94,14 @@ final class HTTP1Session: HTTPSession {
         inbound.moveReaderIndex(forwardBy: position)
         headComplete(head)
       case .body(let range):
-        bodyPiece(range)
+        bodyChunk(range)
         inbound.moveReaderIndex(forwardBy: position)
       case .end:
         inbound.moveReaderIndex(forwardBy: position)
         requestComplete()
-        if inbound.readableBytes > 0, LoopWatch.now - start > Self.turnMilliseconds {
-          isResting = true
-          break turn
+        if inbound.readableBytes > 0, LoopWatch.now - start > Self.timeSliceMilliseconds {
+          isYielding = true
+          break parsing
         }
       case .failed(let problem):
         fail(problem)
@@ -109,11 +109,11 @@ final class HTTP1Session: HTTPSession {
     }
     if isInputOver { inbound = ByteBuffer() }
     updateReading()
-    if isResting { rest() }
+    if isYielding { yieldLoop() }
   }
 
   /// Yields the event loop, so that a long pipeline does not delay other connections.
-  private func rest() {
+  private func yieldLoop() {
     loop.eventLoop.assumeIsolated().execute { [self] in
       isProcessing = false
       if connection.isServing { process() }
@@ -170,11 +170,11 @@ final class HTTP1Session: HTTPSession {
       exchange.openBody = makeOpenBody()
       bodyExpected = 0
     }
-    if let answer = loop.hooks.admit(head.request, length, { RequestOrigin(exchange) }) {
-      answerEarly(exchange, answer, head)
+    if let response = loop.hooks.admit(head.request, length, { RequestOrigin(exchange) }) {
+      respondEarly(exchange, response, head)
     } else if loop.counters.heldBodyBytes + bodyExpected > loop.heldBodyBytesMax {
       let problem = TransportProblem.tooManyBodies(bytesMax: loop.heldBodyBytesMax)
-      answerEarly(exchange, loop.hooks.render(problem, exchange.requestID), head)
+      respondEarly(exchange, loop.hooks.render(problem, exchange.requestID), head)
     } else if exchange.openBody != nil {
       exchange.owesContinue = head.expectsContinue && inbound.readableBytes == 0
       if exchange === first { handle(exchange) } else { waiting = exchange }
@@ -185,7 +185,7 @@ final class HTTP1Session: HTTPSession {
 
   private func makeOpenBody() -> OpenBody {
     let body = OpenBody(on: loop)
-    body.onRoom = { [weak self] in
+    body.onCapacity = { [weak self] in
       guard let self else { return }
       connection.later { [weak self] in
         guard let self, connection.isServing else { return }
@@ -200,14 +200,14 @@ final class HTTP1Session: HTTPSession {
 
   /// Responds before the body has arrived. A short body is skipped. A long body or one of unknown length closes the
   /// connection.
-  private func answerEarly(_ exchange: HTTP1Exchange, _ answer: Answer, _ head: HTTP1Head) {
-    exchange.isAnsweredEarly = true
+  private func respondEarly(_ exchange: HTTP1Exchange, _ response: Answer, _ head: HTTP1Head) {
+    exchange.hasRespondedEarly = true
     switch head.framing {
     case .none: break
     case .length(let bytes) where bytes <= 64 << 10 && !head.expectsContinue: break
     case .length, .chunked: stopInput(exchange)
     }
-    exchange.respond(answer.status, answer.headers, answer.body)
+    exchange.respond(response.status, response.headers, response.body)
   }
 
   private func stopInput(_ exchange: HTTP1Exchange) {
@@ -217,10 +217,10 @@ final class HTTP1Session: HTTPSession {
     hasUnreadInput = true
   }
 
-  private func bodyPiece(_ range: Range<Int>) {
+  private func bodyChunk(_ range: Range<Int>) {
     guard let exchange = receiving else { preconditionFailure("a body without a head") }
     bodyBytesSeen += range.count
-    if exchange.isAnsweredEarly { return }
+    if exchange.hasRespondedEarly { return }
     let start = inbound.readerIndex + range.lowerBound
     if let body = exchange.openBody {
       return body.add(inbound.getSlice(at: start, length: range.count)!)
@@ -260,7 +260,7 @@ final class HTTP1Session: HTTPSession {
     receiving = nil
     phaseStart = loop.tick
     if !exchange.keepsAlive { isInputOver = true }
-    if exchange.isAnsweredEarly {
+    if exchange.hasRespondedEarly {
       advance()
       return
     }
@@ -323,13 +323,13 @@ final class HTTP1Session: HTTPSession {
     }
     stopInput(exchange)
     inbound = ByteBuffer()
-    if exchange.isAnsweredEarly {
+    if exchange.hasRespondedEarly {
       advance()
       return
     }
     if let body = exchange.openBody { return body.finish(.broken(problem)) }
-    let answer = loop.hooks.render(problem, exchange.requestID)
-    exchange.respond(answer.status, answer.headers, answer.body)
+    let response = loop.hooks.render(problem, exchange.requestID)
+    exchange.respond(response.status, response.headers, response.body)
   }
 
   // MARK: Response order
@@ -401,7 +401,7 @@ final class HTTP1Session: HTTPSession {
     {
       write(exchange, BodyChunk { $0.writeStaticString(":\n") })
     }
-    if isInputOver { cutOff() } else { process() }
+    if isInputOver { finishInput() } else { process() }
     notifyInputEnd()
   }
 
@@ -417,17 +417,17 @@ final class HTTP1Session: HTTPSession {
   }
 
   /// Handles the end of input, once everything before it has been parsed.
-  private func cutOff() {
+  private func finishInput() {
     isInputOver = true
     inbound = ByteBuffer()
     if let exchange = receiving {
       receiving = nil
-      if let body = exchange.openBody, !exchange.isAnsweredEarly {
+      if let body = exchange.openBody, !exchange.hasRespondedEarly {
         // The client may still read the response, which reports how much was stored.
         exchange.closes = true
         return body.finish(.cut)
       }
-      if !exchange.isAnsweredEarly {
+      if !exchange.hasRespondedEarly {
         // This body can never be completed. Earlier requests still get their responses.
         loop.counters.connectionsBroken += 1
         exchange.closes = true
@@ -458,17 +458,17 @@ final class HTTP1Session: HTTPSession {
     waiting = nil
     count = 0
     var lost = false
-    while let gone = exchange {
-      exchange = gone.next
-      gone.next = nil
-      gone.session = nil
-      dropHeld(gone)
-      release(gone)
-      gone.openBody?.abandon()
-      if gone.phase != .finished {
+    while let dropped = exchange {
+      exchange = dropped.next
+      dropped.next = nil
+      dropped.session = nil
+      dropHeld(dropped)
+      release(dropped)
+      dropped.openBody?.abandon()
+      if dropped.phase != .finished {
         lost = true
-        let onClose = gone.onClose
-        gone.removeCallbacks()
+        let onClose = dropped.onClose
+        dropped.removeCallbacks()
         onClose?()
       }
     }
@@ -492,10 +492,10 @@ final class HTTP1Session: HTTPSession {
     let now = loop.tick
     let limits = loop.limits
     if let exchange = receiving, exchange.openBody == nil, !isInputOver {
-      let look = phaseStart + loop.ticks(limits.bodyStallTime)
-      if now < look { return look }
-      if bodyBytesSeen - bodyBytesChecked < limits.bytesWanted(within: limits.bodyStallTime) {
-        if exchange.isAnsweredEarly {
+      let checkTick = phaseStart + loop.ticks(limits.bodyStallTime)
+      if now < checkTick { return checkTick }
+      if bodyBytesSeen - bodyBytesChecked < limits.bytesRequired(within: limits.bodyStallTime) {
+        if exchange.hasRespondedEarly {
           connection.abort()
         } else {
           fail(.bodyTimeout(after: limits.bodyStallTime))
@@ -562,7 +562,7 @@ extension HTTP1Session {
   ) -> Bool {
     if exchange === receiving, exchange.openBody != nil {
       // The rest of the request body is no longer needed.
-      exchange.isAnsweredEarly = true
+      exchange.hasRespondedEarly = true
       stopInput(exchange)
     }
     let hasBody = status != 204 && status != 304 && status >= 200
@@ -586,13 +586,13 @@ extension HTTP1Session {
   }
 
   private func writeHead(
-    _ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers, _ framing: HTTP1AnswerFraming,
+    _ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers, _ framing: HTTP1ResponseFraming,
     bodyBytes: Int = 0, body: ByteBuffer? = nil
   ) {
     exchange.status = status
     if isDraining, exchange === last { exchange.closes = true }
-    let connection: HTTP1Connection =
-      if exchange.closes { .close } else if exchange.isHTTP10 { .keepAlive } else { .unsaid }
+    let connection: HTTP1ConnectionHeader =
+      if exchange.closes { .close } else if exchange.isHTTP10 { .keepAlive } else { .omitted }
     let requestID = exchange.clientRequestID
     output(of: exchange) { buffer in
       HTTP1Encoder.writeHead(
@@ -606,7 +606,7 @@ extension HTTP1Session {
   func start(_ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers) {
     exchange.sendsBody = !exchange.isHEAD && status != 204 && status != 304
     let hasLength = headers["content-length"] != nil
-    var framing = HTTP1AnswerFraming.none
+    var framing = HTTP1ResponseFraming.none
     if !hasLength, status != 204, status != 304 {
       if exchange.isHTTP10 {
         exchange.closes = true

@@ -21,7 +21,7 @@ final class HTTP2Exchange: SessionExchange {
 
   var isRequestComplete = false
   /// Whether the response was sent before the body arrived. The body is then discarded.
-  var isAnsweredEarly = false
+  var hasRespondedEarly = false
   var openBody: OpenBody?
   /// Whether the handler is reading the body while it arrives.
   var isOpen: Bool { openBody != nil && phase == .handling }
@@ -35,12 +35,12 @@ final class HTTP2Exchange: SessionExchange {
   var bodyBytesChecked = 0
   var bodyCheckedTick: UInt64 = 0
   /// If the response finished before the request, the rest of the body is discarded until this tick.
-  var restEndTick = UInt64.max
+  var discardEndTick = UInt64.max
 
   /// The chunk being sent. It is stored apart from the queue, so that a response with one chunk needs no allocation.
-  private var piece: ByteBuffer?
-  private var pieces: [ByteBuffer] = []
-  private var piecesTaken = 0
+  private var chunk: ByteBuffer?
+  private var chunks: [ByteBuffer] = []
+  private var chunksTaken = 0
   private(set) var pendingBytes = 0
   /// Whether the last chunk has been written.
   var isLast = false
@@ -57,7 +57,7 @@ final class HTTP2Exchange: SessionExchange {
 
   /// The output that counts towards the write timeout. An unsent end of the response counts as one byte.
   var waitingBytes: Int {
-    if isPacedByNode || restEndTick != .max { return 0 }
+    if isPacedByNode || discardEndTick != .max { return 0 }
     return isLast ? max(1, pendingBytes) : pendingBytes
   }
 
@@ -89,9 +89,9 @@ final class HTTP2Exchange: SessionExchange {
 
   // MARK: Response chunks
 
-  func append(_ piece: ByteBuffer) {
-    if self.piece == nil { self.piece = piece } else { pieces.append(piece) }
-    hold(piece.readableBytes)
+  func append(_ chunk: ByteBuffer) {
+    if self.chunk == nil { self.chunk = chunk } else { chunks.append(chunk) }
+    hold(chunk.readableBytes)
   }
 
   private func hold(_ bytes: Int) {
@@ -101,38 +101,38 @@ final class HTTP2Exchange: SessionExchange {
 
   /// Moves `count` bytes to `buffer`.
   func consume(_ count: Int, into buffer: inout ByteBuffer) {
-    precondition(count <= pendingBytes, "\(count) bytes asked of \(pendingBytes)")
+    precondition(count <= pendingBytes, "\(count) bytes requested of \(pendingBytes)")
     var left = count
     while left > 0 {
-      let bytes = min(left, piece!.readableBytes)
-      buffer.writeImmutableBuffer(piece!.readSlice(length: bytes)!)
+      let bytes = min(left, chunk!.readableBytes)
+      buffer.writeImmutableBuffer(chunk!.readSlice(length: bytes)!)
       left -= bytes
-      if piece!.readableBytes == 0 { takeNextPiece() }
+      if chunk!.readableBytes == 0 { takeNextChunk() }
     }
     hold(-count)
     bytesTaken += count
   }
 
-  private func takeNextPiece() {
-    piece = nil
-    if pieces.isEmpty { return }
-    piece = pieces[piecesTaken]
-    pieces[piecesTaken] = ByteBuffer()
-    piecesTaken += 1
-    if piecesTaken == pieces.count {
-      pieces.removeAll(keepingCapacity: pieces.count <= 4)
-      piecesTaken = 0
-    } else if piecesTaken >= 64 {
-      pieces.removeFirst(piecesTaken)
-      piecesTaken = 0
+  private func takeNextChunk() {
+    chunk = nil
+    if chunks.isEmpty { return }
+    chunk = chunks[chunksTaken]
+    chunks[chunksTaken] = ByteBuffer()
+    chunksTaken += 1
+    if chunksTaken == chunks.count {
+      chunks.removeAll(keepingCapacity: chunks.count <= 4)
+      chunksTaken = 0
+    } else if chunksTaken >= 64 {
+      chunks.removeFirst(chunksTaken)
+      chunksTaken = 0
     }
   }
 
-  func dropPieces() {
-    guard piece != nil else { return }
-    piece = nil
-    pieces = []
-    piecesTaken = 0
+  func dropChunks() {
+    guard chunk != nil else { return }
+    chunk = nil
+    chunks = []
+    chunksTaken = 0
     hold(-pendingBytes)
   }
 }

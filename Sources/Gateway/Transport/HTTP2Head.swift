@@ -11,43 +11,43 @@ struct HTTP2Head {
 /// Reads one head at a time. The fields of a short head are buffered unparsed, because the head may be cached.
 struct HTTP2HeadReader: ~Copyable {
   /// Names and values, each preceded by its length as a `UInt16`.
-  private let noted = UnsafeMutableRawBufferPointer.allocate(
-    byteCount: HeadText.bytesMax, alignment: 1)
+  private let buffered = UnsafeMutableRawBufferPointer.allocate(
+    byteCount: HeaderCacheKey.bytesMax, alignment: 1)
   private var count = 0
-  /// The size of the fields according to RFC 9113 §6.5.2, which exceeds their size in `noted`.
+  /// The size of the fields according to RFC 9113 §6.5.2, which exceeds their size in `buffered`.
   private var fieldBytes = 0
-  /// The location of the `content-length` value in `noted`.
+  /// The location of the `content-length` value in `buffered`.
   private var digits: Range<Int>?
-  /// Whether fields are parsed into `draft` as they arrive, instead of being buffered.
-  private var isDrafting = false
-  private var draft = HTTP2HeadDraft()
+  /// Whether fields are parsed into `builder` as they arrive, instead of being buffered.
+  private var isParsing = false
+  private var builder = HTTP2HeadBuilder()
   private let limits: TransportLimits
 
   init(limits: TransportLimits) { self.limits = limits }
 
-  deinit { noted.deallocate() }
+  deinit { buffered.deallocate() }
 
-  mutating func begin() { (count, fieldBytes, digits, isDrafting) = (0, 0, nil, false) }
+  mutating func begin() { (count, fieldBytes, digits, isParsing) = (0, 0, nil, false) }
 
   mutating func add(_ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer) {
     fieldBytes += name.count + value.count + 32
     let isLength = FieldText.isWord(name, "content-length")
-    guard fieldBytes <= noted.count, !isDrafting, !isLength || digits == nil else {
-      readNoted()
-      return draft.add(name, value, limits: limits)
+    guard fieldBytes <= buffered.count, !isParsing, !isLength || digits == nil else {
+      parseBuffered()
+      return builder.add(name, value, limits: limits)
     }
-    note(name)
-    note(value)
+    buffer(name)
+    buffer(value)
     if isLength { digits = (count - value.count)..<count }
   }
 
-  mutating func refuse(_ problem: TransportProblem) {
-    readNoted()
-    draft.refuse(problem)
+  mutating func reject(_ problem: TransportProblem) {
+    parseBuffered()
+    builder.reject(problem)
   }
 
-  mutating func finish(isTLS: Bool, known: KnownHeads<HTTP2Head>) -> HTTP2Head {
-    guard !isDrafting, fieldBytes <= limits.headBytesMax, let text else {
+  mutating func finish(isTLS: Bool, known: HeaderCache<HTTP2Head>) -> HTTP2Head {
+    guard !isParsing, fieldBytes <= limits.headBytesMax, let text else {
       return read(isTLS: isTLS)
     }
     switch known.find(text) {
@@ -66,42 +66,42 @@ struct HTTP2HeadReader: ~Copyable {
     }
   }
 
-  private var text: HeadText? {
-    let bytes = UnsafeRawBufferPointer(noted)[..<count]
-    guard let digits else { return HeadText(bytes) }
-    return HeadText(bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound...])
+  private var text: HeaderCacheKey? {
+    let bytes = UnsafeRawBufferPointer(buffered)[..<count]
+    guard let digits else { return HeaderCacheKey(bytes) }
+    return HeaderCacheKey(bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound...])
   }
 
   @inline(__always)
-  private mutating func note(_ text: UnsafeRawBufferPointer) {
-    let end = noted.baseAddress! + count
+  private mutating func buffer(_ text: UnsafeRawBufferPointer) {
+    let end = buffered.baseAddress! + count
     end.storeBytes(of: UInt16(text.count), as: UInt16.self)
     if let start = text.baseAddress { (end + 2).copyMemory(from: start, byteCount: text.count) }
     count += 2 + text.count
   }
 
-  private mutating func readNoted() {
-    if isDrafting { return }
-    isDrafting = true
-    var rest = UnsafeRawBufferPointer(rebasing: noted[..<count])
+  private mutating func parseBuffered() {
+    if isParsing { return }
+    isParsing = true
+    var remaining = UnsafeRawBufferPointer(rebasing: buffered[..<count])
     func next() -> UnsafeRawBufferPointer {
-      let end = 2 + Int(rest.loadUnaligned(as: UInt16.self))
-      defer { rest = UnsafeRawBufferPointer(rebasing: rest[end...]) }
-      return UnsafeRawBufferPointer(rebasing: rest[2..<end])
+      let end = 2 + Int(remaining.loadUnaligned(as: UInt16.self))
+      defer { remaining = UnsafeRawBufferPointer(rebasing: remaining[end...]) }
+      return UnsafeRawBufferPointer(rebasing: remaining[2..<end])
     }
-    draft = HTTP2HeadDraft()
-    while !rest.isEmpty { draft.add(next(), next(), limits: limits) }
+    builder = HTTP2HeadBuilder()
+    while !remaining.isEmpty { builder.add(next(), next(), limits: limits) }
   }
 
   private mutating func read(isTLS: Bool) -> HTTP2Head {
-    readNoted()
-    defer { draft = HTTP2HeadDraft() }
-    return draft.finished(isTLS: isTLS)
+    parseBuffered()
+    defer { builder = HTTP2HeadBuilder() }
+    return builder.finished(isTLS: isTLS)
   }
 }
 
 /// Validates and collects the fields of one head.
-struct HTTP2HeadDraft {
+struct HTTP2HeadBuilder {
   private var method = ""
   private var path = ""
   private var query: String?
@@ -122,10 +122,10 @@ struct HTTP2HeadDraft {
     bytes += name.count + value.count + 32
     if problem != nil { return }
     if bytes > limits.headBytesMax {
-      return refuse(.headersTooLarge(bytesMax: limits.headBytesMax))
+      return reject(.headersTooLarge(bytesMax: limits.headBytesMax))
     }
     let check = FieldText.isValue(value)
-    guard check.isValid else { return refuse(.malformed(.fieldValue)) }
+    guard check.isValid else { return reject(.malformed(.fieldValue)) }
     guard check.isASCII || FieldText.isUTF8(value) else {
       return undecodable(FieldText.name(name))
     }
@@ -134,20 +134,20 @@ struct HTTP2HeadDraft {
       return
     }
     if fields.count == limits.headFieldsMax {
-      return refuse(.tooManyHeaders(countMax: limits.headFieldsMax))
+      return reject(.tooManyHeaders(countMax: limits.headFieldsMax))
     }
     if fields.isEmpty { fields.reserveCapacity(8) }
     let nameText = FieldText.name(name)
     let valueText = FieldText.value(value)
     switch name.count {
     case 4 where nameText == "host":
-      guard HTTP1HeadDraft.isHost(value) else { return refuse(.malformed(.hostInvalid)) }
+      guard HTTP1HeadBuilder.isHost(value) else { return reject(.malformed(.hostInvalid)) }
       host = valueText
     case 6 where nameText == "expect":
       if FieldText.isWord(value, "100-continue") {
         expectsContinue = true
       } else {
-        refuse(.unknownExpectation)
+        reject(.unknownExpectation)
       }
     case 14 where nameText == "content-length":
       // nghttp2 has checked that this is a single number, and will check that the body has this length.
@@ -161,11 +161,11 @@ struct HTTP2HeadDraft {
     do throws(TransportProblem) {
       if let kept = try FieldText.undecodable(name) { fields.append((name, kept)) }
     } catch {
-      refuse(error)
+      reject(error)
     }
   }
 
-  mutating func refuse(_ problem: TransportProblem) {
+  mutating func reject(_ problem: TransportProblem) {
     if self.problem == nil { self.problem = problem }
   }
 
@@ -175,33 +175,33 @@ struct HTTP2HeadDraft {
     switch name.count {
     case 5 where FieldText.isWord(UnsafeRawBufferPointer(rebasing: name[1...]), "path"):
       if value.count > limits.requestLineBytesMax {
-        return refuse(.requestLineTooLong(bytesMax: limits.requestLineBytesMax))
+        return reject(.requestLineTooLong(bytesMax: limits.requestLineBytesMax))
       }
       guard !value.isEmpty, value.allSatisfy({ FieldText.target.contains($0) }) else {
-        return refuse(.malformed(.target))
+        return reject(.malformed(.target))
       }
       (path, query) = FieldText.split(target: value)
     case 7 where FieldText.isWord(UnsafeRawBufferPointer(rebasing: name[1...]), "method"):
       guard value.count <= 24, value.allSatisfy({ FieldText.token.contains($0) }) else {
-        return refuse(.malformed(.method))
+        return reject(.malformed(.method))
       }
       method = String(decoding: value, as: UTF8.self)
     case 7: scheme = String(decoding: value, as: UTF8.self)
     default:
-      guard HTTP1HeadDraft.isHost(value) else { return refuse(.malformed(.hostInvalid)) }
+      guard HTTP1HeadBuilder.isHost(value) else { return reject(.malformed(.hostInvalid)) }
       authority = String(decoding: value, as: UTF8.self)
     }
   }
 
   mutating func finished(isTLS: Bool) -> HTTP2Head {
-    if method == "CONNECT" { refuse(.unsupportedMethod) }
+    if method == "CONNECT" { reject(.unsupportedMethod) }
     if path.utf8.first != UInt8(ascii: "/"), !(path == "*" && query == nil && method == "OPTIONS") {
-      refuse(.malformed(.target))
+      reject(.malformed(.target))
     }
     if let authority, let host, authority.lowercased() != host.lowercased() {
-      refuse(.malformed(.hostConflict))
+      reject(.malformed(.hostConflict))
     }
-    if scheme != "http" && scheme != "https" { refuse(.malformed(.http2Messaging)) }
+    if scheme != "http" && scheme != "https" { reject(.malformed(.http2Messaging)) }
     return HTTP2Head(
       request: RequestHead(
         method: method, path: path, query: query, headers: Headers(fields),

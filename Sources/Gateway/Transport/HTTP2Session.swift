@@ -33,7 +33,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   /// Whether the peer has authenticated as a cluster node.
   private(set) var isNode = false
   /// The tick at which a node whose key was removed is disconnected, even if it has requests in flight.
-  private var outdatedEndTick = UInt64.max
+  private var revokedEndTick = UInt64.max
   /// The peer has finished sending, so no window will open again.
   private var hasInputEnded = false
   private var isResumeScheduled = false
@@ -154,7 +154,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     addToBody(of: stream, bytes)
   }
 
-  override func invalidHeader() { incoming.refuse(.malformed(.http2Messaging)) }
+  override func invalidHeader() { incoming.reject(.malformed(.http2Messaging)) }
 
   override func frameReceived(_ frame: nghttp2_frame) {
     let type = nghttp2_frame_type(UInt32(frame.hd.type))
@@ -175,7 +175,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   }
 
   private func headComplete(stream: Int32, endsStream: Bool) {
-    let head = incoming.finish(isTLS: connection.isTLS, known: loop.http2Heads)
+    let head = incoming.finish(isTLS: connection.isTLS, known: loop.http2HeaderCache)
     var request = head.request
     if let name = connection.clientName { request.clientName = name }
     let exchange = HTTP2Exchange(
@@ -193,10 +193,10 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     } else if let length = exchange.bodyExpected, length > bodyBytesMax, !isOpen {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
     } else if !isNode,
-      let answer = loop.hooks.admit(request, exchange.bodyExpected, { RequestOrigin(exchange) })
+      let response = loop.hooks.admit(request, exchange.bodyExpected, { RequestOrigin(exchange) })
     {
-      exchange.isAnsweredEarly = true
-      exchange.respond(answer.status, answer.headers, answer.body)
+      exchange.hasRespondedEarly = true
+      exchange.respond(response.status, response.headers, response.body)
     } else if isOpen {
       openBody(of: exchange)
       exchange.phase = .handling
@@ -214,7 +214,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
 
   private func openBody(of exchange: HTTP2Exchange) {
     exchange.openBody = OpenBody(on: loop)
-    exchange.openBody!.onRoom = { [weak self, weak exchange] in
+    exchange.openBody!.onCapacity = { [weak self, weak exchange] in
       guard let self, let exchange, !isOver else { return }
       openWindow(for: exchange)
       connection.markDirty()
@@ -225,7 +225,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   private func requestComplete(_ exchange: HTTP2Exchange) {
     exchange.isRequestComplete = true
     exchange.openBody?.finish(.whole)
-    if exchange.isAnsweredEarly || exchange.phase != .receiving { return }
+    if exchange.hasRespondedEarly || exchange.phase != .receiving { return }
     exchange.phase = .handling
     if let problem = loop.refusal(ofHolding: 0), loop.hooks.isBulk(exchange.request) {
       refuse(exchange, problem)
@@ -237,7 +237,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   }
 
   private func refuse(_ exchange: HTTP2Exchange, _ problem: TransportProblem) {
-    exchange.isAnsweredEarly = true
+    exchange.hasRespondedEarly = true
     exchange.reject(problem, on: loop)
   }
 
@@ -255,7 +255,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     let isLost = exchange.phase != .finished
     exchange.session = nil
     exchange.openBody?.abandon()
-    exchange.dropPieces()
+    exchange.dropChunks()
     release(exchange)
     let onClose = exchange.onClose
     exchange.removeCallbacks()
@@ -325,8 +325,8 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     else { return }
     // RFC 9113 §8.1 lets a server reset the request once its response is complete. The reset is delayed, and input is
     // discarded meanwhile, because curl before 8.0 (Debian 12) drops the response if it is reset while sending.
-    exchange.restEndTick = loop.tick + loop.ticks(loop.limits.lingerTime)
-    connection.wake(at: exchange.restEndTick)
+    exchange.discardEndTick = loop.tick + loop.ticks(loop.limits.lingerTime)
+    connection.wake(at: exchange.discardEndTick)
   }
 
   // MARK: Cluster nodes
@@ -406,11 +406,11 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   /// Drops all streams once the connection has closed or can send nothing more.
   func closed() {
     isOver = true
-    let gone = streams.values.sorted { $0.stream < $1.stream }
+    let dropped = streams.values.sorted { $0.stream < $1.stream }
     streams = [:]
     current = nil
-    if gone.contains(where: { $0.phase != .finished }) { loop.counters.connectionsBroken += 1 }
-    for exchange in gone { drop(exchange) }
+    if dropped.contains(where: { $0.phase != .finished }) { loop.counters.connectionsBroken += 1 }
+    for exchange in dropped { drop(exchange) }
   }
 
   // MARK: Timeouts
@@ -423,7 +423,7 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
       finishDraining()
       return now + 1
     }
-    if isNode, let end = outdatedEnd(now) {
+    if isNode, let end = revokedEnd(now) {
       if now >= end {
         connection.close()
         closed()
@@ -457,18 +457,18 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
 
   /// Returns the disconnect deadline for a node whose key was removed, or nil for any other node. The node is sent
   /// GOAWAY and has until then to finish its requests.
-  private func outdatedEnd(_ now: UInt64) -> UInt64? {
-    if outdatedEndTick == .max, caller.isOutdated {
-      outdatedEndTick = now + loop.ticks(loop.limits.lingerTime)
+  private func revokedEnd(_ now: UInt64) -> UInt64? {
+    if revokedEndTick == .max, caller.isOutdated {
+      revokedEndTick = now + loop.ticks(loop.limits.lingerTime)
       if drainStage == 0 { finishDraining() }
     }
-    return outdatedEndTick == .max ? nil : outdatedEndTick
+    return revokedEndTick == .max ? nil : revokedEndTick
   }
 
   /// Ends a stream whose request body has stalled or is no longer wanted. Returns the tick of the next check.
   private func checkRequest(of exchange: HTTP2Exchange, _ now: UInt64) -> UInt64 {
     if exchange.isRequestComplete || exchange.isOpen { return .max }
-    if exchange.restEndTick <= now {
+    if exchange.discardEndTick <= now {
       _ = nghttp2_submit_rst_stream(
         session, Self.noFlags, exchange.stream, NGHTTP2_NO_ERROR.rawValue)
       return .max
@@ -478,14 +478,14 @@ final class HTTP2Session: HTTP2Endpoint, HTTPSession {
     if now >= exchange.bodyCheckedTick + interval {
       let grownBytes = exchange.bodyBytesSeen - exchange.bodyBytesChecked
       if exchange.phase == .receiving, exchange.windowOwed == 0,
-        grownBytes < limits.bytesWanted(within: limits.bodyStallTime)
+        grownBytes < limits.bytesRequired(within: limits.bodyStallTime)
       {
         refuse(exchange, .bodyTimeout(after: limits.bodyStallTime))
       }
       exchange.bodyBytesChecked = exchange.bodyBytesSeen
       exchange.bodyCheckedTick = now
     }
-    return min(exchange.restEndTick, exchange.bodyCheckedTick + interval)
+    return min(exchange.discardEndTick, exchange.bodyCheckedTick + interval)
   }
 
   /// Resets a stream whose own window has stayed closed. A stream that only waits for its turn is not stalled.
@@ -533,7 +533,7 @@ extension HTTP2Session {
       if body.hasRoom { openWindow(for: exchange) }
       return
     }
-    if exchange.isAnsweredEarly || exchange.phase != .receiving { return openWindow(for: exchange) }
+    if exchange.hasRespondedEarly || exchange.phase != .receiving { return openWindow(for: exchange) }
     if exchange.body.readableBytes + bytes.count > bodyBytesMax {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
       return
@@ -653,7 +653,7 @@ extension HTTP2Session {
 
   /// Resets the stream, so that the client sees that the response is incomplete.
   func abort(_ exchange: HTTP2Exchange) {
-    exchange.dropPieces()
+    exchange.dropChunks()
     reset(exchange)
     complete(exchange)
     connection.markDirty()
@@ -689,7 +689,7 @@ extension HTTP2Session {
     _ exchange: HTTP2Exchange, _ status: Int, _ headers: Headers, contentLength: Int?,
     hasBody: Bool
   ) {
-    precondition((200...599).contains(status), "\(status) is no final HTTP status")
+    precondition((200...599).contains(status), "\(status) is not a final HTTP status")
     exchange.status = status
     // By default nghttp2 sends one response to its end before the next. Equal, incremental priorities take turns.
     var priority = nghttp2_extpri(urgency: UInt32(NGHTTP2_EXTPRI_DEFAULT_URGENCY), inc: 1)

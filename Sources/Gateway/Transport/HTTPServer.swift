@@ -57,7 +57,7 @@ public final class HTTPServer: Sendable {
     certificates: TLSCertificates?, logger: Logger
   ) {
     guard let address = listener.localAddress else {
-      preconditionFailure("a listening socket has an address")
+      preconditionFailure("the listener has no address")
     }
     self.listener = listener
     self.loops = loops
@@ -82,7 +82,7 @@ public final class HTTPServer: Sendable {
       accessLog: configuration.accessLog)
     let eventLoops = Array(group.makeIterator())
     let totals = TransportTotals(loops: eventLoops.count)
-    let limits = affordable(configuration.limits, configuration.logger)
+    let limits = fittedToOpenFiles(configuration.limits, configuration.logger)
     var states: [NIOLoopBound<LoopState>] = []
     for (index, eventLoop) in eventLoops.enumerated() {
       let state = try await eventLoop.submit {
@@ -107,7 +107,7 @@ public final class HTTPServer: Sendable {
   }
 
   /// Lowers the connection limit to fit the open-file limit, leaving descriptors for files and outbound connections.
-  private static func affordable(_ limits: TransportLimits, _ logger: Logger) -> TransportLimits {
+  private static func fittedToOpenFiles(_ limits: TransportLimits, _ logger: Logger) -> TransportLimits {
     var limits = limits
     var files = rlimit()
     guard getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &files) == 0 else { return limits }
@@ -158,7 +158,7 @@ public final class HTTPServer: Sendable {
       .childChannelInitializer { channel in
         channel.eventLoop.makeCompletedFuture {
           guard let state = states[ObjectIdentifier(channel.eventLoop)] else {
-            preconditionFailure("a connection on a foreign loop")
+            preconditionFailure("a connection is on an unknown event loop")
           }
           try channel.pipeline.syncOperations.addHandler(Connection(loop: state.value))
         }
@@ -169,7 +169,7 @@ public final class HTTPServer: Sendable {
   private static func randomSeed() -> UInt64 {
     var seed: UInt64 = 0
     let count = getentropy(&seed, MemoryLayout<UInt64>.size)
-    precondition(count == 0, "the system gives no random bytes")
+    precondition(count == 0, "getentropy failed")
     return seed
   }
 
@@ -226,14 +226,14 @@ public final class HTTPServer: Sendable {
   }
 
   private func count(
-    _ rest: ArraySlice<NIOLoopBound<LoopState>>, _ sum: TransportCounters,
+    _ remaining: ArraySlice<NIOLoopBound<LoopState>>, _ sum: TransportCounters,
     _ reply: @escaping @Sendable (TransportCounters) -> Void
   ) {
-    guard let loop = rest.first else { return reply(sum) }
+    guard let loop = remaining.first else { return reply(sum) }
     loop.eventLoop.execute { [self] in
       var sum = sum
       sum += loop.value.counters
-      count(rest.dropFirst(), sum, reply)
+      count(remaining.dropFirst(), sum, reply)
     }
   }
 

@@ -4,7 +4,7 @@ import Glibc
 import Wire
 
 /// The cache key: the raw bytes of an HTTP/1 or HTTP/2 request head, without the digits of the body length.
-struct HeadText {
+struct HeaderCacheKey {
   /// Longer heads are not cached. The limit leaves enough space for a JWT.
   static let bytesMax = 2 << 10
 
@@ -39,19 +39,19 @@ struct HeadText {
 
 /// Confined to one event loop. The cache holds only valid heads, and only what follows from their bytes. Authorization
 /// is still checked for every request.
-final class KnownHeads<Head> {
-  private final class Known {
+final class HeaderCache<Head> {
+  private final class Entry {
     let text: [UInt8]
     let cut: Int
     let head: Head
 
-    init(_ text: HeadText, _ head: Head) {
+    init(_ text: HeaderCacheKey, _ head: Head) {
       self.text = Array(text.before) + text.after
       cut = text.before.count
       self.head = head
     }
 
-    func isOf(_ other: HeadText) -> Bool {
+    func matches(_ other: HeaderCacheKey) -> Bool {
       cut == other.before.count && text.count - cut == other.after.count
         && text.withUnsafeBytes { own in
           memcmp(own.baseAddress!, other.before.baseAddress!, cut) == 0
@@ -60,20 +60,20 @@ final class KnownHeads<Head> {
     }
   }
 
-  private struct Place {
-    var known: Known?
+  private struct Slot {
+    var known: Entry?
     var hash: UInt64 = 0
     /// The hash of the last head that missed in this slot.
     var missed: UInt64 = 0
   }
 
-  private var places = [Place](repeating: Place(), count: 512)
+  private var slots = [Slot](repeating: Slot(), count: 512)
   /// A secret seed prevents a client from targeting a slot, and so from timing comparisons with another client's token.
   private let seed = SecretBytes.generate(count: 8).withUnsafeBytes {
     $0.loadUnaligned(as: UInt64.self)
   }
 
-  enum Finding {
+  enum Lookup {
     case known(Head)
     case new
     /// The head missed twice in a row and is worth caching. Heads that occur once usually hold a key or sequence
@@ -81,24 +81,24 @@ final class KnownHeads<Head> {
     case repeated
   }
 
-  func find(_ text: HeadText) -> Finding {
-    let (hash, index) = place(of: text)
-    if places[index].hash == hash, let known = places[index].known, known.isOf(text) {
-      places[index].missed = 0
+  func find(_ text: HeaderCacheKey) -> Lookup {
+    let (hash, index) = slot(of: text)
+    if slots[index].hash == hash, let known = slots[index].known, known.matches(text) {
+      slots[index].missed = 0
       return .known(known.head)
     }
-    if places[index].missed == hash { return .repeated }
-    places[index].missed = hash
+    if slots[index].missed == hash { return .repeated }
+    slots[index].missed = hash
     return .new
   }
 
-  func keep(_ head: Head, of text: HeadText) {
-    let (hash, index) = place(of: text)
-    places[index] = Place(known: Known(text, head), hash: hash)
+  func keep(_ head: Head, of text: HeaderCacheKey) {
+    let (hash, index) = slot(of: text)
+    slots[index] = Slot(known: Entry(text, head), hash: hash)
   }
 
-  private func place(of text: HeadText) -> (hash: UInt64, index: Int) {
+  private func slot(of text: HeaderCacheKey) -> (hash: UInt64, index: Int) {
     let hash = KeyHash.xxh64(text.after, seed: KeyHash.xxh64(text.before, seed: seed))
-    return (hash, Int(truncatingIfNeeded: hash) & (places.count - 1))
+    return (hash, Int(truncatingIfNeeded: hash) & (slots.count - 1))
   }
 }

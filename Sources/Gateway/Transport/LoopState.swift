@@ -53,13 +53,13 @@ final class LoopState {
   lazy var tlsMethod = TLSBIOMethod()
   lazy var http2 = HTTP2Library(isServer: true)
   lazy var http2Fields = HTTP2Fields()
-  let http1Heads = KnownHeads<HTTP1Head>()
-  let http2Heads = KnownHeads<HTTP2Head>()
+  let http1HeaderCache = HeaderCache<HTTP1Head>()
+  let http2HeaderCache = HeaderCache<HTTP2Head>()
   private let index: Int
   private let totals: TransportTotals
   /// The open connections that were rejected for exceeding the connection limit.
-  private(set) var refusedOpen = 0
-  static let refusedOpenMax = 256
+  private(set) var rejectedOpen = 0
+  static let rejectedOpenMax = 256
   /// This loop's memory budget for request bodies.
   let heldBodyBytesMax: Int
   /// This loop's memory budget for unread responses.
@@ -136,7 +136,7 @@ final class LoopState {
     connections[connection.id] = connection
     let open = totals.connectionsOpen.add(1, ordering: .relaxed).newValue
     if open > limits.connectionsMax {
-      refusedOpen += 1
+      rejectedOpen += 1
       counters.connectionsRefused += 1
       return false
     }
@@ -151,10 +151,10 @@ final class LoopState {
       > limits.rejectedConnectionsMax / 4
   }
 
-  func closed(_ connection: Connection, wasRefused: Bool) {
+  func closed(_ connection: Connection, wasRejected: Bool) {
     guard connections.removeValue(forKey: connection.id) != nil else { return }
     totals.connectionsOpen.subtract(1, ordering: .relaxed)
-    if wasRefused { refusedOpen -= 1 } else { counters.connectionsOpen -= 1 }
+    if wasRejected { rejectedOpen -= 1 } else { counters.connectionsOpen -= 1 }
     if connections.isEmpty { whenEmpty?() }
   }
 
@@ -194,7 +194,7 @@ final class LoopState {
   private func flush() {
     if !read.isEmpty {
       swap(&read, &flushing)
-      for connection in flushing { connection.takeIncoming() }
+      for connection in flushing { connection.processIncoming() }
       flushing.removeAll(keepingCapacity: true)
       // Flush after the tasks that the handlers have queued, so that the disk works while responses are being sent.
       return eventLoop.assumeIsolated().execute { self.flush() }
@@ -270,7 +270,7 @@ struct TimerWheel<Entry> {
 
   /// - Parameter slots: the horizon in ticks, which must be a power of two.
   init(slots count: Int) {
-    precondition(count > 1 && count & (count - 1) == 0, "\(count) slots are no power of two")
+    precondition(count > 1 && count & (count - 1) == 0, "\(count) slots is not a power of two")
     slots = Array(repeating: [], count: count)
   }
 

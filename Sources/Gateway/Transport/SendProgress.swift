@@ -25,7 +25,7 @@ struct SendProgress {
       deadlineTick = max(deadlineTick, now + timeout)
     }
     awaitedBytes = deliveredBytes + waitingBytes
-    let bytesPerTick = limits.bytesWanted(within: limits.tick)
+    let bytesPerTick = limits.bytesRequired(within: limits.tick)
     let earnedTicks = max(0, deliveredBytes - creditedBytes) / bytesPerTick
     creditedBytes += earnedTicks * bytesPerTick
     deadlineTick = min(deadlineTick + UInt64(earnedTicks), now + timeout * Self.stallTimeoutsMax)

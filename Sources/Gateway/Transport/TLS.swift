@@ -18,7 +18,7 @@ final class TLSContext: @unchecked Sendable {
   init(_ configuration: TLSConfiguration, as role: Role = .server) throws(TLSError) {
     let method = role == .server ? TLS_server_method() : TLS_client_method()
     guard let context = SSL_CTX_new(method) else {
-      preconditionFailure("OpenSSL makes no context: \(Self.lastError())")
+      preconditionFailure("cannot create a TLS context: \(Self.lastError())")
     }
     self.context = context
     ERR_clear_error()
@@ -68,7 +68,7 @@ final class TLSContext: @unchecked Sendable {
   /// Rejects a certificate outside its validity period when it is loaded, because every client would reject it later.
   private func checkDates(_ configuration: TLSConfiguration) throws(TLSError) {
     guard let certificate = SSL_CTX_get0_certificate(context) else {
-      preconditionFailure("a context has the certificate that it was given")
+      preconditionFailure("the context has no certificate")
     }
     // A result of zero means an unreadable date, which OpenSSL has already rejected.
     if X509_cmp_current_time(X509_get0_notAfter(certificate)) < 0 {
@@ -161,7 +161,7 @@ public enum TLSError: Error, Equatable, CustomStringConvertible {
 /// Holds the newest TLS contexts that loaded successfully, for new connections. Shared by all event loops.
 final class TLSCertificates: Sendable {
   /// Identifies a version of a file. The inode detects a symbolic link that has been redirected.
-  private struct Stamp: Equatable {
+  private struct FileVersion: Equatable {
     var seconds = 0
     var nanoseconds = 0
     var bytes: Int64 = 0
@@ -181,7 +181,7 @@ final class TLSCertificates: Sendable {
     var context: TLSContext
     var peerContext: TLSContext
     /// The file versions of the last load attempt, whether or not it succeeded.
-    var tried: [Stamp]
+    var tried: [FileVersion]
   }
 
   private let configuration: TLSConfiguration
@@ -189,11 +189,11 @@ final class TLSCertificates: Sendable {
 
   init(_ configuration: TLSConfiguration) throws(TLSError) {
     self.configuration = configuration
-    let stamps = Self.stamps(configuration)
+    let versions = Self.versions(configuration)
     state = Mutex(
       State(
         context: try TLSContext(configuration),
-        peerContext: try TLSContext(configuration, as: .peer), tried: stamps))
+        peerContext: try TLSContext(configuration, as: .peer), tried: versions))
   }
 
   var context: TLSContext { state.withLock { $0.context } }
@@ -203,10 +203,10 @@ final class TLSCertificates: Sendable {
   /// Reloads the files if they have changed or if `isForced` is set. Returns whether there is a new context.
   /// - Throws: if the new files are unusable. The old context then stays in use.
   func reload(isForced: Bool) throws(TLSError) -> Bool {
-    let stamps = Self.stamps(configuration)
+    let versions = Self.versions(configuration)
     let isDue = state.withLock { state in
-      if !isForced && state.tried == stamps { return false }
-      state.tried = stamps
+      if !isForced && state.tried == versions { return false }
+      state.tried = versions
       return true
     }
     if !isDue { return false }
@@ -219,9 +219,9 @@ final class TLSCertificates: Sendable {
     return true
   }
 
-  private static func stamps(_ configuration: TLSConfiguration) -> [Stamp] {
+  private static func versions(_ configuration: TLSConfiguration) -> [FileVersion] {
     let files = [configuration.certificateFile, configuration.keyFile]
-    return (files + [configuration.clientAuthorityFile].compactMap(\.self)).map { Stamp($0) }
+    return (files + [configuration.clientAuthorityFile].compactMap(\.self)).map { FileVersion($0) }
   }
 }
 
@@ -292,16 +292,16 @@ final class TLSSession {
 
   private func read(into plaintext: inout ByteBuffer) {
     // Plaintext is shorter than ciphertext, but a record that arrived in fragments can exceed its last fragment.
-    var room = max(incoming.readableBytes, 512)
+    var capacity = max(incoming.readableBytes, 512)
     while true {
       var result: Int32 = 0
       ERR_clear_error()
-      plaintext.writeWithUnsafeMutableBytes(minimumWritableBytes: room) { memory in
+      plaintext.writeWithUnsafeMutableBytes(minimumWritableBytes: capacity) { memory in
         result = SSL_read(ssl, memory.baseAddress, Int32(clamping: memory.count))
         return max(0, Int(result))
       }
       if result > 0 {
-        room = max(incoming.readableBytes, 512)
+        capacity = max(incoming.readableBytes, 512)
         continue
       }
       switch SSL_get_error(ssl, result) {

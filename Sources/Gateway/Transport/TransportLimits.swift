@@ -49,7 +49,7 @@ public struct TransportLimits: Sendable, Equatable {
   }
 
   /// Returns the minimum number of bytes that must be transferred within `time`.
-  func bytesWanted(within time: Duration) -> Int {
+  func bytesRequired(within time: Duration) -> Int {
     max(1, Int(time / .seconds(1) * Double(bytesPerSecondMin)))
   }
 }

@@ -84,16 +84,16 @@ struct AttemptLog: Sendable {
   func page(
     status: WebhookAttempt.Status?, before: UInt64?, limit: Int
   ) -> [WebhookAttempt] {
-    var rest = [Slice<Deque<WebhookAttempt>>]()
-    if status != .succeeded { rest.append(failed.older(than: before)) }
-    if status != .failed { rest.append(succeeded.older(than: before)) }
+    var remaining = [Slice<Deque<WebhookAttempt>>]()
+    if status != .succeeded { remaining.append(failed.older(than: before)) }
+    if status != .failed { remaining.append(succeeded.older(than: before)) }
     var page: [WebhookAttempt] = []
     while page.count < limit {
       guard
-        let newest = rest.indices.filter({ !rest[$0].isEmpty })
-          .max(by: { rest[$0].last!.serial < rest[$1].last!.serial })
+        let newest = remaining.indices.filter({ !remaining[$0].isEmpty })
+          .max(by: { remaining[$0].last!.serial < remaining[$1].last!.serial })
       else { break }
-      page.append(rest[newest].removeLast())
+      page.append(remaining[newest].removeLast())
     }
     return page
   }
@@ -193,7 +193,7 @@ enum RetryAfter {
 //
 // Interprets an endpoint's response for the core, the attempt log and the metrics.
 
-struct AttemptAnswer: Sendable {
+struct AttemptResult: Sendable {
   let result: WebhookCore.Result
   let httpStatus: Int?
   /// The reason for the failure, or nil on success.
@@ -203,17 +203,17 @@ struct AttemptAnswer: Sendable {
 
   init(_ received: Result<OutboundAnswer, OutboundFailure>, now: Timestamp) {
     switch received {
-    case .success(let got):
-      httpStatus = got.status
-      let outcome = AttemptOutcome(status: got.status)
-      let mayWait = got.status == 429 || got.status == 503
+    case .success(let response):
+      httpStatus = response.status
+      let outcome = AttemptOutcome(status: response.status)
+      let mayWait = response.status == 429 || response.status == 503
       result = WebhookCore.Result(
-        outcome: outcome, latency: got.latency,
-        retryAfter: mayWait ? got.retryAfter.flatMap { RetryAfter.parse($0, now: now) } : nil,
-        isOwnError: AttemptOutcome.isOwnError(status: got.status))
-      error = outcome == .delivered ? nil : Self.words(for: got)
-      answer = got.body
-      isCut = got.isCut
+        outcome: outcome, latency: response.latency,
+        retryAfter: mayWait ? response.retryAfter.flatMap { RetryAfter.parse($0, now: now) } : nil,
+        isOwnError: AttemptOutcome.isOwnError(status: response.status))
+      error = outcome == .delivered ? nil : Self.errorText(for: response)
+      answer = response.body
+      isCut = response.isCut
     case .failure(let failure):
       httpStatus = nil
       result = WebhookCore.Result(
@@ -224,7 +224,7 @@ struct AttemptAnswer: Sendable {
     }
   }
 
-  private static func words(for answer: OutboundAnswer) -> String {
+  private static func errorText(for answer: OutboundAnswer) -> String {
     let status = answer.status
     switch status {
     case 300...399:
@@ -242,7 +242,7 @@ struct AttemptAnswer: Sendable {
     return .exhausted(reason: "\(reason); last error: \(error)")
   }
 
-  var httpClass: WebhookFigures.StatusClass {
+  var httpClass: WebhookMetrics.StatusClass {
     guard let httpStatus else { return .none }
     switch httpStatus {
     case 200...299: return .success
@@ -298,9 +298,9 @@ extension WebhookStatus {
   }
 }
 
-enum AttemptText {
+enum AttemptDocument {
   /// - Parameter epoch: identifies the server process, because serial numbers restart with it.
-  static func document(_ attempt: WebhookAttempt, epoch: UInt64) -> JSONValue {
+  static func value(_ attempt: WebhookAttempt, epoch: UInt64) -> JSONValue {
     let records = attempt.records.map { run -> JSONValue in
       ["shard": .int(run.shard), "offsets": .array(run.offsets.map { .string("\($0.rawValue)") })]
     }

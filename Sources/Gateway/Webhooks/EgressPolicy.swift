@@ -19,11 +19,11 @@ public struct EgressPolicy: Sendable, Equatable {
     return nil
   }
 
-  static let wayOut = "the operator can allow address ranges with --webhook-allow"
+  static let allowHint = "the operator can allow address ranges with --webhook-allow"
 
   /// Returns the error message for a blocked address, including how to allow it.
-  static func words(for address: IPAddress, _ kind: String) -> String {
-    "\(address) is not a public address (\(kind)) and is blocked; \(wayOut)"
+  static func message(for address: IPAddress, _ kind: String) -> String {
+    "\(address) is not a public address (\(kind)) and is blocked; \(allowHint)"
   }
 
   private static func embeddedIPv4(of address: IPAddress) -> IPAddress? {
@@ -191,7 +191,7 @@ public struct AddressRange: Hashable, Sendable, CustomStringConvertible {
   /// Parses a built-in range, and traps if it is invalid.
   init(special text: StaticString) {
     guard let range = AddressRange("\(text)") else {
-      preconditionFailure("\(text) is no range of addresses")
+      preconditionFailure("\(text) is not an address range")
     }
     self = range
   }

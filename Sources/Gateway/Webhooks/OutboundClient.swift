@@ -30,7 +30,7 @@ public final class OutboundClient: Sendable {
         loop.run()
         return nil
       }, Unmanaged.passRetained(start).toOpaque())
-    precondition(failure == 0, "no thread for requests to others: errno \(failure)")
+    precondition(failure == 0, "cannot start the outbound thread: errno \(failure)")
     self.thread = Mutex(thread)
   }
 
@@ -268,9 +268,9 @@ struct OutboundScheduler {
   /// Removes a waiting request. Returns false if it was not waiting.
   mutating func withdraw(_ call: OutboundCall) -> Bool {
     guard let origin = origins[call.request.target.origin],
-      let place = origin.waiting.firstIndex(where: { $0 === call })
+      let entry = origin.waiting.firstIndex(where: { $0 === call })
     else { return false }
-    origin.waiting.remove(at: place)
+    origin.waiting.remove(at: entry)
     waiting -= 1
     return true
   }
@@ -331,7 +331,7 @@ final class OutboundLoop {
   private var commands: [OutboundInbox.Command] = []
   private var outbox: [ObjectIdentifier: Replies] = [:]
   private var figures = OutboundFigures()
-  private var shownFigures = OutboundFigures()
+  private var publishedMetrics = OutboundFigures()
   /// When libcurl must be called even if no socket is ready.
   private var timer: Duration?
 
@@ -356,7 +356,7 @@ final class OutboundLoop {
 
   /// All transfers must have ended by now.
   deinit {
-    precondition(running.isEmpty, "transfers end before their loop")
+    precondition(running.isEmpty, "a transfer outlived its loop")
     for transfer in idle { transfer.close() }
     curl_multi_cleanup(multi)
   }
@@ -366,9 +366,9 @@ final class OutboundLoop {
   }()
 
   private func configure() {
-    let socketCallback: curl_socket_callback = { _, socket, wish, context, _ in
+    let socketCallback: curl_socket_callback = { _, socket, setInterest, context, _ in
       let sockets = Unmanaged<OutboundSockets>.fromOpaque(context!).takeUnretainedValue()
-      sockets.wish(wish, for: socket)
+      sockets.setInterest(setInterest, for: socket)
       return 0
     }
     let timerCallback: curl_multi_timer_callback = { _, milliseconds, context in
@@ -393,7 +393,7 @@ final class OutboundLoop {
   func run() {
     while true {
       let isOpen = inbox.drain(into: &commands)
-      for command in commands { obey(command) }
+      for command in commands { handle(command) }
       commands.removeAll(keepingCapacity: true)
       if !isOpen { break }
       turn()
@@ -446,19 +446,19 @@ final class OutboundLoop {
 
   // MARK: - Requests
 
-  private func obey(_ command: OutboundInbox.Command) {
+  private func handle(_ command: OutboundInbox.Command) {
     switch command {
     case .send(let call):
       switch scheduler.arrive(call) {
       case .start: start(call)
       case .wait: break
-      case .busy: answer(call, .failure(OutboundFailure(.busy)))
+      case .busy: enqueueResult(call, .failure(OutboundFailure(.busy)))
       }
     case .cancel(let call):
       if let transfer = running[ObjectIdentifier(call)] {
         finish(transfer, .failure(OutboundFailure(.cancelled)))
       } else if scheduler.withdraw(call) {
-        answer(call, .failure(OutboundFailure(.cancelled)))
+        enqueueResult(call, .failure(OutboundFailure(.cancelled)))
       }
     }
   }
@@ -495,10 +495,10 @@ final class OutboundLoop {
     if case .failure(let failure) = result, case .refusedAddress = failure.reason {
       figures.refusedAddresses += 1
     }
-    answer(call, result)
+    enqueueResult(call, result)
   }
 
-  private func answer(
+  private func enqueueResult(
     _ call: OutboundCall, _ result: Result<OutboundAnswer, OutboundFailure>
   ) {
     outbox[ObjectIdentifier(call.executor), default: Replies(executor: call.executor)]
@@ -510,8 +510,8 @@ final class OutboundLoop {
     figures.inFlight = running.count
     figures.waiting = scheduler.waiting
     figures.connections = sockets.opened
-    if figures != shownFigures {
-      shownFigures = figures
+    if figures != publishedMetrics {
+      publishedMetrics = figures
       inbox.figures.withLock { $0 = figures }
     }
     for replies in outbox.values {
@@ -524,7 +524,7 @@ final class OutboundLoop {
   }
 
   private func end() {
-    for call in scheduler.withdrawAll() { answer(call, .failure(OutboundFailure(.stopped))) }
+    for call in scheduler.withdrawAll() { enqueueResult(call, .failure(OutboundFailure(.stopped))) }
     for transfer in Array(running.values) { finish(transfer, .failure(OutboundFailure(.stopped))) }
     deliver()
   }
@@ -540,13 +540,13 @@ final class OutboundLoop {
 /// therefore only recorded, and applied before the next wait, by which time most have cancelled out. An idle socket
 /// stays in the set until it has an event.
 final class OutboundSockets {
-  private struct Place {
+  private struct Registration {
     /// The epoll events that libcurl wants. `known` holds those that are registered.
     var wanted: UInt32 = 0
     var known: UInt32 = 0
     /// Whether `open` created the socket, so that `close` will see it close. Other descriptors are libcurl's own pipes.
     var isOurs = false
-    var isNoted = false
+    var isChanged = false
   }
 
   private static let readable = EPOLLIN.rawValue
@@ -554,9 +554,9 @@ final class OutboundSockets {
 
   private let epoll: CInt
   private let wakeUp: CInt
-  private var places: [Place] = []
+  private var registrations: [Registration] = []
   /// The sockets whose registration may need to change before the next wait.
-  private var noted: [CInt] = []
+  private var changed: [CInt] = []
   private let events = UnsafeMutablePointer<epoll_event>.allocate(capacity: eventsMax)
   private static let eventsMax = 256
   /// The number of connection attempts so far.
@@ -581,34 +581,34 @@ final class OutboundSockets {
     let socket = Glibc.socket(family, type | flags, transport)
     guard socket >= 0 else { return socket }
     opened += 1
-    withPlace(socket) { $0 = Place(isOurs: true, isNoted: $0.isNoted) }
+    withRegistration(socket) { $0 = Registration(isOurs: true, isChanged: $0.isChanged) }
     return socket
   }
 
   func close(_ socket: CInt) -> CInt {
-    withPlace(socket) { $0 = Place(isNoted: $0.isNoted) }
+    withRegistration(socket) { $0 = Registration(isChanged: $0.isChanged) }
     return Glibc.close(socket)
   }
 
   /// Records the events that libcurl is waiting for, given as a `CURL_POLL_*` value.
-  func wish(_ wish: CInt, for socket: CInt) {
+  func setInterest(_ setInterest: CInt, for socket: CInt) {
     let wanted =
-      switch wish {
+      switch setInterest {
       case CURL_POLL_IN: Self.readable
       case CURL_POLL_OUT: Self.writable
       case CURL_POLL_INOUT: Self.readable | Self.writable
       default: UInt32(0)
       }
-    let isGone = withPlace(socket) { place in
-      place.wanted = wanted
-      if wanted == 0, !place.isOurs {
+    let isGone = withRegistration(socket) { entry in
+      entry.wanted = wanted
+      if wanted == 0, !entry.isOurs {
         // libcurl may now close this descriptor without notice, and its number may be reused.
-        place.known = 0
+        entry.known = 0
         return true
       }
-      if !place.isNoted, place.wanted != place.known {
-        place.isNoted = true
-        noted.append(socket)
+      if !entry.isChanged, entry.wanted != entry.known {
+        entry.isChanged = true
+        changed.append(socket)
       }
       return false
     }
@@ -616,7 +616,7 @@ final class OutboundSockets {
   }
 
   func isWanted(_ socket: CInt) -> Bool {
-    if places[Int(socket)].wanted != 0 { return true }
+    if registrations[Int(socket)].wanted != 0 { return true }
     // An idle connection has received data or closed. libcurl detects that when it tries to reuse the connection.
     forget(socket)
     return false
@@ -624,26 +624,26 @@ final class OutboundSockets {
 
   /// Applies the recorded changes to the epoll set.
   func apply() {
-    for socket in noted {
-      let place = places[Int(socket)]
-      places[Int(socket)].isNoted = false
-      if place.wanted == place.known { continue }
-      if place.wanted == 0 {
+    for socket in changed {
+      let entry = registrations[Int(socket)]
+      registrations[Int(socket)].isChanged = false
+      if entry.wanted == entry.known { continue }
+      if entry.wanted == 0 {
         // Keep the registration, unless it is for writability, which would fire constantly.
-        if place.known & Self.writable != 0 { forget(socket) }
+        if entry.known & Self.writable != 0 { forget(socket) }
         continue
       }
-      var event = epoll_event(events: place.wanted, data: epoll_data(fd: socket))
-      let change = place.known == 0 ? EPOLL_CTL_ADD : EPOLL_CTL_MOD
+      var event = epoll_event(events: entry.wanted, data: epoll_data(fd: socket))
+      let change = entry.known == 0 ? EPOLL_CTL_ADD : EPOLL_CTL_MOD
       if epoll_ctl(epoll, change, socket, &event) != 0 {
         // The descriptor was closed and its number reused without notice.
         let other = errno == EEXIST ? EPOLL_CTL_MOD : EPOLL_CTL_ADD
         let result = epoll_ctl(epoll, other, socket, &event)
         precondition(result == 0, "epoll: socket \(socket), errno \(errno)")
       }
-      places[Int(socket)].known = place.wanted
+      registrations[Int(socket)].known = entry.wanted
     }
-    noted.removeAll(keepingCapacity: true)
+    changed.removeAll(keepingCapacity: true)
   }
 
   struct Event {
@@ -665,22 +665,22 @@ final class OutboundSockets {
     guard count > 0 else { return [] }
     return (0..<Int(count)).map { index in
       let event = events[index]
-      let troubled = event.events & (EPOLLERR.rawValue | EPOLLHUP.rawValue) != 0
+      let hasError = event.events & (EPOLLERR.rawValue | EPOLLHUP.rawValue) != 0
       var mask: CInt = 0
-      if troubled || event.events & Self.readable != 0 { mask |= CURL_CSELECT_IN }
-      if troubled || event.events & Self.writable != 0 { mask |= CURL_CSELECT_OUT }
+      if hasError || event.events & Self.readable != 0 { mask |= CURL_CSELECT_IN }
+      if hasError || event.events & Self.writable != 0 { mask |= CURL_CSELECT_OUT }
       return Event(socket: event.data.fd, mask: mask)
     }
   }
 
   private func forget(_ socket: CInt) {
     epoll_ctl(epoll, EPOLL_CTL_DEL, socket, nil)
-    places[Int(socket)].known = 0
+    registrations[Int(socket)].known = 0
   }
 
   @discardableResult
-  private func withPlace<Result>(_ socket: CInt, _ body: (inout Place) -> Result) -> Result {
-    while places.count <= Int(socket) { places.append(Place()) }
-    return body(&places[Int(socket)])
+  private func withRegistration<Result>(_ socket: CInt, _ body: (inout Registration) -> Result) -> Result {
+    while registrations.count <= Int(socket) { registrations.append(Registration()) }
+    return body(&registrations[Int(socket)])
   }
 }

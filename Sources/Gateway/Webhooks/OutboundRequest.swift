@@ -218,7 +218,7 @@ extension EgressPolicy {
     let target = try OutboundTarget(url: url)
     if let address = IPAddress(target.host) {
       guard let kind = refusal(of: address) else { return }
-      throw OutboundURLFault(reason: EgressPolicy.words(for: address, kind))
+      throw OutboundURLFault(reason: EgressPolicy.message(for: address, kind))
     }
     // libcurl resolves these names to loopback without DNS (RFC 6761 §6.3).
     var name = target.host.lowercased()
@@ -227,7 +227,7 @@ extension EgressPolicy {
     let loopback = [IPAddress(ipv4: 0x7F00_0001), IPAddress(high: 0, low: 1)]
     guard loopback.allSatisfy({ refusal(of: $0) != nil }) else { return }
     throw OutboundURLFault(
-      reason: "\(target.host) refers to the local machine and is blocked; \(Self.wayOut)")
+      reason: "\(target.host) refers to the local machine and is blocked; \(Self.allowHint)")
   }
 }
 
@@ -278,14 +278,14 @@ extension OutboundFailure {
   ///   - libcurlSays: libcurl's error text. It may name hosts and certificates, and is used only for TLS errors.
   init(
     _ result: CURLcode, refused: (address: IPAddress, kind: String)?, target: OutboundTarget,
-    libcurlSays: String, remoteAddress: String?, latency: Duration
+    libcurlMessage: String, remoteAddress: String?, latency: Duration
   ) {
     let reason: Reason
     let text: String
     switch result {
     case _ where refused != nil:
       reason = .refusedAddress(refused!.address, range: refused!.kind)
-      text = EgressPolicy.words(for: refused!.address, refused!.kind)
+      text = EgressPolicy.message(for: refused!.address, refused!.kind)
     case CURLE_COULDNT_RESOLVE_HOST:
       reason = .resolve
       text = "could not resolve \(target.host)"
@@ -301,7 +301,7 @@ extension OutboundFailure {
       CURLE_SSL_CIPHER, CURLE_SSL_ISSUER_ERROR, CURLE_SSL_INVALIDCERTSTATUS,
       CURLE_USE_SSL_FAILED:
       reason = .tls
-      text = libcurlSays.isEmpty ? "TLS: \(Self.words(result))" : "TLS: \(libcurlSays)"
+      text = libcurlMessage.isEmpty ? "TLS: \(Self.message(result))" : "TLS: \(libcurlMessage)"
     case CURLE_GOT_NOTHING:
       reason = .closed
       text = "the connection was closed without a response"
@@ -311,19 +311,19 @@ extension OutboundFailure {
     case CURLE_HTTP2, CURLE_HTTP2_STREAM, CURLE_WEIRD_SERVER_REPLY, CURLE_UNSUPPORTED_PROTOCOL,
       CURLE_BAD_CONTENT_ENCODING, CURLE_WRITE_ERROR:
       reason = .badAnswer
-      text = "the response is not valid HTTP: \(Self.words(result))"
+      text = "the response is not valid HTTP: \(Self.message(result))"
     case CURLE_OUT_OF_MEMORY, CURLE_FAILED_INIT:
       reason = .internalTrouble
-      text = "the request could not be sent: \(Self.words(result))"
+      text = "the request could not be sent: \(Self.message(result))"
     default:
       // Unknown errors must count as attempts, or they would be retried forever.
       reason = .badAnswer
-      text = "no response: \(Self.words(result))"
+      text = "no response: \(Self.message(result))"
     }
     self.init(reason: reason, text: text, remoteAddress: remoteAddress, latency: latency)
   }
 
-  private static func words(_ result: CURLcode) -> String {
+  private static func message(_ result: CURLcode) -> String {
     String(cString: curl_easy_strerror(result)).lowercased()
   }
 }

@@ -22,9 +22,9 @@ final class OutboundTransfer {
   private var isCut = false
   /// The size of the response head, including any preceding 1xx heads.
   private var headBytes = 0
-  private var hasWholeHead = false
+  private var hasCompleteHead = false
   private var refused: (address: IPAddress, kind: String)?
-  private var hasDialled = false
+  private var hasAttemptedConnection = false
   /// Whether creating a socket failed locally, which is not the endpoint's fault.
   private var lacksSockets = false
   private var pinned: UnsafeMutablePointer<curl_slist>?
@@ -68,17 +68,17 @@ final class OutboundTransfer {
 
   private func set(_ option: CURLoption, _ value: Int) {
     let result = millrace_curl_set_long(easy, option, value)
-    precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
+    precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
   private func set(_ option: CURLoption, _ text: String?) {
     let result = millrace_curl_set_text(easy, option, text)
-    precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
+    precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
   private func set(_ option: CURLoption, pointer: UnsafeRawPointer?) {
     let result = millrace_curl_set_pointer(easy, option, pointer)
-    precondition(result == CURLE_OK, "libcurl refuses option \(option.rawValue)")
+    precondition(result == CURLE_OK, "libcurl rejected option \(option.rawValue)")
   }
 
   /// Sets the options that apply to every request.
@@ -229,9 +229,9 @@ final class OutboundTransfer {
     body = ByteBuffer()
     isCut = false
     headBytes = 0
-    hasWholeHead = false
+    hasCompleteHead = false
     refused = nil
-    hasDialled = false
+    hasAttemptedConnection = false
     lacksSockets = false
     return call
   }
@@ -247,7 +247,7 @@ final class OutboundTransfer {
       refused = (found, kind)
       return CURL_SOCKET_BAD
     }
-    hasDialled = true
+    hasAttemptedConnection = true
     let socket = loop.sockets.open(
       address.pointee.family, address.pointee.socktype, address.pointee.protocol)
     if socket < 0 { lacksSockets = true }
@@ -258,7 +258,7 @@ final class OutboundTransfer {
   /// head, and another head follows a 1xx response. Trailers arrive here too, without a final empty line.
   private func receiveHead(_ line: UnsafeRawBufferPointer) -> Int {
     headBytes += line.count
-    hasWholeHead = line.count <= 2 || (hasWholeHead && !line.starts(with: "HTTP/".utf8))
+    hasCompleteHead = line.count <= 2 || (hasCompleteHead && !line.starts(with: "HTTP/".utf8))
     return headBytes <= loop.settings.answerHeadBytesMax ? line.count : 0
   }
 
@@ -278,7 +278,7 @@ final class OutboundTransfer {
     millrace_curl_get_size(easy, CURLINFO_TOTAL_TIME_T, &microseconds)
     let latency = Duration.microseconds(Int64(microseconds))
     var result = result
-    if result == CURLE_OK, !hasWholeHead { result = CURLE_GOT_NOTHING }
+    if result == CURLE_OK, !hasCompleteHead { result = CURLE_GOT_NOTHING }
     if result == CURLE_HTTP2_STREAM, isWhole { result = CURLE_OK }
     if lacksSockets, result == CURLE_COULDNT_CONNECT {
       return .failure(OutboundFailure(.internalTrouble))
@@ -286,8 +286,8 @@ final class OutboundTransfer {
     guard result == CURLE_OK || (result == CURLE_WRITE_ERROR && isCut) else {
       return .failure(
         OutboundFailure(
-          result, refused: hasDialled ? nil : refused, target: call!.request.target,
-          libcurlSays: String(cString: errorText), remoteAddress: remoteAddress, latency: latency))
+          result, refused: hasAttemptedConnection ? nil : refused, target: call!.request.target,
+          libcurlMessage: String(cString: errorText), remoteAddress: remoteAddress, latency: latency))
     }
     let status = long(CURLINFO_RESPONSE_CODE)
     return .success(
@@ -304,7 +304,7 @@ final class OutboundTransfer {
   private var isWhole: Bool {
     var announced: curl_off_t = -1
     millrace_curl_get_size(easy, CURLINFO_CONTENT_LENGTH_DOWNLOAD_T, &announced)
-    return hasWholeHead && announced == body.readableBytes
+    return hasCompleteHead && announced == body.readableBytes
   }
 
   private func long(_ info: CURLINFO) -> Int {

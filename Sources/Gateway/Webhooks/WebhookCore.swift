@@ -31,7 +31,7 @@ struct WebhookCore: Sendable {
   }
 
   /// Describes the records in a request.
-  struct Cargo: Sendable {
+  struct Payload: Sendable {
     /// Identifies the record or batch across all of its attempts.
     var identity: UInt64
     /// The delivery count, starting at 1. It excludes attempts that did not count as failures.
@@ -103,17 +103,17 @@ struct WebhookCore: Sendable {
   mutating func credit(now: Duration) -> Int {
     if isDisabled { return 0 }
     if let heldUntil, now < heldUntil { return 0 }
-    var room: Int
-    if let probes = circuit.room(now: now) {
+    var capacity: Int
+    if let probes = circuit.capacity(now: now) {
       // Allow one probe even if older requests still use all of the concurrency.
-      room = max(0, min(probes, max(policy.concurrency - inFlight, 1 - circuit.probesInFlight)))
+      capacity = max(0, min(probes, max(policy.concurrency - inFlight, 1 - circuit.probesInFlight)))
     } else {
-      room = max(0, concurrency.current - inFlight)
+      capacity = max(0, concurrency.current - inFlight)
     }
-    if room > 0, let rate = policy.rate {
-      room = min(room, max(0, Int(bucket.left(of: rate, at: now))))
+    if capacity > 0, let rate = policy.rate {
+      capacity = min(capacity, max(0, Int(bucket.left(of: rate, at: now))))
     }
-    return room
+    return capacity
   }
 
   /// Returns the next time at which `credit` may grow without any other event, if there is one.
@@ -140,9 +140,9 @@ struct WebhookCore: Sendable {
   // MARK: Finishing requests
 
   mutating func finish(
-    _ attempt: Attempt, _ cargo: Cargo, _ result: Result, now: Duration, random: inout Random
+    _ attempt: Attempt, _ payload: Payload, _ result: Result, now: Duration, random: inout Random
   ) -> Decision {
-    precondition(inFlight > 0 && cargo.delivery > 0 && cargo.records > 0)
+    precondition(inFlight > 0 && payload.delivery > 0 && payload.records > 0)
     checkInvariants()
     defer { inFlight -= 1 }
     if attempt.restarts != restarts, result.outcome != .delivered {
@@ -154,7 +154,7 @@ struct WebhookCore: Sendable {
     case .delivered:
       failingSince = nil
       succeededAt = now
-      let closed = circuit.lives(wasProbe: attempt.isProbe)
+      let closed = circuit.succeeded(wasProbe: attempt.isProbe)
       if closed {
         concurrency.restart()
       } else {
@@ -174,50 +174,50 @@ struct WebhookCore: Sendable {
       hold(until: now + Self.pauseAfterVoid)
       return Decision(verdict: .retry(after: Self.pauseAfterVoid, countsAsFailure: false))
     case .refused:
-      let closed = circuit.lives(wasProbe: attempt.isProbe)
+      let closed = circuit.succeeded(wasProbe: attempt.isProbe)
       if closed { concurrency.restart() }
       // Split a rejected batch, so that its valid records do not wait for the invalid one.
       let verdict =
-        cargo.records > 1 ? UnitVerdict.split : next(cargo, result, random: &random)
+        payload.records > 1 ? UnitVerdict.split : next(payload, result, random: &random)
       return Decision(verdict: verdict, disable: disabling(now), circuitChanged: closed)
-    case .failed: return failed(attempt, cargo, result, now: now, random: &random)
+    case .failed: return failed(attempt, payload, result, now: now, random: &random)
     }
   }
 
   private mutating func failed(
-    _ attempt: Attempt, _ cargo: Cargo, _ result: Result, now: Duration, random: inout Random
+    _ attempt: Attempt, _ payload: Payload, _ result: Result, now: Duration, random: inout Random
   ) -> Decision {
     if let retryAfter = result.retryAfter { hold(until: now + retryAfter) }
     concurrency.failed(startedAt: attempt.startedAt, now: now)
     if attempt.isProbe {
       let wait = circuit.probeFailed(
-        cargo.identity, widthMax: result.isOwnError ? policy.concurrency : nil, now: now,
+        payload.identity, widthMax: result.isOwnError ? policy.concurrency : nil, now: now,
         random: &random)
       return Decision(
         verdict: .retry(after: max(wait, result.retryAfter ?? .zero), countsAsFailure: false),
         disable: disabling(now))
     }
-    let opened = circuit.failed(cargo.identity, now: now, random: &random)
+    let opened = circuit.failed(payload.identity, now: now, random: &random)
     if opened { concurrency.restart() }
     if circuit.consecutiveFailures > 1 { hold(until: now + Self.pauseAfterFailure) }
     return Decision(
-      verdict: isAtFault(cargo, now: now) ? .split : next(cargo, result, random: &random),
+      verdict: isBatchSuspect(payload, now: now) ? .split : next(payload, result, random: &random),
       disable: disabling(now), circuitChanged: opened)
   }
 
   /// Whether a batch has failed repeatedly while the endpoint accepted other requests in between.
-  private func isAtFault(_ cargo: Cargo, now: Duration) -> Bool {
-    guard cargo.records > 1, cargo.delivery > 1, let succeededAt,
-      let waited = policy.retry.indices.contains(cargo.delivery - 2)
-        ? policy.retry[cargo.delivery - 2] : nil
+  private func isBatchSuspect(_ payload: Payload, now: Duration) -> Bool {
+    guard payload.records > 1, payload.delivery > 1, let succeededAt,
+      let waited = policy.retry.indices.contains(payload.delivery - 2)
+        ? policy.retry[payload.delivery - 2] : nil
     else { return false }
     return now - succeededAt < waited * 0.8
   }
 
-  private func next(_ cargo: Cargo, _ result: Result, random: inout Random) -> UnitVerdict {
-    let failures = cargo.delivery
+  private func next(_ payload: Payload, _ result: Result, random: inout Random) -> UnitVerdict {
+    let failures = payload.delivery
     guard failures <= policy.retry.count else {
-      return cargo.records > 1 ? .split : .exhausted(reason: Self.exhausted)
+      return payload.records > 1 ? .split : .exhausted(reason: Self.exhausted)
     }
     let wait = policy.retry[failures - 1].jittered(&random)
     return .retry(after: max(wait, result.retryAfter ?? .zero), countsAsFailure: true)
@@ -296,7 +296,7 @@ struct Circuit: Sendable {
   }
 
   /// Returns how many requests may start now, or nil if the circuit imposes no limit.
-  func room(now: Duration) -> Int? {
+  func capacity(now: Duration) -> Int? {
     switch state(now: now) {
     case .closed: nil
     case .open: 0
@@ -314,13 +314,13 @@ struct Circuit: Sendable {
   /// Records a response that shows that the endpoint is healthy.
   /// - Returns: true if that closed the circuit.
   @discardableResult
-  mutating func lives(wasProbe: Bool) -> Bool {
+  mutating func succeeded(wasProbe: Bool) -> Bool {
     if wasProbe { probesInFlight -= 1 }
     consecutiveFailures = 0
     failingSince = nil
     distinct.removeAll(keepingCapacity: true)
     if openUntil == nil {
-      note(failure: false)
+      recordOutcome(failure: false)
       return false
     }
     openUntil = nil
@@ -341,7 +341,7 @@ struct Circuit: Sendable {
   mutating func failed(_ record: UInt64, now: Duration, random: inout Random) -> Bool {
     consecutiveFailures += 1
     guard openUntil == nil else { return false }
-    note(failure: true)
+    recordOutcome(failure: true)
     let since = failingSince ?? now
     failingSince = since
     Self.insert(record, into: &distinct)
@@ -377,9 +377,9 @@ struct Circuit: Sendable {
       self.openUntil = now + interval.jittered(&random)
     }
     var times = 0
-    if let place = probed.firstIndex(where: { $0.record == record }) {
-      times = probed[place].times + 1
-      probed[place].times = times
+    if let index = probed.firstIndex(where: { $0.record == record }) {
+      times = probed[index].times + 1
+      probed[index].times = times
     } else {
       if probed.count == Self.probedMax { probed.removeFirst() }
       probed.append((record, 0))
@@ -392,7 +392,7 @@ struct Circuit: Sendable {
     if list.count < distinctToOpen, !list.contains(record) { list.append(record) }
   }
 
-  private mutating func note(failure: Bool) {
+  private mutating func recordOutcome(failure: Bool) {
     history = history << 1 | (failure ? 1 : 0)
     historyCount = min(historyCount + 1, 64)
   }

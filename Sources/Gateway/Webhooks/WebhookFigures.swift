@@ -4,7 +4,7 @@ import Synchronization
 import Wire
 
 /// The metrics of one subscription. Written on its executor and read from any thread.
-final class WebhookFigures: Sendable {
+final class WebhookMetrics: Sendable {
   /// The class of a response status. `none` means that there was no response.
   enum StatusClass: String, CaseIterable, Sendable {
     case success = "2xx"
@@ -25,8 +25,8 @@ final class WebhookFigures: Sendable {
   private let values = Mutex(Values())
 
   func count(_ status: StatusClass) {
-    let place = StatusClass.allCases.firstIndex(of: status)!
-    values.withLock { $0.attempts[place] += 1 }
+    let index = StatusClass.allCases.firstIndex(of: status)!
+    values.withLock { $0.attempts[index] += 1 }
   }
 
   func set(_ core: WebhookCore, isActive: Bool, now: Duration) {
@@ -51,20 +51,20 @@ final class WebhookTotals: Sendable {
   }
 
   /// - Parameter webhooks: sorted by name.
-  func samples(_ webhooks: [(name: String, figures: WebhookFigures)]) -> [MetricSample] {
-    let all = webhooks.map { (name: $0.name, values: $0.figures.read()) }
+  func samples(_ webhooks: [(name: String, metrics: WebhookMetrics)]) -> [MetricSample] {
+    let all = webhooks.map { (name: $0.name, values: $0.metrics.read()) }
     var samples: [MetricSample] = []
-    var rest = WebhookFigures.Values()
-    for (place, webhook) in all.enumerated() {
-      if place < SubscriptionSeries.namedMax {
+    var others = WebhookMetrics.Values()
+    for (index, webhook) in all.enumerated() {
+      if index < SubscriptionSeries.namedMax {
         samples += Self.attempts(webhook.values, of: webhook.name)
       } else {
-        for status in rest.attempts.indices {
-          rest.attempts[status] += webhook.values.attempts[status]
+        for status in others.attempts.indices {
+          others.attempts[status] += webhook.values.attempts[status]
         }
       }
     }
-    if all.count > SubscriptionSeries.namedMax { samples += Self.attempts(rest, of: "_other") }
+    if all.count > SubscriptionSeries.namedMax { samples += Self.attempts(others, of: "_other") }
     for (name, values) in all.prefix(SubscriptionSeries.namedMax) {
       samples.append(
         MetricSample(
@@ -100,14 +100,14 @@ final class WebhookTotals: Sendable {
   }
 
   private static func attempts(
-    _ values: WebhookFigures.Values, of name: String
+    _ values: WebhookMetrics.Values, of name: String
   ) -> [MetricSample] {
-    WebhookFigures.StatusClass.allCases.enumerated().map { place, status in
+    WebhookMetrics.StatusClass.allCases.enumerated().map { index, status in
       MetricSample(
         "millrace_webhook_attempts_total", .counter,
         "Webhook requests by subscription and response status class.",
         labels: [("subscription", name), ("status", status.rawValue)],
-        value: Double(values.attempts[place]))
+        value: Double(values.attempts[index]))
     }
   }
 }

@@ -17,7 +17,7 @@ struct WebhookServices: Sendable {
 final class WebhookRunner {
   private let services: WebhookServices
   private let executor: any Executor
-  private let figures: WebhookFigures
+  private let metrics: WebhookMetrics
   private var random: Random
   private(set) var subscription: Subscription
   private var setup: WebhookSetup?
@@ -29,7 +29,7 @@ final class WebhookRunner {
   private var attachFailures = 0
   /// The number of deliveries that the owner may still send.
   private var granted = 0
-  private var asksForNew = false
+  private var prefersNewRecords = false
   private var timer: (due: Duration, job: ScheduledJob)?
   private var isStopping = false
   private var whenIdle: (() -> Void)?
@@ -44,12 +44,12 @@ final class WebhookRunner {
   }
 
   init(
-    _ subscription: Subscription, _ services: WebhookServices, figures: WebhookFigures,
+    _ subscription: Subscription, _ services: WebhookServices, metrics: WebhookMetrics,
     random: Random
   ) {
     self.subscription = subscription
     self.services = services
-    self.figures = figures
+    self.metrics = metrics
     self.random = random
     executor = subscription.journal.executor
     core = WebhookCore(WebhookPolicy(retry: []))
@@ -99,7 +99,7 @@ final class WebhookRunner {
     attachment.credit(0)
   }
 
-  /// Stops for good, because the subscription was deleted or has moved to another node.
+  /// Stops permanently, because the subscription was deleted or has moved to another node.
   func end() {
     isStopping = true
     retire()
@@ -196,12 +196,12 @@ final class WebhookRunner {
       credit = isActive ? core.credit(now: now) : 0
       // Prefer new records as probes. Otherwise a few records that always fail could keep the circuit open.
       let newFirst = core.circuit.state(now: now) != .closed
-      if credit != granted || newFirst != asksForNew {
-        (granted, asksForNew) = (credit, newFirst)
+      if credit != granted || newFirst != prefersNewRecords {
+        (granted, prefersNewRecords) = (credit, newFirst)
         attachment.credit(credit, newFirst: newFirst)
       }
     }
-    figures.set(core, isActive: isActive, now: now)
+    metrics.set(core, isActive: isActive, now: now)
     arm(now)
   }
 
@@ -224,7 +224,7 @@ final class WebhookRunner {
   // MARK: Deliveries
 
   /// A request in flight and the lease that it settles.
-  private struct Flight: Sendable {
+  private struct InFlightRequest: Sendable {
     var lease: LeaseID
     var attempt: WebhookCore.Attempt
     var message: WebhookMessage
@@ -238,38 +238,38 @@ final class WebhookRunner {
     }
     let message = setup.messages.message(delivery.pieces)
     let attempt = core.begin(now: services.clock.monotonic)
-    let flight = Flight(
+    let pending = InFlightRequest(
       lease: delivery.lease, attempt: attempt, message: message, startedAt: services.clock.now)
     inFlight += 1
     let runner = Confined(self, to: executor)
     services.client.send(
-      setup.request(message, at: flight.startedAt), on: executor
-    ) { runner.value.finish(flight, $0) }
+      setup.request(message, at: pending.startedAt), on: executor
+    ) { runner.value.finish(pending, $0) }
   }
 
   private func finish(
-    _ flight: Flight, _ result: Result<OutboundAnswer, OutboundFailure>
+    _ pending: InFlightRequest, _ result: Result<OutboundAnswer, OutboundFailure>
   ) {
     inFlight -= 1
     let now = services.clock.monotonic
     let wall = services.clock.now
-    let came = AttemptAnswer(result, now: wall)
-    let message = flight.message
+    let outcome = AttemptResult(result, now: wall)
+    let message = pending.message
     let decision = core.finish(
-      flight.attempt,
-      WebhookCore.Cargo(
+      pending.attempt,
+      WebhookCore.Payload(
         identity: message.identity, delivery: message.delivery, records: message.recordCount),
-      came.result, now: now, random: &random)
-    settle(flight.lease, came.explained(decision.verdict))
-    var attempt = came.attempt(.delivery, message, startedAt: flight.startedAt)
+      outcome.result, now: now, random: &random)
+    settle(pending.lease, outcome.explained(decision.verdict))
+    var attempt = outcome.attempt(.delivery, message, startedAt: pending.startedAt)
     if case .retry(let after, _) = decision.verdict { attempt.nextAttemptAt = wall + after }
     if attempt.status == .succeeded {
       lastSuccessAt = wall
       services.totals.delivered(after: wall - message.appendedAt)
     }
-    figures.count(came.httpClass)
+    metrics.count(outcome.httpClass)
     log.add(attempt)
-    if decision.circuitChanged { tellCircuit(came) }
+    if decision.circuitChanged { logCircuitChange(outcome) }
     if let reason = decision.disable { disable(reason) }
     pump()
   }
@@ -282,7 +282,7 @@ final class WebhookRunner {
     }
   }
 
-  private func tellCircuit(_ came: AttemptAnswer) {
+  private func logCircuitChange(_ outcome: AttemptResult) {
     let state = core.circuit.state(now: services.clock.monotonic)
     services.logger.notice(
       state == .closed ? "a webhook endpoint has recovered" : "a webhook endpoint is down",
@@ -312,19 +312,19 @@ final class WebhookRunner {
   // MARK: Tests and resends
 
   /// Posts a message without settling any record, even if the webhook is inactive. `reply` runs on this executor.
-  func postAside(
+  func postUnsettled(
     _ cause: WebhookAttempt.Cause, _ message: WebhookMessage,
     reply: @escaping (WebhookAttempt) -> Void
   ) {
-    guard let setup else { preconditionFailure("the route has seen that it is a webhook") }
+    guard let setup else { preconditionFailure("the subscription is not a webhook") }
     let startedAt = services.clock.now
     let runner = Confined(self, to: executor)
-    let answer = Confined(reply, to: executor)
+    let confinedReply = Confined(reply, to: executor)
     services.client.send(setup.request(message, at: startedAt), on: executor) { result in
       let runner = runner.value
-      let came = AttemptAnswer(result, now: runner.services.clock.now)
-      runner.figures.count(came.httpClass)
-      answer.value(runner.log.add(came.attempt(cause, message, startedAt: startedAt)))
+      let outcome = AttemptResult(result, now: runner.services.clock.now)
+      runner.metrics.count(outcome.httpClass)
+      confinedReply.value(runner.log.add(outcome.attempt(cause, message, startedAt: startedAt)))
     }
   }
 

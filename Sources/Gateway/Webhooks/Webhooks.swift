@@ -72,7 +72,7 @@ public final class Webhooks: Sendable {
         return runner.update(to: subscription)
       }
       let runner = WebhookRunner(
-        subscription, services, figures: slot.figures, random: slot.random)
+        subscription, services, metrics: slot.metrics, random: slot.random)
       holder.runner = runner
       runner.update(to: subscription)
     }
@@ -111,7 +111,7 @@ public final class Webhooks: Sendable {
 
   var metrics: [MetricSample] {
     let webhooks = slots.withLock { Array($0.values) }.sorted { $0.name < $1.name }
-    return services.totals.samples(webhooks.map { ($0.name, $0.figures) })
+    return services.totals.samples(webhooks.map { ($0.name, $0.metrics) })
   }
 
   /// Starts no more requests, and returns once those in flight are settled or `grace` has passed. Requests that are
@@ -152,7 +152,7 @@ private final class WebhookSlot: Sendable {
     var runner: WebhookRunner?
   }
   let name: String
-  let figures = WebhookFigures()
+  let metrics = WebhookMetrics()
   let holder: Confined<Holder>
   let random: Random
   var executor: any Executor { holder.executor }

@@ -41,7 +41,7 @@ private func withOwner(
   }
 }
 
-private func pull(_ client: Client, wait: String, _ lines: String = "") throws -> ClientAnswer {
+private func pull(_ client: Client, wait: String, _ lines: String = "") throws -> ClientResponse {
   let body = "{\"wait\":\"\(wait)\"}"
   try client.send(
     "POST /v1/subscriptions/work:pull HTTP/1.1\r\nHost: localhost\r\n\(lines)"
@@ -49,7 +49,7 @@ private func pull(_ client: Client, wait: String, _ lines: String = "") throws -
   return try client.answer()
 }
 
-struct PassedRequestTests {
+struct ForwardedRequestTests {
   @Test func `the owner serves a forwarded request under the same request ID`() async throws {
     try await withOwner { one, two in
       try await two.append("1\n2\n")
@@ -101,7 +101,7 @@ struct PassedRequestTests {
 
   @Test func `forwarding retries until the owner is known`() async throws {
     try await withOwner { one, two in
-      one.home.withLock { $0 = .nowhere("it is on its way") }
+      one.home.withLock { $0 = .nowhere("it is moving") }
       one.executor.schedule(after: .milliseconds(200)) {
         one.home.withLock { $0 = .node(two.id) }
       }
@@ -125,7 +125,7 @@ struct PassedRequestTests {
   @Test func `HEAD reports the length of GET and attaches no consumer`() async throws {
     try await withOwner { one, two in
       let client = try Client(port: one.server.port)
-      func head(_ path: String) throws -> ClientAnswer {
+      func head(_ path: String) throws -> ClientResponse {
         try client.send("HEAD \(path) HTTP/1.1\r\nHost: localhost\r\n\r\n")
         return try client.answer(toHEAD: true)
       }

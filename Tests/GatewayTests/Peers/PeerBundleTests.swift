@@ -11,12 +11,12 @@ extension TestNode {
   /// Makes all calls in one event-loop iteration, and yields each result with its call's index.
   fileprivate func burst(
     _ calls: [(text: String, time: Duration)], to other: TestNode
-  ) -> AsyncStream<(place: Int, text: String)> {
-    let (answers, continuation) = AsyncStream.makeStream(of: (place: Int, text: String).self)
+  ) -> AsyncStream<(index: Int, text: String)> {
+    let (answers, continuation) = AsyncStream.makeStream(of: (index: Int, text: String).self)
     executor.execute { [self] in
-      for (place, call) in calls.enumerated() {
+      for (index, call) in calls.enumerated() {
         peers.call(other.id, ByteBuffer(string: call.text), within: call.time, on: executor) {
-          continuation.yield((place, $0.text))
+          continuation.yield((index, $0.text))
         }
       }
     }
@@ -26,7 +26,7 @@ extension TestNode {
   /// Connects and makes two calls. The second result arrives after the peer has confirmed that it supports bundles.
   fileprivate func meet(_ other: TestNode) async {
     for _ in 0..<2 { #expect(await call(other, "hello").text == "hello") }
-    other.host.heard.withLock { $0 = [] }
+    other.host.received.withLock { $0 = [] }
   }
 }
 
@@ -41,26 +41,26 @@ struct PeerBundleTests {
       await one.meet(two)
       for _ in 0..<10 {
         var (calls, expected) = ([(text: String, time: Duration)](), [Int: String]())
-        for place in 0...random.below(60) {
+        for index in 0...random.below(60) {
           let bytes = random.below(random.element(of: [1, 100, 1000, 5000, 40_000]))
           let isAsking = random.oneIn(4)
           let fill = String(repeating: "b", count: bytes)
-          let text = isAsking ? "bytes \(bytes) \(place)" : "\(place) \(fill)"
+          let text = isAsking ? "bytes \(bytes) \(index)" : "\(index) \(fill)"
           calls.append((random.oneIn(20) ? "" : text, random.oneIn(10) ? long * 2 : long))
-          expected[place] = calls[place].text.isEmpty ? "" : isAsking ? fill : text
+          expected[index] = calls[index].text.isEmpty ? "" : isAsking ? fill : text
         }
         var answers: [Int: String] = [:]
-        for await (place, text) in one.burst(calls, to: two).prefix(calls.count) {
-          answers[place] = text
+        for await (index, text) in one.burst(calls, to: two).prefix(calls.count) {
+          answers[index] = text
         }
         #expect(answers == expected)
-        let heard = two.host.heard.withLock { heard in
-          defer { heard = [] }
-          return heard
+        let received = two.host.received.withLock { received in
+          defer { received = [] }
+          return received
         }
         let short = calls.filter { (1...16_000).contains($0.text.utf8.count) }
           .map { String($0.text.prefix(20)) }
-        #expect(heard.count == calls.count && heard.filter(short.contains) == short)
+        #expect(received.count == calls.count && received.filter(short.contains) == short)
       }
     }
   }
@@ -71,13 +71,13 @@ struct PeerBundleTests {
       let before = try await two.server.counters().requestsHTTP2
       let calls = (0..<100).map { (text: $0 == 7 ? "never" : "call \($0)", time: long) }
       var answers = one.burst(calls, to: two).makeAsyncIterator()
-      for place in calls.indices where place != 7 {
-        #expect(await answers.next()?.text == "call \(place)")
+      for index in calls.indices where index != 7 {
+        #expect(await answers.next()?.text == "call \(index)")
       }
       #expect(try await two.server.counters().requestsHTTP2 == before + 1)
       one.peers.know([:])
       let last = try #require(await answers.next())
-      #expect(last.place == 7 && last.text == "lost")
+      #expect(last.index == 7 && last.text == "lost")
     }
   }
 
@@ -87,10 +87,10 @@ struct PeerBundleTests {
       let brief = Duration.milliseconds(50)
       let calls = [("later", long), ("never", brief), ("never", brief), ("later", long)]
       var answers: [Int: String] = [:]
-      for await (place, text) in one.burst(calls, to: two).prefix(4) { answers[place] = text }
+      for await (index, text) in one.burst(calls, to: two).prefix(4) { answers[index] = text }
       #expect(answers[0] == "later" && answers[3] == "later")
       // On a busy machine, the calls may time out before they are sent.
-      for place in 1...2 { #expect(["lost", "unreachable"].contains(answers[place])) }
+      for index in 1...2 { #expect(["lost", "unreachable"].contains(answers[index])) }
     }
   }
 
@@ -104,7 +104,7 @@ struct PeerBundleTests {
       for rest: [UInt8] in [[1], [2, 0, 0, 0, 104], [255, 255, 255, 255]] {
         #expect(try !raw.ask(PeerPath.calls, first + rest).isOK)
       }
-      #expect(two.host.heard.withLock { $0.isEmpty })
+      #expect(two.host.received.withLock { $0.isEmpty })
       #expect(try raw.ask(PeerPath.calls, first).body == [4, 0, 0, 0, 0, 0, 104, 105])
     }
   }

@@ -94,13 +94,13 @@ struct RawNode {
 private final class LeavingNode: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
   typealias OutboundOut = ByteBuffer
-  private var heard: [UInt8] = []
+  private var received: [UInt8] = []
 
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
-    heard += Array(buffer: unwrapInboundIn(data))
+    received += Array(buffer: unwrapInboundIn(data))
     // A hello ends with the caller's name.
-    guard heard.suffix(3).elementsEqual("one".utf8) else { return }
-    heard = []
+    guard received.suffix(3).elementsEqual("one".utf8) else { return }
+    received = []
     let nonce = [UInt8](repeating: 5, count: PeerChallenge.nonceBytes)
     let answer =
       RawNode.frame(4, 0, 0, []) + RawNode.frame(1, 4, 1, [0x88]) + RawNode.frame(0, 1, 1, nonce)
@@ -146,9 +146,9 @@ struct PeerProofTests {
       var mirror = try RawNode(two)
       let (challenge, _) = try mirror.greet()
       #expect(try !mirror.ask(PeerPath.proof, mirror.proof(of: .called, challenge)).isOK)
-      var stranger = try RawNode(two)
-      let (_, wrong) = try stranger.greet(key: [UInt8](repeating: 8, count: 32))
-      #expect(try !stranger.ask(PeerPath.proof, wrong).isOK)
+      var unknownPeer = try RawNode(two)
+      let (_, wrong) = try unknownPeer.greet(key: [UInt8](repeating: 8, count: 32))
+      #expect(try !unknownPeer.ask(PeerPath.proof, wrong).isOK)
     }
   }
 

@@ -20,14 +20,14 @@ final class TestHost: PeerHost {
   /// The number of received messages that never get a response.
   let unanswered = Atomic<Int>(0)
   /// The first bytes of each received message, in order.
-  let heard = Mutex<[String]>([])
+  let received = Mutex<[String]>([])
 
   func answer(
     _ message: ByteBuffer, on executor: any Executor,
     reply: @escaping @Sendable (ByteBuffer) -> Void
   ) {
     let start = String(decoding: message.readableBytesView.prefix(20), as: UTF8.self)
-    heard.withLock { $0.append(start) }
+    received.withLock { $0.append(start) }
     let words = start.split(separator: " ")
     switch words.first {
     case "never": unanswered.add(1, ordering: .relaxed)

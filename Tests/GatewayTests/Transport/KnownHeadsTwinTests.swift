@@ -7,7 +7,7 @@ import Wire
 
 private typealias Field = (name: String, value: String)
 
-@Suite struct KnownHeadsTwinTests {
+@Suite struct HeaderCacheTests {
   private static let limits = {
     var limits = TransportLimits()
     limits.headBytesMax = 600
@@ -16,7 +16,7 @@ private typealias Field = (name: String, value: String)
   }()
 
   /// Generates a head that a client sends repeatedly. A nil field stands for `content-length`.
-  private func habit(_ random: inout Random) -> (path: String, fields: [Field?]) {
+  private func template(_ random: inout Random) -> (path: String, fields: [Field?]) {
     let some: [Field] = [
       ("content-type", "application/json"), ("expect", "100-continue"), ("request-id", "r-1"),
       ("connection", "close"), ("authorization", "Bearer a"), ("authorization", "Bearer b"),
@@ -39,25 +39,25 @@ private typealias Field = (name: String, value: String)
     ])
   }
 
-  private func damage(_ bytes: inout [UInt8], _ random: inout Random) {
+  private func corrupt(_ bytes: inout [UInt8], _ random: inout Random) {
     guard !bytes.isEmpty else { return }
     bytes[random.below(bytes.count)] = random.element(of: [0, 9, 10, 13, 32, 48, 58, 80, 99, 200])
   }
 
   @Test(arguments: seeds()) func `cached and uncached HTTP 1 heads parse identically`(seed: UInt64) {
     var random = Random(seed: seed)
-    let known = KnownHeads<HTTP1Head>()
-    let habits = (0..<6).map { _ in habit(&random) }
+    let known = HeaderCache<HTTP1Head>()
+    let templates = (0..<6).map { _ in template(&random) }
     for _ in 0..<300 {
       var input: [UInt8] = []
       for _ in 0...random.below(3) {
-        let ((path, fields), length) = (random.element(of: habits), length(&random))
+        let ((path, fields), length) = (random.element(of: templates), length(&random))
         let lines = fields.map {
           $0.map { "\($0.name): \($0.value)" } ?? "Content-Length: \(length)"
         }
         var head = Array(
           (["POST \(path) HTTP/1.1"] + lines + ["", ""]).joined(separator: "\r\n").utf8)
-        if random.oneIn(10) { damage(&head, &random) }
+        if random.oneIn(10) { corrupt(&head, &random) }
         if random.oneIn(10) { input += Array(random.element(of: ["\r\n", "\r\n\r\n"]).utf8) }
         input += head + [UInt8](repeating: 80, count: min(Int(length) ?? 0, 1001))
       }
@@ -70,36 +70,36 @@ private typealias Field = (name: String, value: String)
 
   @Test(arguments: seeds()) func `cached and uncached HTTP 2 heads parse identically`(seed: UInt64) {
     var random = Random(seed: seed)
-    let known = KnownHeads<HTTP2Head>()
+    let known = HeaderCache<HTTP2Head>()
     var reader = HTTP2HeadReader(limits: Self.limits)
-    let habits = (0..<6).map { _ in habit(&random) }
+    let templates = (0..<6).map { _ in template(&random) }
     for _ in 0..<600 {
-      let ((path, own), length) = (random.element(of: habits), length(&random))
+      let ((path, own), length) = (random.element(of: templates), length(&random))
       var fields = (Self.pseudoFields(path) + own.map { $0 ?? ("content-length", length) })
         .map { (name: $0.name, value: Array($0.value.utf8)) }
       if random.oneIn(4) { fields.removeAll { $0.name == "content-length" } }
-      if random.oneIn(10) { damage(&fields[random.below(fields.count)].value, &random) }
+      if random.oneIn(10) { corrupt(&fields[random.below(fields.count)].value, &random) }
       if random.oneIn(20) { fields.insert(("x-long", .init(repeating: 97, count: 3000)), at: 3) }
       let invalid = random.oneIn(20) ? random.below(fields.count) : nil
-      var draft = HTTP2HeadDraft()
+      var builder = HTTP2HeadBuilder()
       reader.begin()
-      for (place, field) in fields.enumerated() {
-        if place == invalid {
-          draft.refuse(.malformed(.http2Messaging))
-          reader.refuse(.malformed(.http2Messaging))
+      for (index, field) in fields.enumerated() {
+        if index == invalid {
+          builder.reject(.malformed(.http2Messaging))
+          reader.reject(.malformed(.http2Messaging))
         }
         withBytes(field.name, field.value) {
-          draft.add($0, $1, limits: Self.limits)
+          builder.add($0, $1, limits: Self.limits)
           reader.add($0, $1)
         }
       }
       let head = reader.finish(isTLS: false, known: known)
-      #expect(text(head) == text(draft.finished(isTLS: false)))
+      #expect(text(head) == text(builder.finished(isTLS: false)))
     }
   }
 
   @Test func `the third identical head comes from the cache with its own body length`() throws {
-    let (first, second) = (KnownHeads<HTTP1Head>(), KnownHeads<HTTP2Head>())
+    let (first, second) = (HeaderCache<HTTP1Head>(), HeaderCache<HTTP2Head>())
     var reader = HTTP2HeadReader(limits: Self.limits)
     for (length, shared) in [("5", "5"), ("60", "60"), ("700", "60")] {
       var (parser, position) = (HTTP1Parser(limits: Self.limits, isTLS: false), 0)

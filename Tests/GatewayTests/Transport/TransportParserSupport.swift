@@ -24,7 +24,7 @@ struct ParsedInput: Equatable {
 /// Parses `input` in chunks that end at `cuts`.
 func parse(
   _ input: [UInt8], cuts: [Int] = [], limits: TransportLimits = TransportLimits(),
-  known: KnownHeads<HTTP1Head>? = nil
+  known: HeaderCache<HTTP1Head>? = nil
 ) -> ParsedInput {
   var parser = HTTP1Parser(limits: limits, isTLS: false)
   parser.takesOpenBody = { $0.path == "/upload" }

@@ -194,7 +194,7 @@ final class Client {
   }
 
   /// Reads one response, framed by its length or by chunks.
-  func answer(toHEAD: Bool = false) throws -> ClientAnswer {
+  func answer(toHEAD: Bool = false) throws -> ClientResponse {
     let head = try receive(through: "\r\n\r\n")
     var lines = head.split(separator: "\r\n", omittingEmptySubsequences: true).map(String.init)
     let parts = lines.removeFirst().split(separator: " ")
@@ -204,7 +204,7 @@ final class Client {
       let colon = line.firstIndex(of: ":")!
       headers[line[..<colon].lowercased()] = String(line[colon...].dropFirst(2))
     }
-    var answer = ClientAnswer(status: status, headers: headers, body: "")
+    var answer = ClientResponse(status: status, headers: headers, body: "")
     if status == 100 || status == 204 || status == 304 || toHEAD { return answer }
     if let length = headers["content-length"] {
       answer.body = String(decoding: try receive(count: Int(length)!), as: UTF8.self)
@@ -219,13 +219,13 @@ final class Client {
     return answer
   }
 
-  func get(_ target: String, _ lines: String = "") throws -> ClientAnswer {
+  func get(_ target: String, _ lines: String = "") throws -> ClientResponse {
     try send("GET \(target) HTTP/1.1\r\nHost: localhost\r\n\(lines)\r\n")
     return try answer()
   }
 }
 
-struct ClientAnswer {
+struct ClientResponse {
   var status: Int
   var headers: [String: String]
   var body: String

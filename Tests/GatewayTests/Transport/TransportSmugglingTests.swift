@@ -227,7 +227,7 @@ func `an ambiguous message is rejected`(_ attack: SmugglingCase) {
   let input = attack.input + "GET /smuggled HTTP/1.1\r\nHost: a\r\n\r\n"
   let parsed = parse(input)
   #expect(parsed.problem == attack.problem)
-  let known = KnownHeads<HTTP1Head>()
+  let known = HeaderCache<HTTP1Head>()
   for _ in 0..<3 { #expect(parse(Array(input.utf8), known: known) == parsed) }
   #expect(parsed.requests.allSatisfy { $0.line != "GET /smuggled" && !$0.isComplete })
 }

@@ -6,7 +6,7 @@ import Wire
 
 @testable import Gateway
 
-@Suite struct TransportTwinTests {
+@Suite struct TransportFastPathTests {
   /// The header names that have constants, and a few that do not.
   private static let names = [
     "host", "accept", "expect", "user-agent", "connection", "request-id", "content-type",
@@ -22,8 +22,8 @@ import Wire
     for name in Self.names {
       for _ in 0..<10 {
         var bytes = Array(name.utf8)
-        for place in bytes.indices where random.oneIn(3) {
-          bytes[place] = Character(Unicode.Scalar(bytes[place])).uppercased().utf8.first!
+        for index in bytes.indices where random.oneIn(3) {
+          bytes[index] = Character(Unicode.Scalar(bytes[index])).uppercased().utf8.first!
         }
         if random.oneIn(2) { bytes[random.below(bytes.count)] = random.element(of: token) }
         let expected = String(decoding: bytes, as: UTF8.self).lowercased()

@@ -21,7 +21,7 @@ import Wire
 
   @Test func `pages list the newest attempts first`() {
     var log = AttemptLog()
-    for place in 0..<10 { log.add(attempt(place % 3 == 0 ? .failed : .succeeded)) }
+    for index in 0..<10 { log.add(attempt(index % 3 == 0 ? .failed : .succeeded)) }
     let all = log.page(status: nil, before: nil, limit: 100).map(\.serial)
     #expect(all == Array((1...10).reversed()))
     let first = log.page(status: nil, before: nil, limit: 4).map(\.serial)
@@ -59,7 +59,7 @@ import Wire
 
   private func text(_ attempt: WebhookAttempt) -> String {
     var buffer = ByteBuffer()
-    AttemptText.document(attempt, epoch: 7).write(into: &buffer)
+    AttemptDocument.value(attempt, epoch: 7).write(into: &buffer)
     return String(buffer: buffer)
   }
 
@@ -75,8 +75,8 @@ import Wire
         "error":"the endpoint returned 503","answer":"out of \\"order\\"",\
         "next_attempt":"2026-01-01T00:00:05.000Z"}
         """)
-    #expect(AttemptText.serial("7-1", epoch: 7) == 1)
-    #expect(AttemptText.serial("6-1", epoch: 7) == nil)
+    #expect(AttemptDocument.serial("7-1", epoch: 7) == 1)
+    #expect(AttemptDocument.serial("6-1", epoch: 7) == nil)
   }
 
   @Test func `a response truncated within a character stays text, and binary data is base64`() {

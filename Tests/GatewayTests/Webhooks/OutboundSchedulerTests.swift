@@ -17,7 +17,7 @@ private func calls(_ count: Int, origins: Int, on executor: any Executor) throws
   }
 }
 
-@Suite struct OutboundDeskTests {
+@Suite struct OutboundSchedulerTests {
   @Test(arguments: seeds(from: 1))
   func `every request starts once or is withdrawn, and the limits hold`(
     seed: UInt64
@@ -50,11 +50,11 @@ private func calls(_ count: Int, origins: Int, on executor: any Executor) throws
         guard !running.isEmpty else { continue }
         scheduler.ended(running.remove(at: random.below(running.count)))
         while let call = scheduler.next() {
-          let place = try #require(waiting.firstIndex { $0 === call })
+          let index = try #require(waiting.firstIndex { $0 === call })
           // Requests to one origin start in arrival order.
           let origin = call.request.target.origin
-          #expect(!waiting[..<place].contains { $0.request.target.origin == origin })
-          waiting.remove(at: place)
+          #expect(!waiting[..<index].contains { $0.request.target.origin == origin })
+          waiting.remove(at: index)
           running.append(call)
         }
         // No request waits while it could run.

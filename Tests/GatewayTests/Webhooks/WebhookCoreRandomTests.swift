@@ -7,7 +7,7 @@ import Wire
 @testable import Gateway
 
 /// Simulates a runner, its subscription and an endpoint in virtual time.
-private struct CorePlay {
+private struct CoreSimulation {
   struct Job {
     var record: UInt64
     /// The failures that have counted so far.
@@ -29,7 +29,7 @@ private struct CorePlay {
   var waiting: [Job]
   var flights: [Flight] = []
   var delivered: Set<UInt64> = []
-  var buried: Set<UInt64> = []
+  var exhaustedRecords: Set<UInt64> = []
   var begun: [Duration] = []
   /// The endpoint mostly fails before this time, and mostly succeeds after it.
   var healthyFrom: Duration
@@ -68,11 +68,11 @@ private struct CorePlay {
   /// Starts every request that may start now.
   mutating func begin() throws {
     while core.credit(now: now) > 0 {
-      guard let place = waiting.firstIndex(where: { $0.notBefore <= now }) else { return }
+      guard let index = waiting.firstIndex(where: { $0.notBefore <= now }) else { return }
       let state = core.circuit.state(now: now)
       try #require(state != .open, "nothing begins while the circuit is open")
       if let held = core.heldUntil { try #require(held <= now, "nothing begins before its time") }
-      let job = waiting.remove(at: place)
+      let job = waiting.remove(at: index)
       let attempt = core.begin(now: now)
       begun.append(now)
       let result = outcome()
@@ -88,11 +88,11 @@ private struct CorePlay {
     }
   }
 
-  mutating func end(_ place: Int) throws {
-    var flight = flights.remove(at: place)
-    let cargo = WebhookCore.Cargo(
+  mutating func end(_ index: Int) throws {
+    var flight = flights.remove(at: index)
+    let payload = WebhookCore.Payload(
       identity: flight.job.record, delivery: flight.job.failures + 1, records: 1)
-    let decision = core.finish(flight.attempt, cargo, flight.result, now: now, random: &random)
+    let decision = core.finish(flight.attempt, payload, flight.result, now: now, random: &random)
     try #require(decision.disable == nil)
     switch decision.verdict {
     case .delivered:
@@ -113,7 +113,7 @@ private struct CorePlay {
       waiting.append(flight.job)
     case .exhausted:
       try #require(flight.job.failures == policy.retry.count, "exhausted before the last retry")
-      buried.insert(flight.job.record)
+      exhaustedRecords.insert(flight.job.record)
     case .split: Issue.record("there is nothing to split")
     }
   }
@@ -126,8 +126,8 @@ private struct CorePlay {
     next += waiting.map(\.notBefore).filter { $0 > now }
     guard let time = next.min() else { return false }
     now = max(now, time)
-    while let place = flights.indices.first(where: { flights[$0].endsAt <= now }) {
-      try end(place)
+    while let index = flights.indices.first(where: { flights[$0].endsAt <= now }) {
+      try end(index)
     }
     return true
   }
@@ -136,21 +136,21 @@ private struct CorePlay {
 @Suite struct WebhookCoreRandomTests {
   @Test(arguments: seeds(60, from: 1))
   func `every record is delivered or exhausts its retry schedule`(seed: UInt64) throws {
-    var play = CorePlay(seed: seed)
+    var simulation = CoreSimulation(seed: seed)
     var steps = 0
-    while play.delivered.count + play.buried.count < play.records {
+    while simulation.delivered.count + simulation.exhaustedRecords.count < simulation.records {
       steps += 1
       try #require(steps < 100_000, "the simulation does not finish")
-      guard try play.step() else { break }
+      guard try simulation.step() else { break }
     }
-    #expect(play.delivered.count + play.buried.count == play.records, "a record was lost")
-    #expect(play.delivered.isDisjoint(with: play.buried))
-    if let rate = play.policy.rateLimit {
+    #expect(simulation.delivered.count + simulation.exhaustedRecords.count == simulation.records, "a record was lost")
+    #expect(simulation.delivered.isDisjoint(with: simulation.exhaustedRecords))
+    if let rate = simulation.policy.rateLimit {
       // No window may exceed the rate plus the burst.
       let burst = max(Double(rate) / 10, 1)
-      for (place, start) in play.begun.enumerated() {
-        guard place + 50 < play.begun.count else { break }
-        let span = (play.begun[place + 50] - start) / .seconds(1)
+      for (index, start) in simulation.begun.enumerated() {
+        guard index + 50 < simulation.begun.count else { break }
+        let span = (simulation.begun[index + 50] - start) / .seconds(1)
         #expect(51 <= span * Double(rate) + burst + 1.01)
       }
     }
@@ -173,9 +173,9 @@ private struct CorePlay {
       var flights: [(record: UInt64, delivery: Int, attempt: WebhookCore.Attempt)] = []
       while core.credit(now: now) > 0 {
         let isClosed = core.circuit.state(now: now) == .closed
-        let place = due.firstIndex { $0.at <= now }
-        if let place, isClosed || fresh.isEmpty {
-          let next = due.remove(at: place)
+        let index = due.firstIndex { $0.at <= now }
+        if let index, isClosed || fresh.isEmpty {
+          let next = due.remove(at: index)
           flights.append((next.record, next.delivery, core.begin(now: now)))
         } else if !fresh.isEmpty {
           flights.append((fresh.removeFirst(), 1, core.begin(now: now)))
@@ -208,9 +208,9 @@ private struct CorePlay {
 
   @Test func `the same seed produces the same decisions`() throws {
     func run() throws -> [Duration] {
-      var play = CorePlay(seed: 4)
-      for _ in 0..<500 { guard try play.step() else { break } }
-      return play.begun
+      var simulation = CoreSimulation(seed: 4)
+      for _ in 0..<500 { guard try simulation.step() else { break } }
+      return simulation.begun
     }
     #expect(try run() == run())
   }

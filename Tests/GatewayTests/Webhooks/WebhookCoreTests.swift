@@ -7,7 +7,7 @@ import Wire
 
 @Suite struct WebhookCoreTests {
   /// A core with a manual clock and seeded randomness.
-  private struct Stage {
+  private struct Fixture {
     var core: WebhookCore
     var now = Duration.seconds(1000)
     var random = Random(seed: 7)
@@ -50,17 +50,17 @@ import Wire
     }
 
     /// The requests in flight, oldest first.
-    var flying: [WebhookCore.Attempt] = []
+    var inFlightAttempts: [WebhookCore.Attempt] = []
 
     /// Completes `count` requests successfully at full concurrency, and returns the limit after each.
     @discardableResult
     mutating func flow(_ count: Int, latency: Duration = .milliseconds(5)) -> [Int] {
       (0..<count).map { _ in
-        while credit > 0 { flying.append(core.begin(now: now)) }
+        while credit > 0 { inFlightAttempts.append(core.begin(now: now)) }
         now += latency / core.inFlight
-        _ = end(flying.removeFirst(), .delivered, latency: latency)
+        _ = end(inFlightAttempts.removeFirst(), .delivered, latency: latency)
         let limit = core.concurrency.current
-        while credit > 0 { flying.append(core.begin(now: now)) }
+        while credit > 0 { inFlightAttempts.append(core.begin(now: now)) }
         return limit
       }
     }
@@ -82,10 +82,10 @@ import Wire
   // MARK: Retries
 
   @Test func `the n-th failure waits for the n-th delay, with 20 percent jitter`() throws {
-    var stage = Stage()
+    var fixture = Fixture()
     var seen: Set<Duration> = []
     for _ in 0..<50 {
-      let wait = try #require(pause(stage.attempt(.refused, delivery: 2)))
+      let wait = try #require(pause(fixture.attempt(.refused, delivery: 2)))
       #expect((Duration.seconds(240)...Duration.seconds(360)).contains(wait))
       seen.insert(wait)
     }
@@ -93,189 +93,189 @@ import Wire
   }
 
   @Test func `a record is exhausted after its last retry`() {
-    var stage = Stage()
-    #expect(pause(stage.attempt(.failed, delivery: 2)) != nil)
+    var fixture = Fixture()
+    #expect(pause(fixture.attempt(.failed, delivery: 2)) != nil)
     #expect(
-      stage.attempt(.failed, delivery: 3).verdict == .exhausted(reason: WebhookCore.exhausted))
+      fixture.attempt(.failed, delivery: 3).verdict == .exhausted(reason: WebhookCore.exhausted))
   }
 
   @Test func `without a retry schedule the first failure is final`() {
-    var stage = Stage(retry: [])
-    #expect(stage.attempt(.failed).verdict == .exhausted(reason: WebhookCore.exhausted))
+    var fixture = Fixture(retry: [])
+    #expect(fixture.attempt(.failed).verdict == .exhausted(reason: WebhookCore.exhausted))
   }
 
   @Test func `a batch is split before any of its records is exhausted`() {
-    var stage = Stage()
-    #expect(stage.attempt(.failed, delivery: 3, records: 10).verdict == .split)
+    var fixture = Fixture()
+    #expect(fixture.attempt(.failed, delivery: 3, records: 10).verdict == .split)
     #expect(
-      stage.attempt(.failed, delivery: 4, records: 1).verdict
+      fixture.attempt(.failed, delivery: 4, records: 1).verdict
         == .exhausted(reason: WebhookCore.exhausted))
   }
 
   @Test func `a rejected batch is split immediately`() {
-    var stage = Stage()
-    #expect(stage.attempt(.refused, records: 10).verdict == .split)
+    var fixture = Fixture()
+    #expect(fixture.attempt(.refused, records: 10).verdict == .split)
   }
 
   @Test func `a batch that keeps failing while others succeed is split`() {
-    var stage = Stage(retry: [.seconds(5), .seconds(300), .seconds(300)])
-    #expect(pause(stage.attempt(.failed, records: 10)) != nil)
-    stage.now += .seconds(5)
-    #expect(pause(stage.attempt(.failed, delivery: 2, records: 10)) != nil, "no other request has succeeded")
-    stage.now += .seconds(200)
-    stage.attempt(.delivered, record: 2)
-    stage.now += .seconds(50)
-    #expect(stage.attempt(.failed, delivery: 3, records: 10).verdict == .split)
+    var fixture = Fixture(retry: [.seconds(5), .seconds(300), .seconds(300)])
+    #expect(pause(fixture.attempt(.failed, records: 10)) != nil)
+    fixture.now += .seconds(5)
+    #expect(pause(fixture.attempt(.failed, delivery: 2, records: 10)) != nil, "no other request has succeeded")
+    fixture.now += .seconds(200)
+    fixture.attempt(.delivered, record: 2)
+    fixture.now += .seconds(50)
+    #expect(fixture.attempt(.failed, delivery: 3, records: 10).verdict == .split)
   }
 
   @Test func `Retry-After delays all requests and the failed record`() throws {
-    var stage = Stage(retry: [.seconds(1)])
-    let decision = stage.attempt(.failed, retryAfter: .seconds(30))
+    var fixture = Fixture(retry: [.seconds(1)])
+    let decision = fixture.attempt(.failed, retryAfter: .seconds(30))
     #expect(try #require(pause(decision)) == .seconds(30))
-    #expect(stage.credit == 0)
-    #expect(stage.core.nextDue(now: stage.now) == stage.now + .seconds(30))
-    stage.now += .seconds(30)
-    #expect(stage.credit == 1)
+    #expect(fixture.credit == 0)
+    #expect(fixture.core.nextDue(now: fixture.now) == fixture.now + .seconds(30))
+    fixture.now += .seconds(30)
+    #expect(fixture.credit == 1)
   }
 
   @Test func `a Retry-After shorter than the schedule does not shorten it`() throws {
-    var stage = Stage()
-    let decision = stage.attempt(.failed, retryAfter: .seconds(1))
+    var fixture = Fixture()
+    let decision = fixture.attempt(.failed, retryAfter: .seconds(1))
     #expect(try #require(pause(decision)) >= .seconds(4))
   }
 
   @Test func `a local failure does not count as an attempt`() {
-    var stage = Stage(retry: [])
-    #expect(pause(stage.attempt(.void), counted: false) == WebhookCore.pauseAfterVoid)
-    #expect(stage.core.circuit.consecutiveFailures == 0)
+    var fixture = Fixture(retry: [])
+    #expect(pause(fixture.attempt(.void), counted: false) == WebhookCore.pauseAfterVoid)
+    #expect(fixture.core.circuit.consecutiveFailures == 0)
   }
 
   // MARK: Disabling
 
   @Test func `410 disables the webhook and keeps the record`() {
-    var stage = Stage(retry: [])
-    let decision = stage.attempt(.gone)
+    var fixture = Fixture(retry: [])
+    let decision = fixture.attempt(.gone)
     #expect(decision.disable != nil)
     #expect(pause(decision, counted: false) == .zero)
-    #expect(stage.credit == 0)
+    #expect(fixture.credit == 0)
   }
 
   @Test func `prolonged failure disables the webhook`() {
-    var stage = Stage(retry: [.seconds(1)], disableAfter: .seconds(3600))
-    #expect(stage.attempt(.failed).disable == nil)
-    stage.now += .seconds(3599)
-    #expect(stage.attempt(.failed).disable == nil)
-    stage.now += .seconds(2)
-    #expect(stage.attempt(.failed).disable == "all attempts have failed for 1h")
-    #expect(stage.credit == 0)
+    var fixture = Fixture(retry: [.seconds(1)], disableAfter: .seconds(3600))
+    #expect(fixture.attempt(.failed).disable == nil)
+    fixture.now += .seconds(3599)
+    #expect(fixture.attempt(.failed).disable == nil)
+    fixture.now += .seconds(2)
+    #expect(fixture.attempt(.failed).disable == "all attempts have failed for 1h")
+    #expect(fixture.credit == 0)
   }
 
   @Test func `one success resets the time until disabling`() {
-    var stage = Stage(retry: [.seconds(1)], disableAfter: .seconds(3600))
-    stage.attempt(.failed)
-    stage.now += .seconds(3000)
-    stage.attempt(.delivered, record: 2)
-    stage.now += .seconds(3000)
-    #expect(stage.attempt(.failed).disable == nil)
+    var fixture = Fixture(retry: [.seconds(1)], disableAfter: .seconds(3600))
+    fixture.attempt(.failed)
+    fixture.now += .seconds(3000)
+    fixture.attempt(.delivered, record: 2)
+    fixture.now += .seconds(3000)
+    #expect(fixture.attempt(.failed).disable == nil)
   }
 
   // MARK: Concurrency and rate
 
   @Test func `concurrency starts at one and grows with each success up to the limit`() {
-    var stage = Stage(concurrency: 8)
-    #expect(stage.credit == 1)
-    #expect(stage.flow(10) == [2, 3, 4, 5, 6, 7, 8, 8, 8, 8])
-    #expect(stage.credit == 0)
+    var fixture = Fixture(concurrency: 8)
+    #expect(fixture.credit == 1)
+    #expect(fixture.flow(10) == [2, 3, 4, 5, 6, 7, 8, 8, 8, 8])
+    #expect(fixture.credit == 0)
   }
 
   @Test func `concurrent failures halve the concurrency only once`() {
-    var stage = Stage(concurrency: 8)
-    stage.flow(10)
-    stage.now += .milliseconds(1)
+    var fixture = Fixture(concurrency: 8)
+    fixture.flow(10)
+    fixture.now += .milliseconds(1)
     for record in UInt64(0)..<4 {
-      _ = stage.end(stage.flying.removeFirst(), .failed, record: record % 2)
+      _ = fixture.end(fixture.inFlightAttempts.removeFirst(), .failed, record: record % 2)
     }
-    #expect(stage.core.concurrency.current == 4)
+    #expect(fixture.core.concurrency.current == 4)
   }
 
   @Test func `an unused concurrency limit does not grow`() {
-    var stage = Stage(concurrency: 100)
-    for _ in 0..<1000 { stage.attempt(.delivered) }
-    #expect(stage.core.concurrency.current <= 3)
+    var fixture = Fixture(concurrency: 100)
+    for _ in 0..<1000 { fixture.attempt(.delivered) }
+    #expect(fixture.core.concurrency.current <= 3)
   }
 
   @Test func `rising latency reduces the concurrency`() {
-    var stage = Stage(concurrency: 64)
-    #expect(stage.flow(500, latency: .milliseconds(20)).last == 64)
-    #expect(stage.flow(500, latency: .seconds(2)).last! < 50)
+    var fixture = Fixture(concurrency: 64)
+    #expect(fixture.flow(500, latency: .milliseconds(20)).last == 64)
+    #expect(fixture.flow(500, latency: .seconds(2)).last! < 50)
   }
 
   @Test func `requests do not exceed the rate limit`() {
-    var stage = Stage(concurrency: 8, rateLimit: 5)
-    #expect(stage.credit == 1)
-    stage.attempt(.delivered, latency: .milliseconds(1))
-    #expect(stage.credit == 0)
-    let due = stage.core.nextDue(now: stage.now)!
-    #expect((Duration.milliseconds(198)...Duration.milliseconds(201)).contains(due - stage.now))
-    stage.now = due
-    #expect(stage.credit == 1)
+    var fixture = Fixture(concurrency: 8, rateLimit: 5)
+    #expect(fixture.credit == 1)
+    fixture.attempt(.delivered, latency: .milliseconds(1))
+    #expect(fixture.credit == 0)
+    let due = fixture.core.nextDue(now: fixture.now)!
+    #expect((Duration.milliseconds(198)...Duration.milliseconds(201)).contains(due - fixture.now))
+    fixture.now = due
+    #expect(fixture.credit == 1)
   }
 
   // MARK: The circuit
 
   @Test func `consecutive failures of many records open the circuit`() {
-    var stage = Stage()
-    stage.openCircuit()
-    #expect(stage.circuit == .open)
-    #expect(stage.credit == 0)
+    var fixture = Fixture()
+    fixture.openCircuit()
+    #expect(fixture.circuit == .open)
+    #expect(fixture.credit == 0)
   }
 
   @Test func `repeated failures of one record do not open the circuit`() {
-    var stage = Stage()
+    var fixture = Fixture()
     for _ in 0..<200 {
-      stage.attempt(.failed, latency: .milliseconds(300))
+      fixture.attempt(.failed, latency: .milliseconds(300))
     }
-    #expect(stage.circuit == .closed)
+    #expect(fixture.circuit == .closed)
   }
 
   @Test func `rejected records do not open the circuit`() {
-    var stage = Stage()
+    var fixture = Fixture()
     for record in 0..<200 {
-      stage.attempt(.refused, record: UInt64(record), latency: .milliseconds(300))
+      fixture.attempt(.refused, record: UInt64(record), latency: .milliseconds(300))
     }
-    #expect(stage.circuit == .closed)
+    #expect(fixture.circuit == .closed)
   }
 
   @Test func `a brief burst of failures does not open the circuit`() {
-    var stage = Stage()
+    var fixture = Fixture()
     for record in 0..<UInt64(20) {
-      stage.attempt(.failed, record: record, latency: .milliseconds(10))
+      fixture.attempt(.failed, record: record, latency: .milliseconds(10))
     }
-    #expect(stage.circuit == .closed)
+    #expect(fixture.circuit == .closed)
   }
 
   @Test func `a half-open circuit allows one probe and closes if it succeeds`() {
-    var stage = Stage()
-    stage.openCircuit()
-    stage.now = stage.core.nextDue(now: stage.now)!
-    #expect(stage.circuit == .halfOpen)
-    #expect(stage.credit == 1)
-    let probe = stage.core.begin(now: stage.now)
-    #expect(stage.credit == 0)
-    let decision = stage.end(probe, .delivered)
+    var fixture = Fixture()
+    fixture.openCircuit()
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    #expect(fixture.circuit == .halfOpen)
+    #expect(fixture.credit == 1)
+    let probe = fixture.core.begin(now: fixture.now)
+    #expect(fixture.credit == 0)
+    let decision = fixture.end(probe, .delivered)
     #expect(decision.circuitChanged)
-    #expect(stage.circuit == .closed)
-    #expect(stage.credit == 1, "it begins slowly again")
+    #expect(fixture.circuit == .closed)
+    #expect(fixture.credit == 1, "it begins slowly again")
   }
 
   @Test func `a failed probe uses no retry and delays the next probe`() throws {
-    var stage = Stage(retry: [])
-    stage.openCircuit()
+    var fixture = Fixture(retry: [])
+    fixture.openCircuit()
     var before = Duration.zero
     for _ in 0..<8 {
-      stage.now = stage.core.nextDue(now: stage.now)!
-      #expect(pause(stage.attempt(.failed), counted: false) != nil)
-      let gap = stage.core.nextDue(now: stage.now)! - stage.now
+      fixture.now = fixture.core.nextDue(now: fixture.now)!
+      #expect(pause(fixture.attempt(.failed), counted: false) != nil)
+      let gap = fixture.core.nextDue(now: fixture.now)! - fixture.now
       #expect(gap > before || gap >= Circuit.probeIntervalMax * 0.8)
       #expect(gap <= Circuit.probeIntervalMax * 1.2)
       before = gap
@@ -286,81 +286,81 @@ import Wire
     for (concurrency, widths) in [
       (8, [1, 2, 4, 8, 8]), (3, [1, 2, 3, 3, 3]), (1, [1, 1, 1, 1, 1]),
     ] {
-      var stage = Stage(concurrency: concurrency)
-      stage.openCircuit()
+      var fixture = Fixture(concurrency: concurrency)
+      fixture.openCircuit()
       var record: UInt64 = 1000
-      let start = stage.now
+      let start = fixture.now
       var found: [Int] = []
       for _ in widths {
-        stage.now = stage.core.nextDue(now: stage.now)!
+        fixture.now = fixture.core.nextDue(now: fixture.now)!
         var probes: [WebhookCore.Attempt] = []
-        while stage.credit > 0 { probes.append(stage.core.begin(now: stage.now)) }
+        while fixture.credit > 0 { probes.append(fixture.core.begin(now: fixture.now)) }
         found.append(probes.count)
         for probe in probes {
           record += 1
-          let decision = stage.end(probe, .failed, record: record, isOwnError: true)
+          let decision = fixture.end(probe, .failed, record: record, isOwnError: true)
           #expect(pause(decision, counted: false) != nil)
         }
       }
       #expect(found == widths)
-      #expect(stage.now - start < .seconds(widths.reduce(0, +) * 2), "about one a second")
+      #expect(fixture.now - start < .seconds(widths.reduce(0, +) * 2), "about one a second")
       // One success is enough to close the circuit.
-      stage.now = stage.core.nextDue(now: stage.now)!
-      #expect(stage.attempt(.delivered).circuitChanged)
+      fixture.now = fixture.core.nextDue(now: fixture.now)!
+      #expect(fixture.attempt(.delivered).circuitChanged)
     }
   }
 
   @Test func `an unavailable endpoint returns to a single probe`() {
-    var stage = Stage()
-    stage.openCircuit()
-    stage.now = stage.core.nextDue(now: stage.now)!
-    _ = stage.end(stage.core.begin(now: stage.now), .failed, isOwnError: true)
-    stage.now = stage.core.nextDue(now: stage.now)!
-    #expect(stage.credit == 2)
-    stage.attempt(.failed)
-    stage.now = stage.core.nextDue(now: stage.now)!
-    #expect(stage.credit == 1)
+    var fixture = Fixture()
+    fixture.openCircuit()
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    _ = fixture.end(fixture.core.begin(now: fixture.now), .failed, isOwnError: true)
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    #expect(fixture.credit == 2)
+    fixture.attempt(.failed)
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    #expect(fixture.credit == 1)
   }
 
   @Test func `a record that keeps failing as a probe waits longer than others`() throws {
-    var stage = Stage()
-    stage.openCircuit()
+    var fixture = Fixture()
+    fixture.openCircuit()
     for _ in 0..<6 {
-      stage.now = stage.core.nextDue(now: stage.now)!
-      stage.attempt(.failed, record: 1)
+      fixture.now = fixture.core.nextDue(now: fixture.now)!
+      fixture.attempt(.failed, record: 1)
     }
-    stage.now = stage.core.nextDue(now: stage.now)!
-    let worn = try #require(pause(stage.attempt(.failed, record: 1), counted: false))
-    stage.now = stage.core.nextDue(now: stage.now)!
-    let fresh = try #require(pause(stage.attempt(.failed, record: 2), counted: false))
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    let worn = try #require(pause(fixture.attempt(.failed, record: 1), counted: false))
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    let fresh = try #require(pause(fixture.attempt(.failed, record: 2), counted: false))
     #expect(worn > fresh * 8)
   }
 
   @Test func `a rejected probe closes the circuit`() {
-    var stage = Stage()
-    stage.openCircuit()
-    stage.now = stage.core.nextDue(now: stage.now)!
-    #expect(pause(stage.attempt(.refused)) != nil, "it counts")
-    #expect(stage.circuit == .closed)
+    var fixture = Fixture()
+    fixture.openCircuit()
+    fixture.now = fixture.core.nextDue(now: fixture.now)!
+    #expect(pause(fixture.attempt(.refused)) != nil, "it counts")
+    #expect(fixture.circuit == .closed)
   }
 
   @Test func `requests from before the circuit opened count and can close it`() {
-    var stage = Stage(concurrency: 4)
-    stage.flow(10)
-    let slow = stage.flying.removeFirst()
-    let slower = stage.flying.removeFirst()
-    stage.openCircuit()
-    #expect(pause(stage.end(slow, .failed, record: 50)) != nil)
-    #expect(stage.circuit == .open)
-    #expect(stage.end(slower, .delivered, record: 51).circuitChanged)
-    #expect(stage.circuit == .closed)
+    var fixture = Fixture(concurrency: 4)
+    fixture.flow(10)
+    let slow = fixture.inFlightAttempts.removeFirst()
+    let slower = fixture.inFlightAttempts.removeFirst()
+    fixture.openCircuit()
+    #expect(pause(fixture.end(slow, .failed, record: 50)) != nil)
+    #expect(fixture.circuit == .open)
+    #expect(fixture.end(slower, .delivered, record: 51).circuitChanged)
+    #expect(fixture.circuit == .closed)
   }
 
   @Test func `a high failure rate opens the circuit`() {
-    var stage = Stage()
+    var fixture = Fixture()
     var opened = false
     for round in 0..<70 {
-      let decision = stage.attempt(
+      let decision = fixture.attempt(
         round % 16 == 0 ? .delivered : .failed, record: UInt64(round), latency: .milliseconds(1))
       opened = opened || decision.circuitChanged
     }
@@ -368,26 +368,26 @@ import Wire
   }
 
   @Test func `a restart resets the circuit`() {
-    var stage = Stage()
-    let old = stage.core.begin(now: stage.now)
-    stage.openCircuit()
-    stage.core.restart(WebhookPolicy(concurrency: 2, retry: []))
-    #expect(stage.circuit == .closed)
-    #expect(stage.credit == 0, "one request is still in flight")
-    _ = stage.end(old, .delivered)
-    #expect(stage.credit >= 1)
+    var fixture = Fixture()
+    let old = fixture.core.begin(now: fixture.now)
+    fixture.openCircuit()
+    fixture.core.restart(WebhookPolicy(concurrency: 2, retry: []))
+    #expect(fixture.circuit == .closed)
+    #expect(fixture.credit == 0, "one request is still in flight")
+    _ = fixture.end(old, .delivered)
+    #expect(fixture.credit >= 1)
   }
 
   @Test(arguments: [AttemptOutcome.gone, .failed, .refused, .void])
   func `failures from before a restart are ignored`(
     outcome: AttemptOutcome
   ) {
-    var stage = Stage()
-    let old = stage.core.begin(now: stage.now)
-    stage.core.restart(WebhookPolicy(concurrency: 2, retry: []))
-    let decision = stage.end(old, outcome)
+    var fixture = Fixture()
+    let old = fixture.core.begin(now: fixture.now)
+    fixture.core.restart(WebhookPolicy(concurrency: 2, retry: []))
+    let decision = fixture.end(old, outcome)
     #expect(decision == .init(verdict: .retry(after: .zero, countsAsFailure: false)))
-    #expect(!stage.core.isDisabled && stage.circuit == .closed && stage.credit >= 1)
+    #expect(!fixture.core.isDisabled && fixture.circuit == .closed && fixture.credit >= 1)
   }
 }
 

@@ -22,7 +22,7 @@ enum StreamDocument {
       ],
       "labels": .strings(spec.labels),
     ]
-    if let limits = LimitText.value(spec.limits) { document["limits"] = limits }
+    if let limits = LimitsDocument.value(spec.limits) { document["limits"] = limits }
     document["created_at"] = .time(stream.createdAt)
     return document
   }
@@ -42,7 +42,7 @@ enum StreamDocument {
     if let labels = try object.object("labels", known: nil) {
       fields.labels = .set(try self.labels(labels, allowsRemoval: isPatch))
     }
-    fields.limits = try LimitText.changes(in: object, LimitKind.ofStreams)
+    fields.limits = try LimitsDocument.changes(in: object, LimitKind.ofStreams)
     return fields
   }
 

@@ -19,7 +19,7 @@ enum WebhookHandlers {
     let epoch = request.engine.epoch.rawValue
     var before: UInt64?
     if let after = page.after {
-      before = AttemptText.serial(after, epoch: epoch)
+      before = AttemptDocument.serial(after, epoch: epoch)
       // The token is from before a restart. Older attempts were discarded, so the page is empty.
       if before == nil { before = 0 }
     }
@@ -37,8 +37,8 @@ enum WebhookHandlers {
     let next = found.count > page.size ? shown.last : nil
     request.respondJSON(headers: Request.noStore, bytesHint: 512 * shown.count + 64) { buffer in
       page.write(
-        shown, next: next.map { AttemptText.id($0.serial, epoch: epoch) }, into: &buffer
-      ) { AttemptText.document($0, epoch: epoch).write(into: &$1) }
+        shown, next: next.map { AttemptDocument.id($0.serial, epoch: epoch) }, into: &buffer
+      ) { AttemptDocument.value($0, epoch: epoch).write(into: &$1) }
     }
   }
 
@@ -54,7 +54,7 @@ enum WebhookHandlers {
       guard let runner, let message = runner.testMessage() else {
         return fail(confined, streamDeleted(subscription))
       }
-      runner.postAside(.test, message) { respond($0, confined) }
+      runner.postUnsettled(.test, message) { respond($0, confined) }
     }
   }
 
@@ -67,7 +67,7 @@ enum WebhookHandlers {
       throw streamDeleted(subscription)
     }
     let id = request.rawSecondParameter
-    let serial = AttemptText.serial(id, epoch: request.engine.epoch.rawValue)
+    let serial = AttemptDocument.serial(id, epoch: request.engine.epoch.rawValue)
     let missing = Problem(
       .attemptNotFound,
       "Attempt \(id) was not found. The server keeps only recent attempts and discards them when "
@@ -84,7 +84,7 @@ enum WebhookHandlers {
         guard let message = runner.testMessage() else {
           return fail(confined, streamDeleted(subscription))
         }
-        return runner.postAside(.resend, message) { respond($0, confined) }
+        return runner.postUnsettled(.resend, message) { respond($0, confined) }
       }
       AttemptRecordLoader(attempt.records, engine, stream, on: confinedRunner.executor) {
         switch $0 {
@@ -92,7 +92,7 @@ enum WebhookHandlers {
           guard let messages = confinedRunner.value.messages else {
             return fail(confined, streamDeleted(subscription))
           }
-          confinedRunner.value.postAside(.resend, messages.message(pieces)) {
+          confinedRunner.value.postUnsettled(.resend, messages.message(pieces)) {
             respond($0, confined)
           }
         case .failure(let problem): fail(confined, problem)
@@ -120,7 +120,7 @@ enum WebhookHandlers {
       let request = confined.value
       let epoch = request.engine.epoch.rawValue
       request.respondJSON(headers: Request.noStore, bytesHint: 1024) {
-        AttemptText.document(attempt, epoch: epoch).write(into: &$0)
+        AttemptDocument.value(attempt, epoch: epoch).write(into: &$0)
       }
     }
   }
