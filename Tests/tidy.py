@@ -59,7 +59,9 @@ UNCHECKED_SENDABLE = {
     "Sources/Wire/Crypto/HMACKey.swift": "owns an immutable OpenSSL context",
     "Sources/Wire/Gzip.swift": "owns a z_stream; the one job that reads an upload calls it",
     "Sources/Wire/Crypto/Signatures.swift": "owns an EVP_PKEY, immutable once made",
-    "Sources/Gateway/Transport/TLS.swift": "owns an SSL_CTX, an X509_STORE and a BIO_METHOD, immutable once made",
+    "Sources/Gateway/Transport/TLSContext.swift": "owns an immutable SSL_CTX",
+    "Sources/Gateway/Transport/TLSSession.swift": "owns an immutable BIO_METHOD",
+    "Sources/Gateway/Transport/TrustStore.swift": "owns an immutable X509_STORE",
 }
 
 # Patterns that source code may not hold, why, and what to write instead.

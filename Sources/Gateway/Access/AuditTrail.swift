@@ -154,7 +154,9 @@ final class AuditTrail: Sendable {
     /// Returns whether another rejection may be recorded.
     /// - Parameter sender: the token's name. All unauthenticated clients share the empty name.
     mutating func allowsRejection(of sender: String, at now: Duration) -> Bool {
-      if rejections.count >= AuditTrail.rejectedSendersMax, rejections[sender] == nil { rejections = [:] }
+      if rejections.count >= AuditTrail.rejectedSendersMax, rejections[sender] == nil {
+        rejections = [:]
+      }
       let rate = AuditTrail.rejectionRate
       guard rejections[sender, default: TokenBucket()].wait(of: rate, at: now) == nil else {
         return false

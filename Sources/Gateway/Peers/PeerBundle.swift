@@ -1,7 +1,7 @@
 // Combines the small calls to one node from one event-loop iteration into a single request. A separate HTTP/2 stream
 // for each call would cost both nodes as much as the append that it carries.
 //
-// The request is a sequence of length-prefixed messages. The response is a `PeerStreamCall` in which each message holds a
+// The request is a sequence of length-prefixed messages. The response is a `PeerStreamCall` whose messages each hold a
 // call's index and its result. Results are sent as they complete, so no call waits for another. Lengths are UInt32 and
 // indexes are UInt16, both little-endian.
 import Engine

@@ -96,7 +96,8 @@ final class PeerConnection: ChannelInboundHandler {
       guard response.readableBytes == PeerChallenge.nonceBytes, let binding = connection.binding
       else { return connection.close("the peer did not respond as a Millrace node") }
       connection.prove(
-        PeerChallenge(caller: me, callerNonce: nonce, calledNonce: Array(buffer: response)), binding)
+        PeerChallenge(caller: me, callerNonce: nonce, calledNonce: Array(buffer: response)), binding
+      )
     }
   }
 

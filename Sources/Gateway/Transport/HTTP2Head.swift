@@ -69,7 +69,8 @@ struct HTTP2HeadReader: ~Copyable {
   private var text: HeaderCacheKey? {
     let bytes = UnsafeRawBufferPointer(buffered)[..<count]
     guard let digits else { return HeaderCacheKey(bytes) }
-    return HeaderCacheKey(bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound...])
+    return HeaderCacheKey(
+      bytes[..<(digits.lowerBound - 2)], bytes[digits], bytes[digits.upperBound...])
   }
 
   @inline(__always)

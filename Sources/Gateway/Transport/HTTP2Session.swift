@@ -533,7 +533,9 @@ extension HTTP2Session {
       if body.hasRoom { openWindow(for: exchange) }
       return
     }
-    if exchange.hasRespondedEarly || exchange.phase != .receiving { return openWindow(for: exchange) }
+    if exchange.hasRespondedEarly || exchange.phase != .receiving {
+      return openWindow(for: exchange)
+    }
     if exchange.body.readableBytes + bytes.count > bodyBytesMax {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
       return

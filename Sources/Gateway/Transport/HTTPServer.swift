@@ -107,7 +107,9 @@ public final class HTTPServer: Sendable {
   }
 
   /// Lowers the connection limit to fit the open-file limit, leaving descriptors for files and outbound connections.
-  private static func fittedToOpenFiles(_ limits: TransportLimits, _ logger: Logger) -> TransportLimits {
+  private static func fittedToOpenFiles(_ limits: TransportLimits, _ logger: Logger)
+    -> TransportLimits
+  {
     var limits = limits
     var files = rlimit()
     guard getrlimit(__rlimit_resource_t(RLIMIT_NOFILE.rawValue), &files) == 0 else { return limits }

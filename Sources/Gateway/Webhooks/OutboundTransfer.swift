@@ -287,7 +287,8 @@ final class OutboundTransfer {
       return .failure(
         OutboundFailure(
           result, refused: hasAttemptedConnection ? nil : refused, target: call!.request.target,
-          libcurlMessage: String(cString: errorText), remoteAddress: remoteAddress, latency: latency))
+          libcurlMessage: String(cString: errorText), remoteAddress: remoteAddress, latency: latency
+        ))
     }
     let status = long(CURLINFO_RESPONSE_CODE)
     return .success(

@@ -11,7 +11,7 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   let whole = parse([input])
   check(parse(pieces) == whole, "what is parsed depends on how the bytes are cut")
   check(parse(input.map { [$0] }) == whole, "what is parsed depends on how single bytes are cut")
-  let known = KnownHeads<HTTP1Head>()
+  let known = HeaderCache<HTTP1Head>()
   for _ in 0..<3 { check(parse([input], known) == whole, "a head that is known is read otherwise") }
   // A connection that begins so is HTTP/2, which does not promise the same bytes: frames go out when there is time
   // for them, and a WINDOW_UPDATE that waits when the connection ends is not sent any more. Target http2 sees to it.
@@ -63,7 +63,7 @@ private struct Parsed: Equatable {
 }
 
 /// Feeds a parser as a session does: what it has not consumed is given again with what came since.
-private func parse(_ pieces: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -> Parsed {
+private func parse(_ pieces: [[UInt8]], _ known: HeaderCache<HTTP1Head>? = nil) -> Parsed {
   var parser = HTTP1Parser(limits: smallLimits, isTLS: false)
   var parsed = Parsed()
   var held: [UInt8] = []

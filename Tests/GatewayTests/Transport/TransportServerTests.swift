@@ -113,7 +113,8 @@ func `a body arrives intact with either framing`(count: Int) async throws {
   }
 }
 
-@Test func `an HTTP 1.0 connection closes after the response unless it is kept alive`() async throws {
+@Test func `an HTTP 1.0 connection closes after the response unless it is kept alive`() async throws
+{
   try await withServer { server in
     let plain = try Client(port: server.port)
     try plain.send("GET /stream?2 HTTP/1.0\r\n\r\n")

@@ -33,7 +33,9 @@ private func refusal(_ text: String, allowing ranges: [String] = []) throws -> S
     ("ff02::1", "multicast"), ("64:ff9b:1::808:808", "private"), ("64:ff9a::1", "reserved"),
     ("1fff:ffff::1", "reserved"), ("fbff::1", "reserved"),
   ])
-  func `a non-public address is blocked and its kind is reported`(address: String, kind: String) throws {
+  func `a non-public address is blocked and its kind is reported`(address: String, kind: String)
+    throws
+  {
     #expect(try refusal(address) == kind)
   }
 

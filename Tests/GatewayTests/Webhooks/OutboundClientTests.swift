@@ -9,7 +9,7 @@ import Testing
   @Test func `a request is sent without unexpected headers`()
     async throws
   {
-    let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let peer = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { caller in
       var headers = OutboundHeaders()
       headers.add("content-type", "application/json")
@@ -40,7 +40,7 @@ import Testing
   }
 
   @Test func `a request may have no headers and an empty body`() async throws {
-    let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let peer = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { caller in
       let answer = try await caller.post("http://127.0.0.1:\(peer.port)", body: "").get()
       #expect(answer.status == 200)
@@ -52,7 +52,7 @@ import Testing
   }
 
   @Test func `consecutive requests share a connection`() async throws {
-    let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let peer = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { caller in
       for _ in 0..<50 {
         let status = try await caller.post("http://127.0.0.1:\(peer.port)/").get().status
@@ -67,7 +67,7 @@ import Testing
   @Test func `an idle connection that the server closes is replaced without a failure`()
     async throws
   {
-    let peer = try await Peer.start { channel, _, number in
+    let peer = try await ScriptedServer.start { channel, _, number in
       channel.send(.ok)
       if number == 2 { channel.close(promise: nil) }
     }
@@ -83,7 +83,7 @@ import Testing
 
   @Test(arguments: [201, 204, 301, 302, 307, 308, 400, 401, 410, 429, 500, 503])
   func `every status is returned, and redirects are not followed`(status: Int) async throws {
-    let peer = try await Peer.start { channel, _, _ in
+    let peer = try await ScriptedServer.start { channel, _, _ in
       let body = status == 204 ? "" : "Content-Length: 0\r\n"
       channel.send(
         "HTTP/1.1 \(status) X\r\n\(body)Location: http://127.0.0.1/else\r\nRetry-After: 7\r\n"
@@ -104,7 +104,7 @@ import Testing
   @Test func `a huge response is truncated at 64 KiB`() async throws {
     let sent = Mutex(0)
     let chunk = ByteBuffer(repeating: 120, count: 64 << 10)
-    let peer = try await Peer.start { channel, _, _ in
+    let peer = try await ScriptedServer.start { channel, _, _ in
       channel.send("HTTP/1.1 200 OK\r\nContent-Length: 1073741824\r\n\r\n")
       @Sendable func pump() {
         channel.writeAndFlush(chunk).whenSuccess {
@@ -126,7 +126,7 @@ import Testing
   }
 
   @Test func `a response of exactly 64 KiB is not truncated`() async throws {
-    let peer = try await Peer.start { channel, _, _ in
+    let peer = try await ScriptedServer.start { channel, _, _ in
       channel.send("HTTP/1.1 200 OK\r\nContent-Length: 65536\r\n\r\n")
       channel.send(String(repeating: "x", count: 64 << 10))
     }
@@ -142,7 +142,7 @@ import Testing
   }
 
   @Test func `a missing or unfinished response times out`() async throws {
-    let peer = try await Peer.start { channel, request, _ in
+    let peer = try await ScriptedServer.start { channel, request, _ in
       if request.contains("/trickle") {
         channel.send("HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nx")
       } else if request.contains("/head") {
@@ -168,10 +168,12 @@ import Testing
     ("HTTP/1.1 200 OK\r\nX: ", .closed), ("no HTTP at all\r\n\r\n", .badAnswer),
     ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nab", .closed),
   ])
-  func `an incomplete or invalid response is a failure`(text: String, reason: OutboundFailure.Reason)
+  func `an incomplete or invalid response is a failure`(
+    text: String, reason: OutboundFailure.Reason
+  )
     async throws
   {
-    let peer = try await Peer.start { channel, _, _ in
+    let peer = try await ScriptedServer.start { channel, _, _ in
       channel.writeAndFlush(ByteBuffer(string: text)).whenComplete { _ in
         channel.close(promise: nil)
       }
@@ -187,7 +189,7 @@ import Testing
   @Test func `endless response headers are rejected`() async throws {
     let line = ByteBuffer(string: "X-More: " + String(repeating: "y", count: 8000) + "\r\n")
     let sent = Mutex(0)
-    let peer = try await Peer.start { channel, _, _ in
+    let peer = try await ScriptedServer.start { channel, _, _ in
       channel.send("HTTP/1.1 200 OK\r\n")
       @Sendable func pump() {
         channel.writeAndFlush(line).whenSuccess {
@@ -219,7 +221,7 @@ import Testing
   @Test func `concurrent requests get their own responses over a bounded number of connections`()
     async throws
   {
-    let peer = try await Peer.start { channel, request, _ in
+    let peer = try await ScriptedServer.start { channel, request, _ in
       let body = request.split(separator: "\r\n\r\n").last!
       channel.send("HTTP/1.1 200 OK\r\nContent-Length: \(body.utf8.count)\r\n\r\n\(body)")
     }
@@ -245,7 +247,7 @@ import Testing
   }
 
   @Test func `a large body is sent completely`() async throws {
-    let peer = try await Peer.start { channel, request, _ in
+    let peer = try await ScriptedServer.start { channel, request, _ in
       channel.send("HTTP/1.1 200 OK\r\nX: y\r\nContent-Length: 7\r\n\r\n\(request.utf8.count)")
     }
     try await withOutbound { caller in

@@ -9,7 +9,7 @@ import Testing
   @Test func `a running or queued request can be cancelled and completes once`()
     async throws
   {
-    let peer = try await Peer.start { _, _, _ in }
+    let peer = try await ScriptedServer.start { _, _, _ in }
     try await withOutbound { settings in
       settings.requestsPerOriginMax = 1
     } _: { caller in
@@ -41,7 +41,7 @@ import Testing
   }
 
   @Test func `stopping fails all pending requests immediately`() async throws {
-    let peer = try await Peer.start { _, _, _ in }
+    let peer = try await ScriptedServer.start { _, _, _ in }
     try await withOutbound { settings in
       settings.requestsPerOriginMax = 4
     } _: { caller in
@@ -65,7 +65,7 @@ import Testing
   }
 
   @Test func `requests beyond the queue limit fail immediately`() async throws {
-    let peer = try await Peer.start { channel, request, _ in
+    let peer = try await ScriptedServer.start { channel, request, _ in
       if !request.contains("/hang") { channel.send(.ok) }
     }
     try await withOutbound { settings in
@@ -90,8 +90,8 @@ import Testing
   }
 
   @Test func `an origin that hangs does not block other origins`() async throws {
-    let dead = try await Peer.start { _, _, _ in }
-    let alive = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let dead = try await ScriptedServer.start { _, _, _ in }
+    let alive = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { settings in
       settings.requestsMax = 8
       settings.requestsPerOriginMax = 6

@@ -11,7 +11,7 @@ import Testing
     "[::ffff:127.0.0.1]", "[::ffff:7f00:1]", "localhost", "a.localhost", "127.0.0.%31",
   ])
   func `no spelling of a local address is connected to`(host: String) async throws {
-    let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let peer = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound(allowing: []) { caller in
       let failure = try await caller.failure("http://\(host):\(peer.port)/")
       guard case .refusedAddress(_, let range) = failure.reason else {
@@ -28,7 +28,7 @@ import Testing
   }
 
   @Test func `a host name is checked by its resolved address on connection`() async throws {
-    let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let peer = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     let name = "svc.example:\(peer.port)"
     try await withOutbound(allowing: ["127.0.0.2/32"]) { settings in
       settings.pinnedNames = ["\(name):127.0.0.1"]
@@ -55,7 +55,7 @@ import Testing
       unsetenv("http_proxy")
       unsetenv("all_proxy")
     }
-    let peer = try await Peer.start { channel, _, _ in channel.send(.ok) }
+    let peer = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { caller in
       let status = try await caller.post("http://127.0.0.1:\(peer.port)/").get().status
       #expect(status == 200)

@@ -143,7 +143,9 @@ private struct CoreSimulation {
       try #require(steps < 100_000, "the simulation does not finish")
       guard try simulation.step() else { break }
     }
-    #expect(simulation.delivered.count + simulation.exhaustedRecords.count == simulation.records, "a record was lost")
+    #expect(
+      simulation.delivered.count + simulation.exhaustedRecords.count == simulation.records,
+      "a record was lost")
     #expect(simulation.delivered.isDisjoint(with: simulation.exhaustedRecords))
     if let rate = simulation.policy.rateLimit {
       // No window may exceed the rate plus the burst.
@@ -158,8 +160,7 @@ private struct CoreSimulation {
 
   /// Each record has its own key. The subscription delivers new records first unless the circuit is closed.
   @Test(arguments: seeds(40, from: 1))
-  func `records that always fail delay others for at most two minutes`(seed: UInt64) throws
-  {
+  func `records that always fail delay others for at most two minutes`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let bad = UInt64(60)
     let policy = WebhookPolicy(

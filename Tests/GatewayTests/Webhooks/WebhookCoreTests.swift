@@ -121,7 +121,9 @@ import Wire
     var fixture = Fixture(retry: [.seconds(5), .seconds(300), .seconds(300)])
     #expect(pause(fixture.attempt(.failed, records: 10)) != nil)
     fixture.now += .seconds(5)
-    #expect(pause(fixture.attempt(.failed, delivery: 2, records: 10)) != nil, "no other request has succeeded")
+    #expect(
+      pause(fixture.attempt(.failed, delivery: 2, records: 10)) != nil,
+      "no other request has succeeded")
     fixture.now += .seconds(200)
     fixture.attempt(.delivered, record: 2)
     fixture.now += .seconds(50)

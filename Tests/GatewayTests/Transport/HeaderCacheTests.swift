@@ -44,7 +44,8 @@ private typealias Field = (name: String, value: String)
     bytes[random.below(bytes.count)] = random.element(of: [0, 9, 10, 13, 32, 48, 58, 80, 99, 200])
   }
 
-  @Test(arguments: seeds()) func `cached and uncached HTTP 1 heads parse identically`(seed: UInt64) {
+  @Test(arguments: seeds()) func `cached and uncached HTTP 1 heads parse identically`(seed: UInt64)
+  {
     var random = Random(seed: seed)
     let known = HeaderCache<HTTP1Head>()
     let templates = (0..<6).map { _ in template(&random) }
@@ -68,7 +69,8 @@ private typealias Field = (name: String, value: String)
     }
   }
 
-  @Test(arguments: seeds()) func `cached and uncached HTTP 2 heads parse identically`(seed: UInt64) {
+  @Test(arguments: seeds()) func `cached and uncached HTTP 2 heads parse identically`(seed: UInt64)
+  {
     var random = Random(seed: seed)
     let known = HeaderCache<HTTP2Head>()
     var reader = HTTP2HeadReader(limits: Self.limits)

@@ -4,7 +4,7 @@ import NIOPosix
 import Synchronization
 
 /// Listens on a free port of 127.0.0.1.
-final class Peer: Sendable {
+final class ScriptedServer: Sendable {
   /// Called for each complete request. `number` counts the connection's requests from 1.
   typealias Answer = @Sendable (_ channel: any Channel, _ request: String, _ number: Int) -> Void
 
@@ -26,7 +26,7 @@ final class Peer: Sendable {
     self.port = port
   }
 
-  static func start(_ answer: @escaping Answer) async throws -> Peer {
+  static func start(_ answer: @escaping Answer) async throws -> ScriptedServer {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let log = Log()
     let channel = try await ServerBootstrap(group: group)
@@ -38,7 +38,7 @@ final class Peer: Sendable {
         }
       }
       .bind(host: "127.0.0.1", port: 0).get()
-    return Peer(group, log, port: channel.localAddress!.port!)
+    return ScriptedServer(group, log, port: channel.localAddress!.port!)
   }
 
   func stop() async throws { try await group.shutdownGracefully() }

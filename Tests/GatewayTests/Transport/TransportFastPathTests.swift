@@ -16,7 +16,9 @@ import Wire
     "transfer-encoding", "x-forwarded-proto", "x", "record-header-trace",
   ]
 
-  @Test(arguments: seeds()) func `header names decode correctly with and without a constant`(seed: UInt64) {
+  @Test(arguments: seeds()) func `header names decode correctly with and without a constant`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     let token = (UInt8(0)...127).filter { FieldText.token.contains($0) }
     for name in Self.names {
@@ -73,7 +75,9 @@ import Wire
     }
   }
 
-  @Test(arguments: seeds()) func `numbers and dates are formatted in their standard forms`(seed: UInt64) {
+  @Test(arguments: seeds()) func `numbers and dates are formatted in their standard forms`(
+    seed: UInt64
+  ) {
     var random = Random(seed: seed)
     for _ in 0..<100 {
       let number = Int(random.anySize() >> 1)

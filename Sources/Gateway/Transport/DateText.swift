@@ -1,0 +1,64 @@
+// Formats and parses HTTP dates (RFC 9110 §5.6.7).
+import Glibc
+import Wire
+
+enum DateText {
+  /// Returns a line such as `date: Sun, 06 Nov 1994 08:49:37 GMT`, including its CRLF.
+  static func headerLine(_ text: String) -> [UInt8] { Array("date: \(text)\r\n".utf8) }
+
+  static func text(secondsSince1970 seconds: Int) -> String {
+    let days = Int((Double(seconds) / 86_400).rounded(.down))
+    let second = seconds - days * 86_400
+    let (year, month, day) = civil(daysSince1970: days)
+    let weekday = weekdays[((days + 4) % 7 + 7) % 7]
+    let time = "\(two(second / 3600)):\(two(second / 60 % 60)):\(two(second % 60))"
+    return "\(weekday), \(two(day)) \(months[month - 1]) \(year) \(time) GMT"
+  }
+
+  static func now() -> Int { time(nil) }
+
+  /// Returns seconds since 1970, or nil unless `text` has one of the three standard forms:
+  /// `Sun, 06 Nov 1994 08:49:37 GMT`, `Sunday, 06-Nov-94 08:49:37 GMT`, `Sun Nov  6 08:49:37 1994`.
+  static func parse(_ text: String) -> Int? {
+    var tokens = text.split { $0 == " " || $0 == "," || $0 == "-" }.map(String.init)
+    guard tokens.count >= 5, let weekday = tokens.first, weekday.count >= 3 else { return nil }
+    tokens.removeFirst()
+    if tokens.count == 4, tokens[0].count == 3 {  // The asctime form has the year last.
+      tokens = [tokens[1], tokens[0], tokens[3], tokens[2], "GMT"]
+    }
+    guard tokens.count == 5, tokens[4] == "GMT", let day = Int(tokens[0]),
+      let month = months.firstIndex(of: tokens[1]), let year = year(tokens[2])
+    else { return nil }
+    let date = "\(year)-\(two(month + 1))-\(two(day))T\(tokens[3])Z"
+    return RFC3339.parse(date).map { Int($0.milliseconds / 1000) }
+  }
+
+  /// Expands a two-digit year to one from 1970 to 2069.
+  private static func year(_ text: String) -> String? {
+    switch text.utf8.count {
+    case 4: return text
+    case 2: return Int(text).map { String($0 < 70 ? 2000 + $0 : 1900 + $0) }
+    default: return nil
+    }
+  }
+
+  private static let weekdays = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"]
+  private static let months = [
+    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+  ]
+
+  private static func two(_ number: Int) -> String { number < 10 ? "0\(number)" : "\(number)" }
+
+  /// Converts to the proleptic Gregorian calendar with Howard Hinnant's `civil_from_days` algorithm.
+  private static func civil(daysSince1970: Int) -> (year: Int, month: Int, day: Int) {
+    let shifted = daysSince1970 + 719_468
+    let era = (shifted >= 0 ? shifted : shifted - 146_096) / 146_097
+    let dayOfEra = shifted - era * 146_097
+    let yearOfEra = (dayOfEra - dayOfEra / 1460 + dayOfEra / 36_524 - dayOfEra / 146_096) / 365
+    let dayOfYear = dayOfEra - (365 * yearOfEra + yearOfEra / 4 - yearOfEra / 100)
+    let shiftedMonth = (5 * dayOfYear + 2) / 153
+    let month = shiftedMonth < 10 ? shiftedMonth + 3 : shiftedMonth - 9
+    let year = yearOfEra + era * 400 + (month <= 2 ? 1 : 0)
+    return (year, month, dayOfYear - (153 * shiftedMonth + 2) / 5 + 1)
+  }
+}

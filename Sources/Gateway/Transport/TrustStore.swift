@@ -1,0 +1,32 @@
+// The CA certificates that outbound connections trust: the system's, and those of one optional file.
+import COpenSSL
+
+/// Owns an immutable, reference-counted `X509_STORE`, which is loaded once and shared by all connections.
+public final class TrustStore: @unchecked Sendable {
+  private let store: OpaquePointer
+
+  /// The system's CA certificates (/etc/ssl/certs on Debian) are looked up on demand, so new ones need no restart.
+  /// Those in `file` (PEM) are read now.
+  /// - Throws: `TLSError.authority` if the file cannot be used.
+  public init(adding file: String? = nil) throws(TLSError) {
+    guard let store = X509_STORE_new() else { preconditionFailure("no memory for certificates") }
+    self.store = store
+    ERR_clear_error()
+    // This fails only without memory. An empty directory means that no CA is trusted.
+    precondition(X509_STORE_set_default_paths(store) == 1, "OpenSSL has no default paths")
+    ERR_clear_error()
+    // As in libcurl's default, an intermediate CA may be the trust anchor.
+    X509_STORE_set_flags(store, UInt(X509_V_FLAG_PARTIAL_CHAIN))
+    guard let file else { return }
+    guard X509_STORE_load_locations(store, file, nil) == 1 else {
+      throw .authority(file: file, reason: TLSContext.lastError())
+    }
+  }
+
+  deinit { X509_STORE_free(store) }
+
+  /// Makes one of libcurl's `SSL_CTX` objects verify certificates against this store.
+  func install(in context: UnsafeMutableRawPointer) {
+    SSL_CTX_set1_cert_store(OpaquePointer(context), store)
+  }
+}

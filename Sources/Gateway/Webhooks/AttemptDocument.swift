@@ -1,0 +1,82 @@
+// The JSON representations of a webhook's attempts and status.
+import Engine
+import NIOCore
+import Wire
+
+/// A snapshot of a webhook's health.
+struct WebhookStatus: Sendable {
+  var circuit: Circuit.State
+  var concurrency: Int
+  var inFlight: Int
+  var consecutiveFailures: Int
+  /// No request starts before this time.
+  var heldUntil: Timestamp?
+  var lastSuccessAt: Timestamp?
+  var lastFailure: WebhookAttempt?
+}
+
+extension WebhookStatus {
+  /// The `webhook` member of a subscription's status response.
+  var document: JSONValue {
+    var document: JSONObject = [
+      "circuit": .string(circuit.rawValue), "concurrency": .int(concurrency),
+      "in_flight": .int(inFlight), "consecutive_failures": .int(consecutiveFailures),
+    ]
+    if let heldUntil { document["held_until"] = .time(heldUntil) }
+    if let lastSuccessAt { document["last_success_at"] = .time(lastSuccessAt) }
+    if let failure = lastFailure {
+      var error: JSONObject = ["at": .time(failure.startedAt)]
+      if let status = failure.httpStatus { error["http_status"] = .int(status) }
+      error["error"] = .string(failure.error ?? "")
+      document["last_error"] = .object(error)
+    }
+    return .object(document)
+  }
+}
+
+enum AttemptDocument {
+  /// - Parameter epoch: identifies the server process, because serial numbers restart with it.
+  static func value(_ attempt: WebhookAttempt, epoch: UInt64) -> JSONValue {
+    let records = attempt.records.map { run -> JSONValue in
+      ["shard": .int(run.shard), "offsets": .array(run.offsets.map { .string("\($0.rawValue)") })]
+    }
+    // Round up, so that the latency is never shown as zero.
+    let latency = attempt.latency + .microseconds(999)
+    var document: JSONObject = [
+      "id": .string(id(attempt.serial, epoch: epoch)), "cause": .string(attempt.cause.rawValue),
+      "status": .string(attempt.status.rawValue), "webhook_id": .string(attempt.webhookID),
+      "records": .array(records), "delivery": .int(attempt.delivery),
+      "started_at": .time(attempt.startedAt), "latency": .string("\(latency.milliseconds)ms"),
+    ]
+    if let status = attempt.httpStatus { document["http_status"] = .int(status) }
+    if let error = attempt.error { document["error"] = .string(error) }
+    if let body = attempt.answer {
+      if let text = text(of: body) {
+        document["answer"] = .string(text)
+      } else {
+        document["answer_base64"] = .string(body.withUnsafeReadableBytes { Base64.encode($0) })
+      }
+      if attempt.isCut { document["answer_cut"] = true }
+    }
+    if let next = attempt.nextAttemptAt { document["next_attempt"] = .time(next) }
+    return .object(document)
+  }
+
+  /// Decodes a body that is UTF-8, ignoring a truncated last character.
+  private static func text(of body: ByteBuffer) -> String? {
+    for cut in 0...min(3, body.readableBytes) {
+      let bytes = body.readableBytesView.dropLast(cut)
+      if let text = String(validating: bytes, as: UTF8.self) { return text }
+    }
+    return nil
+  }
+
+  static func id(_ serial: UInt64, epoch: UInt64) -> String { "\(epoch)-\(serial)" }
+
+  /// Returns the serial number in `id`, or nil unless the ID is from this server process.
+  static func serial(_ id: String, epoch: UInt64) -> UInt64? {
+    let prefix = "\(epoch)-"
+    guard id.hasPrefix(prefix) else { return nil }
+    return UInt64(decimal: id.dropFirst(prefix.count))
+  }
+}
