@@ -1,118 +1,118 @@
-// A request about something that another node owns: passed on whole, and its answer given back as it is.
+// Proxies a request to the node that owns its resource, and relays the response unchanged.
 import Engine
 import NIOCore
 import Wire
 
-/// Lives on the event loop of the client's connection, until the client has its answer or is gone.
+/// Confined to the event loop of the client's connection. It lives until the response ends or the client disconnects.
 final class ForwardedRequest: SlotListMember {
   var listSlot = 0
   private let request: Request
   private let route: Route
   private let services: PeerServices
-  private let left: (ForwardedRequest) -> Void
+  private let onEnd: (ForwardedRequest) -> Void
   private var attempt: ForwardAttempt?
   private var isOver = false
   private var isStreaming = false
-  /// The client will say no more.
+  /// Whether the client has finished sending.
   private var hasInputEnded = false
   private var isEvents = false
-  /// The last bytes passed on end an event: another may follow.
+  /// Whether the relayed bytes end at an event boundary, so that another event may follow.
   private var endsEvent = false
   private var isWatching = false
-  /// Of the streamed answer, and not yet asked for again.
+  /// Relayed bytes that have not been returned to the peer's flow-control window yet.
   private var heldBytes = 0
-  private var pause = Duration.milliseconds(25)
-  /// Until when an owner is looked for, monotonic; nil while nothing has failed and the client has not said how long it
-  /// waits.
+  private var failures = 0
+  /// The monotonic deadline for finding the owner. Nil until the first failure, unless the client set a deadline.
   private var end: Duration?
 
-  /// Views of two nodes differ for a moment; owners change within seconds.
+  /// Long enough for the nodes' views to converge and for a failover to finish.
   private static let maxWait = Duration.seconds(6)
-  private static let pauseMax = Duration.milliseconds(400)
+  private static let backoff = Backoff(from: .milliseconds(25), upTo: .milliseconds(400))
 
   init(
     _ request: Request, _ route: Route, _ services: PeerServices,
-    left: @escaping (ForwardedRequest) -> Void
+    onEnd: @escaping (ForwardedRequest) -> Void
   ) {
     self.request = request
     self.route = route
     self.services = services
-    self.left = left
+    self.onEnd = onEnd
     end = request.deadline
   }
 
   private var exchange: any Exchange { request.exchange }
 
   func start() {
-    exchange.onClose = { [self] in leave() }
+    exchange.onClose = { [self] in close() }
     exchange.onInputEnd = { [self] in
       hasInputEnded = true
       forwardInputEnd()
     }
     request.staysOpen()?.isBetweenEvents = { [weak self] in self?.endsEvent ?? true }
-    go()
+    forward()
   }
 
-  /// Looks for the owner, and asks it.
-  private func go() {
+  /// Looks up the owner and sends it the request.
+  private func forward() {
     if isOver { return }
-    guard let journal = request.journal(of: route) else { return serveHere() }
+    guard let journal = request.journal(of: route) else { return serveLocally() }
     switch services.home(journal) {
-    case .here: serveHere()
+    case .here: serveLocally()
     case .node(let node):
       let attempt = ForwardAttempt(request, route, to: self)
       self.attempt = attempt
       services.clients.loop(of: request.executor).value.send(attempt, to: node)
     case .nowhere(let reason):
-      goAgain(
+      retry(
         or: .fail(Problem(.ownerUnavailable, "No node currently owns this resource: \(reason).")))
     }
   }
 
-  private func serveHere() {
-    leave()
+  private func serveLocally() {
+    close()
     do throws(Problem) { try route.handler(request) } catch { request.fail(error) }
   }
 
-  private enum Answer {
+  private enum Fallback {
     case fail(Problem)
     case pass(ForwardAttempt)
   }
 
-  /// Nothing was applied: tries once more after a while, or gives the answer there is.
-  private func goAgain(or answer: Answer) {
+  /// Retries after a delay, or responds with `fallback` if time is up. The failed attempt must be safe to repeat.
+  private func retry(or fallback: Fallback) {
     attempt = nil
     let now = request.loop.gateway.clock.monotonic
     let end = end ?? now + Self.maxWait
     self.end = end
+    failures += 1
+    let pause = Self.backoff.delay(afterFailures: failures)
     guard now + pause < end, !request.loop.tails.isDraining else {
-      leave()
-      switch answer {
+      close()
+      switch fallback {
       case .fail(let problem): request.fail(problem)
       case .pass(let attempt): respond(attempt)
       }
       return
     }
-    let passed = Confined(self, to: request.executor)
-    request.executor.schedule(after: pause) { passed.value.go() }
-    pause = min(pause * 2, Self.pauseMax)
+    let forwarded = Confined(self, to: request.executor)
+    request.executor.schedule(after: pause) { forwarded.value.forward() }
   }
 
-  // MARK: The answer
+  // MARK: Response
 
   fileprivate func began(_ attempt: ForwardAttempt) {
     isStreaming = true
     isEvents = attempt.headers["content-type"]?.hasPrefix("text/event-stream") ?? false
     exchange.onInputEnd = nil
-    exchange.onDrain = { [self] in takeMore() }
+    exchange.onDrain = { [self] in reopenWindow() }
     request.start(attempt.status, attempt.headers)
   }
 
   fileprivate func grew(_ attempt: ForwardAttempt) {
-    let bytes = attempt.answer
-    attempt.answer = ByteBuffer()
+    let bytes = attempt.response
+    attempt.response = ByteBuffer()
     if bytes.readableBytes == 0 { return }
-    // A heartbeat between two events is a comment line.
+    // Heartbeats are comment lines, which leave the stream at an event boundary.
     endsEvent =
       bytes.getInteger(at: bytes.writerIndex - 2, as: UInt16.self) == 0x0A0A
       || endsEvent && Self.isComments(bytes.readableBytesView)
@@ -121,7 +121,7 @@ final class ForwardedRequest: SlotListMember {
         ? BodyChunk(unframed: bytes)
         : BodyChunk(bytesHint: bytes.readableBytes) { $0.writeImmutableBuffer(bytes) })
     heldBytes += bytes.readableBytes
-    takeMore()
+    reopenWindow()
   }
 
   private static func isComments(_ bytes: ByteBufferView) -> Bool {
@@ -130,19 +130,19 @@ final class ForwardedRequest: SlotListMember {
       && bytes.split(separator: newline).allSatisfy { $0.first == UInt8(ascii: ":") }
   }
 
-  /// Asks for as much as the client has taken. Slow clients hold back the other node, whose handler knows what to do.
-  private func takeMore() {
+  /// Reopens the flow-control window as the client reads, so that a slow client applies backpressure to the owner.
+  private func reopenWindow() {
     guard heldBytes > 0, let attempt else { return }
     if exchange.unsentBytes <= request.loop.configuration.unsentBytesMax {
       attempt.session?.consume(attempt, heldBytes)
       heldBytes = 0
     } else if !isWatching {
-      // The transport says when it has drained; this is for what it never held.
+      // Poll as well, because `onDrain` is called only for output that the transport itself was holding.
       isWatching = true
-      let passed = Confined(self, to: request.executor)
+      let forwarded = Confined(self, to: request.executor)
       request.executor.schedule(after: .milliseconds(100)) {
-        passed.value.isWatching = false
-        passed.value.takeMore()
+        forwarded.value.isWatching = false
+        forwarded.value.reopenWindow()
       }
     }
   }
@@ -150,21 +150,21 @@ final class ForwardedRequest: SlotListMember {
   fileprivate func ended(_ attempt: ForwardAttempt, _ error: PeerError?) {
     if isOver { return }
     if isStreaming {
-      leave()
+      close()
       if error == nil { exchange.finish() } else { exchange.abort() }
       return
     }
     switch error {
     case nil:
-      if attempt.saysToLookAgain { return goAgain(or: .pass(attempt)) }
-      leave()
+      if attempt.isRetryableRejection { return retry(or: .pass(attempt)) }
+      close()
       respond(attempt)
     case let error?:
       let reason = "The owner node did not respond: \(error.reason)."
       if error.allowsAnother(ofRepeatable: request.isSafe) {
-        return goAgain(or: .fail(Problem(.ownerUnavailable, reason)))
+        return retry(or: .fail(Problem(.ownerUnavailable, reason)))
       }
-      leave()
+      close()
       request.fail(Problem(.ownerUnavailable, reason, applied: .maybe))
     }
   }
@@ -173,12 +173,12 @@ final class ForwardedRequest: SlotListMember {
     if attempt.head.method == "HEAD" {
       return request.respondHead(attempt.status, attempt.headers)
     }
-    request.respond(attempt.status, attempt.headers, attempt.answer)
+    request.respond(attempt.status, attempt.headers, attempt.response)
   }
 
-  // MARK: The client
+  // MARK: Client events
 
-  /// Says so where it is listened to: a pull then leases nothing to somebody who may be gone.
+  /// Tells the owner that the client has finished sending, so that a pull leases no records to a disconnected client.
   fileprivate func forwardInputEnd() {
     guard hasInputEnded, let attempt, let session = attempt.session, !session.isRetiring
     else { return }
@@ -187,15 +187,15 @@ final class ForwardedRequest: SlotListMember {
     session.send(PeerCall(PeerPath.inputEnd, stream, deadline: attempt.deadline) { _ in })
   }
 
-  /// The server stops: live answers end, those that wait are told that there is nothing.
+  /// Handles server shutdown: a streamed response ends, and a long poll returns an empty result.
   func drain() {
     if isOver { return }
     if isStreaming {
-      leave()
+      close()
       guard isEvents, endsEvent else { return exchange.abort() }
       exchange.finish(.stopping, retry: request.loop.tails.settings.errorRetryDelay)
     } else if attempt == nil {
-      leave()
+      close()
       request.fail(.stopping)
     } else {
       hasInputEnded = true
@@ -203,7 +203,7 @@ final class ForwardedRequest: SlotListMember {
     }
   }
 
-  private func leave() {
+  private func close() {
     if isOver { return }
     isOver = true
     attempt?.cancel()
@@ -211,25 +211,25 @@ final class ForwardedRequest: SlotListMember {
     exchange.onClose = nil
     exchange.onInputEnd = nil
     exchange.onDrain = nil
-    left(self)
+    onEnd(self)
   }
 }
 
-/// One attempt to have another node serve a request.
+/// One attempt to forward a request.
 private final class ForwardAttempt: PeerTransfer {
-  private unowned let passed: ForwardedRequest
+  private unowned let forwarded: ForwardedRequest
 
-  init(_ request: Request, _ route: Route, to passed: ForwardedRequest) {
-    self.passed = passed
+  init(_ request: Request, _ route: Route, to forwarded: ForwardedRequest) {
+    self.forwarded = forwarded
     let head = request.head
-    // The length of a HEAD's answer is that of GET's, whose body the client's connection leaves out; but a live answer
-    // has none, and would begin for nobody.
+    // Forward HEAD as GET to learn the body's length; the client's connection omits the body. A live response has no
+    // length and would run without a reader, so it keeps its method.
     let method = request.isHead && route.staysOpen == nil ? "GET" : head.method
     var fields = head.sharedHeaders.fields.filter { !Self.ownFields.contains($0.name) }
     fields.append((RequestID.name, request.exchange.requestID))
-    fields.append((Access.header, request.access.passedOn))
-    if let left = request.timeLeft {
-      fields.append((ClientDeadline.forwardedHeader, String(max(1, left.milliseconds))))
+    fields.append((Access.header, request.access.forwardedHeader))
+    if let timeLeft = request.timeLeft {
+      fields.append((ClientDeadline.forwardedHeader, String(max(1, timeLeft.milliseconds))))
     }
     super.init(
       PeerRequestHead(
@@ -238,32 +238,32 @@ private final class ForwardAttempt: PeerTransfer {
       request.exchange.body, deadline: .distantFuture)
   }
 
-  /// What each connection says for itself (RFC 9110 §7.6.1), or the transport does.
+  /// Headers that are not forwarded: hop-by-hop headers (RFC 9110 §7.6.1) and those that the transport sets.
   private static let ownFields: Set = [
     "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "te", "host",
     "http2-settings", "expect", "content-length", "date", RequestID.name,
     "prefer", ClientDeadline.forwardedHeader,
-    // Who asks is judged once, and secrets go no further.
+    // Only the receiving node authenticates the client, so credentials are not forwarded.
     "authorization", "cookie", Access.header,
   ]
 
   override var keepsHeaders: Bool { true }
-  /// An answer of known length is taken whole, as the other node held it; others as fast as the client takes them.
-  override var isEager: Bool { answerBytesExpected != nil }
+  /// A response of known length is buffered completely, as it was on the owner. Others are read at the client's pace.
+  override var isEager: Bool { responseBytesExpected != nil }
 
-  override func taken() { passed.forwardInputEnd() }
+  override func taken() { forwarded.forwardInputEnd() }
 
-  override func answerBegan(isWhole: Bool) {
+  override func responseStarted(isWhole: Bool) {
     headers.fields.removeAll { Self.ownFields.contains($0.name) }
-    if !isWhole, !isEager { passed.began(self) }
+    if !isWhole, !isEager { forwarded.began(self) }
   }
 
-  override func answerGrew() { if !isEager { passed.grew(self) } }
-  override func ended(_ error: PeerError?) { passed.ended(self, error) }
+  override func responseDataArrived() { if !isEager { forwarded.grew(self) } }
+  override func ended(_ error: PeerError?) { forwarded.ended(self, error) }
 
-  /// The other node has another view, or stops, and has done nothing.
-  var saysToLookAgain: Bool {
-    guard status == 503, let problem = try? JSONValue.parse(answer),
+  /// Whether the peer did not apply the request, because it is not the owner in its own view or is stopping.
+  var isRetryableRejection: Bool {
+    guard status == 503, let problem = try? JSONValue.parse(response),
       let code = problem["code"]?.asString.flatMap(ProblemCode.init)
     else { return false }
     return (code == .ownerMoved || code == .stopping)

@@ -1,36 +1,41 @@
-// One HTTP/1.x connection above its bytes: requests in, answers out in the order of their requests.
+// The HTTP/1.x protocol on one connection: parses requests and sends their responses in request order.
 import NIOCore
+import Wire
 
-/// Requests overlap on a connection only where no client can tell: all of them safe, or all posts to one path.
-final class HTTP1Session {
+/// Pipelined requests run concurrently only if a client cannot notice: all are safe, or all are POSTs to one path.
+///
+/// Invariants:
+/// - `count` is the length of the list from `first` to `last`, and `heldBytes` is the sum over that list.
+/// - Only `first` writes to the connection. Later exchanges buffer their output.
+final class HTTP1Session: HTTPSession {
   let loop: LoopState
-  /// Which lets go of this when it closes.
+  /// The connection breaks this reference cycle when it closes.
   let connection: Connection
   private var parser: HTTP1Parser
-  /// Bytes not yet parsed: an incomplete line, or requests that wait for their turn.
+  /// Unparsed input: an incomplete line, or pipelined requests that cannot start yet.
   private var inbound = ByteBuffer()
-  /// The exchanges without a finished answer, oldest first, linked by `next`.
+  /// The exchanges whose responses are outstanding, oldest first, linked by `next`.
   private(set) var first: HTTP1Exchange?
   private(set) var last: HTTP1Exchange?
   private var count = 0
-  /// Written for exchanges that are not the first.
+  /// The output buffered for exchanges other than the first.
   var heldBytes = 0
-  /// The one whose body is coming in: the last one, if any.
+  /// The exchange whose body is arriving. It is always the last one.
   private var receiving: HTTP1Exchange?
   private var bodyExpected = 0
-  /// It is at it, or others have their turn before it goes on.
+  /// Whether `process` is running, or has yielded to other connections and will resume.
   private var isProcessing = false
-  /// No request of this connection will be read any more.
+  /// Whether the session has permanently stopped reading requests.
   private(set) var isInputOver = false
   private(set) var hasInputEnded = false
   private(set) var isDraining = false
   /// A request was rejected before its end, so the client may still be sending it.
   private var hasUnreadInput = false
-  /// When the phase that `due` looks at began, and what had come by then.
+  /// The tick at which the current timeout started.
   private var phaseStart: UInt64
   private var bodyBytesSeen = 0
   private var bodyBytesChecked = 0
-  private static let turnMilliseconds: Int64 = 5
+  private static let timeSliceMilliseconds: Int64 = 5
 
   init(connection: Connection, loop: LoopState) {
     self.connection = connection
@@ -41,10 +46,21 @@ final class HTTP1Session {
     phaseStart = loop.tick
   }
 
+  private func checkInvariants() {
+    guard Invariants.isEnabled else { return }
+    var (length, bytes, next) = (0, 0, first)
+    while let exchange = next {
+      (length, bytes, next) = (length + 1, bytes + exchange.heldBytes, exchange.next)
+    }
+    precondition(length == count && bytes == heldBytes, "the totals differ from the exchanges")
+    precondition(first?.held.isEmpty != false, "the first exchange has buffered output")
+  }
+
   // MARK: Input
 
   func receive(_ data: ByteBuffer) {
     if isInputOver { return }
+    checkInvariants()
     if inbound.readableBytes == 0 {
       if first == nil, !parser.isMidRequest { phaseStart = loop.tick }
       inbound = data
@@ -54,14 +70,14 @@ final class HTTP1Session {
     process()
   }
 
-  /// Parses what is there until it is used up or enough requests wait.
+  /// Parses buffered input until it is exhausted or backpressure applies.
   private func process() {
     if isProcessing { return }
     isProcessing = true
-    var isResting = false
-    defer { isProcessing = isResting }
-    let (start, heads) = (LoopWatch.now, loop.http1Heads)
-    turn: while !isInputOver, mayTakeMore {
+    var isYielding = false
+    defer { isProcessing = isYielding }
+    let (start, heads) = (LoopWatch.now, loop.http1HeaderCache)
+    parsing: while !isInputOver, mayTakeMore {
       var position = 0
       let event = inbound.withUnsafeReadableBytes {
         parser.next(in: $0, at: &position, known: heads)
@@ -70,7 +86,7 @@ final class HTTP1Session {
       case .needsMore:
         inbound.moveReaderIndex(forwardBy: position)
         shrinkInbound()
-        if hasInputEnded { return cutOff() }
+        if hasInputEnded { return finishInput() }
         armForPartial()
         updateReading()
         return
@@ -78,14 +94,14 @@ final class HTTP1Session {
         inbound.moveReaderIndex(forwardBy: position)
         headComplete(head)
       case .body(let range):
-        bodyPiece(range)
+        bodyChunk(range)
         inbound.moveReaderIndex(forwardBy: position)
       case .end:
         inbound.moveReaderIndex(forwardBy: position)
         requestComplete()
-        if inbound.readableBytes > 0, LoopWatch.now - start > Self.turnMilliseconds {
-          isResting = true
-          break turn
+        if inbound.readableBytes > 0, LoopWatch.now - start > Self.timeSliceMilliseconds {
+          isYielding = true
+          break parsing
         }
       case .failed(let problem):
         fail(problem)
@@ -93,18 +109,18 @@ final class HTTP1Session {
     }
     if isInputOver { inbound = ByteBuffer() }
     updateReading()
-    if isResting { rest() }
+    if isYielding { yieldLoop() }
   }
 
-  /// Many requests that came at once do not keep the loop's other connections waiting.
-  private func rest() {
+  /// Yields the event loop, so that a long pipeline does not delay other connections.
+  private func yieldLoop() {
     loop.eventLoop.assumeIsolated().execute { [self] in
       isProcessing = false
       if connection.isServing { process() }
     }
   }
 
-  /// An idle connection holds no buffer, and a waiting one none that its bytes do not need.
+  /// Frees consumed input, so that an idle connection holds no buffer and a waiting one holds only what it needs.
   private func shrinkInbound() {
     if inbound.readableBytes == 0 {
       inbound = ByteBuffer()
@@ -116,16 +132,16 @@ final class HTTP1Session {
   private var mayTakeMore: Bool {
     // After the end of input, the rest of an upload is in memory already, and backpressure has no purpose.
     if let receiving { return hasInputEnded || receiving.openBody?.hasRoom ?? true }
-    // Answers that nobody takes are waited for, or one read's requests could ask for any number of pages.
+    // Wait for unread responses. Otherwise a single socket read could request an unbounded number of pages.
     let bytesMax = loop.limits.unsentBytesMax
     guard connection.mayWrite(upTo: bytesMax), heldBytes < bytesMax else { return false }
     guard let last else { return true }
     if count >= loop.limits.pipelinedMax || isDraining { return false }
-    // Whether the next one may overlap is known once its head is; see `headComplete`.
+    // Whether the next request may overlap is decided after it has been parsed; see `mayOverlap`.
     return last.phase != .streaming && waiting == nil
   }
 
-  /// A request that must not begin before all earlier ones are answered.
+  /// A request that must not start until all earlier responses are finished.
   private var waiting: HTTP1Exchange?
 
   private func headComplete(_ parsed: HTTP1Head) {
@@ -154,11 +170,11 @@ final class HTTP1Session {
       exchange.openBody = makeOpenBody()
       bodyExpected = 0
     }
-    if let answer = loop.hooks.admit(head.request, length, { RequestOrigin(exchange) }) {
-      answerEarly(exchange, answer, head)
+    if let response = loop.hooks.admit(head.request, length, { RequestOrigin(exchange) }) {
+      respondEarly(exchange, response, head)
     } else if loop.counters.heldBodyBytes + bodyExpected > loop.heldBodyBytesMax {
       let problem = TransportProblem.tooManyBodies(bytesMax: loop.heldBodyBytesMax)
-      answerEarly(exchange, loop.hooks.render(problem, exchange.requestID), head)
+      respondEarly(exchange, loop.hooks.render(problem, exchange.requestID), head)
     } else if exchange.openBody != nil {
       exchange.owesContinue = head.expectsContinue && inbound.readableBytes == 0
       if exchange === first { handle(exchange) } else { waiting = exchange }
@@ -169,7 +185,7 @@ final class HTTP1Session {
 
   private func makeOpenBody() -> OpenBody {
     let body = OpenBody(on: loop)
-    body.onRoom = { [weak self] in
+    body.onCapacity = { [weak self] in
       guard let self else { return }
       connection.later { [weak self] in
         guard let self, connection.isServing else { return }
@@ -182,15 +198,16 @@ final class HTTP1Session {
     return body
   }
 
-  /// Answers before the body. A short body is then passed over, a long or uncertain one ends the connection.
-  private func answerEarly(_ exchange: HTTP1Exchange, _ answer: Answer, _ head: HTTP1Head) {
-    exchange.isAnsweredEarly = true
+  /// Responds before the body has arrived. A short body is skipped. A long body or one of unknown length closes the
+  /// connection.
+  private func respondEarly(_ exchange: HTTP1Exchange, _ response: Answer, _ head: HTTP1Head) {
+    exchange.hasRespondedEarly = true
     switch head.framing {
     case .none: break
     case .length(let bytes) where bytes <= 64 << 10 && !head.expectsContinue: break
     case .length, .chunked: stopInput(exchange)
     }
-    exchange.respond(answer.status, answer.headers, answer.body)
+    exchange.respond(response.status, response.headers, response.body)
   }
 
   private func stopInput(_ exchange: HTTP1Exchange) {
@@ -200,10 +217,10 @@ final class HTTP1Session {
     hasUnreadInput = true
   }
 
-  private func bodyPiece(_ range: Range<Int>) {
+  private func bodyChunk(_ range: Range<Int>) {
     guard let exchange = receiving else { preconditionFailure("a body without a head") }
     bodyBytesSeen += range.count
-    if exchange.isAnsweredEarly { return }
+    if exchange.hasRespondedEarly { return }
     let start = inbound.readerIndex + range.lowerBound
     if let body = exchange.openBody {
       return body.add(inbound.getSlice(at: start, length: range.count)!)
@@ -212,12 +229,12 @@ final class HTTP1Session {
     if exchange.body.readableBytes == 0, range.count == bodyExpected,
       range.count * 4 >= inbound.storageCapacity
     {
-      // Whole, and most of its buffer: no copy. A small slice would keep a large buffer alive.
+      // Slice a complete body that fills at least a quarter of its buffer. A smaller slice would waste too much memory.
       exchange.body = inbound.getSlice(at: start, length: range.count)!
       return
     }
     if exchange.body.capacity == 0 {
-      // A client that promises much and sends little gets little room.
+      // Limit the reservation, because a client may declare a large body and never send it.
       exchange.body.reserveCapacity(min(max(bodyExpected, range.count), 64 << 10))
     }
     inbound.withUnsafeReadableBytes { _ = exchange.body.writeBytes($0[range]) }
@@ -231,7 +248,7 @@ final class HTTP1Session {
     loop.counters.heldBodyBytes += bytes
   }
 
-  /// Gives an exchange's body back to the budget.
+  /// Frees a request body and returns its bytes to the memory budget.
   func release(_ exchange: HTTP1Exchange) {
     loop.counters.heldBodyBytes -= exchange.heldBodyBytes
     exchange.heldBodyBytes = 0
@@ -243,7 +260,7 @@ final class HTTP1Session {
     receiving = nil
     phaseStart = loop.tick
     if !exchange.keepsAlive { isInputOver = true }
-    if exchange.isAnsweredEarly {
+    if exchange.hasRespondedEarly {
       advance()
       return
     }
@@ -255,7 +272,7 @@ final class HTTP1Session {
   private func handle(_ exchange: HTTP1Exchange) {
     exchange.phase = .handling
     if let problem = loop.refusal(ofHolding: 0), exchange.isBulk {
-      refuse(exchange, problem)
+      exchange.reject(problem, on: loop)
     } else {
       loop.handle(exchange)
       if exchange.owesContinue, exchange.phase == .handling {
@@ -265,16 +282,9 @@ final class HTTP1Session {
     }
   }
 
-  /// Answers a request in its turn with a refusal, and goes on.
-  func refuse(_ exchange: HTTP1Exchange, _ problem: TransportProblem) {
-    loop.counters.requestsRefused += 1
-    let answer = loop.hooks.render(problem, exchange.requestID)
-    exchange.respond(answer.status, answer.headers, answer.body)
-  }
-
-  /// RFC 9112 §9.3.2 lets safe requests overlap. Posts to one path may too: one handler takes them in their order, but
-  /// for long ones, which it reads elsewhere.
-  /// Large reads do not: their answers would wait in memory for one another.
+  /// RFC 9112 §9.3.2 lets safe requests overlap. POSTs to one path may too, because their handler processes them in
+  /// order, except for long bodies, which it parses on another thread. Large reads do not overlap, because their
+  /// responses would wait for each other in memory.
   private func mayOverlap(_ exchange: HTTP1Exchange) -> Bool {
     var earlier = first
     while let other = earlier, other !== exchange {
@@ -295,9 +305,9 @@ final class HTTP1Session {
     method == "GET" || method == "HEAD" || method == "OPTIONS"
   }
 
-  // MARK: Refusals
+  // MARK: Fatal errors
 
-  /// Answers with `problem`, and reads no further.
+  /// Responds with `problem` and stops reading from the connection.
   func fail(_ problem: TransportProblem) {
     loop.counters.requestsRefused += 1
     let exchange: HTTP1Exchange
@@ -313,16 +323,16 @@ final class HTTP1Session {
     }
     stopInput(exchange)
     inbound = ByteBuffer()
-    if exchange.isAnsweredEarly {
+    if exchange.hasRespondedEarly {
       advance()
       return
     }
     if let body = exchange.openBody { return body.finish(.broken(problem)) }
-    let answer = loop.hooks.render(problem, exchange.requestID)
-    exchange.respond(answer.status, answer.headers, answer.body)
+    let response = loop.hooks.render(problem, exchange.requestID)
+    exchange.respond(response.status, response.headers, response.body)
   }
 
-  // MARK: The order of answers
+  // MARK: Response order
 
   private func enqueue(_ exchange: HTTP1Exchange) {
     if let last { last.next = exchange } else { first = exchange }
@@ -330,7 +340,7 @@ final class HTTP1Session {
     count += 1
   }
 
-  /// Lets go of finished answers at the front, and sends what the next ones have held back.
+  /// Removes finished exchanges from the front of the queue, and sends the output that their successors buffered.
   func advance() {
     while let exchange = first, exchange.phase == .finished, exchange !== receiving {
       first = exchange.next
@@ -391,7 +401,7 @@ final class HTTP1Session {
     {
       write(exchange, BodyChunk { $0.writeStaticString(":\n") })
     }
-    if isInputOver { cutOff() } else { process() }
+    if isInputOver { finishInput() } else { process() }
     notifyInputEnd()
   }
 
@@ -406,19 +416,19 @@ final class HTTP1Session {
     for listener in listeners { listener() }
   }
 
-  /// All that came before the end of input has been read.
-  private func cutOff() {
+  /// Handles the end of input, once everything before it has been parsed.
+  private func finishInput() {
     isInputOver = true
     inbound = ByteBuffer()
     if let exchange = receiving {
       receiving = nil
-      if let body = exchange.openBody, !exchange.isAnsweredEarly {
-        // It may still read how far it got.
+      if let body = exchange.openBody, !exchange.hasRespondedEarly {
+        // The client may still read the response, which reports how much was stored.
         exchange.closes = true
         return body.finish(.cut)
       }
-      if !exchange.isAnsweredEarly {
-        // Its body will never be whole; those before it are still answered.
+      if !exchange.hasRespondedEarly {
+        // This body can never be completed. Earlier requests still get their responses.
         loop.counters.connectionsBroken += 1
         exchange.closes = true
         exchange.phase = .finished
@@ -428,7 +438,7 @@ final class HTTP1Session {
       advance()
       return
     }
-    // The last answer may still be on its way to the socket.
+    // The close is graceful, because the last response may still be unsent.
     if first == nil { close() }
   }
 
@@ -437,7 +447,7 @@ final class HTTP1Session {
     if first == nil, !parser.isMidRequest, inbound.readableBytes == 0 { close() }
   }
 
-  /// The connection is gone.
+  /// Called when the connection has closed.
   func closed() { dropAll() }
 
   private func dropAll() {
@@ -448,26 +458,24 @@ final class HTTP1Session {
     waiting = nil
     count = 0
     var lost = false
-    while let gone = exchange {
-      exchange = gone.next
-      gone.next = nil
-      gone.session = nil
-      dropHeld(gone)
-      release(gone)
-      gone.openBody?.abandon()
-      if gone.phase != .finished {
+    while let dropped = exchange {
+      exchange = dropped.next
+      dropped.next = nil
+      dropped.session = nil
+      dropHeld(dropped)
+      release(dropped)
+      dropped.openBody?.abandon()
+      if dropped.phase != .finished {
         lost = true
-        let onClose = gone.onClose
-        gone.onClose = nil
-        gone.onInputEnd = nil
-        gone.onDrain = nil
+        let onClose = dropped.onClose
+        dropped.removeCallbacks()
         onClose?()
       }
     }
     if lost { loop.counters.connectionsBroken += 1 }
   }
 
-  // MARK: Time limits
+  // MARK: Timeouts
 
   private func armForPartial() {
     let limits = loop.limits
@@ -479,15 +487,15 @@ final class HTTP1Session {
     }
   }
 
-  /// Looks at the clock; returns when to look again.
+  /// Enforces the timeouts, and returns the tick of the next check.
   func due() -> UInt64 {
     let now = loop.tick
     let limits = loop.limits
     if let exchange = receiving, exchange.openBody == nil, !isInputOver {
-      let look = phaseStart + loop.ticks(limits.bodyStallTime)
-      if now < look { return look }
-      if bodyBytesSeen - bodyBytesChecked < limits.bytesWanted(within: limits.bodyStallTime) {
-        if exchange.isAnsweredEarly {
+      let checkTick = phaseStart + loop.ticks(limits.bodyStallTime)
+      if now < checkTick { return checkTick }
+      if bodyBytesSeen - bodyBytesChecked < limits.bytesRequired(within: limits.bodyStallTime) {
+        if exchange.hasRespondedEarly {
           connection.abort()
         } else {
           fail(.bodyTimeout(after: limits.bodyStallTime))
@@ -514,9 +522,7 @@ final class HTTP1Session {
   }
 }
 
-// MARK: - Answers
-//
-// The answering half of an HTTP/1.x session: what is written goes out in the order of the requests.
+// MARK: - Responses
 
 extension HTTP1Session {
   func output(of exchange: HTTP1Exchange, _ write: (inout ByteBuffer) -> Void) {
@@ -555,8 +561,8 @@ extension HTTP1Session {
     _ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers, _ body: ByteBuffer?
   ) -> Bool {
     if exchange === receiving, exchange.openBody != nil {
-      // The rest of its body is not wanted.
-      exchange.isAnsweredEarly = true
+      // The rest of the request body is no longer needed.
+      exchange.hasRespondedEarly = true
       stopInput(exchange)
     }
     let hasBody = status != 204 && status != 304 && status >= 200
@@ -564,11 +570,11 @@ extension HTTP1Session {
     if bodyBytes > Connection.smallBytes, exchange.isBulk,
       let problem = loop.refusal(ofHolding: bodyBytes)
     {
-      refuse(exchange, problem)
+      exchange.reject(problem, on: loop)
       return false
     }
     let sent = hasBody && !exchange.isHEAD ? bodyBytes : 0
-    // Small bodies are copied behind their heads: one buffer, one write.
+    // A small body is copied after the head, so that both are sent with one write.
     let isCopied = sent <= 16 << 10
     writeHead(
       exchange, status, headers, hasBody ? .length(bodyBytes) : .none,
@@ -580,13 +586,13 @@ extension HTTP1Session {
   }
 
   private func writeHead(
-    _ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers, _ framing: HTTP1AnswerFraming,
+    _ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers, _ framing: HTTP1ResponseFraming,
     bodyBytes: Int = 0, body: ByteBuffer? = nil
   ) {
     exchange.status = status
     if isDraining, exchange === last { exchange.closes = true }
-    let connection: HTTP1Connection =
-      if exchange.closes { .close } else if exchange.isHTTP10 { .keepAlive } else { .unsaid }
+    let connection: HTTP1ConnectionHeader =
+      if exchange.closes { .close } else if exchange.isHTTP10 { .keepAlive } else { .omitted }
     let requestID = exchange.clientRequestID
     output(of: exchange) { buffer in
       HTTP1Encoder.writeHead(
@@ -600,7 +606,7 @@ extension HTTP1Session {
   func start(_ exchange: HTTP1Exchange, _ status: Int, _ headers: Headers) {
     exchange.sendsBody = !exchange.isHEAD && status != 204 && status != 304
     let hasLength = headers["content-length"] != nil
-    var framing = HTTP1AnswerFraming.none
+    var framing = HTTP1ResponseFraming.none
     if !hasLength, status != 204, status != 304 {
       if exchange.isHTTP10 {
         exchange.closes = true
@@ -633,7 +639,7 @@ extension HTTP1Session {
   }
 
   /// Makes the failure visible: a chunked body lacks its last chunk, and any other body ends with a reset.
-  func breakOff(_ exchange: HTTP1Exchange) {
+  func abort(_ exchange: HTTP1Exchange) {
     if !exchange.isChunked { return connection.abort() }
     exchange.closes = true
     complete(exchange)
@@ -642,14 +648,10 @@ extension HTTP1Session {
   private func complete(_ exchange: HTTP1Exchange) {
     exchange.phase = .finished
     exchange.session = nil
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     exchange.openBody?.abandon()
     release(exchange)
-    loop.log(exchange.request, exchange.status, exchange.bodyBytesSent, exchange.receivedAt) {
-      exchange.requestID
-    }
+    exchange.logResponse(on: loop)
     advance()
   }
 }

@@ -1,4 +1,4 @@
-// Limits, cancelling and stopping of the outbound client.
+// Tests the outbound client's limits, cancellation and shutdown.
 import NIOCore
 import Synchronization
 import Testing
@@ -6,10 +6,10 @@ import Testing
 @testable import Gateway
 
 @Suite struct OutboundControlTests {
-  @Test func `a request is cancelled in flight and while it waits, and answered once`()
+  @Test func `a running or queued request can be cancelled and completes once`()
     async throws
   {
-    let peer = try await Peer.start { _, _, _ in }
+    let peer = try await ScriptedServer.start { _, _, _ in }
     try await withOutbound { settings in
       settings.requestsPerOriginMax = 1
     } _: { caller in
@@ -40,8 +40,8 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `stopping answers everything that is owed, at once`() async throws {
-    let peer = try await Peer.start { _, _, _ in }
+  @Test func `stopping fails all pending requests immediately`() async throws {
+    let peer = try await ScriptedServer.start { _, _, _ in }
     try await withOutbound { settings in
       settings.requestsPerOriginMax = 4
     } _: { caller in
@@ -64,8 +64,8 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `more than may wait are told at once`() async throws {
-    let peer = try await Peer.start { channel, request, _ in
+  @Test func `requests beyond the queue limit fail immediately`() async throws {
+    let peer = try await ScriptedServer.start { channel, request, _ in
       if !request.contains("/hang") { channel.send(.ok) }
     }
     try await withOutbound { settings in
@@ -89,9 +89,9 @@ import Testing
     try await peer.stop()
   }
 
-  @Test func `an origin that hangs leaves others their turn`() async throws {
-    let dead = try await Peer.start { _, _, _ in }
-    let alive = try await Peer.start { channel, _, _ in channel.send(.ok) }
+  @Test func `an origin that hangs does not block other origins`() async throws {
+    let dead = try await ScriptedServer.start { _, _, _ in }
+    let alive = try await ScriptedServer.start { channel, _, _ in channel.send(.ok) }
     try await withOutbound { settings in
       settings.requestsMax = 8
       settings.requestsPerOriginMax = 6

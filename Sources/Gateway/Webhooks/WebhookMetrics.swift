@@ -1,11 +1,11 @@
-// What webhooks count, for /metrics: by subscription for the first ones, in sum for all.
+// The webhook metrics. The first subscriptions get their own series, and the others are summed.
 import Engine
 import Synchronization
 import Wire
 
-/// Of one subscription. Written on its executor, read by whoever answers `/metrics`.
-final class WebhookFigures: Sendable {
-  /// Of an answer's status; `none`: there was no answer.
+/// The metrics of one subscription. Written on its executor and read from any thread.
+final class WebhookMetrics: Sendable {
+  /// The class of a response status. `none` means that there was no response.
   enum StatusClass: String, CaseIterable, Sendable {
     case success = "2xx"
     case redirect = "3xx"
@@ -16,7 +16,7 @@ final class WebhookFigures: Sendable {
 
   struct Values: Sendable {
     var attempts = [Int](repeating: 0, count: StatusClass.allCases.count)
-    /// nil: it does not deliver now.
+    /// Nil while the webhook is inactive.
     var circuit: Circuit.State?
     var concurrency = 0
     var inFlight = 0
@@ -25,8 +25,8 @@ final class WebhookFigures: Sendable {
   private let values = Mutex(Values())
 
   func count(_ status: StatusClass) {
-    let place = StatusClass.allCases.firstIndex(of: status)!
-    values.withLock { $0.attempts[place] += 1 }
+    let index = StatusClass.allCases.firstIndex(of: status)!
+    values.withLock { $0.attempts[index] += 1 }
   }
 
   func set(_ core: WebhookCore, isActive: Bool, now: Duration) {
@@ -41,30 +41,30 @@ final class WebhookFigures: Sendable {
   func read() -> Values { values.withLock { $0 } }
 }
 
-/// Of all together.
+/// The metrics of all webhooks together.
 final class WebhookTotals: Sendable {
   private let latency = Mutex(LatencyHistogram())
 
-  /// From a record's append to the 2xx that it got.
+  /// Records the time from a record's append to its 2xx response.
   func delivered(after duration: Duration) {
     latency.withLock { $0.record(max(duration, .zero)) }
   }
 
-  /// - Parameter webhooks: by name.
-  func samples(_ webhooks: [(name: String, figures: WebhookFigures)]) -> [MetricSample] {
-    let all = webhooks.map { (name: $0.name, values: $0.figures.read()) }
+  /// - Parameter webhooks: sorted by name.
+  func samples(_ webhooks: [(name: String, metrics: WebhookMetrics)]) -> [MetricSample] {
+    let all = webhooks.map { (name: $0.name, values: $0.metrics.read()) }
     var samples: [MetricSample] = []
-    var rest = WebhookFigures.Values()
-    for (place, webhook) in all.enumerated() {
-      if place < SubscriptionSeries.namedMax {
+    var others = WebhookMetrics.Values()
+    for (index, webhook) in all.enumerated() {
+      if index < SubscriptionSeries.namedMax {
         samples += Self.attempts(webhook.values, of: webhook.name)
       } else {
-        for status in rest.attempts.indices {
-          rest.attempts[status] += webhook.values.attempts[status]
+        for status in others.attempts.indices {
+          others.attempts[status] += webhook.values.attempts[status]
         }
       }
     }
-    if all.count > SubscriptionSeries.namedMax { samples += Self.attempts(rest, of: "_other") }
+    if all.count > SubscriptionSeries.namedMax { samples += Self.attempts(others, of: "_other") }
     for (name, values) in all.prefix(SubscriptionSeries.namedMax) {
       samples.append(
         MetricSample(
@@ -100,14 +100,14 @@ final class WebhookTotals: Sendable {
   }
 
   private static func attempts(
-    _ values: WebhookFigures.Values, of name: String
+    _ values: WebhookMetrics.Values, of name: String
   ) -> [MetricSample] {
-    WebhookFigures.StatusClass.allCases.enumerated().map { place, status in
+    WebhookMetrics.StatusClass.allCases.enumerated().map { index, status in
       MetricSample(
         "millrace_webhook_attempts_total", .counter,
         "Webhook requests by subscription and response status class.",
         labels: [("subscription", name), ("status", status.rawValue)],
-        value: Double(values.attempts[place]))
+        value: Double(values.attempts[index]))
     }
   }
 }
