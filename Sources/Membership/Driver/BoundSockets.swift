@@ -1,8 +1,8 @@
-// A member's two sockets, bound before anything runs: UDP and TCP on one port.
+// Binds a member's UDP and TCP sockets to the same port before the member starts.
 import Glibc
 import NIOCore
 
-/// Why there is no socket.
+/// A failed socket call and its `errno`.
 public struct SocketFailure: Error, CustomStringConvertible, Sendable {
   public enum Kind: String, Sendable {
     case datagrams = "UDP"
@@ -13,17 +13,17 @@ public struct SocketFailure: Error, CustomStringConvertible, Sendable {
   public var description: String { "\(kind.rawValue): \(String(cString: strerror(code)))" }
 }
 
-/// Closes them unless they are taken.
+/// Owns both sockets and closes them unless they are detached.
 public struct BoundSockets: ~Copyable {
-  /// -1 when taken.
+  /// -1 after `detach()`.
   private var datagrams: CInt
   private var listener: CInt
-  /// With the port that was picked, if 0 was asked for.
+  /// The bound address. It has the assigned port if port 0 was requested.
   public let address: SocketAddress
 
-  /// Binds both. For port 0 the system picks one that is free for both.
+  /// Binds both sockets. For port 0, it finds a port that is free for both protocols.
   public init(_ wanted: SocketAddress) throws(SocketFailure) {
-    // A port that is free for UDP may be taken for TCP; that so many are in a row does not happen.
+    // A port that is free for UDP may be in use for TCP, so retry with other ports.
     var attemptsLeft = (wanted.port ?? 0) == 0 ? 32 : 1
     while true {
       attemptsLeft -= 1
@@ -62,7 +62,7 @@ public struct BoundSockets: ~Copyable {
   }
 }
 
-/// A socket for datagrams that hears only `peer`, and is told when nothing listens there.
+/// Creates a UDP socket connected to `peer`. Only a connected socket receives ICMP "port unreachable" errors.
 func connectedDatagramSocket(from local: SocketAddress, to peer: SocketAddress)
   throws(SocketFailure) -> CInt
 {
@@ -94,13 +94,13 @@ private func bindSocket(
   _ descriptor: CInt, _ kind: SocketFailure.Kind, _ address: SocketAddress
 ) throws(SocketFailure) {
   if kind == .streams {
-    // Connections of the life before may still be in TIME_WAIT.
+    // Connections of the previous process may still be in TIME_WAIT.
     try set(descriptor, kind, SOL_SOCKET, SO_REUSEADDR, 1)
   } else {
-    // A burst of a large cluster's packets; the system may grant less.
+    // Buffer packet bursts in large clusters. The kernel may grant less.
     try set(descriptor, kind, SOL_SOCKET, SO_RCVBUF, 1 << 20)
   }
-  // "Any address" of IPv6 is any of IPv4, too, whatever the machine's default.
+  // Make the IPv6 wildcard address accept IPv4 too, regardless of the system default.
   if address.protocol == .inet6 {
     try set(descriptor, kind, CInt(IPPROTO_IPV6), IPV6_V6ONLY, 0)
   }
@@ -126,7 +126,7 @@ private func boundPort(_ descriptor: CInt) throws(SocketFailure) -> Int {
       }
     }
   }
-  // Both families have the port in the same place.
+  // The port has the same offset in IPv4 and IPv6 socket addresses.
   return Int(UInt16(bigEndian: address.sin6_port))
 }
 

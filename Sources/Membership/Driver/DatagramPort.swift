@@ -1,21 +1,21 @@
-// One UDP socket, by system calls.
+// Sends and receives UDP datagrams with direct system calls.
 import Glibc
 import NIOCore
 import Wire
 
-/// Lives on its event loop.
+/// One UDP socket. Confined to its event loop.
 final class DatagramPort {
   enum Outcome: Equatable {
     case sent
-    /// As good as lost on the way.
+    /// The send failed with this `errno`, which is treated as packet loss.
     case failed(CInt)
-    /// Nothing listens at the other end: an earlier datagram came back (RFC 1122 §4.1.3.3).
+    /// An earlier datagram caused an ICMP "port unreachable" error (RFC 1122 §4.1.3.3).
     case refused
   }
 
-  /// Read in one go before others have their turn. A kernel's buffer of 208 KiB holds fewer of our packets.
+  /// The limit per read before other work runs. A default kernel buffer of 208 KiB holds fewer packets than this.
   private static let datagramsPerRead = 1024
-  /// One more than the largest datagram, so that what is longer does not look whole.
+  /// One byte more than the largest valid datagram, so that oversized datagrams are detected.
   private static let readBytes = 1201
 
   private let descriptor: CInt
@@ -26,9 +26,9 @@ final class DatagramPort {
   private var buffer = ByteBufferAllocator().buffer(capacity: readBytes)
   private var isClosed = false
 
-  /// Takes over `socket`, which is bound.
-  /// - Parameter received: each datagram with where it came from, on the loop.
-  /// - Parameter refused: the system said that nothing listens where this socket is connected to.
+  /// Takes ownership of a bound socket.
+  /// - Parameter received: Called on the event loop with each datagram and its source.
+  /// - Parameter refused: Called when the peer of a connected socket is not listening.
   init(
     _ socket: CInt, isIPv6: Bool, watch: SocketWatch,
     received: @escaping (ByteBuffer, SocketAddress) -> Void, refused: @escaping () -> Void
@@ -48,13 +48,13 @@ final class DatagramPort {
       case .success(let address): if let address { received(buffer, address) }
       case .failure(let error):
         if error.code == EAGAIN { return }
-        // Else an interface went down, or a router said something of one datagram: the socket goes on.
+        // Other errors, such as an interface going down or an ICMP error from a router, leave the socket usable.
         if error.code == ECONNREFUSED { refused() }
       }
     }
   }
 
-  /// Where the datagram in `buffer` came from.
+  /// Reads one datagram into `buffer` and returns its source.
   private func readOne() -> Result<SocketAddress?, SocketFailure> {
     var source = sockaddr_storage()
     var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
@@ -84,7 +84,7 @@ final class DatagramPort {
     }
   }
 
-  /// To where the socket is connected.
+  /// Sends to the connected peer.
   func send(_ bytes: ByteBuffer) -> Outcome {
     outcome(bytes) { Glibc.send(descriptor, $0.baseAddress, $0.count, Self.flags) }
   }
@@ -121,8 +121,8 @@ extension SocketAddress {
 }
 
 extension Endpoint {
-  /// As a socket of that family writes it; nil if it cannot reach it. A socket of IPv6 that is bound to any address
-  /// reaches IPv4, too, by mapped addresses (RFC 3493 §3.7).
+  /// Returns the address for a socket of the given family, or nil if that socket cannot reach it. An IPv6 socket bound
+  /// to the wildcard address reaches IPv4 through mapped addresses (RFC 3493 §3.7).
   func address(onIPv6: Bool) -> SocketAddress? {
     guard let ipv4 else { return onIPv6 ? socketAddress : nil }
     guard onIPv6 else { return socketAddress }
@@ -137,15 +137,13 @@ extension Endpoint {
   }
 }
 
-// MARK: - Asking ports
-//
-// Sockets that are connected to one member each, for a short while: they hear when nothing listens there any more.
+// Short-lived UDP sockets that are each connected to one probe target, in order to detect refusals.
 
-/// Lives on its event loop.
+/// Confined to its event loop.
 final class AskingPorts {
-  /// As many as there are probes at once.
+  /// Matches the limit on concurrent probes.
   static let countMax = 64
-  /// Since it was last used: longer than a probe takes in good health.
+  /// The idle timeout, which is longer than a healthy node's probe.
   private static let keptFor = TimeAmount.seconds(3)
 
   private final class Entry {
@@ -176,7 +174,7 @@ final class AskingPorts {
     self.refused = refused
   }
 
-  /// The socket for `endpoint`; nil if there can be none.
+  /// Returns the socket for `endpoint`, or nil if the limit is reached or the socket cannot be created.
   func port(to endpoint: Endpoint) -> DatagramPort? {
     guard !isClosed else { return nil }
     if let entry = entries[endpoint] {
@@ -215,18 +213,15 @@ final class AskingPorts {
   }
 }
 
-// MARK: - Impairment
-//
-// A bad network on purpose: datagrams that get lost or come late, decided by a seed. For tests and measurements.
+// Injects seeded packet loss and delay, for tests and benchmarks.
 
-/// Of the datagrams that a member sends, some are lost and the others take a while, so that they overtake each other.
-/// Streams are left alone, as TCP makes losses good.
+/// Drops or delays outgoing datagrams, which also reorders them. Streams are not affected, because TCP retransmits.
 public struct Impairment: Sendable {
-  /// The share that is lost, 0...1.
+  /// The fraction of datagrams to drop, in 0...1.
   public var loss: Double
-  /// What each takes, evenly spread.
+  /// The range of the uniformly distributed delay.
   public var delay: ClosedRange<Duration>
-  /// When it holds, counted from the member's start.
+  /// When the impairment applies, relative to the member's start.
   public var window: Range<Duration>
   private var random: Random
 
@@ -247,10 +242,10 @@ public struct Impairment: Sendable {
     case lost
   }
 
-  /// What becomes of a datagram that is sent so long after the start.
+  /// Decides what happens to a datagram that is sent `elapsed` after the start.
   mutating func fate(after elapsed: Duration) -> Fate {
     guard window.contains(elapsed) else { return .sent }
-    // Both are drawn for each, so that one setting does not change what another draws.
+    // Always draw both numbers, so that changing one setting does not affect the other's random sequence.
     let isLost = Double(random.next() >> 11) * 0x1p-53 < loss
     let spread = (delay.upperBound - delay.lowerBound).nanoseconds
     let extra = random.next() % UInt64(spread + 1)

@@ -1,15 +1,15 @@
-// The file of a member's keys: base64 of 32 bytes a line, the one in use first, for its owner alone.
+// The key file: one base64 key per line, primary key first, accessible only to its owner.
 import Glibc
 import Wire
 
 public enum KeyFileFault: Error, Equatable, CustomStringConvertible {
   case system(operation: String, code: CInt)
-  /// Others than the owner may read or write it.
+  /// Users other than the owner can access the file.
   case exposed(mode: UInt32)
   case tooLarge
-  /// A line that is no key; which one, not what stands there.
+  /// A line is not a valid key. The error omits the line's text, which may be secret.
   case badLine(number: Int)
-  /// No key, or more than a ring holds, or one twice.
+  /// The file has no keys, too many keys or a duplicate key.
   case badCount(keys: Int)
 
   public var description: String {
@@ -29,7 +29,7 @@ public enum KeyFileFault: Error, Equatable, CustomStringConvertible {
   }
 }
 
-/// Secrets are read from it and written to it, and shown nowhere.
+/// Reads and writes a key file. Errors never include secrets.
 public struct KeyFile: Sendable {
   public let path: String
   static let bytesMax = 16 << 10
@@ -49,7 +49,7 @@ public struct KeyFile: Sendable {
     return try Self.parse(bytes)
   }
 
-  /// Lines that are empty or begin with # are passed over.
+  /// Skips empty lines and lines that start with #.
   static func parse(_ bytes: [UInt8]) throws(KeyFileFault) -> Keyring {
     var keys: [MemberKey] = []
     for (number, text) in SmallFile.lines(of: bytes) {
@@ -60,10 +60,10 @@ public struct KeyFile: Sendable {
     return keyring
   }
 
-  /// Replaces the file as a whole; what read it before or reads it meanwhile has the old keys or the new ones.
+  /// Replaces the file atomically, so a concurrent reader sees either the old keys or the new keys.
   public func write(_ keyring: Keyring) throws(KeyFileFault) {
     do throws(FileFault) {
-      // The process's number keeps two commands apart; the rename decides who was last.
+      // The process ID keeps the temporary files of concurrent commands separate. The last rename wins.
       try SmallFile.replace(
         path, with: Self.text(keyring).utf8, mode: 0o600, suffix: ".new-\(getpid())")
     } catch {
@@ -71,7 +71,7 @@ public struct KeyFile: Sendable {
     }
   }
 
-  /// Makes the file; refuses if there is one.
+  /// Creates the file, and fails if it already exists.
   public func create(_ keyring: Keyring) throws(KeyFileFault) {
     do throws(FileFault) {
       try SmallFile.create(path, with: Self.text(keyring).utf8, mode: 0o600)
@@ -84,7 +84,7 @@ public struct KeyFile: Sendable {
     keyring.keys.map { $0.text + "\n" }.joined()
   }
 
-  /// Changes whenever the file is changed or replaced; nil if it is not there. To be looked at, not kept.
+  /// A value for change detection, which differs whenever the file is modified or replaced. It is not for storage.
   public struct Mark: Equatable, Sendable {
     var file: UInt64
     var bytes: Int64

@@ -1,29 +1,29 @@
-// The shell of one member: sockets, timers and files for the core, on one event loop.
+// Runs the membership state machine on an event loop, with real sockets and timers.
 import Logging
 import NIOCore
 import Wire
 
-/// What a member is started with.
+/// The startup parameters of a member.
 public struct MemberSetup: Sendable {
   public var id: MemberID
-  /// Where others reach it. Nil: where its sockets are bound.
+  /// The address that other members use. Nil means the bound address.
   public var advertised: Endpoint?
   public var metadata = Metadata()
   public var label = ""
-  /// Nil speaks in clear.
+  /// Nil disables encryption.
   public var keyring: Keyring?
   public var join: [JoinTarget] = []
-  /// Of the life before, if it is known.
+  /// The snapshot from the previous run, if any.
   public var remembered: Snapshot?
-  /// The wall clock's milliseconds.
+  /// The wall-clock time in milliseconds.
   public var startedAt: UInt64
-  /// Of all chance.
+  /// The seed for all randomness.
   public var seed: UInt64
-  /// Of the seals; never the same twice with one key.
+  /// The encryption session ID. It must never be reused with the same key.
   public var session: UInt64
   public var swim = SwimConfiguration()
   public var streams = StreamPortLimits()
-  /// A bad network, for tests and measurements.
+  /// Injected network faults, for tests and benchmarks.
   public var impairment: Impairment?
 
   public init(id: MemberID, startedAt: UInt64, seed: UInt64, session: UInt64) {
@@ -33,16 +33,16 @@ public struct MemberSetup: Sendable {
     self.session = session
   }
 
-  /// This life's: greater than all before, whichever of clock and memory is lost.
+  /// The generation for this run. It increases even if either the snapshot is lost or the clock was set back.
   public var generation: UInt64 { max((remembered?.generation ?? 0) + 1, startedAt) }
 }
 
-/// What a driver does not know how to do.
+/// Callbacks from the driver to its owner.
 public struct MemberHooks {
   public var event: (Event) -> Void
-  /// Keeps what the next life needs, a new generation before it returns.
+  /// Saves a snapshot. A new generation must be durable before this returns.
   public var persist: (Snapshot) -> Void
-  /// Called once, when all sockets are being closed.
+  /// Called once, when the driver closes its sockets.
   public var stopped: (StopReason) -> Void
 
   public init(
@@ -55,17 +55,17 @@ public struct MemberHooks {
   }
 }
 
-/// What the driver counts beside the core.
+/// Transport counters, which complement `SwimCounters`.
 public struct DriverCounters: Sendable {
-  /// Datagrams that the system did not take: no route, a firewall, a full buffer.
+  /// Datagrams that the kernel rejected, for example because of a missing route, a firewall or a full buffer.
   public var sendsFailed: UInt64 = 0
-  /// Datagrams that nothing listened for.
+  /// ICMP "port unreachable" errors.
   public var refusals: UInt64 = 0
-  /// By the impairment.
+  /// Datagrams that the impairment dropped or delayed.
   public var impaired: UInt64 = 0
   public var streamsAccepted: UInt64 = 0
   public var streamsOpened: UInt64 = 0
-  /// By a limit on frames, time or number.
+  /// Streams that were closed by a limit on frame size, time or count.
   public var streamsCutOff: UInt64 = 0
   public var streamsOpen = 0
   public var streamBytesReceived: UInt64 = 0
@@ -73,7 +73,7 @@ public struct DriverCounters: Sendable {
   public var timersLate: UInt64 = 0
 }
 
-/// Lives on its event loop, from `init` to `stopped`.
+/// Confined to its event loop.
 public final class MemberDriver: NIOScheduledCallbackHandler {
   public let setup: MemberSetup
   public let endpoint: Endpoint
@@ -90,7 +90,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   private var ownCounters = DriverCounters()
 
   private var actions: [Action] = []
-  /// What came while actions were carried out: the core hears of it afterwards, so that events keep their order.
+  /// Inputs that arrived while actions were running. They are deferred so that events keep their order.
   private var waiting: [(inout Swim, Instant, inout [Action]) -> Void] = []
   private var isPerforming = false
   private var timer: (at: Instant, callback: NIOScheduledCallback)?
@@ -98,7 +98,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   private var names: SeedNames!
   private var isStopped = false
 
-  /// Takes the sockets over and starts: on `loop`, and before anything else there can be late.
+  /// Takes ownership of the sockets and starts the member. It must be called on `loop`.
   public init(
     _ setup: MemberSetup, sockets: consuming BoundSockets, on loop: any EventLoop, logger: Logger,
     hooks: MemberHooks
@@ -120,7 +120,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     let peers =
       targets.compactMap(\.endpoint) + (setup.remembered?.peers.map(\.endpoint) ?? [])
     var configuration = setup.swim
-    // One whose only seed is itself is the first of its cluster.
+    // A node whose only join address is its own is the first member of the cluster.
     configuration.awaitsPeers = !targets.isEmpty
     swim = Swim(
       configuration, id: setup.id,
@@ -155,16 +155,16 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     }
   }
 
-  /// Beyond this a timer is not late by chance.
+  /// A timer that is later than this indicates a stall.
   private static let lateness = Duration.milliseconds(100)
 
   public static var now: Instant {
     Instant(nanoseconds: Int64(NIODeadline.now().uptimeNanoseconds))
   }
 
-  // MARK: What is asked of it
+  // MARK: Commands and queries
 
-  /// Nothing happens once it stopped.
+  /// Has no effect after the member has stopped.
   public func perform(_ command: Command) {
     feed { $0.perform(command, at: $1, into: &$2) }
   }
@@ -173,7 +173,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     feed { $0.hint(evidence, about: member, at: $1, into: &$2) }
   }
 
-  /// A look at the core; not to be kept.
+  /// The current state, for inspection. Do not retain it, because the next step would then copy its storage.
   public var core: Swim { swim }
 
   public var counters: DriverCounters {
@@ -187,7 +187,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     return counters
   }
 
-  // MARK: What comes in
+  // MARK: Inputs
 
   private func received(_ bytes: ByteBuffer, from address: SocketAddress) {
     guard let endpoint = Endpoint(address) else { return }
@@ -213,7 +213,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   private func carryOut() {
     var done = 0
     while true {
-      // Actions may be appended by what waits, never by what is carried out.
+      // Running an action never appends actions. Only the deferred inputs below do.
       while done < actions.count {
         perform(actions[done])
         done += 1
@@ -229,14 +229,14 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     setTimer()
   }
 
-  // MARK: What the core asks for
+  // MARK: Actions
 
   private func perform(_ action: Action) {
     switch action {
     case .send(let bytes, let endpoint): send(bytes) { [self] in datagrams.send($0, to: endpoint) }
     case .sendAsking(let bytes, let endpoint):
       send(bytes) { [self] in
-        // Too many of them, or none to be had: the question itself still goes out.
+        // If no connected socket is available, still send the ping from the main socket.
         guard let port = asking.port(to: endpoint) else { return datagrams.send($0, to: endpoint) }
         let outcome = port.send($0)
         if outcome == .refused { refused(by: endpoint) }
@@ -268,7 +268,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     hooks.stopped(reason)
   }
 
-  /// Ends without a word, as a crash would; `stopped` is not called.
+  /// Stops without notifying other members, like a crash. `stopped` is not called.
   func close() {
     isStopped = true
     waiting = []
@@ -281,11 +281,11 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     streams.close()
   }
 
-  // MARK: Time
+  // MARK: Timer
 
   private func setTimer() {
     guard !isStopped, let deadline = swim.nextDeadline else { return }
-    // A timer that comes too early costs less than moving it for every packet.
+    // An early wake-up is cheaper than rescheduling the timer for every packet.
     if let timer, timer.at <= deadline { return }
     timer?.callback.cancel()
     schedule(deadline)
@@ -302,7 +302,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
 
   public func handleScheduledCallback(eventLoop: some EventLoop) {
     guard !isStopped, let due = timer?.at else { return }
-    // Whoever has spoken is not accused of silence.
+    // Read pending packets first, so that a member that has responded is not suspected.
     watch.readAll()
     guard !isStopped else { return }
     timer?.callback.cancel()
@@ -310,7 +310,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     let now = Self.now
     let lateness = now - due
     if lateness > Self.lateness, !isSecondLook {
-      // The process stood still, perhaps just before this: first hear what the sockets have in store.
+      // The process stalled, possibly after the read above. Let the event loop read all sockets before timers run.
       isSecondLook = true
       ownCounters.timersLate += 1
       schedule(now + .milliseconds(1))
@@ -324,7 +324,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     feed { $0.advance(to: $1, into: &$2) }
   }
 
-  /// Whether a member that is there has one of these addresses.
+  /// Whether another present member has one of these addresses.
   private func isFound(_ endpoints: [Endpoint]) -> Bool {
     swim.members.contains {
       $0.status.isPresent && $0.id != setup.id && endpoints.contains($0.endpoint)

@@ -1,10 +1,10 @@
-// Where to look for others: addresses, and names that are looked up as long as nobody is found there.
+// Parses join addresses and resolves their host names.
 import Glibc
 import Logging
 import NIOCore
 import Wire
 
-/// HOST:PORT as an operator writes it; an address of IPv6 in brackets.
+/// A HOST:PORT pair to join through. IPv6 addresses are written in brackets.
 public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
   public let host: String
   public let port: UInt16
@@ -15,7 +15,7 @@ public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
     self.port = port
   }
 
-  /// nil for a name.
+  /// Nil if the host is a name rather than an IP address.
   public var endpoint: Endpoint? {
     (try? SocketAddress(ipAddress: host, port: Int(port))).flatMap { Endpoint($0) }
   }
@@ -24,7 +24,8 @@ public struct JoinTarget: Hashable, Sendable, CustomStringConvertible {
 }
 
 enum NameLookup {
-  /// All addresses of the name, in the system's order of preference; none if it is unknown. Blocks.
+  /// Returns the host's addresses in the system's order of preference, or none if it does not resolve. This call
+  /// blocks.
   static func endpoints(of target: JoinTarget) -> [Endpoint] {
     var hints = addrinfo()
     hints.ai_socktype = CInt(SOCK_DGRAM.rawValue)
@@ -42,7 +43,7 @@ enum NameLookup {
           address.withMemoryRebound(to: sockaddr_in.self, capacity: 1) { SocketAddress($0.pointee) }
         case AF_INET6:
           address.withMemoryRebound(to: sockaddr_in6.self, capacity: 1) {
-            // Without its zone and flow, which tell other machines nothing.
+            // `Endpoint` drops the zone and flow label, which have no meaning on other machines.
             SocketAddress($0.pointee)
           }
         default: nil
@@ -57,14 +58,13 @@ enum NameLookup {
   }
 }
 
-// MARK: - Names among the places to join
-//
-// Names among the places to join: looked up at start, and again as long as nobody is found there.
+// MARK: - Periodic resolution
 
-/// Lives on its event loop; the looking up is done elsewhere.
+/// Resolves join host names at startup, and again while no member is present at their addresses. It is confined to its
+/// event loop, and the lookups run on a background thread.
 final class SeedNames {
-  /// The first pause between two look-ups, doubling up to the last. A cluster that is just being set up has its names
-  /// within seconds; one whose name server is down is not helped by more questions.
+  /// The names of a new cluster usually resolve within seconds, and frequent queries would not help a failed DNS
+  /// server.
   private static let pauseFirst = TimeAmount.seconds(1)
   private static let pauseLast = TimeAmount.seconds(30)
 
@@ -74,7 +74,7 @@ final class SeedNames {
   private let isFound: ([Endpoint]) -> Bool
   private let found: ([Endpoint]) -> Void
   private var pause = SeedNames.pauseFirst
-  /// What was last said of each, so that the log says it once.
+  /// The last result for each name, so that only changes are logged.
   private var known: [JoinTarget: [Endpoint]] = [:]
   private var isStopped = false
 
@@ -91,7 +91,7 @@ final class SeedNames {
 
   func stop() { isStopped = true }
 
-  /// Looks the names up that lead to nobody yet, and goes on doing so.
+  /// Resolves the names that have no present member, and schedules the next round.
   func look() {
     guard !isStopped, !targets.isEmpty else { return }
     let open = targets.filter { !isFound(known[$0] ?? []) }

@@ -1,4 +1,4 @@
-// What a member keeps for its next life: one small file, replaced whole.
+// Stores the member state that must survive a restart in one small file.
 import Glibc
 import Logging
 import NIOCore
@@ -7,9 +7,9 @@ import Wire
 
 public enum SnapshotFault: Error, Equatable, CustomStringConvertible {
   case system(operation: String, code: CInt)
-  /// It is no snapshot, or a damaged one.
+  /// The file is corrupt or is not a snapshot.
   case unreadable(String)
-  /// Of another member.
+  /// The file belongs to another member.
   case foreign(MemberID)
 
   public var description: String {
@@ -21,10 +21,10 @@ public enum SnapshotFault: Error, Equatable, CustomStringConvertible {
   }
 }
 
-/// `member.json` in a directory that one process owns.
+/// The file `member.json`, in a directory that one process owns.
 ///
-/// A JSON object: version (1), id, generation, peers (id, address), keys (ids, no secrets). It is written beside,
-/// synced, renamed, and the directory synced: after a crash there is the old one or the new one.
+/// It is a JSON object with the fields version (1), id, generation, peers (id, address) and keys (IDs only). A write
+/// syncs a temporary file, renames it and syncs the directory, so a crash leaves either the old or the new contents.
 public struct SnapshotFile: Sendable {
   static let name = "member.json"
   static let bytesMax = 1 << 20
@@ -38,7 +38,7 @@ public struct SnapshotFile: Sendable {
 
   public var path: String { "\(directory)/\(Self.name)" }
 
-  /// nil if there is none yet.
+  /// Returns nil if the file does not exist.
   public func read() throws(SnapshotFault) -> Snapshot? {
     let bytes: [UInt8]
     do throws(FileFault) {
@@ -105,16 +105,15 @@ public struct SnapshotFile: Sendable {
   }
 }
 
-// MARK: - When it is written
-//
-// Writes snapshots: at once where the promise needs it, else beside, the newest only, not more than one a second.
+// MARK: - Write scheduling
 
-/// Lives on its event loop.
+/// Writes a new generation synchronously. Other changes are coalesced and written in the background, at most once per
+/// second. Confined to its event loop.
 public final class SnapshotKeeper {
-  /// Joins of a whole cluster are one write or two; what a crash loses is only where others were.
+  /// Lets a whole cluster join in one or two writes. A crash loses only recent peer addresses.
   private static let pause = TimeAmount.seconds(1)
 
-  /// One write at a time, and none of a generation before that of the last.
+  /// Serializes writes, and skips a snapshot whose generation is older than the last one written.
   private final class Gate: Sendable {
     let file: SnapshotFile
     private let last: Mutex<Snapshot>
@@ -142,12 +141,12 @@ public final class SnapshotKeeper {
   private let loop: any EventLoop
   private let logger: Logger
   private var written: Snapshot
-  /// What is to be kept, whether it is written or not.
+  /// The latest snapshot, which may not be written yet.
   private var newest: Snapshot
   private var isWriting = false
   private var lastFault: SnapshotFault?
 
-  /// - Parameter written: What the file holds.
+  /// - Parameter written: The current contents of the file.
   public init(_ file: SnapshotFile, written: Snapshot, on loop: any EventLoop, logger: Logger) {
     gate = Gate(file, written: written)
     self.loop = loop
@@ -156,8 +155,8 @@ public final class SnapshotKeeper {
     newest = written
   }
 
-  /// A new generation is durable when this returns: nobody may hear of one that a crash could forget. The rest will
-  /// be soon.
+  /// Saves a snapshot. A new generation is written before this returns, so that no peer sees a generation that a crash
+  /// could lose. Other changes are written later.
   public func keep(_ snapshot: Snapshot) {
     newest = snapshot
     if snapshot.generation != written.generation {
@@ -167,7 +166,7 @@ public final class SnapshotKeeper {
     }
   }
 
-  /// What was to be kept is durable when this returns.
+  /// Writes the latest snapshot synchronously.
   public func flush() {
     if newest != written { done(newest, gate.write(newest)) }
   }

@@ -1,15 +1,15 @@
-// Tells an event loop that sockets for datagrams can be read.
+// Notifies an event loop when UDP sockets are readable.
 import CPlatform
 import Glibc
 import NIOCore
 import Wire
 
-/// Lives on its event loop; a thread of its own waits for all the sockets.
+/// Polls all sockets on a dedicated thread. The object itself is confined to its event loop.
 ///
-/// NIO's channels for datagrams end the process when an error of a socket is one that it outlives: a firewall's answer
-/// that a peer is prohibited, or a refusal that a send has just been told of. So these sockets are none of NIO's.
+/// NIO's datagram channels cannot be used, because they terminate the process on some recoverable socket errors, such
+/// as a firewall's "administratively prohibited" response or a refusal that a send has already consumed.
 final class SocketWatch {
-  /// Sockets that are told of in one wake-up.
+  /// The maximum number of sockets per wake-up.
   private static let eventsMax = 64
 
   private let loop: any EventLoop
@@ -42,7 +42,7 @@ final class SocketWatch {
 
   deinit { precondition(isClosed, "a watch was let go without being closed") }
 
-  /// The sockets that something has come for; nil: it is over.
+  /// Blocks until sockets are readable and returns them. Returns nil after `close()`.
   private static func wait(_ epoll: CInt, _ ending: CInt) -> [CInt]? {
     withUnsafeTemporaryAllocation(of: epoll_event.self, capacity: eventsMax) { events in
       while true {
@@ -57,19 +57,19 @@ final class SocketWatch {
     }
   }
 
-  /// - Parameter read: takes what is there, on the loop; called too often, never too seldom.
+  /// - Parameter read: Reads the socket on the event loop. It may be called when no data is available.
   func add(_ socket: CInt, read: @escaping () -> Void) {
     readers[socket] = read
     change(EPOLL_CTL_ADD, socket, Self.once)
   }
 
-  /// Before it is closed.
+  /// Call this before closing the socket.
   func remove(_ socket: CInt) {
     readers[socket] = nil
     epoll_ctl(epoll, EPOLL_CTL_DEL, socket, nil)
   }
 
-  /// Takes what has come for any of them, although the thread has not told of it yet.
+  /// Reads all sockets without waiting for the polling thread.
   func readAll() {
     for socket in Array(readers.keys) { readers[socket]?() }
   }
@@ -77,12 +77,12 @@ final class SocketWatch {
   private func read(_ sockets: [CInt]) {
     for socket in sockets {
       readers[socket]?()
-      // It may be gone by now.
+      // The reader may have removed the socket.
       if readers[socket] != nil { change(EPOLL_CTL_MOD, socket, Self.once) }
     }
   }
 
-  /// Else the thread would be told again and again until the loop has read.
+  /// One-shot mode keeps the thread from waking repeatedly until the event loop has read the socket.
   private static let once = EPOLLIN.rawValue | EPOLLONESHOT.rawValue
 
   private func change(_ operation: CInt, _ socket: CInt, _ events: UInt32) {

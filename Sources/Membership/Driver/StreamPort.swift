@@ -1,21 +1,22 @@
-// A member's streams: those that others open, those that it opens, and what each may ask for.
+// Accepts and opens a member's TCP streams, and enforces their limits.
 import Glibc
 import NIOCore
 import NIOPosix
 import Wire
 
-/// How much a peer may ask of streams.
+/// Limits on the resources that a peer can consume through streams.
 public struct StreamPortLimits: Sendable {
-  /// From a connection to its first whole frame, and from a frame's first byte to its last.
+  /// The time limit from accepting a connection to its first complete frame, and from a frame's first byte to its last.
   public var frameTime = Duration.seconds(5)
-  /// The handshake of one that is opened.
+  /// The time limit for establishing an outgoing connection.
   public var connectTime = Duration.seconds(1)
-  /// Streams that others opened. A member has a few dozen; what strangers open beyond costs the oldest stranger.
+  /// The limit for incoming streams. A member normally has a few dozen. At the limit, the oldest stream that has not
+  /// sent a frame is closed.
   public var acceptedMax = 512
-  /// Of those, the ones that have not had a frame: nobody knows who they are.
+  /// The limit for incoming streams that have not sent a frame yet.
   public var strangersMax = 128
-  /// What may wait for a peer that takes nothing, and for how long.
-  /// More than all records of the largest cluster with all metadata: those are written in one go.
+  /// The limit for bytes buffered for a slow peer. It exceeds a full sync of the largest cluster with maximum metadata,
+  /// which is written at once.
   public var unsentBytesMax = 16 << 20
   public var writeStallTime = Duration.seconds(5)
 
@@ -25,13 +26,13 @@ public struct StreamPortLimits: Sendable {
 @available(*, deprecated, renamed: "StreamPortLimits")
 public typealias StreamLimits = StreamPortLimits
 
-/// Lives on its event loop. Tells of each stream: accepted or connected, frames, closed once; of one that the owner
-/// closes nothing more.
+/// For each stream, emits `accepted` or `connected`, then its frames, then `closed` once. A stream that the owner
+/// closes emits no further events. Confined to its event loop.
 final class StreamPort {
   struct Counters {
     var accepted: UInt64 = 0
     var opened: UInt64 = 0
-    /// By one of the limits.
+    /// Streams that were closed by a limit.
     var cutOff: UInt64 = 0
     var bytesIn: UInt64 = 0
     var bytesOut: UInt64 = 0
@@ -40,19 +41,19 @@ final class StreamPort {
   let limits: StreamPortLimits
   private(set) var counters = Counters()
   private let loop: any EventLoop
-  /// Where own connections come from; the port is the system's choice.
+  /// The source address of outgoing connections. The system picks the port.
   private let source: SocketAddress
   private let isIPv6: Bool
   private let emit: (StreamID, StreamEvent) -> Void
   private var listener: (any Channel)?
   private var streams: [StreamID: StreamConnection] = [:]
   private var acceptedCount = 0
-  /// Accepted and without a frame yet, the oldest first.
+  /// Incoming streams that have not sent a frame yet, oldest first.
   private var strangers: [StreamID] = []
   private var nextAccepted: UInt64 = 1
   private var isClosed = false
 
-  /// Takes over `listener`, a listening socket that is bound to `address`.
+  /// Takes ownership of `socket`, a listening socket that is bound to `address`.
   init(
     _ socket: CInt, address: SocketAddress, limits: StreamPortLimits, on loop: any EventLoop,
     emit: @escaping (StreamID, StreamEvent) -> Void
@@ -69,7 +70,7 @@ final class StreamPort {
       .serverChannelOption(.maxMessagesPerRead, value: 16)
       .serverChannelInitializer { channel in
         channel.eventLoop.makeCompletedFuture {
-          // Out of descriptors: accept again a little later, instead of spinning on a socket that stays readable.
+          // If file descriptors run out, pause accepting instead of spinning on a socket that stays readable.
           try channel.pipeline.syncOperations.addHandler(
             AcceptBackoffHandler(
               shouldForwardIOErrorCaught: false, backoffProvider: { _ in .milliseconds(50) }))
@@ -86,7 +87,7 @@ final class StreamPort {
 
   var openCount: Int { streams.count }
 
-  // MARK: What the owner asks for
+  // MARK: Commands
 
   func open(_ id: StreamID, to endpoint: Endpoint) {
     precondition(streams[id] == nil, "stream \(id) is opened twice")
@@ -118,13 +119,13 @@ final class StreamPort {
     stream.write(FrameDecoder.encode(frame))
   }
 
-  /// What was written goes out first.
+  /// Closes a stream after flushing its writes.
   func close(_ id: StreamID) {
     guard let stream = forget(id) else { return }
     stream.closeWhenWritten()
   }
 
-  /// Listens no more, and ends every stream as soon as what was written is out.
+  /// Stops listening, and closes every stream after flushing its writes.
   func close() {
     guard !isClosed else { return }
     isClosed = true
@@ -133,7 +134,7 @@ final class StreamPort {
     for id in streams.keys.sorted() { close(id) }
   }
 
-  // MARK: What streams tell
+  // MARK: Connection events
 
   private func accept(_ channel: any Channel) throws {
     guard !isClosed, acceptedCount < limits.acceptedMax || !strangers.isEmpty else {
@@ -173,7 +174,7 @@ final class StreamPort {
     emit(stream.id, .frame(frame.readableBytesView))
   }
 
-  /// By one of the limits.
+  /// Aborts a stream that exceeded a limit.
   fileprivate func cutOff(_ stream: StreamConnection, _ end: StreamEnd) {
     counters.cutOff += 1
     ended(stream, end)
@@ -195,7 +196,7 @@ final class StreamPort {
   }
 }
 
-/// One stream's bytes. Knows its port as long as the port knows it.
+/// The channel handler of one stream.
 private final class StreamConnection: ChannelInboundHandler {
   typealias InboundIn = ByteBuffer
   let id: StreamID
@@ -203,7 +204,7 @@ private final class StreamConnection: ChannelInboundHandler {
   private unowned let port: StreamPort
   private var channel: (any Channel)?
   private var decoder = FrameDecoder()
-  /// Runs while a frame is owed or nothing is taken.
+  /// Runs while a frame is incomplete. `writeTimer` runs while the peer is not reading.
   private var frameTimer: Scheduled<Void>?
   private var writeTimer: Scheduled<Void>?
   private var end = StreamEnd.ended
@@ -270,13 +271,13 @@ private final class StreamConnection: ChannelInboundHandler {
     if unsent > port.limits.unsentBytesMax { port.cutOff(self, .reset) }
   }
 
-  /// The port has forgotten it.
+  /// Called after the port has removed the stream.
   func closeWhenWritten() {
     guard !isLettingGo else { return }
     isLettingGo = true
     frameTimer?.cancel()
     guard let channel else { return }
-    // Promises of writes are kept in order: this one's when all before it are out.
+    // Write promises complete in order, so the empty write completes after all earlier ones.
     if writeTimer == nil { startWriteTimer(channel.eventLoop) }
     channel.writeAndFlush(ByteBuffer()).assumeIsolated().whenComplete { _ in
       channel.close(promise: nil)
@@ -341,7 +342,7 @@ extension StreamEnd {
   }
 }
 
-/// What both kinds of bootstrap are told alike.
+/// Lets the server and client bootstraps share their channel options.
 private protocol StreamBootstrap {
   func streamOption<Option: ChannelOption>(_ option: Option, value: Option.Value) -> Self
 }
@@ -360,9 +361,9 @@ extension ClientBootstrap: StreamBootstrap {
 
 extension StreamBootstrap {
   fileprivate func streamOptions() -> Self {
-    // A ping over TCP is timed.
+    // Nagle's algorithm would delay TCP pings.
     streamOption(ChannelOptions.tcpOption(.tcp_nodelay), value: 1)
-      // Lifelines idle for days: their buffers stay small until somebody sends much.
+      // Monitoring connections are idle for days, so start with small receive buffers.
       .streamOption(
         ChannelOptions.recvAllocator,
         value: AdaptiveRecvByteBufferAllocator(minimum: 512, initial: 512, maximum: 65_536)
@@ -373,11 +374,9 @@ extension StreamBootstrap {
   }
 }
 
-// MARK: - Frame decoder
-//
-// From a stream's bytes to frames: four bytes of length, most significant first, then the frame.
+// Splits a byte stream into frames, each prefixed with its length as four big-endian bytes.
 
-/// Holds at most one frame that is not whole, and what came in the same read behind it.
+/// Buffers at most one incomplete frame plus the bytes of the latest read.
 struct FrameDecoder {
   static let frameBytesMax = 65_536
   static let lengthBytes = 4
@@ -386,21 +385,21 @@ struct FrameDecoder {
 
   private var pending = ByteBuffer()
 
-  /// Whether a frame has begun and is not whole: whoever sends it may be asked to hurry.
+  /// Whether an incomplete frame is buffered.
   var isWithinFrame: Bool { pending.readableBytes > 0 }
 
   mutating func append(_ bytes: inout ByteBuffer) {
     if pending.readableBytes == 0 {
       pending = bytes
     } else {
-      // What was read is let go of, or a stream of many frames would grow the buffer for ever.
+      // Discard consumed bytes, or the buffer would grow without bound on a long stream.
       pending.discardReadBytes()
       pending.writeBuffer(&bytes)
     }
   }
 
-  /// The next whole frame, without its length; nil if more bytes are needed.
-  /// - Throws: for a length of nothing or above `frameBytesMax`; the stream is of no use from there on.
+  /// Returns the next complete frame without its length prefix, or nil if more bytes are needed.
+  /// - Throws: `TooLong` if the length is zero or exceeds `frameBytesMax`. The stream is then unusable.
   mutating func next() throws(TooLong) -> ByteBuffer? {
     guard let length = pending.getInteger(at: pending.readerIndex, as: UInt32.self) else {
       return nil
@@ -409,12 +408,12 @@ struct FrameDecoder {
     guard pending.readableBytes >= Self.lengthBytes + Int(length) else { return nil }
     pending.moveReaderIndex(forwardBy: Self.lengthBytes)
     let frame = pending.readSlice(length: Int(length))
-    // An idle stream keeps no memory.
+    // Release the buffer, so that an idle stream holds no memory.
     if pending.readableBytes == 0 { pending = ByteBuffer() }
     return frame
   }
 
-  /// `frame` behind its length.
+  /// Returns the frame with its length prefix.
   static func encode(_ frame: ByteBuffer) -> ByteBuffer {
     precondition(1...frameBytesMax ~= frame.readableBytes, "a frame of \(frame.readableBytes)")
     var whole = ByteBuffer()

@@ -1,18 +1,17 @@
-// Where a member is reached: an address of IPv4 or IPv6 and the port of both its sockets.
+// A member's network address: an IPv4 or IPv6 address, and the port of its UDP and TCP sockets.
 import Glibc
 import NIOCore
 
-/// `127.0.0.1:7000` or `[::1]:7000`. An IPv4 address that is written as one of IPv6 (`::ffff:…`, RFC 4291 §2.5.5.2) is
-/// the IPv4 address: packets from there come from the same socket. No zones of link-local addresses: what one
-/// machine calls `eth0` tells another nothing.
+/// An address such as `127.0.0.1:7000` or `[::1]:7000`. An IPv4-mapped IPv6 address (`::ffff:…`, RFC 4291 §2.5.5.2)
+/// equals the IPv4 address. Zone IDs such as `eth0` are not supported, because they have no meaning on other machines.
 public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible {
-  /// The 128 bits of IPv6, most significant first; IPv4 as mapped into it.
+  /// The upper 64 bits of the IPv6 address. An IPv4 address is stored in its IPv4-mapped form.
   public let high: UInt64
   public let low: UInt64
-  /// 1...65535.
+  /// Never 0.
   public let port: UInt16
 
-  /// nil for port 0.
+  /// Returns nil for port 0.
   public init?(high: UInt64, low: UInt64, port: UInt16) {
     guard port > 0 else { return nil }
     self.high = high
@@ -20,12 +19,12 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
     self.port = port
   }
 
-  /// nil for port 0. `ipv4` as a number: 127.0.0.1 is 0x7f000001.
+  /// Returns nil for port 0. `ipv4` is in host byte order: 127.0.0.1 is 0x7f000001.
   public init?(ipv4: UInt32, port: UInt16) {
     self.init(high: 0, low: Self.mapped << 32 | UInt64(ipv4), port: port)
   }
 
-  /// nil for what is no address with a port of 1...65535, and for names: those are the shell's to look up.
+  /// Parses an IP address with a port in 1...65535. Returns nil for other text, including host names.
   public init?(_ text: String) {
     guard let colon = text.lastIndex(of: ":") else { return nil }
     let digits = text[text.index(after: colon)...]
@@ -41,7 +40,7 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
     self.init(address)
   }
 
-  /// nil for other families and for port 0.
+  /// Returns nil for a Unix domain socket and for port 0.
   public init?(_ address: SocketAddress) {
     switch address {
     case .v4(let box):
@@ -78,13 +77,13 @@ public struct Endpoint: Hashable, Comparable, Sendable, CustomStringConvertible 
     return SocketAddress(address)
   }
 
-  /// As a number; nil for an address of IPv6.
+  /// The IPv4 address in host byte order, or nil for an IPv6 address.
   public var ipv4: UInt32? {
     high == 0 && low >> 32 == Self.mapped ? UInt32(truncatingIfNeeded: low) : nil
   }
 
-  /// Whether packets can be sent there to reach one machine: not "any address", not multicast or broadcast. Nobody may
-  /// tell a cluster to send its probes to all machines of a network.
+  /// Whether the address identifies a single host, which excludes wildcard, multicast and broadcast addresses. Other
+  /// addresses are rejected so that a packet cannot make the cluster probe a whole network.
   public var isUnicast: Bool {
     if let ipv4 {
       return ipv4 >> 24 != 0 && ipv4 < 0xe000_0000  // RFC 1122 §3.2.1.3, RFC 5771, RFC 919

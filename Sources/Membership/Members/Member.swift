@@ -1,15 +1,15 @@
-// A member as one node knows it, and what nodes tell each other of it.
+// A member's record, and the gossip update that carries it between nodes.
 import NIOCore
 import Wire
 
-/// What a member says of itself. It changes only together with the incarnation, so (id, generation, incarnation)
-/// determines it, whoever repeats it.
+/// The attributes that a member announces about itself. A profile changes only together with the incarnation, so the
+/// ID, generation and incarnation determine it.
 public struct Profile: Hashable, Sendable {
   public static let keysMax = 8
 
   public var endpoint: Endpoint
   public var metadata: Metadata
-  /// The keys that it has, the one that it seals with first; none when it speaks in clear. At most `keysMax`.
+  /// The IDs of the member's keys, primary key first. Empty if encryption is off. At most `keysMax`.
   public var keys: [KeyID]
 
   public init(endpoint: Endpoint, metadata: Metadata = Metadata(), keys: [KeyID] = []) {
@@ -24,7 +24,7 @@ public struct Member: Hashable, Sendable {
   public let id: MemberID
   public var claim: Claim
   public var profile: Profile
-  /// When it came to this status, by the clock of the node that says so.
+  /// When the member entered this status, on the clock of the node that holds the record.
   public var since: Instant
 
   public init(id: MemberID, claim: Claim, profile: Profile, since: Instant) {
@@ -37,7 +37,7 @@ public struct Member: Hashable, Sendable {
   public var status: Status { claim.status }
   public var endpoint: Endpoint { profile.endpoint }
 
-  /// What is told of it at `now`. A suspicion is told with who accuses: `suspicion(by:isRefused:)`.
+  /// Returns the gossip update for this record. Use `suspicion(by:isRefused:)` to include an accuser.
   public func rumour(at now: Instant) -> Rumour {
     Rumour(
       id: id, claim: claim, profile: profile,
@@ -50,17 +50,17 @@ public struct Member: Hashable, Sendable {
   }
 }
 
-/// A claim on its way, always with the whole profile: whoever hears it knows the member.
+/// A gossip update: a claim about one member. It includes the full profile, so the receiver needs no prior record.
 public struct Rumour: Hashable, Sendable {
   public let id: MemberID
   public var claim: Claim
   public var profile: Profile
-  /// Who suspects it; none unless the claim says so. A suspicion may be told without (in a whole view): it
-  /// counts for nobody.
+  /// The member that raised the suspicion. Nil for other statuses, and for a suspicion whose accuser is unknown, which
+  /// does not count as a confirmation.
   public var accuser: MemberID?
-  /// Of a suspicion: the accuser saw UDP and TCP refused, so the process is gone and not only slow.
+  /// Whether the accuser saw both UDP and TCP refused, which indicates that the suspect's process has exited.
   public var isRefused: Bool
-  /// Of the dead and the left: since when, in whole seconds, so that all forget them at about the same time.
+  /// The seconds since the member died or left. This lets all nodes expire the record at about the same time.
   public var ageSeconds: UInt32
 
   public init(
@@ -75,26 +75,25 @@ public struct Rumour: Hashable, Sendable {
     self.ageSeconds = ageSeconds
   }
 
-  /// Rounded down, so that an age does not grow by being told.
+  /// Rounds down, so that forwarding an update never increases its age.
   static func seconds(since: Instant, at now: Instant) -> UInt32 {
     UInt32(clamping: (now.nanoseconds - since.nanoseconds) / 1_000_000_000)
   }
 }
 
-// MARK: - Names
-//
-// The name of a member, as its operator gave it.
+// MARK: - Member IDs
 
-/// 1 to 64 letters, digits, dots, underscores and hyphens of ASCII: fit for a log line, a file name, a metric's label.
+/// A member's name: 1 to 64 ASCII letters, digits, dots, underscores and hyphens. It is safe to use in logs, file names
+/// and metric labels.
 public struct MemberID: Hashable, Comparable, Sendable, CustomStringConvertible {
   public static let bytesMax = 64
 
   public let text: String
-  /// Where it lies on the ring of all members, the same for everyone: XXH64 of the text. Worked out once, for nearly
-  /// all that is done with an id begins with it.
+  /// The XXH64 hash of the text, which is also the member's position on the ring. It is cached because most operations
+  /// on an ID need it.
   public let place: UInt64
 
-  /// nil for what is empty, too long, or has other characters.
+  /// Returns nil if the text is empty, too long or contains other characters.
   public init?(_ text: String) {
     var text = text
     guard text.withUTF8({ Self.isName(UnsafeRawBufferPointer($0)) }) else { return nil }
@@ -108,7 +107,7 @@ public struct MemberID: Hashable, Comparable, Sendable, CustomStringConvertible 
     text = String(decoding: bytes, as: UTF8.self)
   }
 
-  /// By bytes.
+  /// Compares bytewise.
   public static func < (left: MemberID, right: MemberID) -> Bool { left.text < right.text }
 
   public static func == (left: MemberID, right: MemberID) -> Bool {
@@ -128,17 +127,15 @@ public struct MemberID: Hashable, Comparable, Sendable, CustomStringConvertible 
     return true
   }
 
-  /// The characters below 64, a bit each: - . 0…9
+  /// A bitmap of the allowed characters below 64: - . 0…9
   private static let lowSet: UInt64 = 0x03ff_6000_0000_0000
-  /// Those from 64 on: A…Z _ a…z
+  /// A bitmap of the allowed characters from 64 to 127: A…Z _ a…z
   private static let highSet: UInt64 = 0x07ff_fffe_87ff_fffe
 }
 
-// MARK: - Names of keys
-//
-// The name of a key, which may be shown; the key may not.
+// MARK: - Key IDs
 
-/// The first four bytes of a hash of the key, as a big-endian number.
+/// Identifies a key without revealing it: the first four bytes of the key's hash, as a big-endian number.
 public struct KeyID: Hashable, Comparable, Sendable, CustomStringConvertible {
   public let rawValue: UInt32
 
@@ -146,7 +143,7 @@ public struct KeyID: Hashable, Comparable, Sendable, CustomStringConvertible {
 
   public static func < (left: KeyID, right: KeyID) -> Bool { left.rawValue < right.rawValue }
 
-  /// Eight hexadecimal digits: 0badc0de.
+  /// Eight hexadecimal digits, such as 0badc0de.
   public var description: String {
     let digits = String(rawValue, radix: 16)
     return String(repeating: "0", count: 8 - digits.count) + digits
@@ -154,28 +151,26 @@ public struct KeyID: Hashable, Comparable, Sendable, CustomStringConvertible {
 }
 
 // MARK: - Claims
-//
-// What is said of a member's life, and which of two sayings holds.
 
-/// In the order in which they outdo each other (SWIM §4.2: suspect over alive, confirmed dead over both).
+/// Cases are in order of precedence (SWIM §4.2: suspect overrides alive, and dead overrides both).
 public enum Status: UInt8, Comparable, CaseIterable, Sendable {
   case alive = 0
   case suspect
   case dead
-  /// It said so itself.
+  /// The member announced a graceful leave.
   case left
 
   public static func < (left: Status, right: Status) -> Bool { left.rawValue < right.rawValue }
 
-  /// Alive or suspect: still counted as one of the cluster.
+  /// Whether the member still counts as part of the cluster, which is true if it is alive or suspect.
   public var isPresent: Bool { self <= .suspect }
 }
 
-/// Of two claims about a member the greater one holds: by generation, then incarnation, then status. So the order in
-/// which claims arrive, and how often, changes nothing.
+/// A versioned status of a member. The greater claim wins, compared by generation, then incarnation, then status. The
+/// order and number of deliveries therefore do not matter.
 ///
-/// The member alone issues generations (one for each of its lives) and incarnations (one for each time that it
-/// refutes, or tells something new of itself); others may only raise the status.
+/// Only the member itself raises its generation (on each start) and its incarnation (on each refutation or profile
+/// change). Other nodes may raise only the status.
 public struct Claim: Comparable, Hashable, Sendable, CustomStringConvertible {
   public var generation: UInt64
   public var incarnation: UInt32
@@ -193,7 +188,7 @@ public struct Claim: Comparable, Hashable, Sendable, CustomStringConvertible {
     return left.status < right.status
   }
 
-  /// The same life and incarnation, seen otherwise.
+  /// Returns a claim with the same generation and incarnation and the given status.
   public func with(_ status: Status) -> Claim {
     Claim(generation: generation, incarnation: incarnation, status: status)
   }
@@ -202,25 +197,24 @@ public struct Claim: Comparable, Hashable, Sendable, CustomStringConvertible {
 }
 
 // MARK: - Metadata
-//
-// What a member tells of itself: a few names with values, small enough to ride in every rumour of it.
 
 public enum MetadataError: Error, Equatable {
-  /// Names are as those of members: 1 to 64 letters, digits, dots, underscores and hyphens.
+  /// Names follow the rules for member IDs: 1 to 64 letters, digits, dots, underscores and hyphens.
   case invalidName(String)
   case repeatedName(String)
   case tooLarge(bytes: Int, bytesMax: Int)
 }
 
-/// Pairs by name, each name once: `gateway` (the address of HTTP), `zone`, `capacity`, `load`, or what one likes.
-/// Kept in the one form it has on the wire, so that telling it copies bytes and nothing can be said in two ways:
-/// for each pair, in the order of the names' bytes, the name and the value, each behind its length as a varint.
+/// A member's name-value pairs, such as `gateway` (the HTTP address), `zone`, `capacity` or `load`. Names are unique.
+///
+/// The pairs are stored in their canonical wire encoding, so sending them only copies bytes. They are sorted bytewise
+/// by name, and each name and value is prefixed with its length as a varint.
 public struct Metadata: Hashable, Sendable {
   public static let bytesMax = 512
 
   public let encoded: [UInt8]
 
-  /// No pairs.
+  /// Creates empty metadata.
   public init() { encoded = [] }
 
   public init(pairs: [(name: String, value: String)]) throws(MetadataError) {
@@ -241,7 +235,7 @@ public struct Metadata: Hashable, Sendable {
     encoded = Array(buffer.readableBytesView)
   }
 
-  /// nil unless `encoded` is what the other initialiser makes of some pairs, byte for byte.
+  /// Returns nil unless `bytes` is a canonical encoding of valid pairs.
   public init?(encoded bytes: UnsafeRawBufferPointer) {
     guard bytes.count <= Self.bytesMax else { return nil }
     var position = 0
@@ -275,7 +269,7 @@ public struct Metadata: Hashable, Sendable {
 
   public subscript(name: String) -> String? { pairs.first { $0.name == name }?.value }
 
-  /// Writes it as an object of JSON: {"gateway":"10.0.0.7:8420","zone":"b"}.
+  /// Writes the pairs as a JSON object, such as {"gateway":"10.0.0.7:8420","zone":"b"}.
   public func writeJSON(into buffer: inout ByteBuffer) {
     buffer.writeStaticString("{")
     for (index, pair) in pairs.enumerated() {
@@ -297,11 +291,9 @@ public struct Metadata: Hashable, Sendable {
   }
 }
 
-// MARK: - Moments
-//
-// A moment of the clock that never goes back.
+// MARK: - Monotonic time
 
-/// Nanoseconds since a moment that means nothing. Instants of different processes cannot be compared.
+/// A reading of the monotonic clock, in nanoseconds. Instants from different processes cannot be compared.
 public struct Instant: Comparable, Hashable, Sendable {
   public var nanoseconds: Int64
 
@@ -323,7 +315,7 @@ public struct Instant: Comparable, Hashable, Sendable {
     instant = instant + duration
   }
 
-  /// How long after `right` this is; negative when it is before.
+  /// Returns the time from `right` to `left`, which is negative if `left` is earlier.
   public static func - (left: Instant, right: Instant) -> Duration {
     .nanoseconds(left.nanoseconds - right.nanoseconds)
   }

@@ -1,42 +1,42 @@
-// All that a node knows of the members: found by id and endpoint, drawn by chance, merged, forgotten.
+// The member list: lookup by ID and endpoint, random sampling, merging of updates and expiry.
 import Wire
 
-/// Nothing here takes longer the more members there are, but forgetting, so that a packet costs the same in a cluster
-/// of five and of ten thousand. A record takes about 120 bytes.
+/// A node's member list. Only expiry and eviction take time proportional to the number of members, so the cost of a
+/// packet does not depend on the cluster size. A record uses about 120 bytes.
 public struct Roster: Sendable {
-  /// A cluster of this many has other troubles first, and nobody can fill the memory. For one that comes beyond it the
-  /// longest gone are forgotten; when all are there, it is refused.
+  /// Bounds memory use. At the limit, a new member evicts the oldest dead or left records. If there are none, the new
+  /// member is rejected.
   public static let membersMax = 20_000
-  /// How long the dead and the left are remembered.
+  /// How long the records of dead and left members are retained.
   public static let memory = Duration.seconds(72 * 3600)
 
-  /// A record that came or changed.
+  /// A record that was added or changed.
   public struct Change: Hashable, Sendable {
-    /// None for one that was not known.
+    /// Nil if the member was unknown.
     public let before: Member?
     public let after: Member
   }
 
-  /// Those of one kind may be drawn by chance.
+  /// The groups from which `draw` samples members.
   public enum Kind: Int, Sendable { case present = 0, dead, left }
 
-  /// Records keep their slot until they are forgotten; the node's own is the first.
+  /// A record keeps its slot until it is removed. Slot 0 holds the local member.
   private var slots: [Member?]
   private var free: [Int32] = []
-  /// The slots of each kind, in no meaningful order, without the own; and where in there each slot is.
+  /// The slots of each `Kind`, unordered and without the local member. `positions` maps a slot to its index in a list.
   private var lists: [[Int32]] = [[], [], []]
   private var positions: [Int32] = [-1]
   private var byID = SlotTable()
   private var byEndpoint = SlotTable()
   private var counts = [0, 0, 0, 0]
-  /// None of those that are gone began before.
+  /// A lower bound for `since` of all dead and left members.
   private var earliestGone: Instant?
 
   public private(set) var digest = ViewDigest()
-  /// How many records found no room.
+  /// The number of records that were rejected because the list was full.
   public private(set) var refusedCount: UInt64 = 0
 
-  /// - Parameter own: The node itself: part of the digest and of all members, but never drawn and never merged.
+  /// - Parameter own: The local member. It is part of `digest` and `members`, but `draw` and `merge` skip it.
   public init(own: Member) {
     slots = [own]
     byID.insert(own.id.place, slot: 0)
@@ -47,22 +47,22 @@ public struct Roster: Sendable {
 
   public var own: Member { slots[0]! }
 
-  /// With the own.
+  /// Includes the local member.
   public var count: Int { slots.count - free.count }
   public func count(_ status: Status) -> Int { counts[Int(status.rawValue)] }
-  /// Alive or suspect, with the own while that is.
+  /// The number of alive and suspect members, including the local member unless it has left.
   public var presentCount: Int { count(.alive) + count(.suspect) }
 
-  /// All of them, the own first.
+  /// All records, starting with the local member.
   public var members: some Sequence<Member> { slots.lazy.compactMap { $0 } }
-  /// Those of a kind without the own.
+  /// Returns the members of one kind, excluding the local member.
   public func others(_ kind: Kind) -> some Collection<Member> {
     lists[kind.rawValue].lazy.map { slots[Int($0)]! }
   }
 
   public subscript(id: MemberID) -> Member? { slot(of: id).flatMap { slots[$0] } }
 
-  /// Who is reached there: one that is present before one that is gone, then who came to its status last.
+  /// Returns the member at `endpoint`. If several match, present members win, and then the latest status change.
   public func member(at endpoint: Endpoint) -> Member? {
     var best: Member?
     let hash = Self.hash(endpoint)
@@ -81,8 +81,8 @@ public struct Roster: Sendable {
     return best
   }
 
-  /// Takes what a rumour says if it outdoes what is known. nil if nothing is new by it, if it is about the node
-  /// itself, if it is about one that ought to be forgotten by now, or if there is no room.
+  /// Applies an update if it overrides the current record. Returns nil if the update is stale, is about the local
+  /// member or is older than the retention period, or if the list is full.
   public mutating func merge(_ rumour: Rumour, at now: Instant) -> Change? {
     let status = rumour.claim.status
     let age = status.isPresent ? .zero : Duration.seconds(Int64(rumour.ageSeconds))
@@ -100,7 +100,7 @@ public struct Roster: Sendable {
     guard slot > 0, rumour.claim >= before.claim else { return nil }
     var after = before
     if rumour.claim == before.claim {
-      // The end of its memory is that of the oldest known age: ages are rounded down on their way.
+      // Keep the earliest reported time, because ages are rounded down each time they are forwarded.
       if !status.isPresent, now - age < before.since {
         after.since = now - age
         replace(slot, by: after)
@@ -109,7 +109,7 @@ public struct Roster: Sendable {
     }
     after.claim = rumour.claim
     after.profile = rumour.profile
-    // Of the gone it is said since when; the present tell new things of themselves and stay what they were.
+    // A present member keeps its `since` if only its incarnation or profile changed.
     if !status.isPresent || status != before.status
       || rumour.claim.generation != before.claim.generation
     {
@@ -119,13 +119,13 @@ public struct Roster: Sendable {
     return Change(before: before, after: after)
   }
 
-  /// Puts what the node says of itself in place of what it said before.
+  /// Replaces the local member's record.
   public mutating func updateOwn(_ own: Member) {
     precondition(own.id == self.own.id, "\(own.id) is not \(self.own.id)")
     replace(0, by: own)
   }
 
-  /// Up to `count` different ones of a kind, each set of so many as likely as any other. Takes time with `count` only.
+  /// Samples up to `count` distinct members uniformly. The cost depends only on `count`.
   public func draw(
     _ count: Int, from kind: Kind, except: MemberID? = nil, random: inout Random
   ) -> [Member] {
@@ -147,7 +147,7 @@ public struct Roster: Sendable {
     return chosen.map { slots[Int(list[$0 < barred ? $0 : $0 + 1])]! }
   }
 
-  /// Forgets those that have been gone for longer than the memory lasts. Costs nothing while there are none.
+  /// Removes and returns the dead and left members whose retention period has ended. O(1) if there are none.
   public mutating func expire(at now: Instant) -> [Member] {
     let end = now - Self.memory
     guard let earliestGone, earliestGone <= end else { return [] }
@@ -168,7 +168,7 @@ public struct Roster: Sendable {
     return forgotten
   }
 
-  /// When `expire` will have something to do, or earlier.
+  /// A lower bound for the next time at which `expire` removes a record.
   public var nextExpiry: Instant? { earliestGone.map { $0 + Self.memory } }
 }
 
@@ -187,7 +187,7 @@ extension Roster {
 
   func member(inSlot slot: Int) -> Member? { slots[slot] }
 
-  /// Of one that is known to be there.
+  /// The slot must be occupied.
   func place(inSlot slot: Int) -> UInt64 { slots[slot]!.id.place }
 
   func slots(_ kind: Kind) -> [Int32] { lists[kind.rawValue] }
@@ -248,7 +248,7 @@ extension Roster {
     free.append(Int32(slot))
   }
 
-  /// A sixteenth of the gone at a time, so that a crowd at the door of a full house does not cost a search each.
+  /// Evicts the oldest sixteenth of the dead and left records, so that a burst of joins does not sort once per join.
   private mutating func makeRoom() -> Bool {
     let gone = (slots(.dead) + slots(.left)).map { slots[Int($0)]! }
       .sorted { ($0.since, $0.id) < ($1.since, $1.id) }
@@ -285,24 +285,22 @@ extension Roster {
   }
 }
 
-// MARK: - Finding slots
-//
-// Finds the slots of an array by the hash of what lies in them: eight bytes an entry, and no callbacks.
+// A hash index from keys to array slots, which uses eight bytes per entry and no callbacks.
 
-/// A table of open addressing (Knuth, TAOCP volume 3, §6.4, algorithms L and R). Several slots may have one hash, and
-/// one key may lie in several: the caller looks at each.
+/// An open-addressing hash table (Knuth, TAOCP volume 3, §6.4, algorithms L and R). Several slots may share a hash or a
+/// key, so the caller must check each result.
 ///
-///     var cursor = table.start(hash)
+///    var cursor = table.start(hash)
 ///     while let slot = table.next(hash, &cursor) { … }
 struct SlotTable: Sendable {
-  /// The hash's upper half, then the slot plus one; 0 is free.
+  /// Each cell holds the upper half of the hash, followed by the slot plus one. An empty cell is 0.
   private var cells: [UInt64] = []
   private var count = 0
   private var mask: Int { cells.count - 1 }
 
   func start(_ hash: UInt64) -> Int { cells.isEmpty ? 0 : Int(hash >> 32) & mask }
 
-  /// The next slot that was put in by `hash`. The table must not change meanwhile.
+  /// Returns the next slot that was inserted with `hash`. The table must not change during the iteration.
   func next(_ hash: UInt64, _ cursor: inout Int) -> Int? {
     guard !cells.isEmpty else { return nil }
     while true {
@@ -314,7 +312,7 @@ struct SlotTable: Sendable {
   }
 
   mutating func insert(_ hash: UInt64, slot: Int) {
-    // Three quarters full at most.
+    // Keep the load factor at or below three quarters.
     if (count + 1) * 4 > cells.count * 3 { grow() }
     put(hash & ~0xffff_ffff | UInt64(slot + 1))
     count += 1
@@ -328,7 +326,7 @@ struct SlotTable: Sendable {
       precondition(cells[free] != 0, "slot \(slot) is not in the table")
       free = (free + 1) & mask
     }
-    // What comes behind and could not lie where it belongs moves up, so that there are no graves to step over.
+    // Shift displaced cells backwards, so that the table needs no tombstones.
     var cursor = free
     while true {
       cursor = (cursor + 1) & mask

@@ -1,14 +1,13 @@
-// When a view is worth telling: once it has settled, or has been unsettled for too long.
+// Debounces membership changes into stable views.
 import Wire
 
-/// Placement moves shards at each view, so a view is published when nobody is suspect and nothing changed for a moment,
-/// and changes that come together make one. Trouble that lasts does not keep it back for ever. It knows no members:
-/// it is told when something happens to them and asked when to tell.
+/// Decides when to publish a view. Each view may move shards, so a view is published only when no member is suspect and
+/// nothing has changed for `quiet`, or at the latest after `hold`. The caller reports changes and supplies the members.
 public struct StableView: Sendable {
-  /// Deaths that one cause brings are found by lifelines within milliseconds of each other, joins of a rolling start
-  /// by gossip within a few of its rounds of 100 ms.
+  /// Long enough to combine related changes. Correlated crashes are detected within milliseconds of each other, and
+  /// gossip spreads simultaneous joins within a few rounds of 100 ms.
   public static let quiet = Duration.milliseconds(300)
-  /// The longest that a change waits.
+  /// The longest time for which a change stays unpublished.
   public static let hold = Duration.seconds(10)
 
   private var firstChange: Instant?
@@ -17,35 +16,35 @@ public struct StableView: Sendable {
   private var isJoining: Bool
   private var publishedID: UInt64?
 
-  /// - Parameter isJoining: Whether others are expected, so that the first view waits for `joined()`.
+  /// - Parameter isJoining: Whether peers are expected, in which case the first view waits for `joined()`.
   public init(isJoining: Bool, at now: Instant) {
     self.isJoining = isJoining
     firstChange = now
-    // A node alone has nothing to wait for.
+    // A node without peers publishes its first view immediately.
     lastChange = isJoining ? now : now - Self.quiet
   }
 
-  /// A member came, went, or lives anew.
+  /// Records that a member joined, died, left or restarted.
   public mutating func changed(at now: Instant) {
     if firstChange == nil { firstChange = now }
     lastChange = now
   }
 
-  /// How many are suspect now.
+  /// Sets the current number of suspects.
   public mutating func suspects(count: Int) { suspectCount = count }
 
-  /// The first exchange of views is done.
+  /// Records that the first state sync has finished.
   public mutating func joined() { isJoining = false }
 
-  /// When to publish, as far as one knows; nil while the published view holds. In the past if it is due.
+  /// When the next view is due, which may be in the past. Nil if nothing has changed since the last view.
   public var deadline: Instant? {
     guard let firstChange, let lastChange else { return nil }
     let end = firstChange + Self.hold
     return suspectCount > 0 || isJoining ? end : min(end, lastChange + Self.quiet)
   }
 
-  /// The view to tell, if one is due and differs from that told before.
-  /// - Parameter members: Those present, with the node itself.
+  /// Returns a view if one is due and differs from the previous one.
+  /// - Parameter members: The present members, including the local one.
   public mutating func publish(
     _ members: some Sequence<(id: MemberID, generation: UInt64)>, at now: Instant
   ) -> View? {
@@ -59,7 +58,7 @@ public struct StableView: Sendable {
     return view
   }
 
-  /// Time in which the node did not run does not count.
+  /// Postpones the deadline by the duration of a local stall.
   public mutating func shift(by lateness: Duration) {
     firstChange? += lateness
     lastChange? += lateness
@@ -67,15 +66,13 @@ public struct StableView: Sendable {
 }
 
 // MARK: - Views
-//
-// Who is in the cluster, as placement is told: a set of members that has a name.
 
-/// Two nodes that hold the same members, each in the same generation, hold a view of the same id.
+/// The set of members that shard placement uses. Views with the same members and generations have the same ID.
 public struct View: Hashable, Sendable {
   public let id: UInt64
   private let ids: [MemberID]
 
-  /// - Parameter members: Each once, in any order.
+  /// - Parameter members: Distinct members, in any order.
   public init(members: some Sequence<(id: MemberID, generation: UInt64)>) {
     var hash: UInt64 = 0
     var ids: [MemberID] = []
@@ -89,7 +86,7 @@ public struct View: Hashable, Sendable {
 
   public var count: Int { ids.count }
 
-  /// In the order of their ids; sorted when asked, since most ask for the view's id alone.
+  /// The sorted member IDs. They are sorted on demand because most callers need only the view's ID.
   public var members: [MemberID] { ids.sorted() }
 
   public static func == (left: View, right: View) -> Bool { left.id == right.id }
@@ -97,30 +94,27 @@ public struct View: Hashable, Sendable {
   public func hash(into hasher: inout Hasher) { hasher.combine(id) }
 }
 
-// MARK: - Digests of views
-//
-// A hash of all that a node holds of the members, kept up change by change: equal hashes, equal views.
+// An incrementally updated hash of the member list, which lets nodes detect that their lists differ.
 
-/// The exclusive or of a hash of each record's id and claim: taking one out and putting one in costs the same at any
-/// size, and the order does not matter. The same on every machine and in every version, or nodes would exchange views
-/// for ever.
+/// The XOR of the hashes of each record's ID and claim. Updates are O(1) and their order does not matter. The hash must
+/// be identical on every platform and in every version, or nodes would sync forever.
 public struct ViewDigest: Hashable, Sendable {
   public static let bucketCount = 256
 
   public private(set) var hash: UInt64 = 0
-  /// The same, over the ids of each bucket alone: which 256th of the members differs.
+  /// The same hash for each of 256 ranges of IDs, which narrows down where two lists differ.
   public private(set) var buckets = [UInt64](repeating: 0, count: bucketCount)
 
   public init() {}
 
-  /// Puts in a record that is not there, or takes out one that is.
+  /// Adds a record that is absent, or removes one that is present.
   mutating func toggle(place: UInt64, claim: Claim) {
     let record = Self.hash(place: place, claim: claim)
     hash ^= record
     buckets[Self.bucket(place: place)] ^= record
   }
 
-  /// Of one record; `place` is that of the id.
+  /// Returns the hash of one record. `place` is `MemberID.place`.
   static func hash(place: UInt64, claim: Claim) -> UInt64 {
     mixed(
       mixed(place, claim.generation),
@@ -131,7 +125,7 @@ public struct ViewDigest: Hashable, Sendable {
 
   static func bucket(place: UInt64) -> Int { Int(place >> 56) }
 
-  /// Both in one: a bit changed in either changes half of all.
+  /// Combines two values so that a change of one bit in either changes about half of the result's bits.
   static func mixed(_ left: UInt64, _ right: UInt64) -> UInt64 {
     Random.mixed((left ^ right &* 0x9e37_79b9_7f4a_7c15) &+ 0x9e37_79b9_7f4a_7c15)
   }

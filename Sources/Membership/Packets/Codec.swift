@@ -1,32 +1,31 @@
-// Messages to bytes and back. Every message has one form, and everything else is refused.
+// Encodes and decodes messages. Each message has exactly one valid encoding.
 import NIOCore
 import Wire
 
-/// The wire format, version 1. Integers are big-endian. A varint is unsigned LEB128, never longer than need be. A name
-/// is a byte with its length, 1 to 64, and as many letters, digits, dots, underscores or hyphens. Golden packets of
-/// every kind, with a note at each field, are in Tests/MembershipTests/Golden, beside the encoder that made them from
-/// this text.
+/// The wire format, version 1. Integers are big-endian. A varint is unsigned LEB128 in its shortest form. A name is a
+/// length byte (1 to 64) followed by that many letters, digits, dots, underscores or hyphens. Annotated packets of
+/// every kind are in Tests/MembershipTests/Golden, with an independent encoder that follows this description.
 ///
-/// A datagram has at most 1,200 bytes. On a stream each packet is a frame: its length in four bytes, and the packet.
+/// A datagram has at most 1,200 bytes. On a stream, each packet is prefixed with its length in four bytes.
 ///
-/// The envelope, sealed; in clear where that is different:
+/// The envelope, with field sizes in bytes:
 ///
 ///     1   version: 1
 ///     1   flags: 1 sealed, 2 on a stream, 4 from the side that accepted the stream
 ///     4   key id: first bytes of SHA-256("millrace member key" ‖ key)
-///         in clear the cluster's: first bytes of SHA-256("millrace member cluster" ‖ label)
-///     8   session; not in clear
-///     8   on a stream, the number that the writer gives it, below 2^64 − 1; not in clear
-///     8   counter, below 2^64 − 1; in clear 4 bytes, CRC32C of version, flags, cluster id and body
-///         body, encrypted by AES-256-GCM
-///     16  tag; not in clear
+///         if unencrypted, cluster id: first bytes of SHA-256("millrace member cluster" ‖ label)
+///     8   session; only if encrypted
+///     8   on a stream, the writer's stream number, below 2^64 − 1; only if encrypted
+///     8   counter, below 2^64 − 1; if unencrypted, 4 bytes: CRC32C of version, flags, cluster id and body
+///         body, encrypted with AES-256-GCM
+///     16  tag; only if encrypted
 ///
 /// The key of a session is HKDF-SHA256(secret: key, salt: session, info: "millrace member 1"), that of a stream's
 /// direction HKDF-SHA256(secret: key, salt: session ‖ stream number, info: "millrace member stream 1"), 32 bytes each.
-/// The nonce is four zero bytes and the counter. Authenticated beside the body are the header; from the side that
-/// accepted a stream, session and number of the side that opened it; the label.
+/// The nonce is four zero bytes and the counter. The additional authenticated data is the header, then the opener's
+/// session and stream number (only in frames from the accepting side), then the label.
 ///
-/// The body is a kind, its fields, and rumours up to the end (none behind a hello):
+/// The body is a kind byte, the kind's fields, and gossip updates up to the end (none after a hello):
 ///
 ///     1   ping          sequence 4, from name, its generation varint, target name, the target's generation varint
 ///                       (0: not known), view hash 8, settled 1
@@ -37,43 +36,44 @@ import Wire
 ///     5   gossip        from name
 ///     6   hello         from name, generation varint
 ///     7   bye           nothing
-///     8   offer         from name, generation varint, whether it joins 1 (0 or 1), 256 hashes of 8
+///     8   offer         from name, generation varint, join flag 1 (0 or 1), 256 hashes of 8
 ///     9   answer        from name, generation varint, which buckets differ 32 (bucket 0 is the lowest bit of the first
-///                       byte), whether it is the last 1
-///     10  rest          from name, whether it is the last 1
+///                       byte), last-frame flag 1
+///     10  rest          from name, last-frame flag 1
 ///
-/// *Settled* is for how many tenths of a second the hash has been the same, 255 for longer. `ViewDigest` makes the
-/// hash: the exclusive or, over all records, the own one too, of mix(mix(place, generation), incarnation · 256 +
-/// status). A place is the XXH64 of the id, and a record's bucket its highest byte; mix(a, b) is the finish of
-/// SplitMix64 over (a xor b · 9E3779B97F4A7C15) + 9E3779B97F4A7C15.
+/// *Settled* is how long the view hash has been unchanged, in tenths of a second, saturating at 255. The view hash
+/// (`ViewDigest`) is the XOR over all records, including the sender's, of mix(mix(h, generation), incarnation · 256 +
+/// status). h is the XXH64 of the id, and its highest byte is the record's bucket. mix(a, b) is the SplitMix64
+/// finalizer applied to (a xor b · 9E3779B97F4A7C15) + 9E3779B97F4A7C15.
 ///
-/// A rumour:
+/// A gossip update:
 ///
-///     1       bits 0 and 1: status (0 alive, 1 suspect, 2 dead, 3 left); 4: the address is of IPv6; 8: an accuser
-///             follows; 16: the accuser saw refusals. The last two only when suspect; the others are 0
+///     1       bits 0 and 1: status (0 alive, 1 suspect, 2 dead, 3 left); 4: the address is IPv6; 8: an accuser
+///             follows; 16: the accuser saw refusals. 8 and 16 require suspect; other bits are 0
 ///     name    id
 ///     varint  generation, at most 2^53 − 1
 ///     varint  incarnation, at most 2^32 − 1
-///     4, 16   address, of one machine; one of IPv4 never as one of IPv6
+///     4, 16   unicast address; never IPv4-mapped IPv6
 ///     2       port, not 0
-///     varint  length of the metadata, at most 512, and the pairs by name, each name and value behind its length as a
-///             varint
-///     1       number of keys, at most 8, and 4 each, the one in use first
-///     name    accuser, if the first byte says so
-///     varint  of the dead and the left: since when, in seconds
+///     varint  length of the metadata, at most 512, then the pairs sorted by name; each name and value is
+///             prefixed with its length as a varint
+///     1       number of keys, at most 8, then 4 bytes per key id, primary key first
+///     name    accuser, if flagged in the first byte
+///     varint  age in seconds, only if dead or left
 public enum Codec {
-  /// Through any path of IPv6 without fragments (its least MTU is 1280, RFC 8200 §5): a lost fragment is a lost packet.
+  /// Avoids IP fragmentation on any IPv6 path (the minimum MTU is 1280, RFC 8200 §5), since a lost fragment loses the
+  /// packet.
   public static let datagramBytesMax = 1200
   public static let frameBytesMax = 65_536
-  /// The largest that JSON's numbers hold exactly (RFC 8259 §6); milliseconds until the year 287,396. One more is never
-  /// an overflow.
+  /// The largest integer that JSON numbers represent exactly (RFC 8259 §6). In milliseconds it reaches the year
+  /// 287,396.
   public static let generationMax: UInt64 = 1 << 53 - 1
 
-  // MARK: - Writing
+  // MARK: - Encoding
 
-  /// Writes the message; rumours, as `encode` makes them, may follow right behind it.
+  /// Writes the message. The caller may append encoded updates directly after it.
   public static func encode(_ message: Message, into buffer: inout ByteBuffer) {
-    // Enough for a ping of names as most are, so that the buffer grows once and not four times.
+    // This fits a typical ping, so the buffer grows once instead of four times.
     buffer.reserveCapacity(minimumWritableBytes: 64)
     buffer.writeInteger(message.kind.rawValue)
     switch message {
@@ -127,18 +127,18 @@ public enum Codec {
     for rumour in rumours { buffer.writeBytes(rumour) }
   }
 
-  /// The bytes that `encode` writes.
+  /// Returns the size of the encoded message.
   public static func byteCount(_ message: Message) -> Int {
     var buffer = ByteBuffer()
     encode(message, into: &buffer)
     return buffer.readableBytes
   }
 
-  // MARK: - Reading
+  // MARK: - Decoding
 
-  /// What was encoded, and nothing else: no bytes are left over, and encoding the packet again gives the same bytes.
+  /// Accepts only canonical encodings: no bytes may remain, and encoding the result reproduces the input.
   public static func decode(_ bytes: ByteBufferView) throws(PacketError) -> Packet {
-    // A closure cannot throw a typed error through NIO's lending.
+    // `withUnsafeBytes` does not preserve typed errors, so the closure returns a `Result`.
     let result = bytes.withUnsafeBytes { bytes in
       Result { () throws(PacketError) -> Packet in
         var reader = PacketReader(bytes)
@@ -222,7 +222,7 @@ extension ByteBuffer {
     writeInteger(view.settled)
   }
 
-  /// Which of the two it is stands before it.
+  /// Writes the address and port. The address family is encoded separately, before them.
   mutating func write(_ endpoint: Endpoint) {
     if let ipv4 = endpoint.ipv4 {
       writeInteger(ipv4)
@@ -234,17 +234,15 @@ extension ByteBuffer {
   }
 }
 
-// MARK: - Rumours
-//
-// Rumours to bytes and back: about 25 bytes each for a short name without metadata.
+// MARK: - Gossip updates
 
 extension Codec {
-  /// No rumour is larger: it always fits into a datagram beside any message.
+  /// An upper bound that fits into a datagram together with any message. A typical update has about 25 bytes.
   public static let rumourBytesMax =
     1 + (1 + MemberID.bytesMax) + 8 + 5 + 18 + 2 + Metadata.bytesMax + 1 + 4 * Profile.keysMax
     + (1 + MemberID.bytesMax)
 
-  /// An accuser and refusals are told of a suspicion only, an age only of the dead and the left.
+  /// Encodes the accuser and refusal flag only for suspects, and the age only for dead and left members.
   public static func encode(_ rumour: Rumour) -> [UInt8] {
     let status = rumour.claim.status
     let accuser = status == .suspect ? rumour.accuser : nil
@@ -305,7 +303,7 @@ extension Codec {
   }
 }
 
-/// Bits of a rumour's first byte.
+/// The bits of an update's first byte.
 private enum RumourHead {
   static let status: UInt8 = 0b11
   static let ipv6: UInt8 = 0b100
@@ -314,15 +312,15 @@ private enum RumourHead {
   static let all: UInt8 = 0b1_1111
 }
 
-// MARK: - Reading
+// MARK: - Field reader
 //
-// Reads a packet's body field by field: never past its end, and no value that is never written.
+// Reads the fields of a packet body, checking bounds and rejecting non-canonical values.
 
 struct PacketReader: ~Copyable {
   private let bytes: UnsafeRawBufferPointer
   private(set) var position = 0
 
-  /// Valid while `bytes` is.
+  /// The reader must not outlive `bytes`.
   init(_ bytes: UnsafeRawBufferPointer) { self.bytes = bytes }
 
   var isAtEnd: Bool { position == bytes.count }
@@ -346,7 +344,7 @@ struct PacketReader: ~Copyable {
     return value
   }
 
-  /// 0 or 1.
+  /// Reads a byte that must be 0 or 1.
   mutating func flag(_ field: PacketField) throws(PacketError) -> Bool {
     let byte = try byte(field)
     guard byte <= 1 else { throw .invalid(field, at: position - 1) }
@@ -368,7 +366,7 @@ struct PacketReader: ~Copyable {
     ViewMark(hash: try integer(.view), settled: try byte(.view))
   }
 
-  /// Only where one machine is reached: nobody may tell a cluster to send its probes to all of a network.
+  /// Accepts only unicast addresses, so that a packet cannot make the cluster probe a whole network.
   mutating func endpoint(isIPv6: Bool) throws(PacketError) -> Endpoint {
     let start = position
     let endpoint: Endpoint?
@@ -386,7 +384,7 @@ struct PacketReader: ~Copyable {
     return endpoint
   }
 
-  /// Lends the next `count` bytes.
+  /// Returns the next `count` bytes without copying them.
   mutating func bytes(_ count: Int, _ field: PacketField) throws(PacketError)
     -> UnsafeRawBufferPointer
   {

@@ -1,18 +1,17 @@
-// Seals and opens one process's packets: who has the key is believed, each packet once.
+// Encrypts and authenticates packets, and rejects replays.
 import NIOCore
 import Wire
 
-/// With keys, a packet is sealed by AES-256-GCM: nobody else reads it, changes it, makes one, or sends one again. The
-/// key is the session's own, derived from the shared one, so that a counter is nonce enough (RFC 5116 §3.2) however
-/// many processes share it. Without keys, a checksum and the cluster's id keep accidents out, and nobody who means
-/// harm.
-/// - SeeAlso: `Codec` for the bytes, docs/decisions/010-membership.md for the reasons.
+/// With keys, packets are sealed with AES-256-GCM, which prevents reading, tampering and forgery. Each process derives
+/// a session key from the shared key, so a counter is a sufficient nonce (RFC 5116 §3.2). Without keys, a checksum and
+/// the cluster ID protect against accidents but not against attackers.
+/// - SeeAlso: `Codec` for the format, and docs/decisions/010-membership.md for the reasons.
 public struct Envelope: Sendable {
   public static let labelBytesMax = 255
   static let tagBytes = AES256GCM.tagBytes
 
   public let label: String
-  /// Drawn for this process alone, by a generator for secrets: two of one number under one key would give it away.
+  /// Must come from a cryptographic random generator. Reusing a session ID with the same key would reuse nonces.
   public let session: UInt64
   public var keyring: Keyring? {
     didSet {
@@ -28,7 +27,7 @@ public struct Envelope: Sendable {
   private var sealer: AES256GCM.Sealer?
   private(set) var sessions = SessionTable()
 
-  /// - Parameter keyring: nil to speak in clear.
+  /// - Parameter keyring: Nil disables encryption.
   public init(keyring: Keyring?, label: String, session: UInt64) {
     labelBytes = Array(label.utf8)
     precondition(labelBytes.count <= Self.labelBytesMax, "a label of \(labelBytes.count) bytes")
@@ -38,13 +37,13 @@ public struct Envelope: Sendable {
     clear = ClearEnvelope(label: labelBytes)
   }
 
-  /// Bytes of the body, message and rumours, that fill a datagram to `Codec.datagramBytesMax`.
+  /// The largest body (message and updates) that fits into `Codec.datagramBytesMax`.
   public var datagramBodyBytesMax: Int {
     Codec.datagramBytesMax
       - (keyring == nil ? PacketHeader.clearBytes : SealedHeader.datagramBytes + Self.tagBytes)
   }
 
-  /// The same for a frame.
+  /// The largest body that fits into `Codec.frameBytesMax`.
   public var frameBodyBytesMax: Int {
     Codec.frameBytesMax
       - (keyring == nil ? PacketHeader.clearBytes : SealedHeader.frameBytes + Self.tagBytes)
@@ -64,7 +63,7 @@ public struct Envelope: Sendable {
     return sealer.seal(body, header, binding: labelBytes)
   }
 
-  /// The body, once. When it throws, nothing has changed.
+  /// Verifies a datagram and returns its body. A sealed datagram is accepted only once. An error changes no state.
   public mutating func open(_ bytes: ByteBufferView) throws(OpenError) -> ByteBufferView {
     guard bytes.count <= Codec.datagramBytesMax else {
       throw .tooLong(bytes: bytes.count, bytesMax: Codec.datagramBytesMax)
@@ -94,7 +93,7 @@ public struct Envelope: Sendable {
 
   // MARK: - Streams
 
-  /// The next frame of a stream. The side that accepted it opens a frame before it seals one.
+  /// Seals the next frame of a stream. The accepting side must open a frame before it seals one.
   public mutating func seal(_ body: ByteBuffer, on stream: inout StreamEnvelope) -> ByteBuffer {
     let flags = stream.flags(isOutgoing: true)
     guard let keyring else { return clear.seal(body, flags: flags) }
@@ -114,8 +113,8 @@ public struct Envelope: Sendable {
     return cipher.seal(body, header, binding: binding(of: stream, isOutgoing: true))
   }
 
-  /// The body of the next frame of a stream. When it throws, nothing has changed, and the stream is to be closed: its
-  /// next frame will not come.
+  /// Verifies the next frame of a stream and returns its body. An error changes no state, but the caller must close the
+  /// stream.
   public mutating func open(
     _ bytes: ByteBufferView, on stream: inout StreamEnvelope
   ) throws(OpenError) -> ByteBufferView {
@@ -156,8 +155,8 @@ public struct Envelope: Sendable {
     return body
   }
 
-  /// What a frame is authenticated with beside its header: the label, and for frames of the side that accepted the
-  /// stream also which stream it accepted, so that an answer to one is no answer to another.
+  /// Returns the additional authenticated data: the label and, for frames from the accepting side, the opener's session
+  /// and stream number. This prevents replaying a response on another stream.
   private func binding(of stream: StreamEnvelope, isOutgoing: Bool) -> [UInt8] {
     if stream.isOpener == isOutgoing { return labelBytes }
     let opened: StreamEnvelope.Peer
@@ -173,7 +172,7 @@ public struct Envelope: Sendable {
   }
 }
 
-/// The keys of sessions. Purposes and salts keep them apart (RFC 5869 §3.1, §3.2).
+/// Derives session keys. Distinct salts and info strings keep them independent (RFC 5869 §3.1, §3.2).
 private enum Subkey {
   static func datagrams(of key: MemberKey, session: UInt64) -> [UInt8] {
     KeyDerivation.hkdfSHA256(
@@ -239,12 +238,12 @@ extension AES256GCM.Opener {
   }
 }
 
-// MARK: - Without keys
+// MARK: - Without encryption
 //
-// Packets of a cluster without keys: a checksum and the cluster's id keep accidents out, and nobody who means harm.
+// Protects packets with a checksum and the cluster ID.
 
 struct ClearEnvelope: Sendable {
-  /// Tells clusters that share a network apart.
+  /// Distinguishes clusters that share a network.
   let clusterID: UInt32
 
   init(label: [UInt8]) {
@@ -278,20 +277,18 @@ struct ClearEnvelope: Sendable {
 }
 
 // MARK: - Streams
-//
-// One end of one stream, as the envelope needs to know it: what was sent and taken so far.
 
-/// Each direction of a stream is a session of its own, named by the process that writes it and the number that it gives
-/// the stream; its frames are counted from 0 without gaps. So nobody drops, repeats or reorders one unseen, and a whole
-/// stream that is played again is refused by whoever has heard it.
+/// The encryption state of one end of a stream. Each direction has its own key, identified by the writer's session and
+/// stream number, and its frames are numbered from 0 without gaps. The receiver therefore detects dropped, repeated and
+/// reordered frames, as well as the replay of a stream that it has already seen.
 public struct StreamEnvelope: Sendable {
-  /// Given once by this process, to streams that it opens and those that it accepts alike.
+  /// Unique among the incoming and outgoing streams of this process.
   public let number: UInt64
   public let isOpener: Bool
 
   var sealer: Sealer?
   private(set) var opener: SessionTable.Opener?
-  /// The other direction, once a frame has come.
+  /// Identifies the incoming direction. Nil until the first frame arrives.
   private(set) var peer: Peer?
   var sent: UInt64 = 0
   private(set) var received: UInt64 = 0
@@ -315,7 +312,7 @@ public struct StreamEnvelope: Sendable {
     isOutgoing == isOpener ? .stream : [.stream, .accepted]
   }
 
-  /// A frame was taken.
+  /// Records an accepted frame.
   mutating func note(_ header: SealedHeader, _ opener: SessionTable.Opener) {
     peer = Peer(session: header.session, number: header.number)
     received = header.counter + 1
@@ -323,26 +320,24 @@ public struct StreamEnvelope: Sendable {
   }
 }
 
-// MARK: - Packet header
-//
-// What stands before a packet's body, for all to see.
+// The unencrypted header that precedes a packet's body.
 
-/// The second byte.
+/// The second byte of a packet.
 struct PacketFlags: OptionSet, Hashable, Sendable {
   let rawValue: UInt8
   static let sealed = PacketFlags(rawValue: 1)
-  /// A frame of a stream.
+  /// The packet is a frame on a stream.
   static let stream = PacketFlags(rawValue: 2)
-  /// From the side that accepted the stream.
+  /// The sender is the side that accepted the stream.
   static let accepted = PacketFlags(rawValue: 4)
 }
 
 enum PacketHeader {
   static let version: UInt8 = 1
-  /// Version, flags, cluster id, checksum.
+  /// The size of the version, flags, cluster ID and checksum.
   static let clearBytes = 1 + 1 + 4 + 4
 
-  /// Nil of a packet with the version and the flags that are expected.
+  /// Returns an error unless the packet has the expected version and flags.
   static func fault(_ bytes: ByteBufferView, expecting flags: PacketFlags) -> OpenError? {
     let (first, second) = (bytes.startIndex, bytes.startIndex + 1)
     guard bytes.count >= 2 else { return .tooShort(bytes: bytes.count) }
@@ -356,7 +351,7 @@ enum PacketHeader {
   }
 }
 
-/// The header of a sealed packet.
+/// The header of an encrypted packet.
 struct SealedHeader {
   static let datagramBytes = 1 + 1 + 4 + 8 + 8
   static let frameBytes = datagramBytes + 8
@@ -364,7 +359,7 @@ struct SealedHeader {
   let flags: PacketFlags
   let key: KeyID
   let session: UInt64
-  /// Of the stream; 0 for a datagram, where it is not written.
+  /// The stream number. It is 0 for datagrams, which do not encode it.
   let number: UInt64
   let counter: UInt64
 
@@ -395,7 +390,7 @@ struct SealedHeader {
       let number = flags.contains(.stream) ? buffer.readInteger(as: UInt64.self) : 0,
       let counter = buffer.readInteger(as: UInt64.self)
     else { throw .tooShort(bytes: bytes.count) }
-    // No session gets that far; windows hold one more than the last.
+    // No real session reaches the maximum, and a replay window stores the highest counter plus one.
     guard number < .max, counter < .max else {
       throw .replayed(session: session, counter: max(number, counter))
     }
@@ -404,24 +399,21 @@ struct SealedHeader {
   }
 }
 
-// MARK: - Session table
-//
-// The sessions of other processes: what was seen of each, and the key that opens its datagrams.
+// The replay windows and cached keys of other processes' sessions.
 
-/// Entered only by those who have the key. When it is full the ones that were silent longest go first, nearly (the
-/// clock algorithm: Corbató, "A Paging Experiment with the Multics System", 1968); of those a replay could be taken
-/// once more.
+/// Only authenticated packets add sessions. A full table evicts an idle session with the clock algorithm (Corbató, "A
+/// Paging Experiment with the Multics System", 1968). Packets of an evicted session can be replayed once more.
 struct SessionTable: Sendable {
   static let sessionsMax = 4096
 
   struct Session: Sendable {
     let id: UInt64
     var opener: Opener?
-    /// Over the counters of its datagrams.
+    /// Tracks the counters of the session's datagrams.
     var datagrams = ReplayWindow()
-    /// Over the numbers of the streams that it opened.
+    /// Tracks the numbers of the streams that the session opened.
     var streams = ReplayWindow()
-    /// It was heard again since the hand came by.
+    /// The clock algorithm's reference bit.
     var isInUse = false
 
     func opener(for key: MemberKey) -> AES256GCM.Opener? {
@@ -447,7 +439,7 @@ struct SessionTable: Sendable {
     _modify { yield &sessions[place] }
   }
 
-  /// The place of a session that has none yet.
+  /// Adds a new session and returns its index.
   mutating func enter(_ id: UInt64) -> Int {
     precondition(places[id] == nil, "session \(id) is entered twice")
     if sessions.count < Self.sessionsMax {
@@ -467,40 +459,38 @@ struct SessionTable: Sendable {
     return place
   }
 
-  /// Keys have changed: each session's is derived again with its next packet. What was seen stays seen.
+  /// Drops the cached keys after a keyring change. The replay windows are kept.
   mutating func forgetOpeners() {
     for place in sessions.indices { sessions[place].opener = nil }
   }
 }
 
-// MARK: - Counters that were seen
-//
-// Which counters of a session were seen: each is taken once, also when packets overtake each other.
+// MARK: - Replay window
 
-/// The last 1,024 counters up to the highest one seen, a bit each, in words that are used round and round (RFC 6479).
-/// Ten seconds of a busy member's packets; what comes later than that is lost as if by the network.
+/// Accepts each counter once, even out of order. It is a circular bitmap of the last 1,024 counters (RFC 6479), which
+/// covers about ten seconds of a busy member's packets. Older packets are dropped.
 struct ReplayWindow: Sendable {
   static let width: UInt64 = 1024
-  /// One word more than the window has, so that whole words can be cleared ahead of the highest counter. A power of 2.
+  /// A power of 2 that exceeds the window by at least one word, so that words can be cleared whole.
   private static let wordCount = 32
 
-  /// One above the highest counter seen; 0 before the first.
+  /// The highest counter seen plus one, or 0 before the first.
   private var end: UInt64 = 0
-  /// None before the first.
+  /// Allocated on first use.
   private var words: [UInt64] = []
 
-  /// Whether it was not seen before, as far as can be told.
+  /// Whether the counter is neither a duplicate nor older than the window.
   func accepts(_ counter: UInt64) -> Bool {
     if counter >= end { return counter < .max }
     return end - counter <= Self.width && words[Self.word(counter)] & Self.bit(counter) == 0
   }
 
-  /// Marks one that is accepted as seen.
+  /// Marks an accepted counter as seen.
   mutating func mark(_ counter: UInt64) {
     precondition(accepts(counter), "counter \(counter) is marked twice")
     if counter >= end {
       if words.isEmpty { words = [UInt64](repeating: 0, count: Self.wordCount) }
-      // Words between the highest so far and this one hold counters of long ago.
+      // Clear the words that the window advances into, because they still hold old counters.
       let first = end == 0 ? 0 : (end - 1) / 64 + 1
       let last = counter / 64
       if first <= last {
@@ -517,45 +507,43 @@ struct ReplayWindow: Sendable {
   private static func bit(_ counter: UInt64) -> UInt64 { 1 << (counter % 64) }
 }
 
-// MARK: - Refusals
-//
-// Why a packet was not taken: each reason a word for the metrics, with the facts for whoever looks into it.
+// The reasons for rejecting a packet.
 
-/// In a word. Metrics count by these.
+/// The reason label of the metric for rejected packets.
 public enum PacketRefusal: Int, CaseIterable, Hashable, Sendable {
   case size, version, flags, clear, sealed, cluster, checksum, unknownKey, forged, own, replayed
   case order, session, malformed
-  /// Well-formed, but nothing that may come here and now.
+  /// The packet is well-formed but not allowed in the current state.
   case unexpected
-  /// One of this node's limits: members, streams, relays.
+  /// The node reached a limit on members, streams, probes or relays.
   case limit
 }
 
-/// A packet that did not come through the envelope. Nothing of it was used, and nothing was changed by it.
+/// The envelope rejected a packet. The packet changed no state.
 public enum OpenError: Error, Hashable, Sendable {
   case tooShort(bytes: Int)
   case tooLong(bytes: Int, bytesMax: Int)
   case unknownVersion(UInt8)
-  /// Bits that this version does not have, a frame in a datagram, or a datagram in a frame.
+  /// The flags are unknown, or they do not match the transport (datagram or stream).
   case unexpectedFlags(UInt8)
-  /// It is in clear, and this node has keys.
+  /// The packet is unencrypted, but this node has keys.
   case notSealed
-  /// It is sealed, and this node has no keys.
+  /// The packet is encrypted, but this node has no keys.
   case sealed
-  /// In clear, of another label.
+  /// The packet is unencrypted and has another cluster's label.
   case otherCluster(id: UInt32)
   case wrongChecksum
-  /// Sealed with a key that this node has not.
+  /// The packet uses a key that this node does not have.
   case unknownKey(KeyID)
-  /// Not sealed by one who has the key, or for another label, or changed on its way.
+  /// Authentication failed, because the packet was forged or modified or has another label.
   case forged(KeyID)
-  /// This process sent it itself: reflected, or sent to an address of its own.
+  /// This process sent the packet itself.
   case own
-  /// Seen before, too old to tell, or the last counter that there is, which nobody gives.
+  /// The counter is a duplicate, older than the replay window, or the reserved maximum.
   case replayed(session: UInt64, counter: UInt64)
-  /// A frame that is not the next of its stream.
+  /// The frame is not the next one in its stream.
   case outOfOrder(counter: UInt64, expected: UInt64)
-  /// A frame of another stream.
+  /// The frame belongs to another stream.
   case otherSession(UInt64)
 
   public var reason: PacketRefusal {
@@ -577,11 +565,11 @@ public enum OpenError: Error, Hashable, Sendable {
   }
 }
 
-/// A packet that came through the envelope and says nothing that this version understands.
+/// The envelope accepted a packet, but its body cannot be decoded.
 public enum PacketError: Error, Hashable, Sendable {
   case unknownKind(UInt8)
   case cutOff(PacketField)
-  /// A value that is never written so; `at` counts bytes of the body.
+  /// A field has an invalid or non-canonical value. `at` is a byte offset in the body.
   case invalid(PacketField, at: Int)
   case trailing(bytes: Int)
 

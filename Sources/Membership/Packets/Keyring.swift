@@ -1,24 +1,24 @@
-// The keys that a node has: all of them open, the first one seals.
+// A node's encryption keys. The primary key encrypts, and every key can decrypt.
 import Wire
 
 public enum KeyringError: Error, Hashable, Sendable {
   case full(keysMax: Int)
-  /// A key of the same id is there already; a different one, for the same one is no error.
+  /// A different key with the same ID is already installed.
   case idTaken(KeyID)
   case notInstalled(KeyID)
-  /// It is the one in use: use another first.
+  /// The primary key cannot be removed. Make another key primary first.
   case inUse(KeyID)
 }
 
-/// 1 to 8 keys. A key is changed without a gap in three steps, each finished everywhere before the next begins: install
-/// the new one, use it, remove the old one.
+/// Holds 1 to 8 keys. To rotate without downtime, install the new key, use it, and then remove the old key. Finish each
+/// step on all nodes before starting the next.
 public struct Keyring: Hashable, Sendable {
   public static let keysMax = Profile.keysMax
 
-  /// The one in use first.
+  /// The primary key comes first.
   public private(set) var keys: [MemberKey]
 
-  /// nil for no keys, too many, or two of one id. The first is in use.
+  /// Returns nil if there are no keys, too many keys or duplicate IDs. The first key is the primary.
   public init?(_ keys: [MemberKey]) {
     guard 1...Self.keysMax ~= keys.count, Set(keys.map(\.id)).count == keys.count else {
       return nil
@@ -27,12 +27,12 @@ public struct Keyring: Hashable, Sendable {
   }
 
   public var primary: MemberKey { keys[0] }
-  /// As `Profile.keys` has them.
+  /// The key IDs, in the order of `Profile.keys`.
   public var ids: [KeyID] { keys.map(\.id) }
 
   public subscript(id: KeyID) -> MemberKey? { keys.first { $0.id == id } }
 
-  /// From now on opens with `key`, too. The same key again changes nothing.
+  /// Adds a key for decryption. Installing the same key again has no effect.
   public mutating func install(_ key: MemberKey) throws(KeyringError) {
     if let known = self[key.id] {
       guard known == key else { throw .idTaken(key.id) }
@@ -42,13 +42,13 @@ public struct Keyring: Hashable, Sendable {
     keys.append(key)
   }
 
-  /// From now on seals with this one.
+  /// Makes an installed key the primary.
   public mutating func use(_ id: KeyID) throws(KeyringError) {
     guard let index = keys.firstIndex(where: { $0.id == id }) else { throw .notInstalled(id) }
     keys.insert(keys.remove(at: index), at: 0)
   }
 
-  /// From now on opens nothing that was sealed with this one.
+  /// Removes a key, after which packets encrypted with it are rejected.
   public mutating func remove(_ id: KeyID) throws(KeyringError) {
     guard let index = keys.firstIndex(where: { $0.id == id }) else { throw .notInstalled(id) }
     guard index > 0 else { throw .inUse(id) }
@@ -56,19 +56,17 @@ public struct Keyring: Hashable, Sendable {
   }
 }
 
-// MARK: - One key
-//
-// A secret that the members of a cluster share.
+// MARK: - Keys
 
-/// 32 bytes. Whoever has it is believed; it is never sent.
+/// A 32-byte secret that the members share. Any process that has it is trusted. It is never transmitted.
 public struct MemberKey: Hashable, Sendable {
   public static let byteCount = AES256GCM.keyBytes
 
   let bytes: [UInt8]
-  /// May be shown: it tells which key, not the key.
+  /// Safe to log.
   public let id: KeyID
 
-  /// nil unless there are 32 bytes.
+  /// Returns nil unless there are exactly 32 bytes.
   public init?(bytes: [UInt8]) {
     guard bytes.count == Self.byteCount else { return nil }
     self.bytes = bytes
@@ -76,13 +74,13 @@ public struct MemberKey: Hashable, Sendable {
     id = KeyID(hash[0..<4].reduce(0) { $0 << 8 | UInt32($1) })
   }
 
-  /// nil unless it is strict base64 of 32 bytes.
+  /// Returns nil unless the text is the strict base64 encoding of 32 bytes.
   public init?(base64 text: String) {
     guard let bytes = Base64.decode(text) else { return nil }
     self.init(bytes: bytes)
   }
 
-  /// A new one, from OpenSSL's generator for secrets.
+  /// Creates a key with OpenSSL's cryptographic random generator.
   public static func generate() -> MemberKey {
     guard let key = MemberKey(bytes: SecretBytes.generate(count: byteCount)) else {
       preconditionFailure("\(byteCount) bytes are a key")
@@ -90,11 +88,11 @@ public struct MemberKey: Hashable, Sendable {
     return key
   }
 
-  /// The secret as base64, for a key file; not for logs.
+  /// The secret in base64, for key files. Never log it.
   public var text: String { bytes.withUnsafeBytes { Base64.encode($0) } }
 }
 
-/// Never shown by chance.
+/// Keeps the secret out of string interpolation and reflection.
 extension MemberKey: CustomStringConvertible, CustomDebugStringConvertible, CustomReflectable {
   public var description: String { "key \(id)" }
   public var debugDescription: String { description }

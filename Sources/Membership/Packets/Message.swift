@@ -1,6 +1,6 @@
-// What members say to each other, datagram by datagram and frame by frame.
+// The messages that members exchange in datagrams and stream frames.
 
-/// A message and the rumours that ride with it.
+/// A message with its piggybacked gossip updates.
 public struct Packet: Hashable, Sendable {
   public var message: Message
   public var rumours: [Rumour]
@@ -12,29 +12,29 @@ public struct Packet: Hashable, Sendable {
 }
 
 public enum Message: Hashable, Sendable {
-  /// "Are you there?" In a datagram, or as the first frame of a stream when datagrams may be what fails.
+  /// A liveness check, sent as a datagram or, in case UDP is blocked, as the first frame of a stream.
   case ping(Ping)
-  /// "I am."
+  /// The response to a ping.
   case ack(Ack)
-  /// "Ask this one for me" (SWIM §3.1).
+  /// A request to ping another member on the sender's behalf (SWIM §3.1).
   case pingRequest(PingRequest)
-  /// A helper's "it has not answered me so far": the helper is there, and so is the way to it (Lifeguard §IV-A).
+  /// Reports that an indirect ping has no ack yet, which shows that the path to the prober works (Lifeguard §IV-A).
   case nack(Nack)
-  /// Rumours alone.
+  /// Carries only gossip updates.
   case gossip(Gossip)
-  /// The first frame of a lifeline: a stream that carries nothing, and whose end tells.
+  /// The first frame of a monitoring connection, which then stays idle.
   case hello(Hello)
-  /// The opener lets go of a lifeline: nobody died.
+  /// Announces that the opener is closing a monitoring connection on purpose.
   case bye
-  /// The first frame of an exchange of views: what I hold, in 256 hashes.
+  /// Step 1 of a state sync: the opener's digest, as 256 bucket hashes.
   case offer(Offer)
-  /// What I hold of the parts in which we differ. In several frames if one is not enough.
+  /// Step 2: the acceptor's records in the buckets that differ. It may span several frames.
   case answer(Answer)
-  /// And what I hold of these. In several frames, too.
+  /// Step 3: the opener's newer records in those buckets. It may span several frames.
   case rest(Rest)
 }
 
-/// A message's first byte.
+/// The first byte of a message.
 public enum PacketKind: UInt8, CaseIterable, Sendable {
   case ping = 1
   case ack, pingRequest, nack, gossip, hello, bye, offer, answer, rest
@@ -59,10 +59,10 @@ extension Message {
   }
 }
 
-/// A hash of all that the sender holds of the members, and how long it has been the same: two that differ for long
-/// have missed something, two that differ just now are merely hearing it.
+/// The digest of the sender's member list, and how long it has been unchanged. Old digests that differ indicate a
+/// missed update, whereas recent ones may differ because gossip is still in flight.
 public struct ViewMark: Hashable, Sendable {
-  /// `settled` counts tenths of a second up to here, and stays.
+  /// `settled` counts tenths of a second and saturates at this value.
   public static let settledMax = UInt8.max
 
   public var hash: UInt64
@@ -78,9 +78,9 @@ public struct Ping: Hashable, Sendable {
   public var sequence: UInt32
   public var from: MemberID
   public var generation: UInt64
-  /// Whoever is not called so does not answer: another process may have got the address.
+  /// Only this member responds, because another process may have taken over the address.
   public var target: MemberID
-  /// As the sender knows it; 0 if it does not.
+  /// The target's generation according to the sender, or 0 if unknown.
   public var targetGeneration: UInt64
   public var view: ViewMark
 
@@ -98,7 +98,7 @@ public struct Ping: Hashable, Sendable {
 }
 
 public struct Ack: Hashable, Sendable {
-  /// That of the ping.
+  /// The sequence number of the ping.
   public var sequence: UInt32
   public var from: MemberID
   public var generation: UInt64
@@ -117,7 +117,7 @@ public struct PingRequest: Hashable, Sendable {
   public var from: MemberID
   public var target: MemberID
   public var endpoint: Endpoint
-  /// Until the asker decides. The helper's nack leaves at 80 % of it.
+  /// The time until the requester's deadline. The nack is sent after 80 % of it.
   public var remainingMilliseconds: UInt16
 
   public init(
@@ -133,7 +133,7 @@ public struct PingRequest: Hashable, Sendable {
 }
 
 public struct Nack: Hashable, Sendable {
-  /// That of the ping request.
+  /// The sequence number of the ping request.
   public var sequence: UInt32
   public var from: MemberID
 
@@ -163,7 +163,7 @@ public struct Offer: Hashable, Sendable {
   public var from: MemberID
   public var generation: UInt64
   public var isJoin: Bool
-  /// `ViewDigest.bucketCount` of them.
+  /// Exactly `ViewDigest.bucketCount` hashes.
   public var buckets: [UInt64]
 
   public init(from: MemberID, generation: UInt64, isJoin: Bool, buckets: [UInt64]) {
@@ -178,7 +178,7 @@ public struct Offer: Hashable, Sendable {
 public struct Answer: Hashable, Sendable {
   public var from: MemberID
   public var generation: UInt64
-  /// Those in which the two views differ. The same in each frame of an answer.
+  /// The buckets in which the two digests differ. Every frame of the response repeats them.
   public var differing: BucketSet
   public var isLast: Bool
 
@@ -200,7 +200,7 @@ public struct Rest: Hashable, Sendable {
   }
 }
 
-/// Which of a digest's buckets.
+/// A set of digest buckets.
 public struct BucketSet: Hashable, Sendable {
   static let byteCount = ViewDigest.bucketCount / 8
   /// Bucket 0 is the lowest bit of the first byte.
@@ -213,7 +213,7 @@ public struct BucketSet: Hashable, Sendable {
     self.bytes = bytes
   }
 
-  /// Those in which two views differ.
+  /// Creates the set of buckets in which two digests differ.
   public init(differing left: [UInt64], _ right: [UInt64]) {
     precondition(left.count == ViewDigest.bucketCount && left.count == right.count, "all buckets")
     for index in left.indices where left[index] != right[index] { insert(index) }

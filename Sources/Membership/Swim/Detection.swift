@@ -1,32 +1,32 @@
-// How long a suspected member has to refute: long for one accuser, shorter with each further one.
+// The suspicion timeout, which shrinks as more members confirm the suspicion.
 import Glibc
 import Wire
 
-/// Lifeguard §IV.B: the time decays from `max` to `min` as independent accusers join,
-/// max − (max − min) · log(C + 1) / log(K + 1) for C of K further ones. A node whose own packets get lost accuses alone
-/// and has to wait; of a crash all are soon sure.
+/// The time that a suspect has to refute (Lifeguard §IV.B). With C of K expected confirmations, the timeout is max −
+/// (max − min) · log(C + 1) / log(K + 1). A node that is losing packets gets no confirmations and must wait, while a
+/// real crash is confirmed quickly.
 public struct Suspicion: Sendable {
-  /// SWIM's suspicion time in memberlist's terms: gossip reaches everyone several times over. And a pause of 3 s
-  /// passes: a collector, a live migration.
+  /// The lower bound of the timeout. It lets gossip reach every member several times, and it tolerates a pause of 3 s,
+  /// such as a garbage collection or a live migration.
   public static let leastMin = Duration.seconds(4)
-  /// Lifeguard's beta, as in memberlist: whoever accuses alone, perhaps because it hears nobody, waits 24 s.
+  /// Lifeguard's beta, with memberlist's value. An unconfirmed suspicion lasts at least 24 s.
   public static let maxFactor = 6
-  /// When two members saw UDP and TCP refused: the process is gone. Enough for it to refute if it is not.
+  /// The timeout after two members saw both UDP and TCP refused. It is still long enough for a live suspect to refute.
   public static let refusedTimeout = Duration.milliseconds(500)
-  /// Lifeguard's K.
+  /// The maximum of Lifeguard's K.
   public static let furtherMax = 3
 
-  /// When the silence began: at the accuser when the failed probe did, at others when they heard of it.
+  /// The estimated time at which the suspect stopped responding.
   public private(set) var startedAt: Instant
-  /// How many further accusers shorten it, K.
+  /// The number of confirmations that reduce the timeout to `min` (Lifeguard's K).
   public let furtherExpected: Int
   public let min: Duration
   public let max: Duration
-  /// Each counted once; not more than are needed: K + 1, and two that saw it refused.
+  /// The distinct accusers. At most K + 1 are kept, because more would not change the timeout.
   public private(set) var accusers: [MemberID] = []
   private var refusing: [MemberID] = []
 
-  /// - Parameter accuser: None if it came without one, as part of a whole view.
+  /// - Parameter accuser: Nil if the update named no accuser.
   public init(
     startedAt: Instant, furtherExpected: Int, min: Duration, max: Duration, by accuser: MemberID?,
     isRefused: Bool
@@ -39,7 +39,7 @@ public struct Suspicion: Sendable {
     if let accuser { confirm(by: accuser, isRefused: isRefused) }
   }
 
-  /// Counts an accuser. True if that was news, and worth telling others.
+  /// Counts an accuser. Returns true if that added information, which the caller should gossip.
   @discardableResult
   public mutating func confirm(by accuser: MemberID, isRefused: Bool) -> Bool {
     var isNews = false
@@ -54,7 +54,7 @@ public struct Suspicion: Sendable {
     return isNews
   }
 
-  /// Seen by two members, who cannot both be cut off from it in the same way by chance.
+  /// Whether two members saw refusals. A single report could be caused by a firewall on one path.
   public var isRefusedByTwo: Bool { refusing.count >= 2 }
 
   public var timeout: Duration {
@@ -65,10 +65,10 @@ public struct Suspicion: Sendable {
 
   public var deadline: Instant { startedAt + timeout }
 
-  /// Time in which the node did not run does not count.
+  /// Postpones the deadline by the duration of a local stall.
   public mutating func shift(by lateness: Duration) { startedAt += lateness }
 
-  /// Lifeguard's formula, in whole milliseconds.
+  /// Evaluates Lifeguard's formula in whole milliseconds.
   static func timeout(further: Int, of expected: Int, min: Duration, max: Duration) -> Duration {
     guard expected > 0, further < expected else { return min }
     let share = log(Double(further + 1)) / log(Double(expected + 1))
@@ -76,47 +76,44 @@ public struct Suspicion: Sendable {
     return Swift.max(min, max - .milliseconds(Int64(decay.rounded())))
   }
 
-  /// The shortest time for a silent member of a cluster of `members`: at least 4 s, and four gossip rounds for each
-  /// doubling of the cluster.
+  /// Returns the minimum timeout for a cluster size: four gossip rounds per doubling of the size, and at least 4 s.
   public static func min(members: Int, gossipInterval: Duration) -> Duration {
     Swift.max(leastMin, gossipInterval * (4 * ceilingOfLog2(members)))
   }
 
-  /// K for a cluster of `members`: with the accuser and the accused there are not more.
+  /// Returns K for a cluster size. The first accuser and the suspect cannot confirm.
   public static func furtherExpected(members: Int) -> Int {
     Swift.min(furtherMax, Swift.max(0, members - 2))
   }
 }
 
-/// ⌈log2 count⌉; 0 for 1 and less.
+/// Returns ⌈log2 count⌉, or 0 if `count` is 1 or less.
 func ceilingOfLog2(_ count: Int) -> Int {
   count <= 1 ? 0 : Int.bitWidth - (count - 1).leadingZeroBitCount
 }
 
-// MARK: - Doubt of oneself
-//
-// Doubt of oneself: a node that misses much is likely to be the slow one.
+// Estimates whether the local node is the slow one when its probes fail.
 
-/// Lifeguard's local health multiplier (Dadgar, Phillips, Currey, DSN 2018, §IV.A): a saturating count. What the node
-/// waits for, it waits for `multiplier` times as long.
+/// Lifeguard's local health multiplier (Dadgar, Phillips, Currey, DSN 2018, §IV.A), a saturating counter. The node
+/// multiplies its probe period and timeouts by `multiplier`.
 public struct LocalHealth: Sendable {
-  /// Lifeguard's S, as in memberlist: nine times as long at most.
+  /// Lifeguard's S, with memberlist's value. Timeouts grow by a factor of at most nine.
   public static let scoreMax = 8
 
   public enum Sign: Hashable, Sendable {
-    /// A probe was answered in time.
+    /// A probe was acknowledged in time.
     case success
-    /// A probe was answered by nobody.
+    /// A probe got no ack.
     case missedAck
-    /// So many helpers did not even say that they had no answer.
+    /// This many indirect probers sent neither an ack nor a nack.
     case missedNacks(Int)
-    /// Others suspected this node.
+    /// The node had to refute a suspicion about itself.
     case refuted
-    /// The node did not run for a while.
+    /// The process was paused.
     case stalled
   }
 
-  /// 0 is healthy.
+  /// Zero means healthy.
   public private(set) var score = 0
 
   public init() {}
@@ -133,16 +130,14 @@ public struct LocalHealth: Sendable {
   }
 }
 
-// MARK: - Round trips
-//
-// How long an answer takes here, learnt from those that came.
+// Derives the ping timeout from measured round-trip times.
 
-/// RFC 6298 §2's estimate, in nanoseconds. One for all members: they share a network, and a single one gives a sample
-/// only once a round.
+/// The estimator of RFC 6298 §2. All members share one estimate, because they share a network and each member yields
+/// only one sample per probe round.
 public struct RoundTrip: Sendable {
-  /// Schedulers of busy machines are late by tens of milliseconds.
+  /// Allows for scheduling delays on busy machines, which reach tens of milliseconds.
   public static let timeoutMin = Duration.milliseconds(50)
-  /// Leaves three quarters of the probe period of 1 s to the helpers; until the first sample, too.
+  /// Leaves three quarters of the 1 s probe period for indirect probes. It also applies before the first sample.
   public static let timeoutMax = Duration.milliseconds(250)
 
   private var smoothed: Int64?
@@ -150,7 +145,7 @@ public struct RoundTrip: Sendable {
 
   public init() {}
 
-  /// SRTT; nil before the first sample.
+  /// The smoothed round-trip time (SRTT), or nil before the first sample.
   public var estimate: Duration? { smoothed.map { .nanoseconds($0) } }
 
   public mutating func add(_ sample: Duration) {
@@ -164,36 +159,36 @@ public struct RoundTrip: Sendable {
     self.smoothed = smoothed + (sample - smoothed) / 8
   }
 
-  /// How long to wait for an answer: SRTT + 4·RTTVAR within the limits.
+  /// SRTT + 4·RTTVAR, clamped to the limits above.
   public var timeout: Duration {
     guard let smoothed else { return Self.timeoutMax }
     return min(max(.nanoseconds(smoothed + 4 * variation), Self.timeoutMin), Self.timeoutMax)
   }
 }
 
-// MARK: - Successors
-//
-// Who watches whom, and who looks again: chosen from the members alone, so that nobody has to be told.
+// Selects ring neighbours and suspicion confirmers from the member list, without coordination.
 
-/// All choose alike as far as they know the same members. Each looks at every member once and keeps the best few.
+/// Nodes with the same member list make the same selection. Each function scans the list once.
 public enum Successors {
-  /// How many hold a lifeline to a member: with three, two are left to see it refused when one goes down with it.
+  /// The number of idle TCP connections that monitor each member. If one monitor crashes together with the member, two
+  /// remain to report refusals.
   public static let lifelines = 3
 
-  /// The `count` present members that follow the roster's own on the ring of ids.
+  /// Returns the `count` present members that follow the local member on the ring.
   public static func next(_ count: Int, among roster: Roster) -> [Member] {
     let own = roster.own.id.place
     return best(count, of: roster.slots(.present), in: roster) { $0 &- own }
   }
 
-  /// The present member that precedes the roster's own.
+  /// Returns the present member that precedes the local member on the ring.
   public static func previous(among roster: Roster) -> Member? {
     let own = roster.own.id.place
     return best(1, of: roster.slots(.present), in: roster) { own &- $0 }.first
   }
 
-  /// The `count` present members, perhaps the own, that probe a suspect at once: by rendezvous hash (Thaler,
-  /// Ravishankar, 1998) of member and claim, so that each suspicion has others.
+  /// Returns the `count` present members that probe a suspect immediately, which may include the local member. They are
+  /// selected by rendezvous hashing (Thaler, Ravishankar, 1998) on the suspect and its claim, so they vary by
+  /// suspicion.
   public static func confirmers(
     of suspect: Member, _ count: Int, among roster: Roster
   ) -> [Member] {
@@ -204,8 +199,8 @@ public enum Successors {
     }
   }
 
-  /// The `count` whose places have the least scores, the least first. Records are touched only where they may be among
-  /// them: in a large cluster everyone does this at each suspicion.
+  /// Returns the `count` members with the lowest scores, in ascending order. It copies only the records of candidates,
+  /// because every node runs this for every suspicion.
   private static func best(
     _ count: Int, of slots: [Int32], in roster: Roster, except: MemberID? = nil,
     by score: (UInt64) -> UInt64
@@ -218,7 +213,7 @@ public enum Successors {
       if scores.count == count, found > scores[count - 1] { continue }
       guard let member = roster.member(inSlot: Int(slot)), member.id != except else { continue }
       var place = scores.count
-      // Equal ones are in the order of their ids.
+      // Ties are ordered by ID.
       while place > 0,
         found < scores[place - 1] || found == scores[place - 1] && member.id < chosen[place - 1].id
       {
@@ -235,19 +230,17 @@ public enum Successors {
   }
 }
 
-// MARK: - Whom to probe next
-//
-// Whom to probe next: everyone once a round, in an order that is new each round.
+// The order of probes: every member once per round, reshuffled for each round.
 
-/// SWIM §4.3: round robin bounds the time until a crash is noticed, 2N − 1 periods, where drawing bounds it only on
-/// average; the shuffle keeps members from probing in step.
+/// Round-robin selection (SWIM §4.3) bounds the detection time to 2N − 1 periods, whereas random selection bounds only
+/// its average. Shuffling keeps nodes from probing the same member at the same time.
 public struct ProbeSchedule: Sendable {
-  /// The slots that are still to be probed in this round, the next one last.
+  /// The slots that remain in this round. The last one is probed next.
   private var rest: [Int32] = []
 
   public init() {}
 
-  /// The next one that is present; nil if there is none but the node itself.
+  /// Returns the next present member, or nil if the local member is alone.
   public mutating func next(in roster: Roster, random: inout Random) -> Member? {
     if rest.isEmpty {
       rest = roster.slots(.present)
@@ -260,15 +253,14 @@ public struct ProbeSchedule: Sendable {
     return member
   }
 
-  /// Puts one that came at a random place among those to be probed in this round. Call it when it comes to the
-  /// roster or comes back to life.
+  /// Inserts a member at a random position in the current round. Call this when a member becomes present.
   public mutating func insert(_ id: MemberID, in roster: Roster, random: inout Random) {
     guard let slot = roster.slot(of: id) else { preconditionFailure("\(id) is not in the roster") }
     rest.append(Int32(slot))
     rest.swapAt(rest.count - 1, random.below(rest.count))
   }
 
-  /// Takes one out that is gone. Call it before the roster forgets it.
+  /// Removes a member that died or left. Call this while the member list still has its record.
   public mutating func remove(_ id: MemberID, in roster: Roster) {
     guard let slot = roster.slot(of: id), let index = rest.firstIndex(of: Int32(slot))
     else { return }

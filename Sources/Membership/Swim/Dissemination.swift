@@ -1,13 +1,13 @@
-// The rumours that are still to be told, those told least first.
+// The queue of gossip updates, ordered by how often each has been sent.
 
-/// SWIM §4.1's buffer of updates: each is sent λ·log N times, on whatever packet goes out, and then forgotten. An
-/// operation costs the same however many wait.
+/// The update buffer of SWIM §4.1. Each update is piggybacked on λ·log N packets and then dropped. The cost of an
+/// operation does not depend on the queue length.
 public struct Dissemination: Sendable {
-  /// More than a packet's worth for each of some seconds; when it is full, what was told most gives way.
+  /// Enough to fill packets for several seconds. A full queue drops the update that was sent most often.
   public static let entriesMax = 4096
-  /// The accusers of one suspicion whose rumours are passed on: Lifeguard's K + 1.
+  /// The number of accusers per suspicion whose updates are forwarded (Lifeguard's K + 1).
   public static let accusersMax = Suspicion.furtherMax + 1
-  /// Rumours that are too long for what room is left are passed over; after so many the packet goes as it is.
+  /// `select` skips updates that do not fit into the packet, and stops after skipping this many.
   private static let misfitsMax = 16
   private static let sendsMax = 63
 
@@ -22,21 +22,21 @@ public struct Dissemination: Sendable {
   private var entries: [Entry?] = []
   private var free: [Int32] = []
   private var byID = SlotTable()
-  /// For each number of sends those sent so often, in the order in which they came there.
+  /// One FIFO linked list of entries per send count.
   private var heads = [Int32](repeating: -1, count: sendsMax + 1)
   private var tails = [Int32](repeating: -1, count: sendsMax + 1)
-  /// A bit for each number of sends that some have.
+  /// A bitmap of the send counts whose lists are not empty.
   private var occupied: UInt64 = 0
-  /// Of the packet that is being filled.
+  /// The entries selected for the current packet.
   private var picked: [Int32] = []
 
-  /// How often each is sent.
+  /// How many times each update is sent.
   public private(set) var limit: Int
 
   public init(members: Int) { limit = Self.limit(members: members) }
 
-  /// 3·⌈log2(N + 1)⌉, at least 8. memberlist's factor is 4; with anti-entropy behind it a rumour that misses a few
-  /// costs little, and in small clusters 8 outlast 30 % loss.
+  /// Returns 3·⌈log2(N + 1)⌉, and at least 8. memberlist uses a factor of 4, but anti-entropy repairs the occasional
+  /// miss. In small clusters, 8 sends tolerate 30 % packet loss.
   public static func limit(members: Int) -> Int {
     min(sendsMax, max(8, 3 * ceilingOfLog2(members + 1)))
   }
@@ -44,7 +44,7 @@ public struct Dissemination: Sendable {
   public var count: Int { entries.count - free.count }
   public var isEmpty: Bool { count == 0 }
 
-  /// To be told when the number of members changes.
+  /// Call this when the number of members changes.
   public mutating func setLimit(members: Int) {
     limit = Self.limit(members: members)
     while occupied != 0 {
@@ -54,8 +54,8 @@ public struct Dissemination: Sendable {
     }
   }
 
-  /// Puts a rumour in, in place of older claims about the same member. Nothing happens if a newer claim waits, or this
-  /// very one: by the same accuser, when it is a suspicion, of which those of four accusers are kept.
+  /// Adds an update and removes older claims about the same member. Does nothing if the same or a newer claim is
+  /// queued. Suspicions from up to `accusersMax` different accusers are queued separately.
   public mutating func enqueue(_ rumour: Rumour, encoded: [UInt8]) {
     var older: [Int] = []
     var accusers = 0
@@ -83,9 +83,9 @@ public struct Dissemination: Sendable {
     insert(Entry(rumour: rumour, encoded: encoded))
   }
 
-  /// Appends rumours of together at most `bytesMax` bytes, and counts them as sent. What is told of the receiver comes
-  /// first (Lifeguard's buddy system: a suspect hears it soonest from those who probe it), then what was told least,
-  /// then what waits longest.
+  /// Appends updates of at most `bytesMax` bytes in total and counts them as sent. Updates about the receiver come
+  /// first, so that a suspect can refute early (Lifeguard's buddy system). The others are ordered by send count, then
+  /// by age.
   public mutating func select(
     bytesMax: Int, for receiver: MemberID?, into packet: inout [[UInt8]]
   ) {
@@ -119,7 +119,7 @@ public struct Dissemination: Sendable {
     settle()
   }
 
-  /// Drops all that is told of a member.
+  /// Drops all updates about a member.
   public mutating func remove(_ id: MemberID) {
     var found: [Int] = []
     var cursor = byID.start(id.place)
@@ -129,7 +129,7 @@ public struct Dissemination: Sendable {
     for slot in found { remove(slot) }
   }
 
-  /// Off its list until the packet is full, so that nothing is in there twice.
+  /// Unlinks the entry until the packet is complete, so that it cannot be selected twice.
   private mutating func pick(_ slot: Int, room: inout Int, into packet: inout [[UInt8]]) {
     unlink(slot)
     let encoded = entries[slot]!.encoded

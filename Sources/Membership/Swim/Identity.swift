@@ -1,6 +1,6 @@
-// This node's name and life: what others say of it is refuted, outlived, or, when it is true, obeyed.
+// Handles gossip about the local member: refutation, generation changes and ID conflicts.
 
-/// Somebody may have this node's id and a later generation, at another address: it is asked.
+/// A check of whether another process runs with this node's ID and a later generation. The node pings that address.
 struct Contest: Sendable {
   static let questions = 3
   static let interval = Duration.milliseconds(500)
@@ -12,22 +12,22 @@ struct Contest: Sendable {
 }
 
 extension Rumour {
-  /// The same id and claim at two addresses.
+  /// Whether the update has the member's ID and claim but a different address.
   func isTwin(of member: Member) -> Bool {
     id == member.id && claim == member.claim && profile.endpoint != member.endpoint
   }
 }
 
 extension Swim {
-  /// - Returns: Whether whoever says so is behind, or is now. Not if this node cannot outdo what is said: two that tell
-  /// each other what neither takes would do so for ever.
+  /// - Returns: Whether the sender needs this node's current record. False if the node cannot override the update,
+  ///   because the two would otherwise correct each other forever.
   mutating func handleOwnRumour(_ rumour: Rumour, from source: Endpoint?) -> Bool {
     let heard = rumour.claim
     guard departure == nil else { return heard < claim }
     if heard.generation < claim.generation { return true }
     if heard.generation > claim.generation {
       if !heard.status.isPresent || rumour.profile.endpoint == own.endpoint {
-        // An earlier life of this node, when the clock was ahead.
+        // The update is from an earlier run of this node, whose wall clock was ahead.
         return outlive(heard)
       }
       meet(heard, at: rumour.profile.endpoint)
@@ -36,7 +36,7 @@ extension Swim {
     if heard.incarnation < claim.incarnation { return heard.status != .alive }
     if heard == claim, rumour.profile == own.profile { return false }
     if heard.status == .alive, rumour.profile.endpoint != own.endpoint {
-      // Two lives of one id that began in the same millisecond; of the next two generations one is later.
+      // Two processes with this ID started in the same millisecond. A random increment breaks the tie.
       return outlive(heard, by: 1 + UInt64(random.below(16)))
     }
     return refute(rumour, from: source)
@@ -47,7 +47,7 @@ extension Swim {
     counters.refutations += 1
     if rumour.claim.status != .alive { health.note(.refuted) }
     setOwn { $0.claim.incarnation = rumour.claim.incarnation + 1 }
-    // Whoever sent this hears it in the answer.
+    // The sender gets the refutation in the response, so only a different accuser needs a separate packet.
     if let accuser = rumour.accuser.flatMap({ roster[$0] }), accuser.endpoint != source {
       post(
         .gossip(Gossip(from: id)), to: accuser.endpoint, for: accuser.id,
@@ -56,7 +56,7 @@ extension Swim {
     return true
   }
 
-  /// Begins a life that is later than any that is spoken of; false if there is none.
+  /// Moves to a generation after `reported`. Returns false if that would exceed the maximum generation.
   private mutating func outlive(_ heard: Claim, by difference: UInt64 = 1) -> Bool {
     guard heard.generation <= Codec.generationMax - difference else { return false }
     contest = nil
@@ -72,7 +72,7 @@ extension Swim {
     return true
   }
 
-  /// Somebody else is said to live under this id.
+  /// Starts checking a report that another process uses this node's ID.
   private mutating func meet(_ heard: Claim, at endpoint: Endpoint) {
     if let contest, contest.claim >= heard { return }
     let number = probes.nextNumber()
@@ -96,10 +96,10 @@ extension Swim {
     timers[.contest] = now + Contest.interval
   }
 
-  /// - Returns: Whether the ack was an answer to that.
+  /// - Returns: Whether the ack belongs to the conflict check.
   mutating func takeOfContest(_ ack: Ack, from source: Endpoint?) -> Bool {
     guard let contest, ack.sequence == contest.sequence, ack.from == id else { return false }
-    // Sealed, it can only have come from there, whichever of its addresses it was sent by.
+    // An authenticated ack is valid from any source address, because the host may have several.
     if ack.generation >= contest.claim.generation, isSealed || source == contest.endpoint {
       emit(.superseded(by: contest.claim, at: contest.endpoint))
       stop(.superseded)
@@ -107,7 +107,7 @@ extension Swim {
     return true
   }
 
-  /// Changes what this node says of itself, and says it.
+  /// Changes the local member's record and gossips it.
   mutating func setOwn(_ change: (inout Member) -> Void) {
     var own = own
     change(&own)

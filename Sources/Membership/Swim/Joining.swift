@@ -1,6 +1,6 @@
-// Finding others: the peers that were named or remembered, asked until each is a member, for ever.
+// Joins the cluster by contacting configured and remembered addresses until a member is present at each.
 
-/// Where others may be.
+/// An address at which a member may be running.
 struct Contact: Sendable {
   static let countMax = Snapshot.peersMax + 64
   static let atOnceMax = 3
@@ -8,7 +8,7 @@ struct Contact: Sendable {
   static let longestDelay = Duration.seconds(10)
 
   let endpoint: Endpoint
-  /// It was given at the start, and is never given up.
+  /// Whether the address was passed at startup. Such contacts are never evicted.
   let isOriginal: Bool
   var nextAt: Instant
   var delay = firstDelay
@@ -26,7 +26,7 @@ extension Swim {
     contactPeers()
   }
 
-  /// Names whose addresses change leave behind where nobody is any more: the longest known of these gives way.
+  /// Evicts the oldest unused contact. Stale contacts accumulate when a host name resolves to changing addresses.
   private mutating func forgetContact() {
     let index = contacts.firstIndex {
       !$0.isOriginal && $0.stream == nil
@@ -35,8 +35,8 @@ extension Swim {
     if let index { contacts.remove(at: index) }
   }
 
-  /// Opens streams to those that are due, a few at a time; who waits longest comes first, so that many who do not
-  /// answer do not keep others from being asked.
+  /// Opens streams to the contacts that are due, a few at a time. The most overdue contact goes first, so that
+  /// unreachable addresses cannot starve the others.
   mutating func contactPeers() {
     guard departure == nil else { return }
     var open = contacts.count { $0.stream != nil }
@@ -51,7 +51,7 @@ extension Swim {
         contacts[index].nextAt = now + Contact.firstDelay
       }
     }
-    // Who waits for its turn is called when a stream ends.
+    // At the concurrency limit no timer is needed, because the end of a stream triggers the next attempt.
     timers[.contacts] =
       open < Contact.atOnceMax ? nextContact.map { contacts[$0].nextAt } : nil
   }
@@ -77,7 +77,7 @@ extension Swim {
     timers.bringForward(.contacts, to: now)
   }
 
-  /// Views were exchanged with somebody, whoever began.
+  /// Records the first completed state sync, whichever side started it.
   mutating func noteJoined(through endpoint: Endpoint?) {
     guard joinedAt == nil else { return }
     joinedAt = now
@@ -88,11 +88,11 @@ extension Swim {
 
   private static let reviewInterval = Duration.milliseconds(300)
 
-  /// For so long a joiner exchanges views whenever it sees a difference.
+  /// Whether the node joined so recently that it syncs on any digest mismatch.
   var isNew: Bool { joinedAt.map { now - $0 < .seconds(2) } ?? false }
 
-  /// Of many that join at once each hears of those before it in the answer, and of those after it by gossip; who came
-  /// in the same moment may be missed. So a joiner asks again, and `compare` finds the difference.
+  /// Pings the member through which this node joined, so that `syncIfDiverged` sees its digest. A joiner learns of
+  /// earlier members from the sync and of later ones from gossip, but it can miss members that joined at the same time.
   mutating func review() {
     guard isNew, departure == nil, let joinedThrough else { return }
     timers[.review] = now + Self.reviewInterval
@@ -100,14 +100,12 @@ extension Swim {
   }
 }
 
-// MARK: - Leaving
-//
-// Leaving on purpose: it is told until three know, and nobody takes it for a death.
+// Leaves the cluster gracefully, so that other members do not report a failure.
 
 struct Departure: Sendable {
   static let acknowledgements = 3
-  /// Whoever has not heard of it and looks for the member finds nobody there, as if it had died. And the three who
-  /// know may all be leaving, too.
+  /// The first round is wide because a member that misses the announcement would report a failure, and the three
+  /// members that acknowledge it may be leaving too.
   static let toldAtOnce = 64
   static let longest = Duration.milliseconds(900)
   static let roundInterval = Duration.milliseconds(100)
@@ -125,7 +123,7 @@ extension Swim {
       $0.claim.status = .left
       $0.since = end
     }
-    // Nobody who holds a lifeline wonders at its end.
+    // Announce the leave on the monitoring connections first, so that closing them does not look like a crash.
     for id in streams.ids(where: { $0.role.isLifeline && $0.isConnected }) {
       write(.gossip(Gossip(from: self.id)), rumours: [encoded(own)], on: id)
       if id.isOwn { write(.bye, on: id) }
@@ -141,7 +139,7 @@ extension Swim {
     pursueDeparture()
   }
 
-  /// Most are told at first, then three more each time.
+  /// Announces the leave to up to 64 members in the first round, and to three in each later round.
   mutating func pursueDeparture() {
     guard let departure else { return }
     let others = roster.others(.present).count
@@ -160,12 +158,12 @@ extension Swim {
     timers[.leaving] = now + Departure.roundInterval
   }
 
-  /// Somebody was told of this node in the middle of its joining, and is known here once it has answered.
+  /// Whether a join is in progress, in which case a peer may know this node although this node knows no peer yet.
   private var mayBeKnown: Bool {
     !streams.ids(where: { $0.role == .contact && $0.isConnected }).isEmpty
   }
 
-  /// - Returns: Whether the ack was an answer to that.
+  /// - Returns: Whether the ack belongs to the leave announcement.
   mutating func takeOfDeparture(_ ack: Ack) -> Bool {
     guard let departure, ack.sequence == departure.sequence else { return false }
     if !departure.acknowledged.contains(ack.from), roster[ack.from] != nil {

@@ -1,13 +1,12 @@
-// Looking whether somebody is there: a ping, then helpers and a ping over TCP, then a verdict (SWIM §3.1, Lifeguard
-// §IV-A).
+// Runs probes: a direct ping, then indirect and TCP pings, then a result (SWIM §3.1, Lifeguard §IV-A).
 
 extension Swim {
   var probePeriod: Duration { configuration.probePeriod }
 
-  /// In bad health a node gives others more time, and itself less to do.
+  /// Scales timeouts and the probe period, so that an unhealthy node waits longer and probes less often.
   var maxWait: Int { has(.localHealth) ? health.multiplier : 1 }
 
-  /// The regular probe, and now and then one of the dead.
+  /// Starts the regular probe, and occasionally pings a dead member.
   mutating func beginPeriod() {
     timers[.period] = now + probePeriod * maxWait
     guard departure == nil else { return }
@@ -19,7 +18,7 @@ extension Swim {
     pingTheDead()
   }
 
-  /// Looks at once, by all means, because of something that was noticed.
+  /// Probes a member over both UDP and TCP immediately, because there is evidence of a failure.
   mutating func examine(_ id: MemberID) {
     guard departure == nil, id != self.id, let member = roster[id], member.status.isPresent
     else { return }
@@ -36,7 +35,7 @@ extension Swim {
     }
   }
 
-  /// A gateway that is broken beside a member that lives fails with each request; one look a period is enough.
+  /// Limits hints to one per member and period. A live member with a broken gateway would cause one for every request.
   mutating func isFirstHint(about member: MemberID) -> Bool {
     let period = probePeriod
     let now = now
@@ -60,7 +59,7 @@ extension Swim {
     if isUrgent { attempt(number) } else { ping(number) }
   }
 
-  /// The next ping, by a datagram.
+  /// Sends the probe's next UDP ping.
   private mutating func ping(_ number: UInt32) {
     guard let probe = probes[number], probe.attempts < Probe.attemptsMax else { return }
     let sequence = ProbeTable.sequence(number, attempt: UInt32(probe.attempts))
@@ -68,7 +67,7 @@ extension Swim {
       $0.attempts += 1
       $0.attemptAt = now
     }
-    // The first of a regular probe is not worth a socket of its own.
+    // Detecting a refusal needs a connected socket, which is too expensive for the first ping of a regular probe.
     let isAsking = has(.evidence) && (probe.isUrgent || probe.attempts > 0)
     post(
       .ping(question(probe, sequence: sequence)), to: probe.endpoint, for: probe.target,
@@ -81,13 +80,14 @@ extension Swim {
       targetGeneration: probe.claim.generation, view: mark)
   }
 
-  /// A suspect hears with each ping what it is accused of (Lifeguard §IV-C).
+  /// Returns the suspicion about `target`, if any. Every ping includes it so that the target can refute (Lifeguard
+  /// §IV-C).
   func accusation(of target: MemberID) -> [[UInt8]] {
     guard has(.buddy), let member = roster[target], member.status == .suspect else { return [] }
     return [encoded(member)]
   }
 
-  /// A ping in a way that tells refusals, and one over TCP.
+  /// Sends a UDP ping that can detect a refusal, and a TCP ping.
   private mutating func attempt(_ number: UInt32) {
     ping(number)
     guard has(.tcpPing), let probe = probes[number], probe.stream == nil,
@@ -97,7 +97,7 @@ extension Swim {
     probes.update(number) { $0.stream = stream }
   }
 
-  /// Something is due for it.
+  /// Handles the probe's timer.
   mutating func pursueProbe(_ number: UInt32) {
     guard let probe = probes[number] else { return }
     if now >= probe.verdictAt { return judge(number) }
@@ -105,8 +105,8 @@ extension Swim {
     if !probe.hasAskedHelpers { askHelpers(number) }
     if has(.tcpPing) || has(.evidence) { attempt(number) }
     probes.update(number) { probe in
-      // A process that is ending closes its lifelines before its other sockets: the first ping may find them half
-      // open, so it is asked again while there are signs of an end.
+      // An exiting process may close its monitoring connections before its other sockets, so the first ping can find
+      // only one of them closed. Retry while there are signs of an exit.
       let hasSigns =
         probe.hasBrokenStream || probe.isRefusedByStream || probe.isRefusedByDatagram
       let isAgain = hasSigns && probe.attempts < Probe.attemptsMax
@@ -131,7 +131,7 @@ extension Swim {
     for helper in helpers { post(.pingRequest(request), to: helper.endpoint, for: helper.id) }
   }
 
-  // MARK: - What comes back
+  // MARK: - Responses
 
   mutating func handle(_ ack: Ack, from source: Endpoint?) {
     compare(ack.view, of: ack.from)
@@ -170,7 +170,7 @@ extension Swim {
     }
   }
 
-  /// The stream of a probe ended by itself.
+  /// Handles the end of a probe's TCP stream that this node did not close.
   mutating func noteEnd(_ end: StreamEnd, ofStreamOf number: UInt32) {
     probes.update(number) {
       $0.stream = nil
@@ -183,13 +183,13 @@ extension Swim {
     judgeIfRefused(number)
   }
 
-  // MARK: - Ends
+  // MARK: - Results
 
   private mutating func judgeIfRefused(_ number: UInt32) {
     guard has(.evidence), let probe = probes[number], probe.isUrgent || probe.attempts > 1
     else { return }
     if probe.isRefused { return judge(number) }
-    // Refused by one means: look by the other, soon and again.
+    // At most one transport was refused, so retry soon.
     let again = min(probe.nextAttemptAt, max(now, probe.attemptAt + roundTrips.timeout))
     guard probe.attempts < Probe.attemptsMax, again < probe.nextAttemptAt else { return }
     probes.update(number) { $0.nextAttemptAt = again }
@@ -204,7 +204,8 @@ extension Swim {
     else { return }
     counters.probesFailed += 1
     if !probe.isRefused, probe.claim.status == .alive {
-      // With helpers that are heard, the silence is the target's (memberlist counts so, too).
+      // If all indirect probers sent nacks, the local network works and the health score stays the same, as in
+      // memberlist.
       if has(.nacks), !probe.helpers.isEmpty {
         health.note(.missedNacks(probe.helpers.count - probe.nacks.count))
       } else {
@@ -212,7 +213,7 @@ extension Swim {
       }
     }
     guard now >= mutedUntil else { return }
-    // One in bad health waits long for its verdict; that may not eat up the time to refute.
+    // An unhealthy node has long probes. Backdate by at most one period, so that the suspect still has time to refute.
     accuse(
       member, isRefused: probe.isRefused && has(.evidence),
       silentSince: max(probe.startedAt, now - probePeriod))
@@ -223,7 +224,7 @@ extension Swim {
     if let stream = probe.stream { close(stream) }
   }
 
-  /// What it asks is answered, or of no interest, by what is now known.
+  /// Ends the member's probe if the new record makes its result irrelevant.
   mutating func endProbe(outdatedBy member: Member) {
     guard let number = probes.number(for: member.id), let claim = probes[number]?.claim
     else { return }
@@ -234,16 +235,14 @@ extension Swim {
   }
 }
 
-// MARK: - One probe
-//
-// A probe under way: whom it asks, what came back, and when it is to be decided.
+// The state of the probes in progress.
 
 struct Probe: Sendable {
-  /// Pings of one probe are told apart by the lowest bits of their sequence, so that each answer gives a true round
-  /// trip (Karn's rule, RFC 6298 §3, without its loss of samples).
+  /// The low bits of the sequence number identify the attempt, so a retried ping still yields a valid round-trip sample
+  /// (compare Karn's rule, RFC 6298 §3).
   static let attemptBits: UInt32 = 3
   static let attemptsMax = 6
-  /// In place of an attempt: what helpers are asked.
+  /// The attempt number of all pings other than direct UDP probes.
   static let helpersAttempt: UInt32 = 7
 
   let target: MemberID
@@ -251,40 +250,40 @@ struct Probe: Sendable {
   let claim: Claim
   let startedAt: Instant
   let verdictAt: Instant
-  /// Because of evidence: it asks by all means at once.
+  /// Whether evidence triggered the probe, in which case it uses UDP and TCP from the start.
   var isUrgent: Bool
-  /// How many pings were sent, and when the last one.
+  /// The number of UDP pings sent. `attemptAt` is the time of the last one.
   var attempts = 0
   var attemptAt: Instant
   var nextAttemptAt: Instant
   var helpers: [MemberID] = []
   var hasAskedHelpers = false
-  /// Which helpers said that they had no answer.
+  /// The indirect probers that reported no response from the target.
   var nacks: [MemberID] = []
   var stream: StreamID?
   var isRefusedByDatagram = false
   var isRefusedByStream = false
-  /// A stream ended before it brought an answer: a process that is just ending, or starting.
+  /// Whether a TCP ping was disconnected before its ack, which suggests that the process is exiting or starting.
   var hasBrokenStream = false
 
   var isRefused: Bool { isRefusedByDatagram && isRefusedByStream }
   var dueAt: Instant { min(nextAttemptAt, verdictAt) }
 }
 
-/// Somebody doubted a member.
+/// A recent failure hint, kept for rate limiting.
 struct Hint: Sendable {
   let member: MemberID
   let at: Instant
 }
 
-/// One probe a member at most.
+/// Holds at most one probe per member.
 struct ProbeTable: Sendable {
   static let countMax = 64
-  /// The highest bit marks relayed pings, the lowest count attempts.
+  /// In a sequence number, the highest bit marks relayed pings and the lowest bits hold the attempt.
   private static let numberMask: UInt32 = 0x7fff_ffff >> Probe.attemptBits
 
   private var probes: [UInt32: Probe] = [:]
-  /// In the order of their beginning; few.
+  /// The probe numbers in start order.
   private var numbers: [UInt32] = []
   private var numberOf: [MemberID: UInt32] = [:]
   private var lastNumber: UInt32
@@ -331,25 +330,23 @@ struct ProbeTable: Sendable {
   }
 }
 
-// MARK: - Pings for others
-//
-// Pinging in another's place, whose own ping was not answered (SWIM §3.1).
+// Pings a target on behalf of a member whose direct ping failed (SWIM §3.1).
 
-/// A ping in another's place.
+/// An indirect probe that this node performs for another member.
 struct Relay: Sendable {
   static let countMax = 1024
-  /// Marks the sequences of relayed pings.
+  /// Marks the sequence numbers of relayed pings.
   static let sequenceBit: UInt32 = 1 << 31
 
   let asker: MemberID
   let endpoint: Endpoint
   let sequence: UInt32
   let target: MemberID
-  /// When to tell that there is no answer so far; then when to forget it.
+  /// When to send the nack or, after that, when to remove the relay.
   var dueAt: Instant
   let endsAt: Instant
   var hasSaidNo = false
-  /// It stays until its time is over, so that there are never more timers than relays.
+  /// An acknowledged relay stays until its timer fires, so that the relay limit also bounds the timers.
   var isAnswered = false
 }
 
@@ -358,7 +355,7 @@ extension Swim {
     guard request.target != id, request.endpoint != own.endpoint else {
       return counters.refused[.unexpected] += 1
     }
-    // In clear nobody makes this node ping who is no member.
+    // Without encryption anyone can send a request, so ping only known members.
     guard isSealed || roster.member(at: request.endpoint) != nil else {
       return counters.refused[.unexpected] += 1
     }
@@ -368,7 +365,7 @@ extension Swim {
     nextRelay = (nextRelay + 1) & ~Relay.sequenceBit
     relays[nextRelay] = Relay(
       asker: request.from, endpoint: source, sequence: request.sequence, target: request.target,
-      // Lifeguard §IV-A: early enough to arrive before the verdict.
+      // The nack must arrive before the requester's deadline (Lifeguard §IV-A).
       dueAt: now + remaining * 4 / 5, endsAt: now + remaining)
     timers.add(.relay(nextRelay), at: now + remaining * 4 / 5)
     let ping = Ping(
@@ -405,12 +402,10 @@ extension Swim {
   }
 }
 
-// MARK: - Suspicions
-//
-// Suspicions: raised, confirmed, and ended in a death when nobody refutes them (SWIM §4.2, Lifeguard §IV-B).
+// Raises and confirms suspicions, and declares a member dead if it does not refute (SWIM §4.2, Lifeguard §IV-B).
 
 extension Swim {
-  /// This node finds that a member does not answer, and says so to it first.
+  /// Suspects a member after a failed probe, and notifies that member.
   mutating func accuse(_ member: Member, isRefused: Bool, silentSince: Instant) {
     guard departure == nil else { return }
     counters.accusations += 1
@@ -423,14 +418,14 @@ extension Swim {
     if has(.buddy) { notify(member, of: rumour) }
   }
 
-  /// Tells a member what is said of it.
+  /// Sends a member an update about itself.
   mutating func notify(_ member: Member, of rumour: Rumour) {
     post(
       .gossip(Gossip(from: id)), to: member.endpoint, for: member.id,
       first: [Codec.encode(rumour)])
   }
 
-  /// A suspicion that is new here.
+  /// Starts the timer for a new suspicion, and probes the suspect if this node is one of its confirmers.
   mutating func suspect(_ member: Member, _ rumour: Rumour, silentSince: Instant) {
     let members = roster.presentCount
     let least = Suspicion.min(members: members, gossipInterval: configuration.gossipInterval)
@@ -443,7 +438,7 @@ extension Swim {
     suspicions[member.id] = suspicion
     timers.add(.suspicion(member.id), at: suspicion.deadline)
     guard decays, rumour.accuser != id, now >= mutedUntil else { return }
-    // One more than are needed, for the accuser may be among them.
+    // Select one more than needed, because the accuser may be among them.
     let confirmers = max(ceilingOfLog2(members), suspicion.furtherExpected + 1)
     if Successors.confirmers(of: member, confirmers, among: roster).contains(where: {
       $0.id == id
@@ -452,13 +447,13 @@ extension Swim {
     }
   }
 
-  /// Since when a member is silent of which others say so. A verdict takes a period, unless it is a refusal: what is
-  /// heard of a silence began at least so long ago, and all who hear of it end it at about the same time.
+  /// Estimates when a reported suspect stopped responding. Unless it was refused, the accuser's probe took one period.
+  /// Backdating by that period makes the suspicion expire at about the same time on all nodes.
   func silenceBegan(_ rumour: Rumour) -> Instant {
     rumour.accuser == nil || rumour.isRefused ? now : now - probePeriod
   }
 
-  /// Another accuser, of the very claim that is held for suspect.
+  /// Counts another accuser for the claim that is currently suspected.
   mutating func confirm(_ rumour: Rumour) {
     guard let accuser = rumour.accuser,
       suspicions[rumour.id]?.confirm(by: accuser, isRefused: rumour.isRefused) == true
@@ -478,18 +473,15 @@ extension Swim {
   }
 }
 
-// MARK: - The successor on the ring
-//
-// The first successor on the ring is never silent for long without being asked why.
+// Exchanges heartbeats between ring neighbours, which bounds the time until a silent member is probed.
 
-/// Regular probes alone find a silence after a time that is spread like a lottery's (a member is probed once a second
-/// on average, by whom chance wills), whatever the cluster's size: after 0.7 s in the median, but after more than 2 s
-/// once in seven. So each member shows itself to its predecessor, by an empty datagram when it has nothing to tell
-/// it, and a predecessor that hears nothing probes. It costs half of what pings and acks would.
+/// Regular probes reach a member once per second on average, at any cluster size. The median wait is 0.7 s, but one in
+/// seven exceeds 2 s. Each member therefore sends heartbeats to its predecessor on the ring, which probes when they
+/// stop. Any datagram counts as a heartbeat. This needs half as many packets as pings and acks would.
 struct Watch: Sendable {
-  /// Since nothing was sent to the predecessor.
+  /// A heartbeat is sent if nothing else was sent to the predecessor for this long.
   static let showInterval = Duration.milliseconds(750)
-  /// Since nothing was heard of the successor; a timer and a packet may be late by the difference.
+  /// The successor is probed after this much silence. The margin allows for late timers and packets.
   static let silenceMax = Duration.milliseconds(850)
 
   var successor: MemberID?
@@ -497,7 +489,7 @@ struct Watch: Sendable {
 }
 
 extension Swim {
-  /// The ring is another.
+  /// Updates the neighbours after the ring has changed.
   mutating func adjustWatch() {
     guard has(.watch), departure == nil else { return }
     let successor = Successors.next(1, among: roster).first
@@ -511,13 +503,13 @@ extension Swim {
     if isOther || timers[.show] == nil { timers[.show] = predecessor.map { _ in now } }
   }
 
-  /// A packet came from it.
+  /// Postpones the probe of the successor if it sent the packet.
   mutating func noteSign(of sender: MemberID) {
     guard sender == watch.successor, timers[.watch] != nil else { return }
     timers[.watch] = now + Watch.silenceMax * maxWait
   }
 
-  /// A packet went to it.
+  /// Postpones the next heartbeat if the packet went to the predecessor.
   mutating func noteShown(to receiver: MemberID) {
     guard receiver == watch.predecessor?.id, timers[.show] != nil else { return }
     timers[.show] = now + Watch.showInterval
@@ -538,14 +530,12 @@ extension Swim {
   }
 }
 
-// MARK: - The dead
-//
-// The dead are not forgotten: one may only have been cut off.
+// Pings dead members, which may only be partitioned, and expires their records.
 
 extension Swim {
   static let expiryInterval = Duration.seconds(60)
 
-  /// All together ping one of the dead in each period, however many they are.
+  /// Pings with probability 1/N, so that the whole cluster pings about one dead member per period.
   mutating func pingTheDead() {
     guard roster.count(.dead) > 0, random.oneIn(max(1, roster.presentCount)),
       let member = roster.draw(1, from: .dead, random: &random).first
@@ -554,7 +544,7 @@ extension Swim {
     ask(member, first: [encoded(member)])
   }
 
-  /// A ping whose answer counts only for what comes with it.
+  /// Sends a ping outside any probe. Only the digest and the updates in its ack matter.
   mutating func ask(_ member: Member, first: [[UInt8]] = []) {
     let number = probes.nextNumber()
     let ping = Ping(

@@ -1,8 +1,8 @@
-// Streams: opened, accepted, closed, and what each frame means on a stream of its kind.
+// Opens, accepts and closes TCP streams, and dispatches their frames by the stream's role.
 import NIOCore
 
 extension Swim {
-  /// nil if too many are open.
+  /// Returns nil if too many streams are open.
   mutating func open(_ role: Stream.Role, to endpoint: Endpoint) -> StreamID? {
     guard role.isLifeline || streams.openedCount < Stream.openedMax else {
       counters.refused[.limit] += 1
@@ -50,7 +50,7 @@ extension Swim {
         dueAt: now + Stream.maxWait), as: id)
   }
 
-  /// It is connected: the first frame says what it is for.
+  /// Sends the first frame on a newly connected stream. That frame tells the peer the stream's purpose.
   private mutating func begin(_ id: StreamID) {
     guard let stream = streams[id], id.isOwn, !stream.isConnected else { return }
     streams.update(id) { $0.isConnected = true }
@@ -120,7 +120,7 @@ extension Swim {
       _ = merge(packet.rumours, from: nil)
       handle(ack, from: nil)
     case (.held, .bye):
-      // It closes it now, unless its machine is gone just then.
+      // The peer closes the stream next. The timeout covers a peer that fails before it does so.
       streams.update(id) {
         $0.role = .done
         $0.dueAt = now + Stream.maxWait
@@ -132,7 +132,7 @@ extension Swim {
     }
   }
 
-  /// One of each member: an older one is of a way, or a life, that broke unseen.
+  /// Keeps one incoming monitoring connection per member. An older one must have broken without being noticed.
   private mutating func hold(_ id: StreamID, for hello: Hello) {
     let older = streams.ids {
       if case .held(by: hello.from, _) = $0.role { true } else { false }
@@ -141,7 +141,7 @@ extension Swim {
     streams.update(id) { $0.role = .held(by: hello.from, generation: hello.generation) }
   }
 
-  /// Nobody waits on a stream for ever, but on the lifelines of members.
+  /// Closes a stream that has timed out. Only the monitoring connections of present members may stay open indefinitely.
   mutating func expire(_ id: StreamID) {
     guard let stream = streams[id], let dueAt = stream.dueAt else { return }
     guard dueAt <= now else { return timers.add(.stream(id), at: dueAt) }
@@ -152,7 +152,7 @@ extension Swim {
     if id.isOwn { noteEnd(of: stream, .timedOut) }
   }
 
-  /// It ended without this node's doing, and is gone from the table.
+  /// Handles a stream that failed or that the peer closed. The stream is already removed from the table.
   private mutating func noteEnd(of stream: Stream, _ end: StreamEnd) {
     switch stream.role {
     case .contact: noteContact(stream.endpoint, succeeded: false)
@@ -164,36 +164,34 @@ extension Swim {
     }
   }
 
-  /// All that hang on a member that is gone.
+  /// Closes the monitoring connections to and from a member that died or left.
   mutating func closeStreams(with member: MemberID) {
     for id in streams.ids(where: { $0.role.member == member }) { close(id) }
   }
 }
 
-// MARK: - Streams
-//
-// A stream and what it is for; and all that are open, in the order of their opening.
+// The state of the open TCP streams.
 
 struct Stream: Sendable {
   enum Role: Hashable, Sendable {
-    /// Opened to a peer, to join through whoever is there.
+    /// Outgoing, to join through a contact address.
     case contact
-    /// Opened to exchange views.
+    /// Outgoing, for a state sync.
     case exchange(with: MemberID)
-    /// Opened to ping.
+    /// Outgoing, for a TCP ping.
     case ping(probe: UInt32)
-    /// Opened to notice its end.
+    /// Outgoing: an idle monitoring connection, which closes when the member's process exits.
     case lifeline(to: MemberID, generation: UInt64)
-    /// Accepted; nothing was heard so far.
+    /// Incoming, before its first frame.
     case accepted
-    /// Accepted; an offer was answered, the rest is to come.
+    /// Incoming: this node has responded to an offer and awaits the peer's records.
     case answering
-    /// Accepted as a lifeline.
+    /// Incoming: a monitoring connection.
     case held(by: MemberID, generation: UInt64)
-    /// Accepted, and nothing more is expected but its end.
+    /// The stream is finished and waits for the peer to close it.
     case done
 
-    /// Both kinds may be idle for ever.
+    /// Whether this is a monitoring connection in either direction. These may be idle indefinitely.
     var isLifeline: Bool {
       switch self {
       case .lifeline, .held: true
@@ -201,7 +199,7 @@ struct Stream: Sendable {
       }
     }
 
-    /// Whose end it notices.
+    /// The member at the other end of a monitoring connection.
     var member: MemberID? {
       switch self {
       case .lifeline(let member, _), .held(let member, _): member
@@ -210,11 +208,11 @@ struct Stream: Sendable {
     }
   }
 
-  /// Nothing that is asked on a stream takes longer.
+  /// The time limit for a request on a stream.
   static let maxWait = Duration.seconds(10)
-  /// Accepted ones, of all kinds: 99 members may join through one at once.
+  /// The limit for incoming streams. It allows a hundred members to join through one node at the same time.
   static let acceptedMax = 512
-  /// Opened ones without the lifelines: as many as there may be probes, and some to join by.
+  /// The limit for outgoing streams: one per probe, and some for joins. Monitoring connections may exceed it.
   static let openedMax = ProbeTable.countMax + 16
 
   let endpoint: Endpoint
@@ -222,7 +220,7 @@ struct Stream: Sendable {
   var seal: StreamEnvelope
   var isConnected: Bool
   var dueAt: Instant?
-  /// In an exchange: what the other one said of each member.
+  /// The claims that the peer has sent during a state sync.
   var heard: [MemberID: Claim] = [:]
 }
 
@@ -275,28 +273,26 @@ struct StreamTable: Sendable {
     return try envelope.open(bytes, on: &streams[id]!.seal)
   }
 
-  /// In the order of their opening.
+  /// Returns the matching IDs in the order in which the streams were opened.
   func ids(where condition: (Stream) -> Bool) -> [StreamID] {
     ids.filter { condition(streams[$0]!) }
   }
 }
 
-// MARK: - Exchanges of views
-//
-// Exchanges of views between two nodes: the whole for one that joins, the difference for two that stay different.
+// Syncs the member lists of two nodes (anti-entropy), on a join or when their digests keep differing.
 
 extension Swim {
-  /// Two marks that differ for so long are not news on its way: something was missed.
+  /// Digests that differ and are unchanged for this long indicate a missed update rather than gossip in flight.
   static let settledMin = Duration.seconds(2)
-  /// Between two exchanges that a node begins.
+  /// The minimum time between two syncs that this node starts.
   private static let pause = Duration.milliseconds(250)
-  /// Rumours of one frame, below the limit of what a frame may be.
+  /// The bytes of updates per frame, which leaves space for the message and the envelope.
   private static let frameRumoursBytesMax = 60 * 1024
 
-  /// What the other holds against what this node holds.
+  /// Starts a sync if the peer's digest differs from the local one and both have been stable.
   mutating func compare(_ mark: ViewMark, of peer: MemberID) {
     guard mark.hash != roster.digest.hash, has(.antiEntropy), peer != id else { return }
-    // One that has just joined missed what was told while it was asking.
+    // A node that has just joined may have missed updates during its join, so it does not wait.
     let settledMin = isNew ? Duration.zero : Self.settledMin
     guard Duration.milliseconds(Int64(mark.settled) * 100) >= settledMin,
       now - digestChangedAt >= settledMin,
@@ -306,7 +302,7 @@ extension Swim {
     exchangeViews(with: member)
   }
 
-  /// One at a time: what one brings makes the next shorter.
+  /// Starts a sync unless one is running. Syncs run one at a time because each reduces the work of the next.
   mutating func exchangeViews(with member: Member) {
     guard has(.antiEntropy), departure == nil, joinedAt != nil || contacts.isEmpty,
       lastExchangeAt.map({ now - $0 >= Self.pause }) ?? true,
@@ -325,14 +321,14 @@ extension Swim {
 
   mutating func answer(_ offer: Offer, _ rumours: [Rumour], on stream: StreamID) {
     if offer.from == id, rumours.contains(own.rumour(at: clock)) {
-      // The operator named this node's own address among its peers.
+      // The join addresses include this node's own address.
       counters.refused[.own] += 1
       return close(stream)
     }
     _ = merge(rumours, from: nil, inView: true)
     var buckets = BucketSet(differing: offer.buckets, roster.digest.buckets)
     if let known = roster[offer.from], rumours.contains(where: { $0.isTwin(of: known) }) {
-      // Digests do not tell two apart who began in the same millisecond.
+      // Digests omit addresses, so they cannot distinguish two processes with the same ID and generation.
       buckets.insert(ViewDigest.bucket(of: offer.from))
     }
     streams.update(stream) { $0.role = .answering }
@@ -347,7 +343,7 @@ extension Swim {
 
   mutating func handle(_ answer: Answer, _ rumours: [Rumour], on stream: StreamID) {
     _ = merge(rumours, from: nil, inView: true)
-    // Of those alone that have a record, or an answer without end would fill the memory.
+    // Track only members that have a record, so that an endless response cannot exhaust memory.
     let claims = rumours.filter { roster[$0.id] != nil }
     streams.update(stream) { stream in
       for rumour in claims { stream.heard[rumour.id] = rumour.claim }
@@ -360,7 +356,7 @@ extension Swim {
       write(.rest(Rest(from: id, isLast: index == rest.count - 1)), rumours: part, on: stream)
     }
     counters.syncs += 1
-    // The other one closes, when it has all.
+    // The peer closes the stream after the last frame.
     streams.update(stream) {
       $0.role = .done
       $0.heard = [:]
@@ -369,7 +365,7 @@ extension Swim {
     noteJoined(through: exchange.endpoint)
   }
 
-  /// The records of some buckets, in parts of a frame each; one part at least.
+  /// Returns the encoded records in `buckets`, split into frames. The result has at least one frame.
   private func records(
     in buckets: BucketSet, where isWanted: (Member) -> Bool
   ) -> [[[UInt8]]] {
@@ -390,15 +386,13 @@ extension Swim {
   }
 }
 
-// MARK: - Lifelines
-//
-// Idle connections to three successors on the ring: a process that ends cannot hide it from its neighbours.
+// Keeps idle TCP connections (lifelines) to three ring successors. They close as soon as a process exits.
 
 extension Swim {
-  /// Members come and go in groups; the ring is looked at when they have.
+  /// Debounces ring changes, because members often join and leave in groups.
   private static let settling = Duration.seconds(1)
   private static let settlingMax = Duration.seconds(3)
-  /// Before one that could not be opened is tried again.
+  /// The delay before a failed connection attempt is retried.
   private static let retryDelay = Duration.seconds(5)
 
   mutating func ringChanged() {
@@ -435,7 +429,7 @@ extension Swim {
     }
   }
 
-  /// A lifeline of either direction ended, and nobody said bye.
+  /// Handles a monitoring connection, in either direction, that closed without a `bye`.
   mutating func noteLifelineEnd(
     of id: MemberID, _ generation: UInt64, _ end: StreamEnd, wasConnected: Bool
   ) {

@@ -1,50 +1,47 @@
-// One node's membership: what it knows of the others, and what it does about it. No clock, sockets or chance of its
-// own.
+// The membership state machine: its state, inputs, timers and invariants.
 import NIOCore
 import Wire
 
-/// SWIM (Das, Gupta, Motivala, DSN 2002) with Lifeguard (Dadgar, Phillips, Currey, DSN 2018) and what
-/// docs/decisions/010-membership.md adds to them. Each input may add actions, which the shell carries out in their
-/// order.
+/// SWIM (Das, Gupta, Motivala, DSN 2002) with Lifeguard (Dadgar, Phillips, Currey, DSN 2018) and the additions in
+/// docs/decisions/010-membership.md. It performs no I/O. Each input may append actions, which the caller runs in order.
 ///
-/// Two times run in here. `clock` is the shell's; records carry it. `now` leaves out the time in which the node stood
-/// still (`Stalls.swift`); whatever is waited for goes by that.
+/// There are two clocks. `clock` is the caller's time and is used in records. `now` excludes the time in which the
+/// process was stalled (`Stalls.swift`) and is used for all timeouts.
 public struct Swim: Sendable {
   public let configuration: SwimConfiguration
   public internal(set) var counters = SwimCounters()
-  /// Set once it left or was superseded; it does nothing any more.
+  /// Whether the node has left or was superseded. A stopped node ignores all inputs.
   public internal(set) var isStopped = false
-  /// The last one told; nil before the first.
+  /// The most recently published view, or nil before the first.
   public internal(set) var view: View?
 
-  // What it knows.
+  // Membership state.
   var roster: Roster
   var schedule = ProbeSchedule()
-  /// One for each suspect.
   var suspicions: [MemberID: Suspicion] = [:]
   var dissemination: Dissemination
   var stable: StableView
-  /// Since when the digest of the records is what it is.
+  /// When the digest of the member list last changed.
   var digestChangedAt: Instant
 
-  // How it fares.
+  // Local health and time.
   var health = LocalHealth()
   var roundTrips = RoundTrip()
   var clock: Instant
   var now: Instant
-  /// All time in which it stood still: `clock` − `now`.
+  /// The total duration of all stalls.
   var stalled = Duration.zero
-  /// Until then it accuses nobody, for it stood still.
+  /// After a stall, the node raises no suspicions until this time.
   var mutedUntil: Instant
 
-  // What is under way.
+  // Operations in progress.
   var probes: ProbeTable
   var relays: [UInt32: Relay] = [:]
   var nextRelay: UInt32
   var hints: [Hint] = []
   var streams = StreamTable()
   var contacts: [Contact] = []
-  /// When views were exchanged with somebody for the first time.
+  /// When the first state sync finished.
   var joinedAt: Instant?
   var joinedThrough: Endpoint?
   var lastExchangeAt: Instant?
@@ -56,7 +53,7 @@ public struct Swim: Sendable {
   var hasUrgentNews = false
   let startedAt: Instant
 
-  // What it works with.
+  // Tools and reusable buffers.
   var envelope: Envelope
   var random: Random
   var timers = Timers()
@@ -65,14 +62,14 @@ public struct Swim: Sendable {
   var picks: [[UInt8]] = []
 
   /// - Parameters:
-  ///   - profile: Its keys are taken from the key ring.
-  ///   - generation: Of this life: the greater of what is stored plus one and the wall clock's milliseconds. It is
-  ///     stored before this is called.
-  ///   - keyring: None for a cluster that speaks in clear.
-  ///   - label: Names the cluster; others are not understood.
-  ///   - peers: Where to look for others: those that the operator named, and those remembered.
-  ///   - seed: Of all chance; another one for each life.
-  ///   - session: Of the seals; never the same twice with one key.
+  ///   - profile: The local member's profile. Its keys are replaced with those of `keyring`.
+  ///   - generation: The greater of the stored generation plus one and the wall clock in milliseconds. The caller must
+  ///     have persisted it.
+  ///   - keyring: Nil disables encryption.
+  ///   - label: The cluster's name. Packets with another label are rejected.
+  ///   - peers: The configured and remembered addresses to join through.
+  ///   - seed: The seed for all randomness. Use a different one for each start.
+  ///   - session: The encryption session ID. It must never be reused with the same key.
   public init(
     _ configuration: SwimConfiguration, id: MemberID, profile: Profile, generation: UInt64,
     keyring: Keyring?, label: String, peers: [Endpoint], seed: UInt64, session: UInt64,
@@ -86,7 +83,7 @@ public struct Swim: Sendable {
     digestChangedAt = now
     envelope = Envelope(keyring: keyring, label: label, session: session)
     random = Random(seed: seed)
-    // Answers that somebody recorded in an earlier life answer nothing in this one.
+    // Random initial sequence numbers keep recorded acks from an earlier run from matching new probes.
     probes = ProbeTable(after: UInt32(truncatingIfNeeded: random.next()))
     nextRelay = UInt32(truncatingIfNeeded: random.next()) & ~Relay.sequenceBit
     var profile = profile
@@ -100,7 +97,7 @@ public struct Swim: Sendable {
 
     guard begin(at: now, &actions) else { return }
     announceSelf()
-    // So that those that start together do not probe in step.
+    // A random offset keeps nodes that start together from probing at the same time.
     timers[.period] = now + .nanoseconds(Int64(random.below(Int(probePeriod.nanoseconds))))
     addContacts(others, areOriginal: true)
     end(&actions)
@@ -108,7 +105,7 @@ public struct Swim: Sendable {
 
   // MARK: - Inputs
 
-  /// A datagram. Anything at all may come.
+  /// Handles a datagram, which may contain arbitrary bytes.
   public mutating func receive(
     _ bytes: ByteBufferView, from source: Endpoint, at now: Instant, into actions: inout [Action]
   ) {
@@ -125,7 +122,7 @@ public struct Swim: Sendable {
     end(&actions)
   }
 
-  /// Something happened that makes one doubt that the member is there.
+  /// Reports evidence that a member may have failed.
   public mutating func hint(
     _ evidence: Evidence, about member: MemberID, at now: Instant, into actions: inout [Action]
   ) {
@@ -134,8 +131,8 @@ public struct Swim: Sendable {
     end(&actions)
   }
 
-  /// The other machine refused a datagram that was sent by `.sendAsking` (ICMP: port unreachable). Whoever can send
-  /// from its address can forge that: so it starts a probe, and never ends one in more than a suspicion.
+  /// Reports an ICMP "port unreachable" for a datagram sent with `.sendAsking`. ICMP can be forged, so a refusal leads
+  /// to at most a suspicion.
   public mutating func refused(
     by endpoint: Endpoint, at now: Instant, into actions: inout [Action]
   ) {
@@ -144,7 +141,7 @@ public struct Swim: Sendable {
     end(&actions)
   }
 
-  /// Does what is due.
+  /// Runs the timers that are due.
   public mutating func advance(to now: Instant, into actions: inout [Action]) {
     guard begin(at: now, &actions) else { return }
     while !isStopped, let alarm = timers.takeAlarm(at: self.now) { ring(alarm) }
@@ -165,9 +162,9 @@ public struct Swim: Sendable {
     end(&actions)
   }
 
-  // MARK: - Turns
+  // MARK: - Steps
 
-  /// When `advance` has something to do. In the past only if it has.
+  /// When to call `advance` next. It is in the past only if a timer is overdue.
   public var nextDeadline: Instant? { isStopped ? nil : timers.earliest.map { $0 + stalled } }
 
   private mutating func begin(at time: Instant, _ actions: inout [Action]) -> Bool {
@@ -190,8 +187,7 @@ public struct Swim: Sendable {
     swap(&self.actions, &actions)
   }
 
-  /// A flood of streams that end at once, or of answered probes, leaves timers behind; there are a few for each thing
-  /// that is waited for.
+  /// Above this count, stale timers are purged. Finished streams and probes leave their timers in the heap.
   private var timersMax: Int {
     1024 + 16 * (probes.count + relays.count + suspicions.count + streams.count)
   }
@@ -234,32 +230,32 @@ public struct Swim: Sendable {
   func has(_ mechanism: Mechanisms) -> Bool { configuration.mechanisms.contains(mechanism) }
 }
 
-// MARK: - Reading
+// MARK: - Queries
 
 extension Swim {
   public var id: MemberID { roster.own.id }
-  /// This node's record of itself.
+  /// The local member's record.
   public var own: Member { roster.own }
   public var claim: Claim { roster.own.claim }
-  /// All records, the own first, the dead and the left among them.
+  /// All records, including dead and left members, starting with the local member.
   public var members: some Sequence<Member> { roster.members }
   public var memberCount: Int { roster.count }
   public func count(_ status: Status) -> Int { roster.count(status) }
-  /// O(1). The own record for the own id.
+  /// Returns the record for `id`, which may be the local member, in O(1).
   public func member(_ id: MemberID) -> Member? { roster[id] }
-  /// Equal hashes, equal records.
+  /// The digest of all records. Nodes with equal records have equal hashes.
   public var viewHash: UInt64 { roster.digest.hash }
-  /// 0, in good health, to 8.
+  /// From 0 (healthy) to 8.
   public var localHealthScore: Int { health.score }
-  /// Smoothed, of direct pings; nil before the first answer.
+  /// The smoothed round-trip time of direct pings, or nil before the first ack.
   public var roundTrip: Duration? { roundTrips.estimate }
   public var queuedRumours: Int { dissemination.count }
   public var openStreams: Int { streams.count }
   public var openProbes: Int { probes.count }
-  /// Timers, for tests of what is bounded.
+  /// Lets tests check that the number of timers is bounded.
   package var timerCount: Int { timers.count }
 
-  /// For simulations: takes the records for known, without events or gossip, and its joining for done.
+  /// Preloads records without events or gossip and marks the node as joined. Only simulations use this.
   package mutating func adopt(_ rumours: [Rumour], at time: Instant) {
     for rumour in rumours where roster[rumour.id] == nil {
       guard let change = roster.merge(rumour, at: time) else { continue }
@@ -275,27 +271,25 @@ extension Swim {
   }
 }
 
-// MARK: - What is heard of members
-//
-// What others say of a member, held against what is known of it, and all that follows from a change.
+// Merges gossip updates into the member list and applies the effects of each change.
 
 extension Swim {
   /// - Parameters:
-  ///   - inView: It came in an exchange of views, and may be old.
-  ///   - isFirstHand: It came from the member itself.
+  ///   - inSync: Whether the update arrived in a state sync, in which case it may be old.
+  ///   - isFirstHand: Whether the member sent the update about itself.
   mutating func merge(_ rumour: Rumour, inView: Bool = false, isFirstHand: Bool = false) {
     let known = roster[rumour.id]
     if inView, rumour.claim.status == .dead, let known, known.status == .alive,
       known.claim == rumour.claim.with(.alive)
     {
-      // Two sides of a partition that heals hold each other for dead. Nobody who is there dies of that: it is told, and
-      // refutes. Whoever is not there does not answer, and is suspect when the next exchange says so again.
+      // After a partition heals, each side considers the other dead. Instead of accepting that, notify the member so
+      // that it can refute, and probe it. If it has really failed, it becomes suspect and the next sync is accepted.
       notify(known, of: rumour)
       return examine(known.id)
     }
     let refusedBefore = roster.refusedCount
     if let change = roster.merge(rumour, at: clock) {
-      // What one is told on joining is known to the others; `review` sees to those that joined in the same moment.
+      // The cluster already knows the records that a joiner receives. `recheckJoin` covers simultaneous joins.
       apply(change, rumour, isNews: !inView || joinedAt != nil || !has(.antiEntropy))
       noteReturn(change, isFirstHand: isFirstHand)
     } else if roster.refusedCount != refusedBefore {
@@ -306,8 +300,8 @@ extension Swim {
   }
 
   /// - Parameters:
-  ///   - silentSince: Since when it did not answer, if this node accuses it.
-  ///   - isNews: Whether it is worth telling others.
+  ///   - silentSince: When the member stopped responding, if this node is the accuser.
+  ///   - shouldGossip: Whether to queue the update for other members.
   mutating func apply(
     _ change: Roster.Change, _ rumour: Rumour, silentSince: Instant? = nil, isNews: Bool = true
   ) {
@@ -345,8 +339,8 @@ extension Swim {
     if after.status == .dead, wasPresent { hasUrgentNews = true }
   }
 
-  /// One that was thought dead is there: much else may have been missed, on both sides. Who hears of it from itself
-  /// exchanges views with it, and of all the others a few.
+  /// Syncs with a member that was considered dead, because both sides may have missed other updates. A node syncs if it
+  /// heard from the member directly. About three of the other nodes do so as well.
   private mutating func noteReturn(_ change: Roster.Change, isFirstHand: Bool) {
     guard let before = change.before, !before.status.isPresent, change.after.status.isPresent,
       before.claim.generation == change.after.claim.generation,
@@ -355,7 +349,7 @@ extension Swim {
     exchangeViews(with: change.after)
   }
 
-  /// The events of one member follow `Event`'s automaton whatever is missed in between.
+  /// Emits events in the order that `Event` documents, even if this node missed intermediate states.
   private mutating func emit(_ change: Roster.Change, accuser: MemberID?) {
     let after = change.after
     let before = change.before.flatMap { $0.status.isPresent ? $0 : nil }
@@ -363,7 +357,7 @@ extension Swim {
       guard let before else { return }
       var gone = after
       if before.claim.generation != after.claim.generation {
-        // Of the later life nothing was told.
+        // No `joined` event was emitted for the later generation, so report the earlier one.
         gone = before
         gone.claim.status = after.status
       }
@@ -408,9 +402,7 @@ extension Event {
   }
 }
 
-// MARK: - Packets coming in
-//
-// Datagrams on their way in: what they tell first, then what they ask.
+// Handles incoming datagrams: first their gossip updates, then their message.
 
 extension Swim {
   mutating func receive(_ bytes: ByteBufferView, from source: Endpoint) {
@@ -453,9 +445,9 @@ extension Swim {
   }
 
   /// - Parameters:
-  ///   - source: Where a datagram came from; none for a stream.
-  ///   - sender: Who says so, if one knows.
-  /// - Returns: Whether the sender is behind in what it knows of this node.
+  ///   - source: The source address of a datagram, or nil for a stream.
+  ///   - sender: The sending member, if known.
+  /// - Returns: Whether the sender has an outdated record of this node.
   mutating func merge(
     _ rumours: [Rumour], from source: Endpoint?, sender: MemberID? = nil, inView: Bool = false
   ) -> Bool {
@@ -471,7 +463,7 @@ extension Swim {
     return isBehind
   }
 
-  /// An answer to whom is asked by name. A ping for another id is for whoever had this address before.
+  /// Acknowledges a ping for this node. A ping for another ID was meant for a previous user of this address.
   private mutating func answer(
     _ ping: Ping, from source: Endpoint, bytesMax: Int, isTrusted: Bool, isBehind: Bool
   ) {
@@ -484,8 +476,8 @@ extension Swim {
     compare(ping.view, of: ping.from)
   }
 
-  /// What the sender of a ping had better know: that this is a later life than it thinks, that it is refuted already,
-  /// or what is said of itself.
+  /// Returns the records that the sender of a ping needs: this node's record if the sender's copy is outdated, and the
+  /// sender's own record if it is not considered alive.
   func lessons(for ping: Ping, isBehind: Bool) -> [[UInt8]] {
     var lessons: [[UInt8]] = []
     if isBehind || ping.targetGeneration != 0 && ping.targetGeneration < claim.generation {
@@ -499,7 +491,8 @@ extension Swim {
     return lessons
   }
 
-  /// One that is held for gone and yet speaks is told so, and refutes; one that did not hear a refutation hears it.
+  /// Sends this node's record to a sender that missed a refutation. A sender that is considered dead or left also gets
+  /// its own record, so that it can refute.
   private mutating func enlighten(_ sender: MemberID, at source: Endpoint, isBehind: Bool) {
     var lessons: [[UInt8]] = []
     if isBehind { lessons.append(encoded(own)) }
@@ -511,17 +504,16 @@ extension Swim {
   }
 }
 
-// MARK: - Packets going out
-//
-// Packets on their way out: a message, the rumours that fit beside it, and the seal.
+// Builds outgoing packets from a message and the gossip updates that fit, and seals them.
 
 extension Swim {
+  /// Sends a datagram.
   /// - Parameters:
-  ///   - receiver: Who is there, as far as one knows: what concerns it goes first.
-  ///   - first: Rumours that are to go before those of the queue.
-  ///   - bytesMax: Of the whole datagram, when it may not be larger than what it answers. Nothing is sent if the
-  ///     message alone is.
-  ///   - carriesNews: Whether rumours of the queue may go along.
+  ///   - receiver: The member at `endpoint`, if known. Queued updates about it get priority.
+  ///   - first: Updates to include before the queued ones.
+  ///   - bytesMax: The size limit of the datagram. Nothing is sent if the message alone exceeds it.
+  ///   - includesGossip: Whether to piggyback queued updates.
+  ///   - detectsRefusal: Whether to send from a connected socket, which receives ICMP errors.
   mutating func post(
     _ message: Message, to endpoint: Endpoint, for receiver: MemberID?, first: [[UInt8]] = [],
     bytesMax: Int = Codec.datagramBytesMax, carriesNews: Bool = true, asking: Bool = false
@@ -553,7 +545,7 @@ extension Swim {
       asking ? .sendAsking(datagram, to: endpoint) : .send(datagram, to: endpoint))
   }
 
-  /// One frame on a stream that is there.
+  /// Writes one frame. Does nothing if the stream is closed.
   mutating func write(_ message: Message, rumours: [[UInt8]] = [], on stream: StreamID) {
     scratch.clear()
     Codec.encode(message, rumours: rumours, into: &scratch)
@@ -565,7 +557,7 @@ extension Swim {
     actions.append(.write(stream, frame))
   }
 
-  /// What is told of a member, in bytes; of a suspect with who accuses it.
+  /// Encodes a member's record as an update. The update for a suspect includes its first accuser.
   func encoded(_ member: Member) -> [UInt8] {
     if let suspicion = suspicions[member.id], let accuser = suspicion.accusers.first {
       return Codec.encode(
@@ -574,21 +566,22 @@ extension Swim {
     return Codec.encode(member.rumour(at: clock))
   }
 
-  /// The hash of all that this node holds, as every ping and ack tells it.
+  /// The digest of the member list and its age, which every ping and ack carries.
   var mark: ViewMark {
     let tenths = (now - digestChangedAt).nanoseconds / 100_000_000
     return ViewMark(hash: roster.digest.hash, settled: UInt8(clamping: tenths))
   }
 
-  /// Whether nobody but members can have sent what is not refused.
+  /// Whether packets are authenticated, so that only members can send valid ones.
   var isSealed: Bool { envelope.keyring != nil }
 
-  /// In clear anyone may say to be anyone; an answer that is larger than its question would serve to flood a third.
+  /// Without encryption, source addresses can be forged. Responses to untrusted sources must be no larger than the
+  /// request, to prevent amplification attacks.
   func isTrusted(_ source: Endpoint) -> Bool { isSealed || roster.member(at: source) != nil }
 }
 
 extension Message {
-  /// Of a datagram, whoever says to have sent it; of a relayed ack, who answered.
+  /// The sender that a datagram names. For a relayed ack, this is the probe's target.
   var sender: MemberID? {
     switch self {
     case .ping(let ping): ping.from
@@ -601,20 +594,17 @@ extension Message {
   }
 }
 
-// MARK: - Gossip
-//
-// Rumours on their way to everyone (SWIM §4.1), in rounds that run only while there is something to tell.
+// Spreads updates to random members (SWIM §4.1). Rounds run only while the queue is not empty.
 
 extension Swim {
-  /// Of a death one member knows first, and all others wait for it: with so many told by each at once, a hundred know
-  /// it after three steps, without a pause in between.
+  /// Failover waits for a death to be known everywhere. With this fanout it reaches a hundred members in three rounds.
   private static let urgentFanout = 8
-  /// Deaths that come together go together.
+  /// A short delay that combines simultaneous deaths into one round.
   private static let urgentInterval = Duration.milliseconds(20)
 
   private var hasListeners: Bool { !roster.others(.present).isEmpty }
 
-  /// After a pause the first rumour goes out at once.
+  /// Starts a round immediately if the last one is long enough ago, and otherwise schedules it.
   mutating func gossipIfNew() {
     guard timers[.gossip] == nil || hasUrgentNews, !dissemination.isEmpty, hasListeners
     else { return }
@@ -641,9 +631,7 @@ extension Swim {
   }
 }
 
-// MARK: - Changes of its own
-//
-// What a node says of itself anew: its metadata, its keys; each time with an incarnation of its own.
+// MARK: - Profile changes
 
 extension Swim {
   mutating func renew(_ change: (inout Profile) -> Void) {
@@ -672,14 +660,12 @@ extension Swim {
   }
 }
 
-// MARK: - Views and snapshots
-//
-// What is told and kept of the whole: stable views, and the snapshot for the next life.
+// Publishes stable views, and persists the snapshot that the node needs after a restart.
 
 extension Swim {
-  /// A snapshot is written once for the many changes of a join.
+  /// Combines the many changes of a join into one write.
   static let snapshotDelay = Duration.seconds(2)
-  /// Those gone for less may be back when this node is.
+  /// Members that died or left more recently than this are saved too, because they may be back when this node restarts.
   private static let goneKept = Duration.seconds(3600)
 
   mutating func publishView() {
@@ -691,7 +677,7 @@ extension Swim {
     emit(.view(view))
   }
 
-  /// Peers that are there before those that are gone.
+  /// Requests a snapshot. Present members have priority if there are more than `Snapshot.peersMax`.
   mutating func persist() {
     timers[.snapshot] = nil
     var peers: [Snapshot.Peer] = []
@@ -708,20 +694,18 @@ extension Swim {
   }
 }
 
-// MARK: - Its own stalls
-//
-// The node's own stalls: whoever stood still must not take the silence that it missed for that of others.
+// Detects pauses of the local process, so that it does not mistake them for failures of other members.
 
 extension Swim {
-  /// A timer of an idle machine is late by a few milliseconds; one that is later than this was held up.
+  /// A timer that is later than this indicates a stall. On an idle machine, timers are a few milliseconds late.
   private static let lateness = Duration.milliseconds(100)
-  /// After a pause like this one may be held for dead.
+  /// After a longer stall, other members may have declared this node dead.
   private static let longPause = Duration.seconds(2)
 
-  /// Shifts all deadlines by the time that was lost, raises doubt of itself, and accuses nobody for one period.
+  /// After a stall, shifts all deadlines, worsens the health score and suppresses accusations for one period.
   ///
-  /// - Parameter last: The last time that it did anything. What was due before then was put into the past by what
-  ///   came in: a suspicion that its confirmation ends, a view that the last refutation sets free.
+  /// - Parameter last: The time of the previous step. Lateness is measured from no earlier than this, because an input
+  ///   can move a deadline into the past, for example by confirming a suspicion.
   mutating func noticeStall(since last: Instant) {
     guard has(.stallShift), let promised = timers.earliest.map({ max($0, last) }),
       now - promised > Self.lateness

@@ -1,26 +1,26 @@
-// What the core asks of its shell.
+// The inputs and outputs of the membership state machine.
 import NIOCore
 
 public enum Action: Sendable {
   case send(ByteBuffer, to: Endpoint)
-  /// By a socket that is connected to `to`, so that a refusal by the other machine is told by `Swim.refused`.
+  /// Sends from a socket connected to `to`, so that the caller can report an ICMP error with `Swim.refused`.
   case sendAsking(ByteBuffer, to: Endpoint)
-  /// The core numbers the streams that it opens, with even numbers; the shell those that it accepts, with odd ones.
+  /// The state machine assigns even IDs to outgoing streams. The caller assigns odd IDs to incoming ones.
   case openStream(StreamID, to: Endpoint)
-  /// One frame; the shell sets its length before it. To a stream that is gone: nothing.
+  /// Writes one frame, which the caller prefixes with its length. Has no effect on a closed stream.
   case write(StreamID, ByteBuffer)
-  /// When all that was written before is out. Nothing is heard of the stream afterwards.
+  /// Closes the stream after flushing earlier writes. The caller must report no further events for it.
   case closeStream(StreamID)
   case emit(Event)
-  /// Before any packet that comes after it in the list: nobody may hear of a generation that a crash could forget.
+  /// Must finish before any later packet is sent, so that no peer sees a generation that a crash could lose.
   case persist(Snapshot)
-  /// The last action. Everything else was said; the core answers nothing any more.
+  /// The final action. The state machine ignores all later inputs.
   case stop(StopReason)
 }
 
 public enum StopReason: Hashable, Sendable {
   case left
-  /// The same id is alive elsewhere, in a later generation.
+  /// Another process is running with the same ID and a later generation.
   case superseded
 }
 
@@ -28,7 +28,7 @@ public struct StreamID: Hashable, Comparable, Sendable, CustomStringConvertible 
   public let rawValue: UInt64
   public init(_ rawValue: UInt64) { self.rawValue = rawValue }
 
-  /// Opened by the core of this node.
+  /// Whether this node opened the stream.
   public var isOwn: Bool { rawValue & 1 == 0 }
 
   public static func < (left: StreamID, right: StreamID) -> Bool { left.rawValue < right.rawValue }
@@ -36,65 +36,59 @@ public struct StreamID: Hashable, Comparable, Sendable, CustomStringConvertible 
 }
 
 // MARK: - Commands
-//
-// What the operator, or the rest of the process, asks of the core.
 
 public enum Command: Sendable {
-  /// Tells three others, or all there are, within a second; then `.stop(.left)`.
+  /// Announces the leave until three members (or all, if fewer) acknowledge it. `.stop(.left)` follows within a second.
   case leave
   case setMetadata(Metadata)
-  /// All keys, the one to seal with first. A node in clear stays in clear, a sealed one sealed: else nothing happens.
+  /// Replaces all keys, primary key first. Ignored if the node runs without encryption.
   case setKeyring(Keyring)
-  /// More endpoints to look for members at, for ever.
+  /// Adds addresses to join through. They are retried indefinitely.
   case join([Endpoint])
 }
 
 // MARK: - Events
-//
-// What the core tells those who want to know of the members.
 
-/// Of others, never of the node itself. For one life (a generation) of a member:
+/// Member events concern other members, never the local one. For one generation of a member, the order is:
 ///
-///     joined → (updated | suspected → refuted)* → (suspected →) died | left
+///    joined → (updated | suspected → refuted)* → (suspected →) died | left
 ///
-/// and `joined` again when one that was held for dead refutes. Of members first heard of as dead or left nothing is
-/// told.
+/// `joined` is emitted again if a member that was declared dead refutes. A member that is first seen as dead or left
+/// causes no event.
 public enum Event: Sendable, Hashable {
   case joined(Member)
   case suspected(Member, by: MemberID?)
   case refuted(Member)
   case died(Member)
   case left(Member)
-  /// Its metadata, address or keys are others.
+  /// The member's metadata, address or keys changed.
   case updated(Member)
-  /// With the node itself in it.
+  /// A new stable view, which includes the local member.
   case view(View)
-  /// Somebody else has this node's id and a later generation; `.stop` follows.
+  /// Another process has this node's ID and a later generation. `.stop` follows.
   case superseded(by: Claim, at: Endpoint)
 }
 
-// MARK: - Evidence
-//
-// What other parts of the process, or the shell, notice of a member or a stream.
+// MARK: - Evidence and stream events
 
-/// A reason to look at once; never enough to hold somebody for dead.
+/// A reason to probe a member immediately. Evidence alone never marks a member as dead.
 public enum Evidence: Hashable, Sendable {
-  /// A connection to it, of the gateway's, failed.
+  /// A connection from the gateway to the member failed.
   case connectionFailed
 }
 
 public enum StreamEvent: Sendable {
-  /// Another opened it; `from` is where its socket is.
+  /// A peer opened the stream from this source address.
   case accepted(from: Endpoint)
   case connected
-  /// One frame, without its length.
+  /// One frame, without its length prefix.
   case frame(ByteBufferView)
-  /// By the other end, by the network or by one of the shell's limits; never as the answer to `closeStream`.
+  /// The peer, the network or a transport limit ended the stream. It is never reported in response to `closeStream`.
   case closed(StreamEnd)
 }
 
 public enum StreamEnd: Hashable, Sendable {
-  /// Nobody listens there.
+  /// No process is listening on the port.
   case refused
   case reset
   case ended
@@ -104,7 +98,7 @@ public enum StreamEnd: Hashable, Sendable {
 
 // MARK: - Snapshots
 //
-// What a node keeps for its next life.
+// The state that a node keeps across restarts.
 
 public struct Snapshot: Hashable, Sendable {
   public struct Peer: Hashable, Sendable {
@@ -117,9 +111,9 @@ public struct Snapshot: Hashable, Sendable {
     }
   }
 
-  /// The next life's is greater.
+  /// The next start uses a greater generation.
   public var generation: UInt64
-  /// Where others were, in the order of their ids; at most `peersMax`.
+  /// The last known addresses of other members, sorted by ID. At most `peersMax`.
   public var peers: [Peer]
   public var keys: [KeyID]
 
@@ -132,65 +126,61 @@ public struct Snapshot: Hashable, Sendable {
   }
 }
 
-// MARK: - Swim configuration
-//
-// What can be set about the membership; what follows from a paper stands with the part that it belongs to.
+// Protocol settings. Constants from the papers are declared next to the code that uses them.
 
-/// The defaults are for a local network; the rest is there for experiments and tests.
+/// The defaults suit a local network. Other values are meant for experiments and tests.
 public struct SwimConfiguration: Sendable {
-  /// Between two probes of a node in good health (SWIM §3.1: T′).
+  /// The time between two probes of a healthy node (T′ in SWIM §3.1).
   public var probePeriod = Duration.seconds(1)
-  /// Who is asked to ping in a node's place when no answer comes (SWIM §3.1: k).
+  /// The number of members that probe indirectly when a direct ping fails (k in SWIM §3.1).
   public var helpers = 3
-  /// Between two rounds of rumours, while there are any.
+  /// The time between gossip rounds while updates are queued.
   public var gossipInterval = Duration.milliseconds(100)
-  /// Members that a round tells.
+  /// The number of recipients per gossip round.
   public var gossipFanout = 3
-  /// Others are expected although no peer is known yet (their names do not resolve): the first view waits for them.
+  /// Delays the first view although no peer address is known yet, for example because host names do not resolve.
   public var awaitsPeers = false
   public var mechanisms = Mechanisms.all
 
   public init() {}
 }
 
-/// What goes beyond SWIM, each of which can be left out to see what it is worth.
+/// The extensions to plain SWIM. Each can be disabled to measure its effect.
 public struct Mechanisms: OptionSet, Hashable, Sendable {
   public let rawValue: UInt32
   public init(rawValue: UInt32) { self.rawValue = rawValue }
 
-  /// A node in bad health probes more slowly (Lifeguard §IV-A).
+  /// An unhealthy node probes more slowly (Lifeguard §IV-A).
   public static let localHealth = Mechanisms(rawValue: 1)
-  /// Suspicions shrink as independent members confirm them, and some are asked to (Lifeguard §IV-B); else they last
-  /// their least time.
+  /// Selected members confirm a suspicion, and each confirmation shortens it (Lifeguard §IV-B). Without this, every
+  /// suspicion lasts for the minimum timeout.
   public static let decayingSuspicion = Mechanisms(rawValue: 1 << 1)
-  /// What concerns the receiver comes first in a packet, a suspicion of it above all (Lifeguard §IV-C).
+  /// Updates about the receiver, especially suspicions, come first in a packet (Lifeguard §IV-C).
   public static let buddy = Mechanisms(rawValue: 1 << 2)
-  /// Idle connections to the successors on the ring; their end starts a probe.
+  /// A node keeps idle connections to its ring successors, and probes a successor when its connection closes.
   public static let lifelines = Mechanisms(rawValue: 1 << 3)
-  /// Refused connections, and failed ones of others, start probes; refused by all means, a suspicion is short.
+  /// Refused and failed connections trigger probes. A suspicion is short if both UDP and TCP were refused.
   public static let evidence = Mechanisms(rawValue: 1 << 4)
-  /// A node that stood still shifts its deadlines and accuses nobody for one period.
+  /// After a stall, a node shifts its deadlines and raises no suspicions for one period.
   public static let stallShift = Mechanisms(rawValue: 1 << 5)
-  /// Helpers say that they heard nothing, so that a node can tell its own deafness (Lifeguard §IV-A).
+  /// Indirect probers report timeouts, so that a node can detect its own network problems (Lifeguard §IV-A).
   public static let nacks = Mechanisms(rawValue: 1 << 6)
-  /// A ping over TCP beside those of the helpers.
+  /// A TCP ping runs in parallel with the indirect probes.
   public static let tcpPing = Mechanisms(rawValue: 1 << 7)
-  /// Nodes whose views stay different exchange the difference.
+  /// Nodes sync their member lists if their digests keep differing.
   public static let antiEntropy = Mechanisms(rawValue: 1 << 8)
 
-  /// Members show themselves to their predecessors on the ring, who probe when they do not.
+  /// Members send heartbeats to their ring predecessors, which probe when the heartbeats stop.
   public static let watch = Mechanisms(rawValue: 1 << 9)
 
   public static let all = Mechanisms(rawValue: (1 << 10) - 1)
 }
 
-// MARK: - Swim counters
-//
-// What a node counts of its own doings, for its metrics.
+// The counters behind the membership metrics.
 
-/// What is counted by kind.
+/// An enumeration whose cases a `Tally` can count.
 public protocol Countable: CaseIterable, Hashable, Sendable {
-  /// 0 for the first of `allCases`, and so on.
+  /// The position of the case in `allCases`.
   var index: Int { get }
 }
 
@@ -198,7 +188,7 @@ extension Countable where Self: RawRepresentable, RawValue == Int {
   public var index: Int { rawValue }
 }
 
-/// A count for each case of an enumeration.
+/// One counter for each case of an enumeration.
 public struct Tally<Case: Countable>: Hashable, Sendable {
   private var counts = [UInt64](repeating: 0, count: Case.allCases.count)
 
@@ -235,16 +225,16 @@ public struct SwimCounters: Hashable, Sendable {
   public internal(set) var sent = Tally<PacketKind>()
   public internal(set) var refused = Tally<PacketRefusal>()
   public internal(set) var events = Tally<EventKind>()
-  /// Begun, of all kinds; `probesUrgent` of them because of evidence or a suspicion.
+  /// All probes started. `probesUrgent` counts those that evidence or a suspicion triggered.
   public internal(set) var probes: UInt64 = 0
   public internal(set) var probesUrgent: UInt64 = 0
-  /// Without an answer by any way.
+  /// Probes that got no ack on any path.
   public internal(set) var probesFailed: UInt64 = 0
-  /// Answered only by way of a helper, or over TCP.
+  /// Probes that were acknowledged only indirectly or over TCP.
   public internal(set) var probesHelped: UInt64 = 0
   public internal(set) var probesOfTheDead: UInt64 = 0
   public internal(set) var accusations: UInt64 = 0
-  /// Claims about this node that it had to refute.
+  /// Claims about this node that it refuted.
   public internal(set) var refutations: UInt64 = 0
   public internal(set) var stalls: UInt64 = 0
   public internal(set) var syncs: UInt64 = 0

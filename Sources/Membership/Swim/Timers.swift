@@ -1,13 +1,13 @@
-// When something is due: one heap for what comes and goes, one slot for each thing that every node does.
+// The timers of the state machine: fixed slots for recurring tasks, and a heap for timeouts.
 
-/// What a node does now and again, each with one time at most.
+/// A recurring task. Each has at most one deadline.
 enum Alarm: Int, CaseIterable, Sendable {
   case period, gossip, contacts, review, lifelines, watch, show, view, contest, leaving, snapshot
   case expiry
 }
 
-/// What is waited for. A timer may outlive what it waits for, and may come too early when that was put off: whoever is
-/// woken looks at the thing itself.
+/// The timeout of one operation. It may fire after the operation has ended or was postponed, so its handler must check
+/// the operation's state.
 enum Wake: Hashable, Sendable {
   case probe(UInt32)
   case relay(UInt32)
@@ -18,7 +18,7 @@ enum Wake: Hashable, Sendable {
 struct Timers: Sendable {
   private struct Entry: Sendable {
     let at: Instant
-    /// Of two at the same time the older comes first.
+    /// Breaks ties: entries with equal deadlines fire in insertion order.
     let order: UInt64
     let wake: Wake
 
@@ -30,8 +30,8 @@ struct Timers: Sendable {
   private var alarms = [Instant?](repeating: nil, count: Alarm.allCases.count)
   private var heap: [Entry] = []
   private var nextOrder: UInt64 = 0
-  /// When each wake of the heap is due. An entry of another time was overtaken by an earlier one, and counts for
-  /// nothing; the first of the heap is never such a one.
+  /// The current deadline of each timeout. A heap entry with a different deadline was superseded and is ignored. The
+  /// minimum of the heap is never superseded.
   private var due: [Wake: Instant] = [:]
 
   subscript(alarm: Alarm) -> Instant? {
@@ -39,13 +39,12 @@ struct Timers: Sendable {
     set { alarms[alarm.rawValue] = newValue }
   }
 
-  /// Not later than `time`, whatever was set before.
+  /// Sets the alarm to `time` unless it is already due earlier.
   mutating func bringForward(_ alarm: Alarm, to time: Instant) {
     self[alarm] = min(self[alarm] ?? time, time)
   }
 
-  /// Nothing if the wake is due no later already: whoever is woken too early looks again. So each is in here once, but
-  /// for those that were brought forward.
+  /// Schedules a timeout unless it is already due at or before `time`. A handler that runs early schedules it again.
   mutating func add(_ wake: Wake, at time: Instant) {
     if let known = due[wake], known <= time { return }
     due[wake] = time
@@ -69,7 +68,7 @@ struct Timers: Sendable {
     return earliest
   }
 
-  /// The first alarm that is due, which is cleared.
+  /// Clears and returns the earliest alarm that is due.
   mutating func takeAlarm(at now: Instant) -> Alarm? {
     var first: (alarm: Int, at: Instant)?
     for index in alarms.indices {
@@ -87,7 +86,7 @@ struct Timers: Sendable {
     return first.wake
   }
 
-  /// The one that comes first, to be dropped if it waits for nothing any more, so that nobody is woken for it.
+  /// The earliest timeout. The caller drops it if its operation has ended, to avoid a needless wake-up.
   var first: Wake? { heap.first?.wake }
   mutating func dropFirst() {
     due[heap[0].wake] = nil
@@ -96,7 +95,7 @@ struct Timers: Sendable {
 
   var count: Int { heap.count }
 
-  /// Leaves only those that wait for something.
+  /// Removes superseded entries and those for which `isStale` returns true.
   mutating func keep(_ isLive: [Bool]) {
     let kept = zip(heap, isLive).filter { $1 && due[$0.wake] == $0.at }.map(\.0)
     heap = kept.sorted { $0.precedes($1) }
