@@ -1,16 +1,16 @@
-// The short form of fuzzing: each target is given its seeds and changes of them, the same ones every time.
+// A quick, deterministic fuzz run: each target gets its seeds and mutations of them.
 import Foundation
 import Testing
 import Wire
 
 @Suite(.serialized) struct SeedTests {
-  /// The package that has libFuzzer make the bytes.
+  /// The libFuzzer package, which contains the seeds.
   private static let package = URL(filePath: #filePath).deletingLastPathComponent()
     .deletingLastPathComponent().deletingLastPathComponent().appending(path: "fuzz")
 
-  /// A promise that is broken ends the process; what broke it stays in `fuzz/corpus/found`, as after `make fuzz`.
+  /// A failed check ends the process and leaves its input in `fuzz/corpus/found`, as `make fuzz` does.
   @Test(arguments: FuzzTarget.all.map(\.name))
-  func `seeds, and what is made of them, break no promise`(name: String) throws {
+  func `seeds and their mutations pass all checks`(name: String) throws {
     let target = try #require(FuzzTarget.all.first { $0.name == name })
     let seeds = try FileManager.default.contentsOfDirectory(
       at: Self.package.appending(path: "seeds/\(name)"), includingPropertiesForKeys: nil
@@ -27,7 +27,7 @@ import Wire
     try FileManager.default.removeItem(at: file)
   }
 
-  /// A seed with a few changes, of the kinds that libFuzzer makes.
+  /// Applies a few libFuzzer-style mutations to a seed.
   private static func mutant(of seeds: [[UInt8]], _ random: inout Random) -> [UInt8] {
     var bytes = seeds[random.below(seeds.count)]
     for _ in 0...random.below(4) where !bytes.isEmpty {

@@ -1,4 +1,4 @@
-// The membership keeps its promises in calm and in storm, and a seed always plays the same.
+// Runs the membership simulator, and checks that a seed is reproducible.
 import MembershipSimulator
 import Samples
 import class Simulator.Trace
@@ -7,29 +7,29 @@ import Testing
 
 @Suite struct `The membership simulator` {
   @Test(arguments: seeds(6, from: 1))
-  func `finds no broken promise`(seed: UInt64) {
+  func `finds no violation`(seed: UInt64) {
     TrapReport.install()
     let outcome = MemberSimulation(seed: seed, trace: Trace()).run()
     #expect(outcome.violation == nil, "\(outcome.report)")
-    // A run in which nothing happened would find nothing either.
+    // Guard against a run in which nothing happened.
     #expect(outcome.counts.starts > 1 && outcome.counts.views > 1, "\(outcome.report)")
   }
 
-  /// A thousand take a release build (`make member-sim N=1000`).
-  @Test(.long) func `finds no broken promise among sixty`() {
+  /// A thousand members need a release build (`make member-sim N=1000`).
+  @Test(.long) func `finds no violation with sixty members`() {
     TrapReport.install()
     let outcome = MemberSimulation(seed: 1, members: 60, trace: Trace()).run()
     #expect(outcome.violation == nil, "\(outcome.report)")
     #expect(outcome.counts.crashes > 0, "\(outcome.report)")
   }
 
-  @Test(.long) func `forgets the dead everywhere after three days and for good`() {
+  @Test(.long) func `expires dead members permanently on all nodes after three days`() {
     TrapReport.install()
     let outcome = MemberSimulation.runForgetting(seed: 1, trace: Trace())
     #expect(outcome.violation == nil, "\(outcome.report)")
   }
 
-  @Test(.long) func `plays the same seed twice byte for byte`() {
+  @Test(.long) func `produces identical traces for the same seed`() {
     let traces = (0..<2).map { _ in
       let trace = Trace(keepsText: true)
       _ = MemberSimulation(seed: 7, trace: trace).run()
@@ -39,8 +39,8 @@ import Testing
     #expect(traces[0] == traces[1])
   }
 
-  /// Dictionaries are ordered otherwise in every process: whatever leans on that order shows here.
-  @Test func `plays the same seed alike in another process`() async throws {
+  /// Dictionary order differs between processes, so this detects any dependency on it.
+  @Test func `produces the same trace in another process`() async throws {
     let there = try #require(
       await #expect(processExitsWith: .success, observing: [\.standardOutputContent]) {
         print("\ntrace hash \(playedHash(nil))")
@@ -48,7 +48,7 @@ import Testing
     #expect(try hash(saidBy: there.standardOutputContent) == playedHash(nil))
   }
 
-  @Test(.long) func `sees an order that is another in every process`() async throws {
+  @Test(.long) func `detects a dependency on hash order`() async throws {
     let there = try #require(
       await #expect(processExitsWith: .success, observing: [\.standardOutputContent]) {
         print("\ntrace hash \(playedHash(.hashOrder))")

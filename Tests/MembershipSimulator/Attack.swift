@@ -1,9 +1,9 @@
-// Bytes from strangers: noise, pieces and damaged copies of real packets, other clusters' packets. They change nothing.
+// Checks that noise, truncated or corrupt packets and other clusters' packets change no state.
 import Membership
 import NIOCore
 import Wire
 
-/// All of a core that bytes could change, as far as it can be seen from outside.
+/// The observable state that a packet could change.
 private struct Fingerprint: Equatable {
   let claim: Claim
   let viewHash: UInt64
@@ -29,7 +29,7 @@ private struct Fingerprint: Equatable {
 extension Cluster {
   private static let promise = "bytes from strangers change nothing"
 
-  /// Only when no timer is due: what a timer does is not the bytes' doing.
+  /// Runs only when no timer is due, so that any change is caused by the packet.
   func attack(_ process: Process, _ random: inout Random) {
     let now = process.clock.instant(at: world.now)
     guard process.isRunning, process.busyUntil <= world.now,
@@ -94,13 +94,13 @@ extension Cluster {
       for _ in 0...random.below(3) {
         bytes[random.below(bytes.count)] ^= 1 << UInt8(random.below(8))
       }
-      // Two flips of one bit are none.
+      // Two flips of the same bit cancel out.
       if bytes == Array(real.readableBytesView) { bytes[0] ^= 0x80 }
     }
     return ByteBuffer(bytes: bytes)
   }
 
-  /// A good packet of a cluster with another label.
+  /// Returns a valid packet from a cluster with another label.
   private func foreign(_ random: inout Random) -> ByteBuffer {
     var envelope = Envelope(keyring: keysEver, label: "another", session: random.next())
     let seat = promises.seats[random.below(promises.seats.count)]

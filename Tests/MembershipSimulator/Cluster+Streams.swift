@@ -1,4 +1,4 @@
-// Streams: connects, refusals, bytes in order, ends. What TCP does, as far as a member can tell.
+// Simulates TCP as a member sees it: connecting, refusals, ordered delivery and closing.
 import Membership
 import NIOCore
 import Wire
@@ -56,7 +56,7 @@ extension Cluster {
     close(connection, 0, end)
   }
 
-  /// One side hears that the stream is over.
+  /// Reports the end of the stream to one side.
   private func close(_ connection: Connection, _ side: Int, _ end: StreamEnd) {
     guard side < connection.ends.count, connection.ends[side].isOpen else { return }
     connection.ends[side].isOpen = false
@@ -77,7 +77,7 @@ extension Cluster {
     }
   }
 
-  /// The core lets go of a stream: what it wrote still arrives, then the end.
+  /// Closes a stream. The peer receives the earlier writes and then the close.
   func close(_ id: StreamID, _ process: Process) {
     guard let (connection, side) = process.streams[id] else { return }
     process.streams[id] = nil
@@ -90,7 +90,7 @@ extension Cluster {
     if connection.isEstablished { arm(connection, from: side) }
   }
 
-  /// Sees to it that the first item of a direction is due some time.
+  /// Schedules delivery of the first queued item in one direction, unless that is already scheduled.
   private func arm(_ connection: Connection, from side: Int) {
     guard !connection.lines[side].isArmed, connection.lines[side].first != nil else { return }
     connection.lines[side].isArmed = true
@@ -119,7 +119,7 @@ extension Cluster {
       if receiver.isOpen {
         arrive(.frame(receiver.stream, bytes), receiver.process)
       } else {
-        // Nobody has this stream any more: its kernel resets it.
+        // The receiver has closed the stream, so its kernel resets the connection.
         close(connection, side, .reset)
       }
     }

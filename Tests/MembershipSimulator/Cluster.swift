@@ -1,23 +1,23 @@
-// The shell of every member at once: bytes between processes, their timers, and what a driver does for a core.
+// The simulated driver of all members: it delivers packets, fires timers and runs actions.
 import Membership
 import NIOCore
 import Wire
 
-/// A machine's address, and who listens there.
+/// A machine's address and the process that listens on it.
 struct Host {
   let endpoint: Endpoint
   var process: Process?
-  /// Nothing answers, not even a kernel.
+  /// The machine is powered off, so it does not even refuse connections.
   var isOff = false
 }
 
 final class Cluster {
-  /// A timer fires up to so much late on a machine with nothing else to do.
+  /// The maximum lateness of a timer on an idle machine, in nanoseconds.
   private static let timerSlack = 1_000_000
-  /// Datagrams that wait for longer are dropped by a full socket.
+  /// Datagrams that would wait longer are dropped, as by a full socket buffer.
   private static let lagMost = 3 * Settings.second
   private static let timersForgottenAfter = 20 * Settings.second
-  /// More steps than this within a moment: time does not move on.
+  /// More steps than this at one instant indicate a livelock.
   private static let stepsInMomentMax = 10_000
 
   let world: World
@@ -29,15 +29,15 @@ final class Cluster {
   var random: Random
   let bug: PlantedBug?
   private var hostOf: [Endpoint: Int] = [:]
-  /// Every key that there ever was, for those who forge with a bug's help.
+  /// The recent keys, which planted bugs use to forge packets.
   var keysEver: Keyring?
-  /// Reused from step to step.
+  /// Buffers that are reused between steps.
   private var actions: [Action] = []
   private var events: [Event] = []
   private var forger = Rewriter(session: 0xdead)
   private var stepsInMoment = 0
   private var lastStepAt: Int64 = -1
-  /// What passed lately, for who replays it.
+  /// A sample of recent datagrams, for replays.
   private(set) var overheard: [(bytes: ByteBuffer, from: Int, to: Int)] = []
   private static let overheardMax = 64
 
@@ -52,7 +52,7 @@ final class Cluster {
 
   func addHost() -> Int {
     let number = hosts.count
-    // IPv6 for every fourth, in one cluster with the others.
+    // Every fourth host uses IPv6.
     let text =
       number % 4 == 3
       ? "[2001:db8::\(String(number + 1, radix: 16))]:7000"
@@ -69,7 +69,7 @@ final class Cluster {
 
   var running: [Process] { processes.filter(\.isRunning) }
 
-  /// Starts a process of `seat` on its host. `make` makes the core, which says at once what to do.
+  /// Starts a process on the node's host. `make` creates the state machine and its initial actions.
   func start(
     _ member: Int, _ seat: Seat, watched: Bool,
     _ make: (Instant, inout [Action]) -> Swim
@@ -91,7 +91,7 @@ final class Cluster {
     return process
   }
 
-  /// SIGKILL, or the power: no word of the process itself. Its kernel ends its streams unless the power is gone.
+  /// Simulates SIGKILL, after which the kernel closes the streams, or a power loss, after which nothing closes them.
   func end(_ process: Process, isPowerLoss: Bool) {
     world.note("\(isPowerLoss ? "power loss" : "kill") \(promises.name(process))")
     stop(process, with: isPowerLoss ? nil : random.oneIn(2) ? .reset : .ended)
@@ -131,14 +131,14 @@ final class Cluster {
       process.thawedAt = world.now
     }
     if !promises.settings.readsFirst { advance(process) }
-    // A driver drains its sockets before it fires timers.
+    // The real driver drains its sockets before it fires timers.
     for input in process.takeBacklog() where process.isRunning { take(input, process) }
     guard process.isRunning else { return }
     process.wakeAt = .max
     advance(process)
   }
 
-  /// As if the time had been spent waiting in vain: every timer at its time, then what came meanwhile.
+  /// Hides the pause from the state machine: fires every timer on time, and only then delivers the queued input.
   private func thawUnnoticed(_ process: Process) {
     process.thawedAt = world.now
     var moment = process.frozenAt
@@ -170,7 +170,7 @@ final class Cluster {
     }
   }
 
-  /// Something is there for the process to read; a slow one reads it later.
+  /// Delivers an input, with a delay if the process is slow.
   func arrive(_ input: Input, _ process: Process) {
     guard process.isRunning else { return }
     if process.isFrozen { return process.queue(input) }
@@ -238,7 +238,7 @@ final class Cluster {
   private func wake(_ process: Process, _ due: Int64) {
     guard process.isRunning, process.wakeAt == due, !process.isFrozen else { return }
     if process.busyUntil > world.now && !process.isTimerQueued {
-      // Behind what waits to be read now, before what comes later.
+      // The timer queues after the pending inputs and before later ones.
       process.isTimerQueued = true
       process.wakeAt = process.busyUntil
       return world.agenda.add(.wake(process, process.wakeAt), at: process.wakeAt)
@@ -268,7 +268,7 @@ final class Cluster {
     world.agenda.add(.wake(process, due), at: due)
   }
 
-  // MARK: What a core wants done
+  // MARK: Actions
 
   private func obey(_ process: Process, _ actions: inout [Action]) {
     events.removeAll(keepingCapacity: true)
@@ -295,7 +295,7 @@ final class Cluster {
     }
   }
 
-  /// As a set would, which is ordered otherwise in every process.
+  /// Reorders the actions by `Set` iteration order, which differs between processes.
   private func shuffleByHash(_ actions: inout [Action]) {
     actions = Set(actions.indices).map { actions[$0] }
   }
@@ -329,7 +329,7 @@ final class Cluster {
       world.add(
         .datagram(bytes, from: process.host, to: to), after: weather.drawDelay(&random))
     }
-    // A kernel whose port nobody listens to says so, at once, to who asks from a connected socket.
+    // If no process listens on the port, the kernel reports that to a connected socket.
     if isAsking, hosts[to].process == nil, !hosts[to].isOff,
       !cuts.areCut(from: to, to: process.host, isStream: false), !weather.loses(&random)
     {

@@ -1,11 +1,11 @@
-// How a simulation ended, and what is printed of it: a line when all went well, all one needs to look into it when not.
+// The result of a simulation: one line on success, and the details needed for debugging on failure.
 
 public struct Outcome: Sendable {
   public var seed: UInt64
   public var members: Int
   public var bug: PlantedBug?
   public var violation: Violation?
-  /// Virtual.
+  /// Simulated time.
   public var seconds: Double
   public var traceHash: UInt64
   public var traceLines: Int
@@ -27,17 +27,17 @@ public struct Outcome: Sendable {
   }
 }
 
-/// What simulations went through: so that a run that tested nothing is seen.
+/// Statistics that show what a run exercised.
 public struct Counts: Sendable, CustomStringConvertible {
   public var starts = 0
   public var crashes = 0
   public var leaves = 0
   public var suspicions = 0
-  /// Told by members that were neither paused nor slow, of such.
+  /// Suspicions for which neither the observer nor the suspect was paused or slow.
   public var suspicionsAmongHealthy = 0
-  /// Told of who really was gone, by each process that told it.
+  /// Correct `died` events, counted once per observer.
   public var deaths = 0
-  /// Told of processes that ran; of them of such as were neither paused nor slow; and told by such, too.
+  /// `died` events for running processes. The next two count only healthy victims, and then only healthy observers too.
   public var falseDeaths = 0
   public var falseDeathsOfHealthy = 0
   public var falseDeathsAmongHealthy = 0
@@ -48,13 +48,13 @@ public struct Counts: Sendable, CustomStringConvertible {
   public var streamsOpened = 0
   public var datagrams = 0
   public var bytes = 0
-  /// The most that one process sent within a second.
+  /// The peak rate of a single process.
   public var datagramsInSecondMost = 0
-  /// Bytes a second a process sends when all is quiet, at most.
+  /// The highest idle traffic per process, in bytes per second.
   public var idleBytes = 0
-  /// From the last fault to equal views.
+  /// The time from the last fault until all views are equal.
   public var healing = Spans()
-  /// By kind of news: until the first knew, until the last knew.
+  /// For each kind of change, the time until the first node knew of it. `spans` has the time until all nodes knew.
   public var firsts = [Spans](repeating: Spans(), count: News.Kind.allCases.count)
   public var spans = [Spans](repeating: Spans(), count: News.Kind.allCases.count)
 

@@ -1,4 +1,4 @@
-// The operator's way from one key to the next: install everywhere, use everywhere, remove everywhere.
+// Simulates an operator's key rotation: install on all nodes, use on all nodes, remove on all nodes.
 import Membership
 import Wire
 
@@ -7,7 +7,7 @@ struct Rotation {
 
   private var keys: [MemberKey]
   private var stage = Stage.removing
-  /// The members that are at this stage.
+  /// The members that have reached the current stage.
   private var done: Set<Int> = []
 
   init(_ random: inout Random) { keys = [Self.draw(&random)] }
@@ -31,16 +31,16 @@ struct Rotation {
     }
   }
 
-  /// For one who starts now; it is at this stage then.
+  /// Returns the keyring for a starting member, which thereby reaches the current stage.
   mutating func keyring(for member: Int) -> Keyring {
     done.insert(member)
     return current
   }
 
-  /// Every key that there ever was.
+  /// The last eight keys.
   var all: Keyring { ring(Array(keys.suffix(8))) }
 
-  /// What `member` is to be given now; nil if others have to follow first.
+  /// Returns the member's next keyring, or nil if other members must catch up first.
   mutating func advance(
     _ member: Int, among running: Set<Int>, _ random: inout Random
   ) -> Keyring? {

@@ -1,28 +1,29 @@
-// What a simulation is like: how many members, how bad the times.
+// The parameters of a simulation: cluster size and fault severity.
 import Membership
 import Wire
 
 public struct Settings: Sendable {
-  /// At the start; a few more may come.
+  /// The initial size. A few more members may join later.
   public var members: Int
   public var seatsMax: Int
-  /// Nothing is lost, nobody pauses for more than 3 s, nobody is cut off: the strict promises hold.
+  /// A calm run has no loss, partitions or pauses over 3 s, so the strict invariants apply.
   public var isCalm: Bool
   public var isSealed: Bool
-  /// Virtual nanoseconds with faults.
+  /// The duration of the fault phase, in simulated nanoseconds.
   public var span: Int64
-  /// Between two faults, at most.
+  /// The maximum time between two faults.
   public var faultEvery: Int64
-  /// Members come one after the other within so long.
+  /// Members start at random times within this period.
   public var startSpan: Int64
-  /// All know each other from the start: a thousand real joins are 30 million rumours.
+  /// Preloads all member lists, because a thousand real joins would send 30 million updates.
   public var isWarm: Bool
-  /// How many processes are looked at after each step.
+  /// The number of members that are fully checked after each step.
   public var watched: Int
-  /// After the last fault all views are equal within this.
+  /// The time limit for convergence after the last fault.
   public var healingMax: Int64
   public var hasFaults = true
-  /// After a pause sockets are read before timers fire, as the driver does; the other order is for the experiment.
+  /// Whether sockets are read before timers fire after a pause, as in the real driver. The experiment tests both
+  /// orders.
   public var readsFirst = true
   public var swim = SwimConfiguration()
   public var bug: PlantedBug?
@@ -44,7 +45,7 @@ public struct Settings: Sendable {
     return settings
   }
 
-  /// As many members as asked for, in calm or storm as drawn.
+  /// Returns settings for a given cluster size, randomly calm or not.
   static func large(_ members: Int, _ random: inout Random) -> Settings {
     Settings(
       members: members, seatsMax: members + 2, isCalm: random.oneIn(2), isSealed: false,
@@ -52,19 +53,19 @@ public struct Settings: Sendable {
       healingMax: 90 * second)
   }
 
-  /// The longest that a suspicion may last among `count` members (MEMBERSHIP.md).
+  /// Returns the maximum suspicion timeout for `count` members (see `Suspicion`).
   func suspicionMax(among count: Int) -> Int64 {
     let spread = 4 * swim.gossipInterval.nanoseconds * Int64(ceilLog2(count))
     return 6 * max(4 * Self.second, spread)
   }
 
-  /// A crash is known to all: SWIM's bound of the round robin, then the suspicion.
+  /// Returns the bound for detecting a crash: SWIM's round-robin bound plus the suspicion timeout.
   func crashKnownMax(among count: Int) -> Int64 {
     Int64(2 * count - 1) * swim.probePeriod.nanoseconds + suspicionMax(among: count)
   }
 }
 
-/// 0 for 1, 4 for 9 to 16.
+/// Returns ⌈log2 number⌉.
 func ceilLog2(_ number: Int) -> Int {
   number <= 1 ? 0 : Int.bitWidth - (number - 1).leadingZeroBitCount
 }

@@ -1,16 +1,16 @@
-// A whole simulation from one seed: a cluster lives through its story, then has to come to rest.
+// Runs one seeded simulation: a period of faults, after which the cluster must converge.
 import Membership
 import Simulator
 import Wire
 
 public final class MemberSimulation {
-  /// How often everyone is compared with everyone.
+  /// The interval between cluster-wide checks.
   private static let lookEvery: Int64 = 250_000_000
-  /// After all views are equal: nothing happens any more.
+  /// How long views must stay equal after they converge.
   private static let restSpan: Int64 = 15 * Settings.second
-  /// How long the dead are kept.
+  /// How long dead members are retained.
   private static let gone: Int64 = 72 * 3600 * Settings.second
-  /// MEMBERSHIP.md: for the membership alone.
+  /// The budget for a member's idle traffic, in bytes per second.
   private static let idleBytesMax = 300
 
   private let seed: UInt64
@@ -21,8 +21,8 @@ public final class MemberSimulation {
   let story: Story
 
   /// - Parameters:
-  ///   - members: As many as the seed draws if nil.
-  ///   - bug: Put in on purpose, to see whether it is found.
+  ///   - members: The cluster size, or nil for a random one.
+  ///   - bug: A deliberate bug, to check that the simulator detects it.
   public convenience init(seed: UInt64, members: Int? = nil, trace: Trace, bug: PlantedBug? = nil) {
     var random = Random(seed: seed)
     var settings = members.map { Settings.large($0, &random) } ?? Settings.draw(&random)
@@ -54,8 +54,8 @@ public final class MemberSimulation {
     return outcome()
   }
 
-  /// Three days: of five one dies and one leaves, and the others stand still until shortly before both are forgotten,
-  /// so that the days pass in no time.
+  /// Tests the expiry of records after three days. One of five members dies and one leaves. The others are paused until
+  /// shortly before the expiry, which makes the run fast.
   public static func runForgetting(seed: UInt64, trace: Trace) -> Outcome {
     var settings = Settings(
       members: 5, seatsMax: 5, isCalm: true, isSealed: false, span: 0, faultEvery: 0, startSpan: 0,
@@ -76,7 +76,7 @@ public final class MemberSimulation {
     story.end(running[4], isPowerLoss: false, among: running)
     story.leave(running[3])
     advance(by: 20 * Settings.second)
-    // Longer than 3 s, and nobody is there to see it.
+    // The pause exceeds the 3 s limit of a calm run.
     promises.isCalm = false
     let remaining = cluster.running
     for process in remaining { cluster.freeze(process, for: Self.gone - 60 * Settings.second) }
@@ -101,7 +101,7 @@ public final class MemberSimulation {
       traceLines: world.trace.lineCount, lastLines: world.trace.lastLines, counts: promises.counts)
   }
 
-  /// - Parameter isOver: Looked at every quarter of a second.
+  /// - Parameter isOver: Evaluated every 250 ms of simulated time.
   func advance(by span: Int64, until isOver: () -> Bool = { false }) {
     let end = world.now + span
     while world.now < end && world.violation == nil && !isOver() {
@@ -119,7 +119,7 @@ public final class MemberSimulation {
     }
   }
 
-  // MARK: Coming to rest
+  // MARK: Convergence
 
   private func settle() {
     let began = world.now
@@ -135,7 +135,7 @@ public final class MemberSimulation {
     checkRest()
   }
 
-  /// Everyone holds the same records, and for present whoever runs.
+  /// Whether all nodes have the same records, in which exactly the running processes are alive.
   private var areEqual: Bool {
     let running = cluster.running
     guard let first = running.first else { return true }

@@ -1,4 +1,4 @@
-// What befalls the cluster: crashes, restarts, pauses, cuts, bad weather, and an operator who changes things meanwhile.
+// Injects faults and operator actions: crashes, restarts, pauses, partitions, packet loss and key rotation.
 import Membership
 import NIOCore
 import Wire
@@ -9,11 +9,11 @@ final class Story {
   let promises: Promises
   let settings: Settings
   var random: Random
-  /// The same addresses for ever, so that who starts finds somebody.
+  /// The first members keep their addresses and serve as join addresses.
   private let seeds = 3
   var rotation: Rotation?
   private(set) var faults = 0
-  /// When each process paused last.
+  /// When each process was last paused.
   private var pausedAt: [Int: Int64] = [:]
   private var isOver = false
 
@@ -26,7 +26,7 @@ final class Story {
     if settings.isSealed { rotation = Rotation(&random) }
   }
 
-  // MARK: Beginning and end
+  // MARK: Start and end
 
   func begin() {
     for _ in 0..<settings.members { addSeat() }
@@ -61,7 +61,7 @@ final class Story {
     if settings.hasFaults { world.add(.story, after: 2 * Settings.second) }
   }
 
-  /// Every fault ends: from now on things get better.
+  /// Heals all faults and injects no more.
   func end() {
     isOver = true
     world.note("the faults are over")
@@ -78,7 +78,7 @@ final class Story {
     promises.seats[member].process?.isRunning == true
   }
 
-  // MARK: Starting
+  // MARK: Starting processes
 
   func boot(_ member: Int) {
     let seat = promises.seats[member]
@@ -93,7 +93,7 @@ final class Story {
       (seat.disk?.generation ?? 0) + 1, seat.clock.wallMilliseconds(at: world.now))
     let profile = Profile(endpoint: cluster.hosts[seat.host].endpoint, metadata: seat.metadata)
     let keyring = rotation?.keyring(for: member)
-    // As the driver does before it makes a core.
+    // Like the real driver, persist the generation before starting.
     seat.disk = Snapshot(generation: generation, peers: seat.disk?.peers ?? [], keys: [])
     cluster.keysEver = rotation?.all
     let (seed, session) = (random.next(), random.next())
@@ -111,7 +111,7 @@ final class Story {
       .joined, of: member, process.swim.claim, to: others, limit: 12 * Settings.second)
   }
 
-  /// Young ones may still be looking for the others.
+  /// A recently started process may still be joining.
   private func knowsOthers(_ process: Process) -> Bool {
     world.now - process.bornAt > 12 * Settings.second
       && (process.swim.view?.members.count ?? 0) > 1
@@ -144,13 +144,13 @@ final class Story {
     boot(promises.seats.count - 1)
   }
 
-  // MARK: One fault after the other
+  // MARK: Faults
 
   func turn() {
     guard !isOver else { return }
     world.add(.story, after: Int64(random.below(Int(settings.faultEvery))))
     faults += 1
-    // Every fault is a chance for what was promised of those before.
+    // Calm runs use only the faults below 100.
     switch random.below(settings.isCalm ? 100 : 160) {
     case ..<10: crash(isPowerLoss: false)
     case ..<16: crash(isPowerLoss: true)
@@ -178,7 +178,7 @@ final class Story {
     elements.isEmpty ? nil : elements[random.below(elements.count)]
   }
 
-  /// Who runs and reads what comes.
+  /// The processes that are running, not paused and not leaving.
   var awake: [Process] { cluster.running.filter { !$0.isFrozen && $0.leavingAt == nil } }
 
   private func crash(isPowerLoss: Bool) {
@@ -192,7 +192,7 @@ final class Story {
     end(victim, isPowerLoss: isPowerLoss, among: promises.isCalm ? cluster.running : [])
   }
 
-  /// Ends a process without a word, and expects those of `processes` that know it to hear of it before long.
+  /// Crashes a process, and expects those of `processes` that know it to detect the crash in time.
   func end(_ victim: Process, isPowerLoss: Bool, among processes: [Process]) {
     let claim = victim.swim.claim
     cluster.end(victim, isPowerLoss: isPowerLoss)
@@ -253,7 +253,7 @@ final class Story {
   private func pause() {
     let frozen = cluster.running.count { $0.isFrozen }
     guard frozen < max(1, cluster.running.count / 4), let process = pick(awake) else { return }
-    // A pause just after a pause is a longer one.
+    // Back-to-back pauses would exceed the 3 s limit of a calm run.
     if promises.isCalm, let last = pausedAt[process.number], world.now - last < 8 * Settings.second
     {
       return
@@ -303,7 +303,7 @@ final class Story {
     world.note("\(promises.name(from)) and \(promises.name(to)) hear each other badly")
   }
 
-  /// The same id a second time, elsewhere, while the first still runs: one of them has to go.
+  /// Starts a second process with the ID of a running one. One of them must stop.
   private func duplicate() {
     guard let process = pick(awake), process.member >= seeds else { return }
     let seat = promises.seats[process.member]

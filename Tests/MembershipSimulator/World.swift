@@ -1,29 +1,29 @@
-// What everything in one simulation shares: the time, what is due, the trace, the first broken promise.
+// The shared state of a simulation: the clock, the event queue, the trace and the first violation.
 import Membership
 import NIOCore
 import Simulator
 
-/// A promise that did not hold.
+/// A failed invariant check.
 public struct Violation: Sendable {
   public var invariant: String
   public var detail: String
-  /// Virtual seconds since the beginning.
+  /// Simulated seconds since the start.
   public var seconds: Double
 }
 
 enum Happening {
   case wake(Process, Int64)
-  /// It reaches the process at this moment.
+  /// A delayed input reaches a process.
   case input(Process, Input)
-  /// It reaches the host, whoever runs there by then.
+  /// A datagram reaches a host, whichever process runs there by then.
   case datagram(ByteBuffer, from: Int, to: Int)
-  /// ICMP: nobody listens there.
+  /// An ICMP "port unreachable" error arrives.
   case unreachable(Process, Endpoint)
-  /// A connect arrives at its host.
+  /// A connection attempt reaches its host.
   case knock(Connection)
   case established(Connection)
   case connectFailed(Connection, StreamEnd)
-  /// The first item of a direction is due.
+  /// The first queued item in one direction of a connection is due.
   case line(Connection, Int)
   case freeze(Process, Int64)
   case thaw(Process)
@@ -32,7 +32,7 @@ enum Happening {
 }
 
 final class World {
-  /// Nanoseconds since the simulation began.
+  /// Nanoseconds since the start of the simulation.
   private(set) var now: Int64 = 0
   var agenda = Agenda<Happening>()
   let trace: Trace
@@ -44,7 +44,7 @@ final class World {
     agenda.add(happening, at: now + max(0, delay))
   }
 
-  /// The next that happens up to `end`, with time moved there; nil, and time at `end`, if nothing does.
+  /// Advances the clock to the next event and returns it. If none is due by `end`, advances to `end` and returns nil.
   func next(until end: Int64) -> Happening? {
     guard let due = agenda.nextDue, due <= end, let next = agenda.next() else {
       now = max(now, end)

@@ -1,4 +1,4 @@
-// `millrace-member-sim --seed 42 --seeds 1000`: plays simulations from that seed on, and says what came of them.
+// `millrace-member-sim --seed 42 --seeds 1000` runs simulations with consecutive seeds and reports the results.
 import Glibc
 import MembershipSimulator
 import struct Simulator.SeedProgress
@@ -14,7 +14,7 @@ struct Main {
   private var bug: PlantedBug?
   private var isVerbose = false
   private var isForgetting = false
-  /// Where the plot of Lifeguard's experiment goes, if that is what is asked for.
+  /// If set, runs the Lifeguard experiment and writes its plot to this path.
   private var plot: String?
 
   static func main() {
@@ -45,7 +45,7 @@ struct Main {
     }
   }
 
-  /// - Returns: true if no promise was broken.
+  /// - Returns: Whether all invariants held.
   private func run() -> Bool {
     if let plot { return experiment(plot) }
     var progress = SeedProgress(count: count, totals: Counts())
@@ -63,7 +63,7 @@ struct Main {
     return true
   }
 
-  /// Prints the tables; the plot goes to its file.
+  /// Prints the result tables and writes the plot to `path`.
   private func experiment(_ path: String) -> Bool {
     var lifeguard = Lifeguard()
     if let members { lifeguard.members = members }
@@ -78,7 +78,7 @@ struct Main {
     return fclose(file) == 0 && isWritten
   }
 
-  /// Beside the tables.
+  /// Writes to stderr, so that stdout contains only the tables.
   private static func say(_ line: String) {
     var line = line + "\n"
     line.withUTF8 { _ = write(STDERR_FILENO, $0.baseAddress, $0.count) }

@@ -1,9 +1,9 @@
-// Which of two claims holds, and what is told of a member.
+// Tests the precedence of claims and the contents of gossip updates.
 import Membership
 import Testing
 import Wire
 
-/// A member of a name and a claim; what else it says follows from its name.
+/// Returns a member whose profile is derived from its name.
 func member(
   _ name: String, _ status: Status = .alive, generation: UInt64 = 1, incarnation: UInt32 = 0,
   since: Instant = Instant(nanoseconds: 0)
@@ -20,14 +20,14 @@ func profile(of id: MemberID) -> Profile {
 
 func seconds(_ count: Double) -> Instant { Instant(nanoseconds: Int64(count * 1e9)) }
 
-@Suite struct `Of two claims` {
+@Suite struct `Claim precedence` {
   static func any(_ random: inout Random) -> Claim {
     Claim(
       generation: UInt64(random.below(3)), incarnation: UInt32(random.below(3)),
       status: Status.allCases[random.below(4)])
   }
 
-  @Test func `the later life holds, then the later incarnation, then the graver status`() {
+  @Test func `orders by generation, then incarnation, then status`() {
     let ascending = [
       Claim(generation: 1, incarnation: 0, status: .alive),
       Claim(generation: 1, incarnation: 0, status: .suspect),
@@ -43,7 +43,7 @@ func seconds(_ count: Double) -> Instant { Instant(nanoseconds: Int64(count * 1e
   }
 
   @Test(arguments: UInt64(1)...50)
-  func `the greater holds in whatever order and however often they come`(seed: UInt64) {
+  func `merges commutatively, associatively and idempotently`(seed: UInt64) {
     var random = Random(seed: seed)
     for _ in 0..<100 {
       let (one, two, three) = (Self.any(&random), Self.any(&random), Self.any(&random))
@@ -53,26 +53,26 @@ func seconds(_ count: Double) -> Instant { Instant(nanoseconds: Int64(count * 1e
     }
   }
 
-  @Test func `a refutation outdoes what it refutes`() {
+  @Test func `lets a refutation override a suspicion`() {
     let accused = Claim(generation: 4, incarnation: 2, status: .alive).with(.suspect)
     #expect(accused < Claim(generation: 4, incarnation: 3, status: .alive))
     #expect(accused > Claim(generation: 4, incarnation: 2, status: .alive))
   }
 
-  @Test func `only alive and suspect members are of the cluster`() {
+  @Test func `counts only alive and suspect members as present`() {
     #expect(Status.allCases.map(\.isPresent) == [true, true, false, false])
   }
 }
 
-@Suite struct `A rumour` {
-  @Test func `tells of the dead since when they are, rounded down`() {
+@Suite struct `A gossip update` {
+  @Test func `carries a dead member's age, rounded down`() {
     let dead = member("n1", .dead, since: seconds(10))
     #expect(dead.rumour(at: seconds(73.9)).ageSeconds == 63)
     #expect(dead.rumour(at: seconds(9)).ageSeconds == 0)
     #expect(member("n1", .alive, since: seconds(10)).rumour(at: seconds(73)).ageSeconds == 0)
   }
 
-  @Test func `of a suspicion tells who accuses, of the incarnation that the accuser knew`() {
+  @Test func `carries the accuser and the incarnation of a suspicion`() {
     let known = member("n1", incarnation: 5)
     let rumour = known.suspicion(by: MemberID("n2")!, isRefused: true)
     #expect(rumour.claim == known.claim.with(.suspect))

@@ -1,11 +1,11 @@
-// How long to wait, whom to ask next, how long to suspect, and who looks again.
+// Tests ping timeouts, local health, probe order, suspicion timeouts and ring neighbours.
 import Testing
 import Wire
 
 @testable import Membership
 
-@Suite struct `The round trip's timeout` {
-  @Test func `is the longest until something is known`() {
+@Suite struct `The ping timeout` {
+  @Test func `is the maximum before the first sample`() {
     #expect(RoundTrip().timeout == .milliseconds(250))
     #expect(RoundTrip().estimate == nil)
   }
@@ -33,7 +33,7 @@ import Wire
 }
 
 @Suite struct `Local health` {
-  @Test func `worsens by what is missed and recovers by successes`() {
+  @Test func `worsens on failures and recovers on successes`() {
     var health = LocalHealth()
     #expect(health.multiplier == 1)
     for sign in [LocalHealth.Sign.missedAck, .refuted, .stalled, .missedNacks(2)] {
@@ -65,9 +65,9 @@ import Wire
 
 @Suite struct `A probe schedule` {
   @Test(arguments: UInt64(1)...20)
-  func `asks everyone once a round, each round in another order`(seed: UInt64) {
+  func `probes every member once per round, in a new order each round`(seed: UInt64) {
     var random = Random(seed: seed)
-    let roster = `A roster`.roster(of: 40)
+    let roster = `A member list`.roster(of: 40)
     var schedule = ProbeSchedule()
     var rounds: [[String]] = []
     for _ in 0..<5 {
@@ -80,9 +80,9 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...20)
-  func `asks whoever came or came back within the round, and nobody who is gone`(seed: UInt64) {
+  func `probes new members within the bound and skips departed ones`(seed: UInt64) {
     var random = Random(seed: seed)
-    var roster = `A roster`.roster(of: 20)
+    var roster = `A member list`.roster(of: 20)
     var schedule = ProbeSchedule()
     var lastAsked: [MemberID: Int] = [:]
     var cameAt: [MemberID: Int] = [:]
@@ -117,11 +117,11 @@ import Wire
     }
   }
 
-  @Test func `puts one that comes at any place of the round`() {
+  @Test func `inserts a new member at a uniformly random position`() {
     var random = Random(seed: 5)
     var places = [Int](repeating: 0, count: 10)
     for _ in 0..<5000 {
-      var roster = `A roster`.roster(of: 10)
+      var roster = `A member list`.roster(of: 10)
       var schedule = ProbeSchedule()
       _ = schedule.next(in: roster, random: &random)
       _ = roster.merge(member("late").rumour(at: seconds(0)), at: seconds(0))
@@ -132,7 +132,7 @@ import Wire
     #expect(places.allSatisfy { 400...600 ~= $0 })
   }
 
-  @Test func `has nobody to ask when one is alone`() {
+  @Test func `is empty for a single node`() {
     var random = Random(seed: 5)
     var schedule = ProbeSchedule()
     #expect(schedule.next(in: Roster(own: member("own")), random: &random) == nil)
@@ -147,7 +147,7 @@ import Wire
       isRefused: refused)
   }
 
-  @Test func `lasts as Lifeguard's formula says`() {
+  @Test func `follows Lifeguard's formula`() {
     var three = suspicion(3)
     #expect(three.timeout == .seconds(24))
     // 24 − 20 · log 2 / log 4, 24 − 20 · log 3 / log 4.
@@ -171,13 +171,13 @@ import Wire
     #expect(suspicion.timeout == .seconds(24))
   }
 
-  @Test func `is short when two saw it refused, not when one did`() {
+  @Test func `is shortened by two refusals but not by one`() {
     var suspicion = suspicion(3, refused: true)
     #expect(suspicion.confirm(by: "a0".id, isRefused: true) == false)
     #expect(suspicion.timeout == .seconds(24))
     for accuser in ["a1", "a2", "a3"] { suspicion.confirm(by: accuser.id, isRefused: false) }
     #expect(suspicion.timeout == .seconds(4))
-    // Known as an accuser, and all that are needed are there: that it saw a refusal is news all the same.
+    // A refusal adds information even if the accuser is known and no more confirmations are needed.
     #expect(suspicion.confirm(by: "a2".id, isRefused: true) == true)
     #expect(suspicion.isRefusedByTwo)
     #expect(suspicion.deadline == seconds(100) + .milliseconds(500))
@@ -186,7 +186,7 @@ import Wire
 
   @Test(arguments: UInt64(1)...40)
   func
-    `ends alike in whatever order accusers came, never before its least time nor later by one more`(
+    `ignores the order of accusers, respects its minimum and never grows`(
       seed: UInt64
     )
   {
@@ -208,13 +208,13 @@ import Wire
     #expect(one.deadline == two.deadline)
   }
 
-  @Test func `does not run on while the node is stopped`() {
+  @Test func `is postponed by a stall`() {
     var suspicion = suspicion(0)
     suspicion.shift(by: .seconds(3))
     #expect(suspicion.deadline == seconds(107))
   }
 
-  @Test func `of a silent member is at least 4 s, and longer in clusters of more than 1,024`() {
+  @Test func `lasts at least 4 s for a silent member, and longer above 1,024 members`() {
     let interval = Duration.milliseconds(100)
     for (members, least) in [(1, 4000), (2, 4000), (1024, 4000), (1025, 4400), (10_000, 5600)] {
       #expect(Suspicion.min(members: members, gossipInterval: interval) == .milliseconds(least))
@@ -229,8 +229,8 @@ import Wire
   }
 }
 
-@Suite struct `Those who watch a member` {
-  /// A roster of each of `count` members, all knowing all, in different orders.
+@Suite struct `Neighbour selection` {
+  /// Returns each member's complete member list, built in a random order.
   func rosters(_ count: Int, _ random: inout Random, dead: Set<Int> = []) -> [Roster] {
     (0..<count).map { own in
       var roster = Roster(own: member("n\(own)"))
@@ -243,7 +243,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...10)
-  func `are the three before it on the ring, as all agree`(seed: UInt64) {
+  func `gives each member its three ring predecessors as monitors`(seed: UInt64) {
     var random = Random(seed: seed)
     let rosters = rosters(20, &random, dead: [3, 4])
     var watchers: [String: Int] = [:]
@@ -259,7 +259,7 @@ import Wire
     #expect(watchers.values.allSatisfy { $0 == 3 })
   }
 
-  @Test func `are all others of a small cluster`() {
+  @Test func `uses all other members in a small cluster`() {
     var random = Random(seed: 1)
     for count in 1...4 {
       for roster in rosters(count, &random) {
@@ -269,7 +269,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...10)
-  func `once it is suspected are chosen alike by all, itself and the dead not among them`(
+  func `picks the same confirmers on all nodes, excluding the suspect and dead members`(
     seed: UInt64
   ) {
     var random = Random(seed: seed)
@@ -279,7 +279,7 @@ import Wire
       let choices = rosters.filter { $0.own.status == .alive }.map { roster in
         Successors.confirmers(of: roster["n\(suspect)".id]!, 5, among: roster).map(\.id)
       }
-      // n1 and n2 hold themselves for alive; the others agree.
+      // n1 and n2 consider themselves alive, so only the other nodes must agree.
       let others = choices.dropFirst(3).map { $0 }
       #expect(Set(others).count == 1)
       #expect(Set(others[0]).count == 5)
@@ -289,13 +289,13 @@ import Wire
     #expect(chosen.count > 20)
   }
 
-  @Test func `are others when it is suspected again`() {
-    let roster = `A roster`.roster(of: 30)
+  @Test func `picks different confirmers for each incarnation`() {
+    let roster = `A member list`.roster(of: 30)
     let sets = (0..<10).map { incarnation in
       Set(Successors.confirmers(of: member("n1", incarnation: incarnation), 5, among: roster))
     }
     #expect(Set(sets).count > 5)
-    // Whether it is already held for suspect changes nothing.
+    // The member's current status does not affect the selection.
     let one = Successors.confirmers(of: member("n1"), 5, among: roster)
     #expect(Successors.confirmers(of: member("n1", .suspect), 5, among: roster) == one)
   }

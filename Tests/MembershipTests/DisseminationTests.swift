@@ -1,11 +1,11 @@
-// The rumours that are still to be told.
+// Tests the queue of gossip updates.
 import Testing
 import Wire
 
 @testable import Membership
 
-@Suite struct `The queue of rumours` {
-  /// Bytes that tell which rumour they are, so that packets can be read.
+@Suite struct `The gossip queue` {
+  /// A readable stand-in for the real encoding.
   static func encoded(_ rumour: Rumour, bytes: Int = 40) -> [UInt8] {
     let text = "\(rumour.id) \(rumour.claim)" + (rumour.accuser.map { " \($0)" } ?? "")
     return Array(text.utf8) + [UInt8](repeating: 0, count: max(0, bytes - text.utf8.count))
@@ -38,7 +38,7 @@ import Wire
     member(name).suspicion(by: accuser.id, isRefused: isRefused)
   }
 
-  @Test func `tells each rumour 3·⌈log2(N + 1)⌉ times, at least 8, and then no more`() {
+  @Test func `sends each update 3·⌈log2(N + 1)⌉ times, and at least 8 times`() {
     for (members, limit) in [(1, 8), (3, 8), (7, 9), (8, 12), (100, 21), (1000, 30), (1 << 40, 63)]
     {
       var queue = Self.queue(members: members, [Self.alive("n1")])
@@ -49,7 +49,7 @@ import Wire
     }
   }
 
-  @Test func `tells what was told least first, and of those what waits longest`() {
+  @Test func `orders updates by send count and then by age`() {
     var queue = Self.queue(members: 5, [Self.alive("n1"), Self.alive("n2"), Self.alive("n3")])
     #expect(Self.packet(of: &queue, bytesMax: 80) == ["n1 alive 1.0", "n2 alive 1.0"])
     #expect(Self.packet(of: &queue, bytesMax: 80) == ["n3 alive 1.0", "n1 alive 1.0"])
@@ -60,7 +60,7 @@ import Wire
       Self.packet(of: &queue) == ["n2 alive 1.0", "n3 alive 1.0", "n4 alive 1.0", "n1 alive 1.0"])
   }
 
-  @Test func `tells a receiver first what concerns it`() {
+  @Test func `sends updates about the receiver first`() {
     var queue = Self.queue(members: 5, (1...9).map { Self.alive("n\($0)") })
     let suspicion = Self.suspicion("n0", by: "n1")
     queue.enqueue(suspicion, encoded: Self.encoded(suspicion))
@@ -70,7 +70,7 @@ import Wire
     #expect(!Self.packet(of: &queue, bytesMax: 80, for: "n5").contains("n0 suspect 1.0 n1"))
   }
 
-  @Test func `holds the newest claim about a member only`() {
+  @Test func `keeps only the newest claim about a member`() {
     var queue = Self.queue(members: 5, [Self.alive("n1"), Self.suspicion("n1", by: "n2")])
     #expect(Self.packet(of: &queue) == ["n1 suspect 1.0 n2"])
     for rumour in [
@@ -82,7 +82,7 @@ import Wire
     #expect(queue.count == 1)
   }
 
-  @Test func `does not begin anew when it is given the same again`() {
+  @Test func `does not reset the send count for a duplicate`() {
     var queue = Dissemination(members: 5)
     for _ in 0..<queue.limit {
       let rumour = Self.alive("n1")
@@ -92,12 +92,12 @@ import Wire
     #expect(queue.isEmpty)
   }
 
-  @Test func `holds the accusations of four, each once`() {
+  @Test func `keeps suspicions from four distinct accusers`() {
     let accusers = ["n2", "n3", "n2", "n4", "n5", "n6", "n3"]
     var queue = Self.queue(members: 9, accusers.map { Self.suspicion("n1", by: $0) })
     #expect(queue.count == 4)
     #expect(Self.packet(of: &queue) == ["n2", "n3", "n4", "n5"].map { "n1 suspect 1.0 \($0)" })
-    // An accuser who has since seen it refused says more than before.
+    // A known accuser that now reports a refusal adds information.
     let refused = Self.suspicion("n1", by: "n3", isRefused: true)
     queue.enqueue(refused, encoded: Self.encoded(refused))
     #expect(queue.count == 4)
@@ -106,7 +106,7 @@ import Wire
     #expect(queue.count == 1)
   }
 
-  @Test func `fills a packet with what fits, passing over what does not`() {
+  @Test func `skips updates that do not fit into the packet`() {
     var queue = Dissemination(members: 5)
     for (name, bytes) in [("n1", 700), ("n2", 700), ("n3", 400), ("n4", 200), ("n5", 100)] {
       let rumour = Self.alive(name)
@@ -117,7 +117,7 @@ import Wire
     #expect(Self.packet(of: &queue, bytesMax: 99) == [])
   }
 
-  @Test func `lets what was told most give way when it is full`() {
+  @Test func `evicts the most-sent update when full`() {
     var queue = Self.queue(members: 5, (0..<Dissemination.entriesMax).map { Self.alive("n\($0)") })
     #expect(
       Self.packet(of: &queue, bytesMax: 120) == ["n0 alive 1.0", "n1 alive 1.0", "n2 alive 1.0"])
@@ -128,7 +128,7 @@ import Wire
     #expect(Self.packet(of: &queue, bytesMax: 40, for: "n1") == ["n1 alive 1.0"])
   }
 
-  @Test func `drops what is told of one that is forgotten`() {
+  @Test func `drops the updates about a removed member`() {
     var queue = Self.queue(
       members: 5,
       [Self.alive("n1"), Self.suspicion("n2", by: "n3"), Self.suspicion("n2", by: "n4")])
@@ -136,7 +136,7 @@ import Wire
     #expect(Self.packet(of: &queue) == ["n1 alive 1.0"])
   }
 
-  @Test func `tells less often in a cluster that shrank`() {
+  @Test func `lowers the send limit when the cluster shrinks`() {
     var queue = Self.queue(members: 1000, [Self.alive("n1")])
     for _ in 0..<20 { #expect(Self.packet(of: &queue).count == 1) }
     let news = Self.alive("n2")
@@ -148,7 +148,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...40)
-  func `tells everything within its bounds, whatever happens`(seed: UInt64) {
+  func `stays bounded and drains under random operations`(seed: UInt64) {
     var random = Random(seed: seed)
     var queue = Dissemination(members: 30)
     var told: [String: Int] = [:]
@@ -167,10 +167,10 @@ import Wire
         #expect(packet.count <= count)
         for text in packet { told[text, default: 0] += 1 }
       }
-      // One claim a member, in four voices.
+      // Each member has one claim, with up to four accusers.
       #expect(queue.count <= 8 * Dissemination.accusersMax)
     }
-    // What is left goes out to the end, and of each member one claim.
+    // The queue drains completely, with one claim per member.
     var claims: [Substring: Substring] = [:]
     while !queue.isEmpty {
       let packet = Self.packet(of: &queue, bytesMax: 200)

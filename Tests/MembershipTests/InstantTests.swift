@@ -1,9 +1,9 @@
-// Moments and the durations between them.
+// Tests arithmetic on instants.
 import Membership
 import Testing
 
 @Suite struct `An instant` {
-  @Test func `moves by durations, either way`() {
+  @Test func `supports adding and subtracting durations`() {
     let start = Instant(nanoseconds: 5)
     #expect(start + .seconds(2) == Instant(nanoseconds: 2_000_000_005))
     #expect(start + .seconds(2) - .seconds(2) == start)

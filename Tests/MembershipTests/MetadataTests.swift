@@ -1,11 +1,11 @@
-// What members tell of themselves, as pairs and as bytes.
+// Tests member metadata and its encoding.
 import Membership
 import NIOCore
 import Testing
 import Wire
 
-@Suite struct `What a member tells` {
-  @Test func `holds pairs by name, in whatever order they came`() throws {
+@Suite struct `Member metadata` {
+  @Test func `sorts its pairs by name`() throws {
     let metadata = try Metadata(pairs: [("zone", "b"), ("gateway", "10.0.0.7:8420"), ("load", "")])
     #expect(metadata.pairs.map(\.name) == ["gateway", "load", "zone"])
     #expect(metadata["gateway"] == "10.0.0.7:8420")
@@ -15,20 +15,20 @@ import Wire
     #expect(Metadata().isEmpty && Metadata().pairs.isEmpty)
   }
 
-  @Test func `is written as an object of JSON`() throws {
+  @Test func `is written as a JSON object`() throws {
     var buffer = ByteBuffer()
     try Metadata(pairs: [("zone", "\"b\"\n"), ("a", "é")]).writeJSON(into: &buffer)
     Metadata().writeJSON(into: &buffer)
     #expect(String(buffer: buffer) == #"{"a":"é","zone":"\"b\"\n"}{}"#)
   }
 
-  @Test func `refuses names that are none, names said twice, and more than 512 bytes`() throws {
+  @Test func `rejects invalid names, duplicate names and more than 512 bytes`() throws {
     #expect(throws: MetadataError.invalidName("a b")) { try Metadata(pairs: [("a b", "")]) }
     #expect(throws: MetadataError.invalidName("")) { try Metadata(pairs: [("", "x")]) }
     #expect(throws: MetadataError.repeatedName("a")) {
       try Metadata(pairs: [("a", "1"), ("b", "2"), ("a", "1")])
     }
-    // A length of one byte, a name of one, a length of two.
+    // The overhead is one byte for the name's length, one for the name and two for the value's length.
     let full = String(repeating: "v", count: 508)
     #expect(try Metadata(pairs: [("a", full)]).encoded.count == 512)
     #expect(throws: MetadataError.tooLarge(bytes: 513, bytesMax: 512)) {
@@ -37,7 +37,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...40)
-  func `is read back from its bytes, and from no others`(seed: UInt64) throws {
+  func `decodes only from its canonical encoding`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let names = (0..<random.below(12)).map { "n\($0)" }
     let metadata = try Metadata(
@@ -53,7 +53,7 @@ import Wire
         default: bytes.insert(UInt8(random.below(256)), at: random.below(bytes.count + 1))
         }
       }
-      // What is taken has one form.
+      // Every accepted encoding is canonical.
       guard let read = bytes.withUnsafeBytes({ Metadata(encoded: $0) }) else { continue }
       #expect(read.encoded == bytes)
       #expect(try Metadata(pairs: read.pairs).encoded == bytes)
@@ -65,7 +65,7 @@ import Wire
     [1, 0x62, 0, 1, 0x61, 0],
     [1, 0x61, 0, 1, 0x61, 0], [0x81, 0, 0x61, 0], [1, 0x61, 0, 0],
   ])
-  func `is refused when it is cut, out of order, twice said or no text`(bytes: [UInt8]) {
+  func `rejects truncated, unsorted, duplicate and non-UTF-8 input`(bytes: [UInt8]) {
     #expect(bytes.withUnsafeBytes { Metadata(encoded: $0) } == nil)
   }
 }

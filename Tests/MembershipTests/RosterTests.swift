@@ -1,16 +1,16 @@
-// All that a node knows of the members.
+// Tests the member list and its hash index.
 import Testing
 import Wire
 
 @testable import Membership
 
-@Suite struct `A roster` {
+@Suite struct `A member list` {
   static let names = (0..<30).map { "n\($0)" }
 
-  /// Any rumour about one of a few members; the profile follows from generation and incarnation, as owners have it.
+  /// Returns a random update about one of a few members.
   static func rumour(_ random: inout Random) -> Rumour {
     let id = MemberID(names[random.below(12)])!
-    let claim = `Of two claims`.any(&random)
+    let claim = `Claim precedence`.any(&random)
     let host =
       UInt32(random.oneIn(2) ? 1 : id.place % 100 + claim.generation * 1000) + claim.incarnation
     return Rumour(
@@ -27,7 +27,7 @@ import Wire
     return roster
   }
 
-  @Test func `holds its own record, and tells what is new by a rumour`() {
+  @Test func `contains the local member and reports the change from each update`() {
     var roster = Roster(own: member("own"))
     let joined = roster.merge(member("n1").rumour(at: seconds(3)), at: seconds(3))
     #expect(joined?.before == nil)
@@ -43,7 +43,7 @@ import Wire
     #expect(roster.count(.suspect) == 1)
   }
 
-  @Test func `has nothing said of itself by others`() {
+  @Test func `ignores updates about the local member`() {
     var random = Random(seed: 1)
     var roster = Roster(own: member("own"))
     #expect(
@@ -56,7 +56,7 @@ import Wire
     #expect(roster.draw(5, from: .left, random: &random).isEmpty)
   }
 
-  @Test func `knows since when a status holds, whatever else a member tells`() {
+  @Test func `tracks when each status began`() {
     var roster = Roster(own: member("own"))
     for (incarnation, status, at, since) in [
       (1, Status.alive, 10.0, 10.0), (2, .alive, 20, 10), (2, .suspect, 30, 30),
@@ -65,7 +65,7 @@ import Wire
       let rumour = member("n1", status, incarnation: incarnation).rumour(at: seconds(at))
       #expect(roster.merge(rumour, at: seconds(at))?.after.since == seconds(since))
     }
-    // Alive in a new life: that began now.
+    // A new generation resets `since`.
     let reborn = member("n1", generation: 2).rumour(at: seconds(50))
     #expect(roster.merge(reborn, at: seconds(50))?.after.since == seconds(50))
     let gone = member("n1", .dead, generation: 2, since: seconds(0)).rumour(at: seconds(45))
@@ -73,7 +73,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...60)
-  func `is the same in whatever order and however often rumours came`(seed: UInt64) {
+  func `does not depend on the order or duplication of updates`(seed: UInt64) {
     var random = Random(seed: seed)
     let rumours = (0..<60).map { _ in Self.rumour(&random) }
     let repeated = rumours + (0..<30).map { _ in rumours[random.below(60)] }
@@ -85,17 +85,17 @@ import Wire
     for member in one.members {
       let other = two[member.id]
       #expect(other?.claim == member.claim)
-      // Since when a present one is so may differ by what came between; the end of a gone one may not.
+      // `since` may depend on the order for present members, but not for dead or left ones.
       if !member.status.isPresent { #expect(other?.since == member.since) }
     }
-    // And each holds the greatest claim that was made.
+    // Each record holds the greatest claim.
     for id in Set(rumours.map(\.id)) {
       #expect(one[id]?.claim == rumours.filter { $0.id == id }.map(\.claim).max())
     }
   }
 
   @Test(arguments: UInt64(1)...30)
-  func `keeps counts, lists, look-ups and digest true through all that happens`(seed: UInt64) {
+  func `matches a model under random operations`(seed: UInt64) {
     var random = Random(seed: seed)
     var roster = Roster(own: member("own"))
     var model: [MemberID: Member] = ["own".id: roster.own]
@@ -145,7 +145,7 @@ import Wire
     #expect(fresh.digest == roster.digest)
   }
 
-  @Test func `tells by its digest that it lacks anything, and in which part`() {
+  @Test func `changes one digest bucket when a record changes`() {
     let roster = Self.roster(of: 200)
     for member in Array(roster.others(.present)) {
       var other = roster
@@ -165,7 +165,7 @@ import Wire
     #expect(roster.digest.hash == 0xedd47259e1f6f9e0)
   }
 
-  @Test func `draws different members, all equally often, and not the excepted one`() {
+  @Test func `samples distinct members uniformly and skips the excluded one`() {
     var random = Random(seed: 7)
     let roster = Self.roster(of: 10)
     var drawn: [MemberID: Int] = [:]
@@ -174,13 +174,13 @@ import Wire
       #expect(Set(three.map(\.id)).count == 3)
       for member in three { drawn[member.id, default: 0] += 1 }
     }
-    // 3000 each; its deviation is 45.
+    // The expected count is 3000, with a standard deviation of 45.
     #expect(drawn.count == 9)
     #expect(drawn.values.allSatisfy { 2750...3250 ~= $0 })
     #expect(drawn["n4".id] == nil && drawn["own".id] == nil)
   }
 
-  @Test func `draws as many as there are`() {
+  @Test func `samples at most the available members`() {
     var random = Random(seed: 7)
     let roster = Self.roster(of: 2)
     #expect(Set(roster.draw(9, from: .present, random: &random).map(\.id.text)) == ["n0", "n1"])
@@ -191,7 +191,7 @@ import Wire
   }
 
   @Test
-  func `remembers the gone for 72 hours from when they went, and takes no older word of them`() {
+  func `retains departed members for 72 hours and ignores older updates`() {
     var roster = Roster(own: member("own"))
     let hour = 3600.0
     let dead = member("n1", .dead, since: seconds(0)).rumour(at: seconds(70 * hour))
@@ -208,7 +208,7 @@ import Wire
     #expect(roster.count == 1)
   }
 
-  @Test func `takes the oldest age that it hears of one that is gone`() {
+  @Test func `keeps the oldest reported age of a departed member`() {
     var roster = Roster(own: member("own"))
     let dead = member("n1", .dead, since: seconds(0))
     _ = roster.merge(dead.rumour(at: seconds(10)), at: seconds(500))
@@ -219,16 +219,16 @@ import Wire
     #expect(roster.nextExpiry == seconds(488) + Roster.memory)
   }
 
-  @Test func `has room for 20,000 and says how many it refused`() {
+  @Test func `holds 20,000 members and counts rejections`() {
     var roster = Self.roster(of: Roster.membersMax - 1)
     #expect(roster.merge(member("last").rumour(at: seconds(0)), at: seconds(0)) == nil)
     #expect(roster.count == Roster.membersMax)
     #expect(roster.refusedCount == 1)
-    // Those that are known are heard of as before.
+    // Updates about known members are still accepted.
     #expect(roster.merge(member("n5", .dead).rumour(at: seconds(0)), at: seconds(0)) != nil)
   }
 
-  @Test func `forgets the longest gone for one that comes when it is full`() {
+  @Test func `evicts the oldest departed members when full`() {
     var roster = Self.roster(of: Roster.membersMax - 1)
     for number in 0..<32 {
       let status: Status = number % 2 == 0 ? .dead : .left
@@ -237,7 +237,7 @@ import Wire
     }
     #expect(roster.merge(member("dead", .dead).rumour(at: seconds(0)), at: seconds(200)) == nil)
     #expect(roster.merge(member("new").rumour(at: seconds(0)), at: seconds(200)) != nil)
-    // Of 32, three.
+    // Three of the 32 records are evicted.
     #expect(["n31", "n30", "n29"].allSatisfy { roster[$0.id] == nil })
     #expect(roster["n28".id]?.status == .dead)
     #expect(roster["new".id]?.status == .alive)
@@ -246,8 +246,8 @@ import Wire
     #expect(roster.refusedCount == 1)
   }
 
-  @Test func `takes no more than 120 bytes for a record`() {
-    // The record, its place in a list both ways, and two cells of tables at three eighths at least.
+  @Test func `uses at most 120 bytes per record`() {
+    // This counts the record and its two list indexes. The two hash tables use the remaining bytes.
     let bytes = MemoryLayout<Member?>.stride + 2 * MemoryLayout<Int32>.stride
     #expect(bytes <= 96)
   }
@@ -257,9 +257,9 @@ extension String {
   var id: MemberID { MemberID(self)! }
 }
 
-@Suite struct `A table of slots` {
+@Suite struct `A slot table` {
   @Test(arguments: UInt64(1)...20)
-  func `finds what was put in and not taken out, hashes alike or not`(seed: UInt64) {
+  func `matches a model, including hash collisions`(seed: UInt64) {
     var random = Random(seed: seed)
     var table = SlotTable()
     var model: [[Int]] = Array(repeating: [], count: 8)

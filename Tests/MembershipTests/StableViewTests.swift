@@ -1,4 +1,4 @@
-// When views are told.
+// Tests when views are published.
 import Membership
 import Testing
 import Wire
@@ -8,7 +8,7 @@ import Wire
 
   static func pairs(_ names: [String]) -> [Pair] { names.map { (MemberID($0)!, 1) } }
 
-  /// A node that has published its first view, of itself, at 0 s.
+  /// Returns a node that published its first view, containing only itself, at 0 s.
   static func settled() -> StableView {
     var view = StableView(isJoining: false, at: seconds(0))
     #expect(view.publish(pairs(["n0"]), at: seconds(0)) != nil)
@@ -16,13 +16,13 @@ import Wire
     return view
   }
 
-  @Test func `of a node alone is told at once`() {
+  @Test func `is published immediately on a node without peers`() {
     var view = StableView(isJoining: false, at: seconds(5))
     #expect(view.deadline == seconds(5))
     #expect(view.publish(Self.pairs(["n0"]), at: seconds(5))?.members.map(\.text) == ["n0"])
   }
 
-  @Test func `of a node that joins waits for the first exchange`() {
+  @Test func `waits for the first sync on a joining node`() {
     var view = StableView(isJoining: true, at: seconds(0))
     #expect(view.deadline == seconds(10))
     #expect(view.publish(Self.pairs(["n0"]), at: seconds(2)) == nil)
@@ -32,16 +32,16 @@ import Wire
     #expect(view.publish(Self.pairs(["n0", "n1"]), at: seconds(2.3))?.members.count == 2)
   }
 
-  @Test func `of a node that reaches nobody is told after ten seconds`() {
+  @Test func `is published after ten seconds if no peer is reachable`() {
     var view = StableView(isJoining: true, at: seconds(0))
     #expect(view.publish(Self.pairs(["n0"]), at: seconds(9.9)) == nil)
     #expect(view.publish(Self.pairs(["n0"]), at: seconds(10)) != nil)
-    // From now on it is a node like any other.
+    // The node no longer counts as joining.
     view.changed(at: seconds(20))
     #expect(view.deadline == seconds(20.3))
   }
 
-  @Test func `tells of changes that come together once`() {
+  @Test func `combines changes that occur together`() {
     var view = Self.settled()
     for at in [5, 5.1, 5.35] { view.changed(at: seconds(at)) }
     #expect(view.publish(Self.pairs(["n0", "n1"]), at: seconds(5.6)) == nil)
@@ -52,7 +52,7 @@ import Wire
     #expect(view.publish(Self.pairs(["n0"]), at: seconds(60)) == nil)
   }
 
-  @Test func `waits while somebody is suspect`() {
+  @Test func `waits while a member is suspect`() {
     var view = Self.settled()
     view.suspects(count: 1)
     #expect(view.deadline == nil)
@@ -60,12 +60,12 @@ import Wire
     #expect(view.deadline == seconds(15))
     #expect(view.publish(Self.pairs(["n0", "n1"]), at: seconds(14)) == nil)
     view.suspects(count: 0)
-    // Refuted: what changed has long settled.
+    // After the refutation, the quiet period has already passed.
     #expect(view.deadline == seconds(5.3))
     #expect(view.publish(Self.pairs(["n0", "n1"]), at: seconds(14)) != nil)
   }
 
-  @Test func `waits no longer than ten seconds, for those who are suspect or for quiet`() {
+  @Test func `waits at most ten seconds despite suspects or changes`() {
     var view = Self.settled()
     view.changed(at: seconds(5))
     view.suspects(count: 2)
@@ -79,7 +79,7 @@ import Wire
     #expect(view.publish(Self.pairs(["n0"]), at: seconds(30)) != nil)
   }
 
-  @Test func `is not told again when all is as before`() {
+  @Test func `is not published again if unchanged`() {
     var view = Self.settled()
     view.changed(at: seconds(5))
     view.changed(at: seconds(5.1))
@@ -89,7 +89,7 @@ import Wire
     #expect(view.publish([(MemberID("n0")!, 2)] as [Pair], at: seconds(8)) != nil)
   }
 
-  @Test func `does not grow old while the node is stopped`() {
+  @Test func `is postponed by a stall`() {
     var view = Self.settled()
     view.changed(at: seconds(5))
     view.shift(by: .seconds(3))
@@ -97,7 +97,7 @@ import Wire
   }
 
   @Test(arguments: UInt64(1)...40)
-  func `is told within ten seconds of a change, and never twice`(seed: UInt64) {
+  func `is published within ten seconds of a change, and never twice`(seed: UInt64) {
     var random = Random(seed: seed)
     var view = StableView(isJoining: random.oneIn(2), at: seconds(0))
     var members = ["n0"]

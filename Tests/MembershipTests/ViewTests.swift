@@ -1,4 +1,4 @@
-// Names of views.
+// Tests view IDs.
 import Membership
 import Testing
 import Wire
@@ -8,13 +8,13 @@ import Wire
     (MemberID("n\($0)")!, UInt64($0) * 7)
   }
 
-  @Test func `is the same in whatever order its members came`() {
+  @Test func `does not depend on the order of its members`() {
     let view = View(members: Self.members)
     #expect(View(members: Self.members.reversed()) == view)
     #expect(view.members == Self.members.map(\.id).sorted())
   }
 
-  @Test func `is another when a member is gone, is new, or lives anew`() {
+  @Test func `changes when a member leaves, joins or restarts`() {
     var ids: Set<UInt64> = [
       View(members: Self.members).id, View(members: Self.members.prefix(0)).id,
     ]
@@ -28,7 +28,7 @@ import Wire
     #expect(ids.count == 102)
   }
 
-  @Test func `has the same id on every machine and in every version`() {
+  @Test func `has the same ID on every machine and in every version`() {
     let members: [(id: MemberID, generation: UInt64)] = [
       (MemberID("n1")!, 1_700_000_000_000), (MemberID("n2")!, 3),
     ]

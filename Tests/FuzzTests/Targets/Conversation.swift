@@ -1,17 +1,17 @@
-// A connection of the transport without a socket, and a handler that answers in every way there is.
+// An HTTP connection without a socket, with a handler that uses every kind of response.
 import Logging
 import NIOCore
 import NIOEmbedded
 
 @testable import Gateway
 
-/// One connection, from its first byte until the peer is gone; afterwards nothing of it may be left.
+/// Runs one connection from its first byte to its close, and checks that it leaks nothing.
 final class Conversation {
-  /// What the handler was asked: method, path and body.
+  /// The method, path and body of each request that reached the handler.
   private(set) var seen: [String] = []
   private let loop = EmbeddedEventLoop()
   private var state: LoopState!
-  /// Answers that come when all input has been read.
+  /// Responses that are deferred until all input has been read.
   private var later: [() -> Void] = []
   private weak var connection: Connection?
 
@@ -26,14 +26,14 @@ final class Conversation {
       handle: { [unowned self] in handle($0) })
   }
 
-  /// The date that its answers carry.
+  /// The `Date` header of the responses.
   var date: String { state.dateText }
 
-  /// Gives the pieces, ends the peer's side, then closes. Returns what the peer heard, but for 100 Continue: whether a
-  /// body must be asked for depends on whether it is there.
+  /// Sends the chunks, half-closes and then closes. Returns the output without any 100 Continue, because that response
+  /// depends on whether the body has already arrived.
   func run(_ pieces: [[UInt8]]) -> [UInt8] {
     var output = converse(pieces)
-    // The connection may go only when its channel has.
+    // The connection is released only after its channel.
     loop.run()
     check(connection == nil, "a connection is left over")
     check(state.connections.isEmpty, "a connection is still listed")

@@ -1,8 +1,8 @@
-// Frames and cursors: no bytes lead the readers astray, with bad checksums or with good ones.
+// Fuzzes the frame and cursor decoders, with both invalid and valid checksums.
 import NIOCore
 import Wire
 
-/// The first byte says how: 0 leaves the checksums as they are, 1 makes them good, 2 makes them good and reads a run.
+/// The first byte selects a mode: 0 keeps the checksums, 1 repairs them, and 2 also reads two concatenated frames.
 func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
   guard let mode = bytes.first else { return }
   var frame = Array(bytes.dropFirst())
@@ -16,7 +16,7 @@ func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
     checkCopy(of: whole)
   }
   var chunk = FrameChunk(emptyAt: .zero)
-  // Twice the same: the second frame's place is wrong, or the run is cut off.
+  // In the doubled input, the second frame has the wrong offset or is truncated.
   for run in mode % 4 == 2 ? [buffer, ByteBuffer(bytes: frame + frame)] : [buffer] {
     if let taken = try? chunk.append(checking: run) {
       check(taken <= run.readableBytes, "no more is taken than there is")
@@ -25,7 +25,7 @@ func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// The records of a frame, under another stamp, are a frame that is as good.
+/// Checks that copying the records with other producer metadata yields a valid frame.
 private func checkCopy(of frame: Frame) {
   guard frame.kind == .records, !frame.flags.contains(.idempotency) else { return }
   let stamp = ProducerStamp(id: "copy", epoch: 1, sequence: 2)
@@ -64,7 +64,8 @@ private func read(_ chunk: FrameChunk) -> UInt64 {
   return count
 }
 
-/// Header CRC at 8, of 12 up to the end of the extras; payload CRC at 12, of the rest. docs/formats.md.
+/// The header CRC at byte 8 covers byte 12 to the end of the extras. The payload CRC at byte 12 covers the remainder.
+/// See docs/formats.md.
 private func forgeChecksums(_ frame: inout [UInt8]) {
   guard frame.count >= 72 else { return }
   func number(_ place: Int, _ count: Int) -> Int {
@@ -82,7 +83,7 @@ private func forgeChecksums(_ frame: inout [UInt8]) {
   put(checksum(12..<valuesStart), 8)
 }
 
-/// As a text, and as bytes under a good checksum.
+/// Decodes the input as cursor text, and as a cursor body with a valid checksum.
 func fuzzCursor(_ bytes: UnsafeRawBufferPointer) {
   roundTrip(String(decoding: bytes, as: UTF8.self))
   var body = ByteBuffer(bytes: bytes)

@@ -1,9 +1,9 @@
-// HTTP/1.1, the parser and the whole connection: however the bytes are cut, the same requests and the same answers.
+// Fuzzes the HTTP/1.1 parser and connection. Results must not depend on how the input is split.
 import NIOCore
 
 @testable import Gateway
 
-/// The first byte says how the rest is cut into pieces; limits are small, so that short inputs reach them.
+/// The first byte seeds the splitting. The limits are small so that short inputs reach them.
 func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   guard let first = bytes.first else { return }
   let input = Array(bytes.dropFirst())
@@ -13,13 +13,13 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   check(parse(input.map { [$0] }) == whole, "what is parsed depends on how single bytes are cut")
   let known = KnownHeads<HTTP1Head>()
   for _ in 0..<3 { check(parse([input], known) == whole, "a head that is known is read otherwise") }
-  // A connection that begins so is HTTP/2, which does not promise the same bytes: frames go out when there is time
-  // for them, and a WINDOW_UPDATE that waits when the connection ends is not sent any more. Target http2 sees to it.
+  // HTTP/2 output depends on timing: for example, a pending WINDOW_UPDATE is dropped on close. The http2 target covers
+  // these inputs.
   if input.starts(with: http2Preface) { return }
 
   let together = Conversation(limits: smallLimits)
   let apart = Conversation(limits: smallLimits)
-  // The two may have been made in different seconds.
+  // The two connections may have been created in different seconds.
   if together.date != apart.date { return }
   let answer = together.run([input])
   check(apart.run(pieces) == answer, "what is answered depends on how the bytes are cut")
@@ -37,7 +37,7 @@ let smallLimits = {
   return limits
 }()
 
-/// Pieces of one byte to a few dozen.
+/// Splits the input into chunks of 1 to 64 bytes.
 func cut(_ input: [UInt8], seed: UInt8) -> [[UInt8]] {
   var state = UInt32(seed) &* 2_654_435_761 | 1
   var pieces: [[UInt8]] = []
@@ -55,14 +55,14 @@ func cut(_ input: [UInt8], seed: UInt8) -> [[UInt8]] {
 
 private struct Parsed: Equatable {
   var requests = 0
-  /// Bytes: where a body is cut, a character may be.
+  /// Stored as bytes, because a chunk boundary can split a UTF-8 character.
   var trace: [UInt8] = []
   var isMidRequest = false
 
   mutating func note(_ text: String) { trace += Array(text.utf8) }
 }
 
-/// Feeds a parser as a session does: what it has not consumed is given again with what came since.
+/// Feeds a parser as a session does: unconsumed bytes are passed again with the next chunk.
 private func parse(_ pieces: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -> Parsed {
   var parser = HTTP1Parser(limits: smallLimits, isTLS: false)
   var parsed = Parsed()

@@ -1,13 +1,13 @@
-// HTTP/2: any bytes behind a good preface, in any pieces. None traps, and nothing is held once the peer is gone.
+// Fuzzes HTTP/2 with arbitrary bytes after a valid preface. Nothing may trap or leak.
 
 @testable import Gateway
 
-/// RFC 9113 §3.4: what a connection begins with, before the first frame.
+/// The connection preface (RFC 9113 §3.4).
 let http2Preface = Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8)
 
 func fuzzHTTP2(_ bytes: UnsafeRawBufferPointer) {
   guard let first = bytes.first else { return }
-  // RFC 9113 §3.4 wants SETTINGS next; a peer may do without.
+  // RFC 9113 §3.4 requires a SETTINGS frame next. Half of the inputs omit it.
   let settings: [UInt8] = first < 128 ? [0, 0, 0, 4, 0, 0, 0, 0, 0] : []
   let input = http2Preface + settings + Array(bytes.dropFirst())
   let conversation = Conversation(limits: smallLimits)

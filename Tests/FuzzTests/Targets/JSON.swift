@@ -1,4 +1,4 @@
-// JSON: the scanner accepts what jansson accepts, and what follows from acceptance holds.
+// Fuzzes the JSON and NDJSON scanners, with jansson as the reference.
 import NIOCore
 import Wire
 
@@ -9,7 +9,7 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
     extent = try JSONScanner.extent(bytes)
   } catch {
     check(0...bytes.count ~= error.position, "a fault lies within the text")
-    // Deeper than 512 is refused by the scanner alone.
+    // Only the scanner rejects nesting deeper than 512.
     let isDeep = error.reason.hasPrefix("nesting exceeds")
     check(reference != .accepts || isDeep, "jansson accepts this: \(error)")
     walk(bytes)
@@ -33,7 +33,7 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// Walking must stay within the bytes, checked or not.
+/// Pointer lookups must stay in bounds even for invalid JSON.
 private func walk(_ bytes: UnsafeRawBufferPointer) {
   for pointer in [JSONPointer(), JSONPointer(tokens: ["a"]), JSONPointer(tokens: ["0", "a"])] {
     if let range = JSONScanner.locate(pointer, in: bytes) {
@@ -42,7 +42,7 @@ private func walk(_ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// Places found without a tree hold what the tree holds.
+/// Checks that the scanner's ranges contain the same values as the parsed tree.
 private func compare(_ tree: JSONValue, _ text: UnsafeRawBufferPointer) {
   func parsed(_ range: Range<Int>) -> JSONValue? {
     try? JSONValue.parse(UnsafeRawBufferPointer(rebasing: text[range]))
@@ -82,7 +82,7 @@ private func compare(_ tree: JSONValue, _ text: UnsafeRawBufferPointer) {
 
 func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
   let limits = NDJSONLimits(recordsMax: 50, recordBytesMax: 200)
-  // Line by line with the scanner of single values, which the other target holds against jansson.
+  // The model scans each line as a single value. `fuzzJSON` checks that scanner against jansson.
   var expected: [[UInt8]] = []
   var fault: Int?
   var number = 0
@@ -118,7 +118,7 @@ func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// The way of an append: lines to a frame, the frame checked, its records read.
+/// Follows the append path: builds a frame from the lines, validates it and reads its records.
 private func throughFrame(
   _ bytes: UnsafeRawBufferPointer, _ lines: NDJSONLines, _ values: [[UInt8]]
 ) {

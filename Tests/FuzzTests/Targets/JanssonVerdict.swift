@@ -1,15 +1,15 @@
-// The other opinion on JSON.
+// Uses jansson as the reference for JSON validity.
 import CJansson
 
-/// What jansson makes of a text: any value, duplicate names and NUL in strings allowed.
+/// jansson's result for a text, allowing any top-level value, duplicate names and escaped NUL in strings.
 enum JanssonVerdict {
   case accepts
   case refuses
-  /// It cannot say where it stops at something that it alone refuses.
+  /// The text hits a limitation of jansson, so its validity is unknown.
   case cannotSay
 
   init(on bytes: UnsafeRawBufferPointer) {
-    // jansson takes a NUL that it reads a second time for the end of its buffer, and passes over it: it accepts "2\0".
+    // jansson skips a NUL byte that it reads twice, so it wrongly accepts "2\0".
     if bytes.contains(0) {
       self = .cannotSay
       return
@@ -21,7 +21,7 @@ enum JanssonVerdict {
       self = .accepts
       return
     }
-    // A number that no double holds, a NUL in a name, more depth than it has.
+    // jansson also rejects valid JSON with numbers that overflow a double, NUL in a name or very deep nesting.
     let own = [json_error_numeric_overflow, json_error_null_byte_in_key, json_error_stack_overflow]
     self = own.contains(json_error_code(&error)) ? .cannotSay : .refuses
   }

@@ -1,11 +1,11 @@
-// A node of a cluster among strangers, insiders that have the key and say anything, and time that leaps.
+// Fuzzes the membership state machine with unauthenticated packets, arbitrary authenticated packets and clock jumps.
 import NIOCore
 
 @testable import Membership
 
-/// The first byte: its lowest bit whether there are keys, the rest a seed. Then one step after the other, as long as
-/// there are bytes. The node must not trap, hold or send too much, forget or unlearn what it knows, or tell events out
-/// of order; and what nobody with the key has sealed must change nothing at all.
+/// The lowest bit of the first byte enables encryption, and that byte also seeds the node. The remaining bytes select
+/// steps. The node must not trap, exceed its limits, lose or regress records, or emit events out of order.
+/// Unauthenticated packets must change nothing.
 func fuzzSwim(_ bytes: UnsafeRawBufferPointer) {
   guard let first = bytes.first else { return }
   var trial = Trial(script: Script(bytes: Array(bytes.dropFirst())), first: first)
@@ -41,18 +41,18 @@ struct Trial {
   var script: Script
   let isSealed: Bool
   var now = Instant(nanoseconds: 1_000_000_000_000)
-  /// The node that is tried, and a true other one.
+  /// The node under test, and a well-behaved peer.
   var subject: Swim
   var peer: Swim
-  /// Whoever has the key.
+  /// A sender that has the key.
   var insider: Envelope
   var lastStream: UInt64 = 1
   var streams: [(id: StreamID, envelope: StreamEnvelope)] = []
-  /// On their way; and what was seen on the wire.
+  /// Packets in flight, and a history of recent packets.
   var toSubject: [ByteBuffer] = []
   var toPeer: [ByteBuffer] = []
   var seen: [ByteBuffer] = []
-  /// What the node asked last, as whoever has the key can read.
+  /// The sequence numbers of the node's recent pings.
   var asked: [UInt32] = [0]
   var witness = Witness()
 
@@ -103,7 +103,7 @@ struct Trial {
 
   // MARK: - Time
 
-  /// The node does everything in time, up to a limit.
+  /// Advances time and fires up to 200 timers punctually.
   mutating func pass(_ duration: Duration) {
     let end = now + duration
     for _ in 0..<200 {
@@ -114,7 +114,7 @@ struct Trial {
     leap(max(.zero, end - now))
   }
 
-  /// It stands still.
+  /// Advances time at once, as in a stall.
   mutating func leap(_ duration: Duration) {
     now += duration
     settle()
@@ -123,7 +123,7 @@ struct Trial {
     takeFromPeer(actions)
   }
 
-  /// Does what is due, so that what happens next happens for one reason.
+  /// Runs all due timers, so that the effects of the next input can be checked in isolation.
   mutating func settle() {
     var turns = 0
     repeat {
@@ -226,7 +226,7 @@ struct Trial {
       check(!isSealed || before == (subject.viewHash, subject.claim), "a frame that nobody sealed")
       return
     }
-    // The side that accepted a stream speaks when it was asked something.
+    // The accepting side can seal a frame only after it has received one.
     guard !isSealed || streams[index].envelope.isOpener || streams[index].envelope.received > 0
     else { return }
     let body = choice == 1 ? ByteBuffer(bytes: script.take(script.byte())) : body(ofDatagram: false)
@@ -234,7 +234,7 @@ struct Trial {
     turn { $0.stream(.frame(frame.readableBytesView), id, at: $1, into: &$2) }
   }
 
-  // MARK: - The rest of the process
+  // MARK: - Hints and commands
 
   mutating func hint() {
     let member = name("n\(script.byte() % 6)")
@@ -259,7 +259,7 @@ struct Trial {
     turn { $0.perform(command, at: $1, into: &$2) }
   }
 
-  // MARK: - What the nodes want
+  // MARK: - Actions
 
   mutating func take(_ actions: [Action]) {
     check(actions.count <= 8192, "too much at once")
@@ -286,7 +286,7 @@ struct Trial {
     }
   }
 
-  /// Each datagram is sealed once, and can be read.
+  /// Checks that each datagram has a fresh counter and can be decoded.
   mutating func overhear(_ packet: ByteBuffer) {
     let body = try? insider.open(packet.readableBytesView)
     check(body != nil, "a datagram that cannot be opened")

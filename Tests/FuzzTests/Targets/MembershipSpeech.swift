@@ -1,10 +1,10 @@
-// What an insider may say: any message, with rumours of few members, so that they meet what is known of them.
+// Generates well-formed membership messages. They use few member IDs, so that updates collide with existing records.
 import NIOCore
 
 @testable import Membership
 
 extension Trial {
-  /// A message and rumours that the codec lets through.
+  /// Returns a body that the codec accepts.
   mutating func body(ofDatagram isDatagram: Bool) -> ByteBuffer {
     var body = ByteBuffer()
     let message = message(isDatagram: isDatagram)
@@ -68,7 +68,7 @@ extension Trial {
       ageSeconds: status.isPresent ? 0 : UInt32(script.byte()) * 2000)
   }
 
-  /// The node's own name as often as any other.
+  /// The node's own ID is as likely as any other.
   private mutating func member() -> MemberID { name("n\(script.byte() % 7)") }
 
   private mutating func generation() -> UInt64 {
@@ -80,13 +80,13 @@ extension Trial {
     return script.element(of: choices)
   }
 
-  /// Mostly that of a question that the node asked, or of another attempt at it.
+  /// Usually returns the sequence number of a recent ping, or of another attempt of the same probe.
   private mutating func sequence() -> UInt32 {
     let (known, change) = (script.element(of: asked), UInt32(script.byte()))
     return change < 128 ? known : change < 192 ? known ^ (change & 7) : change
   }
 
-  /// The key in use first: both are known to the insider.
+  /// The primary key comes first. The authenticated sender has both keys.
   static func makeRings() -> [Keyring] {
     let keys = [0, 1].compactMap { MemberKey(bytes: [UInt8](repeating: $0, count: 32)) }
     let orders = [[keys[0]], [keys[0], keys[1]], [keys[1], keys[0]]]

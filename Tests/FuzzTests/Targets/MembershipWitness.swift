@@ -1,8 +1,8 @@
-// Watches one node: nothing that it knows is unlearned, nothing grows without bound, events come in their order.
+// Checks that a fuzzed node's claims never regress, its state stays bounded and its events are in order.
 
 @testable import Membership
 
-/// All that can be seen of a node, but for its counts of what it refused.
+/// A node's observable state, without the counters that a rejected packet changes.
 struct Standing: Equatable {
   private let claims: [Member]
   private let numbers: [Int]

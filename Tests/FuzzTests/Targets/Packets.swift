@@ -1,9 +1,9 @@
-// Packets between members: no bytes lead the codec or the envelopes astray, forged or sealed by one who has the key.
+// Fuzzes the membership codec and envelopes with forged and authenticated packets.
 import Membership
 import NIOCore
 
-/// The first byte says how: 0 a body as it is, 1 a packet in clear as it is, 2 a sealed one as it is, 3 a body in clear
-/// with a good checksum, 4 a body that is sealed. Each as a datagram and as frames of a stream.
+/// The first byte selects how the rest is used: 0 as a body, 1 as an unencrypted packet, 2 as an encrypted packet, 3 as
+/// a body to checksum, and 4 as a body to encrypt. Packets are tried as datagrams and as stream frames.
 func fuzzPacket(_ bytes: UnsafeRawBufferPointer) {
   guard let mode = bytes.first else { return }
   let input = ByteBuffer(bytes: bytes.dropFirst())
@@ -16,7 +16,7 @@ func fuzzPacket(_ bytes: UnsafeRawBufferPointer) {
   }
 }
 
-/// What is read would be written just so.
+/// Checks that a decoded packet encodes to the same bytes.
 private func decode(_ body: ByteBufferView) {
   guard let packet = try? Codec.decode(body) else { return }
   var again = ByteBuffer()
@@ -27,7 +27,7 @@ private func decode(_ body: ByteBufferView) {
   }
 }
 
-/// Bytes by nobody: seldom a packet, and a sealed one only if it is golden.
+/// Opens raw bytes. Only the golden seeds are valid encrypted packets.
 private func offer(_ packet: ByteBuffer, to keyring: Keyring?) {
   var receiver = Envelope(keyring: keyring, label: "golden", session: 99)
   if let body = try? receiver.open(packet.readableBytesView) {
@@ -38,13 +38,13 @@ private func offer(_ packet: ByteBuffer, to keyring: Keyring?) {
     var stream = StreamEnvelope(number: 2, isOpener: isOpener)
     if let body = try? receiver.open(packet.readableBytesView, on: &stream) { decode(body) }
   }
-  // Whatever it was, the next who has the key is heard.
+  // The receiver must still accept a valid packet afterwards.
   var sender = Envelope(keyring: keyring, label: "golden", session: 100)
   let next = sender.seal(ByteBuffer(string: "next"))
   check((try? receiver.open(next.readableBytesView)) != nil, "a good packet is refused")
 }
 
-/// A body by one who has the key.
+/// Seals an arbitrary body and opens it again.
 private func pass(_ body: ByteBuffer, through keyring: Keyring?) {
   var sender = Envelope(keyring: keyring, label: "golden", session: 1)
   var receiver = Envelope(keyring: keyring, label: "golden", session: 2)
@@ -66,7 +66,7 @@ private func pass(_ body: ByteBuffer, through keyring: Keyring?) {
   }
 }
 
-/// That of the golden packets: 00 01 … 1f.
+/// The key of the golden packets: 00 01 … 1f.
 let fuzzKeyring: Keyring = {
   guard let key = MemberKey(bytes: Array(0..<32)), let keyring = Keyring([key]) else {
     fatalError("32 bytes are a key")

@@ -1,14 +1,13 @@
-// What is given bytes of any kind, and must keep its promises all the same. fuzz/run.sh lets libFuzzer look for bytes
-// that break one; the tests replay its seeds, and changes of them.
+// The list of fuzz targets. fuzz/run.sh runs them under libFuzzer, and the tests replay seeds and mutations of them.
 
 struct FuzzTarget: Sendable {
   let name: String
-  /// Traps when a promise is not kept.
+  /// Traps if a check fails.
   let run: @Sendable (UnsafeRawBufferPointer) -> Void
-  /// Changed seeds that take a debug build a second, about.
+  /// The number of mutations that a debug build runs in about a second.
   let mutants: Int
 
-  /// To add one, write a function of bytes in a file of its own, and list it here.
+  /// To add a target, write its function in a new file and list it here.
   static let all = [
     Self(name: "json", run: fuzzJSON, mutants: 3000),
     Self(name: "ndjson", run: fuzzNDJSON, mutants: 3000),

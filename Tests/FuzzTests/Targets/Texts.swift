@@ -1,4 +1,4 @@
-// Small texts of requests: times, durations, pointers, base64, compressed bodies.
+// Fuzzes the small request parsers: timestamps, durations, JSON pointers, base64 and gzip.
 import NIOCore
 import Wire
 
@@ -7,7 +7,7 @@ func fuzzText(_ bytes: UnsafeRawBufferPointer) {
   if let time = RFC3339.parse(text) {
     let written = RFC3339.text(time)
     check(written.utf8.count == RFC3339.byteCount, "a time has a length")
-    // An offset may lead out of the years that can be written; those are moved to the nearest.
+    // A time zone offset can move a time outside the years 0000 to 9999, and such times are clamped.
     let again = RFC3339.parse(written)
     let isOutside = written.hasPrefix("0000-01-01") || written.hasPrefix("9999-12-31")
     check(again == time || isOutside, "a time comes back")

@@ -1,13 +1,13 @@
-// Lifeguard's experiment: members that stand still again and again, and what the healthy ones think of each other then.
+// The Lifeguard experiment: pauses some members repeatedly and counts false positives among the healthy ones.
 import Membership
 import Simulator
 import Wire
 
-/// Of the mechanisms, those that are on; each line of the table is one.
+/// A combination of enabled mechanisms, which is one row of the result table.
 public enum Arm: String, CaseIterable, Sendable {
   case all
   case none
-  /// What the paper describes and no more.
+  /// Only the mechanisms that the paper describes.
   case lifeguard
   case withoutLocalHealth
   case withoutDecay
@@ -68,21 +68,21 @@ public enum Arm: String, CaseIterable, Sendable {
   }
 }
 
-/// How many stand still again and again, and how long each time.
+/// The number of members that are paused repeatedly, and the length of each pause.
 struct Stress: Hashable, Sendable {
   var members: Int
   var milliseconds: Int
 }
 
-/// What came of one or several runs.
+/// The measurements of one or more runs.
 struct Finding: Sendable {
-  /// Suspicions and deaths told by healthy members of healthy members.
+  /// Suspicions and deaths of healthy members that healthy members reported.
   var suspicions = 0
   var falseAmongHealthy = 0
-  /// Deaths of healthy members told by anyone, and of anyone who ran.
+  /// False deaths that any member reported: of healthy members, and of all running members.
   var falseOfHealthy = 0
   var falseOfAnyone = 0
-  /// A machine goes silent; a process is killed: until the first, until every healthy member knew.
+  /// The time until the first and the last healthy member detected a power loss or a killed process.
   var silencedFirst = Spans()
   var silencedAll = Spans()
   var killedFirst = Spans()
@@ -104,21 +104,21 @@ struct Finding: Sendable {
   }
 }
 
-/// The matrix of the paper (Dadgar, Phillips, Currey, DSN 2018, §V): stressed members × length of their anomalies.
+/// The paper's matrix (Dadgar, Phillips, Currey, DSN 2018, §V): stressed members × pause length.
 public struct Lifeguard {
   public var members = 64
-  /// Virtual, of each run.
+  /// The simulated duration of each run.
   public var seconds = 90
   public var seeds = 1
   var stressed = [1, 4, 16]
   var lengths = [250, 1000, 4000, 16_000]
-  /// How long a stressed member runs between two anomalies: 1, 2, 4… 1,024 ms. After the shortest it stands still
-  /// again before the answer to what it just asked is there.
+  /// A stressed member runs for 1, 2, 4… 1,024 ms between pauses. With the shortest times, it is paused again before
+  /// its pings are acknowledged.
   private let awakeDoublings = 11
 
   public init() {}
 
-  /// - Parameter said: Called with a line after each arm.
+  /// - Parameter progress: Called with a summary line after each arm.
   public func run(_ said: (String) -> Void) -> LifeguardResult {
     var result = LifeguardResult(self)
     for arm in Arm.allCases {
@@ -153,7 +153,7 @@ public struct Lifeguard {
     }
     let healthy = Array(processes.dropFirst(stress.members))
     let span = Int64(seconds) * Settings.second
-    // A third of the way the machine of one goes silent, at two thirds another's process is killed.
+    // One machine loses power after a third of the run, and another's process is killed after two thirds.
     for (victim, isSilent) in zip(healthy.prefix(2), [true, false]) {
       simulation.advance(by: span / 3)
       simulation.story.end(victim, isPowerLoss: isSilent, among: healthy)
@@ -162,7 +162,7 @@ public struct Lifeguard {
     return finding(of: simulation.outcome().counts)
   }
 
-  /// Puts down all the times at which it will stand still.
+  /// Schedules all pauses of a process.
   private func beset(
     _ process: Process, _ stress: Stress, in simulation: MemberSimulation, _ random: inout Random
   ) {

@@ -1,4 +1,4 @@
-// What Lifeguard's experiment found, as tables in Markdown and as a plot.
+// Formats the results of the Lifeguard experiment as Markdown tables and a plot.
 
 public struct LifeguardResult: Sendable {
   private let members: Int
@@ -78,7 +78,7 @@ public struct LifeguardResult: Sendable {
       + "(\(seconds(all.most)))"
   }
 
-  /// One decimal, two below a second.
+  /// Formats with one decimal place, or two below a second.
   private static func seconds(_ nanoseconds: Int64) -> String {
     let hundredths = (nanoseconds + 5_000_000) / 10_000_000
     if hundredths % 100 == 0 { return "\(hundredths / 100)" }
@@ -88,8 +88,7 @@ public struct LifeguardResult: Sendable {
 
   // MARK: Plot
 
-  /// Left, suspicions among the healthy by the length of the anomalies; right, how long it takes until all know of a
-  /// silent machine.
+  /// Plots suspicions among healthy members (left) and the time until all detect a power loss (right) by pause length.
   public var svg: String {
     let arms: [(Arm, String)] = [
       (.noneTimersFirst, "#b3261e"), (.lifeguardTimersFirst, "#c77700"), (.none, "#7b4fb3"),

@@ -1,4 +1,4 @@
-// Line plots as SVG, just enough for an experiment's picture.
+// Minimal SVG line plots for the experiment.
 
 struct Plot {
   struct Panel {
@@ -7,15 +7,15 @@ struct Plot {
     var width: Int
     var height: Int
     var title: String
-    /// Along the x axis, evenly.
+    /// Evenly spaced labels on the x axis.
     var ticks: [String]
-    /// Of 1 + the value, so that 0 has a place.
+    /// Plots log(1 + value), so that zero can be shown.
     var isLogarithmic: Bool
   }
 
   struct Series {
     var colour: String
-    /// nil where there is none.
+    /// Nil marks a missing point.
     var values: [Double?]
   }
 
@@ -87,7 +87,7 @@ struct Plot {
     return panel.y + panel.height - Int((part * Double(panel.height - 10)).rounded())
   }
 
-  /// log2, to a thousandth: squaring doubles a logarithm.
+  /// Computes log2 to three decimal places by repeated squaring.
   private static func bits(_ value: Double) -> Double {
     var whole = Double(value.exponent)
     var rest = value.significand

@@ -1,17 +1,17 @@
-// A machine's clocks: a steady one that starts anywhere and runs a little fast or slow, and a wall clock that is wrong.
+// A machine's clocks: a monotonic clock with an arbitrary origin and drift, and a skewed wall clock.
 import Membership
 import Wire
 
 struct LocalClock {
-  /// What the steady clock showed when the simulation began.
+  /// The monotonic clock's reading at the start of the simulation.
   private let start: Int64
-  /// Nanoseconds that it gains in a million.
+  /// The drift in parts per million.
   private let drift: Int64
-  /// Milliseconds that the wall clock is ahead.
+  /// The wall clock's offset in milliseconds.
   var wallAhead: Int64
 
   static let exact = LocalClock(start: 0, drift: 0, wallAhead: 0)
-  /// Wall clocks show about this when a simulation begins: 2026.
+  /// The true wall-clock time at the start of a simulation, in 2026.
   private static let wallStart: Int64 = 1_790_000_000_000
 
   private init(start: Int64, drift: Int64, wallAhead: Int64) {
@@ -20,7 +20,7 @@ struct LocalClock {
     self.wallAhead = wallAhead
   }
 
-  /// Up to 200 ppm off, twice what cheap crystals are; wall clocks up to an hour, either way.
+  /// Draws a drift of up to 200 ppm, twice that of a cheap crystal, and a wall-clock skew of up to an hour.
   static func draw(_ random: inout Random) -> LocalClock {
     LocalClock(
       start: Int64(random.below(1 << 50)), drift: Int64(random.below(401)) - 200,
@@ -31,11 +31,11 @@ struct LocalClock {
     Instant(nanoseconds: start + now + now / 1_000_000 * drift)
   }
 
-  /// The first moment of the simulation at which the steady clock shows `instant`.
+  /// Returns the simulation time at which the monotonic clock reaches `instant`.
   func moment(of instant: Instant) -> Int64 {
     let passed = instant.nanoseconds - start
     var moment = passed - passed / 1_000_000 * drift
-    // The estimate is off by what the clock gains in the correction itself.
+    // The estimate ignores the drift during the correction itself.
     while self.instant(at: moment) < instant {
       moment += max(1, (instant.nanoseconds - self.instant(at: moment).nanoseconds) / 2)
     }

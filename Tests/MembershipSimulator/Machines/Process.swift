@@ -1,8 +1,8 @@
-// One life of one member: the core itself, and what a kernel and a driver would keep for it.
+// One run of a member: its state machine, and the state that the kernel and driver would keep.
 import Membership
 import NIOCore
 
-/// What reaches a process from outside.
+/// An input from the network.
 enum Input {
   case datagram(ByteBuffer, from: Endpoint)
   case refused(Endpoint)
@@ -31,14 +31,14 @@ enum Input {
 }
 
 final class Process {
-  /// What a socket's buffer holds of a process that does not read: about 200 KB of small datagrams.
+  /// The capacity of the socket buffer while the process is paused: about 200 KB of small datagrams.
   static let backlogMax = 256
-  /// What a kernel accepts for it meanwhile; to more it does not answer.
+  /// The listen backlog. Further connection attempts time out.
   static let backlogStreamsMax = 128
 
-  /// Counts lives over the whole simulation.
+  /// Unique within the simulation.
   let number: Int
-  /// The member's place in the simulation's list.
+  /// The member's index in the simulation's list of nodes.
   let member: Int
   let host: Int
   let endpoint: Endpoint
@@ -48,29 +48,29 @@ final class Process {
   var saboteur: Saboteur?
 
   var isRunning = true
-  /// Made to stand still, or slow: what others think of it is its own fault.
+  /// Whether the process was ever paused or slow, which makes suspicions of it legitimate.
   var isStressed = false
-  /// Stopped as SIGSTOP does: bytes queue up, timers do not fire.
+  /// Whether the process is paused as by SIGSTOP: inputs queue up and timers do not fire.
   var isFrozen = false
   var frozenAt: Int64 = 0
   var thawedAt: Int64 = -1
-  /// What it had accused of when it stood still last.
+  /// The accusation counter at the start of the last pause.
   var accusationsBefore: UInt64 = 0
   var backlog: [Input] = []
   private(set) var backlogDatagrams = 0
   private(set) var backlogStreams = 0
-  /// Each input takes up to so long, and those behind it wait.
+  /// The maximum processing time per input. Later inputs wait.
   var lag: Int64 = 0
   var busyUntil: Int64 = 0
   var isTimerQueued = false
-  /// When it did anything last.
+  /// The time of the last step.
   var lastStepAt: Int64 = 0
-  /// When the agenda wakes it; `.max` if not at all.
+  /// The time of the scheduled wake-up, or `.max` if there is none.
   var wakeAt = Int64.max
-  /// When it was told to leave.
+  /// When the process got the command to leave.
   var leavingAt: Int64?
 
-  /// Its streams: connection and side.
+  /// The connection of each open stream, and which side of it this process is.
   var streams: [StreamID: (connection: Connection, side: Int)] = [:]
   private var streamsAccepted: UInt64 = 0
 
@@ -95,7 +95,7 @@ final class Process {
     return StreamID(2 * streamsAccepted - 1)
   }
 
-  /// Keeps what comes while nobody reads.
+  /// Queues an input while the process is paused.
   func queue(_ input: Input) {
     if case .datagram = input {
       guard backlogDatagrams < Self.backlogMax else { return }
@@ -114,11 +114,11 @@ final class Process {
   }
 }
 
-/// What a process sent and got.
+/// Counts the packets that a process sent.
 struct Traffic {
   var datagrams = 0
   var bytes = 0
-  /// Since the current second of the simulation began.
+  /// The second of simulated time that `datagramsInSecond` covers.
   var second: Int64 = -1
   var datagramsInSecond = 0
   var datagramsInSecondMost = 0

@@ -1,6 +1,6 @@
-// What will happen, in the order of time: a heap, and among equals the one that was put down first.
+// The simulator's event queue, ordered by time and then by insertion.
 
-/// Virtual time in nanoseconds; it leaps from one entry to the next.
+/// Times are simulated nanoseconds.
 struct Agenda<Entry> {
   private struct Place {
     var due: Int64
@@ -8,7 +8,7 @@ struct Agenda<Entry> {
     var slot: Int
   }
 
-  /// The heap holds places of 24 bytes, so that sifting moves no entry.
+  /// The heap holds 24-byte keys, so reordering it does not move the entries.
   private var places: [Place] = []
   private var entries: [Entry?] = []
   private var freeSlots: [Int] = []
@@ -31,7 +31,7 @@ struct Agenda<Entry> {
     siftUp(places.count - 1)
   }
 
-  /// Takes the earliest.
+  /// Removes and returns the earliest entry.
   mutating func next() -> (entry: Entry, due: Int64)? {
     guard let first = places.first else { return nil }
     let last = places.removeLast()

@@ -1,14 +1,14 @@
-// A stream between two processes as kernels keep it: bytes in order, however late, and the end of either side.
+// The kernel state of a simulated TCP connection.
 import Membership
 import NIOCore
 
 final class Connection {
-  /// Kernels send again after 200 ms, then twice as late each time.
+  /// Retransmission starts after 200 ms and backs off exponentially.
   static let resendFirst: Int64 = 200_000_000
   static let resendMost: Int64 = 5_000_000_000
-  /// And give up: Linux after about 15 minutes, a user's time limit earlier.
+  /// The connection times out after this long without progress. Linux's default is about 15 minutes.
   static let maxWait: Int64 = 30_000_000_000
-  /// The driver's own limit for a connect.
+  /// Matches the real driver's connect timeout.
   static let connectTimeout: Int64 = 1_000_000_000
 
   enum Item {
@@ -22,14 +22,14 @@ final class Connection {
     var isOpen = true
   }
 
-  /// One direction: what its sender wrote and its receiver has not got.
+  /// The undelivered data in one direction.
   struct Line {
     var items: [Item] = []
-    /// How many of `items`, from the front, are through.
+    /// The number of leading `items` that were delivered.
     var done = 0
-    /// The agenda has an entry for the first of `items`.
+    /// Whether delivery of the first item is scheduled.
     var isArmed = false
-    /// Since when the first item is not getting through.
+    /// When delivery of the first item first failed.
     var stuckSince: Int64?
     var resendAfter = Connection.resendFirst
 
@@ -52,9 +52,9 @@ final class Connection {
   }
 
   let hosts: (opener: Int, acceptor: Int)
-  /// The opener's, and the acceptor's once it is there.
+  /// The opener's end, followed by the acceptor's once the connection is accepted.
   var ends: [End]
-  /// From the opener, to the opener.
+  /// Indexed by the sending side.
   var lines = [Line(), Line()]
   var isEstablished = false
 

@@ -1,17 +1,17 @@
-// What happens to bytes on their way, and who hears whom.
+// Network faults: delay, loss, duplication and partitions.
 import Wire
 
-/// Chances are in a thousand, times in nanoseconds.
+/// Probabilities are per thousand, and times are in nanoseconds.
 struct Weather: CustomStringConvertible {
   var delayMin: Int64 = 50_000
   var delayMax: Int64 = 2_000_000
   var lost = 0
   var doubled = 0
-  /// Datagrams that come so late that others overtake them.
+  /// The probability of an extra delay that reorders datagrams.
   var straggling = 0
   var straggleMax: Int64 = 0
 
-  /// A good network: nothing is lost; at worst ten milliseconds a way.
+  /// Draws a network without loss and with a base delay of at most 10 ms.
   static func drawCalm(_ random: inout Random) -> Weather {
     var weather = Weather()
     weather.delayMax = Int64(1 + random.below(10)) * 1_000_000
@@ -52,7 +52,7 @@ struct Weather: CustomStringConvertible {
   }
 }
 
-/// Which hosts hear which. Hosts are numbers.
+/// The current partitions. Hosts are identified by index.
 struct Cuts {
   struct Path: Hashable {
     var from: Int
@@ -61,7 +61,7 @@ struct Cuts {
 
   enum Reach { case everything, datagrams }
 
-  /// Hosts of different groups do not hear each other.
+  /// Hosts in different groups cannot reach each other.
   private var groups: [Int: Int] = [:]
   private var reach = Reach.everything
   private var paths: Set<Path> = []
@@ -75,7 +75,7 @@ struct Cuts {
     for host in hosts { groups[host] = random.below(count) }
   }
 
-  /// The first of `hosts` on one side, all others on the other.
+  /// Partitions the first `first` hosts from the others.
   mutating func divide(_ hosts: [Int], first: Int) {
     reach = .everything
     for (place, host) in hosts.enumerated() { groups[host] = place < first ? 0 : 1 }

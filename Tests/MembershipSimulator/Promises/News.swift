@@ -1,11 +1,11 @@
-// Something that everyone has to know before long: a crash, a start, a leave, new metadata.
+// A change that must reach all nodes by a deadline: a crash, join, leave or metadata update.
 import Membership
 
 struct News {
   enum Kind: Int, CaseIterable, Sendable {
-    /// A process ended, and its kernel said so to whoever asked.
+    /// A process was killed, so its kernel refuses connections.
     case killed
-    /// The machine went silent.
+    /// The machine lost power.
     case silenced
     case joined, left, updated
   }
@@ -13,16 +13,16 @@ struct News {
   let kind: Kind
   let member: Int
   let id: MemberID
-  /// Known is this, or more.
+  /// A node knows of the change once it holds this claim or a greater one.
   let claim: Claim
   let since: Int64
   let deadline: Int64
-  /// The numbers of the processes that do not know yet.
+  /// The numbers of the processes that do not know of the change yet.
   var waiting: Set<Int>
-  /// When the first knew.
+  /// When the first process learned of the change.
   var firstKnown: Int64?
 
-  /// Deaths and leaves hold for any incarnation of the life.
+  /// A death or leave matches any incarnation of the generation.
   func isKnown(_ known: Claim?) -> Bool {
     guard let known else { return false }
     if known.generation != claim.generation { return known.generation > claim.generation }
@@ -30,7 +30,7 @@ struct News {
   }
 }
 
-/// How long news took, in nanoseconds, each until the last knew.
+/// Latency samples, in nanoseconds.
 public struct Spans: Sendable {
   public private(set) var all: [Int64] = []
 
@@ -39,7 +39,7 @@ public struct Spans: Sendable {
 
   public var count: Int { all.count }
   public var most: Int64 { all.max() ?? 0 }
-  /// - Parameter part: 0.5 for the median.
+  /// - Parameter part: The quantile, such as 0.5 for the median.
   public func quantile(_ part: Double) -> Int64 {
     guard !all.isEmpty else { return 0 }
     return all.sorted()[min(all.count - 1, Int(Double(all.count) * part))]

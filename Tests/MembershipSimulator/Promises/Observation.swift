@@ -1,4 +1,4 @@
-// What one process has shown of each member so far, against what it shows now.
+// One process's history of claims, events and views, against which its next outputs are checked.
 import Membership
 
 struct Observation {
@@ -8,18 +8,18 @@ struct Observation {
     var phase: Phase
   }
 
-  /// By the members' places in the simulation's list.
+  /// Indexed by member.
   private(set) var claims: [Claim?] = []
   private var tracks: [Track?] = []
-  /// The view's hash when it was looked through last.
+  /// The digest at the last full check.
   private(set) var hash: UInt64?
   private(set) var lastView: View?
-  /// Since when who is present differs from the last view; nil if it does not.
+  /// Since when the present members have differed from the last view, or nil if they match.
   private(set) var differsSince: Int64?
-  /// When the first change came that no view has told.
+  /// The time of the first unpublished change.
   private var changedAt: Int64?
   private var ownGeneration: UInt64?
-  /// How many are suspect by the events so far.
+  /// The number of suspects according to the events.
   private var suspects = 0
 
   init(members: Int, at now: Int64) {
@@ -36,8 +36,8 @@ struct Observation {
 
   // MARK: Claims
 
-  /// Takes over what is claimed of a member now.
-  /// - Returns: what was claimed before, if that was more.
+  /// Records the current claim about a member.
+  /// - Returns: The previous claim if it was greater, which is a violation.
   mutating func take(_ claim: Claim, of member: Int) -> Claim? {
     grow(member + 1)
     let before = claims[member]
@@ -46,14 +46,14 @@ struct Observation {
     return before
   }
 
-  /// Its own generation, which nobody is told of as an event, is part of its view.
+  /// A change of the process's own generation changes its view without emitting an event.
   mutating func note(ownGeneration: UInt64, at now: Int64) {
     guard ownGeneration != self.ownGeneration else { return }
     self.ownGeneration = ownGeneration
     changedAt = changedAt ?? now
   }
 
-  /// It is known from the start: nothing is told of it.
+  /// Preloads a member, for which no `joined` event is expected.
   mutating func know(_ claim: Claim, of member: Int) {
     _ = take(claim, of: member)
     tracks[member] = Track(generation: claim.generation, phase: .joined)
@@ -65,7 +65,7 @@ struct Observation {
 
   // MARK: Events
 
-  /// - Returns: why the event may not follow on those before it; nil if it may.
+  /// - Returns: The reason why the event is out of order, or nil if it is valid.
   mutating func follow(
     _ event: Event, of member: Int, _ told: Member, at now: Int64
   ) -> String? {
@@ -107,7 +107,7 @@ struct Observation {
 
   // MARK: Views
 
-  /// - Returns: why this view may not be published; nil if it may.
+  /// - Returns: The reason why the view must not be published, or nil if it is valid.
   mutating func publish(_ view: View, at now: Int64) -> String? {
     defer {
       lastView = view
@@ -119,7 +119,7 @@ struct Observation {
       return "\(left) before \(right)"
     }
     if suspects > 0 {
-      // At the end of the hold it is published all the same.
+      // A view may be published despite suspects once `StableView.hold` has passed.
       guard let changedAt, now - changedAt >= 9_950_000_000 else {
         return "while somebody is suspect, before the hold's end"
       }
@@ -127,7 +127,7 @@ struct Observation {
     return nil
   }
 
-  /// - Returns: true if a change has gone unpublished for too long.
+  /// - Returns: Whether a change has been unpublished for too long.
   mutating func compare(_ view: View, at now: Int64) -> Bool {
     if view.id == lastView?.id {
       differsSince = nil
@@ -140,7 +140,7 @@ struct Observation {
     return now - since > 11_000_000_000
   }
 
-  /// It stood still until now: what it ought to have published meanwhile is excused.
+  /// Restarts the publication deadline after a pause.
   mutating func excuse(at now: Int64) {
     if differsSince != nil { differsSince = now }
   }

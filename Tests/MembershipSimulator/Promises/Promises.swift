@@ -1,17 +1,17 @@
-// Everything that a cluster promises, checked while it runs.
+// Checks the cluster-wide invariants during a simulation.
 import Membership
 import Wire
 
-/// A member's name through all its lives, and what only an all-knowing one knows of it.
+/// The ground truth about one member ID across restarts.
 final class Seat {
   let id: MemberID
-  /// The most that any of its processes ever claimed for itself.
+  /// The greatest claim that any process with this ID has made about itself.
   var issued: Claim?
-  /// What its last life left on the disk.
+  /// The persisted snapshot.
   var disk: Snapshot?
-  /// The last process of this name.
+  /// The latest process with this ID.
   var process: Process?
-  /// The lives that ended by a leave.
+  /// The generations that ended with a graceful leave.
   var departed: Set<UInt64> = []
   var clock: LocalClock
   var metadata: Metadata
@@ -26,24 +26,24 @@ final class Seat {
 }
 
 final class Promises {
-  /// How much later than a deadline a timer counts as late (MEMBERSHIP.md: own stalls).
+  /// A timer that is later than this counts as a stall, as in `Swim`.
   static let stall: Int64 = 100_000_000
   static let datagramBytesMax = 1200
   static let frameBytesMax = 65_536
-  /// 72 hours, by a clock that is off as far as clocks are here.
+  /// The retention period of 72 hours, less a margin for clock drift.
   private static let goneKept = 71 * 3600 * Settings.second
-  /// A second, and a look's length.
+  /// One second, plus a margin for the check interval.
   static let leaveMax: Int64 = 1_500_000_000
 
   let world: World
   let settings: Settings
   private(set) var seats: [Seat] = []
   private var places: [MemberID: Int] = [:]
-  /// Every process there ever was.
+  /// All processes, including those that have ended.
   var lives: [Process] = []
   private(set) var news: [News] = []
   var counts = Counts()
-  /// Nothing is lost and nobody pauses for more than 3 s: nobody who runs is held for dead.
+  /// Whether no packets are lost and no pause exceeds 3 s. In such runs, no running member may be declared dead.
   var isCalm: Bool
 
   init(_ world: World, _ settings: Settings) {
@@ -52,7 +52,7 @@ final class Promises {
     isCalm = settings.isCalm
   }
 
-  // MARK: Who there is
+  // MARK: Nodes
 
   func addSeat(_ seat: Seat) -> Int {
     places[seat.id] = seats.count
@@ -62,14 +62,14 @@ final class Promises {
 
   func place(of id: MemberID) -> Int? { places[id] }
 
-  /// Another running process of the same id.
+  /// Returns another running process with the same ID.
   func twin(of process: Process) -> Process? {
     lives.last { $0 !== process && $0.isRunning && $0.member == process.member }
   }
 
-  // MARK: After each step of a process
+  // MARK: Checks after each step
 
-  /// - Parameter events: What it told just now.
+  /// - Parameter events: The events that the step emitted.
   func check(_ process: Process, _ events: [Event]) {
     checkOwn(process)
     for event in events { check(event, by: process) }
@@ -82,7 +82,7 @@ final class Promises {
     }
     let hash = process.swim.viewHash
     if let known = process.observation?.hash, known == hash, process.saboteur?.hidesClaims != true {
-      // Equal hashes, equal claims.
+      // The digest is unchanged, so the claims are too.
     } else if process.observation != nil {
       look(process, hash)
     }
@@ -131,7 +131,7 @@ final class Promises {
     lookForForgotten(process)
   }
 
-  /// Records go only when they are old enough.
+  /// Checks that no record was removed before its retention period ended.
   private func lookForForgotten(_ process: Process) {
     guard let claims = process.observation?.claims else { return }
     guard claims.count(where: { $0 != nil }) > process.swim.memberCount else { return }
@@ -165,7 +165,7 @@ final class Promises {
       let sinceThaw = world.now - process.thawedAt
       if accuser == seats[process.member].id, settings.hasFaults, process.thawedAt >= 0,
         sinceThaw < 1_000_000_000,
-        // A rumour in its name may be another's: the same id a second time.
+        // The update could come from another process with the same ID, so check this process's counter.
         process.swim.counters.accusations > process.accusationsBefore
       {
         world.violate(
@@ -217,8 +217,8 @@ final class Promises {
   private func checkDeath(of member: Member, by process: Process) {
     guard let place = places[member.id] else { return }
     let seat = seats[place]
-    // A life without state and with a slow clock begins below an earlier one, whose death is heard before it knows:
-    // it comes back above it at once.
+    // A process that lost its state and has a slow clock starts below its earlier generation. The earlier generation's
+    // death can arrive first, and the process then moves above it.
     if let held = process.swim.member(member.id)?.claim,
       held.generation > member.claim.generation
     {
@@ -244,9 +244,9 @@ final class Promises {
     }
   }
 
-  // MARK: News
+  // MARK: Propagation deadlines
 
-  /// From now on everyone in `processes` has until `limit` to know.
+  /// Expects all of `processes` to learn of a change within `limit`.
   func tell(
     _ kind: News.Kind, of member: Int, _ claim: Claim, to processes: [Process], limit: Int64
   ) {
@@ -282,12 +282,12 @@ final class Promises {
     world.note("all know: \(item.kind) \(item.id), \((world.now - item.since) / 1_000_000) ms")
   }
 
-  /// Nobody expects anything of it now: it ended, or stands still.
+  /// Exempts a process that ended or was paused from the pending deadlines.
   func excuse(_ process: Process) {
     for index in news.indices.reversed() { forget(process.number, index) }
   }
 
-  /// The weather turned bad: nobody is held to the deadlines of calm.
+  /// Cancels all pending deadlines.
   func dropNews() { news.removeAll() }
 
   func checkDeadlines() {
@@ -299,11 +299,11 @@ final class Promises {
     }
   }
 
-  // MARK: Views that come too late
+  // MARK: Late views
 
   func checkViews(of processes: [Process]) {
     for process in processes where process.isRunning && !process.isFrozen {
-      // One that is slower than the least lateness that counts as a stall stands still again and again.
+      // A process with this much lag detects stalls repeatedly, which postpones its views.
       guard process.observation != nil, process.lag < Self.stall / 4 else { continue }
       if process.observation?.compare(presentView(of: process), at: world.now) == true {
         world.violate(
@@ -314,7 +314,7 @@ final class Promises {
     }
   }
 
-  /// What it would publish if nothing held it up.
+  /// Returns the view that the process would publish without debouncing.
   private func presentView(of process: Process) -> View {
     View(
       members: process.swim.members.filter(\.status.isPresent)
@@ -323,13 +323,13 @@ final class Promises {
 }
 
 extension Promises {
-  /// The life that the record tells of runs; or a later one of the same id, if it stands at another address.
+  /// Whether the latest process with the record's ID is running in the record's generation.
   func isRunning(_ member: Member) -> Bool {
     guard let place = place(of: member.id), let process = seats[place].process else { return false }
     return process.isRunning && process.swim.claim.generation == member.claim.generation
   }
 
-  /// The core asked for its own end.
+  /// Checks the reason for which a state machine stopped itself.
   func stopped(_ process: Process, _ reason: StopReason) {
     world.note("\(name(process)) stops: \(reason)")
     let isAsked = process.leavingAt != nil
@@ -341,7 +341,7 @@ extension Promises {
     }
   }
 
-  /// Nobody expects anything of it; another process of its id stands for the id now.
+  /// Records that a process ended. A running duplicate then represents its ID.
   func ended(_ process: Process) {
     excuse(process)
     let seat = seats[process.member]

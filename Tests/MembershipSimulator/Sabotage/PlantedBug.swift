@@ -1,43 +1,43 @@
-// Bugs put in on purpose, around the core and in the medium, to see that the simulator finds them.
+// Deliberate bugs that check whether the simulator detects violations.
 
-/// No switch for them is in the core: a shell or a network that lies makes it behave as if its code were wrong.
+/// The state machine has no switches for these. The simulated driver or network makes it appear to have the bug.
 public enum PlantedBug: String, CaseIterable, Codable, Sendable {
-  /// A member never hears what is said of it, and never refutes.
+  /// A member never receives suspicions about itself, so it never refutes them.
   case neverRefutes
-  /// Of two claims the one that came last holds, not the larger.
+  /// The most recently received claim wins instead of the greatest.
   case lastClaimTaken
-  /// The dead are forgotten at once, so old rumours bring them back.
+  /// Dead members are removed immediately, so stale updates resurrect them.
   case deadForgotten
-  /// A rumour is passed on once, not O(log N) times.
+  /// An update is forwarded once instead of O(log N) times.
   case toldOnce
-  /// Views that stay different are never exchanged.
+  /// Anti-entropy is disabled.
   case neverSynced
-  /// The dead answer pings.
+  /// Dead members acknowledge pings.
   case deadAnswered
-  /// Some day a process' timers do not fire any more.
+  /// A process's timers stop firing after some time.
   case timersForgotten
-  /// Who stood still takes the time for time that it waited for others.
+  /// A paused process counts the pause towards its timeouts.
   case stallUnnoticed
-  /// Damaged packets are taken for whole ones.
+  /// Corrupt packets are accepted.
   case checksumForgotten
-  /// A sealed packet is taken as often as it comes.
+  /// Replayed packets are accepted.
   case windowForgotten
-  /// A leave is not said to anyone.
+  /// A leave is not announced.
   case leaveUnsaid
-  /// Incarnations are raised by those who pass rumours on.
+  /// Forwarding nodes raise other members' incarnations.
   case incarnationsInvented
-  /// A member is told of as joined twice.
+  /// `joined` events are duplicated.
   case eventsRepeated
-  /// A view is published with every suspicion.
+  /// A view is published on every suspicion.
   case viewsHasty
-  /// Everything is sent four times.
+  /// Every packet is sent four times.
   case chatty
-  /// What a member tells anew of itself does not come through.
+  /// A member's profile changes are dropped.
   case metadataLost
-  /// What a core wants done is done in the order of a set.
+  /// Actions run in `Set` iteration order.
   case hashOrder
 
-  /// The weather that it takes.
+  /// Whether detecting the bug needs a calm run or one with severe faults. Nil means either.
   var isCalm: Bool? {
     switch self {
     case .neverRefutes, .toldOnce, .deadAnswered, .stallUnnoticed, .leaveUnsaid, .metadataLost: true
@@ -46,7 +46,7 @@ public enum PlantedBug: String, CaseIterable, Codable, Sendable {
     }
   }
 
-  /// Packets in clear can be rewritten; the others need no rewriting.
+  /// Whether detecting the bug needs encryption on or off. Only unencrypted packets can be rewritten.
   var isSealed: Bool? {
     switch self {
     case .windowForgotten: true

@@ -1,4 +1,4 @@
-// Reads and rewrites packets in clear, as one who has the cluster's label can.
+// Decodes and rewrites unencrypted packets, which requires only the cluster's label.
 import Membership
 import NIOCore
 import Wire
@@ -6,7 +6,7 @@ import Wire
 struct Rewriter {
   static let label = "simulated"
 
-  /// What bytes are: frames of either side of a stream are marked otherwise than datagrams.
+  /// Datagrams and the two directions of a stream have different header flags.
   private enum Carrier: CaseIterable { case datagram, opener, acceptor }
 
   private var envelope: Envelope
@@ -34,7 +34,7 @@ struct Rewriter {
     return nil
   }
 
-  /// The same packet with other rumours; what is no packet in clear stays as it is.
+  /// Maps the packet's gossip updates. Bytes that are not a valid unencrypted packet are returned unchanged.
   mutating func rewritten(_ bytes: ByteBuffer, _ change: (Rumour) -> Rumour?) -> ByteBuffer {
     guard let (packet, carrier) = opened(bytes), !packet.rumours.isEmpty else { return bytes }
     let rumours = packet.rumours.compactMap(change)
@@ -58,9 +58,9 @@ struct Rewriter {
     }
   }
 
-  // MARK: Forgeries
+  // MARK: Forged packets
 
-  /// The answer of one who is not there; nil to all but its pings.
+  /// Forges the target's ack for a ping. Returns nil for other packets.
   mutating func acknowledgement(of bytes: ByteBuffer, generation: UInt64) -> ByteBuffer? {
     guard case .ping(let ping) = packet(bytes)?.message else { return nil }
     let ack = Ack(
@@ -68,7 +68,7 @@ struct Rewriter {
     return sealed(.ack(ack), [], .datagram)
   }
 
-  /// A damaged packet whose checksum, or with `keys` a repeated one whose seal, is right all the same.
+  /// Returns a corrupt packet with a valid checksum or, given `keys`, a replayed packet with a new valid seal.
   static func forged(_ real: ByteBuffer, _ keys: Keyring?, _ random: inout Random) -> ByteBuffer {
     var reader = Envelope(keyring: keys, label: label, session: random.next())
     guard let opened = try? reader.open(real.readableBytesView) else { return real }

@@ -1,4 +1,4 @@
-// Sits between one core and the world, and makes the core look as if it had a bug.
+// Intercepts a state machine's packets and events to make it appear to have a planted bug.
 import Membership
 import NIOCore
 import Wire
@@ -9,7 +9,7 @@ final class Saboteur {
   private var random: Random
   private var rewriter: Rewriter
   private var told: Set<[UInt8]> = []
-  /// What a core with the bug would hold.
+  /// The claims that a state machine with the bug would hold.
   private var claims: [MemberID: Claim] = [:]
 
   init(_ bug: PlantedBug, id: MemberID, seed: UInt64) {
@@ -21,7 +21,7 @@ final class Saboteur {
 
   // MARK: Packets
 
-  /// What the core gets to see of bytes that came.
+  /// Rewrites a packet before the state machine receives it.
   func incoming(_ bytes: ByteBuffer) -> ByteBuffer {
     switch bug {
     case .neverRefutes:
@@ -35,7 +35,7 @@ final class Saboteur {
     }
   }
 
-  /// What becomes of bytes that the core sends.
+  /// Returns the packets to transmit instead of one that the state machine sent.
   func outgoing(_ bytes: ByteBuffer) -> [ByteBuffer] {
     switch bug {
     case .toldOnce:
@@ -59,7 +59,7 @@ final class Saboteur {
     }
   }
 
-  // MARK: A roster with a bug
+  // MARK: Faulty member list
 
   private func hear(_ rumour: Rumour) {
     guard let held = claims[rumour.id] else {
@@ -68,12 +68,12 @@ final class Saboteur {
     }
     switch bug {
     case .lastClaimTaken: claims[rumour.id] = rumour.claim
-    // The record was dropped when it died: whatever comes next is new.
+    // The bug drops dead records, so any later claim is accepted.
     default: claims[rumour.id] = held.status.isPresent ? max(held, rumour.claim) : rumour.claim
     }
   }
 
-  /// nil where the core's own word holds.
+  /// Returns nil if the state machine's real claim applies.
   func claim(of member: MemberID) -> Claim? { claims[member] }
   var hidesClaims: Bool { bug == .lastClaimTaken || bug == .deadForgotten }
 

@@ -1,4 +1,4 @@
-// Frames from a stream's bytes, however they are cut.
+// Tests splitting a byte stream into frames.
 import NIOCore
 import Testing
 
@@ -11,7 +11,7 @@ import Testing
     return found
   }
 
-  @Test func `two frames come out whole, wherever the bytes are cut`() throws {
+  @Test func `two frames decode wherever the input is split`() throws {
     var wire = FrameDecoder.encode(ByteBuffer(string: "first"))
     wire.writeImmutableBuffer(FrameDecoder.encode(ByteBuffer(string: "second one")))
     for cut in 0...wire.readableBytes {
@@ -27,7 +27,7 @@ import Testing
     }
   }
 
-  @Test func `a frame that has begun is known to be owed`() throws {
+  @Test func `an incomplete frame is reported`() throws {
     var decoder = FrameDecoder()
     #expect(!decoder.isWithinFrame)
     var bytes = ByteBuffer(bytes: [0])
@@ -37,7 +37,7 @@ import Testing
   }
 
   @Test(arguments: [0, 65_537, UInt32.max])
-  func `a length that no frame has is refused before anything is kept for it`(length: UInt32) {
+  func `an invalid length is rejected before the frame is buffered`(length: UInt32) {
     var decoder = FrameDecoder()
     var bytes = ByteBuffer()
     bytes.writeInteger(length)
@@ -45,7 +45,7 @@ import Testing
     #expect(throws: FrameDecoder.TooLong(bytes: Int(length))) { try decoder.next() }
   }
 
-  @Test func `the longest frame passes`() throws {
+  @Test func `the largest frame decodes`() throws {
     let longest = ByteBuffer(repeating: 7, count: FrameDecoder.frameBytesMax)
     var decoder = FrameDecoder()
     var wire = FrameDecoder.encode(longest)

@@ -1,10 +1,10 @@
-// The bad network on purpose: as bad as asked for, and the same from the same seed.
+// Tests that injected loss and delay match their settings and are reproducible.
 import Testing
 
 @testable import Membership
 
 @Suite struct ImpairmentTests {
-  @Test func `the same seed decides the same, another one otherwise`() {
+  @Test func `decisions depend only on the seed`() {
     func fates(_ seed: UInt64) -> [Impairment.Fate] {
       var impairment = Impairment(
         seed: seed, loss: 0.3, delay: .milliseconds(1) ... .milliseconds(9))
@@ -14,7 +14,7 @@ import Testing
     #expect(fates(7) != fates(8))
   }
 
-  @Test func `as many are lost as asked for, and none takes longer or shorter`() {
+  @Test func `the loss rate and delays match the settings`() {
     var impairment = Impairment(
       seed: 1, loss: 0.3, delay: .milliseconds(5) ... .milliseconds(20))
     var lost = 0
@@ -28,7 +28,7 @@ import Testing
     #expect(2_800...3_200 ~= lost)
   }
 
-  @Test func `outside its window nothing is touched`() {
+  @Test func `datagrams outside the time window are unaffected`() {
     var impairment = Impairment(seed: 1, loss: 1, window: .seconds(10) ..< .seconds(20))
     #expect(impairment.fate(after: .seconds(9)) == .sent)
     #expect(impairment.fate(after: .seconds(10)) == .lost)

@@ -1,4 +1,4 @@
-// What a member keeps on disk: its snapshot and its keys.
+// Tests the snapshot file, the key file and join addresses.
 import Glibc
 import Logging
 import NIOCore
@@ -23,7 +23,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
       ], keys: [KeyID(0x0bad_c0de), KeyID(7)])
   }
 
-  @Test func `what is written is read again, and nothing else is left behind`() throws {
+  @Test func `a snapshot round-trips and leaves no temporary file`() throws {
     let file = SnapshotFile(directory: directory.path, id: id)
     #expect(try file.read() == nil)
     try file.write(Snapshot(generation: 1, peers: [], keys: []))
@@ -32,18 +32,18 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
     #expect(directory.names == ["member.json"])
   }
 
-  @Test func `another member's state is refused by name`() throws {
+  @Test func `another member's snapshot is rejected with its ID`() throws {
     try SnapshotFile(directory: directory.path, id: MemberID("n2")!).write(snapshot)
     #expect(throws: SnapshotFault.foreign(MemberID("n2")!)) {
       try SnapshotFile(directory: directory.path, id: id).read()
     }
   }
 
-  @Test func `a file that is cut anywhere is told to be unreadable`() throws {
+  @Test func `a truncated file is reported as unreadable`() throws {
     let file = SnapshotFile(directory: directory.path, id: id)
     try file.write(snapshot)
     let whole = try SmallFile.read(file.path, bytesMax: 4096)
-    // Without its line end it still says everything.
+    // The file is still valid without its final newline.
     for count in 0..<(whole.count - 1) {
       try SmallFile.replace(file.path, with: whole.prefix(count), mode: 0o600)
       #expect {
@@ -54,7 +54,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
     }
   }
 
-  @Test func `a directory that is gone is a fault of the system`() {
+  @Test func `a missing directory is a system error`() {
     let file = SnapshotFile(directory: directory.path + "/none", id: id)
     #expect(throws: SnapshotFault.system(operation: "open", code: ENOENT)) {
       try file.write(snapshot)
@@ -65,7 +65,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
 @Suite struct SnapshotKeeperTests {
   private let directory = TemporaryDirectory()
 
-  @Test func `a new generation is on the disk at once, the rest at the latest at the end`()
+  @Test func `a new generation is written immediately, and other changes on flush`()
     async throws
   {
     let file = SnapshotFile(directory: directory.path, id: MemberID("n1")!)
@@ -93,7 +93,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
   private let directory = TemporaryDirectory()
   private var file: KeyFile { KeyFile(directory.path + "/keys") }
 
-  @Test func `keys come back in their order, from a file for its owner alone`() throws {
+  @Test func `keys round-trip in order through an owner-only file`() throws {
     let keyring = Keyring([.generate(), .generate()])!
     try file.create(keyring)
     #expect(try file.read() == keyring)
@@ -105,7 +105,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
     }
   }
 
-  @Test func `a change is seen by its mark, and replaces the file as a whole`() throws {
+  @Test func `a write replaces the file and changes its mark`() throws {
     var keyring = Keyring([.generate()])!
     try file.create(keyring)
     let before = file.mark
@@ -118,19 +118,19 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
   }
 
   @Test(arguments: [0o640, 0o604, 0o660, 0o777] as [mode_t])
-  func `a file that others can get at is refused`(mode: mode_t) throws {
+  func `a file that other users can access is rejected`(mode: mode_t) throws {
     try file.create(Keyring([.generate()])!)
     #expect(chmod(file.path, mode) == 0)
     #expect(throws: KeyFileFault.exposed(mode: UInt32(mode))) { try file.read() }
   }
 
-  @Test func `empty lines and comments are passed over`() throws {
+  @Test func `empty lines and comments are skipped`() throws {
     let key = MemberKey.generate()
     let text = "# cluster key\n\n  \(key.text)\r\n"
     #expect(try KeyFile.parse(Array(text.utf8)) == Keyring([key]))
   }
 
-  @Test func `a line that is no key is told by its number, never by what it says`() {
+  @Test func `an invalid line is reported by number, without its text`() {
     let short = String(MemberKey.generate().text.dropLast(4))
     let fault = #expect(throws: KeyFileFault.self) {
       try KeyFile.parse(Array("# one\n\(short)\n".utf8))
@@ -139,7 +139,7 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
     #expect(fault.map { !"\($0)".contains(short.prefix(8)) } == true)
   }
 
-  @Test func `no key, and one twice, are refused`() {
+  @Test func `an empty file and duplicate keys are rejected`() {
     let key = MemberKey.generate().text
     #expect(throws: KeyFileFault.badCount(keys: 0)) { try KeyFile.parse(Array("# none\n".utf8)) }
     #expect(throws: KeyFileFault.badCount(keys: 2)) {
@@ -149,14 +149,14 @@ private let endpoint = Endpoint("[2001:db8::7]:7001")!
 }
 
 @Suite struct JoinTargetTests {
-  @Test func `an address is an endpoint, a name is not`() {
+  @Test func `only an IP address has an endpoint`() {
     #expect(JoinTarget(host: "127.0.0.1", port: 7000)?.endpoint == Endpoint("127.0.0.1:7000"))
     #expect(JoinTarget(host: "2001:db8::7", port: 7001)?.endpoint == endpoint)
     #expect(JoinTarget(host: "n1.example", port: 7000)?.endpoint == nil)
     #expect(JoinTarget(host: "127.0.0.1", port: 0) == nil)
   }
 
-  @Test func `localhost is found, and what is reserved for nobody is not`() {
+  @Test func `localhost resolves, and a reserved invalid name does not`() {
     let found = NameLookup.endpoints(of: JoinTarget(host: "localhost", port: 7000)!)
     #expect(found.contains(Endpoint("127.0.0.1:7000")!) || found.contains(Endpoint("[::1]:7000")!))
     // RFC 6761 §6.4

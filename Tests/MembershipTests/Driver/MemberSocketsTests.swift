@@ -1,4 +1,4 @@
-// Members over real sockets of loopback: they see each other, and who goes.
+// Tests joining, leaving and failure detection over real loopback sockets.
 import Glibc
 import Logging
 import NIOCore
@@ -8,7 +8,7 @@ import Wire
 
 @testable import Membership
 
-/// A driver on a loop of its own group, and what it tells.
+/// A driver on its own event loop, with its outputs as async streams.
 private final class LoopbackMember: Sendable {
   let events: AsyncStream<Event>
   let stops: AsyncStream<StopReason>
@@ -51,7 +51,7 @@ private final class LoopbackMember: Sendable {
     JoinTarget(host: endpoint.socketAddress.ipAddress!, port: Int(endpoint.port))!
   }
 
-  /// Takes what was told up to and with the first that is looked for.
+  /// Consumes events up to and including the first match.
   func told(_ isSought: (Event) -> Bool) async -> Event? {
     for await event in events where isSought(event) { return event }
     return nil
@@ -69,7 +69,7 @@ private final class LoopbackMember: Sendable {
     return try await loop.submit { body(driver.value) }.get()
   }
 
-  /// As a crash, and with it the loop.
+  /// Stops the member as a crash would, and shuts down its event loop.
   func kill() async throws {
     let driver = driver
     try await loop.submit { driver.value.close() }.get()
@@ -94,7 +94,7 @@ extension Event {
 
 @Suite(.timeLimit(.minutes(5))) struct MemberSocketsTests {
   @Test(arguments: ["127.0.0.1", "::1"])
-  func `two members see each other over either family`(address: String) async throws {
+  func `two members join over IPv4 and IPv6`(address: String) async throws {
     let first = try await LoopbackMember("n1", at: address)
     let second = try await LoopbackMember("n2", at: address, joining: [first.target])
     #expect(await first.told { $0.isJoined("n2") } != nil)
@@ -105,7 +105,7 @@ extension Event {
   }
 
   @Test
-  func `members with one key and label hear each other, and nobody hears a third with neither`()
+  func `members with the same key and label join, and one without them is rejected`()
     async throws
   {
     let keyring = Keyring([.generate()])!
@@ -127,7 +127,7 @@ extension Event {
     for member in [first, stranger, second] { try await member.kill() }
   }
 
-  @Test func `one that crashes is known to be dead within seconds, for its sockets refuse`()
+  @Test func `a crash is detected within seconds`()
     async throws
   {
     let first = try await LoopbackMember("n1")
@@ -142,13 +142,13 @@ extension Event {
       #expect(await member.told { $0.isDeath("n3") } != nil)
       #expect(await member.told { $0.isView("n1", "n2") } != nil)
     }
-    // 0.5 s of suspicion, 0.3 s of a quiet view, and what a busy machine adds.
+    // This normally takes 0.5 s of suspicion and 0.3 s of debouncing. The limit allows for a busy machine.
     #expect(ContinuousClock.now - began < .seconds(60))
     try await first.kill()
     try await second.kill()
   }
 
-  @Test func `one that leaves says so, and stops within a second or so`() async throws {
+  @Test func `a leaving member announces it and stops`() async throws {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
     #expect(await second.told { $0.isView("n1", "n2") } != nil)
@@ -162,7 +162,7 @@ extension Event {
     try await second.kill()
   }
 
-  @Test func `a seed's name is looked up, and one that nobody knows does no harm`() async throws {
+  @Test func `a join host name is resolved, and an unknown one is harmless`() async throws {
     let first = try await LoopbackMember("n1")
     let targets = [
       JoinTarget(host: "nobody.invalid", port: 7000)!,
@@ -174,7 +174,7 @@ extension Event {
     try await second.kill()
   }
 
-  @Test func `a change of metadata is told`() async throws {
+  @Test func `a metadata change emits an event`() async throws {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
     #expect(await first.told { $0.isView("n1", "n2") } != nil)
@@ -189,7 +189,7 @@ extension Event {
     try await second.kill()
   }
 
-  @Test func `through a network that loses a third, members find each other all the same`()
+  @Test func `members join despite thirty percent loss`()
     async throws
   {
     let first = try await LoopbackMember("n1") {
@@ -205,7 +205,7 @@ extension Event {
     try await second.kill()
   }
 
-  @Test func `a flood of rubbish over both sockets keeps nobody from being heard`() async throws {
+  @Test func `a flood of invalid datagrams does not prevent a join`() async throws {
     let first = try await LoopbackMember("n1")
     let target = first.endpoint
     var rubbish = Random(seed: 3)

@@ -1,4 +1,4 @@
-// What a peer may ask of streams: frames in time, of a decent length, not too many, and taken when they are sent.
+// Tests the TCP and UDP transports and their limits over loopback.
 import Glibc
 import NIOCore
 import NIOPosix
@@ -13,7 +13,7 @@ private enum Told: Equatable, Sendable {
   case closed(StreamEnd)
 }
 
-/// A port on a loop of its own, and what it tells.
+/// A `StreamPort` on its own event loop, with its events as an async stream.
 private final class LoopbackPort: Sendable {
   let told: AsyncStream<(id: StreamID, event: Told)>
   let address: SocketAddress
@@ -57,12 +57,12 @@ private final class LoopbackPort: Sendable {
     return nil
   }
 
-  /// As a hostile or broken peer would.
+  /// Opens a raw connection.
   func connect() async throws -> any Channel {
     try await ClientBootstrap(group: group).connect(to: address).get()
   }
 
-  /// The same, and says `bytes` at once: the test's own turn may come late on a busy machine.
+  /// Connects and writes from the event loop, because the test task could resume too late on a busy machine.
   func connect(sending bytes: ByteBuffer) async throws -> any Channel {
     try await ClientBootstrap(group: group).connect(to: address)
       .flatMap { channel in channel.writeAndFlush(bytes).map { channel } }.get()
@@ -83,7 +83,7 @@ private let first = StreamID(1)
     return limits
   }
 
-  @Test func `frames go both ways, and what was written before a close arrives`() async throws {
+  @Test func `frames flow both ways, and writes are flushed before a close`() async throws {
     let here = try await LoopbackPort()
     let there = try await LoopbackPort()
     let target = there.endpoint
@@ -109,13 +109,13 @@ private let first = StreamID(1)
     }
     #expect(try #require(await here.next()) == (own, .closed(.ended)))
     #expect(try await here.perform { $0.openCount } == 0)
-    // Of a stream that one closes oneself nothing more is told.
+    // A stream that the owner closed emits no further events.
     #expect(try await there.perform { $0.openCount } == 0)
     try await here.end()
     try await there.end()
   }
 
-  @Test func `where nobody listens a stream is refused`() async throws {
+  @Test func `a connection to a closed port is refused`() async throws {
     let here = try await LoopbackPort()
     let gone = try await LoopbackPort()
     let target = gone.endpoint
@@ -125,7 +125,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a peer that is silent is cut off`() async throws {
+  @Test func `a silent peer times out`() async throws {
     let here = try await LoopbackPort(hasty)
     let peer = try await here.connect()
     #expect(try #require(await here.next()) == (first, .accepted))
@@ -135,7 +135,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a peer that begins a frame and does not finish it is cut off, even after good ones`()
+  @Test func `an incomplete frame times out, even after valid ones`()
     async throws
   {
     let here = try await LoopbackPort(hasty)
@@ -149,7 +149,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a huge frame is refused by its length alone`() async throws {
+  @Test func `an oversized frame is rejected by its length prefix`() async throws {
     let here = try await LoopbackPort()
     let peer = try await here.connect()
     try await peer.writeAndFlush(ByteBuffer(bytes: [0xff, 0xff, 0xff, 0xff])).get()
@@ -159,7 +159,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `of too many strangers the oldest goes, and who has said something stays`()
+  @Test func `the oldest stream without a frame is evicted at the limit`()
     async throws
   {
     var limits = StreamPortLimits()
@@ -172,7 +172,7 @@ private let first = StreamID(1)
     var strangers: [any Channel] = []
     for number in 1...5 {
       strangers.append(try await here.connect())
-      // The fourth and the fifth each cost the oldest.
+      // The fourth and fifth connections each evict the oldest.
       if number > 3 {
         let gone = StreamID(UInt64(2 * (number - 3) + 1))
         #expect(try #require(await here.next()) == (gone, .closed(.reset)))
@@ -184,7 +184,7 @@ private let first = StreamID(1)
     try await here.end()
   }
 
-  @Test func `a peer that takes nothing is cut off, and holds only so much`() async throws {
+  @Test func `a peer that does not read is disconnected at the buffer limit`() async throws {
     var limits = StreamPortLimits()
     limits.unsentBytesMax = 1 << 20
     let here = try await LoopbackPort(limits)
@@ -207,7 +207,7 @@ private let first = StreamID(1)
 }
 
 @Suite(.timeLimit(.minutes(5))) struct DatagramSocketsTests {
-  @Test func `both sockets have one port, and a port in use is told with its protocol`() throws {
+  @Test func `both sockets share a port, and a port conflict names the protocol`() throws {
     let sockets = try BoundSockets(try SocketAddress(ipAddress: "127.0.0.1", port: 0))
     let address = sockets.address
     #expect((address.port ?? 0) > 0)
@@ -216,18 +216,18 @@ private let first = StreamID(1)
     #expect(failure?.kind == .datagrams)
   }
 
-  @Test func `an address that is not this machine's is told`() throws {
+  @Test func `binding a non-local address fails`() throws {
     // TEST-NET-1, RFC 5737
     let address = try SocketAddress(ipAddress: "192.0.2.1", port: 0)
     let failure = #expect(throws: SocketFailure.self) { _ = try BoundSockets(address) }
     #expect(failure?.code == EADDRNOTAVAIL)
   }
 
-  @Test func `a connected socket hears that nothing listens`() async throws {
+  @Test func `a connected socket reports a refusal`() async throws {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     let here = try SocketAddress(ipAddress: "127.0.0.1", port: 0)
-    // Bound and let go: nobody has this port now.
+    // The port was bound and released, so it is now unused.
     let nobody = Endpoint(try BoundSockets(here).address)!
     let (refusals, tell) = AsyncStream.makeStream(of: Endpoint.self)
     let ports = try await loop.submit {
@@ -248,7 +248,7 @@ private let first = StreamID(1)
     try await group.shutdownGracefully()
   }
 
-  @Test func `what has come is heard at once when somebody asks`() async throws {
+  @Test func `readAll reads pending datagrams immediately`() async throws {
     let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     try await loop.submit {
@@ -272,7 +272,7 @@ private let first = StreamID(1)
     try await group.shutdownGracefully()
   }
 
-  @Test func `an address of IPv4 is reached by a socket of IPv6, and not the other way round`() {
+  @Test func `an IPv6 socket reaches IPv4 addresses, but not the reverse`() {
     let mapped = Endpoint("127.0.0.1:7000")!.address(onIPv6: true)
     #expect(mapped?.protocol == .inet6)
     #expect(mapped.flatMap { Endpoint($0) } == Endpoint("127.0.0.1:7000"))

@@ -1,4 +1,4 @@
-// A directory of a test's own, gone with it.
+// A temporary directory that is deleted with its test.
 import Glibc
 
 final class TemporaryDirectory {

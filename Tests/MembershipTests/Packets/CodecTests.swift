@@ -1,4 +1,4 @@
-// The codec: one form for each packet, and nothing else is read.
+// Tests that each packet has exactly one encoding and that all other input is rejected.
 import Membership
 import NIOCore
 import Testing
@@ -6,7 +6,7 @@ import Wire
 
 @Suite struct CodecTests {
   @Test(arguments: 0..<20 as Range<UInt64>)
-  func `any packet is read as it was written`(seed: UInt64) throws {
+  func `random packets round-trip`(seed: UInt64) throws {
     var random = Random(seed: seed)
     for _ in 0..<200 {
       let packet = random.packet()
@@ -20,7 +20,7 @@ import Wire
   }
 
   @Test(arguments: 0..<10 as Range<UInt64>)
-  func `what is read after any change would be written just so`(seed: UInt64) {
+  func `a mutated packet that decodes encodes to the same bytes`(seed: UInt64) {
     var random = Random(seed: seed)
     var taken = 0
     for _ in 0..<300 {
@@ -43,10 +43,10 @@ import Wire
     #expect(taken > 0, "some changes make other packets: of a sequence, of a hash")
   }
 
-  @Test func `every packet that is cut off or has bytes behind it is refused`() throws {
+  @Test func `truncated packets and trailing bytes are rejected`() throws {
     for (name, packet) in GoldenSamples.datagrams + GoldenSamples.opened + GoldenSamples.accepted {
       let bytes = Array(encoded(packet).readableBytesView)
-      // Behind a message, and behind each rumour, is an end, too.
+      // A packet may validly end after the message or after any update.
       var ends: Set = [Codec.byteCount(packet.message)]
       for rumour in packet.rumours { ends.insert((ends.max() ?? 0) + Codec.encode(rumour).count) }
       for count in 0...bytes.count {
@@ -64,16 +64,16 @@ import Wire
     arguments: [
       ([], .cutOff(.kind)), ([0], .unknownKind(0)), ([11], .unknownKind(11)),
       ([255, 1], .unknownKind(255)),
-      // A nack from a name of no bytes, one that is no name, one that is cut off.
+      // Nacks whose sender name is empty, invalid or truncated.
       ([4, 0, 0, 0, 1, 0], .invalid(.member, at: 5)),
       ([4, 0, 0, 0, 1, 1, 0x20], .invalid(.member, at: 5)),
       ([4, 0, 0, 0, 1, 2, 0x61], .cutOff(.member)),
-      // Hello with rumours.
+      // A hello with trailing bytes.
       ([6, 1, 0x61, 1, 0], .trailing(bytes: 1)),
-      // A generation in two bytes that needs one, and one above what is allowed.
+      // A generation with an overlong varint, and one above the maximum.
       ([6, 1, 0x61, 0x81, 0], .invalid(.generation, at: 3)),
       ([6, 1, 0x61, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10], .invalid(.generation, at: 3)),
-      // A ping request to an address of a family that is none, to all of a network, to port 0.
+      // Ping requests with an unknown address family, a multicast address and port 0.
       ([3, 0, 0, 0, 1, 1, 0x61, 1, 0x62, 5], .invalid(.endpoint, at: 9)),
       (
         [3, 0, 0, 0, 1, 1, 0x61, 1, 0x62, 4, 224, 0, 0, 1, 27, 88, 0, 1],
@@ -84,23 +84,23 @@ import Wire
       ),
       // A flag that is neither 0 nor 1.
       ([10, 1, 0x61, 2], .invalid(.mark, at: 3)),
-      // Rumours of a status with bits that are none, of one alive that was accused, with nine keys.
+      // Updates with unknown bits, with suspicion flags on another status, and with nine keys.
       ([5, 1, 0x61, 0x20], .invalid(.status, at: 3)),
       ([5, 1, 0x61, 0x08], .invalid(.status, at: 3)),
       ([5, 1, 0x61, 0x12], .invalid(.status, at: 3)),
       ([5, 1, 0x61, 0, 1, 0x62, 1, 0, 10, 0, 0, 1, 0, 1, 0, 9], .invalid(.keys, at: 15)),
-      // Metadata with a name twice, and longer than it may be.
+      // Metadata with a duplicate name, and metadata that is too long.
       (
         [5, 1, 0x61, 0, 1, 0x62, 1, 0, 10, 0, 0, 1, 0, 1, 6, 1, 0x61, 0, 1, 0x61, 0, 0],
         .invalid(.metadata, at: 14)
       ),
       ([5, 1, 0x61, 0, 1, 0x62, 1, 0, 10, 0, 0, 1, 0, 1, 0x81, 4], .invalid(.metadata, at: 14)),
     ] as [([UInt8], PacketError)])
-  func `what is never written is refused with its place`(bytes: [UInt8], error: PacketError) {
+  func `invalid fields are rejected with their offset`(bytes: [UInt8], error: PacketError) {
     #expect(throws: error) { try Codec.decode(ByteBuffer(bytes: bytes).readableBytesView) }
   }
 
-  @Test func `an address of IPv4 as one of IPv6 is refused: it would have two forms`() {
+  @Test func `an IPv4-mapped IPv6 address is rejected as non-canonical`() {
     var bytes: [UInt8] = [3, 0, 0, 0, 1, 1, 0x61, 1, 0x62, 6]
     bytes += [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 10, 0, 0, 1, 27, 88, 0, 1]
     #expect(throws: PacketError.invalid(.endpoint, at: 10)) {
@@ -108,7 +108,7 @@ import Wire
     }
   }
 
-  @Test func `the largest rumour is as large as said, and fits beside the largest message`() throws
+  @Test func `the largest update matches its bound and fits with the largest message`() throws
   {
     let name = id(String(repeating: "x", count: MemberID.bytesMax))
     let pairs = [
@@ -132,7 +132,7 @@ import Wire
     #expect(Codec.byteCount(ping) + Codec.rumourBytesMax <= envelope.datagramBodyBytesMax)
   }
 
-  @Test func `what does not belong to a status is not written`() throws {
+  @Test func `fields that do not apply to a status are not encoded`() throws {
     var rumour = GoldenSamples.alive
     (rumour.accuser, rumour.isRefused, rumour.ageSeconds) = (id("n9"), true, 7)
     #expect(Codec.encode(rumour) == Codec.encode(GoldenSamples.alive))
@@ -142,7 +142,7 @@ import Wire
     #expect(try Codec.decode(encoded(packet).readableBytesView).rumours == [rumour])
   }
 
-  @Test func `buckets that differ are found`() {
+  @Test func `a bucket set contains the buckets that differ`() {
     var (left, right) = ([UInt64](repeating: 7, count: 256), [UInt64](repeating: 7, count: 256))
     #expect(BucketSet(differing: left, right).isEmpty)
     (left[0], right[9], left[255]) = (1, 2, 3)

@@ -1,4 +1,4 @@
-// The envelope: who has the key is believed, each packet once, and nobody else ever.
+// Tests packet authentication and replay protection.
 import NIOCore
 import Testing
 import Wire
@@ -15,7 +15,7 @@ private func sender(_ keyring: Keyring?, label: String = "one", session: UInt64 
 private func body(_ text: String) -> ByteBuffer { ByteBuffer(string: text) }
 
 extension Envelope {
-  /// The body as text.
+  /// Opens a packet and returns its body as text.
   fileprivate mutating func text(_ packet: ByteBuffer) throws -> String {
     String(decoding: try open(packet.readableBytesView), as: UTF8.self)
   }
@@ -29,7 +29,7 @@ extension Envelope {
 
 @Suite struct EnvelopeTests {
   @Test(arguments: [nil, keyring(first)])
-  func `bodies of all sizes come through, up to a full datagram`(ring: Keyring?) throws {
+  func `bodies up to the maximum size round-trip`(ring: Keyring?) throws {
     var (alice, bob) = (sender(ring), sender(ring, session: 2))
     for count in [0, 1, 15, 16, 17, 100, alice.datagramBodyBytesMax] {
       let packet = alice.seal(ByteBuffer(repeating: 7, count: count))
@@ -50,7 +50,7 @@ extension Envelope {
     #expect(try bob.open(frame.readableBytesView, on: &accepted).count == alice.frameBodyBytesMax)
   }
 
-  @Test func `a packet is taken once`() throws {
+  @Test func `a packet is accepted only once`() throws {
     var (alice, bob) = (sender(keyring(first)), sender(keyring(first), session: 2))
     let packets = (0..<5).map { alice.seal(body("\($0)")) }
     for index in [3, 0, 4, 1, 2] { #expect(try bob.text(packets[index]) == "\(index)") }
@@ -65,7 +65,7 @@ extension Envelope {
     #expect(throws: OpenError.replayed(session: 1, counter: 2005)) { try bob.text(late) }
   }
 
-  @Test func `the last of all counters and numbers is nobody's`() throws {
+  @Test func `the maximum counter and stream number are rejected`() throws {
     var (alice, bob) = (sender(keyring(first)), sender(keyring(first), session: 2))
     var last = alice.seal(body(""))
     last.setInteger(UInt64.max, at: 14)
@@ -78,7 +78,7 @@ extension Envelope {
     }
   }
 
-  @Test func `what is in clear, another's, or for others is refused by its reason`() throws {
+  @Test func `packets with the wrong encryption, key, label or flags are rejected with the matching error`() throws {
     let ring = keyring(first)
     var bob = sender(ring, session: 2)
     var clearBob = sender(nil, session: 2)
@@ -92,14 +92,14 @@ extension Envelope {
     var clearElsewhere = sender(nil, label: "two")
     #expect(throws: OpenError.self) { try clearBob.text(clearElsewhere.seal(body(""))) }
     #expect(throws: OpenError.own) { try bob.text(bob.seal(body(""))) }
-    // The id of a key that bob has, by one who has not the key.
+    // The packet names one of Bob's keys, but it was sealed with another key.
     var forged = Array(stranger.seal(body("ping")).readableBytesView)
     for index in 0..<4 {
       forged[2 + index] = UInt8(truncatingIfNeeded: first.id.rawValue >> UInt32(24 - 8 * index))
     }
     #expect(throws: OpenError.forged(first.id)) { try bob.text(ByteBuffer(bytes: forged)) }
     #expect(bob.sessions.count == 0)
-    // A datagram in a stream, and a frame in a datagram.
+    // Send a datagram on a stream, and a frame as a datagram.
     var (stream, accepted) = (
       StreamEnvelope(number: 2, isOpener: true), StreamEnvelope(number: 1, isOpener: false)
     )
@@ -112,7 +112,7 @@ extension Envelope {
   }
 
   @Test(arguments: 0..<8 as Range<UInt64>)
-  func `no bytes at all trap or change anything`(seed: UInt64) throws {
+  func `random bytes are rejected and change no state`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let ring = seed % 2 == 0 ? keyring(first) : nil
     var (alice, bob) = (sender(ring), sender(ring, session: 2))
@@ -131,7 +131,7 @@ extension Envelope {
     #expect(try bob.text(alice.seal(body("still"))) == "still")
   }
 
-  @Test func `keys change without a packet lost`() throws {
+  @Test func `key rotation loses no packets`() throws {
     var (alice, bob) = (sender(keyring(first)), sender(keyring(first), session: 2))
     var (stream, accepted) = (
       StreamEnvelope(number: 2, isOpener: true), StreamEnvelope(number: 1, isOpener: false)
@@ -158,7 +158,7 @@ extension Envelope {
     try exchange("none has")
   }
 
-  @Test func `a key that returns is the same session's: what was taken is not taken again`() throws
+  @Test func `reinstalling a key keeps the replay window`() throws
   {
     var (alice, bob) = (sender(keyring(first)), sender(keyring(first, second), session: 2))
     let packet = alice.seal(body("1"))
@@ -169,7 +169,7 @@ extension Envelope {
     #expect(try bob.text(alice.seal(body("2"))) == "2")
   }
 
-  @Test func `frames come in their order, none missing, none twice`() throws {
+  @Test func `missing, repeated and reordered frames are rejected`() throws {
     let ring = keyring(first)
     var (alice, bob) = (sender(ring), sender(ring, session: 2))
     var (stream, accepted) = (
@@ -190,7 +190,7 @@ extension Envelope {
     #expect(try bob.text(frames[2], on: &accepted) == "2")
   }
 
-  @Test func `a whole stream that is played again is refused, and so is an answer to another`()
+  @Test func `a replayed stream and a response from another stream are rejected`()
     throws
   {
     let ring = keyring(first)
@@ -209,15 +209,15 @@ extension Envelope {
     var next = StreamEnvelope(number: 4, isOpener: true)
     _ = alice.seal(body("?"), on: &next)
     #expect(throws: OpenError.forged(first.id)) { try alice.text(answer, on: &next) }
-    // Alice's own question is no answer to it.
+    // Alice's own request, reflected to her, is not a valid response.
     #expect(throws: OpenError.unexpectedFlags(3)) { try alice.text(question, on: &stream) }
     #expect(try alice.text(answer, on: &stream) == "!")
-    // A frame of another stream of the same session.
+    // This frame belongs to another stream of the same session.
     let foreign = alice.seal(body("?"), on: &next)
     #expect(throws: OpenError.otherSession(1)) { try bob.text(foreign, on: &accepted) }
   }
 
-  @Test func `streams are taken in any order of their numbers`() throws {
+  @Test func `streams are accepted in any order of their numbers`() throws {
     let ring = keyring(first)
     var (alice, bob) = (sender(ring), sender(ring, session: 2))
     for number in [8, 2, 6, 4] as [UInt64] {
@@ -230,7 +230,7 @@ extension Envelope {
     #expect(bob.sessions.count == 1)
   }
 
-  @Test func `as many sessions as fit are kept, the silent ones go`() throws {
+  @Test func `a full session table evicts idle sessions`() throws {
     let ring = keyring(first)
     var bob = sender(ring, session: .max)
     var busy = sender(ring, session: 0)

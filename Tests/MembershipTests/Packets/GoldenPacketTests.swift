@@ -1,7 +1,7 @@
-// Golden packets: what version 1 sends stays understood, and is still what is sent.
+// Tests that the version 1 wire format is still written and read unchanged.
 //
-// The files were made by Golden/encode.py, an encoder in another language. Never change one once it is released: a new
-// version of the format gets new files beside them.
+// Golden/encode.py, an independent encoder, generated the files. Never change a released file. Add new files for a new
+// version of the format.
 import NIOCore
 import Testing
 
@@ -20,7 +20,7 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
 }
 
 @Suite struct GoldenPacketTests {
-  @Test(arguments: [false, true]) func `the packets are still written so`(isSealed: Bool) throws {
+  @Test(arguments: [false, true]) func `encoding matches the golden packets`(isSealed: Bool) throws {
     let golden = try file(isSealed: isSealed)
     var envelope = envelope(session, isSealed: isSealed)
     var other = Membership.Envelope(
@@ -43,7 +43,7 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
     for (name, bytes) in golden { #expect(written[name] == bytes, "\(name)") }
   }
 
-  @Test(arguments: [false, true]) func `the packets are understood`(isSealed: Bool) throws {
+  @Test(arguments: [false, true]) func `the golden packets decode`(isSealed: Bool) throws {
     let golden = try file(isSealed: isSealed)
     var receiver = envelope(99, isSealed: isSealed)
     var opener = envelope(session, isSealed: isSealed)
@@ -63,9 +63,9 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
     }
   }
 
-  /// Every byte changed in each of its bits, and every shorter packet, and one byte more.
+  /// Tries every single-bit flip, every truncation and one extra byte.
   @Test(arguments: [false, true])
-  func `no packet that was changed anywhere is opened, and none changes anything`(
+  func `every modified packet is rejected and changes no state`(
     isSealed: Bool
   ) throws {
     let golden = try file(isSealed: isSealed)

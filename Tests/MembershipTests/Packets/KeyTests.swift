@@ -1,4 +1,4 @@
-// Keys, key rings, and that secrets do not show.
+// Tests keys and keyrings, and that secrets are never printed.
 import Membership
 import Testing
 import Wire
@@ -7,11 +7,11 @@ private let first = memberKey(0..<32)
 private let second = memberKey(32..<64)
 
 @Suite struct KeyTests {
-  @Test func `a key is read back from its text, and has a name of its own`() {
+  @Test func `a key round-trips through base64 and has a stable ID`() {
     let key = MemberKey.generate()
     #expect(MemberKey(base64: key.text) == key)
     #expect(key != .generate())
-    // SHA-256("millrace member key" and 00 01 … 1f) begins so.
+    // These are the first bytes of SHA-256("millrace member key" ‖ 00 01 … 1f).
     #expect(first.id == KeyID(0x9d0a_1449))
     #expect(second.id != first.id)
   }
@@ -20,11 +20,11 @@ private let second = memberKey(32..<64)
     "", "AAAA", String(repeating: "A", count: 44), String(repeating: "A", count: 43) + "=\n",
     String(repeating: "A", count: 42) + "B=", String(repeating: "A", count: 43),
   ])
-  func `anything else is no key`(text: String) {
+  func `invalid key text is rejected`(text: String) {
     #expect(MemberKey(base64: text) == nil)
   }
 
-  @Test func `a secret does not show when it is printed`() {
+  @Test func `printing a key does not reveal the secret`() {
     let envelope = Envelope(keyring: keyring(first, second), label: "label", session: 1)
     var shown = ""
     dump(first, to: &shown)
@@ -33,14 +33,14 @@ private let second = memberKey(32..<64)
     shown +=
       "\(envelope) \(String(reflecting: envelope)) \(StreamEnvelope(number: 1, isOpener: true))"
     #expect(shown.contains("key 9d0a1449"))
-    // Neither as base64, nor as a list of numbers, nor in hexadecimal.
+    // Check the base64, decimal and hexadecimal forms.
     for secret in [first.text, "AAECAw", "0, 1, 2, 3", "00010203", "32, 33, 34", "20212223"] {
       #expect(!shown.contains(secret))
     }
     #expect(!shown.contains("- 5\n"), "dump lists an array's elements so")
   }
 
-  @Test func `a key is changed in three steps`() throws {
+  @Test func `a key is rotated in three steps`() throws {
     var ring = keyring(first)
     try ring.install(second)
     #expect(ring.ids == [first.id, second.id] && ring.primary == first)
@@ -50,7 +50,7 @@ private let second = memberKey(32..<64)
     #expect(ring.ids == [second.id] && ring[first.id] == nil)
   }
 
-  @Test func `steps that are wrong change nothing`() throws {
+  @Test func `invalid rotation steps change nothing`() throws {
     var ring = keyring(first)
     #expect(throws: KeyringError.inUse(first.id)) { try ring.remove(first.id) }
     #expect(throws: KeyringError.notInstalled(second.id)) { try ring.remove(second.id) }
@@ -62,7 +62,7 @@ private let second = memberKey(32..<64)
     #expect(ring.keys.count == 8 && ring.primary == first)
   }
 
-  @Test func `a ring has one to eight keys, each once`() {
+  @Test func `a keyring has one to eight distinct keys`() {
     #expect(Keyring([]) == nil)
     #expect(Keyring([first, second, first]) == nil)
     #expect(Keyring((0..<9).map { _ in .generate() }) == nil)

@@ -1,4 +1,4 @@
-// Packets for tests: those of the golden files, and any that a seed makes.
+// Test packets: the golden samples and a seeded random generator.
 import Glibc
 import Membership
 import NIOCore
@@ -37,7 +37,7 @@ func encoded(_ packet: Packet) -> ByteBuffer {
   return body
 }
 
-/// What the golden files hold, by the names that they give it: Golden/encode.py has the same values.
+/// The contents of the golden files, by name. Golden/encode.py has the same values.
 enum GoldenSamples {
   static let alive = Rumour(
     id: id("n1"), claim: Claim(generation: 1_767_225_600_000, incarnation: 0, status: .alive),
@@ -68,7 +68,7 @@ enum GoldenSamples {
   static let ack = Message.ack(
     Ack(sequence: 0x1234_5678, from: id("n2"), generation: 1_767_225_600_001, view: mark))
 
-  /// In the order in which the file's packets were sealed.
+  /// Listed in the order in which they were sealed.
   static let datagrams: [(name: String, packet: Packet)] = [
     ("ping", Packet(message: ping, rumours: [alive])),
     ("ack", Packet(message: ack, rumours: [suspect])),
@@ -128,7 +128,7 @@ enum GoldenSamples {
   }
 }
 
-/// A golden file's packets by name: hexadecimal numbers below a line `== name`; `#` begins a comment.
+/// Parses a golden file. Each packet is a line `== name` followed by hexadecimal bytes, and `#` starts a comment.
 func goldenPackets(_ file: String, folder: StaticString = #filePath) throws -> [String: [UInt8]] {
   let here = String(describing: folder).split(separator: "/", omittingEmptySubsequences: false)
   let path = here.dropLast(2).joined(separator: "/") + "/Golden/" + file
@@ -158,7 +158,7 @@ struct GoldenFault: Error {
 extension Random {
   mutating func element<Element>(of choices: [Element]) -> Element { choices[below(choices.count)] }
 
-  /// A number of any size: as often of one byte as of eight.
+  /// Returns a number with a uniformly distributed bit length.
   mutating func anySize() -> UInt64 { next() >> UInt64(below(64)) }
 
   mutating func memberID() -> MemberID {

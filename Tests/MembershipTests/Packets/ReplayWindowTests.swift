@@ -1,13 +1,13 @@
-// The replay window: each counter once, in any order within its width.
+// Tests that the replay window accepts each counter once, in any order.
 import Testing
 import Wire
 
 @testable import Membership
 
 @Suite struct ReplayWindowTests {
-  /// Against a set of all that was seen.
+  /// The model is a set of all counters seen.
   @Test(arguments: 0..<12 as Range<UInt64>)
-  func `it takes each counter once and forgets none within its width`(seed: UInt64) {
+  func `each counter within the window is accepted exactly once`(seed: UInt64) {
     var random = Random(seed: seed)
     var window = ReplayWindow()
     var seen: Set<UInt64> = []
@@ -31,7 +31,7 @@ import Wire
   }
 
   @Test(arguments: [1, 2, 64, 1024] as [UInt64])
-  func `any order of a run as long as its width is taken, once`(length: UInt64) {
+  func `a range up to the window's width is accepted once in any order`(length: UInt64) {
     for start in [0, 1, 63, 1_000_000] as [UInt64] {
       var random = Random(seed: length &+ start)
       var window = ReplayWindow()
@@ -44,7 +44,7 @@ import Wire
     }
   }
 
-  @Test func `a leap as far as can be leaves nothing behind that is taken`() {
+  @Test func `a jump to the highest counter rejects everything before the window`() {
     var window = ReplayWindow()
     window.mark(5)
     window.mark(.max - 1)

@@ -1,4 +1,4 @@
-// Deaths, pauses, losses: who is held for dead, how soon, and who is not.
+// Tests the speed and accuracy of failure detection under crashes, pauses and packet loss.
 import Samples
 import Testing
 import Wire
@@ -7,7 +7,7 @@ import Wire
 
 @Suite struct FailureTests {
   @Test(arguments: isLong ? [5, 30, 100] : [5, 30])
-  func `a killed node is known for dead to all within two seconds`(count: Int) {
+  func `all nodes detect a killed node within two seconds`(count: Int) {
     let network = TestNetwork.cluster(of: count, seed: UInt64(10 + count))
     let killed = network.now
     network.kill(3)
@@ -17,7 +17,7 @@ import Wire
   }
 
   @Test(arguments: isLong ? [5, 30, 100] : [5, 30])
-  func `one that falls silent is known for dead to all within six seconds`(count: Int) {
+  func `all nodes detect a silent node within six seconds`(count: Int) {
     let network = TestNetwork.cluster(of: count, seed: UInt64(20 + count))
     let start = network.now
     network.freeze(3, for: .seconds(60))
@@ -27,7 +27,7 @@ import Wire
   }
 
   @Test(arguments: seeds())
-  func `a pause of three seconds kills nobody`(seed: UInt64) {
+  func `a pause of three seconds causes no death`(seed: UInt64) {
     let network = TestNetwork.cluster(of: 10, seed: 100 + seed)
     let start = network.now
     network.freeze(Int(seed) % 10, for: .seconds(3))
@@ -40,7 +40,7 @@ import Wire
     #expect(network.allView(Array(0..<10)))
   }
 
-  @Test func `a member that slept accuses nobody, and is back within two seconds`() {
+  @Test func `a paused member raises no suspicions and rejoins within two seconds`() {
     let network = TestNetwork.cluster(of: 10, seed: 31)
     let start = network.now
     network.freeze(4, for: .seconds(20))
@@ -57,7 +57,7 @@ import Wire
     }
   }
 
-  @Test func `three killed at once make one change of views`() {
+  @Test func `three simultaneous crashes cause one view change`() {
     let network = TestNetwork.cluster(of: 30, seed: 32)
     let start = network.now
     for index in [3, 4, 5] { network.kill(index) }
@@ -68,7 +68,7 @@ import Wire
   }
 
   @Test(arguments: seeds(4))
-  func `a loss of thirty percent for a minute kills nobody`(seed: UInt64) {
+  func `thirty percent loss for a minute causes no death`(seed: UInt64) {
     let network = TestNetwork.cluster(of: 10, seed: 300 + seed)
     let start = network.now
     network.loss = 0.3
@@ -83,7 +83,7 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `where only datagrams are cut, nobody dies and views stay equal`() {
+  @Test func `a UDP-only partition causes no death`() {
     let network = TestNetwork.cluster(of: 6, seed: 33)
     let start = network.now
     network.isCutForDatagrams = { ($0 < 3) != ($1 < 3) }
@@ -95,7 +95,7 @@ import Wire
     }
   }
 
-  @Test func `a partition makes two views, and heals within five seconds to one`() {
+  @Test func `a partition yields two views and heals within five seconds`() {
     let network = TestNetwork.cluster(of: 10, seed: 34)
     network.isCut = { ($0 < 5) != ($1 < 5) }
     network.run(for: .seconds(60))
@@ -106,7 +106,7 @@ import Wire
     #expect(network.run(atMost: .seconds(5)) { network.allView(Array(0..<10)) })
     network.run(for: .seconds(10))
     #expect(network.hasEqualRecords())
-    // Nobody is taken for dead by his own side in this.
+    // No node declares a member on its own side of the partition dead.
     for observer in 0..<10 {
       for member in 0..<10 where (member < 5) == (observer < 5) {
         #expect(!network.story(of: member, at: observer, since: start).contains("died"))
@@ -114,7 +114,7 @@ import Wire
     }
   }
 
-  @Test func `a node that leaves is never taken for dead`() {
+  @Test func `a node that leaves is never declared dead`() {
     let network = TestNetwork.cluster(of: 30, seed: 35)
     let start = network.now
     network.perform(.leave, on: 7)
@@ -128,7 +128,7 @@ import Wire
   }
 
   @Test(arguments: seeds(12))
-  func `ten that leave at once are accused by nobody`(seed: UInt64) {
+  func `ten simultaneous leaves cause no suspicion`(seed: UInt64) {
     let network = TestNetwork.cluster(of: 30, seed: 3500 + seed)
     network.delay = .milliseconds(5)
     let start = network.now
@@ -145,7 +145,7 @@ import Wire
     }
   }
 
-  @Test func `idle, a node sends a ping and an ack a second, and shows itself to one`() {
+  @Test func `an idle node sends only its ping, ack and heartbeat`() {
     let network = TestNetwork.cluster(of: 10, seed: 36, settle: .seconds(20))
     let (datagrams, bytes) = (network.datagramsSent, network.bytesSent)
     network.run(for: .seconds(60))
@@ -154,12 +154,12 @@ import Wire
     #expect((network.bytesSent - bytes) / 600 <= 150)
   }
 
-  @Test func `evidence of the gateway starts a probe at once`() {
+  @Test func `a failure hint starts a probe immediately`() {
     let network = TestNetwork.cluster(of: 5, seed: 37)
     let before = network.swim(0).counters.probesUrgent
     network.hint(about: TestNetwork.id(3), on: 0)
     #expect(network.swim(0).counters.probesUrgent == before + 1)
-    // And many failures in one second no more than one.
+    // Further hints within the same second start no probe.
     network.run(for: .milliseconds(500))
     for _ in 0..<100 { network.hint(about: TestNetwork.id(3), on: 0) }
     #expect(network.swim(0).counters.probesUrgent == before + 1)
@@ -170,7 +170,7 @@ import Wire
     #expect(network.status(of: 3, at: 0) == .alive)
   }
 
-  @Test func `a cut of one way makes two sides, and heals within five seconds, too`() {
+  @Test func `a one-way partition splits the cluster and heals within five seconds`() {
     let network = TestNetwork.cluster(of: 8, seed: 38)
     network.isCut = { $0 < 4 && $1 >= 4 }
     network.run(for: .seconds(60))
@@ -182,7 +182,7 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `one that flaps is where it is at the end`() {
+  @Test func `a flapping member ends up alive on all nodes`() {
     let network = TestNetwork.cluster(of: 10, seed: 39)
     for round in 0..<8 {
       network.kill(6)
@@ -196,7 +196,7 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `after everything else has died a node still looks for the others`() {
+  @Test func `an isolated node rejoins after it has declared all others dead`() {
     let network = TestNetwork.cluster(of: 4, seed: 40)
     network.isCut = { $0 == 0 || $1 == 0 }
     network.run(for: .seconds(40))

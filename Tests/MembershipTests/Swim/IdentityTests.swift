@@ -1,4 +1,4 @@
-// One id, one life: restarts, wiped states, slow clocks, and two who bear the same name.
+// Tests generations: restarts, lost state, slow clocks and duplicate IDs.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import Membership
 
 @Suite struct IdentityTests {
-  @Test func `a restart is a new life that all see within a second`() {
+  @Test func `all nodes see a restart's new generation within a second`() {
     let network = TestNetwork.cluster(of: 10, seed: 51)
     let old = network.swim(4).claim.generation
     network.kill(4)
@@ -27,7 +27,7 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `a restart with a wiped state and a slow clock beats what is remembered of it`() {
+  @Test func `a restart with lost state and a slow clock overrides the old generation`() {
     let network = TestNetwork.cluster(of: 10, seed: 52)
     let old = network.swim(4).claim.generation
     network.kill(4)
@@ -43,7 +43,7 @@ import Wire
     #expect(network.all(hold: 4, .alive))
   }
 
-  @Test func `it does after it was found dead, too`() {
+  @Test func `a restart with a slow clock overrides a dead record`() {
     let network = TestNetwork.cluster(of: 10, seed: 53)
     let old = network.swim(4).claim.generation
     network.kill(4)
@@ -54,7 +54,7 @@ import Wire
     #expect(network.swim(4).claim.generation > old)
   }
 
-  @Test func `at another address, with a slow clock, it asks the old one first`() {
+  @Test func `a restart at a new address with a slow clock pings the old address first`() {
     let network = TestNetwork.cluster(of: 5, seed: 54)
     let old = network.swim(4).claim.generation
     network.kill(4)
@@ -70,7 +70,7 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `of two with one id the one with the earlier generation stops`() {
+  @Test func `of two processes with the same ID, the earlier generation stops`() {
     let network = TestNetwork.cluster(of: 5, seed: 55)
     let again = network.start(20, id: TestNetwork.id(4), peers: [TestNetwork.endpoint(0)])
     network.run(for: .seconds(3))
@@ -85,7 +85,7 @@ import Wire
   }
 
   @Test(arguments: [true, false])
-  func `a later life that answers from its machine's other address is believed in seals`(
+  func `a conflict ack from another address is accepted only with encryption`(
     isSealed: Bool
   ) throws {
     let network = TestNetwork.cluster(of: 2, seed: 61) {
@@ -110,7 +110,7 @@ import Wire
     #expect(network.nodes[1].stopped == (isSealed ? .superseded : nil))
   }
 
-  @Test func `of two whose generations are the same, one is left`() {
+  @Test func `of two processes with the same ID and generation, exactly one survives`() {
     let network = TestNetwork.cluster(of: 5, seed: 56)
     let generation = network.swim(4).claim.generation
     let again = network.start(
@@ -120,7 +120,7 @@ import Wire
     #expect(network.swim(0).member(TestNetwork.id(4))?.status == .alive)
   }
 
-  @Test func `a ping whose target is another id is not answered`() {
+  @Test func `a ping for another ID is not acknowledged`() {
     let network = TestNetwork.cluster(of: 2, seed: 57)
     let ping = Ping(
       sequence: 1, from: TestNetwork.id(0), generation: 1, target: MemberID("other")!,
@@ -132,7 +132,7 @@ import Wire
     #expect(network.ask(own, of: 1).count == 1)
   }
 
-  @Test func `a ping for an earlier life is answered with the news of this one`() throws {
+  @Test func `the ack to a ping for an earlier generation includes the current record`() throws {
     let network = TestNetwork.cluster(of: 2, seed: 58)
     let ping = Ping(
       sequence: 1, from: TestNetwork.id(0), generation: 1, target: TestNetwork.id(1),
@@ -141,9 +141,9 @@ import Wire
     #expect(answer.rumours.contains { $0.id == TestNetwork.id(1) })
   }
 
-  @Test func `in clear an unknown asker gets no more bytes than it sent`() {
+  @Test func `without encryption, a response to an unknown sender is no larger than the request`() {
     let network = TestNetwork.cluster(of: 3, seed: 59)
-    // Something to tell waits.
+    // Queue an update that could be piggybacked.
     network.perform(.setMetadata(try! Metadata(pairs: [("zone", "a")])), on: 1)
     let ping = Ping(
       sequence: 1, from: MemberID("stranger")!, generation: 1, target: TestNetwork.id(1),
@@ -154,7 +154,7 @@ import Wire
     #expect(answers.allSatisfy { $0.readableBytes <= question.readableBytes })
   }
 
-  @Test func `in clear nobody makes a node ping who is no member`() {
+  @Test func `without encryption, a ping request for a non-member is ignored`() {
     let network = TestNetwork.cluster(of: 3, seed: 60)
     let request = PingRequest(
       sequence: 1, from: MemberID("stranger")!, target: TestNetwork.id(2),
@@ -169,7 +169,7 @@ import Wire
 }
 
 extension TestNetwork {
-  /// What a node sends to `source` when it is asked, and the question's bytes.
+  /// Sends a message to a node, and returns the request and the datagrams that the node sent back.
   func exchange(
     _ message: Message, rumours: [Rumour] = [], from source: Endpoint, with index: Int
   ) -> (question: ByteBuffer, answers: [ByteBuffer]) {
@@ -184,7 +184,7 @@ extension TestNetwork {
     return (question, answers)
   }
 
-  /// The acks to a ping from node 0's address.
+  /// Sends a ping from node 0's address and returns the acks.
   func ask(_ ping: Ping, of index: Int) -> [Packet] {
     var envelope = Envelope(keyring: keyring, label: "test", session: 98)
     return exchange(.ping(ping), from: Self.endpoint(0), with: index).answers.compactMap {

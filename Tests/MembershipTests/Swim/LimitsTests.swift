@@ -1,4 +1,4 @@
-// What strangers, and members that err, can ask of a node: never more than it can bear.
+// Tests that unknown senders and faulty members cannot exhaust a node's resources.
 import NIOCore
 import Testing
 import Wire
@@ -10,7 +10,7 @@ import Wire
     .hello(Hello(from: MemberID(name)!, generation: 1))
   }
 
-  @Test func `lifelines of members stay, those of others are let go`() {
+  @Test func `monitoring connections from non-members time out`() {
     let network = TestNetwork.cluster(of: 8, seed: 101)
     for number in 0..<400 { network.open(number, saying: [hello("ghost\(number)")], at: 0) }
     #expect(network.swim(0).openStreams > 400)
@@ -18,13 +18,13 @@ import Wire
     #expect((6...8).contains(network.swim(0).openStreams))
   }
 
-  @Test func `a member has one lifeline here, the last that it opened`() {
+  @Test func `only a member's latest monitoring connection is kept`() {
     let network = TestNetwork.cluster(of: 2, seed: 102)
     for number in 0..<50 { network.open(number, saying: [hello("n1")], at: 0) }
     #expect(network.swim(0).openStreams <= 2)
   }
 
-  @Test func `a stream that was let go of and is not closed is closed here`() {
+  @Test func `a stream that stays open after a bye times out`() {
     let network = TestNetwork.cluster(of: 2, seed: 103)
     for number in 0..<50 { network.open(number, saying: [hello("n1"), .bye], at: 0) }
     #expect(network.swim(0).openStreams > 50)
@@ -32,7 +32,7 @@ import Wire
     #expect(network.swim(0).openStreams <= 2)
   }
 
-  @Test func `two do not tell each other for ever what one cannot refute`() {
+  @Test func `an irrefutable claim does not cause endless corrections`() {
     let network = TestNetwork.cluster(of: 2, seed: 104)
     let last = Rumour(
       id: TestNetwork.id(1),
@@ -48,7 +48,7 @@ import Wire
   }
 
   @Test(arguments: [0, 1, 1 << 40] as [UInt64])
-  func `in clear no ping gets more bytes than it has`(generation: UInt64) {
+  func `without encryption, an ack is no larger than its ping`(generation: UInt64) {
     let network = TestNetwork.cluster(of: 3, seed: 105)
     let ping = Ping(
       sequence: 1, from: MemberID("s")!, generation: generation, target: TestNetwork.id(1),
@@ -59,7 +59,7 @@ import Wire
     #expect(answers.isEmpty == (generation < 2))
   }
 
-  @Test func `an answer without end fills no memory`() throws {
+  @Test func `a sync response does not accumulate expired records`() throws {
     var actions: [Action] = []
     var now = seconds(1)
     var swim = Swim(
@@ -73,7 +73,7 @@ import Wire
     let stream = try #require(opened)
     now += .milliseconds(1)
     swim.stream(.connected, stream, at: now, into: &actions)
-    // Of members that were forgotten long ago, so that they leave no record.
+    // These records have expired, so the node does not store them.
     let rumours = (0..<100).map {
       Rumour(
         id: TestNetwork.id($0 + 1), claim: Claim(generation: 1, incarnation: 0, status: .dead),
@@ -91,7 +91,7 @@ import Wire
     #expect(swim.streams[stream]?.heard.isEmpty == true)
   }
 
-  @Test func `answers to the questions of one life answer none of another`() {
+  @Test func `each run starts with different sequence numbers`() {
     let numbers = (0..<8 as Range<UInt64>).map { seed in
       var actions: [Action] = []
       var swim = Swim(
@@ -103,11 +103,11 @@ import Wire
     #expect(Set(numbers).count == numbers.count)
   }
 
-  @Test func `the view of the largest cluster goes out in one go`() {
+  @Test func `a full sync of the largest cluster fits the write buffer`() {
     #expect(StreamPortLimits().unsentBytesMax > Roster.membersMax * Codec.rumourBytesMax)
   }
 
-  @Test func `one that leaves soon keeps where the others were`() {
+  @Test func `a node that leaves early saves its peers`() {
     let network = TestNetwork.cluster(of: 5, seed: 106)
     network.perform(.leave, on: 2)
     network.run(for: .seconds(1))

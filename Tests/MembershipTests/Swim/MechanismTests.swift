@@ -1,4 +1,4 @@
-// Each mechanism beyond SWIM does what it is there for, and can be switched off.
+// Tests the effect of each extension to SWIM, and that it can be disabled.
 import NIOCore
 import Testing
 import Wire
@@ -14,7 +14,7 @@ import Wire
     }
   }
 
-  @Test func `without evidence a killed node is found as a silent one is`() {
+  @Test func `without evidence, a crash is detected as slowly as silence`() {
     let network = cluster(of: 10, seed: 81, without: .evidence)
     network.kill(3)
     network.run(for: .seconds(3))
@@ -22,14 +22,14 @@ import Wire
     #expect(network.run(atMost: .seconds(5)) { network.all(hold: 3, .dead) })
   }
 
-  @Test func `without lifelines nobody opens streams that stay`() {
+  @Test func `without monitoring connections, no streams stay open`() {
     let network = cluster(of: 10, seed: 82, without: .lifelines)
     #expect(network.running.allSatisfy { network.swim($0).openStreams == 0 })
     let others = TestNetwork.cluster(of: 10, seed: 82)
     #expect(others.running.allSatisfy { others.swim($0).openStreams >= 3 })
   }
 
-  @Test func `without decay a suspicion lasts its least time however many confirm`() {
+  @Test func `without decay, a suspicion lasts for the minimum timeout`() {
     let network = cluster(of: 10, seed: 83, without: [.decayingSuspicion, .evidence])
     network.freeze(3, for: .seconds(60))
     network.run(for: .seconds(10))
@@ -37,8 +37,8 @@ import Wire
     #expect(network.running.allSatisfy { network.swim($0).counters.probesUrgent <= 3 })
   }
 
-  @Test func `a suspicion that nobody confirms lasts six times as long`() {
-    // The accuser alone is cut off from the suspect, and hears no helper.
+  @Test func `one blocked path causes no death on other nodes`() {
+    // Only the path between the accuser and the suspect is blocked.
     let network = cluster(of: 6, seed: 84, without: [.tcpPing, .lifelines, .watch, .buddy])
     let start = network.now
     network.isCut = { from, to in [from, to] == [0, 1] || [from, to] == [1, 0] }
@@ -48,7 +48,7 @@ import Wire
     }
   }
 
-  @Test func `helpers keep two apart from suspecting each other`() {
+  @Test func `indirect probes prevent suspicion across a blocked path`() {
     let network = cluster(of: 6, seed: 85, without: .tcpPing)
     let start = network.now
     network.isCut = { from, to in [from, to] == [0, 1] || [from, to] == [1, 0] }
@@ -58,7 +58,7 @@ import Wire
     #expect(network.swim(0).localHealthScore == 0)
   }
 
-  @Test func `a helper that has no answer says so before the verdict`() throws {
+  @Test func `an indirect prober sends a nack before the probe's deadline`() throws {
     let network = TestNetwork.cluster(of: 3, seed: 86)
     network.freeze(2, for: .seconds(5))
     let request = PingRequest(
@@ -72,7 +72,7 @@ import Wire
     #expect(network.swim(1).counters.sent[.nack] == before + 1)
   }
 
-  @Test func `a node whose helpers are silent doubts itself`() {
+  @Test func `missing nacks worsen local health and slow down probing`() {
     let network = TestNetwork.cluster(of: 6, seed: 87)
     network.isCut = { $0 == 0 || $1 == 0 }
     network.run(for: .seconds(4))
@@ -83,12 +83,12 @@ import Wire
     #expect(other.swim(0).counters.probes > network.swim(0).counters.probes)
   }
 
-  @Test func `without anti-entropy a view that misses a member stays so`() {
+  @Test func `only anti-entropy repairs a missing record`() {
     for mechanisms in [Mechanisms.all, Mechanisms.all.subtracting(.antiEntropy)] {
       let network = TestNetwork.cluster(of: 5, seed: 88) {
         $0.configuration.mechanisms = mechanisms
       }
-      // A record that only one has, and that nobody gossips.
+      // Only one node has this record, and it is not gossiped.
       let stranger = Rumour(
         id: TestNetwork.id(9), claim: Claim(generation: 5, incarnation: 0, status: .left),
         profile: Profile(endpoint: TestNetwork.endpoint(9)))
@@ -100,11 +100,11 @@ import Wire
   }
 
   @Test(arguments: [Mechanisms.all, Mechanisms.all.subtracting(.stallShift)])
-  func `a node that stood still drops its verdicts only when it shifts`(mechanisms: Mechanisms) {
+  func `stall detection prevents false accusations after a pause`(mechanisms: Mechanisms) {
     let network = TestNetwork.cluster(of: 10, seed: 89) {
       $0.configuration.mechanisms = mechanisms
     }
-    // Its last pings get lost, and it stands still before it can tell why.
+    // The node's last pings are lost, and it is paused before those probes end.
     network.isCut = { $0 == 4 || $1 == 4 }
     network.run(for: .milliseconds(900))
     network.freeze(4, for: .seconds(20))
@@ -115,14 +115,14 @@ import Wire
     #expect((network.swim(4).counters.stalls > 0) == mechanisms.contains(.stallShift))
   }
 
-  @Test func `without the watch nobody shows itself`() {
+  @Test func `disabling heartbeats leaves only pings and acks`() {
     let network = cluster(of: 10, seed: 90, without: .watch, settle: .seconds(20))
     let datagrams = network.datagramsSent
     network.run(for: .seconds(60))
     #expect(network.datagramsSent - datagrams <= 60 * 10 * 2 + 30)
   }
 
-  @Test func `a silent successor is probed within a second`() {
+  @Test func `heartbeats detect a silent member within five seconds`() {
     for seed in 0..<5 as Range<UInt64> {
       let network = TestNetwork.cluster(of: 30, seed: 900 + seed)
       let start = network.now
@@ -132,14 +132,14 @@ import Wire
     }
   }
 
-  @Test func `many streams that open and end leave no timers behind`() {
+  @Test func `short-lived streams leak no timers`() {
     let network = TestNetwork.cluster(of: 2, seed: 91)
     network.openAndClose(5000, at: 0)
     #expect(network.swim(0).timerCount < 2500)
     #expect(network.swim(0).openStreams <= 4)
   }
 
-  @Test func `more streams than there may be are closed at once`() {
+  @Test func `streams above the limit are closed immediately`() {
     let network = TestNetwork.cluster(of: 2, seed: 92)
     network.open(600, at: 0)
     #expect(network.swim(0).openStreams <= Stream.acceptedMax + 3)

@@ -1,4 +1,4 @@
-// What holds of a node whatever it hears: legal stories, bounds, repetition and order without effect.
+// Property tests of one node: valid event order, bounded state, and independence of input order and duplicates.
 import NIOCore
 import Samples
 import Testing
@@ -7,7 +7,7 @@ import Wire
 @testable import Membership
 
 @Suite struct PropertyTests {
-  /// Any input at all, most of them well-formed.
+  /// Applies one random input, which is usually well-formed.
   static func disturb(_ node: inout SingleNode, _ random: inout Random) {
     let names = SingleNode.names + [SingleNode.id]
     let from = names[random.below(7)]
@@ -17,7 +17,7 @@ import Wire
       SingleNode.rumour(about: names[random.below(7)], &random)
     }
     let mark = ViewMark(hash: random.next(), settled: UInt8(random.below(256)))
-    // Sequences of pings that are under way, and others.
+    // Use sequence numbers of both direct and relayed pings.
     let sequence = UInt32(random.below(400)) | (random.oneIn(4) ? 1 << 31 : 0)
     let generation = UInt64(random.below(9))
     var message = Message.gossip(Gossip(from: from))
@@ -28,7 +28,7 @@ import Wire
           sequence: sequence, from: from, generation: generation, target: target,
           targetGeneration: UInt64(random.below(9)), view: mark))
     case 2, 3:
-      // An ack of a contest is an end; there are tests for that.
+      // An ack from the node's own ID could stop the node. `IdentityTests` covers that.
       let from = from == SingleNode.id ? target : from
       guard from != SingleNode.id else { return }
       message = .ack(Ack(sequence: sequence, from: from, generation: generation, view: mark))
@@ -57,7 +57,7 @@ import Wire
     node.hear(message, rumours, from: source)
   }
 
-  /// The ends of streams that are open, and accepted ones with an offer or whatever.
+  /// Connects or closes an outgoing stream, or sends an offer on an incoming one.
   private static func streams(
     _ node: inout SingleNode, _ rumours: [Rumour], _ from: MemberID, _ random: inout Random
   ) {
@@ -84,10 +84,10 @@ import Wire
     }
   }
 
-  /// Each step is held against what `SingleNode` checks: claims of members only grow, events follow the automaton,
-  /// views are of those present and never told twice, packets and queues are bounded, nobody is woken for nothing.
+  /// `SingleNode` checks after each step that claims only grow, events are in order, views are correct and distinct,
+  /// packets and queues are bounded, and timers make progress.
   @Test(arguments: seeds(60))
-  func `whatever comes, what it knows and tells stays legal`(seed: UInt64) {
+  func `random input keeps records and events valid`(seed: UInt64) {
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for _ in 0..<400 {
@@ -103,7 +103,7 @@ import Wire
   }
 
   @Test(arguments: seeds())
-  func `it outdoes within two seconds whatever is said of itself`(seed: UInt64) {
+  func `the node overrides any claim about itself within two seconds`(seed: UInt64) {
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for _ in 0..<20 {
@@ -122,7 +122,7 @@ import Wire
     #expect(node.swim.claim.status == .alive)
   }
 
-  @Test func `it refutes an accusation once, however often it comes`() {
+  @Test func `a repeated suspicion is refuted once`() {
     var node = SingleNode(seed: 1)
     let accusation = node.swim.own.suspicion(by: SingleNode.names[1], isRefused: false)
     let source = SingleNode.profile(SingleNode.names[0], 1, 0).endpoint
@@ -136,7 +136,7 @@ import Wire
   }
 
   @Test(arguments: seeds(40))
-  func `the order of what it hears and its repetition change nothing of what it knows`(seed: UInt64)
+  func `the order and duplication of updates do not affect the records`(seed: UInt64)
   {
     var random = Random(seed: seed)
     let rumours = (0..<40).map { _ in
@@ -156,10 +156,10 @@ import Wire
   }
 
   @Test(arguments: seeds())
-  func `each datagram twice makes the same story as once`(seed: UInt64) {
+  func `duplicated datagrams produce the same events`(seed: UInt64) {
     var (one, two) = (SingleNode(seed: seed), SingleNode(seed: seed))
     var random = Random(seed: seed)
-    // Of a life and incarnation later than any other, so that it is not told anything in return.
+    // The sender has a high generation and stays current, so the node sends it no corrections.
     let speaker = MemberID("speaker")!
     let source = Endpoint("10.0.0.99:7000")!
     let profile = Profile(endpoint: source)
@@ -178,7 +178,7 @@ import Wire
     }
   }
 
-  @Test func `one that is suspected and refutes for hours leaves nothing behind`() {
+  @Test func `repeated suspicions and refutations leak no timers or updates`() {
     var node = SingleNode(seed: 3)
     let id = SingleNode.names[0]
     let endpoint = SingleNode.profile(id, 3, 0).endpoint
@@ -197,7 +197,7 @@ import Wire
   }
 
   @Test(arguments: seeds(10))
-  func `nobody unknown is sent more than he sent`(seed: UInt64) {
+  func `an unknown sender never receives more bytes than it sent`(seed: UInt64) {
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for id in SingleNode.names {

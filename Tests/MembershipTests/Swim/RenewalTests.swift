@@ -1,4 +1,4 @@
-// What changes while a node lives: metadata, keys, snapshots, what is forgotten.
+// Tests changes to a running node: metadata, keys, snapshots and expiry.
 import NIOCore
 import Testing
 import Wire
@@ -6,7 +6,7 @@ import Wire
 @testable import Membership
 
 @Suite struct RenewalTests {
-  @Test func `a change of metadata is everywhere within a second, and told once`() throws {
+  @Test func `a metadata change reaches all nodes within a second and emits one event`() throws {
     let network = TestNetwork.cluster(of: 30, seed: 71)
     let start = network.now
     let metadata = try Metadata(pairs: [("gateway", "10.0.0.1:8420"), ("zone", "a")])
@@ -24,14 +24,14 @@ import Wire
     }
   }
 
-  @Test func `metadata that stays the same changes nothing`() {
+  @Test func `unchanged metadata keeps the incarnation`() {
     let network = TestNetwork.cluster(of: 3, seed: 72)
     let claim = network.swim(1).claim
     network.perform(.setMetadata(Metadata()), on: 1)
     #expect(network.swim(1).claim == claim)
   }
 
-  @Test func `keys are rotated without a gap`() throws {
+  @Test func `key rotation causes no suspicion`() throws {
     let old = try #require(MemberKey(bytes: [UInt8](repeating: 1, count: 32)))
     let new = try #require(MemberKey(bytes: [UInt8](repeating: 2, count: 32)))
     let network = TestNetwork.cluster(of: 5, seed: 73) { $0.keyring = Keyring([old]) }
@@ -53,7 +53,7 @@ import Wire
     #expect(network.nodes[0].snapshots.last?.keys == [new.id])
   }
 
-  @Test func `another key or label changes nothing`() throws {
+  @Test func `a node with another key cannot join`() throws {
     let network = TestNetwork.cluster(of: 3, seed: 74) {
       $0.keyring = Keyring([MemberKey(bytes: [UInt8](repeating: 1, count: 32))!])
     }
@@ -66,14 +66,14 @@ import Wire
     #expect(network.swim(0).counters.refused[.unknownKey] > 0)
   }
 
-  @Test func `a snapshot names the peers that were there`() {
+  @Test func `a snapshot lists the known peers`() {
     let network = TestNetwork.cluster(of: 5, seed: 75, settle: .seconds(15))
     let snapshot = network.nodes[2].snapshots.last
     #expect(snapshot?.generation == network.swim(2).claim.generation)
     #expect(snapshot?.peers.map(\.id) == [0, 1, 3, 4].map { TestNetwork.id($0) })
   }
 
-  @Test func `the dead are forgotten by all after three days, and nobody brings them back`() {
+  @Test func `departed members expire permanently on all nodes after three days`() {
     let network = TestNetwork.cluster(of: 3, seed: 76) {
       $0.configuration.probePeriod = .seconds(600)
       $0.configuration.mechanisms.remove(.watch)
@@ -89,7 +89,7 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `one that leaves after a long life has just left`() throws {
+  @Test func `the age of a left record starts at the leave`() throws {
     let network = TestNetwork.cluster(of: 2, seed: 79) {
       $0.configuration.probePeriod = .seconds(600)
       $0.configuration.mechanisms.remove(.watch)
@@ -102,7 +102,7 @@ import Wire
     #expect(network.now - member.since <= .seconds(2))
   }
 
-  @Test func `any datagram that is not understood changes nothing but a count`() {
+  @Test func `an invalid datagram changes only counters`() {
     let network = TestNetwork.cluster(of: 3, seed: 77, settle: .seconds(10))
     var random = Random(seed: 5)
     let before = (
@@ -119,7 +119,7 @@ import Wire
     #expect(swim.counters.refused.total == refused + 500)
   }
 
-  @Test func `the same seed gives the same events`() {
+  @Test func `the same seed produces the same events`() {
     func trace() -> [String] {
       let network = TestNetwork.cluster(of: 12, seed: 78) { $0.loss = 0.1 }
       network.kill(3)

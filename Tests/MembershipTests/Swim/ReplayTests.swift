@@ -1,4 +1,4 @@
-// Old packets come again, strangers send bytes, the same seed is played twice: nothing becomes of it.
+// Tests that replayed and unauthenticated packets have no effect, and that runs are deterministic.
 import NIOCore
 import Samples
 import Testing
@@ -13,7 +13,7 @@ import Wire
     let to: Int
   }
 
-  /// Three nodes through joins, a death, a restart, a suspicion refuted and changes of metadata; and all their
+  /// Runs three nodes through joins, a refuted suspicion, a crash, a restart and metadata changes, and records all
   /// datagrams.
   static func eventful(seed: UInt64, keyring: Keyring?) -> (TestNetwork, [Recorded]) {
     var recorded: [Recorded] = []
@@ -34,7 +34,7 @@ import Wire
     }
     network.run(for: .seconds(20))
     network.tap = nil
-    // What is on its way arrives.
+    // Deliver the packets in flight.
     network.run(for: .milliseconds(10))
     #expect(network.allView([0, 1, 2]))
     #expect(network.hasEqualRecords())
@@ -43,7 +43,7 @@ import Wire
   }
 
   @Test(arguments: seeds(4))
-  func `packets of the past change nothing, in clear where nothing else keeps them out`(
+  func `replayed unencrypted packets change no records`(
     seed: UInt64
   ) {
     let (network, recorded) = Self.eventful(seed: seed, keyring: nil)
@@ -64,10 +64,10 @@ import Wire
     #expect(network.hasEqualRecords())
   }
 
-  @Test func `sealed packets are taken once`() {
+  @Test func `replayed encrypted packets are rejected`() {
     let keyring = Keyring([MemberKey(bytes: [UInt8](repeating: 3, count: 32))!])
     let (network, recorded) = Self.eventful(seed: 8, keyring: keyring)
-    // Those of lives that are still lived: another life of the receiver's has not seen them, and takes them once.
+    // Use only recent packets. A restarted receiver has not seen the older ones and would accept them once.
     let life = recorded.suffix(60)
     #expect(!life.isEmpty)
     for packet in life {
@@ -79,7 +79,7 @@ import Wire
   }
 
   @Test(arguments: seeds(10))
-  func `bytes of those without the key change nothing and get no answer`(seed: UInt64) {
+  func `unauthenticated packets change nothing and get no response`(seed: UInt64) {
     let keyring = Keyring([MemberKey(bytes: [UInt8](repeating: 3, count: 32))!])
     let (network, recorded) = Self.eventful(seed: 9, keyring: keyring)
     let (hashes, claims) = (
@@ -103,7 +103,7 @@ import Wire
     }
   }
 
-  @Test func `the same seed makes the same packets`() {
+  @Test func `the same seed produces the same packets`() {
     let (_, one) = Self.eventful(seed: 5, keyring: nil)
     let (_, two) = Self.eventful(seed: 5, keyring: nil)
     #expect(one.map(\.bytes) == two.map(\.bytes))

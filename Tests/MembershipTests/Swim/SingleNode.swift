@@ -1,11 +1,11 @@
-// One node that hears whatever a seed makes up, and what must hold of it all the same.
+// A single node that receives generated input, with checks after every step.
 import NIOCore
 import Testing
 import Wire
 
 @testable import Membership
 
-/// Others exist in what the node is told alone: they answer nothing.
+/// The other members exist only in the input, so they never respond.
 struct SingleNode {
   static let id = MemberID("own")!
   static let endpoint = Endpoint("10.0.0.1:7000")!
@@ -14,7 +14,7 @@ struct SingleNode {
   var swim: Swim
   var now = seconds(1000)
   var events: [Event] = []
-  /// What the last input led to.
+  /// The actions from the last input.
   var actions: [Action] = []
   var story = Story()
   private var others = Envelope(keyring: nil, label: "test", session: 1)
@@ -29,7 +29,7 @@ struct SingleNode {
     note(actions)
   }
 
-  /// What an owner says of itself follows from its life and incarnation; of few endpoints, so that some are shared.
+  /// Derives the profile from the generation and incarnation, as a real member would. Some endpoints are shared.
   static func profile(_ id: MemberID, _ generation: UInt64, _ incarnation: UInt32) -> Profile {
     let host = id == Self.id && generation % 2 == 1 ? 1 : UInt32(2 + (id.place ^ generation) % 7)
     let metadata = try! Metadata(pairs: [("load", "\(incarnation / 2)")])
@@ -97,7 +97,7 @@ struct SingleNode {
       default: break
       }
     }
-    // The last event of a turn shows what is left after it.
+    // If a view is the step's last event, it must match the current members.
     if case .emit(.view(let view)) = actions.last(where: {
       if case .emit = $0 { true } else { false }
     }) {
@@ -114,7 +114,7 @@ struct SingleNode {
   }
 }
 
-/// The events of each member, held against the automaton of `Event`.
+/// Checks each member's events against the order that `Event` documents.
 struct Story {
   private enum State { case present, suspect, gone }
   private var states: [MemberID: (state: State, claim: Claim)] = [:]

@@ -1,4 +1,4 @@
-// A few nodes on a network of virtual time: datagrams and streams with a delay, lost, cut, refused, as a seed has it.
+// A small seeded network in simulated time, with delay, loss, partitions and refusals.
 import NIOCore
 import Wire
 
@@ -9,7 +9,7 @@ final class TestNetwork {
     let id: MemberID
     let endpoint: Endpoint
     var swim: Swim?
-    /// Counts lives, so that nothing of an earlier one arrives.
+    /// Counts restarts, so that deliveries for an earlier process are dropped.
     var life = 0
     var frozenUntil: Instant?
     var waiting: [Delivery] = []
@@ -32,7 +32,7 @@ final class TestNetwork {
     case call(() -> Void)
   }
 
-  /// One end of a stream, and the other.
+  /// One end of a stream.
   private struct End: Hashable {
     let node: Int
     let life: Int
@@ -43,13 +43,13 @@ final class TestNetwork {
   private(set) var nodes: [Node] = []
   var configuration = SwimConfiguration()
   var keyring: Keyring?
-  /// Of datagrams that get lost.
+  /// The fraction of datagrams that are lost.
   var loss = 0.0
   var delay = Duration.microseconds(200)
-  /// Whether nothing, not even a datagram, gets from one node to another.
+  /// Whether all traffic from one node to another is blocked.
   var isCut: (Int, Int) -> Bool = { _, _ in false }
   var isCutForDatagrams: (Int, Int) -> Bool = { _, _ in false }
-  /// Sees every datagram that arrives somewhere.
+  /// Observes every datagram that will be delivered.
   var tap: ((ByteBuffer, _ from: Endpoint, _ to: Int) -> Void)?
   private(set) var datagramBytesMaxSeen = 0
   private(set) var datagramsSent = 0
@@ -70,7 +70,7 @@ final class TestNetwork {
 
   // MARK: - Nodes
 
-  /// Starts a node; `index` says its id and, unless told otherwise, its address.
+  /// Starts a node. `index` determines its address and its default ID.
   @discardableResult
   func start(
     _ index: Int, id: MemberID? = nil, peers: [Endpoint] = [], generation: UInt64? = nil,
@@ -101,7 +101,7 @@ final class TestNetwork {
     carryOut(actions, of: index)
   }
 
-  /// The process is gone, and the kernel closes its sockets.
+  /// Kills the process, which closes its streams.
   func kill(_ index: Int) {
     nodes[index].swim = nil
     nodes[index].waiting = []
@@ -137,7 +137,7 @@ final class TestNetwork {
     }
   }
 
-  /// Any bytes from anywhere.
+  /// Delivers arbitrary bytes and returns the resulting actions.
   func inject(_ bytes: ByteBuffer, from source: Endpoint, to index: Int) -> [Action] {
     var seen: [Action] = []
     input(index) { swim, now, actions in
@@ -147,12 +147,12 @@ final class TestNetwork {
     return seen
   }
 
-  /// Records that come to it by no packet.
+  /// Adds records without a packet.
   func adopt(_ rumours: [Rumour], on index: Int) {
     input(index) { swim, now, _ in swim.adopt(rumours, at: now) }
   }
 
-  /// Streams from somewhere, which say nothing.
+  /// Opens incoming streams that send nothing.
   func open(_ count: Int, at index: Int) {
     for number in 0..<count {
       take(
@@ -161,7 +161,7 @@ final class TestNetwork {
     }
   }
 
-  /// A stream from somewhere on which that is said, in clear, and nothing after it.
+  /// Opens an incoming stream that sends the messages unencrypted and then stays idle.
   func open(_ number: Int, saying messages: [Message], at index: Int) {
     var envelope = Envelope(keyring: nil, label: "test", session: 99)
     var seal = StreamEnvelope(number: 2, isOpener: true)
@@ -191,7 +191,7 @@ final class TestNetwork {
     now = end
   }
 
-  /// Whether it came true within that time.
+  /// Returns whether the condition became true in time.
   func run(atMost duration: Duration, until condition: () -> Bool) -> Bool {
     let end = now + duration
     while !condition() {
@@ -336,7 +336,7 @@ final class TestNetwork {
     push(.deliver(delivery, to: end.node, life: end.life), at: now + delay)
   }
 
-  // MARK: - The heap
+  // MARK: - Event queue
 
   private func push(_ due: Due, at time: Instant) {
     heap.append((time, order, due))
@@ -367,10 +367,10 @@ final class TestNetwork {
   }
 }
 
-// MARK: - What tests ask
+// MARK: - Queries
 
 extension TestNetwork {
-  /// Nodes 0..<count, each joining through the first, all started within a moment; then left alone for a while.
+  /// Starts `count` nodes at once, joining through node 0, and runs them for `settle`.
   static func cluster(
     of count: Int, seed: UInt64, settle: Duration = .seconds(5),
     prepare: (TestNetwork) -> Void = { _ in }
@@ -390,7 +390,7 @@ extension TestNetwork {
     nodes[observer].swim?.member(nodes[member].id)?.status
   }
 
-  /// Whether every running node, but those that are left out, holds the member for that.
+  /// Whether every running node, except the excluded ones, has this status for the member.
   func all(hold member: Int, _ status: Status, but excluded: Set<Int> = []) -> Bool {
     running.allSatisfy {
       $0 == member || excluded.contains($0) || self.status(of: member, at: $0) == status
@@ -401,13 +401,13 @@ extension TestNetwork {
     Set(running.map { nodes[$0].swim!.viewHash }).count == 1
   }
 
-  /// Whether everybody's last view is of just these.
+  /// Whether the last view of each of these members contains exactly these members.
   func allView(_ members: [Int]) -> Bool {
     let ids = members.map { nodes[$0].id }.sorted()
     return members.allSatisfy { nodes[$0].swim?.view?.members == ids }
   }
 
-  /// What a node told of another, in words.
+  /// Returns the names of the events that `observer` emitted about `member`.
   func story(of member: Int, at observer: Int, since: Instant? = nil) -> [String] {
     let id = nodes[member].id
     return nodes[observer].events.filter { $0.at >= since ?? $0.at }.compactMap {
