@@ -31,17 +31,17 @@ import Wire
   private static func mutant(of seeds: [[UInt8]], _ random: inout Random) -> [UInt8] {
     var bytes = seeds[random.below(seeds.count)]
     for _ in 0...random.below(4) where !bytes.isEmpty {
-      let place = random.below(bytes.count)
-      let piece = place..<min(bytes.count, place + 1 + random.below(16))
+      let offset = random.below(bytes.count)
+      let range = offset..<min(bytes.count, offset + 1 + random.below(16))
       switch random.below(6) {
-      case 0: bytes[place] ^= 1 << UInt8(random.below(8))
-      case 1: bytes[place] = UInt8(truncatingIfNeeded: random.next())
-      case 2: bytes.removeSubrange(piece)
-      case 3: bytes.insert(contentsOf: bytes[piece], at: random.below(bytes.count))
-      case 4: bytes.removeSubrange(place...)
+      case 0: bytes[offset] ^= 1 << UInt8(random.below(8))
+      case 1: bytes[offset] = UInt8(truncatingIfNeeded: random.next())
+      case 2: bytes.removeSubrange(range)
+      case 3: bytes.insert(contentsOf: bytes[range], at: random.below(bytes.count))
+      case 4: bytes.removeSubrange(offset...)
       default:
         let other = seeds[random.below(seeds.count)]
-        bytes.replaceSubrange(place..., with: other.suffix(random.below(other.count + 1)))
+        bytes.replaceSubrange(offset..., with: other.suffix(random.below(other.count + 1)))
       }
     }
     return bytes

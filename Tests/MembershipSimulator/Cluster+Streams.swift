@@ -4,31 +4,31 @@ import NIOCore
 import Wire
 
 extension Cluster {
-  private var handshake: Int64 { weather.drawDelay(&random) }
+  private var handshake: Int64 { conditions.drawDelay(&random) }
 
   func open(_ id: StreamID, _ process: Process, to endpoint: Endpoint) {
     if process.streams[id] != nil {
-      world.violate("a stream is opened once", "\(promises.name(process)) opens \(id) again")
+      world.violate("a stream is opened once", "\(checker.name(process)) opens \(id) again")
     }
     let host = host(at: endpoint)
     let connection = Connection(opener: process, stream: id, to: host ?? -1)
     process.streams[id] = (connection, 0)
-    promises.counts.streamsOpened += 1
-    guard let host, !cuts.areCut(from: process.host, to: host, isStream: true),
-      !weather.loses(&random)
+    checker.counts.streamsOpened += 1
+    guard let host, !partitions.areCut(from: process.host, to: host, isStream: true),
+      !conditions.loses(&random)
     else {
       return world.add(
         .connectFailed(connection, .timedOut), after: Connection.connectTimeout)
     }
-    world.add(.knock(connection), after: handshake)
+    world.add(.connectArrived(connection), after: handshake)
   }
 
-  func knock(_ connection: Connection) {
+  func connectArrived(_ connection: Connection) {
     let opener = connection.ends[0].process
     let host = hosts[connection.hosts.acceptor]
     let isHeard =
-      !cuts.areCut(from: connection.hosts.acceptor, to: opener.host, isStream: true)
-      && !weather.loses(&random)
+      !partitions.areCut(from: connection.hosts.acceptor, to: opener.host, isStream: true)
+      && !conditions.loses(&random)
     let isFull = (host.process?.backlogStreams ?? 0) >= Process.backlogStreamsMax
     guard !host.isOff, isHeard, !isFull else {
       return world.add(
@@ -67,12 +67,12 @@ extension Cluster {
   }
 
   func write(_ bytes: ByteBuffer, _ id: StreamID, _ process: Process) {
-    if bytes.readableBytes > Promises.frameBytesMax {
-      world.violate("frames are bounded", "\(promises.name(process)): \(bytes.readableBytes)")
+    if bytes.readableBytes > InvariantChecker.frameBytesMax {
+      world.violate("frames are bounded", "\(checker.name(process)): \(bytes.readableBytes)")
     }
     process.traffic.count(bytes.readableBytes, at: world.now)
     guard let (connection, side) = process.streams[id] else { return }
-    for bytes in process.saboteur?.outgoing(bytes) ?? [bytes] {
+    for bytes in process.bugInjector?.outgoing(bytes) ?? [bytes] {
       append(.frame(bytes), to: connection, from: side)
     }
   }
@@ -94,9 +94,9 @@ extension Cluster {
   private func arm(_ connection: Connection, from side: Int) {
     guard !connection.lines[side].isArmed, connection.lines[side].first != nil else { return }
     connection.lines[side].isArmed = true
-    var delay = weather.drawDelay(&random)
+    var delay = conditions.drawDelay(&random)
     var resend = Connection.resendFirst
-    while weather.loses(&random) && resend < Connection.resendMost {
+    while conditions.loses(&random) && resend < Connection.resendMost {
       delay += resend
       resend *= 2
     }
@@ -108,7 +108,7 @@ extension Cluster {
     guard let item = connection.lines[side].first else { return }
     let (from, to) = (connection.host(of: side), connection.host(of: 1 - side))
     let receiver = connection.ends[1 - side]
-    if cuts.areCut(from: from, to: to, isStream: true) || hosts[to].isOff {
+    if partitions.areCut(from: from, to: to, isStream: true) || hosts[to].isOff {
       return resend(connection, from: side)
     }
     connection.lines[side].removeFirst()

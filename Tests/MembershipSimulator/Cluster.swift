@@ -21,29 +21,29 @@ final class Cluster {
   private static let stepsInMomentMax = 10_000
 
   let world: World
-  let promises: Promises
-  var weather = Weather()
-  var cuts = Cuts()
+  let checker: InvariantChecker
+  var conditions = NetworkConditions()
+  var partitions = Partitions()
   private(set) var hosts: [Host] = []
-  var processes: [Process] { promises.lives }
+  var processes: [Process] { checker.allProcesses }
   var random: Random
   let bug: PlantedBug?
   private var hostOf: [Endpoint: Int] = [:]
   /// The recent keys, which planted bugs use to forge packets.
-  var keysEver: Keyring?
+  var recentKeys: Keyring?
   /// Buffers that are reused between steps.
   private var actions: [Action] = []
   private var events: [Event] = []
-  private var forger = Rewriter(session: 0xdead)
+  private var forger = PacketRewriter(session: 0xdead)
   private var stepsInMoment = 0
   private var lastStepAt: Int64 = -1
   /// A sample of recent datagrams, for replays.
-  private(set) var overheard: [(bytes: ByteBuffer, from: Int, to: Int)] = []
-  private static let overheardMax = 64
+  private(set) var captured: [(bytes: ByteBuffer, from: Int, to: Int)] = []
+  private static let capturedMax = 64
 
-  init(_ world: World, _ promises: Promises, seed: UInt64, bug: PlantedBug?) {
+  init(_ world: World, _ checker: InvariantChecker, seed: UInt64, bug: PlantedBug?) {
     self.world = world
-    self.promises = promises
+    self.checker = checker
     self.bug = bug
     random = Random(seed: seed)
   }
@@ -71,29 +71,29 @@ final class Cluster {
 
   /// Starts a process on the node's host. `make` creates the state machine and its initial actions.
   func start(
-    _ member: Int, _ seat: Seat, watched: Bool,
+    _ member: Int, _ node: Node, watched: Bool,
     _ make: (Instant, inout [Action]) -> Swim
   ) -> Process {
-    precondition(hosts[seat.host].process == nil, "host \(seat.host) is taken")
-    hosts[seat.host].isOff = false
+    precondition(hosts[node.host].process == nil, "host \(node.host) is taken")
+    hosts[node.host].isOff = false
     var made: [Action] = []
-    let swim = make(seat.clock.instant(at: world.now), &made)
+    let swim = make(node.clock.instant(at: world.now), &made)
     let process = Process(
-      number: processes.count, member: member, host: seat.host,
-      endpoint: hosts[seat.host].endpoint, clock: seat.clock, bornAt: world.now, swim: swim)
-    if watched { process.observation = Observation(members: promises.seats.count, at: world.now) }
-    if let bug { process.saboteur = Saboteur(bug, id: seat.id, seed: random.next()) }
-    promises.lives.append(process)
-    hosts[seat.host].process = process
-    seat.process = process
-    world.note("start \(promises.name(process)) at \(process.endpoint) \(swim.claim)")
-    obey(process, &made)
+      number: processes.count, member: member, host: node.host,
+      endpoint: hosts[node.host].endpoint, clock: node.clock, startedAt: world.now, swim: swim)
+    if watched { process.observation = Observation(members: checker.nodes.count, at: world.now) }
+    if let bug { process.bugInjector = BugInjector(bug, id: node.id, seed: random.next()) }
+    checker.allProcesses.append(process)
+    hosts[node.host].process = process
+    node.process = process
+    world.note("start \(checker.name(process)) at \(process.endpoint) \(swim.claim)")
+    execute(process, &made)
     return process
   }
 
   /// Simulates SIGKILL, after which the kernel closes the streams, or a power loss, after which nothing closes them.
   func end(_ process: Process, isPowerLoss: Bool) {
-    world.note("\(isPowerLoss ? "power loss" : "kill") \(promises.name(process))")
+    world.note("\(isPowerLoss ? "power loss" : "kill") \(checker.name(process))")
     stop(process, with: isPowerLoss ? nil : random.oneIn(2) ? .reset : .ended)
     if isPowerLoss { hosts[process.host].isOff = true }
   }
@@ -108,7 +108,7 @@ final class Cluster {
       if let end { append(.end(end), to: connection, from: side) }
     }
     process.streams = [:]
-    promises.ended(process)
+    checker.ended(process)
   }
 
   func freeze(_ process: Process, for span: Int64) {
@@ -116,21 +116,22 @@ final class Cluster {
     process.isFrozen = true
     process.frozenAt = world.now
     process.accusationsBefore = process.swim.counters.accusations
-    promises.excuse(process)
+    checker.exempt(process)
     world.add(.thaw(process), after: span)
   }
 
   private func thaw(_ process: Process) {
     guard process.isRunning, process.isFrozen else { return }
     process.isFrozen = false
-    process.observation?.excuse(at: world.now)
+    process.observation?.exempt(at: world.now)
     if bug == .stallUnnoticed { return thawUnnoticed(process) }
     if let deadline = process.swim.nextDeadline,
-      world.now - max(process.clock.moment(of: deadline), process.lastStepAt) > Promises.stall
+      world.now - max(process.clock.moment(of: deadline), process.lastStepAt)
+        > InvariantChecker.stall
     {
       process.thawedAt = world.now
     }
-    if !promises.settings.readsFirst { advance(process) }
+    if !checker.settings.readsFirst { advance(process) }
     // The real driver drains its sockets before it fires timers.
     for input in process.takeBacklog() where process.isRunning { take(input, process) }
     guard process.isRunning else { return }
@@ -154,19 +155,19 @@ final class Cluster {
 
   // MARK: Steps
 
-  func handle(_ happening: Happening) {
-    switch happening {
+  func handle(_ event: SimulationEvent) {
+    switch event {
     case .wake(let process, let due): wake(process, due)
     case .input(let process, let input): handle(input, process)
     case .datagram(let bytes, let from, let to): deliver(bytes, from: from, to: to)
     case .unreachable(let process, let endpoint): arrive(.refused(endpoint), process)
-    case .knock(let connection): knock(connection)
+    case .connectArrived(let connection): connectArrived(connection)
     case .established(let connection): establish(connection)
     case .connectFailed(let connection, let end): connectFailed(connection, end)
     case .line(let connection, let side): deliverFirst(of: connection, from: side)
     case .freeze(let process, let span): freeze(process, for: span)
     case .thaw(let process): thaw(process)
-    case .boot, .story: preconditionFailure("the simulation's own")
+    case .boot, .injector: preconditionFailure("the simulation's own")
     }
   }
 
@@ -192,7 +193,7 @@ final class Cluster {
     let now = process.clock.instant(at: world.now)
     switch input {
     case .datagram(let bytes, let from):
-      let bytes = process.saboteur?.incoming(bytes) ?? bytes
+      let bytes = process.bugInjector?.incoming(bytes) ?? bytes
       step(process) { $0.receive(bytes.readableBytesView, from: from, at: now, into: &$1) }
     case .refused(let endpoint):
       step(process) { $0.refused(by: endpoint, at: now, into: &$1) }
@@ -201,7 +202,7 @@ final class Cluster {
     case .connected(let id):
       step(process) { $0.stream(.connected, id, at: now, into: &$1) }
     case .frame(let id, let bytes):
-      let bytes = process.saboteur?.incoming(bytes) ?? bytes
+      let bytes = process.bugInjector?.incoming(bytes) ?? bytes
       step(process) { $0.stream(.frame(bytes.readableBytesView), id, at: now, into: &$1) }
     case .closed(let id, let end):
       step(process) { $0.stream(.closed(end), id, at: now, into: &$1) }
@@ -222,14 +223,14 @@ final class Cluster {
     stepsInMoment = lastStepAt == world.now ? stepsInMoment + 1 : 0
     lastStepAt = world.now
     if stepsInMoment > Self.stepsInMomentMax {
-      world.violate("time moves on", "\(promises.name(process)) never comes to rest")
+      world.violate("time moves on", "\(checker.name(process)) never comes to rest")
     }
     var actions = self.actions
     self.actions = []
     actions.removeAll(keepingCapacity: true)
     process.lastStepAt = world.now
     body(&process.swim, &actions)
-    obey(process, &actions)
+    execute(process, &actions)
     self.actions = actions
   }
 
@@ -241,7 +242,7 @@ final class Cluster {
       // The timer queues after the pending inputs and before later ones.
       process.isTimerQueued = true
       process.wakeAt = process.busyUntil
-      return world.agenda.add(.wake(process, process.wakeAt), at: process.wakeAt)
+      return world.queue.add(.wake(process, process.wakeAt), at: process.wakeAt)
     }
     process.isTimerQueued = false
     process.wakeAt = .max
@@ -259,37 +260,37 @@ final class Cluster {
 
   private func rearm(_ process: Process) {
     guard process.isRunning, !process.isFrozen, let deadline = process.swim.nextDeadline,
-      !(bug == .timersForgotten && world.now - process.bornAt > Self.timersForgottenAfter)
+      !(bug == .timersForgotten && world.now - process.startedAt > Self.timersForgottenAfter)
     else { return }
     let due =
       max(world.now, process.clock.moment(of: deadline)) + Int64(random.below(Self.timerSlack))
     guard due < process.wakeAt else { return }
     process.wakeAt = due
-    world.agenda.add(.wake(process, due), at: due)
+    world.queue.add(.wake(process, due), at: due)
   }
 
   // MARK: Actions
 
-  private func obey(_ process: Process, _ actions: inout [Action]) {
+  private func execute(_ process: Process, _ actions: inout [Action]) {
     events.removeAll(keepingCapacity: true)
     var stopped: StopReason?
     if bug == .hashOrder { shuffleByHash(&actions) }
     for action in actions {
       switch action {
-      case .send(let bytes, let to): send(bytes, process, to: to, isAsking: false)
-      case .sendAsking(let bytes, let to): send(bytes, process, to: to, isAsking: true)
+      case .send(let bytes, let to): send(bytes, process, to: to, detectsRefusal: false)
+      case .sendAsking(let bytes, let to): send(bytes, process, to: to, detectsRefusal: true)
       case .openStream(let id, let to): open(id, process, to: to)
       case .write(let id, let bytes): write(bytes, id, process)
       case .closeStream(let id): close(id, process)
       case .emit(let event): events.append(event)
-      case .persist(let snapshot): promises.seats[process.member].disk = snapshot
+      case .persist(let snapshot): checker.nodes[process.member].disk = snapshot
       case .stop(let reason): stopped = reason
       }
     }
-    promises.check(process, process.saboteur?.events(events) ?? events)
+    checker.check(process, process.bugInjector?.events(events) ?? events)
     if let stopped {
       stop(process, with: .ended)
-      promises.stopped(process, stopped)
+      checker.stopped(process, stopped)
     } else {
       rearm(process)
     }
@@ -302,55 +303,58 @@ final class Cluster {
 
   // MARK: Datagrams
 
-  private func send(_ bytes: ByteBuffer, _ process: Process, to endpoint: Endpoint, isAsking: Bool)
-  {
-    if bytes.readableBytes > Promises.datagramBytesMax {
-      world.violate("datagrams are bounded", "\(promises.name(process)): \(bytes.readableBytes)")
+  private func send(
+    _ bytes: ByteBuffer, _ process: Process, to endpoint: Endpoint, detectsRefusal: Bool
+  ) {
+    if bytes.readableBytes > InvariantChecker.datagramBytesMax {
+      world.violate("datagrams are bounded", "\(checker.name(process)): \(bytes.readableBytes)")
     }
     guard let to = hostOf[endpoint] else { return }
-    guard let saboteur = process.saboteur else {
-      return transmit(bytes, process, to: to, isAsking)
+    guard let bugInjector = process.bugInjector else {
+      return transmit(bytes, process, to: to, detectsRefusal)
     }
-    for bytes in saboteur.outgoing(bytes) { transmit(bytes, process, to: to, isAsking) }
+    for bytes in bugInjector.outgoing(bytes) { transmit(bytes, process, to: to, detectsRefusal) }
   }
 
-  private func transmit(_ bytes: ByteBuffer, _ process: Process, to: Int, _ isAsking: Bool) {
+  private func transmit(_ bytes: ByteBuffer, _ process: Process, to: Int, _ detectsRefusal: Bool) {
     process.traffic.count(bytes.readableBytes, at: world.now)
-    overhear(bytes, from: process.host, to: to)
+    capture(bytes, from: process.host, to: to)
     if bug == .deadAnswered, hosts[to].process == nil, !hosts[to].isOff {
-      return answerForDead(bytes, process, to: to)
+      return forgeAck(bytes, process, to: to)
     }
-    guard !cuts.areCut(from: process.host, to: to, isStream: false), !weather.loses(&random) else {
+    guard !partitions.areCut(from: process.host, to: to, isStream: false),
+      !conditions.loses(&random)
+    else {
       return
     }
-    let delay = weather.drawDelay(&random)
+    let delay = conditions.drawDelay(&random)
     world.add(.datagram(bytes, from: process.host, to: to), after: delay)
-    if weather.doubles(&random) {
+    if conditions.doubles(&random) {
       world.add(
-        .datagram(bytes, from: process.host, to: to), after: weather.drawDelay(&random))
+        .datagram(bytes, from: process.host, to: to), after: conditions.drawDelay(&random))
     }
     // If no process listens on the port, the kernel reports that to a connected socket.
-    if isAsking, hosts[to].process == nil, !hosts[to].isOff,
-      !cuts.areCut(from: to, to: process.host, isStream: false), !weather.loses(&random)
+    if detectsRefusal, hosts[to].process == nil, !hosts[to].isOff,
+      !partitions.areCut(from: to, to: process.host, isStream: false), !conditions.loses(&random)
     {
       world.add(
-        .unreachable(process, hosts[to].endpoint), after: delay + weather.drawDelay(&random))
+        .unreachable(process, hosts[to].endpoint), after: delay + conditions.drawDelay(&random))
     }
   }
 
-  private func answerForDead(_ bytes: ByteBuffer, _ process: Process, to: Int) {
-    guard let seat = promises.seats.first(where: { $0.host == to }), let issued = seat.issued,
+  private func forgeAck(_ bytes: ByteBuffer, _ process: Process, to: Int) {
+    guard let node = checker.nodes.first(where: { $0.host == to }), let issued = node.issued,
       let answer = forger.acknowledgement(of: bytes, generation: issued.generation)
     else { return }
-    world.add(.datagram(answer, from: to, to: process.host), after: weather.drawDelay(&random))
+    world.add(.datagram(answer, from: to, to: process.host), after: conditions.drawDelay(&random))
   }
 
-  private func overhear(_ bytes: ByteBuffer, from: Int, to: Int) {
+  private func capture(_ bytes: ByteBuffer, from: Int, to: Int) {
     guard bytes.readableBytes > 0 else { return }
-    if overheard.count < Self.overheardMax {
-      overheard.append((bytes, from, to))
+    if captured.count < Self.capturedMax {
+      captured.append((bytes, from, to))
     } else if random.oneIn(4) {
-      overheard[random.below(Self.overheardMax)] = (bytes, from, to)
+      captured[random.below(Self.capturedMax)] = (bytes, from, to)
     }
   }
 

@@ -53,10 +53,10 @@ public struct Counts: Sendable, CustomStringConvertible {
   /// The highest idle traffic per process, in bytes per second.
   public var idleBytes = 0
   /// The time from the last fault until all views are equal.
-  public var healing = Spans()
+  public var healing = Latencies()
   /// For each kind of change, the time until the first node knew of it. `spans` has the time until all nodes knew.
-  public var firsts = [Spans](repeating: Spans(), count: News.Kind.allCases.count)
-  public var spans = [Spans](repeating: Spans(), count: News.Kind.allCases.count)
+  public var firsts = [Latencies](repeating: Latencies(), count: Propagation.Kind.allCases.count)
+  public var spans = [Latencies](repeating: Latencies(), count: Propagation.Kind.allCases.count)
 
   public init() {}
 
@@ -74,14 +74,14 @@ public struct Counts: Sendable, CustomStringConvertible {
       + "\(deaths) deaths told, \(falseDeaths) false, \(superseded) superseded, \(views) views, "
       + "\(attacks) attacks, \(datagrams) datagrams, at most \(datagramsInSecondMost) a second, "
       + "\(streamsOpened) streams, \(bytes / 1000) KB, idle \(idleBytes) B/s"
-    for kind in News.Kind.allCases where spans[kind.rawValue].count > 0 {
+    for kind in Propagation.Kind.allCases where spans[kind.rawValue].count > 0 {
       text += "; \(kind) \(Self.text(spans[kind.rawValue]))"
     }
     if healing.count > 0 { text += "; equal \(Self.text(healing))" }
     return text
   }
 
-  private static func text(_ spans: Spans) -> String {
+  private static func text(_ spans: Latencies) -> String {
     "\(spans.count)×, median \(spans.quantile(0.5) / 1_000_000) ms, "
       + "at most \(spans.most / 1_000_000) ms"
   }

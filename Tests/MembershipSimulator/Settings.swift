@@ -5,7 +5,7 @@ import Wire
 public struct Settings: Sendable {
   /// The initial size. A few more members may join later.
   public var members: Int
-  public var seatsMax: Int
+  public var nodesMax: Int
   /// A calm run has no loss, partitions or pauses over 3 s, so the strict invariants apply.
   public var isCalm: Bool
   public var isSealed: Bool
@@ -36,7 +36,7 @@ public struct Settings: Sendable {
   static func draw(_ random: inout Random) -> Settings {
     let members = 2 + random.below(random.oneIn(3) ? 30 : 11)
     var settings = Settings(
-      members: members, seatsMax: members + random.below(4), isCalm: random.oneIn(2),
+      members: members, nodesMax: members + random.below(4), isCalm: random.oneIn(2),
       isSealed: random.oneIn(4), span: Int64(30 + random.below(60)) * second,
       faultEvery: Int64(500 + random.below(5000)) * 1_000_000,
       startSpan: random.oneIn(2) ? 0 : Int64(random.below(5000)) * 1_000_000,
@@ -48,7 +48,7 @@ public struct Settings: Sendable {
   /// Returns settings for a given cluster size, randomly calm or not.
   static func large(_ members: Int, _ random: inout Random) -> Settings {
     Settings(
-      members: members, seatsMax: members + 2, isCalm: random.oneIn(2), isSealed: false,
+      members: members, nodesMax: members + 2, isCalm: random.oneIn(2), isSealed: false,
       span: 15 * second, faultEvery: 4 * second, startSpan: 0, isWarm: members > 200, watched: 8,
       healingMax: 90 * second)
   }

@@ -5,20 +5,20 @@ import Wire
 
 public final class MemberSimulation {
   /// The interval between cluster-wide checks.
-  private static let lookEvery: Int64 = 250_000_000
+  private static let checkInterval: Int64 = 250_000_000
   /// How long views must stay equal after they converge.
-  private static let restSpan: Int64 = 15 * Settings.second
+  private static let stabilitySpan: Int64 = 15 * Settings.second
   /// How long dead members are retained.
-  private static let gone: Int64 = 72 * 3600 * Settings.second
+  private static let retention: Int64 = 72 * 3600 * Settings.second
   /// The budget for a member's idle traffic, in bytes per second.
   private static let idleBytesMax = 300
 
   private let seed: UInt64
   let settings: Settings
   let world: World
-  let promises: Promises
+  let checker: InvariantChecker
   let cluster: Cluster
-  let story: Story
+  let injector: FaultInjector
 
   /// - Parameters:
   ///   - members: The cluster size, or nil for a random one.
@@ -39,17 +39,17 @@ public final class MemberSimulation {
     self.seed = seed
     self.settings = settings
     world = World(trace: trace)
-    promises = Promises(world, settings)
+    checker = InvariantChecker(world, settings)
     var random = Random(seed: seed ^ 0x6d65_6d62_6572)
-    cluster = Cluster(world, promises, seed: random.next(), bug: settings.bug)
-    story = Story(cluster, settings, seed: random.next())
+    cluster = Cluster(world, checker, seed: random.next(), bug: settings.bug)
+    injector = FaultInjector(cluster, settings, seed: random.next())
   }
 
   public func run() -> Outcome {
     world.note("seed \(seed), \(settings.isCalm ? "calm" : "stormy"), \(settings.members) members")
-    story.begin()
+    injector.begin()
     advance(by: settings.span)
-    story.end()
+    injector.end()
     settle()
     return outcome()
   }
@@ -58,7 +58,7 @@ public final class MemberSimulation {
   /// shortly before the expiry, which makes the run fast.
   public static func runForgetting(seed: UInt64, trace: Trace) -> Outcome {
     var settings = Settings(
-      members: 5, seatsMax: 5, isCalm: true, isSealed: false, span: 0, faultEvery: 0, startSpan: 0,
+      members: 5, nodesMax: 5, isCalm: true, isSealed: false, span: 0, faultEvery: 0, startSpan: 0,
       isWarm: false, watched: .max, healingMax: 600 * Settings.second)
     settings.hasFaults = false
     let simulation = MemberSimulation(seed: seed, settings, trace: trace)
@@ -67,20 +67,20 @@ public final class MemberSimulation {
   }
 
   private func forget() {
-    story.begin()
+    injector.begin()
     advance(by: 20 * Settings.second)
     let running = cluster.running
     guard running.count == settings.members else {
       return world.violate("all members start", "\(running.count) run")
     }
-    story.end(running[4], isPowerLoss: false, among: running)
-    story.leave(running[3])
+    injector.end(running[4], isPowerLoss: false, among: running)
+    injector.leave(running[3])
     advance(by: 20 * Settings.second)
     // The pause exceeds the 3 s limit of a calm run.
-    promises.isCalm = false
+    checker.isCalm = false
     let remaining = cluster.running
-    for process in remaining { cluster.freeze(process, for: Self.gone - 60 * Settings.second) }
-    advance(by: Self.gone)
+    for process in remaining { cluster.freeze(process, for: Self.retention - 60 * Settings.second) }
+    advance(by: Self.retention)
     let deadline = world.now + settings.healingMax
     while world.violation == nil && world.now < deadline {
       advance(by: 10 * Settings.second)
@@ -88,34 +88,34 @@ public final class MemberSimulation {
     for process in remaining where process.swim.memberCount != remaining.count {
       world.violate(
         "the dead are forgotten",
-        "\(promises.name(process)) has \(process.swim.memberCount) records of \(remaining.count)")
+        "\(checker.name(process)) has \(process.swim.memberCount) records of \(remaining.count)")
     }
     if !areEqual { world.violate("views become equal after the last fault", disagreement) }
   }
 
   func outcome() -> Outcome {
-    promises.counts.traffic(of: cluster.processes)
+    checker.counts.traffic(of: cluster.processes)
     return Outcome(
       seed: seed, members: settings.members, bug: settings.bug, violation: world.violation,
       seconds: Double(world.now / 1_000_000) / 1000, traceHash: world.trace.hash,
-      traceLines: world.trace.lineCount, lastLines: world.trace.lastLines, counts: promises.counts)
+      traceLines: world.trace.lineCount, lastLines: world.trace.lastLines, counts: checker.counts)
   }
 
   /// - Parameter isOver: Evaluated every 250 ms of simulated time.
   func advance(by span: Int64, until isOver: () -> Bool = { false }) {
     let end = world.now + span
     while world.now < end && world.violation == nil && !isOver() {
-      let look = min(end, world.now + Self.lookEvery)
-      while world.violation == nil, let happening = world.next(until: look) {
-        switch happening {
-        case .boot(let member): story.boot(member)
-        case .story: story.turn()
-        default: cluster.handle(happening)
+      let checkAt = min(end, world.now + Self.checkInterval)
+      while world.violation == nil, let event = world.next(until: checkAt) {
+        switch event {
+        case .boot(let member): injector.boot(member)
+        case .injector: injector.injectFault()
+        default: cluster.handle(event)
         }
       }
-      promises.checkDeadlines()
-      promises.checkLeavers(of: cluster.processes)
-      promises.checkViews(of: cluster.processes)
+      checker.checkDeadlines()
+      checker.checkLeavers(of: cluster.processes)
+      checker.checkViews(of: cluster.processes)
     }
   }
 
@@ -123,16 +123,16 @@ public final class MemberSimulation {
 
   private func settle() {
     let began = world.now
-    advance(by: settings.healingMax) { self.areEqual && self.promises.news.isEmpty }
+    advance(by: settings.healingMax) { self.areEqual && self.checker.propagations.isEmpty }
     guard world.violation == nil else { return }
     guard areEqual else {
       return world.violate("views become equal after the last fault", disagreement)
     }
-    promises.counts.healing.add(world.now - began)
+    checker.counts.healing.add(world.now - began)
     world.note("all equal after \((world.now - began) / 1_000_000) ms")
-    advance(by: Self.restSpan)
+    advance(by: Self.stabilitySpan)
     guard world.violation == nil else { return }
-    checkRest()
+    checkStability()
   }
 
   /// Whether all nodes have the same records, in which exactly the running processes are alive.
@@ -143,7 +143,7 @@ public final class MemberSimulation {
     guard running.allSatisfy({ $0.swim.viewHash == hash && !$0.isFrozen }) else { return false }
     var present = 0
     for member in first.swim.members where member.status.isPresent {
-      guard member.status == .alive, promises.isRunning(member) else { return false }
+      guard member.status == .alive, checker.isRunning(member) else { return false }
       present += 1
     }
     return present == running.count
@@ -155,15 +155,15 @@ public final class MemberSimulation {
     var parts: [String] = []
     for member in first.swim.members.sorted(by: { $0.id < $1.id }) {
       let held = running.map { $0.swim.member(member.id)?.claim.description ?? "nothing" }
-      if Set(held).count > 1 || member.status.isPresent != promises.isRunning(member) {
+      if Set(held).count > 1 || member.status.isPresent != checker.isRunning(member) {
         parts.append("\(member.id): " + held.prefix(8).joined(separator: ", "))
       }
     }
-    return "\(running.count) run (\(running.prefix(8).map { promises.name($0) })); "
+    return "\(running.count) run (\(running.prefix(8).map { checker.name($0) })); "
       + parts.prefix(6).joined(separator: "; ")
   }
 
-  private func checkRest() {
+  private func checkStability() {
     guard areEqual else {
       return world.violate("views stay equal without faults", disagreement)
     }
@@ -172,12 +172,12 @@ public final class MemberSimulation {
       for other in running
       where other !== process && other.member == process.member {
         world.violate(
-          "of one id one stays", "\(promises.name(process)) and \(promises.name(other)) run")
+          "of one id one stays", "\(checker.name(process)) and \(checker.name(other)) run")
       }
       guard let view = process.swim.view, view.members.count == running.count else {
         world.violate(
           "views say who runs",
-          "\(promises.name(process)) says \(process.swim.view?.members.count ?? 0), "
+          "\(checker.name(process)) says \(process.swim.view?.members.count ?? 0), "
             + "\(running.count) run")
         return
       }
@@ -196,7 +196,7 @@ public final class MemberSimulation {
     let seconds = Int((world.now - began) / Settings.second)
     guard seconds > 0, !running.isEmpty else { return }
     let each = bytes / seconds / running.count
-    promises.counts.idleBytes = max(promises.counts.idleBytes, each)
+    checker.counts.idleBytes = max(checker.counts.idleBytes, each)
     if each > Self.idleBytesMax {
       world.violate("idle, a member sends at most \(Self.idleBytesMax) bytes a second", "\(each)")
     }

@@ -11,7 +11,7 @@ public struct Violation: Sendable {
   public var seconds: Double
 }
 
-enum Happening {
+enum SimulationEvent {
   case wake(Process, Int64)
   /// A delayed input reaches a process.
   case input(Process, Input)
@@ -20,7 +20,7 @@ enum Happening {
   /// An ICMP "port unreachable" error arrives.
   case unreachable(Process, Endpoint)
   /// A connection attempt reaches its host.
-  case knock(Connection)
+  case connectArrived(Connection)
   case established(Connection)
   case connectFailed(Connection, StreamEnd)
   /// The first queued item in one direction of a connection is due.
@@ -28,25 +28,25 @@ enum Happening {
   case freeze(Process, Int64)
   case thaw(Process)
   case boot(Int)
-  case story
+  case injector
 }
 
 final class World {
   /// Nanoseconds since the start of the simulation.
   private(set) var now: Int64 = 0
-  var agenda = Agenda<Happening>()
+  var queue = EventQueue<SimulationEvent>()
   let trace: Trace
   private(set) var violation: Violation?
 
   init(trace: Trace) { self.trace = trace }
 
-  func add(_ happening: Happening, after delay: Int64) {
-    agenda.add(happening, at: now + max(0, delay))
+  func add(_ event: SimulationEvent, after delay: Int64) {
+    queue.add(event, at: now + max(0, delay))
   }
 
   /// Advances the clock to the next event and returns it. If none is due by `end`, advances to `end` and returns nil.
-  func next(until end: Int64) -> Happening? {
-    guard let due = agenda.nextDue, due <= end, let next = agenda.next() else {
+  func next(until end: Int64) -> SimulationEvent? {
+    guard let due = queue.nextDue, due <= end, let next = queue.next() else {
       now = max(now, end)
       return nil
     }

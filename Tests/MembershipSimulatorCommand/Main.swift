@@ -68,10 +68,10 @@ struct Main {
     var lifeguard = Lifeguard()
     if let members { lifeguard.members = members }
     lifeguard.seeds = Int(count)
-    let result = lifeguard.run { Self.say($0) }
+    let result = lifeguard.run { Self.log($0) }
     print(result.markdown, terminator: "")
     guard let file = fopen(path, "w") else {
-      Self.say("cannot write \(path)")
+      Self.log("cannot write \(path)")
       return false
     }
     let isWritten = fputs(result.svg, file) >= 0
@@ -79,7 +79,7 @@ struct Main {
   }
 
   /// Writes to stderr, so that stdout contains only the tables.
-  private static func say(_ line: String) {
+  private static func log(_ line: String) {
     var line = line + "\n"
     line.withUTF8 { _ = write(STDERR_FILENO, $0.baseAddress, $0.count) }
   }

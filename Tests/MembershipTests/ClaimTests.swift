@@ -37,8 +37,8 @@ func seconds(_ count: Double) -> Instant { Instant(nanoseconds: Int64(count * 1e
       Claim(generation: 1, incarnation: 7, status: .left),
       Claim(generation: 2, incarnation: 0, status: .alive),
     ]
-    for (place, claim) in ascending.enumerated() {
-      for (other, than) in ascending.enumerated() { #expect((claim < than) == (place < other)) }
+    for (position, claim) in ascending.enumerated() {
+      for (other, than) in ascending.enumerated() { #expect((claim < than) == (position < other)) }
     }
   }
 

@@ -84,9 +84,9 @@ import Wire
     var random = Random(seed: seed)
     var roster = `A member list`.roster(of: 20)
     var schedule = ProbeSchedule()
-    var lastAsked: [MemberID: Int] = [:]
-    var cameAt: [MemberID: Int] = [:]
-    for member in roster.others(.present) { cameAt[member.id] = 0 }
+    var lastProbed: [MemberID: Int] = [:]
+    var joinedAt: [MemberID: Int] = [:]
+    for member in roster.others(.present) { joinedAt[member.id] = 0 }
     for step in 1...2000 {
       let now = seconds(Double(step))
       let id = "n\(random.below(25))".id
@@ -96,30 +96,30 @@ import Wire
         _ = roster.merge(
           Rumour(id: id, claim: known!.claim.with(.dead), profile: known!.profile), at: now)
         schedule.remove(id, in: roster)
-        cameAt[id] = nil
+        joinedAt[id] = nil
       case 1 where known?.status.isPresent != true:
         let claim = Claim(
           generation: (known?.claim.generation ?? 0) + 1, incarnation: 0, status: .alive)
         _ = roster.merge(Rumour(id: id, claim: claim, profile: profile(of: id)), at: now)
         schedule.insert(id, in: roster, random: &random)
-        cameAt[id] = step
-        lastAsked[id] = nil
+        joinedAt[id] = step
+        lastProbed[id] = nil
       default: break
       }
-      if let asked = schedule.next(in: roster, random: &random) {
-        #expect(asked.status.isPresent && asked.id != "own".id)
-        lastAsked[asked.id] = step
+      if let probed = schedule.next(in: roster, random: &random) {
+        #expect(probed.status.isPresent && probed.id != "own".id)
+        lastProbed[probed.id] = step
       }
       // SWIM §4.3: 2N − 1 periods at most, N of them here up to 25.
       for member in roster.others(.present) {
-        #expect(step - max(lastAsked[member.id] ?? 0, cameAt[member.id]!) <= 2 * 25 - 1)
+        #expect(step - max(lastProbed[member.id] ?? 0, joinedAt[member.id]!) <= 2 * 25 - 1)
       }
     }
   }
 
   @Test func `inserts a new member at a uniformly random position`() {
     var random = Random(seed: 5)
-    var places = [Int](repeating: 0, count: 10)
+    var positions = [Int](repeating: 0, count: 10)
     for _ in 0..<5000 {
       var roster = `A member list`.roster(of: 10)
       var schedule = ProbeSchedule()
@@ -127,9 +127,9 @@ import Wire
       _ = roster.merge(member("late").rumour(at: seconds(0)), at: seconds(0))
       schedule.insert("late".id, in: roster, random: &random)
       let order = (0..<10).map { _ in schedule.next(in: roster, random: &random)!.id.text }
-      places[order.firstIndex(of: "late")!] += 1
+      positions[order.firstIndex(of: "late")!] += 1
     }
-    #expect(places.allSatisfy { 400...600 ~= $0 })
+    #expect(positions.allSatisfy { 400...600 ~= $0 })
   }
 
   @Test func `is empty for a single node`() {
@@ -152,8 +152,8 @@ import Wire
     #expect(three.timeout == .seconds(24))
     // 24 − 20 · log 2 / log 4, 24 − 20 · log 3 / log 4.
     for (accuser, timeout) in [("a1", 14_000), ("a2", 8_150), ("a3", 4_000), ("a4", 4_000)] {
-      let isNews = three.confirm(by: accuser.id, isRefused: false)
-      #expect(isNews == (accuser != "a4"))
+      let isNew = three.confirm(by: accuser.id, isRefused: false)
+      #expect(isNew == (accuser != "a4"))
       #expect(three.timeout == .milliseconds(timeout))
       #expect(three.deadline == seconds(100) + .milliseconds(timeout))
     }
@@ -251,8 +251,8 @@ import Wire
       .sorted { $0.place < $1.place }
     for roster in rosters where ring.contains(roster.own.id) {
       let next = Successors.next(3, among: roster)
-      let place = ring.firstIndex(of: roster.own.id)!
-      #expect(next.map(\.id) == (1...3).map { ring[(place + $0) % ring.count] })
+      let position = ring.firstIndex(of: roster.own.id)!
+      #expect(next.map(\.id) == (1...3).map { ring[(position + $0) % ring.count] })
       for member in next { watchers[member.id.text, default: 0] += 1 }
     }
     #expect(watchers.count == 18)

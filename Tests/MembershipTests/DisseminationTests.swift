@@ -53,8 +53,8 @@ import Wire
     var queue = Self.queue(members: 5, [Self.alive("n1"), Self.alive("n2"), Self.alive("n3")])
     #expect(Self.packet(of: &queue, bytesMax: 80) == ["n1 alive 1.0", "n2 alive 1.0"])
     #expect(Self.packet(of: &queue, bytesMax: 80) == ["n3 alive 1.0", "n1 alive 1.0"])
-    let news = Self.alive("n4")
-    queue.enqueue(news, encoded: Self.encoded(news))
+    let update = Self.alive("n4")
+    queue.enqueue(update, encoded: Self.encoded(update))
     #expect(Self.packet(of: &queue, bytesMax: 40) == ["n4 alive 1.0"])
     #expect(
       Self.packet(of: &queue) == ["n2 alive 1.0", "n3 alive 1.0", "n4 alive 1.0", "n1 alive 1.0"])
@@ -121,8 +121,8 @@ import Wire
     var queue = Self.queue(members: 5, (0..<Dissemination.entriesMax).map { Self.alive("n\($0)") })
     #expect(
       Self.packet(of: &queue, bytesMax: 120) == ["n0 alive 1.0", "n1 alive 1.0", "n2 alive 1.0"])
-    let news = Self.alive("news")
-    queue.enqueue(news, encoded: Self.encoded(news))
+    let update = Self.alive("news")
+    queue.enqueue(update, encoded: Self.encoded(update))
     #expect(queue.count == Dissemination.entriesMax)
     #expect(Self.packet(of: &queue, bytesMax: 40, for: "n0") == ["n3 alive 1.0"])
     #expect(Self.packet(of: &queue, bytesMax: 40, for: "n1") == ["n1 alive 1.0"])
@@ -139,8 +139,8 @@ import Wire
   @Test func `lowers the send limit when the cluster shrinks`() {
     var queue = Self.queue(members: 1000, [Self.alive("n1")])
     for _ in 0..<20 { #expect(Self.packet(of: &queue).count == 1) }
-    let news = Self.alive("n2")
-    queue.enqueue(news, encoded: Self.encoded(news))
+    let update = Self.alive("n2")
+    queue.enqueue(update, encoded: Self.encoded(update))
     queue.setLimit(members: 3)
     #expect(queue.count == 1)
     for _ in 0..<8 { #expect(Self.packet(of: &queue) == ["n2 alive 1.0"]) }
@@ -151,7 +151,7 @@ import Wire
   func `stays bounded and drains under random operations`(seed: UInt64) {
     var random = Random(seed: seed)
     var queue = Dissemination(members: 30)
-    var told: [String: Int] = [:]
+    var sent: [String: Int] = [:]
     for _ in 0..<600 {
       switch random.below(10) {
       case 0..<4:
@@ -165,7 +165,7 @@ import Wire
           of: &queue, bytesMax: random.below(400), for: "n\(random.below(8))")
         #expect(Set(packet).count == packet.count)
         #expect(packet.count <= count)
-        for text in packet { told[text, default: 0] += 1 }
+        for text in packet { sent[text, default: 0] += 1 }
       }
       // Each member has one claim, with up to four accusers.
       #expect(queue.count <= 8 * Dissemination.accusersMax)
@@ -182,7 +182,7 @@ import Wire
         claims[words[0]] = claim
       }
     }
-    #expect(!told.isEmpty)
+    #expect(!sent.isEmpty)
   }
 
   static func any(_ random: inout Random) -> Rumour {

@@ -124,9 +124,9 @@ import Wire
       #expect(Set(roster.others(.present)) == Set(others.filter(\.status.isPresent)))
       #expect(Set(roster.others(.dead)) == Set(others.filter { $0.status == .dead }))
       #expect(Set(roster.others(.left)) == Set(others.filter { $0.status == .left }))
-      let place = rumour.profile.endpoint
-      let reached = model.values.filter { $0.endpoint == place }
-      let found = roster.member(at: place)
+      let position = rumour.profile.endpoint
+      let reached = model.values.filter { $0.endpoint == position }
+      let found = roster.member(at: position)
       #expect((found == nil) == reached.isEmpty)
       if let found {
         #expect(reached.contains(found))

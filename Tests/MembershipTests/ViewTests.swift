@@ -18,11 +18,11 @@ import Wire
     var ids: Set<UInt64> = [
       View(members: Self.members).id, View(members: Self.members.prefix(0)).id,
     ]
-    for place in Self.members.indices {
+    for position in Self.members.indices {
       var changed = Self.members
-      changed[place].generation += 1
+      changed[position].generation += 1
       ids.insert(View(members: changed).id)
-      changed.remove(at: place)
+      changed.remove(at: position)
       ids.insert(View(members: changed).id)
     }
     #expect(ids.count == 102)

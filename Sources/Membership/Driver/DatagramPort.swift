@@ -20,7 +20,7 @@ final class DatagramPort {
 
   private let descriptor: CInt
   private let isIPv6: Bool
-  private let watch: SocketWatch
+  private let poller: SocketPoller
   private let received: (ByteBuffer, SocketAddress) -> Void
   private let refused: () -> Void
   private var buffer = ByteBufferAllocator().buffer(capacity: readBytes)
@@ -30,15 +30,15 @@ final class DatagramPort {
   /// - Parameter received: Called on the event loop with each datagram and its source.
   /// - Parameter refused: Called when the peer of a connected socket is not listening.
   init(
-    _ socket: CInt, isIPv6: Bool, watch: SocketWatch,
+    _ socket: CInt, isIPv6: Bool, poller: SocketPoller,
     received: @escaping (ByteBuffer, SocketAddress) -> Void, refused: @escaping () -> Void
   ) {
     descriptor = socket
     self.isIPv6 = isIPv6
-    self.watch = watch
+    self.poller = poller
     self.received = received
     self.refused = refused
-    watch.add(socket) { [unowned self] in read() }
+    poller.add(socket) { [unowned self] in read() }
   }
 
   private func read() {
@@ -105,7 +105,7 @@ final class DatagramPort {
   func close() {
     guard !isClosed else { return }
     isClosed = true
-    watch.remove(descriptor)
+    poller.remove(descriptor)
     Glibc.close(descriptor)
   }
 }
@@ -140,11 +140,11 @@ extension Endpoint {
 // Short-lived UDP sockets that are each connected to one probe target, in order to detect refusals.
 
 /// Confined to its event loop.
-final class AskingPorts {
+final class ProbeSockets {
   /// Matches the limit on concurrent probes.
   static let countMax = 64
   /// The idle timeout, which is longer than a healthy node's probe.
-  private static let keptFor = TimeAmount.seconds(3)
+  private static let idleTimeout = TimeAmount.seconds(3)
 
   private final class Entry {
     let port: DatagramPort
@@ -157,19 +157,19 @@ final class AskingPorts {
 
   private let source: SocketAddress
   private let loop: any EventLoop
-  private let watch: SocketWatch
+  private let poller: SocketPoller
   private let received: (ByteBuffer, SocketAddress) -> Void
   private let refused: (Endpoint) -> Void
   private var entries: [Endpoint: Entry] = [:]
   private var isClosed = false
 
   init(
-    from source: SocketAddress, on loop: any EventLoop, watch: SocketWatch,
+    from source: SocketAddress, on loop: any EventLoop, poller: SocketPoller,
     received: @escaping (ByteBuffer, SocketAddress) -> Void, refused: @escaping (Endpoint) -> Void
   ) {
     self.source = source
     self.loop = loop
-    self.watch = watch
+    self.poller = poller
     self.received = received
     self.refused = refused
   }
@@ -187,18 +187,18 @@ final class AskingPorts {
     else { return nil }
     let refused = refused
     let port = DatagramPort(
-      socket, isIPv6: isIPv6, watch: watch, received: received, refused: { refused(endpoint) })
+      socket, isIPv6: isIPv6, poller: poller, received: received, refused: { refused(endpoint) })
     let entry = Entry(port: port, usedAt: .now())
     entries[endpoint] = entry
-    look(after: entry, endpoint)
+    scheduleExpiry(of: entry, endpoint)
     return port
   }
 
-  private func look(after entry: Entry, _ endpoint: Endpoint) {
-    loop.assumeIsolated().scheduleTask(deadline: entry.usedAt + Self.keptFor) { [self] in
+  private func scheduleExpiry(of entry: Entry, _ endpoint: Endpoint) {
+    loop.assumeIsolated().scheduleTask(deadline: entry.usedAt + Self.idleTimeout) { [self] in
       guard !isClosed else { return }
-      if entry.usedAt + Self.keptFor > .now() {
-        look(after: entry, endpoint)
+      if entry.usedAt + Self.idleTimeout > .now() {
+        scheduleExpiry(of: entry, endpoint)
       } else {
         entries[endpoint] = nil
         entry.port.close()
@@ -236,14 +236,14 @@ public struct Impairment: Sendable {
     random = Random(seed: seed)
   }
 
-  enum Fate: Equatable {
+  enum Decision: Equatable {
     case sent
     case late(Duration)
     case lost
   }
 
   /// Decides what happens to a datagram that is sent `elapsed` after the start.
-  mutating func fate(after elapsed: Duration) -> Fate {
+  mutating func decision(after elapsed: Duration) -> Decision {
     guard window.contains(elapsed) else { return .sent }
     // Always draw both numbers, so that changing one setting does not affect the other's random sequence.
     let isLost = Double(random.next() >> 11) * 0x1p-53 < loss

@@ -82,20 +82,20 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   private let hooks: MemberHooks
   private var swim: Swim
   private let startedAt: Instant
-  private let watch: SocketWatch
+  private let poller: SocketPoller
   private var datagrams: DatagramPort!
-  private var asking: AskingPorts!
+  private var probeSockets: ProbeSockets!
   private var streams: StreamPort!
   private var impairment: Impairment?
   private var ownCounters = DriverCounters()
 
   private var actions: [Action] = []
   /// Inputs that arrived while actions were running. They are deferred so that events keep their order.
-  private var waiting: [(inout Swim, Instant, inout [Action]) -> Void] = []
+  private var deferredInputs: [(inout Swim, Instant, inout [Action]) -> Void] = []
   private var isPerforming = false
   private var timer: (at: Instant, callback: NIOScheduledCallback)?
-  private var isSecondLook = false
-  private var names: SeedNames!
+  private var isRecheckingAfterStall = false
+  private var resolver: JoinResolver!
   private var isStopped = false
 
   /// Takes ownership of the sockets and starts the member. It must be called on `loop`.
@@ -114,7 +114,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     self.hooks = hooks
     self.endpoint = endpoint
     impairment = setup.impairment
-    watch = SocketWatch(on: loop)
+    poller = SocketPoller(on: loop)
     startedAt = Self.now
     let targets = setup.join.filter { $0.endpoint != endpoint }
     let peers =
@@ -129,24 +129,25 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
       generation: setup.generation, keyring: setup.keyring, label: setup.label, peers: peers,
       seed: setup.seed, session: setup.session, at: startedAt, into: &actions)
     open(sockets.detach(), address)
-    names = SeedNames(setup.join.filter { $0.endpoint == nil }, on: loop, logger: logger) {
+    resolver = JoinResolver(setup.join.filter { $0.endpoint == nil }, on: loop, logger: logger) {
       [unowned self] in
       isFound($0)
     } found: { [unowned self] endpoints in
       perform(.join(endpoints))
     }
     isPerforming = true
-    carryOut()
-    names.look()
+    runActions()
+    resolver.resolve()
   }
 
   private func open(_ sockets: (datagrams: CInt, listener: CInt), _ address: SocketAddress) {
     let isIPv6 = address.protocol == .inet6
     datagrams = DatagramPort(
-      sockets.datagrams, isIPv6: isIPv6, watch: watch,
+      sockets.datagrams, isIPv6: isIPv6, poller: poller,
       received: { [unowned self] in received($0, from: $1) }, refused: {})
-    asking = AskingPorts(
-      from: address, on: loop, watch: watch, received: { [unowned self] in received($0, from: $1) },
+    probeSockets = ProbeSockets(
+      from: address, on: loop, poller: poller,
+      received: { [unowned self] in received($0, from: $1) },
       refused: { [unowned self] in refused(by: $0) })
     streams = StreamPort(
       sockets.listener, address: address, limits: setup.streams, on: loop
@@ -202,15 +203,15 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   private func feed(_ input: @escaping (inout Swim, Instant, inout [Action]) -> Void) {
     guard !isStopped else { return }
     if isPerforming {
-      waiting.append(input)
+      deferredInputs.append(input)
       return
     }
     isPerforming = true
     input(&swim, Self.now, &actions)
-    carryOut()
+    runActions()
   }
 
-  private func carryOut() {
+  private func runActions() {
     var done = 0
     while true {
       // Running an action never appends actions. Only the deferred inputs below do.
@@ -220,9 +221,9 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
       }
       actions.removeAll(keepingCapacity: actions.capacity <= 256)
       done = 0
-      if waiting.isEmpty || isStopped { break }
-      let inputs = waiting
-      waiting = []
+      if deferredInputs.isEmpty || isStopped { break }
+      let inputs = deferredInputs
+      deferredInputs = []
       for input in inputs { input(&swim, Self.now, &actions) }
     }
     isPerforming = false
@@ -237,7 +238,9 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     case .sendAsking(let bytes, let endpoint):
       send(bytes) { [self] in
         // If no connected socket is available, still send the ping from the main socket.
-        guard let port = asking.port(to: endpoint) else { return datagrams.send($0, to: endpoint) }
+        guard let port = probeSockets.port(to: endpoint) else {
+          return datagrams.send($0, to: endpoint)
+        }
         let outcome = port.send($0)
         if outcome == .refused { refused(by: endpoint) }
         return outcome
@@ -252,7 +255,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   }
 
   private func send(_ bytes: ByteBuffer, _ out: @escaping (ByteBuffer) -> DatagramPort.Outcome) {
-    switch impairment?.fate(after: Self.now - startedAt) {
+    switch impairment?.decision(after: Self.now - startedAt) {
     case nil, .sent?: if case .failed = out(bytes) { ownCounters.sendsFailed += 1 }
     case .lost?: ownCounters.impaired += 1
     case .late(let delay)?:
@@ -271,13 +274,13 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   /// Stops without notifying other members, like a crash. `stopped` is not called.
   func close() {
     isStopped = true
-    waiting = []
+    deferredInputs = []
     timer?.callback.cancel()
     timer = nil
-    names.stop()
+    resolver.stop()
     datagrams.close()
-    asking.close()
-    watch.close()
+    probeSockets.close()
+    poller.close()
     streams.close()
   }
 
@@ -303,20 +306,20 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
   public func handleScheduledCallback(eventLoop: some EventLoop) {
     guard !isStopped, let due = timer?.at else { return }
     // Read pending packets first, so that a member that has responded is not suspected.
-    watch.readAll()
+    poller.readAll()
     guard !isStopped else { return }
     timer?.callback.cancel()
     timer = nil
     let now = Self.now
     let lateness = now - due
-    if lateness > Self.lateness, !isSecondLook {
+    if lateness > Self.lateness, !isRecheckingAfterStall {
       // The process stalled, possibly after the read above. Let the event loop read all sockets before timers run.
-      isSecondLook = true
+      isRecheckingAfterStall = true
       ownCounters.timersLate += 1
       schedule(now + .milliseconds(1))
       return
     }
-    isSecondLook = false
+    isRecheckingAfterStall = false
     guard let deadline = swim.nextDeadline, deadline <= now else {
       setTimer()
       return

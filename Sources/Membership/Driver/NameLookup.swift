@@ -62,7 +62,7 @@ enum NameLookup {
 
 /// Resolves join host names at startup, and again while no member is present at their addresses. It is confined to its
 /// event loop, and the lookups run on a background thread.
-final class SeedNames {
+final class JoinResolver {
   /// The names of a new cluster usually resolve within seconds, and frequent queries would not help a failed DNS
   /// server.
   private static let pauseFirst = TimeAmount.seconds(1)
@@ -73,7 +73,7 @@ final class SeedNames {
   private let logger: Logger
   private let isFound: ([Endpoint]) -> Bool
   private let found: ([Endpoint]) -> Void
-  private var pause = SeedNames.pauseFirst
+  private var pause = JoinResolver.pauseFirst
   /// The last result for each name, so that only changes are logged.
   private var known: [JoinTarget: [Endpoint]] = [:]
   private var isStopped = false
@@ -92,24 +92,24 @@ final class SeedNames {
   func stop() { isStopped = true }
 
   /// Resolves the names that have no present member, and schedules the next round.
-  func look() {
+  func resolve() {
     guard !isStopped, !targets.isEmpty else { return }
-    let open = targets.filter { !isFound(known[$0] ?? []) }
-    guard !open.isEmpty else {
-      again(after: Self.pauseLast)
+    let unresolved = targets.filter { !isFound(known[$0] ?? []) }
+    guard !unresolved.isEmpty else {
+      scheduleNext(after: Self.pauseLast)
       return
     }
     let loop = loop
     let names = NIOLoopBound(self, eventLoop: loop)
     BackgroundThread.run {
-      let answers = open.map { ($0, NameLookup.endpoints(of: $0)) }
-      loop.execute { names.value.received(answers) }
+      let results = unresolved.map { ($0, NameLookup.endpoints(of: $0)) }
+      loop.execute { names.value.received(results) }
     }
   }
 
-  private func received(_ answers: [(JoinTarget, [Endpoint])]) {
+  private func received(_ results: [(JoinTarget, [Endpoint])]) {
     guard !isStopped else { return }
-    for (target, endpoints) in answers where known[target] != endpoints {
+    for (target, endpoints) in results where known[target] != endpoints {
       known[target] = endpoints
       if endpoints.isEmpty {
         logger.warning(
@@ -122,11 +122,11 @@ final class SeedNames {
         found(endpoints)
       }
     }
-    again(after: pause)
+    scheduleNext(after: pause)
     pause = min(.nanoseconds(2 * pause.nanoseconds), Self.pauseLast)
   }
 
-  private func again(after pause: TimeAmount) {
-    loop.assumeIsolated().scheduleTask(in: pause) { [weak self] in self?.look() }
+  private func scheduleNext(after pause: TimeAmount) {
+    loop.assumeIsolated().scheduleTask(in: pause) { [weak self] in self?.resolve() }
   }
 }

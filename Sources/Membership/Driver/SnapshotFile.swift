@@ -114,7 +114,7 @@ public final class SnapshotKeeper {
   private static let pause = TimeAmount.seconds(1)
 
   /// Serializes writes, and skips a snapshot whose generation is older than the last one written.
-  private final class Gate: Sendable {
+  private final class Writer: Sendable {
     let file: SnapshotFile
     private let last: Mutex<Snapshot>
 
@@ -137,18 +137,18 @@ public final class SnapshotKeeper {
     }
   }
 
-  private let gate: Gate
+  private let writer: Writer
   private let loop: any EventLoop
   private let logger: Logger
   private var written: Snapshot
   /// The latest snapshot, which may not be written yet.
   private var newest: Snapshot
   private var isWriting = false
-  private var lastFault: SnapshotFault?
+  private var lastFailure: SnapshotFault?
 
   /// - Parameter written: The current contents of the file.
   public init(_ file: SnapshotFile, written: Snapshot, on loop: any EventLoop, logger: Logger) {
-    gate = Gate(file, written: written)
+    writer = Writer(file, written: written)
     self.loop = loop
     self.logger = logger
     self.written = written
@@ -162,41 +162,41 @@ public final class SnapshotKeeper {
     if snapshot.generation != written.generation {
       flush()
     } else if !isWriting {
-      writeBeside()
+      writeInBackground()
     }
   }
 
   /// Writes the latest snapshot synchronously.
   public func flush() {
-    if newest != written { done(newest, gate.write(newest)) }
+    if newest != written { writeFinished(newest, writer.write(newest)) }
   }
 
-  private func writeBeside() {
+  private func writeInBackground() {
     guard newest != written else { return }
     let snapshot = newest
     isWriting = true
-    let gate = gate
+    let writer = writer
     let loop = loop
     let keeper = NIOLoopBound(self, eventLoop: loop)
     BackgroundThread.run {
-      let fault = gate.write(snapshot)
+      let failure = writer.write(snapshot)
       loop.execute {
-        keeper.value.done(snapshot, fault)
+        keeper.value.writeFinished(snapshot, failure)
         loop.assumeIsolated().scheduleTask(in: Self.pause) {
           keeper.value.isWriting = false
-          keeper.value.writeBeside()
+          keeper.value.writeInBackground()
         }
       }
     }
   }
 
-  private func done(_ snapshot: Snapshot, _ fault: SnapshotFault?) {
-    if fault == nil, snapshot.generation >= written.generation { written = snapshot }
-    if let fault, fault != lastFault {
+  private func writeFinished(_ snapshot: Snapshot, _ failure: SnapshotFault?) {
+    if failure == nil, snapshot.generation >= written.generation { written = snapshot }
+    if let failure, failure != lastFailure {
       logger.error(
         "could not save the member state; it will not be available after a restart",
-        metadata: ["file": "\(gate.file.path)", "reason": "\(fault)"])
+        metadata: ["file": "\(writer.file.path)", "reason": "\(failure)"])
     }
-    lastFault = fault
+    lastFailure = failure
   }
 }

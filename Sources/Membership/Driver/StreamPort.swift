@@ -49,7 +49,7 @@ final class StreamPort {
   private var streams: [StreamID: StreamConnection] = [:]
   private var acceptedCount = 0
   /// Incoming streams that have not sent a frame yet, oldest first.
-  private var strangers: [StreamID] = []
+  private var awaitingFirstFrame: [StreamID] = []
   private var nextAccepted: UInt64 = 1
   private var isClosed = false
 
@@ -121,7 +121,7 @@ final class StreamPort {
 
   /// Closes a stream after flushing its writes.
   func close(_ id: StreamID) {
-    guard let stream = forget(id) else { return }
+    guard let stream = remove(id) else { return }
     stream.closeWhenWritten()
   }
 
@@ -137,7 +137,7 @@ final class StreamPort {
   // MARK: Connection events
 
   private func accept(_ channel: any Channel) throws {
-    guard !isClosed, acceptedCount < limits.acceptedMax || !strangers.isEmpty else {
+    guard !isClosed, acceptedCount < limits.acceptedMax || !awaitingFirstFrame.isEmpty else {
       counters.cutOff += 1
       throw ChannelError.inputClosed
     }
@@ -147,10 +147,10 @@ final class StreamPort {
     try channel.pipeline.syncOperations.addHandler(stream)
     streams[id] = stream
     acceptedCount += 1
-    strangers.append(id)
+    awaitingFirstFrame.append(id)
     counters.accepted += 1
-    if acceptedCount > limits.acceptedMax || strangers.count > limits.strangersMax {
-      cutOff(streams[strangers[0]]!, .reset)
+    if acceptedCount > limits.acceptedMax || awaitingFirstFrame.count > limits.strangersMax {
+      cutOff(streams[awaitingFirstFrame[0]]!, .reset)
     }
   }
 
@@ -169,7 +169,9 @@ final class StreamPort {
 
   fileprivate func received(_ frame: ByteBuffer, on stream: StreamConnection) {
     guard streams[stream.id] != nil else { return }
-    if let place = strangers.firstIndex(of: stream.id) { strangers.remove(at: place) }
+    if let index = awaitingFirstFrame.firstIndex(of: stream.id) {
+      awaitingFirstFrame.remove(at: index)
+    }
     counters.bytesIn += UInt64(FrameDecoder.lengthBytes + frame.readableBytes)
     emit(stream.id, .frame(frame.readableBytesView))
   }
@@ -182,15 +184,15 @@ final class StreamPort {
   }
 
   fileprivate func ended(_ stream: StreamConnection, _ end: StreamEnd) {
-    guard forget(stream.id) != nil else { return }
+    guard remove(stream.id) != nil else { return }
     emit(stream.id, .closed(end))
   }
 
-  private func forget(_ id: StreamID) -> StreamConnection? {
+  private func remove(_ id: StreamID) -> StreamConnection? {
     guard let stream = streams.removeValue(forKey: id) else { return nil }
     if stream.isAccepted {
       acceptedCount -= 1
-      if let place = strangers.firstIndex(of: id) { strangers.remove(at: place) }
+      if let index = awaitingFirstFrame.firstIndex(of: id) { awaitingFirstFrame.remove(at: index) }
     }
     return stream
   }
@@ -208,7 +210,7 @@ private final class StreamConnection: ChannelInboundHandler {
   private var frameTimer: Scheduled<Void>?
   private var writeTimer: Scheduled<Void>?
   private var end = StreamEnd.ended
-  private var isLettingGo = false
+  private var isClosing = false
 
   init(_ id: StreamID, isAccepted: Bool, of port: StreamPort) {
     self.id = id
@@ -218,7 +220,7 @@ private final class StreamConnection: ChannelInboundHandler {
 
   func channelActive(context: ChannelHandlerContext) {
     channel = context.channel
-    if isLettingGo {
+    if isClosing {
       context.close(promise: nil)
       return
     }
@@ -227,11 +229,11 @@ private final class StreamConnection: ChannelInboundHandler {
   }
 
   func channelRead(context: ChannelHandlerContext, data: NIOAny) {
-    guard !isLettingGo else { return }
+    guard !isClosing else { return }
     var bytes = unwrapInboundIn(data)
     decoder.append(&bytes)
     do throws(FrameDecoder.TooLong) {
-      while !isLettingGo, let frame = try decoder.next() {
+      while !isClosing, let frame = try decoder.next() {
         frameTimer?.cancel()
         frameTimer = nil
         port.received(frame, on: self)
@@ -273,8 +275,8 @@ private final class StreamConnection: ChannelInboundHandler {
 
   /// Called after the port has removed the stream.
   func closeWhenWritten() {
-    guard !isLettingGo else { return }
-    isLettingGo = true
+    guard !isClosing else { return }
+    isClosing = true
     frameTimer?.cancel()
     guard let channel else { return }
     // Write promises complete in order, so the empty write completes after all earlier ones.
@@ -285,7 +287,7 @@ private final class StreamConnection: ChannelInboundHandler {
   }
 
   func abort() {
-    isLettingGo = true
+    isClosing = true
     let channel = channel
     finish()
     channel?.close(promise: nil)
@@ -311,7 +313,7 @@ private final class StreamConnection: ChannelInboundHandler {
     writeTimer = loop.assumeIsolated().scheduleTask(
       in: .nanoseconds(port.limits.writeStallTime.nanoseconds)
     ) {
-      if self.isLettingGo {
+      if self.isClosing {
         channel?.close(promise: nil)
       } else {
         self.port.cutOff(self, .timedOut)
@@ -416,10 +418,10 @@ struct FrameDecoder {
   /// Returns the frame with its length prefix.
   static func encode(_ frame: ByteBuffer) -> ByteBuffer {
     precondition(1...frameBytesMax ~= frame.readableBytes, "a frame of \(frame.readableBytes)")
-    var whole = ByteBuffer()
-    whole.reserveCapacity(lengthBytes + frame.readableBytes)
-    whole.writeInteger(UInt32(frame.readableBytes))
-    whole.writeImmutableBuffer(frame)
-    return whole
+    var prefixed = ByteBuffer()
+    prefixed.reserveCapacity(lengthBytes + frame.readableBytes)
+    prefixed.writeInteger(UInt32(frame.readableBytes))
+    prefixed.writeImmutableBuffer(frame)
+    return prefixed
   }
 }

@@ -30,7 +30,7 @@ public struct Roster: Sendable {
   private var byEndpoint = SlotTable()
   private var counts = [0, 0, 0, 0]
   /// A lower bound for `since` of all dead and left members.
-  private var earliestGone: Instant?
+  private var earliestDeparture: Instant?
 
   public private(set) var digest = ViewDigest()
   /// The number of records that were rejected because the list was full.
@@ -42,7 +42,7 @@ public struct Roster: Sendable {
     byID.insert(own.id.place, slot: 0)
     byEndpoint.insert(Self.hash(own.endpoint), slot: 0)
     counts[Int(own.status.rawValue)] = 1
-    digest.toggle(place: own.id.place, claim: own.claim)
+    digest.toggle(idHash: own.id.place, claim: own.claim)
   }
 
   public var own: Member { slots[0]! }
@@ -88,7 +88,7 @@ public struct Roster: Sendable {
     let age = status.isPresent ? .zero : Duration.seconds(Int64(rumour.ageSeconds))
     guard age < Self.memory else { return nil }
     guard let slot = slot(of: rumour.id), let before = slots[slot] else {
-      guard count < Self.membersMax || status.isPresent && makeRoom() else {
+      guard count < Self.membersMax || status.isPresent && evictDeparted() else {
         refusedCount += 1
         return nil
       }
@@ -130,46 +130,46 @@ public struct Roster: Sendable {
     _ count: Int, from kind: Kind, except: MemberID? = nil, random: inout Random
   ) -> [Member] {
     let list = lists[kind.rawValue]
-    var barred = list.count
+    var excludedIndex = list.count
     if let except, let slot = slot(of: except), slot > 0, self.kind(slot) == kind {
-      barred = Int(positions[slot])
+      excludedIndex = Int(positions[slot])
     }
-    let available = barred < list.count ? list.count - 1 : list.count
+    let available = excludedIndex < list.count ? list.count - 1 : list.count
     let wanted = min(count, available)
     guard wanted > 0 else { return [] }
     // Floyd's sampling (Bentley, Programming Pearls, CACM 30(9), 1987).
     var chosen: [Int] = []
     chosen.reserveCapacity(wanted)
     for last in (available - wanted)..<available {
-      let place = random.below(last + 1)
-      chosen.append(chosen.contains(place) ? last : place)
+      let index = random.below(last + 1)
+      chosen.append(chosen.contains(index) ? last : index)
     }
-    return chosen.map { slots[Int(list[$0 < barred ? $0 : $0 + 1])]! }
+    return chosen.map { slots[Int(list[$0 < excludedIndex ? $0 : $0 + 1])]! }
   }
 
   /// Removes and returns the dead and left members whose retention period has ended. O(1) if there are none.
   public mutating func expire(at now: Instant) -> [Member] {
     let end = now - Self.memory
-    guard let earliestGone, earliestGone <= end else { return [] }
-    var forgotten: [Member] = []
+    guard let earliestDeparture, earliestDeparture <= end else { return [] }
+    var expired: [Member] = []
     var next: Instant?
     for kind in [Kind.dead, .left] {
       for slot in lists[kind.rawValue].sorted() {
         let member = slots[Int(slot)]!
         if member.since <= end {
-          forgotten.append(member)
+          expired.append(member)
           remove(Int(slot))
         } else {
           next = min(next ?? member.since, member.since)
         }
       }
     }
-    self.earliestGone = next
-    return forgotten
+    self.earliestDeparture = next
+    return expired
   }
 
   /// A lower bound for the next time at which `expire` removes a record.
-  public var nextExpiry: Instant? { earliestGone.map { $0 + Self.memory } }
+  public var nextExpiry: Instant? { earliestDeparture.map { $0 + Self.memory } }
 }
 
 // MARK: - Slots
@@ -188,7 +188,7 @@ extension Roster {
   func member(inSlot slot: Int) -> Member? { slots[slot] }
 
   /// The slot must be occupied.
-  func place(inSlot slot: Int) -> UInt64 { slots[slot]!.id.place }
+  func ringPosition(inSlot slot: Int) -> UInt64 { slots[slot]!.id.place }
 
   func slots(_ kind: Kind) -> [Int32] { lists[kind.rawValue] }
 
@@ -249,24 +249,24 @@ extension Roster {
   }
 
   /// Evicts the oldest sixteenth of the dead and left records, so that a burst of joins does not sort once per join.
-  private mutating func makeRoom() -> Bool {
-    let gone = (slots(.dead) + slots(.left)).map { slots[Int($0)]! }
+  private mutating func evictDeparted() -> Bool {
+    let departed = (slots(.dead) + slots(.left)).map { slots[Int($0)]! }
       .sorted { ($0.since, $0.id) < ($1.since, $1.id) }
-    for member in gone.prefix(gone.count / 16 + 1) { remove(slot(of: member.id)!) }
-    return !gone.isEmpty
+    for member in departed.prefix(departed.count / 16 + 1) { remove(slot(of: member.id)!) }
+    return !departed.isEmpty
   }
 
   private mutating func count(_ member: Member) {
     counts[Int(member.status.rawValue)] += 1
-    digest.toggle(place: member.id.place, claim: member.claim)
+    digest.toggle(idHash: member.id.place, claim: member.claim)
     if !member.status.isPresent, member.id != own.id {
-      earliestGone = min(earliestGone ?? member.since, member.since)
+      earliestDeparture = min(earliestDeparture ?? member.since, member.since)
     }
   }
 
   private mutating func uncount(_ member: Member) {
     counts[Int(member.status.rawValue)] -= 1
-    digest.toggle(place: member.id.place, claim: member.claim)
+    digest.toggle(idHash: member.id.place, claim: member.claim)
   }
 
   private mutating func enlist(_ slot: Int, as kind: Kind) {
@@ -332,8 +332,8 @@ struct SlotTable: Sendable {
       cursor = (cursor + 1) & mask
       let cell = cells[cursor]
       if cell == 0 { break }
-      let home = Int(cell >> 32) & mask
-      if (cursor - home) & mask >= (cursor - free) & mask {
+      let preferred = Int(cell >> 32) & mask
+      if (cursor - preferred) & mask >= (cursor - free) & mask {
         cells[free] = cell
         free = cursor
       }

@@ -108,22 +108,22 @@ public struct ViewDigest: Hashable, Sendable {
   public init() {}
 
   /// Adds a record that is absent, or removes one that is present.
-  mutating func toggle(place: UInt64, claim: Claim) {
-    let record = Self.hash(place: place, claim: claim)
+  mutating func toggle(idHash: UInt64, claim: Claim) {
+    let record = Self.hash(idHash: idHash, claim: claim)
     hash ^= record
-    buckets[Self.bucket(place: place)] ^= record
+    buckets[Self.bucket(idHash: idHash)] ^= record
   }
 
-  /// Returns the hash of one record. `place` is `MemberID.place`.
-  static func hash(place: UInt64, claim: Claim) -> UInt64 {
+  /// Returns the hash of one record. `idHash` is `MemberID.place`.
+  static func hash(idHash: UInt64, claim: Claim) -> UInt64 {
     mixed(
-      mixed(place, claim.generation),
+      mixed(idHash, claim.generation),
       UInt64(claim.incarnation) << 8 | UInt64(claim.status.rawValue))
   }
 
-  public static func bucket(of id: MemberID) -> Int { bucket(place: id.place) }
+  public static func bucket(of id: MemberID) -> Int { bucket(idHash: id.place) }
 
-  static func bucket(place: UInt64) -> Int { Int(place >> 56) }
+  static func bucket(idHash: UInt64) -> Int { Int(idHash >> 56) }
 
   /// Combines two values so that a change of one bit in either changes about half of the result's bits.
   static func mixed(_ left: UInt64, _ right: UInt64) -> UInt64 {

@@ -246,12 +246,12 @@ extension Codec {
   public static func encode(_ rumour: Rumour) -> [UInt8] {
     let status = rumour.claim.status
     let accuser = status == .suspect ? rumour.accuser : nil
-    var head = status.rawValue
-    if rumour.profile.endpoint.ipv4 == nil { head |= RumourHead.ipv6 }
-    if accuser != nil { head |= RumourHead.accuser }
-    if status == .suspect, rumour.isRefused { head |= RumourHead.refused }
+    var flags = status.rawValue
+    if rumour.profile.endpoint.ipv4 == nil { flags |= UpdateFlags.ipv6 }
+    if accuser != nil { flags |= UpdateFlags.accuser }
+    if status == .suspect, rumour.isRefused { flags |= UpdateFlags.refused }
     var buffer = ByteBuffer()
-    buffer.writeInteger(head)
+    buffer.writeInteger(flags)
     buffer.write(rumour.id)
     Varint.write(rumour.claim.generation, into: &buffer)
     Varint.write(UInt64(rumour.claim.incarnation), into: &buffer)
@@ -267,21 +267,21 @@ extension Codec {
 
   static func rumour(_ reader: inout PacketReader) throws(PacketError) -> Rumour {
     let start = reader.position
-    let head = try reader.byte(.status)
-    guard head & ~RumourHead.all == 0, let status = Status(rawValue: head & RumourHead.status),
-      status == .suspect || head & (RumourHead.accuser | RumourHead.refused) == 0
+    let flags = try reader.byte(.status)
+    guard flags & ~UpdateFlags.all == 0, let status = Status(rawValue: flags & UpdateFlags.status),
+      status == .suspect || flags & (UpdateFlags.accuser | UpdateFlags.refused) == 0
     else { throw .invalid(.status, at: start) }
     let id = try reader.member()
     let generation = try reader.generation()
     let incarnation = UInt32(try reader.varint(.incarnation, max: UInt64(UInt32.max)))
-    let endpoint = try reader.endpoint(isIPv6: head & RumourHead.ipv6 != 0)
+    let endpoint = try reader.endpoint(isIPv6: flags & UpdateFlags.ipv6 != 0)
     let metadata = try metadata(&reader)
     let keys = try keys(&reader)
     return Rumour(
       id: id, claim: Claim(generation: generation, incarnation: incarnation, status: status),
       profile: Profile(endpoint: endpoint, metadata: metadata, keys: keys),
-      accuser: head & RumourHead.accuser != 0 ? try reader.member(.accuser) : nil,
-      isRefused: head & RumourHead.refused != 0,
+      accuser: flags & UpdateFlags.accuser != 0 ? try reader.member(.accuser) : nil,
+      isRefused: flags & UpdateFlags.refused != 0,
       ageSeconds: status.isPresent ? 0 : UInt32(try reader.varint(.age, max: UInt64(UInt32.max))))
   }
 
@@ -304,7 +304,7 @@ extension Codec {
 }
 
 /// The bits of an update's first byte.
-private enum RumourHead {
+private enum UpdateFlags {
   static let status: UInt8 = 0b11
   static let ipv6: UInt8 = 0b100
   static let accuser: UInt8 = 0b1000

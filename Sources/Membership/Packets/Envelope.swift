@@ -17,7 +17,7 @@ public struct Envelope: Sendable {
     didSet {
       guard keyring != oldValue else { return }
       sealer = nil
-      sessions.forgetOpeners()
+      sessions.removeOpeners()
     }
   }
 
@@ -72,22 +72,22 @@ public struct Envelope: Sendable {
     let header = try SealedHeader(bytes, expecting: .sealed)
     guard let key = keyring[header.key] else { throw .unknownKey(header.key) }
     guard header.session != session else { throw .own }
-    let known = sessions.place(of: header.session)
+    let known = sessions.index(of: header.session)
     if let known, !sessions[known].datagrams.accepts(header.counter) {
       throw .replayed(session: header.session, counter: header.counter)
     }
-    let kept = known.flatMap { sessions[$0].opener(for: key) }
+    let cached = known.flatMap { sessions[$0].opener(for: key) }
     let cipher =
-      kept ?? AES256GCM.Opener(key: Subkey.datagrams(of: key, session: header.session))
+      cached ?? AES256GCM.Opener(key: Subkey.datagrams(of: key, session: header.session))
     guard let body = cipher.open(bytes, header, binding: labelBytes) else {
       throw .forged(header.key)
     }
-    let place = known ?? sessions.enter(header.session)
-    if kept == nil {
-      sessions[place].opener = SessionTable.Opener(key: key, cipher: cipher)
+    let index = known ?? sessions.insert(header.session)
+    if cached == nil {
+      sessions[index].opener = SessionTable.Opener(key: key, cipher: cipher)
     }
-    sessions[place].isInUse = known != nil
-    sessions[place].datagrams.mark(header.counter)
+    sessions[index].isInUse = known != nil
+    sessions[index].datagrams.mark(header.counter)
     return body
   }
 
@@ -126,7 +126,7 @@ public struct Envelope: Sendable {
     let header = try SealedHeader(bytes, expecting: flags.union(.sealed))
     guard let key = keyring[header.key] else { throw .unknownKey(header.key) }
     guard header.session != session else { throw .own }
-    let known = sessions.place(of: header.session)
+    let known = sessions.index(of: header.session)
     if let peer = stream.peer {
       guard peer == StreamEnvelope.Peer(session: header.session, number: header.number) else {
         throw .otherSession(header.session)
@@ -147,11 +147,11 @@ public struct Envelope: Sendable {
     let binding = binding(of: stream, isOutgoing: false)
     guard let body = cipher.open(bytes, header, binding: binding) else { throw .forged(header.key) }
     if stream.peer == nil, !stream.isOpener {
-      let place = known ?? sessions.enter(header.session)
-      sessions[place].isInUse = known != nil
-      sessions[place].streams.mark(header.number)
+      let index = known ?? sessions.insert(header.session)
+      sessions[index].isInUse = known != nil
+      sessions[index].streams.mark(header.number)
     }
-    stream.note(header, SessionTable.Opener(key: key, cipher: cipher))
+    stream.record(header, SessionTable.Opener(key: key, cipher: cipher))
     return body
   }
 
@@ -223,7 +223,7 @@ extension AES256GCM.Opener {
     let textBytes = bytes.count - headerBytes - AES256GCM.tagBytes
     let textStart = bytes.startIndex + headerBytes
     var body = ByteBuffer(bytes[textStart..<textStart + textBytes])
-    let isGenuine = bytes.withUnsafeBytes { bytes in
+    let isAuthentic = bytes.withUnsafeBytes { bytes in
       body.withUnsafeMutableReadableBytes { body in
         binding.withUnsafeBytes { binding in
           open(
@@ -234,7 +234,7 @@ extension AES256GCM.Opener {
         }
       }
     }
-    return isGenuine ? body.readableBytesView : nil
+    return isAuthentic ? body.readableBytesView : nil
   }
 }
 
@@ -262,7 +262,7 @@ struct ClearEnvelope: Sendable {
   }
 
   func open(_ bytes: ByteBufferView, flags: PacketFlags) throws(OpenError) -> ByteBufferView {
-    if let fault = PacketHeader.fault(bytes, expecting: flags) { throw fault }
+    if let error = PacketHeader.error(bytes, expecting: flags) { throw error }
     var buffer = ByteBuffer(bytes)
     buffer.moveReaderIndex(forwardBy: 2)
     guard let (cluster, checksum) = buffer.readMultipleIntegers(as: (UInt32, UInt32).self) else {
@@ -313,7 +313,7 @@ public struct StreamEnvelope: Sendable {
   }
 
   /// Records an accepted frame.
-  mutating func note(_ header: SealedHeader, _ opener: SessionTable.Opener) {
+  mutating func record(_ header: SealedHeader, _ opener: SessionTable.Opener) {
     peer = Peer(session: header.session, number: header.number)
     received = header.counter + 1
     self.opener = opener
@@ -338,7 +338,7 @@ enum PacketHeader {
   static let clearBytes = 1 + 1 + 4 + 4
 
   /// Returns an error unless the packet has the expected version and flags.
-  static func fault(_ bytes: ByteBufferView, expecting flags: PacketFlags) -> OpenError? {
+  static func error(_ bytes: ByteBufferView, expecting flags: PacketFlags) -> OpenError? {
     let (first, second) = (bytes.startIndex, bytes.startIndex + 1)
     guard bytes.count >= 2 else { return .tooShort(bytes: bytes.count) }
     guard bytes[first] == version else { return .unknownVersion(bytes[first]) }
@@ -382,7 +382,7 @@ struct SealedHeader {
   }
 
   init(_ bytes: ByteBufferView, expecting flags: PacketFlags) throws(OpenError) {
-    if let fault = PacketHeader.fault(bytes, expecting: flags) { throw fault }
+    if let error = PacketHeader.error(bytes, expecting: flags) { throw error }
     var buffer = ByteBuffer(bytes)
     buffer.moveReaderIndex(forwardBy: 2)
     guard bytes.count >= Self.byteCount(flags) + Envelope.tagBytes,
@@ -427,23 +427,23 @@ struct SessionTable: Sendable {
   }
 
   private var sessions: [Session] = []
-  private var places: [UInt64: Int] = [:]
+  private var indexByID: [UInt64: Int] = [:]
   private var hand = 0
 
   var count: Int { sessions.count }
 
-  func place(of id: UInt64) -> Int? { places[id] }
+  func index(of id: UInt64) -> Int? { indexByID[id] }
 
-  subscript(place: Int) -> Session {
-    _read { yield sessions[place] }
-    _modify { yield &sessions[place] }
+  subscript(index: Int) -> Session {
+    _read { yield sessions[index] }
+    _modify { yield &sessions[index] }
   }
 
   /// Adds a new session and returns its index.
-  mutating func enter(_ id: UInt64) -> Int {
-    precondition(places[id] == nil, "session \(id) is entered twice")
+  mutating func insert(_ id: UInt64) -> Int {
+    precondition(indexByID[id] == nil, "session \(id) is entered twice")
     if sessions.count < Self.sessionsMax {
-      places[id] = sessions.count
+      indexByID[id] = sessions.count
       sessions.append(Session(id: id))
       return sessions.count - 1
     }
@@ -451,17 +451,17 @@ struct SessionTable: Sendable {
       sessions[hand].isInUse = false
       hand = (hand + 1) % sessions.count
     }
-    let place = hand
-    places[sessions[place].id] = nil
-    places[id] = place
-    sessions[place] = Session(id: id)
+    let index = hand
+    indexByID[sessions[index].id] = nil
+    indexByID[id] = index
+    sessions[index] = Session(id: id)
     hand = (hand + 1) % sessions.count
-    return place
+    return index
   }
 
   /// Drops the cached keys after a keyring change. The replay windows are kept.
-  mutating func forgetOpeners() {
-    for place in sessions.indices { sessions[place].opener = nil }
+  mutating func removeOpeners() {
+    for index in sessions.indices { sessions[index].opener = nil }
   }
 }
 

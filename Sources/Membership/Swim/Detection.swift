@@ -24,7 +24,7 @@ public struct Suspicion: Sendable {
   public let max: Duration
   /// The distinct accusers. At most K + 1 are kept, because more would not change the timeout.
   public private(set) var accusers: [MemberID] = []
-  private var refusing: [MemberID] = []
+  private var refusalReporters: [MemberID] = []
 
   /// - Parameter accuser: Nil if the update named no accuser.
   public init(
@@ -42,20 +42,20 @@ public struct Suspicion: Sendable {
   /// Counts an accuser. Returns true if that added information, which the caller should gossip.
   @discardableResult
   public mutating func confirm(by accuser: MemberID, isRefused: Bool) -> Bool {
-    var isNews = false
+    var isNew = false
     if accusers.count <= furtherExpected, !accusers.contains(accuser) {
       accusers.append(accuser)
-      isNews = true
+      isNew = true
     }
-    if isRefused, refusing.count < 2, !refusing.contains(accuser) {
-      refusing.append(accuser)
-      isNews = true
+    if isRefused, refusalReporters.count < 2, !refusalReporters.contains(accuser) {
+      refusalReporters.append(accuser)
+      isNew = true
     }
-    return isNews
+    return isNew
   }
 
   /// Whether two members saw refusals. A single report could be caused by a firewall on one path.
-  public var isRefusedByTwo: Bool { refusing.count >= 2 }
+  public var isRefusedByTwo: Bool { refusalReporters.count >= 2 }
 
   public var timeout: Duration {
     let decayed = Self.timeout(
@@ -192,7 +192,7 @@ public enum Successors {
   public static func confirmers(
     of suspect: Member, _ count: Int, among roster: Roster
   ) -> [Member] {
-    let salt = ViewDigest.hash(place: suspect.id.place, claim: suspect.claim.with(.suspect))
+    let salt = ViewDigest.hash(idHash: suspect.id.place, claim: suspect.claim.with(.suspect))
     let own: [Int32] = roster.own.status.isPresent ? [Roster.ownSlot] : []
     return best(count, of: roster.slots(.present) + own, in: roster, except: suspect.id) {
       ViewDigest.mixed($0, salt)
@@ -209,18 +209,19 @@ public enum Successors {
     var scores: [UInt64] = []
     var chosen: [Member] = []
     for slot in slots {
-      let found = score(roster.place(inSlot: Int(slot)))
+      let found = score(roster.ringPosition(inSlot: Int(slot)))
       if scores.count == count, found > scores[count - 1] { continue }
       guard let member = roster.member(inSlot: Int(slot)), member.id != except else { continue }
-      var place = scores.count
+      var position = scores.count
       // Ties are ordered by ID.
-      while place > 0,
-        found < scores[place - 1] || found == scores[place - 1] && member.id < chosen[place - 1].id
+      while position > 0,
+        found < scores[position - 1]
+          || found == scores[position - 1] && member.id < chosen[position - 1].id
       {
-        place -= 1
+        position -= 1
       }
-      scores.insert(found, at: place)
-      chosen.insert(member, at: place)
+      scores.insert(found, at: position)
+      chosen.insert(member, at: position)
       if scores.count > count {
         scores.removeLast()
         chosen.removeLast()
@@ -236,17 +237,17 @@ public enum Successors {
 /// its average. Shuffling keeps nodes from probing the same member at the same time.
 public struct ProbeSchedule: Sendable {
   /// The slots that remain in this round. The last one is probed next.
-  private var rest: [Int32] = []
+  private var remaining: [Int32] = []
 
   public init() {}
 
   /// Returns the next present member, or nil if the local member is alone.
   public mutating func next(in roster: Roster, random: inout Random) -> Member? {
-    if rest.isEmpty {
-      rest = roster.slots(.present)
-      rest.shuffle(using: &random)
+    if remaining.isEmpty {
+      remaining = roster.slots(.present)
+      remaining.shuffle(using: &random)
     }
-    guard let slot = rest.popLast() else { return nil }
+    guard let slot = remaining.popLast() else { return nil }
     guard let member = roster.member(inSlot: Int(slot)), member.status.isPresent else {
       preconditionFailure("`remove` must delete departed members from the probe order")
     }
@@ -256,14 +257,14 @@ public struct ProbeSchedule: Sendable {
   /// Inserts a member at a random position in the current round. Call this when a member becomes present.
   public mutating func insert(_ id: MemberID, in roster: Roster, random: inout Random) {
     guard let slot = roster.slot(of: id) else { preconditionFailure("\(id) is not in the roster") }
-    rest.append(Int32(slot))
-    rest.swapAt(rest.count - 1, random.below(rest.count))
+    remaining.append(Int32(slot))
+    remaining.swapAt(remaining.count - 1, random.below(remaining.count))
   }
 
   /// Removes a member that died or left. Call this while the member list still has its record.
   public mutating func remove(_ id: MemberID, in roster: Roster) {
-    guard let slot = roster.slot(of: id), let index = rest.firstIndex(of: Int32(slot))
+    guard let slot = roster.slot(of: id), let index = remaining.firstIndex(of: Int32(slot))
     else { return }
-    rest.remove(at: index)
+    remaining.remove(at: index)
   }
 }

@@ -8,7 +8,7 @@ public struct Dissemination: Sendable {
   /// The number of accusers per suspicion whose updates are forwarded (Lifeguard's K + 1).
   public static let accusersMax = Suspicion.furtherMax + 1
   /// `select` skips updates that do not fit into the packet, and stops after skipping this many.
-  private static let misfitsMax = 16
+  private static let skippedMax = 16
   private static let sendsMax = 63
 
   private struct Entry: Sendable {
@@ -90,16 +90,17 @@ public struct Dissemination: Sendable {
     bytesMax: Int, for receiver: MemberID?, into packet: inout [[UInt8]]
   ) {
     guard occupied != 0 else { return }
-    var room = bytesMax
+    var capacity = bytesMax
     if let receiver {
       var cursor = byID.start(receiver.place)
       while let slot = byID.next(receiver.place, &cursor) {
-        guard let entry = entries[slot], entry.rumour.id == receiver, entry.encoded.count <= room
+        guard let entry = entries[slot], entry.rumour.id == receiver,
+          entry.encoded.count <= capacity
         else { continue }
-        pick(slot, room: &room, into: &packet)
+        pick(slot, capacity: &capacity, into: &packet)
       }
     }
-    var misfits = 0
+    var skipped = 0
     var levels = occupied
     scan: while levels != 0 {
       let level = levels.trailingZeroBitCount
@@ -107,16 +108,16 @@ public struct Dissemination: Sendable {
       var slot = heads[level]
       while slot >= 0, let entry = entries[Int(slot)] {
         let next = entry.next
-        if entry.encoded.count <= room {
-          pick(Int(slot), room: &room, into: &packet)
+        if entry.encoded.count <= capacity {
+          pick(Int(slot), capacity: &capacity, into: &packet)
         } else {
-          misfits += 1
-          if misfits == Self.misfitsMax { break scan }
+          skipped += 1
+          if skipped == Self.skippedMax { break scan }
         }
         slot = next
       }
     }
-    settle()
+    countSends()
   }
 
   /// Drops all updates about a member.
@@ -130,19 +131,19 @@ public struct Dissemination: Sendable {
   }
 
   /// Unlinks the entry until the packet is complete, so that it cannot be selected twice.
-  private mutating func pick(_ slot: Int, room: inout Int, into packet: inout [[UInt8]]) {
+  private mutating func pick(_ slot: Int, capacity: inout Int, into packet: inout [[UInt8]]) {
     unlink(slot)
     let encoded = entries[slot]!.encoded
-    room -= encoded.count
+    capacity -= encoded.count
     packet.append(encoded)
     picked.append(Int32(slot))
   }
 
-  private mutating func settle() {
+  private mutating func countSends() {
     for slot in picked {
       entries[Int(slot)]!.sends += 1
       if entries[Int(slot)]!.sends >= limit {
-        forget(Int(slot))
+        release(Int(slot))
       } else {
         link(Int(slot))
       }
@@ -165,10 +166,10 @@ public struct Dissemination: Sendable {
 
   private mutating func remove(_ slot: Int) {
     unlink(slot)
-    forget(slot)
+    release(slot)
   }
 
-  private mutating func forget(_ slot: Int) {
+  private mutating func release(_ slot: Int) {
     byID.remove(entries[slot]!.rumour.id.place, slot: slot)
     entries[slot] = nil
     free.append(Int32(slot))

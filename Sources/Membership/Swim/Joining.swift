@@ -64,7 +64,7 @@ extension Swim {
     return next
   }
 
-  mutating func noteContact(_ endpoint: Endpoint, succeeded: Bool) {
+  mutating func contactFinished(_ endpoint: Endpoint, succeeded: Bool) {
     guard let index = contacts.firstIndex(where: { $0.endpoint == endpoint }) else { return }
     contacts[index].stream = nil
     if succeeded {
@@ -78,25 +78,25 @@ extension Swim {
   }
 
   /// Records the first completed state sync, whichever side started it.
-  mutating func noteJoined(through endpoint: Endpoint?) {
+  mutating func markJoined(through endpoint: Endpoint?) {
     guard joinedAt == nil else { return }
     joinedAt = now
     joinedThrough = endpoint
     stable.joined()
-    if endpoint != nil { timers[.review] = now + Self.reviewInterval }
+    if endpoint != nil { timers[.recheckJoin] = now + Self.recheckInterval }
   }
 
-  private static let reviewInterval = Duration.milliseconds(300)
+  private static let recheckInterval = Duration.milliseconds(300)
 
   /// Whether the node joined so recently that it syncs on any digest mismatch.
-  var isNew: Bool { joinedAt.map { now - $0 < .seconds(2) } ?? false }
+  var hasJustJoined: Bool { joinedAt.map { now - $0 < .seconds(2) } ?? false }
 
   /// Pings the member through which this node joined, so that `syncIfDiverged` sees its digest. A joiner learns of
   /// earlier members from the sync and of later ones from gossip, but it can miss members that joined at the same time.
-  mutating func review() {
-    guard isNew, departure == nil, let joinedThrough else { return }
-    timers[.review] = now + Self.reviewInterval
-    if let member = roster.member(at: joinedThrough), member.id != id { ask(member) }
+  mutating func recheckJoin() {
+    guard hasJustJoined, departure == nil, let joinedThrough else { return }
+    timers[.recheckJoin] = now + Self.recheckInterval
+    if let member = roster.member(at: joinedThrough), member.id != id { sendUntrackedPing(member) }
   }
 }
 
@@ -106,8 +106,8 @@ struct Departure: Sendable {
   static let acknowledgements = 3
   /// The first round is wide because a member that misses the announcement would report a failure, and the three
   /// members that acknowledge it may be leaving too.
-  static let toldAtOnce = 64
-  static let longest = Duration.milliseconds(900)
+  static let firstRoundFanout = 64
+  static let timeout = Duration.milliseconds(900)
   static let roundInterval = Duration.milliseconds(100)
 
   let startedAt: Instant
@@ -131,29 +131,32 @@ extension Swim {
     let number = probes.nextNumber()
     departure = Departure(
       startedAt: now, sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt))
-    contest = nil
+    idConflict = nil
     if timers[.snapshot] != nil { persist() }
-    for alarm in [Alarm.contacts, .lifelines, .watch, .show, .view, .contest, .snapshot, .expiry] {
+    for alarm in [
+      Alarm.contacts, .lifelines, .heartbeatTimeout, .sendHeartbeat, .view, .idConflict, .snapshot,
+      .expiry,
+    ] {
       timers[alarm] = nil
     }
-    pursueDeparture()
+    continueDeparture()
   }
 
   /// Announces the leave to up to 64 members in the first round, and to three in each later round.
-  mutating func pursueDeparture() {
+  mutating func continueDeparture() {
     guard let departure else { return }
     let others = roster.others(.present).count
-    let isTold =
+    let isAcknowledged =
       others == 0
       ? !mayBeKnown : departure.acknowledged.count >= min(Departure.acknowledgements, others)
-    if isTold || now >= departure.startedAt + Departure.longest { return stop(.left) }
-    let count = now == departure.startedAt ? Departure.toldAtOnce : Departure.acknowledgements
-    let told = roster.draw(count, from: .present, random: &random)
-    for member in told {
+    if isAcknowledged || now >= departure.startedAt + Departure.timeout { return stop(.left) }
+    let count = now == departure.startedAt ? Departure.firstRoundFanout : Departure.acknowledgements
+    let recipients = roster.draw(count, from: .present, random: &random)
+    for member in recipients {
       let ping = Ping(
         sequence: departure.sequence, from: id, generation: claim.generation,
-        target: member.id, targetGeneration: member.claim.generation, view: mark)
-      post(.ping(ping), to: member.endpoint, for: member.id, first: [encoded(own)])
+        target: member.id, targetGeneration: member.claim.generation, view: viewMark)
+      sendDatagram(.ping(ping), to: member.endpoint, for: member.id, first: [encoded(own)])
     }
     timers[.leaving] = now + Departure.roundInterval
   }
@@ -164,7 +167,7 @@ extension Swim {
   }
 
   /// - Returns: Whether the ack belongs to the leave announcement.
-  mutating func takeOfDeparture(_ ack: Ack) -> Bool {
+  mutating func handleDepartureAck(_ ack: Ack) -> Bool {
     guard let departure, ack.sequence == departure.sequence else { return false }
     if !departure.acknowledged.contains(ack.from), roster[ack.from] != nil {
       self.departure!.acknowledged.append(ack.from)

@@ -4,22 +4,22 @@ extension Swim {
   var probePeriod: Duration { configuration.probePeriod }
 
   /// Scales timeouts and the probe period, so that an unhealthy node waits longer and probes less often.
-  var maxWait: Int { has(.localHealth) ? health.multiplier : 1 }
+  var timeoutMultiplier: Int { has(.localHealth) ? health.multiplier : 1 }
 
   /// Starts the regular probe, and occasionally pings a dead member.
   mutating func beginPeriod() {
-    timers[.period] = now + probePeriod * maxWait
+    timers[.period] = now + probePeriod * timeoutMultiplier
     guard departure == nil else { return }
     if let target = schedule.next(in: roster, random: &random),
       probes.number(for: target.id) == nil, !probes.isFull
     {
       probe(target, isUrgent: false)
     }
-    pingTheDead()
+    pingDeadMember()
   }
 
   /// Probes a member over both UDP and TCP immediately, because there is evidence of a failure.
-  mutating func examine(_ id: MemberID) {
+  mutating func probeUrgently(_ id: MemberID) {
     guard departure == nil, id != self.id, let member = roster[id], member.status.isPresent
     else { return }
     if let number = probes.number(for: id) {
@@ -48,12 +48,12 @@ extension Swim {
 
   mutating func probe(_ target: Member, isUrgent: Bool) {
     counters.probes += 1
-    let timeout = roundTrips.timeout * maxWait
-    let period = probePeriod * maxWait
+    let timeout = roundTrips.timeout * timeoutMultiplier
+    let period = probePeriod * timeoutMultiplier
     let number = probes.insert(
       Probe(
         target: target.id, endpoint: target.endpoint, claim: target.claim, startedAt: now,
-        verdictAt: now + period, isUrgent: isUrgent, attemptAt: now,
+        deadline: now + period, isUrgent: isUrgent, attemptAt: now,
         nextAttemptAt: now + min(timeout, period)))
     timers.add(.probe(number), at: probes[number]!.dueAt)
     if isUrgent { attempt(number) } else { ping(number) }
@@ -68,16 +68,16 @@ extension Swim {
       $0.attemptAt = now
     }
     // Detecting a refusal needs a connected socket, which is too expensive for the first ping of a regular probe.
-    let isAsking = has(.evidence) && (probe.isUrgent || probe.attempts > 0)
-    post(
-      .ping(question(probe, sequence: sequence)), to: probe.endpoint, for: probe.target,
-      first: accusation(of: probe.target), asking: isAsking)
+    let detectsRefusal = has(.evidence) && (probe.isUrgent || probe.attempts > 0)
+    sendDatagram(
+      .ping(makePing(probe, sequence: sequence)), to: probe.endpoint, for: probe.target,
+      first: accusation(of: probe.target), detectsRefusal: detectsRefusal)
   }
 
-  private func question(_ probe: Probe, sequence: UInt32) -> Ping {
+  private func makePing(_ probe: Probe, sequence: UInt32) -> Ping {
     Ping(
       sequence: sequence, from: id, generation: claim.generation, target: probe.target,
-      targetGeneration: probe.claim.generation, view: mark)
+      targetGeneration: probe.claim.generation, view: viewMark)
   }
 
   /// Returns the suspicion about `target`, if any. Every ping includes it so that the target can refute (Lifeguard
@@ -98,45 +98,47 @@ extension Swim {
   }
 
   /// Handles the probe's timer.
-  mutating func pursueProbe(_ number: UInt32) {
+  mutating func handleProbeTimer(_ number: UInt32) {
     guard let probe = probes[number] else { return }
-    if now >= probe.verdictAt { return judge(number) }
+    if now >= probe.deadline { return failProbe(number) }
     guard now >= probe.nextAttemptAt else { return timers.add(.probe(number), at: probe.dueAt) }
-    if !probe.hasAskedHelpers { askHelpers(number) }
+    if !probe.hasRequestedIndirectPings { requestIndirectPings(number) }
     if has(.tcpPing) || has(.evidence) { attempt(number) }
     probes.update(number) { probe in
       // An exiting process may close its monitoring connections before its other sockets, so the first ping can find
       // only one of them closed. Retry while there are signs of an exit.
       let hasSigns =
         probe.hasBrokenStream || probe.isRefusedByStream || probe.isRefusedByDatagram
-      let isAgain = hasSigns && probe.attempts < Probe.attemptsMax
-      probe.nextAttemptAt = isAgain ? now + roundTrips.timeout : probe.verdictAt
+      let shouldRetry = hasSigns && probe.attempts < Probe.attemptsMax
+      probe.nextAttemptAt = shouldRetry ? now + roundTrips.timeout : probe.deadline
     }
     timers.add(.probe(number), at: probes[number]!.dueAt)
   }
 
-  private mutating func askHelpers(_ number: UInt32) {
+  private mutating func requestIndirectPings(_ number: UInt32) {
     guard let probe = probes[number] else { return }
     let helpers = roster.draw(
       configuration.helpers, from: .present, except: probe.target, random: &random)
     probes.update(number) {
-      $0.hasAskedHelpers = true
+      $0.hasRequestedIndirectPings = true
       $0.helpers = helpers.map(\.id)
     }
-    let remaining = (probe.verdictAt - now).nanoseconds / 1_000_000
+    let remaining = (probe.deadline - now).nanoseconds / 1_000_000
     let request = PingRequest(
       sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt), from: id,
       target: probe.target, endpoint: probe.endpoint,
       remainingMilliseconds: UInt16(clamping: remaining))
-    for helper in helpers { post(.pingRequest(request), to: helper.endpoint, for: helper.id) }
+    for helper in helpers {
+      sendDatagram(.pingRequest(request), to: helper.endpoint, for: helper.id)
+    }
   }
 
   // MARK: - Responses
 
   mutating func handle(_ ack: Ack, from source: Endpoint?) {
-    compare(ack.view, of: ack.from)
-    if ack.sequence & Relay.sequenceBit != 0 { return passOn(ack) }
-    if takeOfContest(ack, from: source) || takeOfDeparture(ack) { return }
+    syncIfDiverged(ack.view, of: ack.from)
+    if ack.sequence & Relay.sequenceBit != 0 { return forwardAck(ack) }
+    if handleConflictAck(ack, from: source) || handleDepartureAck(ack) { return }
     let number = ack.sequence >> Probe.attemptBits
     guard let probe = probes[number], probe.target == ack.from,
       ack.generation >= probe.claim.generation
@@ -163,15 +165,15 @@ extension Swim {
     probes.update(number) { $0.nacks.append(nack.from) }
   }
 
-  mutating func noteRefusal(ofDatagramsAt endpoint: Endpoint) {
+  mutating func handleRefusal(ofDatagramsAt endpoint: Endpoint) {
     for number in probes.numbers(at: endpoint) {
       probes.update(number) { $0.isRefusedByDatagram = true }
-      judgeIfRefused(number)
+      failIfRefused(number)
     }
   }
 
   /// Handles the end of a probe's TCP stream that this node did not close.
-  mutating func noteEnd(_ end: StreamEnd, ofStreamOf number: UInt32) {
+  mutating func handleEnd(_ end: StreamEnd, ofStreamOf number: UInt32) {
     probes.update(number) {
       $0.stream = nil
       switch end {
@@ -180,23 +182,23 @@ extension Swim {
       case .timedOut, .unreachable: break
       }
     }
-    judgeIfRefused(number)
+    failIfRefused(number)
   }
 
   // MARK: - Results
 
-  private mutating func judgeIfRefused(_ number: UInt32) {
+  private mutating func failIfRefused(_ number: UInt32) {
     guard has(.evidence), let probe = probes[number], probe.isUrgent || probe.attempts > 1
     else { return }
-    if probe.isRefused { return judge(number) }
+    if probe.isRefused { return failProbe(number) }
     // At most one transport was refused, so retry soon.
-    let again = min(probe.nextAttemptAt, max(now, probe.attemptAt + roundTrips.timeout))
-    guard probe.attempts < Probe.attemptsMax, again < probe.nextAttemptAt else { return }
-    probes.update(number) { $0.nextAttemptAt = again }
-    timers.add(.probe(number), at: again)
+    let retryAt = min(probe.nextAttemptAt, max(now, probe.attemptAt + roundTrips.timeout))
+    guard probe.attempts < Probe.attemptsMax, retryAt < probe.nextAttemptAt else { return }
+    probes.update(number) { $0.nextAttemptAt = retryAt }
+    timers.add(.probe(number), at: retryAt)
   }
 
-  private mutating func judge(_ number: UInt32) {
+  private mutating func failProbe(_ number: UInt32) {
     guard let probe = probes[number] else { return }
     endProbe(number)
     guard let member = roster[probe.target], member.status.isPresent,
@@ -228,10 +230,10 @@ extension Swim {
   mutating func endProbe(outdatedBy member: Member) {
     guard let number = probes.number(for: member.id), let claim = probes[number]?.claim
     else { return }
-    let isOtherLife =
+    let isOutdated =
       !member.status.isPresent || member.claim.generation != claim.generation
       || member.claim.incarnation > claim.incarnation
-    if isOtherLife { endProbe(number) }
+    if isOutdated { endProbe(number) }
   }
 }
 
@@ -249,7 +251,7 @@ struct Probe: Sendable {
   let endpoint: Endpoint
   let claim: Claim
   let startedAt: Instant
-  let verdictAt: Instant
+  let deadline: Instant
   /// Whether evidence triggered the probe, in which case it uses UDP and TCP from the start.
   var isUrgent: Bool
   /// The number of UDP pings sent. `attemptAt` is the time of the last one.
@@ -257,7 +259,7 @@ struct Probe: Sendable {
   var attemptAt: Instant
   var nextAttemptAt: Instant
   var helpers: [MemberID] = []
-  var hasAskedHelpers = false
+  var hasRequestedIndirectPings = false
   /// The indirect probers that reported no response from the target.
   var nacks: [MemberID] = []
   var stream: StreamID?
@@ -267,7 +269,7 @@ struct Probe: Sendable {
   var hasBrokenStream = false
 
   var isRefused: Bool { isRefusedByDatagram && isRefusedByStream }
-  var dueAt: Instant { min(nextAttemptAt, verdictAt) }
+  var dueAt: Instant { min(nextAttemptAt, deadline) }
 }
 
 /// A recent failure hint, kept for rate limiting.
@@ -338,16 +340,16 @@ struct Relay: Sendable {
   /// Marks the sequence numbers of relayed pings.
   static let sequenceBit: UInt32 = 1 << 31
 
-  let asker: MemberID
+  let requester: MemberID
   let endpoint: Endpoint
   let sequence: UInt32
   let target: MemberID
   /// When to send the nack or, after that, when to remove the relay.
   var dueAt: Instant
   let endsAt: Instant
-  var hasSaidNo = false
+  var hasSentNack = false
   /// An acknowledged relay stays until its timer fires, so that the relay limit also bounds the timers.
-  var isAnswered = false
+  var isAcknowledged = false
 }
 
 extension Swim {
@@ -360,45 +362,47 @@ extension Swim {
       return counters.refused[.unexpected] += 1
     }
     guard relays.count < Relay.countMax else { return counters.refused[.limit] += 1 }
-    let asked = Duration.milliseconds(Int64(request.remainingMilliseconds))
-    let remaining = min(asked, probePeriod * (LocalHealth.scoreMax + 1))
+    let requested = Duration.milliseconds(Int64(request.remainingMilliseconds))
+    let remaining = min(requested, probePeriod * (LocalHealth.scoreMax + 1))
     nextRelay = (nextRelay + 1) & ~Relay.sequenceBit
     relays[nextRelay] = Relay(
-      asker: request.from, endpoint: source, sequence: request.sequence, target: request.target,
+      requester: request.from, endpoint: source, sequence: request.sequence, target: request.target,
       // The nack must arrive before the requester's deadline (Lifeguard §IV-A).
       dueAt: now + remaining * 4 / 5, endsAt: now + remaining)
     timers.add(.relay(nextRelay), at: now + remaining * 4 / 5)
     let ping = Ping(
       sequence: nextRelay | Relay.sequenceBit, from: id, generation: claim.generation,
       target: request.target, targetGeneration: roster[request.target]?.claim.generation ?? 0,
-      view: mark)
-    post(
+      view: viewMark)
+    sendDatagram(
       .ping(ping), to: request.endpoint, for: request.target,
       first: accusation(of: request.target))
   }
 
-  mutating func passOn(_ ack: Ack) {
+  mutating func forwardAck(_ ack: Ack) {
     let number = ack.sequence & ~Relay.sequenceBit
-    guard let relay = relays[number], relay.target == ack.from, !relay.isAnswered else { return }
-    relays[number]!.isAnswered = true
-    let answer = Ack(
+    guard let relay = relays[number], relay.target == ack.from, !relay.isAcknowledged else {
+      return
+    }
+    relays[number]!.isAcknowledged = true
+    let forwarded = Ack(
       sequence: relay.sequence, from: ack.from, generation: ack.generation, view: ack.view)
-    post(.ack(answer), to: relay.endpoint, for: relay.asker)
+    sendDatagram(.ack(forwarded), to: relay.endpoint, for: relay.requester)
   }
 
-  mutating func pursueRelay(_ number: UInt32) {
+  mutating func handleRelayTimer(_ number: UInt32) {
     guard var relay = relays[number] else { return }
     guard now >= relay.dueAt else { return timers.add(.relay(number), at: relay.dueAt) }
-    guard !relay.hasSaidNo, !relay.isAnswered, has(.nacks) else {
+    guard !relay.hasSentNack, !relay.isAcknowledged, has(.nacks) else {
       relays[number] = nil
       return
     }
-    relay.hasSaidNo = true
+    relay.hasSentNack = true
     relay.dueAt = relay.endsAt
     relays[number] = relay
     timers.add(.relay(number), at: relay.endsAt)
-    post(
-      .nack(Nack(sequence: relay.sequence, from: id)), to: relay.endpoint, for: relay.asker)
+    sendDatagram(
+      .nack(Nack(sequence: relay.sequence, from: id)), to: relay.endpoint, for: relay.requester)
   }
 }
 
@@ -420,7 +424,7 @@ extension Swim {
 
   /// Sends a member an update about itself.
   mutating func notify(_ member: Member, of rumour: Rumour) {
-    post(
+    sendDatagram(
       .gossip(Gossip(from: id)), to: member.endpoint, for: member.id,
       first: [Codec.encode(rumour)])
   }
@@ -428,12 +432,12 @@ extension Swim {
   /// Starts the timer for a new suspicion, and probes the suspect if this node is one of its confirmers.
   mutating func suspect(_ member: Member, _ rumour: Rumour, silentSince: Instant) {
     let members = roster.presentCount
-    let least = Suspicion.min(members: members, gossipInterval: configuration.gossipInterval)
+    let minimum = Suspicion.min(members: members, gossipInterval: configuration.gossipInterval)
     let decays = has(.decayingSuspicion)
     let suspicion = Suspicion(
       startedAt: silentSince,
-      furtherExpected: decays ? Suspicion.furtherExpected(members: members) : 0, min: least,
-      max: decays ? least * Suspicion.maxFactor : least, by: rumour.accuser,
+      furtherExpected: decays ? Suspicion.furtherExpected(members: members) : 0, min: minimum,
+      max: decays ? minimum * Suspicion.maxFactor : minimum, by: rumour.accuser,
       isRefused: rumour.isRefused)
     suspicions[member.id] = suspicion
     timers.add(.suspicion(member.id), at: suspicion.deadline)
@@ -443,7 +447,7 @@ extension Swim {
     if Successors.confirmers(of: member, confirmers, among: roster).contains(where: {
       $0.id == id
     }) {
-      examine(member.id)
+      probeUrgently(member.id)
     }
   }
 
@@ -462,7 +466,7 @@ extension Swim {
     timers.add(.suspicion(rumour.id), at: suspicions[rumour.id]!.deadline)
   }
 
-  mutating func pursueSuspicion(of suspect: MemberID) {
+  mutating func handleSuspicionTimer(of suspect: MemberID) {
     guard let suspicion = suspicions[suspect], let member = roster[suspect] else { return }
     let deadline = max(suspicion.deadline, mutedUntil)
     guard deadline <= now else { return timers.add(.suspicion(suspect), at: deadline) }
@@ -478,9 +482,9 @@ extension Swim {
 /// Regular probes reach a member once per second on average, at any cluster size. The median wait is 0.7 s, but one in
 /// seven exceeds 2 s. Each member therefore sends heartbeats to its predecessor on the ring, which probes when they
 /// stop. Any datagram counts as a heartbeat. This needs half as many packets as pings and acks would.
-struct Watch: Sendable {
+struct Heartbeat: Sendable {
   /// A heartbeat is sent if nothing else was sent to the predecessor for this long.
-  static let showInterval = Duration.milliseconds(750)
+  static let interval = Duration.milliseconds(750)
   /// The successor is probed after this much silence. The margin allows for late timers and packets.
   static let silenceMax = Duration.milliseconds(850)
 
@@ -490,42 +494,44 @@ struct Watch: Sendable {
 
 extension Swim {
   /// Updates the neighbours after the ring has changed.
-  mutating func adjustWatch() {
+  mutating func updateHeartbeatPeers() {
     guard has(.watch), departure == nil else { return }
     let successor = Successors.next(1, among: roster).first
-    if watch.successor != successor?.id || timers[.watch] == nil {
-      watch.successor = successor?.id
-      timers[.watch] = successor.map { _ in now + Watch.silenceMax }
+    if heartbeat.successor != successor?.id || timers[.heartbeatTimeout] == nil {
+      heartbeat.successor = successor?.id
+      timers[.heartbeatTimeout] = successor.map { _ in now + Heartbeat.silenceMax }
     }
     let predecessor = Successors.previous(among: roster)
-    let isOther = watch.predecessor?.id != predecessor?.id
-    watch.predecessor = predecessor
-    if isOther || timers[.show] == nil { timers[.show] = predecessor.map { _ in now } }
+    let isOther = heartbeat.predecessor?.id != predecessor?.id
+    heartbeat.predecessor = predecessor
+    if isOther || timers[.sendHeartbeat] == nil {
+      timers[.sendHeartbeat] = predecessor.map { _ in now }
+    }
   }
 
   /// Postpones the probe of the successor if it sent the packet.
-  mutating func noteSign(of sender: MemberID) {
-    guard sender == watch.successor, timers[.watch] != nil else { return }
-    timers[.watch] = now + Watch.silenceMax * maxWait
+  mutating func recordPacket(from sender: MemberID) {
+    guard sender == heartbeat.successor, timers[.heartbeatTimeout] != nil else { return }
+    timers[.heartbeatTimeout] = now + Heartbeat.silenceMax * timeoutMultiplier
   }
 
   /// Postpones the next heartbeat if the packet went to the predecessor.
-  mutating func noteShown(to receiver: MemberID) {
-    guard receiver == watch.predecessor?.id, timers[.show] != nil else { return }
-    timers[.show] = now + Watch.showInterval
+  mutating func recordPacketSent(to receiver: MemberID) {
+    guard receiver == heartbeat.predecessor?.id, timers[.sendHeartbeat] != nil else { return }
+    timers[.sendHeartbeat] = now + Heartbeat.interval
   }
 
-  mutating func show() {
-    guard departure == nil, let predecessor = watch.predecessor else { return }
-    timers[.show] = now + Watch.showInterval
-    post(.gossip(Gossip(from: id)), to: predecessor.endpoint, for: predecessor.id)
+  mutating func sendHeartbeat() {
+    guard departure == nil, let predecessor = heartbeat.predecessor else { return }
+    timers[.sendHeartbeat] = now + Heartbeat.interval
+    sendDatagram(.gossip(Gossip(from: id)), to: predecessor.endpoint, for: predecessor.id)
   }
 
-  mutating func askSuccessor() {
-    guard departure == nil, let id = watch.successor, let successor = roster[id],
+  mutating func probeSuccessor() {
+    guard departure == nil, let id = heartbeat.successor, let successor = roster[id],
       successor.status.isPresent
     else { return }
-    timers[.watch] = now + Watch.silenceMax * maxWait
+    timers[.heartbeatTimeout] = now + Heartbeat.silenceMax * timeoutMultiplier
     if probes.number(for: id) == nil, !probes.isFull { probe(successor, isUrgent: false) }
   }
 }
@@ -536,25 +542,25 @@ extension Swim {
   static let expiryInterval = Duration.seconds(60)
 
   /// Pings with probability 1/N, so that the whole cluster pings about one dead member per period.
-  mutating func pingTheDead() {
+  mutating func pingDeadMember() {
     guard roster.count(.dead) > 0, random.oneIn(max(1, roster.presentCount)),
       let member = roster.draw(1, from: .dead, random: &random).first
     else { return }
     counters.probesOfTheDead += 1
-    ask(member, first: [encoded(member)])
+    sendUntrackedPing(member, first: [encoded(member)])
   }
 
   /// Sends a ping outside any probe. Only the digest and the updates in its ack matter.
-  mutating func ask(_ member: Member, first: [[UInt8]] = []) {
+  mutating func sendUntrackedPing(_ member: Member, first: [[UInt8]] = []) {
     let number = probes.nextNumber()
     let ping = Ping(
       sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt), from: id,
       generation: claim.generation, target: member.id,
-      targetGeneration: member.claim.generation, view: mark)
-    post(.ping(ping), to: member.endpoint, for: member.id, first: first)
+      targetGeneration: member.claim.generation, view: viewMark)
+    sendDatagram(.ping(ping), to: member.endpoint, for: member.id, first: first)
   }
 
-  mutating func forgetExpired() {
+  mutating func removeExpiredMembers() {
     let forgotten = roster.expire(at: clock)
     for member in forgotten { dissemination.remove(member.id) }
     if !forgotten.isEmpty { digestChangedAt = now }

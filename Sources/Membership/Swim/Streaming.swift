@@ -13,7 +13,7 @@ extension Swim {
       Stream(
         endpoint: endpoint, role: role,
         seal: StreamEnvelope(number: id.rawValue, isOpener: true), isConnected: false,
-        dueAt: now + Stream.maxWait), as: id)
+        dueAt: now + Stream.timeout), as: id)
     actions.append(.openStream(id, to: endpoint))
     return id
   }
@@ -34,7 +34,7 @@ extension Swim {
     case .connected: begin(id)
     case .frame(let bytes): receive(bytes, on: id)
     case .closed(let end):
-      if let stream = streams.remove(id) { noteEnd(of: stream, end) }
+      if let stream = streams.remove(id) { handleEnd(of: stream, end) }
     }
   }
 
@@ -47,7 +47,7 @@ extension Swim {
       Stream(
         endpoint: source, role: .accepted,
         seal: StreamEnvelope(number: id.rawValue, isOpener: false), isConnected: true,
-        dueAt: now + Stream.maxWait), as: id)
+        dueAt: now + Stream.timeout), as: id)
   }
 
   /// Sends the first frame on a newly connected stream. That frame tells the peer the stream's purpose.
@@ -55,7 +55,7 @@ extension Swim {
     guard let stream = streams[id], id.isOwn, !stream.isConnected else { return }
     streams.update(id) { $0.isConnected = true }
     switch stream.role {
-    case .contact, .exchange: offerView(on: id)
+    case .contact, .sync: sendOffer(on: id)
     case .ping(let number): pingByStream(probe: number, on: id)
     case .lifeline:
       streams.update(id) { $0.dueAt = nil }
@@ -69,7 +69,7 @@ extension Swim {
     let ping = Ping(
       sequence: ProbeTable.sequence(number, attempt: Probe.helpersAttempt), from: self.id,
       generation: claim.generation, target: probe.target,
-      targetGeneration: probe.claim.generation, view: mark)
+      targetGeneration: probe.claim.generation, view: viewMark)
     write(.ping(ping), rumours: accusation(of: probe.target), on: id)
   }
 
@@ -81,40 +81,40 @@ extension Swim {
       guard let body = try streams.open(bytes, on: id, by: &envelope) else { return }
       packet = try Codec.decode(body)
     } catch let error as OpenError {
-      return refuse(id, error.reason)
+      return reject(id, error.reason)
     } catch {
-      return refuse(id, .malformed)
+      return reject(id, .malformed)
     }
     counters.received[packet.message.kind] += 1
     handle(packet, on: id)
   }
 
-  private mutating func refuse(_ id: StreamID, _ reason: PacketRefusal) {
+  private mutating func reject(_ id: StreamID, _ reason: PacketRefusal) {
     counters.refused[reason] += 1
     guard let stream = streams[id] else { return }
     close(id)
-    if id.isOwn { noteEnd(of: stream, .reset) }
+    if id.isOwn { handleEnd(of: stream, .reset) }
   }
 
   private mutating func handle(_ packet: Packet, on id: StreamID) {
     guard let stream = streams[id] else { return }
     switch (stream.role, packet.message) {
     case (.accepted, .ping(let ping)):
-      guard ping.target == self.id else { return refuse(id, .unexpected) }
-      let isBehind = merge(packet.rumours, from: nil)
+      guard ping.target == self.id else { return reject(id, .unexpected) }
+      let isSenderOutdated = merge(packet.rumours, from: nil)
       streams.update(id) { $0.role = .done }
       let ack = Ack(
-        sequence: ping.sequence, from: self.id, generation: claim.generation, view: mark)
-      write(.ack(ack), rumours: lessons(for: ping, isBehind: isBehind), on: id)
-      compare(ping.view, of: ping.from)
-    case (.accepted, .hello(let hello)): hold(id, for: hello)
-    case (.accepted, .offer(let offer)): answer(offer, packet.rumours, on: id)
+        sequence: ping.sequence, from: self.id, generation: claim.generation, view: viewMark)
+      write(.ack(ack), rumours: corrections(for: ping, isSenderOutdated: isSenderOutdated), on: id)
+      syncIfDiverged(ping.view, of: ping.from)
+    case (.accepted, .hello(let hello)): acceptLifeline(id, for: hello)
+    case (.accepted, .offer(let offer)): respond(to: offer, packet.rumours, on: id)
     case (.answering, .rest(let rest)):
-      _ = merge(packet.rumours, from: nil, inView: true)
+      _ = merge(packet.rumours, from: nil, inSync: true)
       guard rest.isLast else { return }
       close(id)
-      noteJoined(through: nil)
-    case (.contact, .answer(let answer)), (.exchange, .answer(let answer)):
+      markJoined(through: nil)
+    case (.contact, .answer(let answer)), (.sync, .answer(let answer)):
       handle(answer, packet.rumours, on: id)
     case (.ping, .ack(let ack)):
       _ = merge(packet.rumours, from: nil)
@@ -123,17 +123,17 @@ extension Swim {
       // The peer closes the stream next. The timeout covers a peer that fails before it does so.
       streams.update(id) {
         $0.role = .done
-        $0.dueAt = now + Stream.maxWait
+        $0.dueAt = now + Stream.timeout
       }
-      timers.add(.stream(id), at: now + Stream.maxWait)
+      timers.add(.stream(id), at: now + Stream.timeout)
     case (.held, .gossip), (.lifeline, .gossip):
       _ = merge(packet.rumours, from: nil)
-    default: refuse(id, .unexpected)
+    default: reject(id, .unexpected)
     }
   }
 
   /// Keeps one incoming monitoring connection per member. An older one must have broken without being noticed.
-  private mutating func hold(_ id: StreamID, for hello: Hello) {
+  private mutating func acceptLifeline(_ id: StreamID, for hello: Hello) {
     let older = streams.ids {
       if case .held(by: hello.from, _) = $0.role { true } else { false }
     }
@@ -149,17 +149,17 @@ extension Swim {
       return streams.update(id) { $0.dueAt = nil }
     }
     close(id)
-    if id.isOwn { noteEnd(of: stream, .timedOut) }
+    if id.isOwn { handleEnd(of: stream, .timedOut) }
   }
 
   /// Handles a stream that failed or that the peer closed. The stream is already removed from the table.
-  private mutating func noteEnd(of stream: Stream, _ end: StreamEnd) {
+  private mutating func handleEnd(of stream: Stream, _ end: StreamEnd) {
     switch stream.role {
-    case .contact: noteContact(stream.endpoint, succeeded: false)
-    case .exchange: counters.syncsFailed += 1
-    case .ping(let number): noteEnd(end, ofStreamOf: number)
+    case .contact: contactFinished(stream.endpoint, succeeded: false)
+    case .sync: counters.syncsFailed += 1
+    case .ping(let number): handleEnd(end, ofStreamOf: number)
     case .lifeline(let member, let generation), .held(let member, let generation):
-      noteLifelineEnd(of: member, generation, end, wasConnected: stream.isConnected)
+      handleLifelineEnd(of: member, generation, end, wasConnected: stream.isConnected)
     case .accepted, .answering, .done: break
     }
   }
@@ -177,7 +177,7 @@ struct Stream: Sendable {
     /// Outgoing, to join through a contact address.
     case contact
     /// Outgoing, for a state sync.
-    case exchange(with: MemberID)
+    case sync(with: MemberID)
     /// Outgoing, for a TCP ping.
     case ping(probe: UInt32)
     /// Outgoing: an idle monitoring connection, which closes when the member's process exits.
@@ -209,7 +209,7 @@ struct Stream: Sendable {
   }
 
   /// The time limit for a request on a stream.
-  static let maxWait = Duration.seconds(10)
+  static let timeout = Duration.seconds(10)
   /// The limit for incoming streams. It allows a hundred members to join through one node at the same time.
   static let acceptedMax = 512
   /// The limit for outgoing streams: one per probe, and some for joins. Monitoring connections may exceed it.
@@ -221,7 +221,7 @@ struct Stream: Sendable {
   var isConnected: Bool
   var dueAt: Instant?
   /// The claims that the peer has sent during a state sync.
-  var heard: [MemberID: Claim] = [:]
+  var peerClaims: [MemberID: Claim] = [:]
 }
 
 struct StreamTable: Sendable {
@@ -285,49 +285,49 @@ extension Swim {
   /// Digests that differ and are unchanged for this long indicate a missed update rather than gossip in flight.
   static let settledMin = Duration.seconds(2)
   /// The minimum time between two syncs that this node starts.
-  private static let pause = Duration.milliseconds(250)
+  private static let syncIntervalMin = Duration.milliseconds(250)
   /// The bytes of updates per frame, which leaves space for the message and the envelope.
   private static let frameRumoursBytesMax = 60 * 1024
 
   /// Starts a sync if the peer's digest differs from the local one and both have been stable.
-  mutating func compare(_ mark: ViewMark, of peer: MemberID) {
-    guard mark.hash != roster.digest.hash, has(.antiEntropy), peer != id else { return }
+  mutating func syncIfDiverged(_ viewMark: ViewMark, of peer: MemberID) {
+    guard viewMark.hash != roster.digest.hash, has(.antiEntropy), peer != id else { return }
     // A node that has just joined may have missed updates during its join, so it does not wait.
-    let settledMin = isNew ? Duration.zero : Self.settledMin
-    guard Duration.milliseconds(Int64(mark.settled) * 100) >= settledMin,
+    let settledMin = hasJustJoined ? Duration.zero : Self.settledMin
+    guard Duration.milliseconds(Int64(viewMark.settled) * 100) >= settledMin,
       now - digestChangedAt >= settledMin,
-      lastExchangeAt.map({ now - $0 >= settledMin }) ?? true,
+      lastSyncAt.map({ now - $0 >= settledMin }) ?? true,
       let member = roster[peer], member.status.isPresent
     else { return }
-    exchangeViews(with: member)
+    startSync(with: member)
   }
 
   /// Starts a sync unless one is running. Syncs run one at a time because each reduces the work of the next.
-  mutating func exchangeViews(with member: Member) {
+  mutating func startSync(with member: Member) {
     guard has(.antiEntropy), departure == nil, joinedAt != nil || contacts.isEmpty,
-      lastExchangeAt.map({ now - $0 >= Self.pause }) ?? true,
-      streams.ids(where: { if case .exchange = $0.role { true } else { false } }).isEmpty,
-      open(.exchange(with: member.id), to: member.endpoint) != nil
+      lastSyncAt.map({ now - $0 >= Self.syncIntervalMin }) ?? true,
+      streams.ids(where: { if case .sync = $0.role { true } else { false } }).isEmpty,
+      open(.sync(with: member.id), to: member.endpoint) != nil
     else { return }
-    lastExchangeAt = now
+    lastSyncAt = now
   }
 
-  mutating func offerView(on stream: StreamID) {
+  mutating func sendOffer(on stream: StreamID) {
     let isJoin = streams[stream]?.role == .contact
     let offer = Offer(
       from: id, generation: claim.generation, isJoin: isJoin, buckets: roster.digest.buckets)
     write(.offer(offer), rumours: [encoded(own)], on: stream)
   }
 
-  mutating func answer(_ offer: Offer, _ rumours: [Rumour], on stream: StreamID) {
+  mutating func respond(to offer: Offer, _ rumours: [Rumour], on stream: StreamID) {
     if offer.from == id, rumours.contains(own.rumour(at: clock)) {
       // The join addresses include this node's own address.
       counters.refused[.own] += 1
       return close(stream)
     }
-    _ = merge(rumours, from: nil, inView: true)
+    _ = merge(rumours, from: nil, inSync: true)
     var buckets = BucketSet(differing: offer.buckets, roster.digest.buckets)
-    if let known = roster[offer.from], rumours.contains(where: { $0.isTwin(of: known) }) {
+    if let known = roster[offer.from], rumours.contains(where: { $0.isDuplicate(of: known) }) {
       // Digests omit addresses, so they cannot distinguish two processes with the same ID and generation.
       buckets.insert(ViewDigest.bucket(of: offer.from))
     }
@@ -342,15 +342,15 @@ extension Swim {
   }
 
   mutating func handle(_ answer: Answer, _ rumours: [Rumour], on stream: StreamID) {
-    _ = merge(rumours, from: nil, inView: true)
+    _ = merge(rumours, from: nil, inSync: true)
     // Track only members that have a record, so that an endless response cannot exhaust memory.
     let claims = rumours.filter { roster[$0.id] != nil }
     streams.update(stream) { stream in
-      for rumour in claims { stream.heard[rumour.id] = rumour.claim }
+      for rumour in claims { stream.peerClaims[rumour.id] = rumour.claim }
     }
-    guard answer.isLast, !isStopped, let exchange = streams[stream] else { return }
+    guard answer.isLast, !isStopped, let sync = streams[stream] else { return }
     let rest = records(in: answer.differing) { member in
-      exchange.heard[member.id].map { $0 < member.claim } ?? true
+      sync.peerClaims[member.id].map { $0 < member.claim } ?? true
     }
     for (index, part) in rest.enumerated() {
       write(.rest(Rest(from: id, isLast: index == rest.count - 1)), rumours: part, on: stream)
@@ -359,10 +359,10 @@ extension Swim {
     // The peer closes the stream after the last frame.
     streams.update(stream) {
       $0.role = .done
-      $0.heard = [:]
+      $0.peerClaims = [:]
     }
-    if exchange.role == .contact { noteContact(exchange.endpoint, succeeded: true) }
-    noteJoined(through: exchange.endpoint)
+    if sync.role == .contact { contactFinished(sync.endpoint, succeeded: true) }
+    markJoined(through: sync.endpoint)
   }
 
   /// Returns the encoded records in `buckets`, split into frames. The result has at least one frame.
@@ -390,20 +390,20 @@ extension Swim {
 
 extension Swim {
   /// Debounces ring changes, because members often join and leave in groups.
-  private static let settling = Duration.seconds(1)
-  private static let settlingMax = Duration.seconds(3)
+  private static let ringDebounce = Duration.seconds(1)
+  private static let ringDebounceMax = Duration.seconds(3)
   /// The delay before a failed connection attempt is retried.
   private static let retryDelay = Duration.seconds(5)
 
   mutating func ringChanged() {
     let first = ringChangedAt ?? now
     ringChangedAt = first
-    timers[.lifelines] = min(now + Self.settling, max(now, first + Self.settlingMax))
+    timers[.lifelines] = min(now + Self.ringDebounce, max(now, first + Self.ringDebounceMax))
   }
 
   mutating func adjustRing() {
     ringChangedAt = nil
-    adjustWatch()
+    updateHeartbeatPeers()
     adjustLifelines()
   }
 
@@ -430,7 +430,7 @@ extension Swim {
   }
 
   /// Handles a monitoring connection, in either direction, that closed without a `bye`.
-  mutating func noteLifelineEnd(
+  mutating func handleLifelineEnd(
     of id: MemberID, _ generation: UInt64, _ end: StreamEnd, wasConnected: Bool
   ) {
     guard let member = roster[id], member.status.isPresent,
@@ -440,8 +440,8 @@ extension Swim {
     let isSilent = end == .timedOut || end == .unreachable
     if has(.lifelines) {
       timers.bringForward(
-        .lifelines, to: now + (wasConnected ? Self.settling : Self.retryDelay))
+        .lifelines, to: now + (wasConnected ? Self.ringDebounce : Self.retryDelay))
     }
-    if wasConnected || !isSilent { examine(id) }
+    if wasConnected || !isSilent { probeUrgently(id) }
   }
 }

@@ -44,13 +44,13 @@ public struct Swim: Sendable {
   /// When the first state sync finished.
   var joinedAt: Instant?
   var joinedThrough: Endpoint?
-  var lastExchangeAt: Instant?
+  var lastSyncAt: Instant?
   var ringChangedAt: Instant?
-  var watch = Watch()
-  var contest: Contest?
+  var heartbeat = Heartbeat()
+  var idConflict: IDConflict?
   var departure: Departure?
   var lastGossipAt: Instant?
-  var hasUrgentNews = false
+  var hasUrgentUpdate = false
   let startedAt: Instant
 
   // Tools and reusable buffers.
@@ -127,7 +127,7 @@ public struct Swim: Sendable {
     _ evidence: Evidence, about member: MemberID, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
-    if has(.evidence), isFirstHint(about: member) { examine(member) }
+    if has(.evidence), isFirstHint(about: member) { probeUrgently(member) }
     end(&actions)
   }
 
@@ -137,15 +137,15 @@ public struct Swim: Sendable {
     by endpoint: Endpoint, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
-    noteRefusal(ofDatagramsAt: endpoint)
+    handleRefusal(ofDatagramsAt: endpoint)
     end(&actions)
   }
 
   /// Runs the timers that are due.
   public mutating func advance(to now: Instant, into actions: inout [Action]) {
     guard begin(at: now, &actions) else { return }
-    while !isStopped, let alarm = timers.takeAlarm(at: self.now) { ring(alarm) }
-    while !isStopped, let wake = timers.takeWake(at: self.now) { answer(wake) }
+    while !isStopped, let alarm = timers.takeAlarm(at: self.now) { fire(alarm) }
+    while !isStopped, let timeout = timers.takeTimeout(at: self.now) { fire(timeout) }
     end(&actions)
   }
 
@@ -155,7 +155,7 @@ public struct Swim: Sendable {
     guard begin(at: now, &actions) else { return }
     switch command {
     case .leave: leave()
-    case .setMetadata(let metadata): renew { $0.metadata = metadata }
+    case .setMetadata(let metadata): updateProfile { $0.metadata = metadata }
     case .setKeyring(let keyring): rotate(to: keyring)
     case .join(let endpoints): addContacts(endpoints)
     }
@@ -173,7 +173,7 @@ public struct Swim: Sendable {
     let last = now
     clock = max(clock, time)
     now = clock - stalled
-    noticeStall(since: last)
+    detectStall(since: last)
     return true
   }
 
@@ -192,34 +192,34 @@ public struct Swim: Sendable {
     1024 + 16 * (probes.count + relays.count + suspicions.count + streams.count)
   }
 
-  private mutating func ring(_ alarm: Alarm) {
+  private mutating func fire(_ alarm: Alarm) {
     switch alarm {
     case .period: beginPeriod()
     case .gossip: gossip()
     case .contacts: contactPeers()
-    case .review: review()
+    case .recheckJoin: recheckJoin()
     case .lifelines: adjustRing()
-    case .watch: askSuccessor()
-    case .show: show()
+    case .heartbeatTimeout: probeSuccessor()
+    case .sendHeartbeat: sendHeartbeat()
     case .view: publishView()
-    case .contest: pursueContest()
-    case .leaving: pursueDeparture()
+    case .idConflict: continueConflictCheck()
+    case .leaving: continueDeparture()
     case .snapshot: persist()
-    case .expiry: forgetExpired()
+    case .expiry: removeExpiredMembers()
     }
   }
 
-  private mutating func answer(_ wake: Wake) {
-    switch wake {
-    case .probe(let number): pursueProbe(number)
-    case .relay(let number): pursueRelay(number)
-    case .suspicion(let suspect): pursueSuspicion(of: suspect)
+  private mutating func fire(_ timeout: Timeout) {
+    switch timeout {
+    case .probe(let number): handleProbeTimer(number)
+    case .relay(let number): handleRelayTimer(number)
+    case .suspicion(let suspect): handleSuspicionTimer(of: suspect)
     case .stream(let stream): expire(stream)
     }
   }
 
-  private func isStale(_ wake: Wake) -> Bool {
-    switch wake {
+  private func isStale(_ timeout: Timeout) -> Bool {
+    switch timeout {
     case .probe(let number): probes[number] == nil
     case .relay(let number): relays[number] == nil
     case .suspicion(let suspect): suspicions[suspect] == nil
@@ -277,21 +277,21 @@ extension Swim {
   /// - Parameters:
   ///   - inSync: Whether the update arrived in a state sync, in which case it may be old.
   ///   - isFirstHand: Whether the member sent the update about itself.
-  mutating func merge(_ rumour: Rumour, inView: Bool = false, isFirstHand: Bool = false) {
+  mutating func merge(_ rumour: Rumour, inSync: Bool = false, isFirstHand: Bool = false) {
     let known = roster[rumour.id]
-    if inView, rumour.claim.status == .dead, let known, known.status == .alive,
+    if inSync, rumour.claim.status == .dead, let known, known.status == .alive,
       known.claim == rumour.claim.with(.alive)
     {
       // After a partition heals, each side considers the other dead. Instead of accepting that, notify the member so
       // that it can refute, and probe it. If it has really failed, it becomes suspect and the next sync is accepted.
       notify(known, of: rumour)
-      return examine(known.id)
+      return probeUrgently(known.id)
     }
     let refusedBefore = roster.refusedCount
     if let change = roster.merge(rumour, at: clock) {
       // The cluster already knows the records that a joiner receives. `recheckJoin` covers simultaneous joins.
-      apply(change, rumour, isNews: !inView || joinedAt != nil || !has(.antiEntropy))
-      noteReturn(change, isFirstHand: isFirstHand)
+      apply(change, rumour, shouldGossip: !inSync || joinedAt != nil || !has(.antiEntropy))
+      syncIfReturned(change, isFirstHand: isFirstHand)
     } else if roster.refusedCount != refusedBefore {
       counters.refused[.limit] += 1
     } else if rumour.claim.status == .suspect, rumour.claim == known?.claim {
@@ -303,12 +303,13 @@ extension Swim {
   ///   - silentSince: When the member stopped responding, if this node is the accuser.
   ///   - shouldGossip: Whether to queue the update for other members.
   mutating func apply(
-    _ change: Roster.Change, _ rumour: Rumour, silentSince: Instant? = nil, isNews: Bool = true
+    _ change: Roster.Change, _ rumour: Rumour, silentSince: Instant? = nil,
+    shouldGossip: Bool = true
   ) {
     let (before, after) = (change.before, change.after)
     let wasPresent = before?.status.isPresent ?? false
     let isPresent = after.status.isPresent
-    let isNewLife = before?.claim.generation != after.claim.generation
+    let isNewGeneration = before?.claim.generation != after.claim.generation
     digestChangedAt = now
 
     if isPresent != wasPresent {
@@ -320,15 +321,15 @@ extension Swim {
       dissemination.setLimit(members: roster.presentCount)
     }
     if !isPresent, timers[.expiry] == nil { timers[.expiry] = now + Self.expiryInterval }
-    if isPresent != wasPresent || isNewLife || before?.endpoint != after.endpoint {
+    if isPresent != wasPresent || isNewGeneration || before?.endpoint != after.endpoint {
       if wasPresent || isPresent { ringChanged() }
       timers.bringForward(.snapshot, to: now + Self.snapshotDelay)
     }
-    if isPresent != wasPresent || isPresent && isNewLife { stable.changed(at: now) }
+    if isPresent != wasPresent || isPresent && isNewGeneration { stable.changed(at: now) }
 
     emit(change, accuser: rumour.accuser)
     endProbe(outdatedBy: after)
-    if isNews { dissemination.enqueue(rumour, encoded: Codec.encode(rumour)) }
+    if shouldGossip { dissemination.enqueue(rumour, encoded: Codec.encode(rumour)) }
     if after.status == .suspect {
       suspect(after, rumour, silentSince: silentSince ?? silenceBegan(rumour))
     } else {
@@ -336,17 +337,17 @@ extension Swim {
     }
     stable.suspects(count: roster.count(.suspect))
     if !isPresent { closeStreams(with: after.id) }
-    if after.status == .dead, wasPresent { hasUrgentNews = true }
+    if after.status == .dead, wasPresent { hasUrgentUpdate = true }
   }
 
   /// Syncs with a member that was considered dead, because both sides may have missed other updates. A node syncs if it
   /// heard from the member directly. About three of the other nodes do so as well.
-  private mutating func noteReturn(_ change: Roster.Change, isFirstHand: Bool) {
+  private mutating func syncIfReturned(_ change: Roster.Change, isFirstHand: Bool) {
     guard let before = change.before, !before.status.isPresent, change.after.status.isPresent,
       before.claim.generation == change.after.claim.generation,
       isFirstHand || random.below(max(1, roster.presentCount)) < 3
     else { return }
-    exchangeViews(with: change.after)
+    startSync(with: change.after)
   }
 
   /// Emits events in the order that `Event` documents, even if this node missed intermediate states.
@@ -355,13 +356,13 @@ extension Swim {
     let before = change.before.flatMap { $0.status.isPresent ? $0 : nil }
     guard after.status.isPresent else {
       guard let before else { return }
-      var gone = after
+      var departed = after
       if before.claim.generation != after.claim.generation {
         // No `joined` event was emitted for the later generation, so report the earlier one.
-        gone = before
-        gone.claim.status = after.status
+        departed = before
+        departed.claim.status = after.status
       }
-      return emit(after.status == .dead ? .died(gone) : .left(gone))
+      return emit(after.status == .dead ? .died(departed) : .left(departed))
     }
     var alive = after
     alive.claim.status = .alive
@@ -419,27 +420,29 @@ extension Swim {
       return
     }
     counters.received[packet.message.kind] += 1
-    if let sender = packet.message.sender { noteSign(of: sender) }
+    if let sender = packet.message.sender { recordPacket(from: sender) }
     let isTrusted = isTrusted(source)
-    let isBehind = merge(
+    let isSenderOutdated = merge(
       packet.rumours, from: source, sender: packet.message.sender)
     guard !isStopped else { return }
 
     switch packet.message {
     case .ping(let ping):
-      answer(
+      acknowledge(
         ping, from: source, bytesMax: isTrusted ? Codec.datagramBytesMax : bytes.count,
-        isTrusted: isTrusted, isBehind: isBehind)
+        isTrusted: isTrusted, isSenderOutdated: isSenderOutdated)
     case .ack(let ack):
       handle(ack, from: source)
-      if isBehind, isTrusted, !isStopped { enlighten(ack.from, at: source, isBehind: true) }
+      if isSenderOutdated, isTrusted, !isStopped {
+        sendCorrections(ack.from, at: source, isSenderOutdated: true)
+      }
     case .pingRequest(let request):
       guard isTrusted else { return counters.refused[.unexpected] += 1 }
       relay(request, from: source)
-      enlighten(request.from, at: source, isBehind: isBehind)
+      sendCorrections(request.from, at: source, isSenderOutdated: isSenderOutdated)
     case .nack(let nack): handle(nack)
     case .gossip(let gossip):
-      if isTrusted { enlighten(gossip.from, at: source, isBehind: isBehind) }
+      if isTrusted { sendCorrections(gossip.from, at: source, isSenderOutdated: isSenderOutdated) }
     case .hello, .bye, .offer, .answer, .rest: counters.refused[.unexpected] += 1
     }
   }
@@ -449,58 +452,61 @@ extension Swim {
   ///   - sender: The sending member, if known.
   /// - Returns: Whether the sender has an outdated record of this node.
   mutating func merge(
-    _ rumours: [Rumour], from source: Endpoint?, sender: MemberID? = nil, inView: Bool = false
+    _ rumours: [Rumour], from source: Endpoint?, sender: MemberID? = nil, inSync: Bool = false
   ) -> Bool {
-    var isBehind = false
+    var isSenderOutdated = false
     for rumour in rumours where !isStopped {
       counters.rumoursReceived += 1
       if rumour.id == id {
-        if handleOwnRumour(rumour, from: source) { isBehind = true }
+        if handleOwnRumour(rumour, from: source) { isSenderOutdated = true }
       } else {
-        merge(rumour, inView: inView, isFirstHand: rumour.id == sender)
+        merge(rumour, inSync: inSync, isFirstHand: rumour.id == sender)
       }
     }
-    return isBehind
+    return isSenderOutdated
   }
 
   /// Acknowledges a ping for this node. A ping for another ID was meant for a previous user of this address.
-  private mutating func answer(
-    _ ping: Ping, from source: Endpoint, bytesMax: Int, isTrusted: Bool, isBehind: Bool
+  private mutating func acknowledge(
+    _ ping: Ping, from source: Endpoint, bytesMax: Int, isTrusted: Bool, isSenderOutdated: Bool
   ) {
     guard ping.target == id else { return counters.refused[.unexpected] += 1 }
     let ack = Ack(
-      sequence: ping.sequence, from: id, generation: claim.generation, view: mark)
-    post(
-      .ack(ack), to: source, for: ping.from, first: lessons(for: ping, isBehind: isBehind),
-      bytesMax: bytesMax, carriesNews: isTrusted)
-    compare(ping.view, of: ping.from)
+      sequence: ping.sequence, from: id, generation: claim.generation, view: viewMark)
+    sendDatagram(
+      .ack(ack), to: source, for: ping.from,
+      first: corrections(for: ping, isSenderOutdated: isSenderOutdated),
+      bytesMax: bytesMax, includesGossip: isTrusted)
+    syncIfDiverged(ping.view, of: ping.from)
   }
 
   /// Returns the records that the sender of a ping needs: this node's record if the sender's copy is outdated, and the
   /// sender's own record if it is not considered alive.
-  func lessons(for ping: Ping, isBehind: Bool) -> [[UInt8]] {
-    var lessons: [[UInt8]] = []
-    if isBehind || ping.targetGeneration != 0 && ping.targetGeneration < claim.generation {
-      lessons.append(encoded(own))
+  func corrections(for ping: Ping, isSenderOutdated: Bool) -> [[UInt8]] {
+    var corrections: [[UInt8]] = []
+    if isSenderOutdated || ping.targetGeneration != 0 && ping.targetGeneration < claim.generation {
+      corrections.append(encoded(own))
     }
     if let sender = roster[ping.from], ping.from != id, sender.status != .alive,
       sender.claim.generation == ping.generation, has(.buddy) || sender.status != .suspect
     {
-      lessons.append(encoded(sender))
+      corrections.append(encoded(sender))
     }
-    return lessons
+    return corrections
   }
 
   /// Sends this node's record to a sender that missed a refutation. A sender that is considered dead or left also gets
   /// its own record, so that it can refute.
-  private mutating func enlighten(_ sender: MemberID, at source: Endpoint, isBehind: Bool) {
-    var lessons: [[UInt8]] = []
-    if isBehind { lessons.append(encoded(own)) }
+  private mutating func sendCorrections(
+    _ sender: MemberID, at source: Endpoint, isSenderOutdated: Bool
+  ) {
+    var corrections: [[UInt8]] = []
+    if isSenderOutdated { corrections.append(encoded(own)) }
     if let member = roster[sender], sender != id, !member.status.isPresent {
-      lessons.append(encoded(member))
+      corrections.append(encoded(member))
     }
-    guard !lessons.isEmpty else { return }
-    post(.gossip(Gossip(from: id)), to: source, for: sender, first: lessons)
+    guard !corrections.isEmpty else { return }
+    sendDatagram(.gossip(Gossip(from: id)), to: source, for: sender, first: corrections)
   }
 }
 
@@ -514,35 +520,36 @@ extension Swim {
   ///   - bytesMax: The size limit of the datagram. Nothing is sent if the message alone exceeds it.
   ///   - includesGossip: Whether to piggyback queued updates.
   ///   - detectsRefusal: Whether to send from a connected socket, which receives ICMP errors.
-  mutating func post(
+  mutating func sendDatagram(
     _ message: Message, to endpoint: Endpoint, for receiver: MemberID?, first: [[UInt8]] = [],
-    bytesMax: Int = Codec.datagramBytesMax, carriesNews: Bool = true, asking: Bool = false
+    bytesMax: Int = Codec.datagramBytesMax, includesGossip: Bool = true,
+    detectsRefusal: Bool = false
   ) {
     scratch.clear()
     Codec.encode(message, into: &scratch)
     let overhead = Codec.datagramBytesMax - envelope.datagramBodyBytesMax
-    var room = min(bytesMax, Codec.datagramBytesMax) - overhead - scratch.readableBytes
-    guard room >= 0 else { return counters.refused[.unexpected] += 1 }
-    for rumour in first where rumour.count <= room {
+    var capacity = min(bytesMax, Codec.datagramBytesMax) - overhead - scratch.readableBytes
+    guard capacity >= 0 else { return counters.refused[.unexpected] += 1 }
+    for rumour in first where rumour.count <= capacity {
       scratch.writeBytes(rumour)
-      room -= rumour.count
+      capacity -= rumour.count
       counters.rumoursSent += 1
     }
-    if carriesNews, room > 0, !dissemination.isEmpty {
+    if includesGossip, capacity > 0, !dissemination.isEmpty {
       picks.removeAll(keepingCapacity: true)
-      dissemination.select(bytesMax: room, for: has(.buddy) ? receiver : nil, into: &picks)
+      dissemination.select(bytesMax: capacity, for: has(.buddy) ? receiver : nil, into: &picks)
       for rumour in picks where !first.contains(rumour) {
         scratch.writeBytes(rumour)
         counters.rumoursSent += 1
       }
     }
-    if let receiver { noteShown(to: receiver) }
+    if let receiver { recordPacketSent(to: receiver) }
     let datagram = envelope.seal(scratch)
     counters.sent[message.kind] += 1
     counters.datagramsSent += 1
     counters.datagramBytesSent += UInt64(datagram.readableBytes)
     actions.append(
-      asking ? .sendAsking(datagram, to: endpoint) : .send(datagram, to: endpoint))
+      detectsRefusal ? .sendAsking(datagram, to: endpoint) : .send(datagram, to: endpoint))
   }
 
   /// Writes one frame. Does nothing if the stream is closed.
@@ -567,7 +574,7 @@ extension Swim {
   }
 
   /// The digest of the member list and its age, which every ping and ack carries.
-  var mark: ViewMark {
+  var viewMark: ViewMark {
     let tenths = (now - digestChangedAt).nanoseconds / 100_000_000
     return ViewMark(hash: roster.digest.hash, settled: UInt8(clamping: tenths))
   }
@@ -602,13 +609,13 @@ extension Swim {
   /// A short delay that combines simultaneous deaths into one round.
   private static let urgentInterval = Duration.milliseconds(20)
 
-  private var hasListeners: Bool { !roster.others(.present).isEmpty }
+  private var hasPeers: Bool { !roster.others(.present).isEmpty }
 
   /// Starts a round immediately if the last one is long enough ago, and otherwise schedules it.
   mutating func gossipIfNew() {
-    guard timers[.gossip] == nil || hasUrgentNews, !dissemination.isEmpty, hasListeners
+    guard timers[.gossip] == nil || hasUrgentUpdate, !dissemination.isEmpty, hasPeers
     else { return }
-    let pause = hasUrgentNews ? Self.urgentInterval : configuration.gossipInterval
+    let pause = hasUrgentUpdate ? Self.urgentInterval : configuration.gossipInterval
     let next = lastGossipAt.map { $0 + pause } ?? now
     if next <= now {
       gossip()
@@ -618,14 +625,14 @@ extension Swim {
   }
 
   mutating func gossip() {
-    guard !dissemination.isEmpty, hasListeners else { return }
+    guard !dissemination.isEmpty, hasPeers else { return }
     lastGossipAt = now
-    let fanout = hasUrgentNews ? Self.urgentFanout : configuration.gossipFanout
-    hasUrgentNews = false
-    let listeners = roster.draw(
+    let fanout = hasUrgentUpdate ? Self.urgentFanout : configuration.gossipFanout
+    hasUrgentUpdate = false
+    let recipients = roster.draw(
       max(fanout, configuration.gossipFanout), from: .present, random: &random)
-    for listener in listeners where !dissemination.isEmpty {
-      post(.gossip(Gossip(from: id)), to: listener.endpoint, for: listener.id)
+    for recipient in recipients where !dissemination.isEmpty {
+      sendDatagram(.gossip(Gossip(from: id)), to: recipient.endpoint, for: recipient.id)
     }
     if !dissemination.isEmpty { timers[.gossip] = now + configuration.gossipInterval }
   }
@@ -634,7 +641,7 @@ extension Swim {
 // MARK: - Profile changes
 
 extension Swim {
-  mutating func renew(_ change: (inout Profile) -> Void) {
+  mutating func updateProfile(_ change: (inout Profile) -> Void) {
     guard departure == nil else { return }
     var profile = own.profile
     change(&profile)
@@ -655,7 +662,7 @@ extension Swim {
   mutating func rotate(to keyring: Keyring) {
     guard isSealed else { return }
     envelope.keyring = keyring
-    renew { $0.keys = keyring.ids }
+    updateProfile { $0.keys = keyring.ids }
     persist()
   }
 }
@@ -666,7 +673,7 @@ extension Swim {
   /// Combines the many changes of a join into one write.
   static let snapshotDelay = Duration.seconds(2)
   /// Members that died or left more recently than this are saved too, because they may be back when this node restarts.
-  private static let goneKept = Duration.seconds(3600)
+  private static let departedPeerAgeMax = Duration.seconds(3600)
 
   mutating func publishView() {
     guard departure == nil else { return }
@@ -683,7 +690,7 @@ extension Swim {
     var peers: [Snapshot.Peer] = []
     for kind in [Roster.Kind.present, .dead, .left] {
       for member in roster.others(kind) where peers.count < Snapshot.peersMax {
-        if kind != .present, clock - member.since > Self.goneKept { continue }
+        if kind != .present, clock - member.since > Self.departedPeerAgeMax { continue }
         peers.append(Snapshot.Peer(id: member.id, endpoint: member.endpoint))
       }
     }
@@ -706,17 +713,17 @@ extension Swim {
   ///
   /// - Parameter last: The time of the previous step. Lateness is measured from no earlier than this, because an input
   ///   can move a deadline into the past, for example by confirming a suspicion.
-  mutating func noticeStall(since last: Instant) {
-    guard has(.stallShift), let promised = timers.earliest.map({ max($0, last) }),
-      now - promised > Self.lateness
+  mutating func detectStall(since last: Instant) {
+    guard has(.stallShift), let expected = timers.earliest.map({ max($0, last) }),
+      now - expected > Self.lateness
     else { return }
-    let lost = now - promised
+    let lost = now - expected
     stalled += lost
-    now = promised
+    now = expected
     counters.stalls += 1
     health.note(.stalled)
     mutedUntil = now + probePeriod
     guard lost > Self.longPause, departure == nil else { return }
-    for member in roster.draw(3, from: .present, random: &random) { ask(member) }
+    for member in roster.draw(3, from: .present, random: &random) { sendUntrackedPing(member) }
   }
 }

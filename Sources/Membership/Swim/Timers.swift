@@ -2,13 +2,14 @@
 
 /// A recurring task. Each has at most one deadline.
 enum Alarm: Int, CaseIterable, Sendable {
-  case period, gossip, contacts, review, lifelines, watch, show, view, contest, leaving, snapshot
+  case period, gossip, contacts, recheckJoin, lifelines, heartbeatTimeout, sendHeartbeat, view,
+    idConflict, leaving, snapshot
   case expiry
 }
 
 /// The timeout of one operation. It may fire after the operation has ended or was postponed, so its handler must check
 /// the operation's state.
-enum Wake: Hashable, Sendable {
+enum Timeout: Hashable, Sendable {
   case probe(UInt32)
   case relay(UInt32)
   case suspicion(MemberID)
@@ -20,7 +21,7 @@ struct Timers: Sendable {
     let at: Instant
     /// Breaks ties: entries with equal deadlines fire in insertion order.
     let order: UInt64
-    let wake: Wake
+    let timeout: Timeout
 
     func precedes(_ other: Entry) -> Bool {
       at != other.at ? at < other.at : order < other.order
@@ -32,7 +33,7 @@ struct Timers: Sendable {
   private var nextOrder: UInt64 = 0
   /// The current deadline of each timeout. A heap entry with a different deadline was superseded and is ignored. The
   /// minimum of the heap is never superseded.
-  private var due: [Wake: Instant] = [:]
+  private var due: [Timeout: Instant] = [:]
 
   subscript(alarm: Alarm) -> Instant? {
     get { alarms[alarm.rawValue] }
@@ -45,10 +46,10 @@ struct Timers: Sendable {
   }
 
   /// Schedules a timeout unless it is already due at or before `time`. A handler that runs early schedules it again.
-  mutating func add(_ wake: Wake, at time: Instant) {
-    if let known = due[wake], known <= time { return }
-    due[wake] = time
-    heap.append(Entry(at: time, order: nextOrder, wake: wake))
+  mutating func add(_ timeout: Timeout, at time: Instant) {
+    if let known = due[timeout], known <= time { return }
+    due[timeout] = time
+    heap.append(Entry(at: time, order: nextOrder, timeout: timeout))
     nextOrder += 1
     var child = heap.count - 1
     while child > 0 {
@@ -80,29 +81,29 @@ struct Timers: Sendable {
     return Alarm(rawValue: first.alarm)
   }
 
-  mutating func takeWake(at now: Instant) -> Wake? {
+  mutating func takeTimeout(at now: Instant) -> Timeout? {
     guard let first = heap.first, first.at <= now else { return nil }
     dropFirst()
-    return first.wake
+    return first.timeout
   }
 
   /// The earliest timeout. The caller drops it if its operation has ended, to avoid a needless wake-up.
-  var first: Wake? { heap.first?.wake }
+  var first: Timeout? { heap.first?.timeout }
   mutating func dropFirst() {
-    due[heap[0].wake] = nil
-    repeat { removeFirst() } while heap.first.map { due[$0.wake] != $0.at } ?? false
+    due[heap[0].timeout] = nil
+    repeat { removeFirst() } while heap.first.map { due[$0.timeout] != $0.at } ?? false
   }
 
   var count: Int { heap.count }
 
   /// Removes superseded entries and those for which `isStale` returns true.
   mutating func keep(_ isLive: [Bool]) {
-    let kept = zip(heap, isLive).filter { $1 && due[$0.wake] == $0.at }.map(\.0)
+    let kept = zip(heap, isLive).filter { $1 && due[$0.timeout] == $0.at }.map(\.0)
     heap = kept.sorted { $0.precedes($1) }
-    due = Dictionary(kept.map { ($0.wake, $0.at) }) { first, _ in first }
+    due = Dictionary(kept.map { ($0.timeout, $0.at) }) { first, _ in first }
   }
 
-  var wakes: [Wake] { heap.map(\.wake) }
+  var wakes: [Timeout] { heap.map(\.timeout) }
 
   private mutating func removeFirst() {
     let last = heap.removeLast()

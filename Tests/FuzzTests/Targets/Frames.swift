@@ -9,11 +9,11 @@ func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
   if mode % 4 != 0 { forgeChecksums(&frame) }
   let buffer = ByteBuffer(bytes: frame)
   frame.withUnsafeBytes { readFrame($0) }
-  if let whole = try? Frame(checking: buffer) {
-    check(whole.byteCount == frame.count, "a whole frame is all the bytes")
-    _ = whole.extras
-    if whole.kind == .records { _ = read(FrameChunk([whole])) }
-    checkCopy(of: whole)
+  if let valid = try? Frame(checking: buffer) {
+    check(valid.byteCount == frame.count, "a whole frame is all the bytes")
+    _ = valid.extras
+    if valid.kind == .records { _ = read(FrameChunk([valid])) }
+    checkCopy(of: valid)
   }
   var chunk = FrameChunk(emptyAt: .zero)
   // In the doubled input, the second frame has the wrong offset or is truncated.
@@ -46,12 +46,12 @@ private func readFrame(_ bytes: UnsafeRawBufferPointer) {
   check((annex != nil) == header.flags.contains(.annex), "flags say whether there is an annex")
   _ = annex.map { Array($0) }
   var values = 0
-  let isWhole = header.forEachRecord(in: bytes, from: header.baseOffset) { record in
+  let isComplete = header.forEachRecord(in: bytes, from: header.baseOffset) { record in
     values += record.value.count + 1
     record.forEachHeader { name, value in _ = (Array(name), Array(value)) }
     return true
   }
-  check(isWhole && values == header.valuesBytes, "records fill the values")
+  check(isComplete && values == header.valuesBytes, "records fill the values")
 }
 
 private func read(_ chunk: FrameChunk) -> UInt64 {
@@ -68,11 +68,11 @@ private func read(_ chunk: FrameChunk) -> UInt64 {
 /// See docs/formats.md.
 private func forgeChecksums(_ frame: inout [UInt8]) {
   guard frame.count >= 72 else { return }
-  func number(_ place: Int, _ count: Int) -> Int {
-    (0..<count).reduce(0) { $0 | Int(frame[place + $1]) << (8 * $1) }
+  func number(_ offset: Int, _ count: Int) -> Int {
+    (0..<count).reduce(0) { $0 | Int(frame[offset + $1]) << (8 * $1) }
   }
-  func put(_ value: UInt32, _ place: Int) {
-    for index in 0..<4 { frame[place + index] = UInt8(truncatingIfNeeded: value >> (8 * index)) }
+  func put(_ value: UInt32, _ offset: Int) {
+    for index in 0..<4 { frame[offset + index] = UInt8(truncatingIfNeeded: value >> (8 * index)) }
   }
   func checksum(_ range: Range<Int>) -> UInt32 {
     frame.withUnsafeBytes { CRC32C.checksum(UnsafeRawBufferPointer(rebasing: $0[range])) }

@@ -7,9 +7,9 @@ import NIOCore
 func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   guard let first = bytes.first else { return }
   let input = Array(bytes.dropFirst())
-  let pieces = cut(input, seed: first)
+  let chunks = splitIntoChunks(input, seed: first)
   let whole = parse([input])
-  check(parse(pieces) == whole, "what is parsed depends on how the bytes are cut")
+  check(parse(chunks) == whole, "what is parsed depends on how the bytes are cut")
   check(parse(input.map { [$0] }) == whole, "what is parsed depends on how single bytes are cut")
   let known = KnownHeads<HTTP1Head>()
   for _ in 0..<3 { check(parse([input], known) == whole, "a head that is known is read otherwise") }
@@ -17,12 +17,12 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   // these inputs.
   if input.starts(with: http2Preface) { return }
 
-  let together = Conversation(limits: smallLimits)
-  let apart = Conversation(limits: smallLimits)
+  let together = FuzzConnection(limits: smallLimits)
+  let apart = FuzzConnection(limits: smallLimits)
   // The two connections may have been created in different seconds.
   if together.date != apart.date { return }
   let answer = together.run([input])
-  check(apart.run(pieces) == answer, "what is answered depends on how the bytes are cut")
+  check(apart.run(chunks) == answer, "what is answered depends on how the bytes are cut")
   check(together.seen == apart.seen, "what is asked depends on how the bytes are cut")
   check(together.seen.count <= whole.requests, "a request was made of nothing")
 }
@@ -38,19 +38,19 @@ let smallLimits = {
 }()
 
 /// Splits the input into chunks of 1 to 64 bytes.
-func cut(_ input: [UInt8], seed: UInt8) -> [[UInt8]] {
+func splitIntoChunks(_ input: [UInt8], seed: UInt8) -> [[UInt8]] {
   var state = UInt32(seed) &* 2_654_435_761 | 1
-  var pieces: [[UInt8]] = []
+  var chunks: [[UInt8]] = []
   var start = 0
   while start < input.count {
     state ^= state << 13
     state ^= state >> 17
     state ^= state << 5
     let end = min(input.count, start + 1 + Int(state >> 8) % (1 << Int(seed % 7)))
-    pieces.append(Array(input[start..<end]))
+    chunks.append(Array(input[start..<end]))
     start = end
   }
-  return pieces
+  return chunks
 }
 
 private struct Parsed: Equatable {
@@ -63,13 +63,13 @@ private struct Parsed: Equatable {
 }
 
 /// Feeds a parser as a session does: unconsumed bytes are passed again with the next chunk.
-private func parse(_ pieces: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -> Parsed {
+private func parse(_ chunks: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -> Parsed {
   var parser = HTTP1Parser(limits: smallLimits, isTLS: false)
   var parsed = Parsed()
   var held: [UInt8] = []
   var bodyBytes = 0
-  feeding: for piece in pieces {
-    held += piece
+  feeding: for chunk in chunks {
+    held += chunk
     var position = 0
     var steps = 0
     while true {

@@ -10,6 +10,6 @@ func fuzzHTTP2(_ bytes: UnsafeRawBufferPointer) {
   // RFC 9113 §3.4 requires a SETTINGS frame next. Half of the inputs omit it.
   let settings: [UInt8] = first < 128 ? [0, 0, 0, 4, 0, 0, 0, 0, 0] : []
   let input = http2Preface + settings + Array(bytes.dropFirst())
-  let conversation = Conversation(limits: smallLimits)
-  _ = conversation.run(first & 1 == 0 ? [input] : cut(input, seed: first))
+  let connection = FuzzConnection(limits: smallLimits)
+  _ = connection.run(first & 1 == 0 ? [input] : splitIntoChunks(input, seed: first))
 }

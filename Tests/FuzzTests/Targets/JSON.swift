@@ -3,7 +3,7 @@ import NIOCore
 import Wire
 
 func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
-  let reference = JanssonVerdict(on: bytes)
+  let reference = JanssonResult(on: bytes)
   let extent: JSONExtent
   do {
     extent = try JSONScanner.extent(bytes)
@@ -15,7 +15,7 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
     walk(bytes)
     return
   }
-  check(reference != .refuses, "jansson refuses this")
+  check(reference != .rejects, "jansson refuses this")
   check(!bytes.contains(0), "a bare NUL is never JSON")
   let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
   let breaks = value.contains { $0 == 0x0a || $0 == 0x0d }
@@ -84,7 +84,7 @@ func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
   let limits = NDJSONLimits(recordsMax: 50, recordBytesMax: 200)
   // The model scans each line as a single value. `fuzzJSON` checks that scanner against jansson.
   var expected: [[UInt8]] = []
-  var fault: Int?
+  var invalidLine: Int?
   var number = 0
   for line in bytes.split(separator: 0x0a, omittingEmptySubsequences: false) {
     number += 1
@@ -93,14 +93,14 @@ func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
     guard let range = try? JSONScanner.value(line), range.count <= limits.recordBytesMax,
       expected.count < limits.recordsMax
     else {
-      fault = number
+      invalidLine = number
       break
     }
     expected.append(Array(line[range]))
   }
   do {
     let lines = try JSONScanner.lines(bytes, limits: limits)
-    check(fault == nil, "line \(fault ?? 0) is wrong")
+    check(invalidLine == nil, "line \(invalidLine ?? 0) is wrong")
     var values: [[UInt8]] = []
     lines.forEachRange { values.append(Array(bytes[$0])) }
     check(values == expected, "the values are those of the lines")
@@ -112,8 +112,8 @@ func fuzzNDJSON(_ bytes: UnsafeRawBufferPointer) {
     if !values.isEmpty { throughFrame(bytes, lines, values) }
   } catch {
     switch error {
-    case .line(let line, _), .recordTooLarge(let line, _, _): check(line == fault, "\(error)")
-    case .tooManyRecords: check(fault != nil, "\(error)")
+    case .line(let line, _), .recordTooLarge(let line, _, _): check(line == invalidLine, "\(error)")
+    case .tooManyRecords: check(invalidLine != nil, "\(error)")
     }
   }
 }

@@ -45,7 +45,7 @@ struct Trial {
   var subject: Swim
   var peer: Swim
   /// A sender that has the key.
-  var insider: Envelope
+  var keyHolder: Envelope
   var lastStream: UInt64 = 1
   var streams: [(id: StreamID, envelope: StreamEnvelope)] = []
   /// Packets in flight, and a history of recent packets.
@@ -53,12 +53,12 @@ struct Trial {
   var toPeer: [ByteBuffer] = []
   var seen: [ByteBuffer] = []
   /// The sequence numbers of the node's recent pings.
-  var asked: [UInt32] = [0]
-  var witness = Witness()
+  var recentSequences: [UInt32] = [0]
+  var checker = NodeChecker()
 
   static let own = endpoint("127.0.0.1:7001")
   static let other = endpoint("127.0.0.1:7002")
-  static let places = [
+  static let addresses = [
     own, other, endpoint("127.0.0.1:7003"), endpoint("[::1]:7004"), endpoint("10.0.0.5:1"),
   ]
   static let rings = makeRings()
@@ -70,13 +70,13 @@ struct Trial {
     var (actions, others): ([Action], [Action]) = ([], [])
     subject = Swim(
       SwimConfiguration(), id: name("n1"), profile: Profile(endpoint: Self.own), generation: 1000,
-      keyring: ring, label: "fuzz", peers: [Self.other, Self.places[2]], seed: UInt64(first),
+      keyring: ring, label: "fuzz", peers: [Self.other, Self.addresses[2]], seed: UInt64(first),
       session: 1, at: now, into: &actions)
     peer = Swim(
       SwimConfiguration(), id: name("n2"), profile: Profile(endpoint: Self.other), generation: 2000,
       keyring: ring, label: "fuzz", peers: [], seed: UInt64(first) + 1000, session: 2, at: now,
       into: &others)
-    insider = Envelope(
+    keyHolder = Envelope(
       keyring: isSealed ? Self.rings[1] : nil, label: "fuzz", session: 3)
     take(actions)
     takeFromPeer(others)
@@ -87,12 +87,13 @@ struct Trial {
     switch script.byte() % 14 {
     case 0: pass(.milliseconds(script.byte()))
     case 1: pass(.milliseconds(script.byte() * script.byte()))
-    case 2: leap(.milliseconds(script.byte() * script.byte() * 16))
-    case 3: receive(ByteBuffer(bytes: script.take(script.byte())), isGenuine: !isSealed)
+    case 2: jump(.milliseconds(script.byte() * script.byte() * 16))
+    case 3: receive(ByteBuffer(bytes: script.take(script.byte())), isAuthentic: !isSealed)
     case 4: receiveChanged()
-    case 5: if !seen.isEmpty { receive(script.element(of: seen), isGenuine: true) }
-    case 6: receive(insider.seal(ByteBuffer(bytes: script.take(script.byte()))), isGenuine: true)
-    case 7, 8: receive(insider.seal(body(ofDatagram: true)), isGenuine: true)
+    case 5: if !seen.isEmpty { receive(script.element(of: seen), isAuthentic: true) }
+    case 6:
+      receive(keyHolder.seal(ByteBuffer(bytes: script.take(script.byte()))), isAuthentic: true)
+    case 7, 8: receive(keyHolder.seal(body(ofDatagram: true)), isAuthentic: true)
     case 9: deliver()
     case 10: acceptOrEnd()
     case 11: frame()
@@ -111,11 +112,11 @@ struct Trial {
       now = max(now, next)
       settle()
     }
-    leap(max(.zero, end - now))
+    jump(max(.zero, end - now))
   }
 
   /// Advances time at once, as in a stall.
-  mutating func leap(_ duration: Duration) {
+  mutating func jump(_ duration: Duration) {
     now += duration
     settle()
     var actions: [Action] = []
@@ -125,34 +126,34 @@ struct Trial {
 
   /// Runs all due timers, so that the effects of the next input can be checked in isolation.
   mutating func settle() {
-    var turns = 0
+    var steps = 0
     repeat {
-      turn { $0.advance(to: $1, into: &$2) }
-      turns += 1
-      check(turns < 1000, "there is always something due")
+      apply { $0.advance(to: $1, into: &$2) }
+      steps += 1
+      check(steps < 1000, "there is always something due")
     } while subject.nextDeadline.map { $0 <= now } ?? false
   }
 
   @discardableResult
-  mutating func turn(_ input: (inout Swim, Instant, inout [Action]) -> Void) -> Int {
+  mutating func apply(_ input: (inout Swim, Instant, inout [Action]) -> Void) -> Int {
     var actions: [Action] = []
     let wasStopped = subject.isStopped
     input(&subject, now, &actions)
     check(!wasStopped || actions.isEmpty, "a node that stopped goes on")
     take(actions)
-    witness.look(at: subject)
+    checker.inspect(subject)
     return actions.count
   }
 
   // MARK: - Datagrams
 
-  mutating func receive(_ packet: ByteBuffer, isGenuine: Bool) {
-    let source = script.element(of: Self.places)
-    let before = Standing(subject)
-    let actions = turn { $0.receive(packet.readableBytesView, from: source, at: $1, into: &$2) }
-    if !isGenuine {
+  mutating func receive(_ packet: ByteBuffer, isAuthentic: Bool) {
+    let source = script.element(of: Self.addresses)
+    let before = ObservableState(subject)
+    let actions = apply { $0.receive(packet.readableBytesView, from: source, at: $1, into: &$2) }
+    if !isAuthentic {
       check(actions == 0, "something is done for bytes that nobody sealed")
-      check(Standing(subject) == before, "bytes that nobody sealed change something")
+      check(ObservableState(subject) == before, "bytes that nobody sealed change something")
     }
   }
 
@@ -160,17 +161,17 @@ struct Trial {
     guard !seen.isEmpty else { return }
     let original = script.element(of: seen)
     var packet = original
-    let place = script.byte() << 8 | script.byte()
+    let offset = script.byte() << 8 | script.byte()
     let change = UInt8(script.byte())
     switch script.byte() % 3 {
     case 0:
-      let index = place % packet.readableBytes
+      let index = offset % packet.readableBytes
       let byte: UInt8 = packet.getInteger(at: index) ?? 0
       packet.setInteger(byte ^ max(1, change), at: index)
-    case 1: packet = packet.getSlice(at: 0, length: place % packet.readableBytes) ?? ByteBuffer()
+    case 1: packet = packet.getSlice(at: 0, length: offset % packet.readableBytes) ?? ByteBuffer()
     default: packet.writeInteger(change)
     }
-    receive(packet, isGenuine: !isSealed)
+    receive(packet, isAuthentic: !isSealed)
   }
 
   mutating func deliver() {
@@ -183,7 +184,7 @@ struct Trial {
     }
     guard !toSubject.isEmpty else { return }
     let packet = isLast ? toSubject.removeLast() : toSubject.removeFirst()
-    turn { $0.receive(packet.readableBytesView, from: Self.other, at: $1, into: &$2) }
+    apply { $0.receive(packet.readableBytesView, from: Self.other, at: $1, into: &$2) }
   }
 
   mutating func note(_ packet: ByteBuffer) {
@@ -199,18 +200,18 @@ struct Trial {
       lastStream += 2
       let id = StreamID(lastStream)
       streams.append((id, StreamEnvelope(number: lastStream + 1, isOpener: true)))
-      let source = script.element(of: Self.places)
-      turn { $0.stream(.accepted(from: source), id, at: $1, into: &$2) }
+      let source = script.element(of: Self.addresses)
+      apply { $0.stream(.accepted(from: source), id, at: $1, into: &$2) }
       return
     }
     let id = streams[script.byte() % streams.count].id
     let ends = [StreamEnd.refused, .reset, .ended, .timedOut, .unreachable]
     let end = script.element(of: ends)
     if choice % 4 == 1, id.isOwn {
-      turn { $0.stream(.connected, id, at: $1, into: &$2) }
+      apply { $0.stream(.connected, id, at: $1, into: &$2) }
     } else {
       streams.removeAll { $0.id == id }
-      turn { $0.stream(.closed(end), id, at: $1, into: &$2) }
+      apply { $0.stream(.closed(end), id, at: $1, into: &$2) }
     }
   }
 
@@ -222,7 +223,7 @@ struct Trial {
     if choice == 0 {
       let bytes = ByteBuffer(bytes: script.take(script.byte()))
       let before = (subject.viewHash, subject.claim)
-      turn { $0.stream(.frame(bytes.readableBytesView), id, at: $1, into: &$2) }
+      apply { $0.stream(.frame(bytes.readableBytesView), id, at: $1, into: &$2) }
       check(!isSealed || before == (subject.viewHash, subject.claim), "a frame that nobody sealed")
       return
     }
@@ -230,19 +231,19 @@ struct Trial {
     guard !isSealed || streams[index].envelope.isOpener || streams[index].envelope.received > 0
     else { return }
     let body = choice == 1 ? ByteBuffer(bytes: script.take(script.byte())) : body(ofDatagram: false)
-    let frame = insider.seal(body, on: &streams[index].envelope)
-    turn { $0.stream(.frame(frame.readableBytesView), id, at: $1, into: &$2) }
+    let frame = keyHolder.seal(body, on: &streams[index].envelope)
+    apply { $0.stream(.frame(frame.readableBytesView), id, at: $1, into: &$2) }
   }
 
   // MARK: - Hints and commands
 
   mutating func hint() {
     let member = name("n\(script.byte() % 6)")
-    let place = script.element(of: Self.places)
+    let address = script.element(of: Self.addresses)
     if script.byte() % 2 == 0 {
-      turn { $0.hint(.connectionFailed, about: member, at: $1, into: &$2) }
+      apply { $0.hint(.connectionFailed, about: member, at: $1, into: &$2) }
     } else {
-      turn { $0.refused(by: place, at: $1, into: &$2) }
+      apply { $0.refused(by: address, at: $1, into: &$2) }
     }
   }
 
@@ -251,12 +252,13 @@ struct Trial {
     switch script.byte() % 8 {
     case 0: command = .leave
     case 1, 2: command = .setKeyring(Self.rings[script.byte() % Self.rings.count])
-    case 3, 4: command = .join([script.element(of: Self.places), script.element(of: Self.places)])
+    case 3, 4:
+      command = .join([script.element(of: Self.addresses), script.element(of: Self.addresses)])
     default:
       let pairs = [(name: "load", value: String(script.byte()))]
       command = .setMetadata((try? Metadata(pairs: pairs)) ?? Metadata())
     }
-    turn { $0.perform(command, at: $1, into: &$2) }
+    apply { $0.perform(command, at: $1, into: &$2) }
   }
 
   // MARK: - Actions
@@ -265,21 +267,21 @@ struct Trial {
     check(actions.count <= 8192, "too much at once")
     for (index, action) in actions.enumerated() {
       switch action {
-      case .send(let packet, let place), .sendAsking(let packet, let place):
+      case .send(let packet, let address), .sendAsking(let packet, let address):
         check(packet.readableBytes <= Codec.datagramBytesMax, "a datagram is too large")
-        check(place.isUnicast, "a datagram goes to all of a network")
+        check(address.isUnicast, "a datagram goes to all of a network")
         note(packet)
-        overhear(packet)
-        if place == Self.other, toPeer.count < 64 { toPeer.append(packet) }
-      case .openStream(let id, let place):
-        check(id.isOwn && place.isUnicast, "a stream is not its own")
+        inspect(packet)
+        if address == Self.other, toPeer.count < 64 { toPeer.append(packet) }
+      case .openStream(let id, let address):
+        check(id.isOwn && address.isUnicast, "a stream is not its own")
         lastStream += 2
         streams.append((id, StreamEnvelope(number: lastStream, isOpener: false)))
       case .write(let id, let frame): take(frame, of: id)
       case .closeStream(let id): streams.removeAll { $0.id == id }
-      case .emit(let event): witness.hear(event)
+      case .emit(let event): checker.record(event)
       case .persist(let snapshot):
-        check(snapshot.generation >= witness.generation, "a generation is forgotten")
+        check(snapshot.generation >= checker.generation, "a generation is forgotten")
         check(snapshot.peers.count <= Snapshot.peersMax, "too many peers are remembered")
       case .stop: check(index == actions.count - 1, "something comes after the end")
       }
@@ -287,22 +289,22 @@ struct Trial {
   }
 
   /// Checks that each datagram has a fresh counter and can be decoded.
-  mutating func overhear(_ packet: ByteBuffer) {
-    let body = try? insider.open(packet.readableBytesView)
+  mutating func inspect(_ packet: ByteBuffer) {
+    let body = try? keyHolder.open(packet.readableBytesView)
     check(body != nil, "a datagram that cannot be opened")
     switch body.flatMap({ try? Codec.decode($0) })?.message {
-    case .ping(let ping): asked.append(ping.sequence)
-    case .pingRequest(let request): asked.append(request.sequence)
+    case .ping(let ping): recentSequences.append(ping.sequence)
+    case .pingRequest(let request): recentSequences.append(request.sequence)
     case nil: check(false, "a datagram that cannot be read")
     default: break
     }
-    if asked.count > 8 { asked.removeFirst() }
+    if recentSequences.count > 8 { recentSequences.removeFirst() }
   }
 
   mutating func take(_ frame: ByteBuffer, of id: StreamID) {
     check(frame.readableBytes <= Codec.frameBytesMax, "a frame is too large")
     guard let index = streams.firstIndex(where: { $0.id == id }) else { return }
-    let body = try? insider.open(frame.readableBytesView, on: &streams[index].envelope)
+    let body = try? keyHolder.open(frame.readableBytesView, on: &streams[index].envelope)
     check(body != nil, "a frame that cannot be opened")
     check(body.flatMap { try? Codec.decode($0) } != nil, "a frame that cannot be read")
   }
@@ -310,9 +312,9 @@ struct Trial {
   mutating func takeFromPeer(_ actions: [Action]) {
     for action in actions {
       switch action {
-      case .send(let packet, let place), .sendAsking(let packet, let place):
+      case .send(let packet, let address), .sendAsking(let packet, let address):
         note(packet)
-        if place == Self.own, toSubject.count < 64 { toSubject.append(packet) }
+        if address == Self.own, toSubject.count < 64 { toSubject.append(packet) }
       case .openStream(let id, _):
         var more: [Action] = []
         peer.stream(.closed(.timedOut), id, at: now, into: &more)

@@ -21,6 +21,6 @@ struct FuzzTarget: Sendable {
   ]
 }
 
-func check(_ holds: @autoclosure () -> Bool, _ promise: String) {
-  if !holds() { fatalError(promise) }
+func check(_ holds: @autoclosure () -> Bool, _ message: String) {
+  if !holds() { fatalError(message) }
 }

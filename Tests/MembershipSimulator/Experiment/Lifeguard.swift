@@ -75,7 +75,7 @@ struct Stress: Hashable, Sendable {
 }
 
 /// The measurements of one or more runs.
-struct Finding: Sendable {
+struct Measurement: Sendable {
   /// Suspicions and deaths of healthy members that healthy members reported.
   var suspicions = 0
   var falseAmongHealthy = 0
@@ -83,14 +83,14 @@ struct Finding: Sendable {
   var falseOfHealthy = 0
   var falseOfAnyone = 0
   /// The time until the first and the last healthy member detected a power loss or a killed process.
-  var silencedFirst = Spans()
-  var silencedAll = Spans()
-  var killedFirst = Spans()
-  var killedAll = Spans()
+  var silencedFirst = Latencies()
+  var silencedAll = Latencies()
+  var killedFirst = Latencies()
+  var killedAll = Latencies()
   var bytes = 0
   var memberSeconds = 0
 
-  static func += (sum: inout Finding, other: Finding) {
+  static func += (sum: inout Measurement, other: Measurement) {
     sum.suspicions += other.suspicions
     sum.falseAmongHealthy += other.falseAmongHealthy
     sum.falseOfHealthy += other.falseOfHealthy
@@ -119,7 +119,7 @@ public struct Lifeguard {
   public init() {}
 
   /// - Parameter progress: Called with a summary line after each arm.
-  public func run(_ said: (String) -> Void) -> LifeguardResult {
+  public func run(_ progress: (String) -> Void) -> LifeguardResult {
     var result = LifeguardResult(self)
     for arm in Arm.allCases {
       for members in stressed {
@@ -128,20 +128,20 @@ public struct Lifeguard {
           for seed in 1...seeds { result.add(run(arm, stress, seed: UInt64(seed)), arm, stress) }
         }
       }
-      said(result.line(arm))
+      progress(result.line(arm))
     }
     return result
   }
 
-  private func run(_ arm: Arm, _ stress: Stress, seed: UInt64) -> Finding {
+  private func run(_ arm: Arm, _ stress: Stress, seed: UInt64) -> Measurement {
     var settings = Settings(
-      members: members, seatsMax: members, isCalm: false, isSealed: false, span: 0, faultEvery: 0,
+      members: members, nodesMax: members, isCalm: false, isSealed: false, span: 0, faultEvery: 0,
       startSpan: 0, isWarm: true, watched: 0, healingMax: 0)
     settings.hasFaults = false
     settings.readsFirst = arm.readsFirst
     settings.swim.mechanisms = arm.mechanisms
     let simulation = MemberSimulation(seed: seed, settings, trace: Trace())
-    simulation.story.begin()
+    simulation.injector.begin()
     let cluster = simulation.cluster
     var random = Random(seed: seed ^ 0x7374_7265_7373)
     simulation.advance(by: 10 * Settings.second)
@@ -149,21 +149,21 @@ public struct Lifeguard {
     processes.shuffle(using: &random)
     for process in processes.prefix(stress.members) {
       process.isStressed = true
-      beset(process, stress, in: simulation, &random)
+      schedulePauses(process, stress, in: simulation, &random)
     }
     let healthy = Array(processes.dropFirst(stress.members))
     let span = Int64(seconds) * Settings.second
     // One machine loses power after a third of the run, and another's process is killed after two thirds.
     for (victim, isSilent) in zip(healthy.prefix(2), [true, false]) {
       simulation.advance(by: span / 3)
-      simulation.story.end(victim, isPowerLoss: isSilent, among: healthy)
+      simulation.injector.end(victim, isPowerLoss: isSilent, among: healthy)
     }
     simulation.advance(by: span - 2 * (span / 3))
-    return finding(of: simulation.outcome().counts)
+    return measurement(of: simulation.outcome().counts)
   }
 
   /// Schedules all pauses of a process.
-  private func beset(
+  private func schedulePauses(
     _ process: Process, _ stress: Stress, in simulation: MemberSimulation, _ random: inout Random
   ) {
     let length = Int64(stress.milliseconds) * 1_000_000
@@ -175,18 +175,18 @@ public struct Lifeguard {
     }
   }
 
-  private func finding(of counts: Counts) -> Finding {
-    var finding = Finding()
-    finding.suspicions = counts.suspicionsAmongHealthy
-    finding.falseAmongHealthy = counts.falseDeathsAmongHealthy
-    finding.falseOfHealthy = counts.falseDeathsOfHealthy
-    finding.falseOfAnyone = counts.falseDeaths
-    finding.silencedFirst = counts.firsts[News.Kind.silenced.rawValue]
-    finding.silencedAll = counts.spans[News.Kind.silenced.rawValue]
-    finding.killedFirst = counts.firsts[News.Kind.killed.rawValue]
-    finding.killedAll = counts.spans[News.Kind.killed.rawValue]
-    finding.bytes = counts.bytes
-    finding.memberSeconds = members * (seconds + 10)
-    return finding
+  private func measurement(of counts: Counts) -> Measurement {
+    var measurement = Measurement()
+    measurement.suspicions = counts.suspicionsAmongHealthy
+    measurement.falseAmongHealthy = counts.falseDeathsAmongHealthy
+    measurement.falseOfHealthy = counts.falseDeathsOfHealthy
+    measurement.falseOfAnyone = counts.falseDeaths
+    measurement.silencedFirst = counts.firsts[Propagation.Kind.silenced.rawValue]
+    measurement.silencedAll = counts.spans[Propagation.Kind.silenced.rawValue]
+    measurement.killedFirst = counts.firsts[Propagation.Kind.killed.rawValue]
+    measurement.killedAll = counts.spans[Propagation.Kind.killed.rawValue]
+    measurement.bytes = counts.bytes
+    measurement.memberSeconds = members * (seconds + 10)
+    return measurement
   }
 }

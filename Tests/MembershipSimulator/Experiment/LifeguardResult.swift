@@ -6,7 +6,7 @@ public struct LifeguardResult: Sendable {
   private let seeds: Int
   private let stressed: [Int]
   private let lengths: [Int]
-  private var findings: [Arm: [Stress: Finding]] = [:]
+  private var measurements: [Arm: [Stress: Measurement]] = [:]
 
   init(_ experiment: Lifeguard) {
     members = experiment.members
@@ -16,17 +16,17 @@ public struct LifeguardResult: Sendable {
     lengths = experiment.lengths
   }
 
-  mutating func add(_ finding: Finding, _ arm: Arm, _ stress: Stress) {
-    findings[arm, default: [:]][stress, default: Finding()] += finding
+  mutating func add(_ measurement: Measurement, _ arm: Arm, _ stress: Stress) {
+    measurements[arm, default: [:]][stress, default: Measurement()] += measurement
   }
 
-  private func finding(_ arm: Arm, _ members: Int, _ length: Int) -> Finding {
-    findings[arm]?[Stress(members: members, milliseconds: length)] ?? Finding()
+  private func measurement(_ arm: Arm, _ members: Int, _ length: Int) -> Measurement {
+    measurements[arm]?[Stress(members: members, milliseconds: length)] ?? Measurement()
   }
 
-  private func sum(_ arm: Arm) -> Finding {
-    var sum = Finding()
-    for members in stressed { for length in lengths { sum += finding(arm, members, length) } }
+  private func sum(_ arm: Arm) -> Measurement {
+    var sum = Measurement()
+    for members in stressed { for length in lengths { sum += measurement(arm, members, length) } }
     return sum
   }
 
@@ -61,9 +61,9 @@ public struct LifeguardResult: Sendable {
     for count in stressed {
       for arm in [Arm.noneTimersFirst, .lifeguardTimersFirst, .none, .lifeguard, .all] {
         let cells = lengths.map { length in
-          let finding = finding(arm, count, length)
-          return "\(finding.suspicions) / \(finding.falseOfHealthy) / "
-            + "\(finding.falseOfAnyone - finding.falseOfHealthy)"
+          let measurement = measurement(arm, count, length)
+          return "\(measurement.suspicions) / \(measurement.falseOfHealthy) / "
+            + "\(measurement.falseOfAnyone - measurement.falseOfHealthy)"
         }
         lines.append("| \(count) | \(arm.label) | " + cells.joined(separator: " | ") + " |")
       }
@@ -71,7 +71,7 @@ public struct LifeguardResult: Sendable {
     return lines.joined(separator: "\n") + "\n"
   }
 
-  private static func times(_ first: Spans, _ all: Spans) -> String {
+  private static func times(_ first: Latencies, _ all: Latencies) -> String {
     guard first.count > 0 else { return "never" }
     guard all.count > 0 else { return "\(seconds(first.quantile(0.5))), not by all" }
     return "\(seconds(first.quantile(0.5))), \(seconds(all.quantile(0.5))) "
@@ -109,7 +109,7 @@ public struct LifeguardResult: Sendable {
         Plot.Series(
           colour: colour,
           values: lengths.map { length in
-            Double(stressed.reduce(0) { $0 + finding(arm, $1, length).suspicions })
+            Double(stressed.reduce(0) { $0 + measurement(arm, $1, length).suspicions })
           })
       })
     plot.draw(
@@ -118,8 +118,8 @@ public struct LifeguardResult: Sendable {
         Plot.Series(
           colour: colour,
           values: lengths.map { length in
-            var spans = Spans()
-            for count in stressed { spans += finding(arm, count, length).silencedAll }
+            var spans = Latencies()
+            for count in stressed { spans += measurement(arm, count, length).silencedAll }
             return spans.count == 0 ? nil : Double(spans.quantile(0.5)) / 1e9
           })
       })

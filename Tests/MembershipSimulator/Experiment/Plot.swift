@@ -52,7 +52,7 @@ struct Plot {
       text("\(Int(mark))", x: x - 6, y: at + 4, anchor: "end")
     }
     for (index, tick) in panel.ticks.enumerated() {
-      text(tick, x: place(index, panel), y: bottom + 16, anchor: "middle")
+      text(tick, x: xPosition(index, panel), y: bottom + 16, anchor: "middle")
     }
     for line in series { draw(line, most, panel) }
   }
@@ -61,7 +61,7 @@ struct Plot {
     var path = ""
     for (index, value) in series.values.enumerated() {
       guard let value else { continue }
-      let (x, y) = (place(index, panel), height(value, most, panel))
+      let (x, y) = (xPosition(index, panel), height(value, most, panel))
       path += (path.isEmpty ? "M" : "L") + "\(x) \(y)"
       parts.append("<circle cx=\"\(x)\" cy=\"\(y)\" r=\"3\" fill=\"\(series.colour)\"/>")
     }
@@ -77,7 +77,7 @@ struct Plot {
     return (0...Int(most / step)).map { Double($0) * step }
   }
 
-  private func place(_ index: Int, _ panel: Panel) -> Int {
+  private func xPosition(_ index: Int, _ panel: Panel) -> Int {
     panel.x + panel.width * (2 * index + 1) / (2 * panel.ticks.count)
   }
 

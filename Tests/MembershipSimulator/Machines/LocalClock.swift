@@ -8,23 +8,23 @@ struct LocalClock {
   /// The drift in parts per million.
   private let drift: Int64
   /// The wall clock's offset in milliseconds.
-  var wallAhead: Int64
+  var wallSkew: Int64
 
-  static let exact = LocalClock(start: 0, drift: 0, wallAhead: 0)
+  static let exact = LocalClock(start: 0, drift: 0, wallSkew: 0)
   /// The true wall-clock time at the start of a simulation, in 2026.
   private static let wallStart: Int64 = 1_790_000_000_000
 
-  private init(start: Int64, drift: Int64, wallAhead: Int64) {
+  private init(start: Int64, drift: Int64, wallSkew: Int64) {
     self.start = start
     self.drift = drift
-    self.wallAhead = wallAhead
+    self.wallSkew = wallSkew
   }
 
   /// Draws a drift of up to 200 ppm, twice that of a cheap crystal, and a wall-clock skew of up to an hour.
   static func draw(_ random: inout Random) -> LocalClock {
     LocalClock(
       start: Int64(random.below(1 << 50)), drift: Int64(random.below(401)) - 200,
-      wallAhead: random.oneIn(2) ? 0 : Int64(random.below(7_200_000)) - 3_600_000)
+      wallSkew: random.oneIn(2) ? 0 : Int64(random.below(7_200_000)) - 3_600_000)
   }
 
   func instant(at now: Int64) -> Instant {
@@ -43,6 +43,6 @@ struct LocalClock {
   }
 
   func wallMilliseconds(at now: Int64) -> UInt64 {
-    UInt64(Self.wallStart + now / 1_000_000 + wallAhead)
+    UInt64(Self.wallStart + now / 1_000_000 + wallSkew)
   }
 }

@@ -43,9 +43,9 @@ final class Process {
   let host: Int
   let endpoint: Endpoint
   let clock: LocalClock
-  let bornAt: Int64
+  let startedAt: Int64
   var swim: Swim
-  var saboteur: Saboteur?
+  var bugInjector: BugInjector?
 
   var isRunning = true
   /// Whether the process was ever paused or slow, which makes suspicions of it legitimate.
@@ -78,7 +78,7 @@ final class Process {
   var traffic = Traffic()
 
   init(
-    number: Int, member: Int, host: Int, endpoint: Endpoint, clock: LocalClock, bornAt: Int64,
+    number: Int, member: Int, host: Int, endpoint: Endpoint, clock: LocalClock, startedAt: Int64,
     swim: Swim
   ) {
     self.number = number
@@ -86,7 +86,7 @@ final class Process {
     self.host = host
     self.endpoint = endpoint
     self.clock = clock
-    self.bornAt = bornAt
+    self.startedAt = startedAt
     self.swim = swim
   }
 

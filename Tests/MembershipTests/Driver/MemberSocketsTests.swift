@@ -25,7 +25,7 @@ private final class LoopbackMember: Sendable {
     group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     let loop = group.next()
     self.loop = loop
-    let (events, tell) = AsyncStream.makeStream(of: Event.self)
+    let (events, continuation) = AsyncStream.makeStream(of: Event.self)
     let (stops, stopped) = AsyncStream.makeStream(of: StopReason.self)
     let (snapshots, persist) = AsyncStream.makeStream(of: Snapshot.self)
     (self.events, self.stops, self.snapshots) = (events, stops, snapshots)
@@ -39,7 +39,7 @@ private final class LoopbackMember: Sendable {
       let driver = MemberDriver(
         made, sockets: try BoundSockets(address), on: loop, logger: Logger(label: id),
         hooks: MemberHooks(
-          event: { tell.yield($0) }, persist: { persist.yield($0) },
+          event: { continuation.yield($0) }, persist: { persist.yield($0) },
           stopped: { stopped.yield($0) }))
       return NIOLoopBound(driver, eventLoop: loop)
     }.get()
@@ -52,7 +52,7 @@ private final class LoopbackMember: Sendable {
   }
 
   /// Consumes events up to and including the first match.
-  func told(_ isSought: (Event) -> Bool) async -> Event? {
+  func nextEvent(_ isSought: (Event) -> Bool) async -> Event? {
     for await event in events where isSought(event) { return event }
     return nil
   }
@@ -97,9 +97,9 @@ extension Event {
   func `two members join over IPv4 and IPv6`(address: String) async throws {
     let first = try await LoopbackMember("n1", at: address)
     let second = try await LoopbackMember("n2", at: address, joining: [first.target])
-    #expect(await first.told { $0.isJoined("n2") } != nil)
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isJoined("n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
@@ -113,18 +113,18 @@ extension Event {
       $0.keyring = keyring
       $0.label = "blue"
     }
-    let stranger = try await LoopbackMember("x", joining: [first.target])
+    let outsider = try await LoopbackMember("x", joining: [first.target])
     let second = try await LoopbackMember("n2", joining: [first.target]) {
       $0.keyring = keyring
       $0.label = "blue"
     }
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     let refused = try await first.read { driver in
       PacketRefusal.allCases.reduce(0) { $0 + driver.core.counters.refused[$1] }
     }
     #expect(refused > 0)
-    for member in [first, stranger, second] { try await member.kill() }
+    for member in [first, outsider, second] { try await member.kill() }
   }
 
   @Test func `a crash is detected within seconds`()
@@ -134,13 +134,13 @@ extension Event {
     let second = try await LoopbackMember("n2", joining: [first.target])
     let third = try await LoopbackMember("n3", joining: [first.target])
     for member in [first, second, third] {
-      #expect(await member.told { $0.isView("n1", "n2", "n3") } != nil)
+      #expect(await member.nextEvent { $0.isView("n1", "n2", "n3") } != nil)
     }
     let began = ContinuousClock.now
     try await third.kill()
     for member in [first, second] {
-      #expect(await member.told { $0.isDeath("n3") } != nil)
-      #expect(await member.told { $0.isView("n1", "n2") } != nil)
+      #expect(await member.nextEvent { $0.isDeath("n3") } != nil)
+      #expect(await member.nextEvent { $0.isView("n1", "n2") } != nil)
     }
     // This normally takes 0.5 s of suspicion and 0.3 s of debouncing. The limit allows for a busy machine.
     #expect(ContinuousClock.now - began < .seconds(60))
@@ -151,13 +151,13 @@ extension Event {
   @Test func `a leaving member announces it and stops`() async throws {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
     second.perform(.leave)
     for await reason in second.stops {
       #expect(reason == .left)
       break
     }
-    #expect(await first.told { $0.isLeave("n2") } != nil)
+    #expect(await first.nextEvent { $0.isLeave("n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
@@ -169,7 +169,7 @@ extension Event {
       JoinTarget(host: "localhost", port: Int(first.endpoint.port))!,
     ]
     let second = try await LoopbackMember("n2", joining: targets)
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
@@ -177,9 +177,9 @@ extension Event {
   @Test func `a metadata change emits an event`() async throws {
     let first = try await LoopbackMember("n1")
     let second = try await LoopbackMember("n2", joining: [first.target])
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     second.perform(.setMetadata(try Metadata(pairs: [(name: "load", value: "3")])))
-    let update = await first.told { if case .updated = $0 { true } else { false } }
+    let update = await first.nextEvent { if case .updated = $0 { true } else { false } }
     guard case .updated(let member) = update else {
       Issue.record("no update: \(String(describing: update))")
       return
@@ -199,8 +199,8 @@ extension Event {
     let second = try await LoopbackMember("n2", joining: [target]) {
       $0.impairment = Impairment(seed: 2, loss: 0.3, delay: .zero ... .milliseconds(20))
     }
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
     try await first.kill()
     try await second.kill()
   }
@@ -208,18 +208,18 @@ extension Event {
   @Test func `a flood of invalid datagrams does not prevent a join`() async throws {
     let first = try await LoopbackMember("n1")
     let target = first.endpoint
-    var rubbish = Random(seed: 3)
+    var random = Random(seed: 3)
     let flood = socket(AF_INET, CInt(SOCK_DGRAM.rawValue), 0)
     defer { close(flood) }
     for _ in 0..<20_000 {
-      let bytes = (0..<rubbish.below(1300)).map { _ in UInt8(truncatingIfNeeded: rubbish.next()) }
+      let bytes = (0..<random.below(1300)).map { _ in UInt8(truncatingIfNeeded: random.next()) }
       target.socketAddress.withSockAddr { address, length in
         _ = sendto(flood, bytes, bytes.count, 0, address, socklen_t(length))
       }
     }
     let second = try await LoopbackMember("n2", joining: [first.target])
-    #expect(await second.told { $0.isView("n1", "n2") } != nil)
-    #expect(await first.told { $0.isView("n1", "n2") } != nil)
+    #expect(await second.nextEvent { $0.isView("n1", "n2") } != nil)
+    #expect(await first.nextEvent { $0.isView("n1", "n2") } != nil)
     let others = try await first.read { $0.core.memberCount }
     #expect(others == 2)
     try await first.kill()

@@ -6,7 +6,7 @@ import Testing
 
 @testable import Membership
 
-private enum Told: Equatable, Sendable {
+private enum PortEvent: Equatable, Sendable {
   case accepted
   case connected
   case frame(String)
@@ -15,7 +15,7 @@ private enum Told: Equatable, Sendable {
 
 /// A `StreamPort` on its own event loop, with its events as an async stream.
 private final class LoopbackPort: Sendable {
-  let told: AsyncStream<(id: StreamID, event: Told)>
+  let told: AsyncStream<(id: StreamID, event: PortEvent)>
   let address: SocketAddress
   private let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
   private let loop: any EventLoop
@@ -24,7 +24,7 @@ private final class LoopbackPort: Sendable {
   init(_ limits: StreamPortLimits = StreamPortLimits()) async throws {
     let loop = group.next()
     self.loop = loop
-    let (told, tell) = AsyncStream.makeStream(of: (id: StreamID, event: Told).self)
+    let (told, continuation) = AsyncStream.makeStream(of: (id: StreamID, event: PortEvent).self)
     self.told = told
     (port, address) = try await loop.submit {
       var sockets = try BoundSockets(try SocketAddress(ipAddress: "127.0.0.1", port: 0))
@@ -33,10 +33,11 @@ private final class LoopbackPort: Sendable {
       let port = StreamPort(taken.listener, address: sockets.address, limits: limits, on: loop) {
         id, event in
         switch event {
-        case .accepted: tell.yield((id, .accepted))
-        case .connected: tell.yield((id, .connected))
-        case .frame(let bytes): tell.yield((id, .frame(String(decoding: bytes, as: UTF8.self))))
-        case .closed(let end): tell.yield((id, .closed(end)))
+        case .accepted: continuation.yield((id, .accepted))
+        case .connected: continuation.yield((id, .connected))
+        case .frame(let bytes):
+          continuation.yield((id, .frame(String(decoding: bytes, as: UTF8.self))))
+        case .closed(let end): continuation.yield((id, .closed(end)))
         }
       }
       return (NIOLoopBound(port, eventLoop: loop), sockets.address)
@@ -52,7 +53,7 @@ private final class LoopbackPort: Sendable {
     return try await loop.submit { body(port.value) }.get()
   }
 
-  func next() async -> (id: StreamID, event: Told)? {
+  func next() async -> (id: StreamID, event: PortEvent)? {
     for await event in told { return event }
     return nil
   }
@@ -77,7 +78,7 @@ private final class LoopbackPort: Sendable {
 private let first = StreamID(1)
 
 @Suite(.timeLimit(.minutes(5))) struct StreamSocketsTests {
-  private var hasty: StreamPortLimits {
+  private var shortLimits: StreamPortLimits {
     var limits = StreamPortLimits()
     limits.frameTime = .milliseconds(500)
     return limits
@@ -126,7 +127,7 @@ private let first = StreamID(1)
   }
 
   @Test func `a silent peer times out`() async throws {
-    let here = try await LoopbackPort(hasty)
+    let here = try await LoopbackPort(shortLimits)
     let peer = try await here.connect()
     #expect(try #require(await here.next()) == (first, .accepted))
     #expect(try #require(await here.next()) == (first, .closed(.timedOut)))
@@ -138,7 +139,7 @@ private let first = StreamID(1)
   @Test func `an incomplete frame times out, even after valid ones`()
     async throws
   {
-    let here = try await LoopbackPort(hasty)
+    let here = try await LoopbackPort(shortLimits)
     var bytes = FrameDecoder.encode(ByteBuffer(string: "good"))
     bytes.writeBytes([0, 0])
     let peer = try await here.connect(sending: bytes)
@@ -169,9 +170,9 @@ private let first = StreamID(1)
     try await known.writeAndFlush(FrameDecoder.encode(ByteBuffer(string: "hello"))).get()
     #expect(try #require(await here.next()) == (first, .accepted))
     #expect(try #require(await here.next()) == (first, .frame("hello")))
-    var strangers: [any Channel] = []
+    var outsiders: [any Channel] = []
     for number in 1...5 {
-      strangers.append(try await here.connect())
+      outsiders.append(try await here.connect())
       // The fourth and fifth connections each evict the oldest.
       if number > 3 {
         let gone = StreamID(UInt64(2 * (number - 3) + 1))
@@ -179,7 +180,7 @@ private let first = StreamID(1)
       }
       #expect(try #require(await here.next()).event == .accepted)
     }
-    for stranger in strangers.prefix(2) { try await stranger.closeFuture.get() }
+    for outsider in outsiders.prefix(2) { try await outsider.closeFuture.get() }
     #expect(try await here.perform { $0.openCount } == 4)
     try await here.end()
   }
@@ -229,13 +230,14 @@ private let first = StreamID(1)
     let here = try SocketAddress(ipAddress: "127.0.0.1", port: 0)
     // The port was bound and released, so it is now unused.
     let nobody = Endpoint(try BoundSockets(here).address)!
-    let (refusals, tell) = AsyncStream.makeStream(of: Endpoint.self)
+    let (refusals, continuation) = AsyncStream.makeStream(of: Endpoint.self)
     let ports = try await loop.submit {
-      let watch = SocketWatch(on: loop)
-      let ports = AskingPorts(
-        from: here, on: loop, watch: watch, received: { _, _ in }, refused: { tell.yield($0) })
+      let poller = SocketPoller(on: loop)
+      let ports = ProbeSockets(
+        from: here, on: loop, poller: poller, received: { _, _ in },
+        refused: { continuation.yield($0) })
       #expect(ports.port(to: nobody)?.send(ByteBuffer(string: "anybody?")) == .sent)
-      return NIOLoopBound((ports, watch), eventLoop: loop)
+      return NIOLoopBound((ports, poller), eventLoop: loop)
     }.get()
     for await refusal in refusals {
       #expect(refusal == nobody)
@@ -255,19 +257,19 @@ private let first = StreamID(1)
       var sockets = try BoundSockets(try SocketAddress(ipAddress: "127.0.0.1", port: 0))
       let taken = sockets.detach()
       close(taken.listener)
-      let watch = SocketWatch(on: loop)
+      let poller = SocketPoller(on: loop)
       var heard: [String] = []
       let port = DatagramPort(
-        taken.datagrams, isIPv6: false, watch: watch,
+        taken.datagrams, isIPv6: false, poller: poller,
         received: { bytes, _ in heard.append(String(buffer: bytes)) }, refused: {})
       let own = try #require(Endpoint(sockets.address))
       for word in ["anybody?", "", "yes"] {
         #expect(port.send(ByteBuffer(string: word), to: own) == .sent)
       }
-      watch.readAll()
+      poller.readAll()
       #expect(heard == ["anybody?", "", "yes"])
       port.close()
-      watch.close()
+      poller.close()
     }.get()
     try await group.shutdownGracefully()
   }

@@ -26,12 +26,12 @@ import Wire
     for _ in 0..<300 {
       var bytes = Array(encoded(random.packet()).readableBytesView)
       for _ in 0...random.below(3) {
-        let place = random.below(bytes.count)
+        let position = random.below(bytes.count)
         switch random.below(4) {
-        case 0: bytes[place] ^= 1 << UInt8(random.below(8))
-        case 1: bytes[place] = UInt8(truncatingIfNeeded: random.next())
-        case 2: bytes.insert(UInt8(truncatingIfNeeded: random.next()), at: place)
-        default: if bytes.count > 1 { bytes.remove(at: place) }
+        case 0: bytes[position] ^= 1 << UInt8(random.below(8))
+        case 1: bytes[position] = UInt8(truncatingIfNeeded: random.next())
+        case 2: bytes.insert(UInt8(truncatingIfNeeded: random.next()), at: position)
+        default: if bytes.count > 1 { bytes.remove(at: position) }
         }
       }
       guard let packet = try? Codec.decode(ByteBuffer(bytes: bytes).readableBytesView) else {
@@ -108,8 +108,7 @@ import Wire
     }
   }
 
-  @Test func `the largest update matches its bound and fits with the largest message`() throws
-  {
+  @Test func `the largest update matches its bound and fits with the largest message`() throws {
     let name = id(String(repeating: "x", count: MemberID.bytesMax))
     let pairs = [
       ("a", String(repeating: "x", count: 251)), ("b", String(repeating: "y", count: 253)),

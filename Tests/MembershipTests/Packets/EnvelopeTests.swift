@@ -78,22 +78,26 @@ extension Envelope {
     }
   }
 
-  @Test func `packets with the wrong encryption, key, label or flags are rejected with the matching error`() throws {
+  @Test
+  func
+    `packets with the wrong encryption, key, label or flags are rejected with the matching error`()
+    throws
+  {
     let ring = keyring(first)
     var bob = sender(ring, session: 2)
     var clearBob = sender(nil, session: 2)
     var (alice, clearAlice) = (sender(ring), sender(nil))
     #expect(throws: OpenError.notSealed) { try bob.text(clearAlice.seal(body(""))) }
     #expect(throws: OpenError.sealed) { try clearBob.text(alice.seal(body(""))) }
-    var stranger = sender(keyring(second))
-    #expect(throws: OpenError.unknownKey(second.id)) { try bob.text(stranger.seal(body(""))) }
+    var outsider = sender(keyring(second))
+    #expect(throws: OpenError.unknownKey(second.id)) { try bob.text(outsider.seal(body(""))) }
     var elsewhere = sender(ring, label: "two")
     #expect(throws: OpenError.forged(first.id)) { try bob.text(elsewhere.seal(body(""))) }
     var clearElsewhere = sender(nil, label: "two")
     #expect(throws: OpenError.self) { try clearBob.text(clearElsewhere.seal(body(""))) }
     #expect(throws: OpenError.own) { try bob.text(bob.seal(body(""))) }
     // The packet names one of Bob's keys, but it was sealed with another key.
-    var forged = Array(stranger.seal(body("ping")).readableBytesView)
+    var forged = Array(outsider.seal(body("ping")).readableBytesView)
     for index in 0..<4 {
       forged[2 + index] = UInt8(truncatingIfNeeded: first.id.rawValue >> UInt32(24 - 8 * index))
     }
@@ -158,8 +162,7 @@ extension Envelope {
     try exchange("none has")
   }
 
-  @Test func `reinstalling a key keeps the replay window`() throws
-  {
+  @Test func `reinstalling a key keeps the replay window`() throws {
     var (alice, bob) = (sender(keyring(first)), sender(keyring(first, second), session: 2))
     let packet = alice.seal(body("1"))
     #expect(try bob.text(packet) == "1")
@@ -198,19 +201,19 @@ extension Envelope {
     var (stream, accepted) = (
       StreamEnvelope(number: 2, isOpener: true), StreamEnvelope(number: 1, isOpener: false)
     )
-    let question = alice.seal(body("?"), on: &stream)
-    _ = try bob.text(question, on: &accepted)
+    let request = alice.seal(body("?"), on: &stream)
+    _ = try bob.text(request, on: &accepted)
     let answer = bob.seal(body("!"), on: &accepted)
 
     var again = StreamEnvelope(number: 3, isOpener: false)
     #expect(throws: OpenError.replayed(session: 1, counter: 2)) {
-      try bob.text(question, on: &again)
+      try bob.text(request, on: &again)
     }
     var next = StreamEnvelope(number: 4, isOpener: true)
     _ = alice.seal(body("?"), on: &next)
     #expect(throws: OpenError.forged(first.id)) { try alice.text(answer, on: &next) }
     // Alice's own request, reflected to her, is not a valid response.
-    #expect(throws: OpenError.unexpectedFlags(3)) { try alice.text(question, on: &stream) }
+    #expect(throws: OpenError.unexpectedFlags(3)) { try alice.text(request, on: &stream) }
     #expect(try alice.text(answer, on: &stream) == "!")
     // This frame belongs to another stream of the same session.
     let foreign = alice.seal(body("?"), on: &next)

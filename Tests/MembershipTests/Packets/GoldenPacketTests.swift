@@ -20,7 +20,8 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
 }
 
 @Suite struct GoldenPacketTests {
-  @Test(arguments: [false, true]) func `encoding matches the golden packets`(isSealed: Bool) throws {
+  @Test(arguments: [false, true]) func `encoding matches the golden packets`(isSealed: Bool) throws
+  {
     let golden = try file(isSealed: isSealed)
     var envelope = envelope(session, isSealed: isSealed)
     var other = Membership.Envelope(
@@ -74,17 +75,19 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
     var stream = StreamEnvelope(number: 2, isOpener: true)
     var accepted = StreamEnvelope(number: 9, isOpener: false)
     for (name, packet) in GoldenSamples.datagrams {
-      try refuseChanges(of: golden[name] ?? []) { _ = try receiver.open($0) }
+      try expectMutationsRejected(of: golden[name] ?? []) { _ = try receiver.open($0) }
       let bytes = ByteBuffer(bytes: golden[name] ?? []).readableBytesView
       #expect(try Codec.decode(receiver.open(bytes)) == packet, "\(name)")
     }
     for (name, packet) in GoldenSamples.opened {
-      try refuseChanges(of: golden[name] ?? []) { _ = try receiver.open($0, on: &accepted) }
+      try expectMutationsRejected(of: golden[name] ?? []) {
+        _ = try receiver.open($0, on: &accepted)
+      }
       let bytes = ByteBuffer(bytes: golden[name] ?? []).readableBytesView
       #expect(try Codec.decode(receiver.open(bytes, on: &accepted)) == packet, "\(name)")
     }
     for (name, packet) in GoldenSamples.accepted {
-      try refuseChanges(of: golden[name] ?? []) { _ = try opener.open($0, on: &stream) }
+      try expectMutationsRejected(of: golden[name] ?? []) { _ = try opener.open($0, on: &stream) }
       let bytes = ByteBuffer(bytes: golden[name] ?? []).readableBytesView
       #expect(try Codec.decode(opener.open(bytes, on: &stream)) == packet, "\(name)")
     }
@@ -92,7 +95,7 @@ private func file(isSealed: Bool) throws -> [String: [UInt8]] {
   }
 }
 
-private func refuseChanges(
+private func expectMutationsRejected(
   of packet: [UInt8], _ open: (ByteBufferView) throws -> Void
 ) throws {
   try #require(!packet.isEmpty)
@@ -103,13 +106,13 @@ private func refuseChanges(
       taken.append(what())
     } catch {}
   }
-  for place in packet.indices {
+  for position in packet.indices {
     var changed = packet
     for bit in 0..<8 as Range<UInt8> {
-      changed[place] = packet[place] ^ 1 << bit
-      attempt(changed, "bit \(bit) of byte \(place)")
+      changed[position] = packet[position] ^ 1 << bit
+      attempt(changed, "bit \(bit) of byte \(position)")
     }
-    attempt(Array(packet[..<place]), "cut to \(place)")
+    attempt(Array(packet[..<position]), "cut to \(position)")
   }
   attempt(packet + [0], "one byte more")
   #expect(taken == [])

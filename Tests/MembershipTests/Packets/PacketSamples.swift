@@ -132,7 +132,7 @@ enum GoldenSamples {
 func goldenPackets(_ file: String, folder: StaticString = #filePath) throws -> [String: [UInt8]] {
   let here = String(describing: folder).split(separator: "/", omittingEmptySubsequences: false)
   let path = here.dropLast(2).joined(separator: "/") + "/Golden/" + file
-  guard let stream = fopen(path, "r") else { throw GoldenFault(line: "no file \(path)") }
+  guard let stream = fopen(path, "r") else { throw GoldenFileError(line: "no file \(path)") }
   defer { fclose(stream) }
   var text: [UInt8] = []
   while case let byte = fgetc(stream), byte != EOF { text.append(UInt8(truncatingIfNeeded: byte)) }
@@ -144,14 +144,14 @@ func goldenPackets(_ file: String, folder: StaticString = #filePath) throws -> [
       continue
     }
     for digits in line.prefix(while: { $0 != "#" }).split(separator: " ") {
-      guard let byte = UInt8(digits, radix: 16) else { throw GoldenFault(line: String(line)) }
+      guard let byte = UInt8(digits, radix: 16) else { throw GoldenFileError(line: String(line)) }
       packets[name, default: []].append(byte)
     }
   }
   return packets
 }
 
-struct GoldenFault: Error {
+struct GoldenFileError: Error {
   let line: String
 }
 

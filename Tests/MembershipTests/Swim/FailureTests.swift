@@ -13,7 +13,7 @@ import Wire
     network.kill(3)
     let isKnown = network.run(atMost: .seconds(2)) { network.all(hold: 3, .dead) }
     #expect(isKnown, "after \(network.now - killed)")
-    #expect(network.story(of: 3, at: 0, since: killed) == ["suspected", "died"])
+    #expect(network.eventNames(of: 3, at: 0, since: killed) == ["suspected", "died"])
   }
 
   @Test(arguments: isLong ? [5, 30, 100] : [5, 30])
@@ -34,7 +34,7 @@ import Wire
     network.run(for: .seconds(10))
     for observer in 0..<10 {
       for member in 0..<10 {
-        #expect(!network.story(of: member, at: observer, since: start).contains("died"))
+        #expect(!network.eventNames(of: member, at: observer, since: start).contains("died"))
       }
     }
     #expect(network.allView(Array(0..<10)))
@@ -49,10 +49,11 @@ import Wire
     #expect(network.run(atMost: .seconds(2)) { network.all(hold: 4, .alive) })
     network.run(for: .seconds(10))
     for observer in 0..<10 where observer != 4 {
-      #expect(network.story(of: 4, at: observer, since: start) == ["suspected", "died", "joined"])
+      #expect(
+        network.eventNames(of: 4, at: observer, since: start) == ["suspected", "died", "joined"])
       for member in 0..<10 where member != 4 {
-        #expect(network.story(of: member, at: observer, since: start) == [])
-        #expect(network.story(of: member, at: 4, since: start) == [])
+        #expect(network.eventNames(of: member, at: observer, since: start) == [])
+        #expect(network.eventNames(of: member, at: 4, since: start) == [])
       }
     }
   }
@@ -77,7 +78,7 @@ import Wire
     network.run(for: .seconds(5))
     for observer in 0..<10 {
       for member in 0..<10 {
-        #expect(!network.story(of: member, at: observer, since: start).contains("died"))
+        #expect(!network.eventNames(of: member, at: observer, since: start).contains("died"))
       }
     }
     #expect(network.hasEqualRecords())
@@ -90,7 +91,7 @@ import Wire
     network.run(for: .seconds(60))
     for observer in 0..<6 {
       for member in 0..<6 {
-        #expect(!network.story(of: member, at: observer, since: start).contains("died"))
+        #expect(!network.eventNames(of: member, at: observer, since: start).contains("died"))
       }
     }
   }
@@ -109,7 +110,7 @@ import Wire
     // No node declares a member on its own side of the partition dead.
     for observer in 0..<10 {
       for member in 0..<10 where (member < 5) == (observer < 5) {
-        #expect(!network.story(of: member, at: observer, since: start).contains("died"))
+        #expect(!network.eventNames(of: member, at: observer, since: start).contains("died"))
       }
     }
   }
@@ -122,7 +123,7 @@ import Wire
     #expect(network.run(atMost: .seconds(1)) { network.all(hold: 7, .left) })
     network.run(for: .seconds(10))
     for observer in 0..<30 where observer != 7 {
-      #expect(network.story(of: 7, at: observer, since: start) == ["left"])
+      #expect(network.eventNames(of: 7, at: observer, since: start) == ["left"])
       #expect(network.views(at: observer, since: start).count == 1)
     }
   }
@@ -140,7 +141,7 @@ import Wire
     network.run(for: .seconds(5))
     for observer in network.running {
       for leaver in leavers {
-        #expect(network.story(of: leaver, at: observer, since: start) == ["left"])
+        #expect(network.eventNames(of: leaver, at: observer, since: start) == ["left"])
       }
     }
   }

@@ -21,8 +21,8 @@ import Wire
       })
     network.run(for: .seconds(10))
     for observer in network.running where observer != 4 {
-      #expect(network.story(of: 4, at: observer, since: start).last == "joined")
-      #expect(!network.story(of: 4, at: observer, since: start).contains("died"))
+      #expect(network.eventNames(of: 4, at: observer, since: start).last == "joined")
+      #expect(!network.eventNames(of: 4, at: observer, since: start).contains("died"))
     }
     #expect(network.hasEqualRecords())
   }
@@ -92,7 +92,7 @@ import Wire
       if isSealed { $0.keyring = Keyring([MemberKey(bytes: [UInt8](repeating: 7, count: 32))!]) }
     }
     var later = Envelope(keyring: network.keyring, label: "test", session: 97)
-    func hear(_ message: Message, _ rumours: [Rumour], from source: Endpoint) {
+    func receive(_ message: Message, _ rumours: [Rumour], from source: Endpoint) {
       var body = ByteBuffer()
       Codec.encode(message, rumours: rumours.map { Codec.encode($0) }, into: &body)
       _ = network.inject(later.seal(body), from: source, to: 1)
@@ -101,12 +101,12 @@ import Wire
     claim.generation += 5
     let rumour = Rumour(
       id: TestNetwork.id(1), claim: claim, profile: Profile(endpoint: TestNetwork.endpoint(20)))
-    hear(.gossip(Gossip(from: TestNetwork.id(0))), [rumour], from: TestNetwork.endpoint(0))
-    let contest = try #require(network.swim(1).contest)
+    receive(.gossip(Gossip(from: TestNetwork.id(0))), [rumour], from: TestNetwork.endpoint(0))
+    let idConflict = try #require(network.swim(1).idConflict)
     let ack = Ack(
-      sequence: contest.sequence, from: TestNetwork.id(1), generation: claim.generation,
+      sequence: idConflict.sequence, from: TestNetwork.id(1), generation: claim.generation,
       view: ViewMark(hash: 0, settled: 0))
-    hear(.ack(ack), [], from: TestNetwork.endpoint(21))
+    receive(.ack(ack), [], from: TestNetwork.endpoint(21))
     #expect(network.nodes[1].stopped == (isSealed ? .superseded : nil))
   }
 
@@ -148,10 +148,10 @@ import Wire
     let ping = Ping(
       sequence: 1, from: MemberID("stranger")!, generation: 1, target: TestNetwork.id(1),
       targetGeneration: 5, view: ViewMark(hash: 0, settled: 0))
-    let (question, answers) = network.exchange(
+    let (request, responses) = network.exchange(
       .ping(ping), from: Endpoint("10.0.0.1:5000")!, with: 1)
-    #expect(answers.count == 1)
-    #expect(answers.allSatisfy { $0.readableBytes <= question.readableBytes })
+    #expect(responses.count == 1)
+    #expect(responses.allSatisfy { $0.readableBytes <= request.readableBytes })
   }
 
   @Test func `without encryption, a ping request for a non-member is ignored`() {
@@ -160,10 +160,10 @@ import Wire
       sequence: 1, from: MemberID("stranger")!, target: TestNetwork.id(2),
       endpoint: Endpoint("10.0.0.2:53")!, remainingMilliseconds: 500)
     #expect(
-      network.exchange(.pingRequest(request), from: Endpoint("10.0.0.1:5000")!, with: 1).answers
+      network.exchange(.pingRequest(request), from: Endpoint("10.0.0.1:5000")!, with: 1).responses
         .isEmpty)
     #expect(
-      network.exchange(.pingRequest(request), from: TestNetwork.endpoint(0), with: 1).answers
+      network.exchange(.pingRequest(request), from: TestNetwork.endpoint(0), with: 1).responses
         .isEmpty)
   }
 }
@@ -172,22 +172,22 @@ extension TestNetwork {
   /// Sends a message to a node, and returns the request and the datagrams that the node sent back.
   func exchange(
     _ message: Message, rumours: [Rumour] = [], from source: Endpoint, with index: Int
-  ) -> (question: ByteBuffer, answers: [ByteBuffer]) {
+  ) -> (request: ByteBuffer, responses: [ByteBuffer]) {
     var envelope = Envelope(keyring: keyring, label: "test", session: 99)
     var body = ByteBuffer()
     Codec.encode(message, rumours: rumours.map { Codec.encode($0) }, into: &body)
-    let question = envelope.seal(body)
-    let actions = inject(question, from: source, to: index)
-    let answers: [ByteBuffer] = actions.compactMap {
+    let request = envelope.seal(body)
+    let actions = inject(request, from: source, to: index)
+    let responses: [ByteBuffer] = actions.compactMap {
       if case .send(let bytes, let to) = $0, to == source { bytes } else { nil }
     }
-    return (question, answers)
+    return (request, responses)
   }
 
   /// Sends a ping from node 0's address and returns the acks.
   func ask(_ ping: Ping, of index: Int) -> [Packet] {
     var envelope = Envelope(keyring: keyring, label: "test", session: 98)
-    return exchange(.ping(ping), from: Self.endpoint(0), with: index).answers.compactMap {
+    return exchange(.ping(ping), from: Self.endpoint(0), with: index).responses.compactMap {
       guard let body = try? envelope.open($0.readableBytesView),
         let packet = try? Codec.decode(body), case .ack = packet.message
       else { return nil }

@@ -8,8 +8,8 @@ import Wire
 @Suite struct JoiningTests {
   @Test func `two nodes join and publish the same view`() {
     let network = TestNetwork.cluster(of: 2, seed: 1, settle: .seconds(1))
-    #expect(network.story(of: 0, at: 1) == ["joined"])
-    #expect(network.story(of: 1, at: 0) == ["joined"])
+    #expect(network.eventNames(of: 0, at: 1) == ["joined"])
+    #expect(network.eventNames(of: 1, at: 0) == ["joined"])
     #expect(network.allView([0, 1]))
     #expect(network.swim(0).view?.id == network.swim(1).view?.id)
     #expect(network.hasEqualRecords())

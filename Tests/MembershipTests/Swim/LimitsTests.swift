@@ -53,10 +53,10 @@ import Wire
     let ping = Ping(
       sequence: 1, from: MemberID("s")!, generation: generation, target: TestNetwork.id(1),
       targetGeneration: 0, view: ViewMark(hash: 0, settled: 0))
-    let (question, answers) = network.exchange(
+    let (request, responses) = network.exchange(
       .ping(ping), from: Endpoint("10.0.0.1:5000")!, with: 1)
-    #expect(answers.allSatisfy { $0.readableBytes <= question.readableBytes })
-    #expect(answers.isEmpty == (generation < 2))
+    #expect(responses.allSatisfy { $0.readableBytes <= request.readableBytes })
+    #expect(responses.isEmpty == (generation < 2))
   }
 
   @Test func `a sync response does not accumulate expired records`() throws {
@@ -88,7 +88,7 @@ import Wire
     let frame = envelope.seal(body, on: &seal)
     swim.stream(.frame(frame.readableBytesView), stream, at: now, into: &actions)
     #expect(swim.counters.received[.answer] == 1)
-    #expect(swim.streams[stream]?.heard.isEmpty == true)
+    #expect(swim.streams[stream]?.peerClaims.isEmpty == true)
   }
 
   @Test func `each run starts with different sequence numbers`() {

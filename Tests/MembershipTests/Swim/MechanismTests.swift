@@ -44,7 +44,7 @@ import Wire
     network.isCut = { from, to in [from, to] == [0, 1] || [from, to] == [1, 0] }
     network.run(for: .seconds(60))
     for observer in 2..<6 {
-      #expect(!network.story(of: 1, at: observer, since: start).contains("died"))
+      #expect(!network.eventNames(of: 1, at: observer, since: start).contains("died"))
     }
   }
 
@@ -53,7 +53,7 @@ import Wire
     let start = network.now
     network.isCut = { from, to in [from, to] == [0, 1] || [from, to] == [1, 0] }
     network.run(for: .seconds(30))
-    #expect(network.story(of: 1, at: 0, since: start) == [])
+    #expect(network.eventNames(of: 1, at: 0, since: start) == [])
     #expect(network.swim(0).counters.probesHelped > 0)
     #expect(network.swim(0).localHealthScore == 0)
   }
@@ -89,10 +89,10 @@ import Wire
         $0.configuration.mechanisms = mechanisms
       }
       // Only one node has this record, and it is not gossiped.
-      let stranger = Rumour(
+      let outsider = Rumour(
         id: TestNetwork.id(9), claim: Claim(generation: 5, incarnation: 0, status: .left),
         profile: Profile(endpoint: TestNetwork.endpoint(9)))
-      network.adopt([stranger], on: 2)
+      network.adopt([outsider], on: 2)
       #expect(!network.hasEqualRecords())
       network.run(for: .seconds(10))
       #expect(network.hasEqualRecords() == mechanisms.contains(.antiEntropy))

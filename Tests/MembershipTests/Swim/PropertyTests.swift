@@ -54,7 +54,7 @@ import Wire
       }
     default: break
     }
-    node.hear(message, rumours, from: source)
+    node.receive(message, rumours, from: source)
   }
 
   /// Connects or closes an outgoing stream, or sends an offer on an incoming one.
@@ -109,7 +109,7 @@ import Wire
     for _ in 0..<20 {
       let said = (0...random.below(4)).map { _ in SingleNode.rumour(about: SingleNode.id, &random) }
       for rumour in said {
-        node.hear(
+        node.receive(
           .gossip(Gossip(from: SingleNode.names[0])), [rumour],
           from: SingleNode.profile(SingleNode.names[0], 1, 0).endpoint)
       }
@@ -128,7 +128,7 @@ import Wire
     let source = SingleNode.profile(SingleNode.names[0], 1, 0).endpoint
     let claim = node.swim.claim
     for _ in 0..<50 {
-      node.hear(.gossip(Gossip(from: SingleNode.names[0])), [accusation], from: source)
+      node.receive(.gossip(Gossip(from: SingleNode.names[0])), [accusation], from: source)
     }
     #expect(node.swim.claim.generation == claim.generation)
     #expect(node.swim.claim.incarnation == claim.incarnation + 1)
@@ -136,8 +136,7 @@ import Wire
   }
 
   @Test(arguments: seeds(40))
-  func `the order and duplication of updates do not affect the records`(seed: UInt64)
-  {
+  func `the order and duplication of updates do not affect the records`(seed: UInt64) {
     var random = Random(seed: seed)
     let rumours = (0..<40).map { _ in
       SingleNode.rumour(about: SingleNode.names[random.below(6)], &random)
@@ -146,10 +145,10 @@ import Wire
     let source = SingleNode.endpoint
     var (one, two) = (SingleNode(seed: 1), SingleNode(seed: 1))
     for rumour in rumours {
-      one.hear(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
+      one.receive(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
     }
     for rumour in repeated.shuffled(using: &random) {
-      two.hear(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
+      two.receive(.gossip(Gossip(from: SingleNode.names[0])), [rumour], from: source)
     }
     #expect(one.swim.viewHash == two.swim.viewHash)
     for id in SingleNode.names { #expect(one.swim.member(id)?.claim == two.swim.member(id)?.claim) }
@@ -168,8 +167,8 @@ import Wire
     for _ in 0..<150 {
       let rumour = SingleNode.rumour(about: SingleNode.names[random.below(6)], &random)
       let datagram = one.datagram(.gossip(Gossip(from: speaker)), [alive, rumour])
-      one.hear(datagram, from: source)
-      for _ in 0...random.below(3) { two.hear(datagram, from: source) }
+      one.receive(datagram, from: source)
+      for _ in 0...random.below(3) { two.receive(datagram, from: source) }
       let wait = Duration.milliseconds(random.below(400))
       one.advance(by: wait)
       two.advance(by: wait)
@@ -189,7 +188,7 @@ import Wire
       let suspect = Rumour(
         id: id, claim: alive.claim.with(.suspect), profile: alive.profile,
         accuser: SingleNode.names[1])
-      node.hear(.gossip(Gossip(from: id)), [alive, suspect], from: endpoint)
+      node.receive(.gossip(Gossip(from: id)), [alive, suspect], from: endpoint)
       node.advance(by: .seconds(1))
     }
     #expect(node.swim.timerCount <= 64)
@@ -201,11 +200,11 @@ import Wire
     var random = Random(seed: seed)
     var node = SingleNode(seed: seed)
     for id in SingleNode.names {
-      node.hear(
+      node.receive(
         .gossip(Gossip(from: id)), [SingleNode.rumour(about: id, &random)],
         from: SingleNode.endpoint)
     }
-    let stranger = Endpoint("192.0.2.1:53")!
+    let outsider = Endpoint("192.0.2.1:53")!
     let mark = ViewMark(hash: 1, settled: 255)
     for id in SingleNode.names + [SingleNode.id] {
       for message in [
@@ -218,13 +217,13 @@ import Wire
         .gossip(Gossip(from: id)),
         .pingRequest(
           PingRequest(
-            sequence: 1, from: id, target: SingleNode.names[0], endpoint: stranger,
+            sequence: 1, from: id, target: SingleNode.names[0], endpoint: outsider,
             remainingMilliseconds: 500)),
       ] {
         let datagram = node.datagram(message)
-        node.hear(datagram, from: stranger)
+        node.receive(datagram, from: outsider)
         var sent = 0
-        for case .send(let bytes, let to) in node.actions where to == stranger {
+        for case .send(let bytes, let to) in node.actions where to == outsider {
           sent += bytes.readableBytes
         }
         #expect(sent <= datagram.readableBytes, "\(message)")

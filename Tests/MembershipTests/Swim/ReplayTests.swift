@@ -68,9 +68,9 @@ import Wire
     let keyring = Keyring([MemberKey(bytes: [UInt8](repeating: 3, count: 32))!])
     let (network, recorded) = Self.eventful(seed: 8, keyring: keyring)
     // Use only recent packets. A restarted receiver has not seen the older ones and would accept them once.
-    let life = recorded.suffix(60)
-    #expect(!life.isEmpty)
-    for packet in life {
+    let epoch = recorded.suffix(60)
+    #expect(!epoch.isEmpty)
+    for packet in epoch {
       let before = network.swim(packet.to).counters.refused
       let actions = network.inject(packet.bytes, from: packet.source, to: packet.to)
       #expect(actions.isEmpty)

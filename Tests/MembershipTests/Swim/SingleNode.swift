@@ -16,7 +16,7 @@ struct SingleNode {
   var events: [Event] = []
   /// The actions from the last input.
   var actions: [Action] = []
-  var story = Story()
+  var eventOrder = EventOrderChecker()
   private var others = Envelope(keyring: nil, label: "test", session: 1)
   private var claims: [MemberID: Claim] = [:]
 
@@ -26,7 +26,7 @@ struct SingleNode {
       SwimConfiguration(), id: Self.id, profile: Profile(endpoint: Self.endpoint),
       generation: generation, keyring: nil, label: "test", peers: [], seed: seed, session: 2,
       at: now, into: &actions)
-    note(actions)
+    record(actions)
   }
 
   /// Derives the profile from the generation and incarnation, as a real member would. Some endpoints are shared.
@@ -58,11 +58,11 @@ struct SingleNode {
     now = end
   }
 
-  mutating func hear(_ message: Message, _ rumours: [Rumour] = [], from source: Endpoint) {
-    hear(datagram(message, rumours), from: source)
+  mutating func receive(_ message: Message, _ rumours: [Rumour] = [], from source: Endpoint) {
+    receive(datagram(message, rumours), from: source)
   }
 
-  mutating func hear(_ datagram: ByteBuffer, from source: Endpoint) {
+  mutating func receive(_ datagram: ByteBuffer, from source: Endpoint) {
     input { swim, now, actions in
       swim.receive(datagram.readableBytesView, from: source, at: now, into: &actions)
     }
@@ -81,16 +81,16 @@ struct SingleNode {
   mutating func input(_ body: (inout Swim, Instant, inout [Action]) -> Void) {
     var actions: [Action] = []
     body(&swim, now, &actions)
-    note(actions)
+    record(actions)
   }
 
-  private mutating func note(_ actions: [Action]) {
+  private mutating func record(_ actions: [Action]) {
     self.actions = actions
     for action in actions {
       switch action {
       case .emit(let event):
         events.append(event)
-        story.add(event)
+        eventOrder.add(event)
       case .send(let bytes, _), .sendAsking(let bytes, _):
         #expect(bytes.readableBytes <= Codec.datagramBytesMax)
       case .write(_, let bytes): #expect(bytes.readableBytes <= Codec.frameBytesMax)
@@ -115,19 +115,19 @@ struct SingleNode {
 }
 
 /// Checks each member's events against the order that `Event` documents.
-struct Story {
+struct EventOrderChecker {
   private enum State { case present, suspect, gone }
   private var states: [MemberID: (state: State, claim: Claim)] = [:]
   private var lastView: UInt64?
 
   mutating func add(_ event: Event) {
     switch event {
-    case .joined(let member): turn(member, from: [nil, .gone], to: .present, event)
-    case .suspected(let member, _): turn(member, from: [.present], to: .suspect, event)
-    case .refuted(let member): turn(member, from: [.suspect], to: .present, event)
-    case .updated(let member): turn(member, from: [.present], to: .present, event)
+    case .joined(let member): transition(member, from: [nil, .gone], to: .present, event)
+    case .suspected(let member, _): transition(member, from: [.present], to: .suspect, event)
+    case .refuted(let member): transition(member, from: [.suspect], to: .present, event)
+    case .updated(let member): transition(member, from: [.present], to: .present, event)
     case .died(let member), .left(let member):
-      turn(member, from: [.present, .suspect], to: .gone, event)
+      transition(member, from: [.present, .suspect], to: .gone, event)
     case .view(let view):
       #expect(view.id != lastView, "the same view twice")
       lastView = view.id
@@ -135,7 +135,7 @@ struct Story {
     }
   }
 
-  private mutating func turn(
+  private mutating func transition(
     _ member: Member, from allowed: [State?], to next: State, _ event: Event
   ) {
     #expect(member.id != SingleNode.id, "of the node itself nothing is told")
@@ -143,8 +143,9 @@ struct Story {
     if let known {
       #expect(member.claim.generation >= known.claim.generation, "\(event)")
     }
-    let isSameLife = known?.claim.generation == member.claim.generation
-    #expect(allowed.contains(isSameLife ? known?.state : nil), "\(event) after \(known as Any)")
+    let isSameGeneration = known?.claim.generation == member.claim.generation
+    #expect(
+      allowed.contains(isSameGeneration ? known?.state : nil), "\(event) after \(known as Any)")
     let expected: [Status] =
       switch next {
       case .present: [.alive]

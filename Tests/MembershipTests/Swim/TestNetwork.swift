@@ -10,7 +10,7 @@ final class TestNetwork {
     let endpoint: Endpoint
     var swim: Swim?
     /// Counts restarts, so that deliveries for an earlier process are dropped.
-    var life = 0
+    var epoch = 0
     var frozenUntil: Instant?
     var waiting: [Delivery] = []
     var events: [(at: Instant, event: Event)] = []
@@ -26,16 +26,16 @@ final class TestNetwork {
   }
 
   private enum Due {
-    case deliver(Delivery, to: Int, life: Int)
+    case deliver(Delivery, to: Int, epoch: Int)
     case wake(Int)
-    case connect(from: Int, life: Int, StreamID, to: Endpoint)
+    case connect(from: Int, epoch: Int, StreamID, to: Endpoint)
     case call(() -> Void)
   }
 
   /// One end of a stream.
   private struct End: Hashable {
     let node: Int
-    let life: Int
+    let epoch: Int
     let stream: StreamID
   }
 
@@ -88,7 +88,7 @@ final class TestNetwork {
     configuration: SwimConfiguration? = nil
   ) {
     precondition(nodes[index].swim == nil, "it runs")
-    nodes[index].life += 1
+    nodes[index].epoch += 1
     nodes[index].stopped = nil
     var actions: [Action] = []
     let swim = Swim(
@@ -98,7 +98,7 @@ final class TestNetwork {
       label: "test", peers: peers, seed: random.next(), session: random.next(), at: now,
       into: &actions)
     nodes[index].swim = swim
-    carryOut(actions, of: index)
+    execute(actions, of: index)
   }
 
   /// Kills the process, which closes its streams.
@@ -214,10 +214,10 @@ final class TestNetwork {
         let deadline = swim.nextDeadline, deadline <= now
       else { return }
       input(index) { swim, now, actions in swim.advance(to: now, into: &actions) }
-    case .connect(let index, let life, let stream, let endpoint):
-      connect(index, life, stream, to: endpoint)
-    case .deliver(let delivery, let index, let life):
-      guard nodes[index].life == life, nodes[index].swim != nil else { return }
+    case .connect(let index, let epoch, let stream, let endpoint):
+      connect(index, epoch, stream, to: endpoint)
+    case .deliver(let delivery, let index, let epoch):
+      guard nodes[index].epoch == epoch, nodes[index].swim != nil else { return }
       if nodes[index].frozenUntil != nil {
         nodes[index].waiting.append(delivery)
       } else {
@@ -242,27 +242,27 @@ final class TestNetwork {
     guard nodes[index].swim != nil else { return }
     var actions: [Action] = []
     body(&nodes[index].swim!, now, &actions)
-    carryOut(actions, of: index)
+    execute(actions, of: index)
   }
 
   // MARK: - Actions
 
-  private func carryOut(_ actions: [Action], of index: Int) {
+  private func execute(_ actions: [Action], of index: Int) {
     for action in actions {
       switch action {
-      case .send(let bytes, let to): send(bytes, from: index, to: to, isAsking: false)
-      case .sendAsking(let bytes, let to): send(bytes, from: index, to: to, isAsking: true)
+      case .send(let bytes, let to): send(bytes, from: index, to: to, detectsRefusal: false)
+      case .sendAsking(let bytes, let to): send(bytes, from: index, to: to, detectsRefusal: true)
       case .openStream(let stream, let to):
         push(
-          .connect(from: index, life: nodes[index].life, stream, to: to), at: now + delay)
+          .connect(from: index, epoch: nodes[index].epoch, stream, to: to), at: now + delay)
       case .write(let stream, let frame):
-        guard let other = pairs[End(node: index, life: nodes[index].life, stream: stream)]
+        guard let other = pairs[End(node: index, epoch: nodes[index].epoch, stream: stream)]
         else { continue }
         if !isCut(index, other.node) {
           deliver(.stream(.frame(frame.readableBytesView), other.stream), to: other)
         }
       case .closeStream(let stream):
-        let end = End(node: index, life: nodes[index].life, stream: stream)
+        let end = End(node: index, epoch: nodes[index].epoch, stream: stream)
         guard let other = pairs[end] else { continue }
         forget(end)
         deliver(.stream(.closed(.ended), other.stream), to: other)
@@ -283,15 +283,17 @@ final class TestNetwork {
     nodes.lastIndex { $0.endpoint == endpoint && $0.swim != nil }
   }
 
-  private func send(_ bytes: ByteBuffer, from index: Int, to endpoint: Endpoint, isAsking: Bool) {
+  private func send(
+    _ bytes: ByteBuffer, from index: Int, to endpoint: Endpoint, detectsRefusal: Bool
+  ) {
     datagramBytesMaxSeen = max(datagramBytesMaxSeen, bytes.readableBytes)
     datagramsSent += 1
     bytesSent += bytes.readableBytes
     if Double(random.below(1_000_000)) < loss * 1_000_000 { return }
     guard let to = running(at: endpoint) else {
-      if isAsking {
+      if detectsRefusal {
         push(
-          .deliver(.refused(endpoint), to: index, life: nodes[index].life),
+          .deliver(.refused(endpoint), to: index, epoch: nodes[index].epoch),
           at: now + delay * 2)
       }
       return
@@ -301,23 +303,23 @@ final class TestNetwork {
     let wobble = Duration.microseconds(Int64(random.below(100)))
     push(
       .deliver(
-        .datagram(bytes, from: nodes[index].endpoint), to: to, life: nodes[to].life),
+        .datagram(bytes, from: nodes[index].endpoint), to: to, epoch: nodes[to].epoch),
       at: now + delay + wobble)
   }
 
-  private func connect(_ index: Int, _ life: Int, _ stream: StreamID, to endpoint: Endpoint) {
-    let own = End(node: index, life: life, stream: stream)
-    guard nodes[index].life == life, nodes[index].swim != nil else { return }
+  private func connect(_ index: Int, _ epoch: Int, _ stream: StreamID, to endpoint: Endpoint) {
+    let own = End(node: index, epoch: epoch, stream: stream)
+    guard nodes[index].epoch == epoch, nodes[index].swim != nil else { return }
     guard let to = running(at: endpoint) else {
       return deliver(.stream(.closed(.refused), stream), to: own)
     }
     guard !isCut(index, to), !isCut(to, index) else {
       return push(
-        .deliver(.stream(.closed(.timedOut), stream), to: index, life: life),
+        .deliver(.stream(.closed(.timedOut), stream), to: index, epoch: epoch),
         at: now + .seconds(1))
     }
     let other = End(
-      node: to, life: nodes[to].life, stream: StreamID(nodes[to].nextAccepted))
+      node: to, epoch: nodes[to].epoch, stream: StreamID(nodes[to].nextAccepted))
     nodes[to].nextAccepted += 2
     pairs[own] = other
     pairs[other] = own
@@ -333,7 +335,7 @@ final class TestNetwork {
   }
 
   private func deliver(_ delivery: Delivery, to end: End) {
-    push(.deliver(delivery, to: end.node, life: end.life), at: now + delay)
+    push(.deliver(delivery, to: end.node, epoch: end.epoch), at: now + delay)
   }
 
   // MARK: - Event queue
@@ -408,7 +410,7 @@ extension TestNetwork {
   }
 
   /// Returns the names of the events that `observer` emitted about `member`.
-  func story(of member: Int, at observer: Int, since: Instant? = nil) -> [String] {
+  func eventNames(of member: Int, at observer: Int, since: Instant? = nil) -> [String] {
     let id = nodes[member].id
     return nodes[observer].events.filter { $0.at >= since ?? $0.at }.compactMap {
       switch $0.event {

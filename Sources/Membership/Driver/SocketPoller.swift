@@ -8,42 +8,42 @@ import Wire
 ///
 /// NIO's datagram channels cannot be used, because they terminate the process on some recoverable socket errors, such
 /// as a firewall's "administratively prohibited" response or a refusal that a send has already consumed.
-final class SocketWatch {
+final class SocketPoller {
   /// The maximum number of sockets per wake-up.
   private static let eventsMax = 64
 
   private let loop: any EventLoop
   private let epoll: CInt
-  private let ending: CInt
+  private let shutdownEvent: CInt
   private var readers: [CInt: () -> Void] = [:]
   private var isClosed = false
 
   init(on loop: any EventLoop) {
     self.loop = loop
     epoll = epoll_create1(CInt(EPOLL_CLOEXEC))
-    ending = eventfd(0, CInt(EFD_CLOEXEC))
-    precondition(epoll >= 0 && ending >= 0, "no descriptor for epoll: errno \(errno)")
-    change(EPOLL_CTL_ADD, ending, EPOLLIN.rawValue)
-    let told = NIOLoopBound(Weak(self), eventLoop: loop)
-    BackgroundThread.run { [loop, epoll, ending] in
+    shutdownEvent = eventfd(0, CInt(EFD_CLOEXEC))
+    precondition(epoll >= 0 && shutdownEvent >= 0, "no descriptor for epoll: errno \(errno)")
+    change(EPOLL_CTL_ADD, shutdownEvent, EPOLLIN.rawValue)
+    let reference = NIOLoopBound(Weak(self), eventLoop: loop)
+    BackgroundThread.run { [loop, epoll, shutdownEvent] in
       precondition(!loop.inEventLoop, "the system gives no thread that waits for datagrams")
-      while let sockets = Self.wait(epoll, ending) {
-        loop.execute { told.value.watch?.read(sockets) }
+      while let sockets = Self.wait(epoll, shutdownEvent) {
+        loop.execute { reference.value.poller?.read(sockets) }
       }
       Glibc.close(epoll)
-      Glibc.close(ending)
+      Glibc.close(shutdownEvent)
     }
   }
 
   private struct Weak {
-    weak var watch: SocketWatch?
-    init(_ watch: SocketWatch) { self.watch = watch }
+    weak var poller: SocketPoller?
+    init(_ poller: SocketPoller) { self.poller = poller }
   }
 
   deinit { precondition(isClosed, "a watch was let go without being closed") }
 
   /// Blocks until sockets are readable and returns them. Returns nil after `close()`.
-  private static func wait(_ epoll: CInt, _ ending: CInt) -> [CInt]? {
+  private static func wait(_ epoll: CInt, _ shutdownEvent: CInt) -> [CInt]? {
     withUnsafeTemporaryAllocation(of: epoll_event.self, capacity: eventsMax) { events in
       while true {
         let count = epoll_wait(epoll, events.baseAddress, CInt(eventsMax), -1)
@@ -52,7 +52,7 @@ final class SocketWatch {
           continue
         }
         let sockets = events.prefix(Int(count)).map(\.data.fd)
-        return sockets.contains(ending) ? nil : sockets
+        return sockets.contains(shutdownEvent) ? nil : sockets
       }
     }
   }
@@ -95,6 +95,6 @@ final class SocketWatch {
     isClosed = true
     readers = [:]
     var one: UInt64 = 1
-    Glibc.write(ending, &one, 8)
+    Glibc.write(shutdownEvent, &one, 8)
   }
 }

@@ -6,7 +6,7 @@ import NIOEmbedded
 @testable import Gateway
 
 /// Runs one connection from its first byte to its close, and checks that it leaks nothing.
-final class Conversation {
+final class FuzzConnection {
   /// The method, path and body of each request that reached the handler.
   private(set) var seen: [String] = []
   private let loop = EmbeddedEventLoop()
@@ -31,8 +31,8 @@ final class Conversation {
 
   /// Sends the chunks, half-closes and then closes. Returns the output without any 100 Continue, because that response
   /// depends on whether the body has already arrived.
-  func run(_ pieces: [[UInt8]]) -> [UInt8] {
-    var output = converse(pieces)
+  func run(_ chunks: [[UInt8]]) -> [UInt8] {
+    var output = converse(chunks)
     // The connection is released only after its channel.
     loop.run()
     check(connection == nil, "a connection is left over")
@@ -46,7 +46,7 @@ final class Conversation {
 
   private static let interim = Array("HTTP/1.1 100 Continue\r\n\r\n".utf8)
 
-  private func converse(_ pieces: [[UInt8]]) -> [UInt8] {
+  private func converse(_ chunks: [[UInt8]]) -> [UInt8] {
     let channel = EmbeddedChannel(loop: loop)
     let connection = Connection(loop: state)
     self.connection = connection
@@ -56,8 +56,8 @@ final class Conversation {
       fatalError("no handler: \(error)")
     }
     channel.pipeline.fireChannelActive()
-    for piece in pieces {
-      channel.pipeline.fireChannelRead(ByteBuffer(bytes: piece))
+    for chunk in chunks {
+      channel.pipeline.fireChannelRead(ByteBuffer(bytes: chunk))
       loop.run()
     }
     channel.pipeline.fireUserInboundEventTriggered(ChannelEvent.inputClosed)
@@ -69,8 +69,8 @@ final class Conversation {
       loop.run()
     }
     var output: [UInt8] = []
-    while let piece = try? channel.readOutbound(as: ByteBuffer.self) {
-      output += piece.readableBytesView
+    while let chunk = try? channel.readOutbound(as: ByteBuffer.self) {
+      output += chunk.readableBytesView
     }
     channel.close(promise: nil)
     loop.run()

@@ -27,7 +27,7 @@ private struct Fingerprint: Equatable {
 }
 
 extension Cluster {
-  private static let promise = "bytes from strangers change nothing"
+  private static let invariant = "bytes from strangers change nothing"
 
   /// Runs only when no timer is due, so that any change is caused by the packet.
   func attack(_ process: Process, _ random: inout Random) {
@@ -36,13 +36,13 @@ extension Cluster {
       process.swim.nextDeadline.map({ now < $0 }) ?? true
     else { return }
     let bytes = forge(&random)
-    promises.counts.attacks += 1
+    checker.counts.attacks += 1
     if random.oneIn(4) { return attackByStream(process, bytes) }
     let from = hosts[random.below(hosts.count)].endpoint
     let before = Fingerprint(process.swim)
     var actions: [Action] = []
     process.swim.receive(bytes.readableBytesView, from: from, at: now, into: &actions)
-    judge(process, before, actions, bytes)
+    checkUnchanged(process, before, actions, bytes)
   }
 
   private func attackByStream(_ process: Process, _ bytes: ByteBuffer) {
@@ -58,33 +58,33 @@ extension Cluster {
       if case .closeStream(id) = action { closed = true }
     }
     if !closed { process.swim.stream(.closed(.reset), id, at: now, into: &actions) }
-    judge(process, before, actions.filter { !isClose($0, of: id) }, bytes)
+    checkUnchanged(process, before, actions.filter { !isClose($0, of: id) }, bytes)
   }
 
   private func isClose(_ action: Action, of stream: StreamID) -> Bool {
     if case .closeStream(stream) = action { true } else { false }
   }
 
-  private func judge(
+  private func checkUnchanged(
     _ process: Process, _ before: Fingerprint, _ actions: [Action], _ bytes: ByteBuffer
   ) {
     let after = Fingerprint(process.swim)
     if before != after {
       world.violate(
-        Self.promise,
-        "\(promises.name(process)) was \(before), is \(after) after \(bytes.readableBytes) bytes")
+        Self.invariant,
+        "\(checker.name(process)) was \(before), is \(after) after \(bytes.readableBytes) bytes")
     } else if let action = actions.first {
       world.violate(
-        Self.promise, "\(promises.name(process)) answers \(bytes.readableBytes) bytes: \(action)")
+        Self.invariant, "\(checker.name(process)) answers \(bytes.readableBytes) bytes: \(action)")
     }
   }
 
   private func forge(_ random: inout Random) -> ByteBuffer {
-    guard !overheard.isEmpty, !random.oneIn(5) else { return noise(&random) }
-    let real = overheard[random.below(overheard.count)].bytes
+    guard !captured.isEmpty, !random.oneIn(5) else { return noise(&random) }
+    let real = captured[random.below(captured.count)].bytes
     var bytes = Array(real.readableBytesView)
     if bug == .checksumForgotten || bug == .windowForgotten {
-      return Rewriter.forged(real, bug == .windowForgotten ? keysEver : nil, &random)
+      return PacketRewriter.forged(real, bug == .windowForgotten ? recentKeys : nil, &random)
     }
     switch random.below(4) {
     case 0: bytes.removeLast(1 + random.below(bytes.count))
@@ -102,10 +102,10 @@ extension Cluster {
 
   /// Returns a valid packet from a cluster with another label.
   private func foreign(_ random: inout Random) -> ByteBuffer {
-    var envelope = Envelope(keyring: keysEver, label: "another", session: random.next())
-    let seat = promises.seats[random.below(promises.seats.count)]
+    var envelope = Envelope(keyring: recentKeys, label: "another", session: random.next())
+    let node = checker.nodes[random.below(checker.nodes.count)]
     var body = ByteBuffer()
-    Codec.encode(.gossip(Gossip(from: seat.id)), into: &body)
+    Codec.encode(.gossip(Gossip(from: node.id)), into: &body)
     return envelope.seal(body)
   }
 

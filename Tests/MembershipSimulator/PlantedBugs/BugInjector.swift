@@ -3,12 +3,12 @@ import Membership
 import NIOCore
 import Wire
 
-final class Saboteur {
+final class BugInjector {
   private let bug: PlantedBug
   private let id: MemberID
   private var random: Random
-  private var rewriter: Rewriter
-  private var told: Set<[UInt8]> = []
+  private var rewriter: PacketRewriter
+  private var sent: Set<[UInt8]> = []
   /// The claims that a state machine with the bug would hold.
   private var claims: [MemberID: Claim] = [:]
 
@@ -16,7 +16,7 @@ final class Saboteur {
     self.bug = bug
     self.id = id
     random = Random(seed: seed)
-    rewriter = Rewriter(session: random.next())
+    rewriter = PacketRewriter(session: random.next())
   }
 
   // MARK: Packets
@@ -29,7 +29,7 @@ final class Saboteur {
         rumour.id == id && rumour.claim.status != .alive ? nil : rumour
       }
     case .lastClaimTaken, .deadForgotten:
-      for rumour in rewriter.packet(bytes)?.rumours ?? [] { hear(rumour) }
+      for rumour in rewriter.packet(bytes)?.rumours ?? [] { observe(rumour) }
       return bytes
     default: return bytes
     }
@@ -39,7 +39,7 @@ final class Saboteur {
   func outgoing(_ bytes: ByteBuffer) -> [ByteBuffer] {
     switch bug {
     case .toldOnce:
-      return [rewriter.rewritten(bytes) { told.insert(Codec.encode($0)).inserted ? $0 : nil }]
+      return [rewriter.rewritten(bytes) { sent.insert(Codec.encode($0)).inserted ? $0 : nil }]
     case .leaveUnsaid:
       return [rewriter.rewritten(bytes) { $0.claim.status == .left ? nil : $0 }]
     case .metadataLost:
@@ -61,7 +61,7 @@ final class Saboteur {
 
   // MARK: Faulty member list
 
-  private func hear(_ rumour: Rumour) {
+  private func observe(_ rumour: Rumour) {
     guard let held = claims[rumour.id] else {
       claims[rumour.id] = rumour.claim
       return

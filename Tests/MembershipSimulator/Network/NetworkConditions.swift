@@ -2,7 +2,7 @@
 import Wire
 
 /// Probabilities are per thousand, and times are in nanoseconds.
-struct Weather: CustomStringConvertible {
+struct NetworkConditions: CustomStringConvertible {
   var delayMin: Int64 = 50_000
   var delayMax: Int64 = 2_000_000
   var lost = 0
@@ -12,27 +12,27 @@ struct Weather: CustomStringConvertible {
   var straggleMax: Int64 = 0
 
   /// Draws a network without loss and with a base delay of at most 10 ms.
-  static func drawCalm(_ random: inout Random) -> Weather {
-    var weather = Weather()
-    weather.delayMax = Int64(1 + random.below(10)) * 1_000_000
+  static func drawCalm(_ random: inout Random) -> NetworkConditions {
+    var conditions = NetworkConditions()
+    conditions.delayMax = Int64(1 + random.below(10)) * 1_000_000
     if random.oneIn(2) {
-      weather.straggling = random.below(50)
-      weather.straggleMax = 20_000_000
-      weather.doubled = random.below(100)
+      conditions.straggling = random.below(50)
+      conditions.straggleMax = 20_000_000
+      conditions.doubled = random.below(100)
     }
-    return weather
+    return conditions
   }
 
-  static func drawStorm(_ random: inout Random) -> Weather {
-    var weather = Weather()
-    weather.delayMax = Int64(1 + random.below(200)) * 1_000_000
-    if random.oneIn(2) { weather.lost = random.below(500) }
-    if random.oneIn(2) { weather.doubled = random.below(300) }
+  static func drawStorm(_ random: inout Random) -> NetworkConditions {
+    var conditions = NetworkConditions()
+    conditions.delayMax = Int64(1 + random.below(200)) * 1_000_000
+    if random.oneIn(2) { conditions.lost = random.below(500) }
+    if random.oneIn(2) { conditions.doubled = random.below(300) }
     if random.oneIn(2) {
-      weather.straggling = random.below(200)
-      weather.straggleMax = Int64(1 + random.below(3000)) * 1_000_000
+      conditions.straggling = random.below(200)
+      conditions.straggleMax = Int64(1 + random.below(3000)) * 1_000_000
     }
-    return weather
+    return conditions
   }
 
   func drawDelay(_ random: inout Random) -> Int64 {
@@ -53,7 +53,7 @@ struct Weather: CustomStringConvertible {
 }
 
 /// The current partitions. Hosts are identified by index.
-struct Cuts {
+struct Partitions {
   struct Path: Hashable {
     var from: Int
     var to: Int
@@ -84,7 +84,7 @@ struct Cuts {
   mutating func cut(from: Int, to: Int) { paths.insert(Path(from: from, to: to)) }
   mutating func deafen(_ host: Int) { deaf.insert(host) }
   mutating func silence(_ host: Int) { mute.insert(host) }
-  mutating func heal() { self = Cuts() }
+  mutating func heal() { self = Partitions() }
 
   func areCut(from: Int, to: Int, isStream: Bool) -> Bool {
     if isNone { return false }

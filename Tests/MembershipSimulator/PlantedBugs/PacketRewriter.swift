@@ -3,7 +3,7 @@ import Membership
 import NIOCore
 import Wire
 
-struct Rewriter {
+struct PacketRewriter {
   static let label = "simulated"
 
   /// Datagrams and the two directions of a stream have different header flags.

@@ -3,7 +3,7 @@
 @testable import Membership
 
 /// A node's observable state, without the counters that a rejected packet changes.
-struct Standing: Equatable {
+struct ObservableState: Equatable {
   private let claims: [Member]
   private let numbers: [Int]
   private let viewHash: UInt64
@@ -28,7 +28,7 @@ struct Standing: Equatable {
   }
 }
 
-struct Witness {
+struct NodeChecker {
   private enum State { case gone, alive, suspect }
   private var states: [MemberID: (state: State, generation: UInt64)] = [:]
   private var claims: [MemberID: Claim] = [:]
@@ -36,7 +36,7 @@ struct Witness {
 
   var generation: UInt64 { own?.generation ?? 0 }
 
-  mutating func look(at node: Swim) {
+  mutating func inspect(_ node: Swim) {
     check(own.map { $0 <= node.claim } ?? true, "it went back in what it says of itself")
     own = node.claim
     var now: [MemberID: Claim] = [:]
@@ -57,7 +57,7 @@ struct Witness {
     check(node.timerCount <= 8192, "too many timers")
   }
 
-  mutating func hear(_ event: Event) {
+  mutating func record(_ event: Event) {
     switch event {
     case .joined(let member):
       let known = states[member.id]

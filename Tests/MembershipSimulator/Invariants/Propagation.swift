@@ -1,7 +1,7 @@
 // A change that must reach all nodes by a deadline: a crash, join, leave or metadata update.
 import Membership
 
-struct News {
+struct Propagation {
   enum Kind: Int, CaseIterable, Sendable {
     /// A process was killed, so its kernel refuses connections.
     case killed
@@ -31,11 +31,11 @@ struct News {
 }
 
 /// Latency samples, in nanoseconds.
-public struct Spans: Sendable {
+public struct Latencies: Sendable {
   public private(set) var all: [Int64] = []
 
   mutating func add(_ span: Int64) { all.append(span) }
-  static func += (sum: inout Spans, other: Spans) { sum.all += other.all }
+  static func += (sum: inout Latencies, other: Latencies) { sum.all += other.all }
 
   public var count: Int { all.count }
   public var most: Int64 { all.max() ?? 0 }

@@ -28,7 +28,7 @@ extension Trial {
       return .pingRequest(
         PingRequest(
           sequence: sequence(), from: from, target: member(),
-          endpoint: script.element(of: Self.places),
+          endpoint: script.element(of: Self.addresses),
           remainingMilliseconds: UInt16(script.byte() << 8 | script.byte())))
     case 3: return .nack(Nack(sequence: sequence(), from: from))
     case 4: return .gossip(Gossip(from: from))
@@ -60,7 +60,7 @@ extension Trial {
       claim: Claim(
         generation: generation(), incarnation: script.element(of: incarnations), status: status),
       profile: Profile(
-        endpoint: script.element(of: Self.places),
+        endpoint: script.element(of: Self.addresses),
         metadata: (try? Metadata(pairs: load)) ?? Metadata(),
         keys: script.byte() % 2 == 0 ? [] : [KeyID(7)]),
       accuser: isSuspect && script.byte() % 4 != 0 ? member() : nil,
@@ -82,7 +82,7 @@ extension Trial {
 
   /// Usually returns the sequence number of a recent ping, or of another attempt of the same probe.
   private mutating func sequence() -> UInt32 {
-    let (known, change) = (script.element(of: asked), UInt32(script.byte()))
+    let (known, change) = (script.element(of: recentSequences), UInt32(script.byte()))
     return change < 128 ? known : change < 192 ? known ^ (change & 7) : change
   }
 

@@ -5,7 +5,7 @@ import Wire
 
 @testable import Membership
 
-@Suite struct RenewalTests {
+@Suite struct UpdateTests {
   @Test func `a metadata change reaches all nodes within a second and emits one event`() throws {
     let network = TestNetwork.cluster(of: 30, seed: 71)
     let start = network.now
@@ -19,7 +19,7 @@ import Wire
       })
     network.run(for: .seconds(5))
     for observer in network.running where observer != 5 {
-      #expect(network.story(of: 5, at: observer, since: start) == ["updated"])
+      #expect(network.eventNames(of: 5, at: observer, since: start) == ["updated"])
       #expect(network.views(at: observer, since: start).isEmpty)
     }
   }
@@ -45,8 +45,8 @@ import Wire
     }
     for observer in 0..<5 {
       for member in 0..<5 where member != observer {
-        let story = network.story(of: member, at: observer, since: start)
-        #expect(!story.isEmpty && story.allSatisfy { $0 == "updated" })
+        let eventNames = network.eventNames(of: member, at: observer, since: start)
+        #expect(!eventNames.isEmpty && eventNames.allSatisfy { $0 == "updated" })
         #expect(network.swim(observer).member(TestNetwork.id(member))?.profile.keys == [new.id])
       }
     }

@@ -3,7 +3,7 @@ import Membership
 import Wire
 
 /// The ground truth about one member ID across restarts.
-final class Seat {
+final class Node {
   let id: MemberID
   /// The greatest claim that any process with this ID has made about itself.
   var issued: Claim?
@@ -25,23 +25,23 @@ final class Seat {
   }
 }
 
-final class Promises {
+final class InvariantChecker {
   /// A timer that is later than this counts as a stall, as in `Swim`.
   static let stall: Int64 = 100_000_000
   static let datagramBytesMax = 1200
   static let frameBytesMax = 65_536
   /// The retention period of 72 hours, less a margin for clock drift.
-  private static let goneKept = 71 * 3600 * Settings.second
+  private static let retention = 71 * 3600 * Settings.second
   /// One second, plus a margin for the check interval.
   static let leaveMax: Int64 = 1_500_000_000
 
   let world: World
   let settings: Settings
-  private(set) var seats: [Seat] = []
-  private var places: [MemberID: Int] = [:]
+  private(set) var nodes: [Node] = []
+  private var indexByID: [MemberID: Int] = [:]
   /// All processes, including those that have ended.
-  var lives: [Process] = []
-  private(set) var news: [News] = []
+  var allProcesses: [Process] = []
+  private(set) var propagations: [Propagation] = []
   var counts = Counts()
   /// Whether no packets are lost and no pause exceeds 3 s. In such runs, no running member may be declared dead.
   var isCalm: Bool
@@ -54,17 +54,17 @@ final class Promises {
 
   // MARK: Nodes
 
-  func addSeat(_ seat: Seat) -> Int {
-    places[seat.id] = seats.count
-    seats.append(seat)
-    return seats.count - 1
+  func addNode(_ node: Node) -> Int {
+    indexByID[node.id] = nodes.count
+    nodes.append(node)
+    return nodes.count - 1
   }
 
-  func place(of id: MemberID) -> Int? { places[id] }
+  func nodeIndex(of id: MemberID) -> Int? { indexByID[id] }
 
   /// Returns another running process with the same ID.
   func twin(of process: Process) -> Process? {
-    lives.last { $0 !== process && $0.isRunning && $0.member == process.member }
+    allProcesses.last { $0 !== process && $0.isRunning && $0.member == process.member }
   }
 
   // MARK: Checks after each step
@@ -81,40 +81,42 @@ final class Promises {
       world.violate("streams are bounded", "\(name(process)) has \(process.swim.openStreams)")
     }
     let hash = process.swim.viewHash
-    if let known = process.observation?.hash, known == hash, process.saboteur?.hidesClaims != true {
+    if let known = process.observation?.hash, known == hash,
+      process.bugInjector?.hidesClaims != true
+    {
       // The digest is unchanged, so the claims are too.
     } else if process.observation != nil {
-      look(process, hash)
+      checkRecords(process, hash)
     }
-    if !news.isEmpty { hear(process) }
+    if !propagations.isEmpty { observe(process) }
   }
 
-  func name(_ process: Process) -> String { "\(seats[process.member].id)#\(process.number)" }
+  func name(_ process: Process) -> String { "\(nodes[process.member].id)#\(process.number)" }
 
   private func checkOwn(_ process: Process) {
-    let seat = seats[process.member]
+    let node = nodes[process.member]
     let claim = process.swim.claim
     process.observation?.note(ownGeneration: claim.generation, at: world.now)
-    if let issued = seat.issued, claim <= issued {
+    if let issued = node.issued, claim <= issued {
       return
     }
-    seat.issued = claim
+    node.issued = claim
   }
 
-  private func look(_ process: Process, _ hash: UInt64) {
-    process.observation?.looked(hash)
+  private func checkRecords(_ process: Process, _ hash: UInt64) {
+    process.observation?.recordChecked(hash)
     for member in process.swim.members {
-      guard let place = places[member.id] else {
+      guard let nodeIndex = indexByID[member.id] else {
         world.violate("nobody is made up", "\(name(process)) holds \(member.id) \(member.claim)")
         return
       }
-      let claim = process.saboteur?.claim(of: member.id) ?? member.claim
-      if let before = process.observation?.take(claim, of: place) {
+      let claim = process.bugInjector?.claim(of: member.id) ?? member.claim
+      if let before = process.observation?.take(claim, of: nodeIndex) {
         world.violate(
           "claims only grow",
           "\(name(process)) held \(before) of \(member.id), now \(claim)")
       }
-      guard let issued = seats[place].issued else {
+      guard let issued = nodes[nodeIndex].issued else {
         world.violate("nobody is made up", "\(name(process)) holds \(member.id), never started")
         return
       }
@@ -128,20 +130,20 @@ final class Promises {
           "\(name(process)) holds \(member.claim) of \(member.id), which issued \(issued)")
       }
     }
-    lookForForgotten(process)
+    checkRetention(process)
   }
 
   /// Checks that no record was removed before its retention period ended.
-  private func lookForForgotten(_ process: Process) {
+  private func checkRetention(_ process: Process) {
     guard let claims = process.observation?.claims else { return }
     guard claims.count(where: { $0 != nil }) > process.swim.memberCount else { return }
-    for (place, claim) in claims.enumerated() {
-      guard let claim, process.swim.member(seats[place].id) == nil else { continue }
-      if claim.status.isPresent || world.now < Self.goneKept {
+    for (nodeIndex, claim) in claims.enumerated() {
+      guard let claim, process.swim.member(nodes[nodeIndex].id) == nil else { continue }
+      if claim.status.isPresent || world.now < Self.retention {
         world.violate(
-          "the dead are kept", "\(name(process)) forgot \(claim) of \(seats[place].id)")
+          "the dead are kept", "\(name(process)) forgot \(claim) of \(nodes[nodeIndex].id)")
       }
-      process.observation?.forget(place)
+      process.observation?.forget(nodeIndex)
     }
   }
 
@@ -157,13 +159,13 @@ final class Promises {
     case .suspected(let member, let accuser):
       follow(event, member, process)
       counts.suspicions += 1
-      if !process.isStressed, let accused = place(of: member.id).flatMap({ seats[$0].process }),
+      if !process.isStressed, let accused = nodeIndex(of: member.id).flatMap({ nodes[$0].process }),
         accused.isRunning, !accused.isStressed
       {
         counts.suspicionsAmongHealthy += 1
       }
       let sinceThaw = world.now - process.thawedAt
-      if accuser == seats[process.member].id, settings.hasFaults, process.thawedAt >= 0,
+      if accuser == nodes[process.member].id, settings.hasFaults, process.thawedAt >= 0,
         sinceThaw < 1_000_000_000,
         // The update could come from another process with the same ID, so check this process's counter.
         process.swim.counters.accusations > process.accusationsBefore
@@ -189,11 +191,11 @@ final class Promises {
     if process.observation != nil {
       world.note("\(name(process)) \(Self.verb(event)) \(member.id) \(member.claim)")
     }
-    guard let place = places[member.id] else {
+    guard let nodeIndex = indexByID[member.id] else {
       return world.violate("nobody is made up", "\(name(process)) tells of \(member.id)")
     }
     if let reason = process.observation?.follow(
-      event, of: place, member, at: world.now)
+      event, of: nodeIndex, member, at: world.now)
     {
       world.violate(
         "events follow on each other",
@@ -215,8 +217,8 @@ final class Promises {
   }
 
   private func checkDeath(of member: Member, by process: Process) {
-    guard let place = places[member.id] else { return }
-    let seat = seats[place]
+    guard let nodeIndex = indexByID[member.id] else { return }
+    let node = nodes[nodeIndex]
     // A process that lost its state and has a slow clock starts below its earlier generation. The earlier generation's
     // death can arrive first, and the process then moves above it.
     if let held = process.swim.member(member.id)?.claim,
@@ -224,14 +226,14 @@ final class Promises {
     {
       return
     }
-    if seat.departed.contains(member.claim.generation) {
+    if node.departed.contains(member.claim.generation) {
       counts.leavesSeenAsDeaths += 1
       if isCalm {
         world.violate(
           "a leave is not seen as a death", "\(name(process)) holds \(member.id) for dead")
       }
     }
-    guard let accused = seat.process, accused.isRunning,
+    guard let accused = node.process, accused.isRunning,
       accused.swim.claim.generation == member.claim.generation, accused.leavingAt == nil
     else { return counts.deaths += 1 }
     counts.falseDeaths += 1
@@ -247,51 +249,54 @@ final class Promises {
   // MARK: Propagation deadlines
 
   /// Expects all of `processes` to learn of a change within `limit`.
-  func tell(
-    _ kind: News.Kind, of member: Int, _ claim: Claim, to processes: [Process], limit: Int64
+  func expectPropagation(
+    _ kind: Propagation.Kind, of member: Int, _ claim: Claim, to processes: [Process], limit: Int64
   ) {
-    let id = seats[member].id
-    news.removeAll {
+    let id = nodes[member].id
+    propagations.removeAll {
       $0.member == member && $0.kind != kind || $0.isKnown(claim) && $0.member == member
     }
     let waiting = processes.filter { $0.isRunning && !$0.isFrozen && $0.member != member }
     guard !waiting.isEmpty else { return }
-    news.append(
-      News(
+    propagations.append(
+      Propagation(
         kind: kind, member: member, id: id, claim: claim, since: world.now,
         deadline: world.now + limit, waiting: Set(waiting.map(\.number))))
   }
 
-  private func hear(_ process: Process) {
-    for index in news.indices.reversed() where news[index].waiting.contains(process.number) {
-      guard news[index].isKnown(process.swim.member(news[index].id)?.claim) else { continue }
-      if news[index].firstKnown == nil {
-        news[index].firstKnown = world.now
-        counts.firsts[news[index].kind.rawValue].add(world.now - news[index].since)
+  private func observe(_ process: Process) {
+    for index in propagations.indices.reversed()
+    where propagations[index].waiting.contains(process.number) {
+      guard propagations[index].isKnown(process.swim.member(propagations[index].id)?.claim) else {
+        continue
+      }
+      if propagations[index].firstKnown == nil {
+        propagations[index].firstKnown = world.now
+        counts.firsts[propagations[index].kind.rawValue].add(world.now - propagations[index].since)
       }
       forget(process.number, index)
     }
   }
 
   private func forget(_ number: Int, _ index: Int) {
-    news[index].waiting.remove(number)
-    guard news[index].waiting.isEmpty else { return }
-    let item = news.remove(at: index)
+    propagations[index].waiting.remove(number)
+    guard propagations[index].waiting.isEmpty else { return }
+    let item = propagations.remove(at: index)
     guard item.firstKnown != nil else { return }
     counts.spans[item.kind.rawValue].add(world.now - item.since)
     world.note("all know: \(item.kind) \(item.id), \((world.now - item.since) / 1_000_000) ms")
   }
 
   /// Exempts a process that ended or was paused from the pending deadlines.
-  func excuse(_ process: Process) {
-    for index in news.indices.reversed() { forget(process.number, index) }
+  func exempt(_ process: Process) {
+    for index in propagations.indices.reversed() { forget(process.number, index) }
   }
 
   /// Cancels all pending deadlines.
-  func dropNews() { news.removeAll() }
+  func dropNews() { propagations.removeAll() }
 
   func checkDeadlines() {
-    for item in news where isCalm && world.now > item.deadline {
+    for item in propagations where isCalm && world.now > item.deadline {
       world.violate(
         "news are known in time",
         "\(item.waiting.count) do not know after \((world.now - item.since) / 1_000_000) ms: "
@@ -322,10 +327,12 @@ final class Promises {
   }
 }
 
-extension Promises {
+extension InvariantChecker {
   /// Whether the latest process with the record's ID is running in the record's generation.
   func isRunning(_ member: Member) -> Bool {
-    guard let place = place(of: member.id), let process = seats[place].process else { return false }
+    guard let nodeIndex = nodeIndex(of: member.id), let process = nodes[nodeIndex].process else {
+      return false
+    }
     return process.isRunning && process.swim.claim.generation == member.claim.generation
   }
 
@@ -343,9 +350,9 @@ extension Promises {
 
   /// Records that a process ended. A running duplicate then represents its ID.
   func ended(_ process: Process) {
-    excuse(process)
-    let seat = seats[process.member]
-    if seat.process === process, let other = twin(of: process) { seat.process = other }
+    exempt(process)
+    let node = nodes[process.member]
+    if node.process === process, let other = twin(of: process) { node.process = other }
   }
 
   func checkLeavers(of processes: [Process]) {

@@ -3,14 +3,14 @@ import Membership
 
 struct Observation {
   enum Phase { case joined, suspected, died, left }
-  struct Track {
+  struct EventState {
     var generation: UInt64
     var phase: Phase
   }
 
   /// Indexed by member.
   private(set) var claims: [Claim?] = []
-  private var tracks: [Track?] = []
+  private var states: [EventState?] = []
   /// The digest at the last full check.
   private(set) var hash: UInt64?
   private(set) var lastView: View?
@@ -30,7 +30,7 @@ struct Observation {
   private mutating func grow(_ count: Int) {
     while claims.count < count {
       claims.append(nil)
-      tracks.append(nil)
+      states.append(nil)
     }
   }
 
@@ -56,52 +56,52 @@ struct Observation {
   /// Preloads a member, for which no `joined` event is expected.
   mutating func know(_ claim: Claim, of member: Int) {
     _ = take(claim, of: member)
-    tracks[member] = Track(generation: claim.generation, phase: .joined)
+    states[member] = EventState(generation: claim.generation, phase: .joined)
   }
 
   mutating func forget(_ member: Int) { claims[member] = nil }
 
-  mutating func looked(_ hash: UInt64) { self.hash = hash }
+  mutating func recordChecked(_ hash: UInt64) { self.hash = hash }
 
   // MARK: Events
 
   /// - Returns: The reason why the event is out of order, or nil if it is valid.
   mutating func follow(
-    _ event: Event, of member: Int, _ told: Member, at now: Int64
+    _ event: Event, of member: Int, _ reported: Member, at now: Int64
   ) -> String? {
     grow(member + 1)
     switch event {
     case .joined, .died, .left: changedAt = changedAt ?? now
     default: break
     }
-    let generation = told.claim.generation
-    let track = tracks[member]
+    let generation = reported.claim.generation
+    let state = states[member]
     let next: Phase
     switch event {
     case .joined:
-      if let track, generation <= track.generation,
-        generation < track.generation || track.phase != .died
+      if let state, generation <= state.generation,
+        generation < state.generation || state.phase != .died
       {
-        return "joined \(generation) after \(track.phase) \(track.generation)"
+        return "joined \(generation) after \(state.phase) \(state.generation)"
       }
       next = .joined
     case .suspected, .refuted, .died, .left, .updated:
-      guard let track, track.generation == generation else {
+      guard let state, state.generation == generation else {
         return "nothing joined as \(generation) before"
       }
-      switch (event, track.phase) {
+      switch (event, state.phase) {
       case (.suspected, .joined): next = .suspected
       case (.refuted, .suspected): next = .joined
       case (.died, .joined), (.died, .suspected): next = .died
       case (.left, .joined), (.left, .suspected): next = .left
-      case (.updated, .joined), (.updated, .suspected): next = track.phase
-      default: return "after \(track.phase)"
+      case (.updated, .joined), (.updated, .suspected): next = state.phase
+      default: return "after \(state.phase)"
       }
     case .view, .superseded: return nil
     }
-    let before = tracks[member]?.phase
+    let before = states[member]?.phase
     suspects += (next == .suspected ? 1 : 0) - (before == .suspected ? 1 : 0)
-    tracks[member] = Track(generation: generation, phase: next)
+    states[member] = EventState(generation: generation, phase: next)
     return nil
   }
 
@@ -141,7 +141,7 @@ struct Observation {
   }
 
   /// Restarts the publication deadline after a pause.
-  mutating func excuse(at now: Int64) {
+  mutating func exempt(at now: Int64) {
     if differsSince != nil { differsSince = now }
   }
 }

@@ -1,7 +1,7 @@
 // The simulator's event queue, ordered by time and then by insertion.
 
 /// Times are simulated nanoseconds.
-struct Agenda<Entry> {
+struct EventQueue<Entry> {
   private struct Place {
     var due: Int64
     var number: UInt64
@@ -9,13 +9,13 @@ struct Agenda<Entry> {
   }
 
   /// The heap holds 24-byte keys, so reordering it does not move the entries.
-  private var places: [Place] = []
+  private var indexByID: [Place] = []
   private var entries: [Entry?] = []
   private var freeSlots: [Int] = []
   private var lastNumber: UInt64 = 0
 
-  var count: Int { places.count }
-  var nextDue: Int64? { places.first?.due }
+  var count: Int { indexByID.count }
+  var nextDue: Int64? { indexByID.first?.due }
 
   mutating func add(_ entry: Entry, at due: Int64) {
     lastNumber += 1
@@ -27,16 +27,16 @@ struct Agenda<Entry> {
       slot = entries.count
       entries.append(entry)
     }
-    places.append(Place(due: due, number: lastNumber, slot: slot))
-    siftUp(places.count - 1)
+    indexByID.append(Place(due: due, number: lastNumber, slot: slot))
+    siftUp(indexByID.count - 1)
   }
 
   /// Removes and returns the earliest entry.
   mutating func next() -> (entry: Entry, due: Int64)? {
-    guard let first = places.first else { return nil }
-    let last = places.removeLast()
-    if !places.isEmpty {
-      places[0] = last
+    guard let first = indexByID.first else { return nil }
+    let last = indexByID.removeLast()
+    if !indexByID.isEmpty {
+      indexByID[0] = last
       siftDown()
     }
     guard let entry = entries[first.slot] else {
@@ -53,27 +53,29 @@ struct Agenda<Entry> {
 
   private mutating func siftUp(_ start: Int) {
     var index = start
-    let place = places[index]
+    let place = indexByID[index]
     while index > 0 {
       let parent = (index - 1) / 2
-      guard Self.isEarlier(place, places[parent]) else { break }
-      places[index] = places[parent]
+      guard Self.isEarlier(place, indexByID[parent]) else { break }
+      indexByID[index] = indexByID[parent]
       index = parent
     }
-    places[index] = place
+    indexByID[index] = place
   }
 
   private mutating func siftDown() {
     var index = 0
-    let place = places[0]
+    let place = indexByID[0]
     while true {
       var child = 2 * index + 1
-      guard child < places.count else { break }
-      if child + 1 < places.count && Self.isEarlier(places[child + 1], places[child]) { child += 1 }
-      guard Self.isEarlier(places[child], place) else { break }
-      places[index] = places[child]
+      guard child < indexByID.count else { break }
+      if child + 1 < indexByID.count && Self.isEarlier(indexByID[child + 1], indexByID[child]) {
+        child += 1
+      }
+      guard Self.isEarlier(indexByID[child], place) else { break }
+      indexByID[index] = indexByID[child]
       index = child
     }
-    places[index] = place
+    indexByID[index] = place
   }
 }

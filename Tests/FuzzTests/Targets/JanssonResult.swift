@@ -2,16 +2,16 @@
 import CJansson
 
 /// jansson's result for a text, allowing any top-level value, duplicate names and escaped NUL in strings.
-enum JanssonVerdict {
+enum JanssonResult {
   case accepts
-  case refuses
+  case rejects
   /// The text hits a limitation of jansson, so its validity is unknown.
-  case cannotSay
+  case unknown
 
   init(on bytes: UnsafeRawBufferPointer) {
     // jansson skips a NUL byte that it reads twice, so it wrongly accepts "2\0".
     if bytes.contains(0) {
-      self = .cannotSay
+      self = .unknown
       return
     }
     var error = json_error_t()
@@ -23,6 +23,6 @@ enum JanssonVerdict {
     }
     // jansson also rejects valid JSON with numbers that overflow a double, NUL in a name or very deep nesting.
     let own = [json_error_numeric_overflow, json_error_null_byte_in_key, json_error_stack_overflow]
-    self = own.contains(json_error_code(&error)) ? .cannotSay : .refuses
+    self = own.contains(json_error_code(&error)) ? .unknown : .rejects
   }
 }
