@@ -1,4 +1,4 @@
-// Handles gossip about the local member: refutation, generation changes and ID conflicts.
+// Maintains the local member's record: refutation, ID conflicts and profile changes.
 
 /// A check of whether another process runs with this node's ID and a later generation. The node pings that address.
 struct IDConflict: Sendable {
@@ -119,5 +119,30 @@ extension Swim {
   mutating func announceSelf() {
     let rumour = own.rumour(at: clock)
     dissemination.enqueue(rumour, encoded: Codec.encode(rumour))
+  }
+
+  mutating func updateProfile(_ change: (inout Profile) -> Void) {
+    guard departure == nil else { return }
+    var profile = own.profile
+    change(&profile)
+    guard profile != own.profile else { return }
+    let generation = claim.generation
+    setOwn {
+      $0.profile = profile
+      if $0.claim.incarnation < .max {
+        $0.claim.incarnation += 1
+      } else if $0.claim.generation < Codec.generationMax {
+        $0.claim.generation += 1
+        $0.claim.incarnation = 0
+      }
+    }
+    if claim.generation != generation { persist() }
+  }
+
+  mutating func rotate(to keyring: Keyring) {
+    guard isSealed else { return }
+    envelope.keyring = keyring
+    updateProfile { $0.keys = keyring.ids }
+    persist()
   }
 }

@@ -1,0 +1,94 @@
+// The state of the probes in progress.
+
+struct Probe: Sendable {
+  /// The low bits of the sequence number identify the attempt, so a retried ping still yields a valid round-trip sample
+  /// (compare Karn's rule, RFC 6298 §3).
+  static let attemptBits: UInt32 = 3
+  static let attemptsMax = 6
+  /// The attempt number of all pings other than direct UDP probes.
+  static let helpersAttempt: UInt32 = 7
+
+  let target: MemberID
+  let endpoint: Endpoint
+  let claim: Claim
+  let startedAt: Instant
+  let deadline: Instant
+  /// Whether evidence triggered the probe, in which case it uses UDP and TCP from the start.
+  var isUrgent: Bool
+  /// The number of UDP pings sent. `attemptAt` is the time of the last one.
+  var attempts = 0
+  var attemptAt: Instant
+  var nextAttemptAt: Instant
+  var helpers: [MemberID] = []
+  var hasRequestedIndirectPings = false
+  /// The indirect probers that reported no response from the target.
+  var nacks: [MemberID] = []
+  var stream: StreamID?
+  var isRefusedByDatagram = false
+  var isRefusedByStream = false
+  /// Whether a TCP ping was disconnected before its ack, which suggests that the process is exiting or starting.
+  var hasBrokenStream = false
+
+  var isRefused: Bool { isRefusedByDatagram && isRefusedByStream }
+  var dueAt: Instant { min(nextAttemptAt, deadline) }
+}
+
+/// A recent failure hint, kept for rate limiting.
+struct Hint: Sendable {
+  let member: MemberID
+  let at: Instant
+}
+
+/// Holds at most one probe per member.
+struct ProbeTable: Sendable {
+  static let countMax = 64
+  /// In a sequence number, the highest bit marks relayed pings and the lowest bits hold the attempt.
+  private static let numberMask: UInt32 = 0x7fff_ffff >> Probe.attemptBits
+
+  private var probes: [UInt32: Probe] = [:]
+  /// The probe numbers in start order.
+  private var numbers: [UInt32] = []
+  private var numberOf: [MemberID: UInt32] = [:]
+  private var lastNumber: UInt32
+
+  init(after number: UInt32) { lastNumber = number & Self.numberMask }
+
+  var count: Int { numbers.count }
+  var isFull: Bool { numbers.count >= Self.countMax }
+
+  subscript(number: UInt32) -> Probe? { probes[number] }
+  func number(for target: MemberID) -> UInt32? { numberOf[target] }
+
+  mutating func nextNumber() -> UInt32 {
+    lastNumber = (lastNumber + 1) & Self.numberMask
+    return lastNumber
+  }
+
+  mutating func insert(_ probe: Probe) -> UInt32 {
+    let number = nextNumber()
+    probes[number] = probe
+    numbers.append(number)
+    numberOf[probe.target] = number
+    return number
+  }
+
+  mutating func update(_ number: UInt32, _ change: (inout Probe) -> Void) {
+    guard probes[number] != nil else { return }
+    change(&probes[number]!)
+  }
+
+  mutating func remove(_ number: UInt32) -> Probe? {
+    guard let probe = probes.removeValue(forKey: number) else { return nil }
+    numbers.removeAll { $0 == number }
+    numberOf[probe.target] = nil
+    return probe
+  }
+
+  func numbers(at endpoint: Endpoint) -> [UInt32] {
+    numbers.filter { probes[$0]!.endpoint == endpoint }
+  }
+
+  static func sequence(_ number: UInt32, attempt: UInt32) -> UInt32 {
+    number << Probe.attemptBits | attempt
+  }
+}

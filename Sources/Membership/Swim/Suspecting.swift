@@ -1,0 +1,70 @@
+// Raises and confirms suspicions, and declares a member dead if it does not refute (SWIM §4.2, Lifeguard §IV-B).
+
+extension Swim {
+  /// Suspects a member after a failed probe, and notifies that member.
+  mutating func accuse(_ member: Member, isRefused: Bool, silentSince: Instant) {
+    guard departure == nil else { return }
+    counters.accusations += 1
+    let rumour = member.suspicion(by: id, isRefused: isRefused)
+    if member.status == .suspect {
+      confirm(rumour)
+    } else if let change = roster.merge(rumour, at: clock) {
+      apply(change, rumour, silentSince: silentSince)
+    }
+    if has(.buddy) { notify(member, of: rumour) }
+  }
+
+  /// Sends a member an update about itself.
+  mutating func notify(_ member: Member, of rumour: Rumour) {
+    sendDatagram(
+      .gossip(Gossip(from: id)), to: member.endpoint, for: member.id,
+      first: [Codec.encode(rumour)])
+  }
+
+  /// Starts the timer for a new suspicion, and probes the suspect if this node is one of its confirmers.
+  mutating func suspect(_ member: Member, _ rumour: Rumour, silentSince: Instant) {
+    let members = roster.presentCount
+    let minimum = Suspicion.min(members: members, gossipInterval: configuration.gossipInterval)
+    let decays = has(.decayingSuspicion)
+    let suspicion = Suspicion(
+      startedAt: silentSince,
+      furtherExpected: decays ? Suspicion.furtherExpected(members: members) : 0, min: minimum,
+      max: decays ? minimum * Suspicion.maxFactor : minimum, by: rumour.accuser,
+      isRefused: rumour.isRefused)
+    suspicions[member.id] = suspicion
+    timers.add(.suspicion(member.id), at: suspicion.deadline)
+    guard decays, rumour.accuser != id, now >= mutedUntil else { return }
+    // Select one more than needed, because the accuser may be among them.
+    let confirmers = max(ceilingOfLog2(members), suspicion.furtherExpected + 1)
+    if Successors.confirmers(of: member, confirmers, among: roster).contains(where: {
+      $0.id == id
+    }) {
+      probeUrgently(member.id)
+    }
+  }
+
+  /// Estimates when a reported suspect stopped responding. Unless it was refused, the accuser's probe took one period.
+  /// Backdating by that period makes the suspicion expire at about the same time on all nodes.
+  func silenceBegan(_ rumour: Rumour) -> Instant {
+    rumour.accuser == nil || rumour.isRefused ? now : now - probePeriod
+  }
+
+  /// Counts another accuser for the claim that is currently suspected.
+  mutating func confirm(_ rumour: Rumour) {
+    guard let accuser = rumour.accuser,
+      suspicions[rumour.id]?.confirm(by: accuser, isRefused: rumour.isRefused) == true
+    else { return }
+    dissemination.enqueue(rumour, encoded: Codec.encode(rumour))
+    timers.add(.suspicion(rumour.id), at: suspicions[rumour.id]!.deadline)
+  }
+
+  mutating func handleSuspicionTimer(of suspect: MemberID) {
+    guard let suspicion = suspicions[suspect], let member = roster[suspect] else { return }
+    let deadline = max(suspicion.deadline, mutedUntil)
+    guard deadline <= now else { return timers.add(.suspicion(suspect), at: deadline) }
+    guard departure == nil else { return }
+    let rumour = Rumour(id: suspect, claim: member.claim.with(.dead), profile: member.profile)
+    guard let change = roster.merge(rumour, at: clock) else { return }
+    apply(change, rumour)
+  }
+}
