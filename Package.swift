@@ -74,6 +74,7 @@ let package = Package(
       name: "Membership",
       dependencies: [
         "Wire", "CPlatform",
+        .product(name: "HeapModule", package: "swift-collections"),
         .product(name: "NIOCore", package: "swift-nio"),
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
@@ -119,6 +120,7 @@ let package = Package(
       name: "MembershipTests",
       dependencies: [
         "Membership", "Wire", "Samples", .product(name: "NIOCore", package: "swift-nio"),
+        .product(name: "HeapModule", package: "swift-collections"),
         .product(name: "NIOPosix", package: "swift-nio"),
         .product(name: "Logging", package: "swift-log"),
       ],
@@ -150,6 +152,7 @@ let package = Package(
       name: "MembershipSimulator",
       dependencies: [
         "Membership", "Simulator", "Wire", .product(name: "NIOCore", package: "swift-nio"),
+        .product(name: "HeapModule", package: "swift-collections"),
       ],
       path: "Tests/MembershipSimulator", swiftSettings: house),
     .executableTarget(

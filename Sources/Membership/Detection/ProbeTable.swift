@@ -33,10 +33,18 @@ struct Probe: Sendable {
   var dueAt: Instant { min(nextAttemptAt, deadline) }
 }
 
-/// A recent failure hint, kept for rate limiting.
-struct Hint: Sendable {
-  let member: MemberID
-  let at: Instant
+/// Limits hints to one per member and period. A live member with a broken gateway would cause one for every request.
+struct HintLimiter: Sendable {
+  private var recent: [(member: MemberID, at: Instant)] = []
+
+  /// Returns whether the hint should start a probe.
+  mutating func admit(_ member: MemberID, at now: Instant, period: Duration) -> Bool {
+    recent.removeAll { now - $0.at >= period }
+    guard recent.count < ProbeTable.countMax, !recent.contains(where: { $0.member == member })
+    else { return false }
+    recent.append((member, now))
+    return true
+  }
 }
 
 /// Holds at most one probe per member.
@@ -47,7 +55,7 @@ struct ProbeTable: Sendable {
 
   private var probes: [UInt32: Probe] = [:]
   /// The probe numbers in start order.
-  private var numbers: [UInt32] = []
+  private(set) var numbers: [UInt32] = []
   private var numberOf: [MemberID: UInt32] = [:]
   private var lastNumber: UInt32
 

@@ -65,15 +65,14 @@ enum NameLookup {
 final class JoinResolver {
   /// The names of a new cluster usually resolve within seconds, and frequent queries would not help a failed DNS
   /// server.
-  private static let pauseFirst = TimeAmount.seconds(1)
-  private static let pauseLast = TimeAmount.seconds(30)
+  private static let backoff = Backoff(from: .seconds(1), upTo: .seconds(30))
 
   private let targets: [JoinTarget]
   private let loop: any EventLoop
   private let logger: Logger
   private let isFound: ([Endpoint]) -> Bool
   private let found: ([Endpoint]) -> Void
-  private var pause = JoinResolver.pauseFirst
+  private var rounds = 0
   /// The last result for each name, so that only changes are logged.
   private var known: [JoinTarget: [Endpoint]] = [:]
   private var isStopped = false
@@ -96,7 +95,7 @@ final class JoinResolver {
     guard !isStopped, !targets.isEmpty else { return }
     let unresolved = targets.filter { !isFound(known[$0] ?? []) }
     guard !unresolved.isEmpty else {
-      scheduleNext(after: Self.pauseLast)
+      scheduleNext(after: Self.backoff.maximum)
       return
     }
     let loop = loop
@@ -122,11 +121,13 @@ final class JoinResolver {
         found(endpoints)
       }
     }
-    scheduleNext(after: pause)
-    pause = min(.nanoseconds(2 * pause.nanoseconds), Self.pauseLast)
+    rounds += 1
+    scheduleNext(after: Self.backoff.delay(afterFailures: rounds))
   }
 
-  private func scheduleNext(after pause: TimeAmount) {
-    loop.assumeIsolated().scheduleTask(in: pause) { [weak self] in self?.resolve() }
+  private func scheduleNext(after delay: Duration) {
+    loop.assumeIsolated().scheduleTask(in: .nanoseconds(delay.nanoseconds)) { [weak self] in
+      self?.resolve()
+    }
   }
 }

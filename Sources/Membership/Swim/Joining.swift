@@ -1,79 +1,31 @@
 // Joins the cluster by contacting configured and remembered addresses until a member is present at each.
 
-/// An address at which a member may be running.
-struct Contact: Sendable {
-  static let countMax = Snapshot.peersMax + 64
-  static let atOnceMax = 3
-  static let firstDelay = Duration.milliseconds(500)
-  static let longestDelay = Duration.seconds(10)
-
-  let endpoint: Endpoint
-  /// Whether the address was passed at startup. Such contacts are never evicted.
-  let isOriginal: Bool
-  var nextAt: Instant
-  var delay = firstDelay
-  var stream: StreamID?
-}
-
 extension Swim {
   mutating func addContacts(_ endpoints: [Endpoint], areOriginal: Bool = false) {
     for endpoint in endpoints where endpoint.isUnicast && endpoint != own.endpoint {
-      if contacts.contains(where: { $0.endpoint == endpoint }) { continue }
-      if contacts.count == Contact.countMax { forgetContact() }
-      guard contacts.count < Contact.countMax else { break }
-      contacts.append(Contact(endpoint: endpoint, isOriginal: areOriginal, nextAt: now))
+      contacts.add(endpoint, isOriginal: areOriginal, roster: roster, at: now)
     }
     contactPeers()
   }
 
-  /// Evicts the oldest unused contact. Stale contacts accumulate when a host name resolves to changing addresses.
-  private mutating func forgetContact() {
-    let index = contacts.firstIndex {
-      !$0.isOriginal && $0.stream == nil
-        && roster.member(at: $0.endpoint)?.status.isPresent != true
-    }
-    if let index { contacts.remove(at: index) }
-  }
-
-  /// Opens streams to the contacts that are due, a few at a time. The most overdue contact goes first, so that
-  /// unreachable addresses cannot starve the others.
+  /// Opens streams to the contacts that are due and have no present member.
   mutating func contactPeers() {
     guard departure == nil else { return }
-    var open = contacts.count { $0.stream != nil }
-    while open < Contact.atOnceMax, let index = nextContact, contacts[index].nextAt <= now {
-      if roster.member(at: contacts[index].endpoint)?.status.isPresent == true {
-        contacts[index].delay = Contact.firstDelay
-        contacts[index].nextAt = now + Contact.longestDelay
-      } else if let stream = self.open(.contact, to: contacts[index].endpoint) {
-        contacts[index].stream = stream
-        open += 1
+    while let (endpoint, dueAt) = contacts.next, dueAt <= now {
+      if roster.member(at: endpoint)?.status.isPresent == true {
+        contacts.finish(endpoint, succeeded: true, at: now)
+      } else if open(.contact, to: endpoint) != nil {
+        contacts.startAttempt(endpoint)
       } else {
-        contacts[index].nextAt = now + Contact.firstDelay
+        contacts.postpone(endpoint, at: now)
       }
     }
     // At the concurrency limit no timer is needed, because the end of a stream triggers the next attempt.
-    timers[.contacts] =
-      open < Contact.atOnceMax ? nextContact.map { contacts[$0].nextAt } : nil
-  }
-
-  private var nextContact: Int? {
-    var next: Int?
-    for index in contacts.indices where contacts[index].stream == nil {
-      if next == nil || contacts[index].nextAt < contacts[next!].nextAt { next = index }
-    }
-    return next
+    timers[.contacts] = contacts.next?.at
   }
 
   mutating func contactFinished(_ endpoint: Endpoint, succeeded: Bool) {
-    guard let index = contacts.firstIndex(where: { $0.endpoint == endpoint }) else { return }
-    contacts[index].stream = nil
-    if succeeded {
-      contacts[index].delay = Contact.firstDelay
-      contacts[index].nextAt = now + Contact.longestDelay
-    } else {
-      contacts[index].nextAt = now + contacts[index].delay
-      contacts[index].delay = min(contacts[index].delay * 2, Contact.longestDelay)
-    }
+    contacts.finish(endpoint, succeeded: succeeded, at: now)
     timers.bringForward(.contacts, to: now)
   }
 

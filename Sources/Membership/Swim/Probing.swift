@@ -36,17 +36,6 @@ extension Swim {
     }
   }
 
-  /// Limits hints to one per member and period. A live member with a broken gateway would cause one for every request.
-  mutating func isFirstHint(about member: MemberID) -> Bool {
-    let period = probePeriod
-    let now = now
-    hints.removeAll { now - $0.at >= period }
-    guard hints.count < ProbeTable.countMax, !hints.contains(where: { $0.member == member })
-    else { return false }
-    hints.append(Hint(member: member, at: now))
-    return true
-  }
-
   mutating func probe(_ target: Member, isUrgent: Bool) {
     counters.probes += 1
     let timeout = roundTrips.timeout * timeoutMultiplier
@@ -215,7 +204,7 @@ extension Swim {
         health.note(.missedAck)
       }
     }
-    guard now >= mutedUntil else { return }
+    guard now >= time.mutedUntil else { return }
     // An unhealthy node has long probes. Backdate by at most one period, so that the suspect still has time to refute.
     accuse(
       member, isRefused: probe.isRefused && has(.evidence),

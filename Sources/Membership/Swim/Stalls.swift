@@ -1,26 +1,48 @@
 // Detects pauses of the local process, so that it does not mistake them for failures of other members.
-import Wire
 
-extension Swim {
+/// The caller's time, and a second clock that stops while the process is stalled.
+struct StallClock: Sendable {
   /// A timer that is later than this indicates a stall. On an idle machine, timers are a few milliseconds late.
-  private static let lateness = Duration.milliseconds(100)
-  /// After a longer stall, other members may have declared this node dead.
-  private static let longPause = Duration.seconds(2)
+  private static let latenessMax = Duration.milliseconds(100)
 
-  /// After a stall, shifts all deadlines, worsens the health score and suppresses accusations for one period.
-  ///
-  /// - Parameter last: The time of the previous step. Lateness is measured from no earlier than this, because an input
-  ///   can move a deadline into the past, for example by confirming a suspicion.
-  mutating func detectStall(since last: Instant) {
-    guard has(.stallShift), let expected = timers.earliest.map({ max($0, last) }),
-      now - expected > Self.lateness
-    else { return }
+  /// The caller's time. It never decreases.
+  private(set) var clock: Instant
+  /// `clock` minus `stalled`.
+  private(set) var now: Instant
+  /// The total duration of all stalls.
+  private(set) var stalled = Duration.zero
+  /// After a stall, the node raises no suspicions until this time.
+  private(set) var mutedUntil: Instant
+
+  init(at start: Instant) { (clock, now, mutedUntil) = (start, start, start) }
+
+  /// Advances both clocks. If that overshoots `deadline`, `now` stops at the deadline and the stall is returned.
+  mutating func advance(to time: Instant, deadline: Instant?, muting: Duration) -> Duration? {
+    // An input can move a deadline into the past, for example by confirming a suspicion. That is not a stall.
+    let expected = deadline.map { max($0, now) }
+    clock = max(clock, time)
+    now = clock - stalled
+    guard let expected, now - expected > Self.latenessMax else { return nil }
     let lost = now - expected
     stalled += lost
     now = expected
+    mutedUntil = now + muting
+    return lost
+  }
+}
+
+extension Swim {
+  /// After a longer stall, other members may have declared this node dead.
+  private static let longPause = Duration.seconds(2)
+
+  /// A stall postpones all deadlines, worsens the health score and suppresses accusations for one period.
+  mutating func advanceClock(to instant: Instant) {
+    let deadline = has(.stallShift) ? timers.earliest : nil
+    guard let lost = time.advance(to: instant, deadline: deadline, muting: probePeriod) else {
+      return
+    }
     counters.stalls += 1
     health.note(.stalled)
-    mutedUntil = now + probePeriod
     guard lost > Self.longPause, departure == nil else { return }
     for member in roster.draw(3, from: .present, random: &random) { sendUntrackedPing(member) }
   }

@@ -33,7 +33,7 @@ extension Swim {
       isRefused: rumour.isRefused)
     suspicions[member.id] = suspicion
     timers.add(.suspicion(member.id), at: suspicion.deadline)
-    guard decays, rumour.accuser != id, now >= mutedUntil else { return }
+    guard decays, rumour.accuser != id, now >= time.mutedUntil else { return }
     // Select one more than needed, because the accuser may be among them.
     let confirmers = max(ceilingOfLog2(members), suspicion.furtherExpected + 1)
     if Successors.confirmers(of: member, confirmers, among: roster).contains(where: {
@@ -60,7 +60,7 @@ extension Swim {
 
   mutating func handleSuspicionTimer(of suspect: MemberID) {
     guard let suspicion = suspicions[suspect], let member = roster[suspect] else { return }
-    let deadline = max(suspicion.deadline, mutedUntil)
+    let deadline = max(suspicion.deadline, time.mutedUntil)
     guard deadline <= now else { return timers.add(.suspicion(suspect), at: deadline) }
     guard departure == nil else { return }
     let rumour = Rumour(id: suspect, claim: member.claim.with(.dead), profile: member.profile)

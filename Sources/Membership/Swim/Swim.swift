@@ -6,7 +6,18 @@ import Wire
 /// docs/decisions/010-membership.md. It performs no I/O. Each input may append actions, which the caller runs in order.
 ///
 /// There are two clocks. `clock` is the caller's time and is used in records. `now` excludes the time in which the
-/// process was stalled (`Stalls.swift`) and is used for all timeouts.
+/// process was stalled (`StallClock`) and is used for all timeouts.
+///
+/// The protocol's parts are extensions, because each of them reads the member list, sets timers and sends packets in
+/// one ordered list of actions. State with rules of its own is in separate types, such as `Roster` and `ProbeTable`.
+///
+/// Invariants, which hold after every input until the node stops:
+/// - The local member is alive, or it has left and is announcing that. It is never suspect or dead.
+/// - A member has a `Suspicion` exactly if its status is suspect. Each has a timer, unless this node is leaving.
+/// - Each probe targets the current generation of another present member, and a member has at most one probe.
+/// - The next probe period is scheduled, and every probe, relay and stream deadline has a timer.
+/// - Each join attempt in progress has an open stream.
+/// - Members, queued updates, probes, relays and incoming streams stay within their limits.
 public struct Swim: Sendable {
   public let configuration: SwimConfiguration
   public internal(set) var counters = SwimCounters()
@@ -27,20 +38,17 @@ public struct Swim: Sendable {
   // Local health and time.
   var health = LocalHealth()
   var roundTrips = RoundTrip()
-  var clock: Instant
-  var now: Instant
-  /// The total duration of all stalls.
-  var stalled = Duration.zero
-  /// After a stall, the node raises no suspicions until this time.
-  var mutedUntil: Instant
+  var time: StallClock
+  var clock: Instant { time.clock }
+  var now: Instant { time.now }
 
   // Operations in progress.
   var probes: ProbeTable
   var relays: [UInt32: Relay] = [:]
   var nextRelay: UInt32
-  var hints: [Hint] = []
+  var hints = HintLimiter()
   var streams = StreamTable()
-  var contacts: [Contact] = []
+  var contacts = ContactList()
   /// When the first state sync finished.
   var joinedAt: Instant?
   var joinedThrough: Endpoint?
@@ -51,7 +59,6 @@ public struct Swim: Sendable {
   var departure: Departure?
   var lastGossipAt: Instant?
   var hasUrgentUpdate = false
-  let startedAt: Instant
 
   // Tools and reusable buffers.
   var envelope: Envelope
@@ -76,10 +83,7 @@ public struct Swim: Sendable {
     at now: Instant, into actions: inout [Action]
   ) {
     self.configuration = configuration
-    clock = now
-    self.now = now
-    startedAt = now
-    mutedUntil = now
+    time = StallClock(at: now)
     digestChangedAt = now
     envelope = Envelope(keyring: keyring, label: label, session: session)
     random = Random(seed: seed)
@@ -127,7 +131,9 @@ public struct Swim: Sendable {
     _ evidence: Evidence, about member: MemberID, at now: Instant, into actions: inout [Action]
   ) {
     guard begin(at: now, &actions) else { return }
-    if has(.evidence), isFirstHint(about: member) { probeUrgently(member) }
+    if has(.evidence), hints.admit(member, at: self.now, period: probePeriod) {
+      probeUrgently(member)
+    }
     end(&actions)
   }
 
@@ -165,15 +171,12 @@ public struct Swim: Sendable {
   // MARK: - Steps
 
   /// When to call `advance` next. It is in the past only if a timer is overdue.
-  public var nextDeadline: Instant? { isStopped ? nil : timers.earliest.map { $0 + stalled } }
+  public var nextDeadline: Instant? { isStopped ? nil : timers.earliest.map { $0 + time.stalled } }
 
-  private mutating func begin(at time: Instant, _ actions: inout [Action]) -> Bool {
+  private mutating func begin(at instant: Instant, _ actions: inout [Action]) -> Bool {
     guard !isStopped else { return false }
     swap(&self.actions, &actions)
-    let last = now
-    clock = max(clock, time)
-    now = clock - stalled
-    detectStall(since: last)
+    advanceClock(to: instant)
     return true
   }
 
@@ -182,7 +185,12 @@ public struct Swim: Sendable {
       gossipIfNew()
       if departure == nil { timers[.view] = stable.deadline }
       while let first = timers.first, isStale(first) { timers.dropFirst() }
-      if timers.count > timersMax { timers.keep(timers.wakes.map { !isStale($0) }) }
+      if timers.count > timersMax {
+        var purged = timers
+        purged.purge(where: isStale)
+        timers = purged
+      }
+      if Invariants.isEnabled { checkInvariants() }
     }
     swap(&self.actions, &actions)
   }
@@ -225,6 +233,36 @@ public struct Swim: Sendable {
     case .suspicion(let suspect): suspicions[suspect] == nil
     case .stream(let stream): streams[stream] == nil
     }
+  }
+
+  private func checkInvariants() {
+    precondition(
+      claim.status == (departure == nil ? .alive : .left), "the local member is \(claim)")
+    precondition(suspicions.count == roster.count(.suspect), "a suspect has no suspicion")
+    for suspect in suspicions.keys {
+      precondition(roster[suspect]?.status == .suspect, "\(suspect) is not suspect")
+      precondition(
+        departure != nil || timers.isScheduled(.suspicion(suspect)), "a suspicion has no timer")
+    }
+    for number in probes.numbers {
+      guard let probe = probes[number], let target = roster[probe.target], target.id != id,
+        target.status.isPresent, target.claim.generation == probe.claim.generation
+      else { preconditionFailure("probe \(number) has no valid target") }
+      precondition(probes.number(for: target.id) == number, "\(target.id) has two probes")
+      precondition(timers.isScheduled(.probe(number)), "a probe has no timer")
+    }
+    precondition(timers[.period] != nil, "the next probe period is not scheduled")
+    precondition(relays.keys.allSatisfy { timers.isScheduled(.relay($0)) }, "a relay has no timer")
+    for stream in streams.ids where streams[stream]?.dueAt != nil {
+      precondition(timers.isScheduled(.stream(stream)), "stream \(stream) has no timer")
+    }
+    precondition(
+      contacts.attemptCount == streams.ids(where: { $0.role == .contact }).count,
+      "join attempts and their streams do not match")
+    precondition(
+      roster.count <= Roster.membersMax && dissemination.count <= Dissemination.entriesMax
+        && probes.count <= ProbeTable.countMax && relays.count <= Relay.countMax
+        && streams.acceptedCount <= Stream.acceptedMax, "a table exceeds its limit")
   }
 
   func has(_ mechanism: Mechanisms) -> Bool { configuration.mechanisms.contains(mechanism) }

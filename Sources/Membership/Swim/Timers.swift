@@ -1,4 +1,5 @@
 // The timers of the state machine: fixed slots for recurring tasks, and a heap for timeouts.
+import HeapModule
 
 /// A recurring task. Each has at most one deadline.
 enum Alarm: Int, CaseIterable, Sendable {
@@ -17,19 +18,19 @@ enum Timeout: Hashable, Sendable {
 }
 
 struct Timers: Sendable {
-  private struct Entry: Sendable {
+  private struct Entry: Comparable, Sendable {
     let at: Instant
     /// Breaks ties: entries with equal deadlines fire in insertion order.
     let order: UInt64
     let timeout: Timeout
 
-    func precedes(_ other: Entry) -> Bool {
-      at != other.at ? at < other.at : order < other.order
+    static func < (left: Entry, right: Entry) -> Bool {
+      left.at != right.at ? left.at < right.at : left.order < right.order
     }
   }
 
   private var alarms = [Instant?](repeating: nil, count: Alarm.allCases.count)
-  private var heap: [Entry] = []
+  private var heap = Heap<Entry>()
   private var nextOrder: UInt64 = 0
   /// The current deadline of each timeout. A heap entry with a different deadline was superseded and is ignored. The
   /// minimum of the heap is never superseded.
@@ -49,19 +50,14 @@ struct Timers: Sendable {
   mutating func add(_ timeout: Timeout, at time: Instant) {
     if let known = due[timeout], known <= time { return }
     due[timeout] = time
-    heap.append(Entry(at: time, order: nextOrder, timeout: timeout))
+    heap.insert(Entry(at: time, order: nextOrder, timeout: timeout))
     nextOrder += 1
-    var child = heap.count - 1
-    while child > 0 {
-      let parent = (child - 1) / 2
-      guard heap[child].precedes(heap[parent]) else { break }
-      heap.swapAt(child, parent)
-      child = parent
-    }
   }
 
+  func isScheduled(_ timeout: Timeout) -> Bool { due[timeout] != nil }
+
   var earliest: Instant? {
-    var earliest = heap.first?.at
+    var earliest = heap.min?.at
     for alarm in alarms {
       guard let alarm else { continue }
       if earliest == nil || alarm < earliest! { earliest = alarm }
@@ -82,43 +78,24 @@ struct Timers: Sendable {
   }
 
   mutating func takeTimeout(at now: Instant) -> Timeout? {
-    guard let first = heap.first, first.at <= now else { return nil }
+    guard let first = heap.min, first.at <= now else { return nil }
     dropFirst()
     return first.timeout
   }
 
   /// The earliest timeout. The caller drops it if its operation has ended, to avoid a needless wake-up.
-  var first: Timeout? { heap.first?.timeout }
+  var first: Timeout? { heap.min?.timeout }
   mutating func dropFirst() {
-    due[heap[0].timeout] = nil
-    repeat { removeFirst() } while heap.first.map { due[$0.timeout] != $0.at } ?? false
+    if let first = heap.popMin() { due[first.timeout] = nil }
+    while let next = heap.min, due[next.timeout] != next.at { _ = heap.popMin() }
   }
 
   var count: Int { heap.count }
 
   /// Removes superseded entries and those for which `isStale` returns true.
-  mutating func keep(_ isLive: [Bool]) {
-    let kept = zip(heap, isLive).filter { $1 && due[$0.timeout] == $0.at }.map(\.0)
-    heap = kept.sorted { $0.precedes($1) }
+  mutating func purge(where isStale: (Timeout) -> Bool) {
+    let kept = heap.unordered.filter { due[$0.timeout] == $0.at && !isStale($0.timeout) }
+    heap = Heap(kept)
     due = Dictionary(kept.map { ($0.timeout, $0.at) }) { first, _ in first }
-  }
-
-  var wakes: [Timeout] { heap.map(\.timeout) }
-
-  private mutating func removeFirst() {
-    let last = heap.removeLast()
-    guard !heap.isEmpty else { return }
-    heap[0] = last
-    var parent = 0
-    while true {
-      var least = parent
-      for child in [2 * parent + 1, 2 * parent + 2]
-      where child < heap.count && heap[child].precedes(heap[least]) {
-        least = child
-      }
-      if least == parent { return }
-      heap.swapAt(parent, least)
-      parent = least
-    }
   }
 }

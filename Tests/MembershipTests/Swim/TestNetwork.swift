@@ -1,4 +1,5 @@
 // A small seeded network in simulated time, with delay, loss, partitions and refusals.
+import HeapModule
 import NIOCore
 import Wire
 
@@ -56,7 +57,7 @@ final class TestNetwork {
   private(set) var bytesSent = 0
 
   private var random: Random
-  private var heap: [(at: Instant, order: Int, due: Due)] = []
+  private var heap = Heap<Entry>()
   private var order = 0
   private var pairs: [End: End] = [:]
   private var ends: [End] = []
@@ -187,7 +188,7 @@ final class TestNetwork {
 
   func run(for duration: Duration) {
     let end = now + duration
-    while let first = heap.first, first.at <= end { step() }
+    while let first = heap.min, first.at <= end { step() }
     now = end
   }
 
@@ -195,7 +196,7 @@ final class TestNetwork {
   func run(atMost duration: Duration, until condition: () -> Bool) -> Bool {
     let end = now + duration
     while !condition() {
-      guard let first = heap.first, first.at <= end else {
+      guard let first = heap.min, first.at <= end else {
         now = end
         return condition()
       }
@@ -205,9 +206,9 @@ final class TestNetwork {
   }
 
   private func step() {
-    let (at, _, due) = pop()
-    now = max(now, at)
-    switch due {
+    let entry = heap.removeMin()
+    now = max(now, entry.at)
+    switch entry.due {
     case .call(let body): body()
     case .wake(let index):
       guard nodes[index].frozenUntil == nil, let swim = nodes[index].swim,
@@ -340,32 +341,20 @@ final class TestNetwork {
 
   // MARK: - Event queue
 
+  private struct Entry: Comparable {
+    let at: Instant
+    let order: Int
+    let due: Due
+
+    static func == (left: Entry, right: Entry) -> Bool { left.order == right.order }
+    static func < (left: Entry, right: Entry) -> Bool {
+      (left.at, left.order) < (right.at, right.order)
+    }
+  }
+
   private func push(_ due: Due, at time: Instant) {
-    heap.append((time, order, due))
+    heap.insert(Entry(at: time, order: order, due: due))
     order += 1
-    var child = heap.count - 1
-    while child > 0, isBefore(child, (child - 1) / 2) {
-      heap.swapAt(child, (child - 1) / 2)
-      child = (child - 1) / 2
-    }
-  }
-
-  private func pop() -> (at: Instant, order: Int, due: Due) {
-    heap.swapAt(0, heap.count - 1)
-    let first = heap.removeLast()
-    var parent = 0
-    while true {
-      var least = parent
-      for child in [2 * parent + 1, 2 * parent + 2]
-      where child < heap.count && isBefore(child, least) { least = child }
-      if least == parent { return first }
-      heap.swapAt(parent, least)
-      parent = least
-    }
-  }
-
-  private func isBefore(_ left: Int, _ right: Int) -> Bool {
-    (heap[left].at, heap[left].order) < (heap[right].at, heap[right].order)
   }
 }
 
