@@ -57,7 +57,9 @@ final class Cluster {
       number % 4 == 3
       ? "[2001:db8::\(String(number + 1, radix: 16))]:7000"
       : "10.\(number / 65_536).\(number / 256 % 256).\(number % 256):7000"
-    guard let endpoint = Endpoint(text) else { preconditionFailure("\(text) is no endpoint") }
+    guard let endpoint = Endpoint(text) else {
+      preconditionFailure("\(text) is not a valid endpoint")
+    }
     hosts.append(Host(endpoint: endpoint))
     hostOf[endpoint] = number
     return number
@@ -74,7 +76,7 @@ final class Cluster {
     _ member: Int, _ node: Node, watched: Bool,
     _ make: (Instant, inout [Action]) -> Swim
   ) -> Process {
-    precondition(hosts[node.host].process == nil, "host \(node.host) is taken")
+    precondition(hosts[node.host].process == nil, "host \(node.host) is in use")
     hosts[node.host].isOff = false
     var made: [Action] = []
     let swim = make(node.clock.instant(at: world.now), &made)
@@ -223,7 +225,7 @@ final class Cluster {
     stepsInMoment = lastStepAt == world.now ? stepsInMoment + 1 : 0
     lastStepAt = world.now
     if stepsInMoment > Self.stepsInMomentMax {
-      world.violate("time moves on", "\(checker.name(process)) never comes to rest")
+      world.violate("time moves on", "\(checker.name(process)) is in a livelock")
     }
     var actions = self.actions
     self.actions = []

@@ -41,7 +41,9 @@ final class FaultInjector {
 
   private func addNode() {
     let number = checker.nodes.count
-    guard let id = MemberID("n\(number)") else { preconditionFailure("n\(number) is no name") }
+    guard let id = MemberID("n\(number)") else {
+      preconditionFailure("n\(number) is not a valid member ID")
+    }
     _ = checker.addNode(
       Node(id: id, clock: LocalClock.draw(&random), host: cluster.addHost()))
   }
@@ -216,7 +218,7 @@ final class FaultInjector {
 
   func leave(_ process: Process) {
     let node = checker.nodes[process.member]
-    world.note("\(checker.name(process)) is told to leave")
+    world.note("\(checker.name(process)) starts to leave")
     process.leavingAt = world.now
     let claim = process.swim.claim
     node.departed.insert(claim.generation)
@@ -261,7 +263,7 @@ final class FaultInjector {
     pausedAt[process.number] = world.now
     let longest = settings.isCalm ? 3_000 : random.oneIn(2) ? 5_000 : 25_000
     let span = Int64(random.oneIn(3) ? longest : 50 + random.below(longest - 50)) * 1_000_000
-    world.note("\(checker.name(process)) stands still for \(span / 1_000_000) ms")
+    world.note("\(checker.name(process)) pauses for \(span / 1_000_000) ms")
     process.isStressed = true
     cluster.freeze(process, for: span)
   }
@@ -283,7 +285,7 @@ final class FaultInjector {
     cluster.conditions =
       settings.isCalm
       ? .drawCalm(&random) : random.oneIn(2) ? .drawCalm(&random) : .drawStorm(&random)
-    world.note("weather: \(cluster.conditions)")
+    world.note("network: \(cluster.conditions)")
   }
 
   private func divide() {
@@ -300,7 +302,7 @@ final class FaultInjector {
     case 1: cluster.partitions.silence(from.host)
     default: cluster.partitions.cut(from: from.host, to: to.host)
     }
-    world.note("\(checker.name(from)) and \(checker.name(to)) hear each other badly")
+    world.note("\(checker.name(from)) and \(checker.name(to)) have a partial partition")
   }
 
   /// Starts a second process with the ID of a running one. One of them must stop.

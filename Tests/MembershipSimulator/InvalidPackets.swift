@@ -27,7 +27,7 @@ private struct Fingerprint: Equatable {
 }
 
 extension Cluster {
-  private static let invariant = "bytes from strangers change nothing"
+  private static let invariant = "invalid packets change nothing"
 
   /// Runs only when no timer is due, so that any change is caused by the packet.
   func attack(_ process: Process, _ random: inout Random) {

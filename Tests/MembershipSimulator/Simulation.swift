@@ -151,7 +151,7 @@ public final class MemberSimulation {
 
   private var disagreement: String {
     let running = cluster.running
-    guard let first = running.first else { return "nobody runs" }
+    guard let first = running.first else { return "no process is running" }
     var parts: [String] = []
     for member in first.swim.members.sorted(by: { $0.id < $1.id }) {
       let held = running.map { $0.swim.member(member.id)?.claim.description ?? "nothing" }
@@ -172,11 +172,11 @@ public final class MemberSimulation {
       for other in running
       where other !== process && other.member == process.member {
         world.violate(
-          "of one id one stays", "\(checker.name(process)) and \(checker.name(other)) run")
+          "one process per ID survives", "\(checker.name(process)) and \(checker.name(other)) run")
       }
       guard let view = process.swim.view, view.members.count == running.count else {
         world.violate(
-          "views say who runs",
+          "views match the running processes",
           "\(checker.name(process)) says \(process.swim.view?.members.count ?? 0), "
             + "\(running.count) run")
         return
@@ -198,7 +198,7 @@ public final class MemberSimulation {
     let each = bytes / seconds / running.count
     checker.counts.idleBytes = max(checker.counts.idleBytes, each)
     if each > Self.idleBytesMax {
-      world.violate("idle, a member sends at most \(Self.idleBytesMax) bytes a second", "\(each)")
+      world.violate("idle, a member sends at most \(Self.idleBytesMax) bytes per second", "\(each)")
     }
   }
 }

@@ -72,7 +72,7 @@ final class DatagramPort {
     return .success(SocketAddress(source))
   }
 
-  deinit { precondition(isClosed, "a socket was let go without being closed") }
+  deinit { precondition(isClosed, "a socket was released without being closed") }
 
   func send(_ bytes: ByteBuffer, to endpoint: Endpoint) -> Outcome {
     guard let address = endpoint.address(onIPv6: isIPv6) else { return .failed(EAFNOSUPPORT) }

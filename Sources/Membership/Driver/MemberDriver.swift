@@ -106,7 +106,7 @@ public final class MemberDriver: NIOScheduledCallbackHandler {
     loop.preconditionInEventLoop()
     let address = sockets.address
     guard let endpoint = setup.advertised ?? Endpoint(address), endpoint.isUnicast else {
-      preconditionFailure("\(address) is no address to tell others; advertise another")
+      preconditionFailure("\(address) is not a unicast address; set an advertised address")
     }
     self.setup = setup
     self.loop = loop

@@ -60,7 +60,7 @@ public struct SnapshotFile: Sendable {
       try SmallFile.replace(path, with: buffer.readableBytesView, mode: 0o600)
     } catch {
       guard case .system(let operation, let code) = error else {
-        preconditionFailure("writing has no other fault")
+        preconditionFailure("a write can fail only with a system error")
       }
       throw .system(operation: operation, code: code)
     }

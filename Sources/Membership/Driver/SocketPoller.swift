@@ -26,7 +26,7 @@ final class SocketPoller {
     change(EPOLL_CTL_ADD, shutdownEvent, EPOLLIN.rawValue)
     let reference = NIOLoopBound(Weak(self), eventLoop: loop)
     BackgroundThread.run { [loop, epoll, shutdownEvent] in
-      precondition(!loop.inEventLoop, "the system gives no thread that waits for datagrams")
+      precondition(!loop.inEventLoop, "could not start the polling thread")
       while let sockets = Self.wait(epoll, shutdownEvent) {
         loop.execute { reference.value.poller?.read(sockets) }
       }
@@ -40,7 +40,7 @@ final class SocketPoller {
     init(_ poller: SocketPoller) { self.poller = poller }
   }
 
-  deinit { precondition(isClosed, "a watch was let go without being closed") }
+  deinit { precondition(isClosed, "a poller was released without being closed") }
 
   /// Blocks until sockets are readable and returns them. Returns nil after `close()`.
   private static func wait(_ epoll: CInt, _ shutdownEvent: CInt) -> [CInt]? {

@@ -164,7 +164,7 @@ public struct Envelope: Sendable {
       opened = StreamEnvelope.Peer(session: session, number: stream.number)
     } else {
       guard let peer = stream.peer else {
-        preconditionFailure("a stream that was accepted is answered before anything was asked")
+        preconditionFailure("an accepted stream was written before its first frame arrived")
       }
       opened = peer
     }

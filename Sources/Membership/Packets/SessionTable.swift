@@ -41,7 +41,7 @@ struct SessionTable: Sendable {
 
   /// Adds a new session and returns its index.
   mutating func insert(_ id: UInt64) -> Int {
-    precondition(indexByID[id] == nil, "session \(id) is entered twice")
+    precondition(indexByID[id] == nil, "session \(id) was inserted twice")
     if sessions.count < Self.sessionsMax {
       indexByID[id] = sessions.count
       sessions.append(Session(id: id))

@@ -19,7 +19,7 @@ func fuzzFrame(_ bytes: UnsafeRawBufferPointer) {
   // In the doubled input, the second frame has the wrong offset or is truncated.
   for run in mode % 4 == 2 ? [buffer, ByteBuffer(bytes: frame + frame)] : [buffer] {
     if let taken = try? chunk.append(checking: run) {
-      check(taken <= run.readableBytes, "no more is taken than there is")
+      check(taken <= run.readableBytes, "consumed more bytes than the input has")
     }
     check(read(chunk) == chunk.end.rawValue - chunk.start.rawValue, "a chunk holds its offsets")
   }
@@ -93,6 +93,6 @@ func fuzzCursor(_ bytes: UnsafeRawBufferPointer) {
 
 private func roundTrip(_ text: String) {
   guard let cursor = try? Cursor(decoding: text) else { return }
-  check(!cursor.positions.isEmpty, "a cursor has a place")
-  check(cursor.encoded() == text, "a place has one text")
+  check(!cursor.positions.isEmpty, "a cursor has a position")
+  check(cursor.encoded() == text, "a cursor has one encoding")
 }

@@ -38,7 +38,7 @@ final class FuzzConnection {
     check(connection == nil, "a connection is left over")
     check(state.connections.isEmpty, "a connection is still listed")
     check(state.counters.heldBodyBytes == 0, "body bytes are still counted")
-    check(state.counters.heldAnswerBytes == 0, "answer bytes are still counted")
+    check(state.counters.heldAnswerBytes == 0, "response bytes are still counted")
     check(state.counters.connectionsOpen == 0, "a connection is still counted")
     while let found = output.firstRange(of: Self.interim) { output.removeSubrange(found) }
     return output

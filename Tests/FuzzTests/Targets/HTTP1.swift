@@ -9,10 +9,10 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   let input = Array(bytes.dropFirst())
   let chunks = splitIntoChunks(input, seed: first)
   let whole = parse([input])
-  check(parse(chunks) == whole, "what is parsed depends on how the bytes are cut")
-  check(parse(input.map { [$0] }) == whole, "what is parsed depends on how single bytes are cut")
+  check(parse(chunks) == whole, "parsing depends on chunk boundaries")
+  check(parse(input.map { [$0] }) == whole, "parsing byte by byte gives another result")
   let known = KnownHeads<HTTP1Head>()
-  for _ in 0..<3 { check(parse([input], known) == whole, "a head that is known is read otherwise") }
+  for _ in 0..<3 { check(parse([input], known) == whole, "the header cache changes the result") }
   // HTTP/2 output depends on timing: for example, a pending WINDOW_UPDATE is dropped on close. The http2 target covers
   // these inputs.
   if input.starts(with: http2Preface) { return }
@@ -22,9 +22,9 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   // The two connections may have been created in different seconds.
   if together.date != apart.date { return }
   let answer = together.run([input])
-  check(apart.run(chunks) == answer, "what is answered depends on how the bytes are cut")
-  check(together.seen == apart.seen, "what is asked depends on how the bytes are cut")
-  check(together.seen.count <= whole.requests, "a request was made of nothing")
+  check(apart.run(chunks) == answer, "responses depend on chunk boundaries")
+  check(together.seen == apart.seen, "requests depend on chunk boundaries")
+  check(together.seen.count <= whole.requests, "the handler saw a request that the parser did not")
 }
 
 let smallLimits = {
@@ -102,12 +102,12 @@ private func parse(_ chunks: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -
       case .failed(let problem):
         parsed.note("\(problem)")
         guard case .failed(problem) = held.withUnsafeBytes({ parser.next(in: $0, at: &position) })
-        else { fatalError("a parser that failed goes on") }
+        else { fatalError("the parser continued after an error") }
         return parsed
       }
     }
     held.removeFirst(position)
-    check(held.count <= smallLimits.headBytesMax + 2, "more is held than a head may have")
+    check(held.count <= smallLimits.headBytesMax + 2, "buffered bytes exceed the header limit")
   }
   parsed.isMidRequest = parser.isMidRequest || !held.isEmpty
   return parsed

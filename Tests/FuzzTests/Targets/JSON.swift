@@ -8,14 +8,14 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
   do {
     extent = try JSONScanner.extent(bytes)
   } catch {
-    check(0...bytes.count ~= error.position, "a fault lies within the text")
+    check(0...bytes.count ~= error.position, "an error position is in bounds")
     // Only the scanner rejects nesting deeper than 512.
     let isDeep = error.reason.hasPrefix("nesting exceeds")
     check(reference != .accepts || isDeep, "jansson accepts this: \(error)")
     walk(bytes)
     return
   }
-  check(reference != .rejects, "jansson refuses this")
+  check(reference != .rejects, "jansson rejects this")
   check(!bytes.contains(0), "a bare NUL is never JSON")
   let value = UnsafeRawBufferPointer(rebasing: bytes[extent.range])
   let breaks = value.contains { $0 == 0x0a || $0 == 0x0d }
@@ -37,7 +37,8 @@ func fuzzJSON(_ bytes: UnsafeRawBufferPointer) {
 private func walk(_ bytes: UnsafeRawBufferPointer) {
   for pointer in [JSONPointer(), JSONPointer(tokens: ["a"]), JSONPointer(tokens: ["0", "a"])] {
     if let range = JSONScanner.locate(pointer, in: bytes) {
-      check(range.lowerBound >= 0 && range.upperBound <= bytes.count, "a place lies within")
+      check(
+        range.lowerBound >= 0 && range.upperBound <= bytes.count, "a located range is in bounds")
     }
   }
 }
@@ -72,7 +73,7 @@ private func compare(_ tree: JSONValue, _ text: UnsafeRawBufferPointer) {
     check(elements == array, "elements are the elements")
   }
   if let string = tree.asString {
-    check(JSONScanner.text(of: text) == string, "a string means what jansson says")
+    check(JSONScanner.text(of: text) == string, "a string decodes as in jansson")
     var buffer = ByteBuffer()
     JSONText.writeEscapedString(string, into: &buffer)
     let again = buffer.withUnsafeReadableBytes { JSONScanner.text(of: $0) }

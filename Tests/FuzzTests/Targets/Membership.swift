@@ -130,7 +130,7 @@ struct Trial {
     repeat {
       apply { $0.advance(to: $1, into: &$2) }
       steps += 1
-      check(steps < 1000, "there is always something due")
+      check(steps < 1000, "timers never stop firing")
     } while subject.nextDeadline.map { $0 <= now } ?? false
   }
 
@@ -139,7 +139,7 @@ struct Trial {
     var actions: [Action] = []
     let wasStopped = subject.isStopped
     input(&subject, now, &actions)
-    check(!wasStopped || actions.isEmpty, "a node that stopped goes on")
+    check(!wasStopped || actions.isEmpty, "a stopped node emitted actions")
     take(actions)
     checker.inspect(subject)
     return actions.count
@@ -152,8 +152,8 @@ struct Trial {
     let before = ObservableState(subject)
     let actions = apply { $0.receive(packet.readableBytesView, from: source, at: $1, into: &$2) }
     if !isAuthentic {
-      check(actions == 0, "something is done for bytes that nobody sealed")
-      check(ObservableState(subject) == before, "bytes that nobody sealed change something")
+      check(actions == 0, "an unauthenticated packet caused actions")
+      check(ObservableState(subject) == before, "an unauthenticated packet changed state")
     }
   }
 
@@ -224,7 +224,9 @@ struct Trial {
       let bytes = ByteBuffer(bytes: script.take(script.byte()))
       let before = (subject.viewHash, subject.claim)
       apply { $0.stream(.frame(bytes.readableBytesView), id, at: $1, into: &$2) }
-      check(!isSealed || before == (subject.viewHash, subject.claim), "a frame that nobody sealed")
+      check(
+        !isSealed || before == (subject.viewHash, subject.claim),
+        "an unauthenticated frame changed state")
       return
     }
     // The accepting side can seal a frame only after it has received one.
@@ -264,26 +266,26 @@ struct Trial {
   // MARK: - Actions
 
   mutating func take(_ actions: [Action]) {
-    check(actions.count <= 8192, "too much at once")
+    check(actions.count <= 8192, "too many actions in one step")
     for (index, action) in actions.enumerated() {
       switch action {
       case .send(let packet, let address), .sendAsking(let packet, let address):
         check(packet.readableBytes <= Codec.datagramBytesMax, "a datagram is too large")
-        check(address.isUnicast, "a datagram goes to all of a network")
+        check(address.isUnicast, "a datagram has a non-unicast destination")
         note(packet)
         inspect(packet)
         if address == Self.other, toPeer.count < 64 { toPeer.append(packet) }
       case .openStream(let id, let address):
-        check(id.isOwn && address.isUnicast, "a stream is not its own")
+        check(id.isOwn && address.isUnicast, "an outgoing stream has an invalid ID or address")
         lastStream += 2
         streams.append((id, StreamEnvelope(number: lastStream, isOpener: false)))
       case .write(let id, let frame): take(frame, of: id)
       case .closeStream(let id): streams.removeAll { $0.id == id }
       case .emit(let event): checker.record(event)
       case .persist(let snapshot):
-        check(snapshot.generation >= checker.generation, "a generation is forgotten")
+        check(snapshot.generation >= checker.generation, "a snapshot has an older generation")
         check(snapshot.peers.count <= Snapshot.peersMax, "too many peers are remembered")
-      case .stop: check(index == actions.count - 1, "something comes after the end")
+      case .stop: check(index == actions.count - 1, "an action follows stop")
       }
     }
   }

@@ -37,15 +37,15 @@ struct NodeChecker {
   var generation: UInt64 { own?.generation ?? 0 }
 
   mutating func inspect(_ node: Swim) {
-    check(own.map { $0 <= node.claim } ?? true, "it went back in what it says of itself")
+    check(own.map { $0 <= node.claim } ?? true, "the local claim decreased")
     own = node.claim
     var now: [MemberID: Claim] = [:]
     for member in node.members {
-      check(claims[member.id].map { $0 <= member.claim } ?? true, "a claim went back")
+      check(claims[member.id].map { $0 <= member.claim } ?? true, "a claim decreased")
       check(now.updateValue(member.claim, forKey: member.id) == nil, "a member is listed twice")
     }
     for (id, claim) in claims where now[id] == nil {
-      check(!claim.status.isPresent, "one that is there was forgotten")
+      check(!claim.status.isPresent, "a present member was removed")
     }
     claims = now
     check(now.count == node.memberCount, "members are counted wrongly")
@@ -63,20 +63,22 @@ struct NodeChecker {
       let known = states[member.id]
       check(
         known.map { $0.state == .gone || $0.generation < member.claim.generation } ?? true,
-        "one that is there joins")
+        "joined event for a present member")
       states[member.id] = (.alive, member.claim.generation)
     case .suspected(let member, _):
-      check(states[member.id]?.state == .alive, "one that is not alive is suspected")
+      check(states[member.id]?.state == .alive, "suspected event for a member that is not alive")
       states[member.id]?.state = .suspect
     case .refuted(let member):
-      check(states[member.id]?.state == .suspect, "one that is not suspect refutes")
+      check(states[member.id]?.state == .suspect, "refuted event for a member that is not suspect")
       states[member.id]?.state = .alive
     case .died(let member), .left(let member):
-      check((states[member.id]?.state ?? .gone) != .gone, "one that is not there goes")
-      check(states[member.id]?.generation == member.claim.generation, "another life ends")
+      check((states[member.id]?.state ?? .gone) != .gone, "died or left event for an absent member")
+      check(
+        states[member.id]?.generation == member.claim.generation,
+        "died or left event for another generation")
       states[member.id]?.state = .gone
     case .updated(let member):
-      check((states[member.id]?.state ?? .gone) != .gone, "one that is not there changes")
+      check((states[member.id]?.state ?? .gone) != .gone, "updated event for an absent member")
     case .view(let view):
       check(view.members == view.members.sorted(), "a view is not in order")
     case .superseded: break

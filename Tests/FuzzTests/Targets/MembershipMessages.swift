@@ -95,11 +95,11 @@ extension Trial {
 }
 
 func name(_ text: String) -> MemberID {
-  guard let id = MemberID(text) else { fatalError("\(text) is no name") }
+  guard let id = MemberID(text) else { fatalError("\(text) is not a valid member ID") }
   return id
 }
 
 func endpoint(_ text: String) -> Endpoint {
-  guard let endpoint = Endpoint(text) else { fatalError("\(text) is no endpoint") }
+  guard let endpoint = Endpoint(text) else { fatalError("\(text) is not a valid endpoint") }
   return endpoint
 }

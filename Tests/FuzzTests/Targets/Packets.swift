@@ -21,7 +21,7 @@ private func decode(_ body: ByteBufferView) {
   guard let packet = try? Codec.decode(body) else { return }
   var again = ByteBuffer()
   Codec.encode(packet.message, rumours: packet.rumours.map(Codec.encode), into: &again)
-  check(again.readableBytesView == body, "a packet has two forms")
+  check(again.readableBytesView == body, "a packet has two encodings")
   for rumour in packet.rumours {
     check(Codec.encode(rumour).count <= Codec.rumourBytesMax, "a rumour is too large")
   }
@@ -32,7 +32,9 @@ private func offer(_ packet: ByteBuffer, to keyring: Keyring?) {
   var receiver = Envelope(keyring: keyring, label: "golden", session: 99)
   if let body = try? receiver.open(packet.readableBytesView) {
     decode(body)
-    check((try? receiver.open(packet.readableBytesView)) == nil || keyring == nil, "taken twice")
+    check(
+      (try? receiver.open(packet.readableBytesView)) == nil || keyring == nil,
+      "a packet was accepted twice")
   }
   for isOpener in [false, true] {
     var stream = StreamEnvelope(number: 2, isOpener: isOpener)
@@ -41,7 +43,7 @@ private func offer(_ packet: ByteBuffer, to keyring: Keyring?) {
   // The receiver must still accept a valid packet afterwards.
   var sender = Envelope(keyring: keyring, label: "golden", session: 100)
   let next = sender.seal(ByteBuffer(string: "next"))
-  check((try? receiver.open(next.readableBytesView)) != nil, "a good packet is refused")
+  check((try? receiver.open(next.readableBytesView)) != nil, "a valid packet was rejected")
 }
 
 /// Seals an arbitrary body and opens it again.
@@ -54,7 +56,7 @@ private func pass(_ body: ByteBuffer, through keyring: Keyring?) {
     check(opened == body.readableBytesView, "what was sealed is opened")
     decode(opened)
   } catch {
-    check(packet.readableBytes > Codec.datagramBytesMax, "a good packet is refused: \(error)")
+    check(packet.readableBytes > Codec.datagramBytesMax, "a valid packet was rejected: \(error)")
   }
   var (stream, accepted) = (
     StreamEnvelope(number: 2, isOpener: true), StreamEnvelope(number: 3, isOpener: false)

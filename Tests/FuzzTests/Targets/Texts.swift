@@ -10,13 +10,13 @@ func fuzzText(_ bytes: UnsafeRawBufferPointer) {
     // A time zone offset can move a time outside the years 0000 to 9999, and such times are clamped.
     let again = RFC3339.parse(written)
     let isOutside = written.hasPrefix("0000-01-01") || written.hasPrefix("9999-12-31")
-    check(again == time || isOutside, "a time comes back")
+    check(again == time || isOutside, "a time round-trips")
   }
   if let duration = DurationText.parse(text) {
-    check(DurationText.parse(DurationText.format(duration)) == duration, "a duration comes back")
+    check(DurationText.parse(DurationText.format(duration)) == duration, "a duration round-trips")
   }
   if let pointer = JSONPointer(text) {
-    check(pointer.description.utf8.elementsEqual(text.utf8), "a pointer says itself")
+    check(pointer.description.utf8.elementsEqual(text.utf8), "a pointer round-trips")
   }
   for alphabet in [Base64.Alphabet.standard, .url] {
     if let decoded = Base64.decode(bytes, alphabet) {
@@ -24,7 +24,7 @@ func fuzzText(_ bytes: UnsafeRawBufferPointer) {
       check(encoded.utf8.elementsEqual(bytes), "base64 has one form")
     }
     let encoded = Base64.encode(bytes, alphabet)
-    check(Base64.decode(encoded, alphabet)?.elementsEqual(bytes) == true, "bytes come back")
+    check(Base64.decode(encoded, alphabet)?.elementsEqual(bytes) == true, "bytes round-trip")
   }
   var buffer = ByteBuffer()
   JSONText.writeEscapedString(bytes, into: &buffer)

@@ -107,7 +107,8 @@ final class InvariantChecker {
     process.observation?.recordChecked(hash)
     for member in process.swim.members {
       guard let nodeIndex = indexByID[member.id] else {
-        world.violate("nobody is made up", "\(name(process)) holds \(member.id) \(member.claim)")
+        world.violate(
+          "only real members are known", "\(name(process)) holds \(member.id) \(member.claim)")
         return
       }
       let claim = process.bugInjector?.claim(of: member.id) ?? member.claim
@@ -117,7 +118,8 @@ final class InvariantChecker {
           "\(name(process)) held \(before) of \(member.id), now \(claim)")
       }
       guard let issued = nodes[nodeIndex].issued else {
-        world.violate("nobody is made up", "\(name(process)) holds \(member.id), never started")
+        world.violate(
+          "only real members are known", "\(name(process)) holds \(member.id), never started")
         return
       }
       let isIssued =
@@ -171,7 +173,7 @@ final class InvariantChecker {
         process.swim.counters.accusations > process.accusationsBefore
       {
         world.violate(
-          "who stalled accuses nobody for a period",
+          "no accusation within a period after a stall",
           "\(name(process)) accuses \(member.id), \(sinceThaw / 1_000_000) ms after its stall")
       }
     case .view(let view):
@@ -192,13 +194,13 @@ final class InvariantChecker {
       world.note("\(name(process)) \(Self.verb(event)) \(member.id) \(member.claim)")
     }
     guard let nodeIndex = indexByID[member.id] else {
-      return world.violate("nobody is made up", "\(name(process)) tells of \(member.id)")
+      return world.violate("only real members are known", "\(name(process)) tells of \(member.id)")
     }
     if let reason = process.observation?.follow(
       event, of: nodeIndex, member, at: world.now)
     {
       world.violate(
-        "events follow on each other",
+        "events are in order",
         "\(name(process)) \(Self.verb(event)) \(member.id) \(member.claim): \(reason)")
     }
   }
@@ -241,7 +243,7 @@ final class InvariantChecker {
     if !accused.isStressed && !process.isStressed { counts.falseDeathsAmongHealthy += 1 }
     if isCalm {
       world.violate(
-        "without loss, pauses of 3 s kill nobody",
+        "without loss, pauses of 3 s cause no death",
         "\(name(process)) holds \(name(accused)) for dead, which runs")
     }
   }
@@ -298,7 +300,7 @@ final class InvariantChecker {
   func checkDeadlines() {
     for item in propagations where isCalm && world.now > item.deadline {
       world.violate(
-        "news are known in time",
+        "changes propagate in time",
         "\(item.waiting.count) do not know after \((world.now - item.since) / 1_000_000) ms: "
           + "\(item.kind) \(item.id) \(item.claim); one is process \(item.waiting.min() ?? -1)")
     }
@@ -341,10 +343,10 @@ extension InvariantChecker {
     world.note("\(name(process)) stops: \(reason)")
     let isAsked = process.leavingAt != nil
     if reason == .left && !isAsked {
-      world.violate("who leaves was told to", name(process))
+      world.violate("a member leaves only on command", name(process))
     }
     if reason == .superseded && isCalm {
-      world.violate("nobody is superseded by nobody", name(process))
+      world.violate("only a duplicate supersedes a member", name(process))
     }
   }
 

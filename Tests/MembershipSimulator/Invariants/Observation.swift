@@ -121,7 +121,7 @@ struct Observation {
     if suspects > 0 {
       // A view may be published despite suspects once `StableView.hold` has passed.
       guard let changedAt, now - changedAt >= 9_950_000_000 else {
-        return "while somebody is suspect, before the hold's end"
+        return "while a member is suspect, before the hold ended"
       }
     }
     return nil

@@ -5,12 +5,14 @@ import NIOCore
 import Wire
 
 func id(_ text: String) -> MemberID {
-  guard let id = MemberID(text) else { preconditionFailure("\(text) is no name") }
+  guard let id = MemberID(text) else { preconditionFailure("\(text) is not a valid member ID") }
   return id
 }
 
 func endpoint(_ text: String) -> Endpoint {
-  guard let endpoint = Endpoint(text) else { preconditionFailure("\(text) is no endpoint") }
+  guard let endpoint = Endpoint(text) else {
+    preconditionFailure("\(text) is not a valid endpoint")
+  }
   return endpoint
 }
 

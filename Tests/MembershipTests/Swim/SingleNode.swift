@@ -138,7 +138,7 @@ struct EventOrderChecker {
   private mutating func transition(
     _ member: Member, from allowed: [State?], to next: State, _ event: Event
   ) {
-    #expect(member.id != SingleNode.id, "of the node itself nothing is told")
+    #expect(member.id != SingleNode.id, "no event may concern the local member")
     let known = states[member.id]
     if let known {
       #expect(member.claim.generation >= known.claim.generation, "\(event)")
