@@ -53,7 +53,7 @@ extension Swim {
   private mutating func ping(_ number: UInt32) {
     guard let probe = probes[number], probe.attempts < Probe.attemptsMax else { return }
     let sequence = ProbeTable.sequence(number, attempt: UInt32(probe.attempts))
-    probes.update(number) {
+    probes.update(number) { [now] in
       $0.attempts += 1
       $0.attemptAt = now
     }
@@ -94,7 +94,7 @@ extension Swim {
     guard now >= probe.nextAttemptAt else { return timers.add(.probe(number), at: probe.dueAt) }
     if !probe.hasRequestedIndirectPings { requestIndirectPings(number) }
     if has(.tcpPing) || has(.evidence) { attempt(number) }
-    probes.update(number) { probe in
+    probes.update(number) { [now] probe in
       // An exiting process may close its monitoring connections before its other sockets, so the first ping can find
       // only one of them closed. Retry while there are signs of an exit.
       let hasSigns =

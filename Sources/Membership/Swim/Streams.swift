@@ -121,7 +121,7 @@ extension Swim {
       handle(ack, from: nil)
     case (.held, .bye):
       // The peer closes the stream next. The timeout covers a peer that fails before it does so.
-      streams.update(id) {
+      streams.update(id) { [now] in
         $0.role = .done
         $0.dueAt = now + Stream.timeout
       }
