@@ -34,7 +34,7 @@ final class BatchUploader {
   /// The oldest unconfirmed batch and all batches after it.
   private(set) var inFlight: [Batch] = []
   /// The first permanent error. Nothing is sent after it.
-  private(set) var failure: Fault?
+  private(set) var failure: CommandError?
   private(set) var confirmedRecords = 0
   /// The `bytesRead` of the last batch before `inFlight`.
   private(set) var confirmedBytes = 0
@@ -42,7 +42,7 @@ final class BatchUploader {
   private let client: Client
   private let path: String
   private let encoder: RecordEncoder
-  private var retryPolicy: Patience
+  private var retryPolicy: RetryPolicy
   private var retryAt = Duration.zero
   private var firstRejected: Batch?
   private var lastConfirmedSequence = -1
@@ -57,7 +57,7 @@ final class BatchUploader {
     self.path = path
     self.encoder = encoder
     self.producer = producer
-    retryPolicy = Patience(retryFor)
+    retryPolicy = RetryPolicy(retryFor)
     nextSequence = sequence
   }
 
@@ -94,7 +94,7 @@ final class BatchUploader {
   }
 
   /// Starts the retries that are due, and waits up to `timeout` for a response or for input on `descriptor`.
-  func poll(timeout: Duration, descriptor: CInt? = nil) throws(Fault) {
+  func poll(timeout: Duration, descriptor: CInt? = nil) throws(CommandError) {
     let now = Clock.now
     var timeout = timeout
     for batch in inFlight {
@@ -107,7 +107,7 @@ final class BatchUploader {
         timeout = min(timeout, time - now)
       }
     }
-    try client.turn(for: timeout, watching: descriptor)
+    try client.poll(for: timeout, watching: descriptor)
   }
 
   private func startRequest(_ batch: Batch) {
@@ -122,14 +122,14 @@ final class BatchUploader {
 
   private func complete(_ batch: Batch, _ request: Request, _ outcome: Client.Outcome) {
     if case .success(let response) = outcome, response.isSuccess { return confirm(batch) }
-    let error = Trouble(outcome, client.server)
+    let error = RequestFailure(outcome, client.server)
     let code = error.fault.problem?.code
     // A batch leaves the deduplication window only after it was confirmed, here by an interrupted run.
     if code == "sequence_too_old" { return confirm(batch) }
     if code == "sequence_gap" {
       // An earlier batch is late or has failed, and reports its own error.
       batch.state = .retrying(at: Clock.now + .milliseconds(50))
-    } else if error.mayPass(for: request), let time = nextRetryTime(after: error) {
+    } else if error.canRetry(for: request), let time = nextRetryTime(after: error) {
       batch.state = .retrying(at: time)
     } else {
       if failure == nil, error.fault.problem?.applied == .no { firstRejected = batch }
@@ -139,17 +139,17 @@ final class BatchUploader {
   }
 
   /// Batches that fail together share one retry time. Returns nil when `--retry-for` has elapsed.
-  private func nextRetryTime(after error: Trouble) -> Duration? {
+  private func nextRetryTime(after error: RequestFailure) -> Duration? {
     let now = Clock.now
     if retryAt > now { return retryAt }
     guard let delay = retryPolicy.pause(after: error) else { return nil }
-    client.say(delay, because: error)
+    client.reportRetry(delay, because: error)
     retryAt = now + delay
     return retryAt
   }
 
   private func confirm(_ batch: Batch) {
-    retryPolicy.renew()
+    retryPolicy.reset()
     lastConfirmedSequence = max(lastConfirmedSequence, batch.sequence)
     // Limits are usually round numbers, so sizes up to the next round number are assumed to be accepted too.
     func roundedUp(_ number: Int, _ step: Int) -> Int { (number + step - 1) / step * step }

@@ -37,7 +37,8 @@ final class ResumeFile {
 
   /// Returns nil, after a warning, if the file cannot be created.
   /// - Throws: If another process runs the same command.
-  init?(server: Server, stream: String, files: [String], _ warnings: Warnings) throws(Fault) {
+  init?(server: Server, stream: String, files: [String], _ warnings: Warnings) throws(CommandError)
+  {
     let names = files.map { file in
       guard let resolved = realpath(file, nil) else { return file }
       defer { free(resolved) }
@@ -46,7 +47,9 @@ final class ResumeFile {
     var identity = ([server.url, stream] + names).joined(separator: "\n")
     let digest = identity.withUTF8 { Digest.sha256(UnsafeRawBufferPointer($0)) }
     let name = digest.prefix(16).map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined()
-    let directory = Variables["XDG_STATE_HOME"] ?? "\(Variables["HOME"] ?? ".")/.local/state"
+    let directory =
+      EnvironmentVariables["XDG_STATE_HOME"]
+      ?? "\(EnvironmentVariables["HOME"] ?? ".")/.local/state"
     path = "\(directory)/millrace/append/\(name).json"
     Profiles.makeDirectories(above: path)
     descriptor = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0o600)
@@ -57,9 +60,9 @@ final class ResumeFile {
       return nil
     }
     guard flock(descriptor, LOCK_EX | LOCK_NB) == 0 else {
-      throw Fault(
+      throw CommandError(
         "another process is already appending the same files to \(stream)",
-        remedy: "Wait for that process to finish, or stop it and run this command again.")
+        hint: "Wait for that process to finish, or stop it and run this command again.")
     }
     interrupted = read(at: 0, count: Self.pageBytes).flatMap(State.init)
     var status = stat()

@@ -1,4 +1,4 @@
-// Posts records to one URL as a webhook of the server would: signed, in order for each key, until they are accepted.
+// Posts records to one URL as the server's webhooks do: signed, in order for each key, and with retries.
 import Glibc
 import NIOCore
 import Wire
@@ -12,7 +12,7 @@ final class Forwarder {
     var stream: String
     var streamIncarnation: UInt64
     var format = Format.record
-    /// The subscription's own.
+    /// The subscription's additional request headers.
     var headers: [(name: String, value: String)] = []
     var timeout = Duration.seconds(15)
     var attemptsMax = 5
@@ -21,10 +21,10 @@ final class Forwarder {
   enum Format: String { case record, cloudevents, batch }
 
   private static let concurrency = 8
-  /// Records that wait here; more are read when there are fewer.
+  /// Reading pauses while this many records are queued.
   private static let waitingMax = 1000
   private static let pauses: [Duration] = [.seconds(1), .seconds(2), .seconds(5), .seconds(10)]
-  /// What a receiver may ask for at most.
+  /// The longest `Retry-After` that is honoured.
   private static let pauseMax = Duration.seconds(3600)
 
   private let client: Client
@@ -32,11 +32,9 @@ final class Forwarder {
   private let signer: WebhookSigner
   private let source: EventSource
   private var waiting: [Delivery] = []
-  /// Of those that are under way or wait to be tried again.
+  /// The keys that have a request in flight.
   private var busyKeys: Set<String> = []
-  private var underWay = 0
-  private(set) var accepted = 0
-  private(set) var givenUp = 0
+  private var inFlight = 0
   private let output = Terminal.output
 
   private final class Delivery {
@@ -44,11 +42,11 @@ final class Forwarder {
     let record: StoredRecord
     let headers: [(name: String, value: String)]
     let body: ByteBuffer
-    /// Answers so far that were no success.
-    var refusals = 0
+    /// The number of non-2xx responses so far.
+    var rejections = 0
     var attempts = 0
     var due = Duration.zero
-    var isUnderWay = false
+    var isInFlight = false
 
     init(
       id: String, _ record: StoredRecord, _ headers: [(name: String, value: String)],
@@ -93,25 +91,26 @@ final class Forwarder {
     waiting.append(Delivery(id: id, record, headers, body))
   }
 
-  /// The same for each attempt and each run of the command; not the server's own, which knows shards by other numbers.
+  /// The webhook ID, which is the same for every attempt and run. It differs from the server's, which is derived from
+  /// internal shard IDs.
   private func id(of record: StoredRecord) -> String {
-    let place =
+    let position =
       "\(settings.incarnation) \(settings.streamIncarnation) \(record.shard) \(record.offset)"
-    let digest = Array(place.utf8).withUnsafeBytes { Digest.sha256($0) }
+    let digest = Array(position.utf8).withUnsafeBytes { Digest.sha256($0) }
     return DeliveryText.idPrefix + digest[..<18].withUnsafeBytes { Base64.encode($0, .url) }
   }
 
-  /// Begins what may begin.
-  /// - Returns: when to come again, if nothing happens before.
+  /// Starts the deliveries that are due.
+  /// - Returns: the time at which the next retry is due, if there is one.
   func step(_ now: Duration) -> Duration? {
     var next: Duration?
-    var passed: Set<String> = []
+    var seenKeys: Set<String> = []
     for delivery in waiting {
-      guard underWay < Self.concurrency else { break }
-      if delivery.isUnderWay { continue }
-      // What has no key waits for nobody.
+      guard inFlight < Self.concurrency else { break }
+      if delivery.isInFlight { continue }
+      // Records without a key are not ordered.
       if let key = delivery.record.key, !key.isEmpty {
-        let isFirst = passed.insert(key).inserted
+        let isFirst = seenKeys.insert(key).inserted
         if !isFirst || busyKeys.contains(key) { continue }
       }
       if delivery.due > now {
@@ -125,14 +124,14 @@ final class Forwarder {
 
   private func begin(_ delivery: Delivery, _ now: Duration) {
     delivery.attempts += 1
-    delivery.isUnderWay = true
-    underWay += 1
+    delivery.isInFlight = true
+    inFlight += 1
     if let key = delivery.record.key, !key.isEmpty { busyKeys.insert(key) }
     let seconds = Clock.today.milliseconds / 1000
     var request = Request("POST", "")
-    request.elsewhere = settings.target
+    request.destination = settings.target
     request.timeout = settings.timeout
-    request.body = .bytes(delivery.body)
+    request.body = delivery.body
     request.headers = delivery.headers.map { name, value in
       (name, name == "millrace-delivery" ? String(delivery.attempts) : value)
     }
@@ -147,38 +146,36 @@ final class Forwarder {
   }
 
   private func finish(_ delivery: Delivery, _ outcome: Client.Outcome, since start: Duration) {
-    underWay -= 1
-    delivery.isUnderWay = false
+    inFlight -= 1
+    delivery.isInFlight = false
     if let key = delivery.record.key { busyKeys.remove(key) }
     let now = Clock.now
     let time = "\((now - start).milliseconds) ms"
     var pause = Self.pauses[min(delivery.attempts, Self.pauses.count) - 1]
     switch outcome {
-    case .success(let answer) where answer.isSuccess:
-      accepted += 1
-      report(delivery, "\(answer.status)", .green, time)
+    case .success(let response) where response.isSuccess:
+      report(delivery, "\(response.status)", .green, time)
       waiting.removeAll { $0 === delivery }
       return
-    case .success(let answer):
-      delivery.refusals += 1
-      if let seconds = answer["retry-after"].flatMap({ Int64($0) }), seconds > 0 {
+    case .success(let response):
+      delivery.rejections += 1
+      if let seconds = response["retry-after"].flatMap({ Int64($0) }), seconds > 0 {
         pause = min(.seconds(min(seconds, 1 << 20)), Self.pauseMax)
       }
-      if delivery.refusals >= settings.attemptsMax {
-        givenUp += 1
-        report(delivery, "\(answer.status)", .red, time, "skipped after the last attempt")
+      if delivery.rejections >= settings.attemptsMax {
+        report(delivery, "\(response.status)", .red, time, "skipped after the last attempt")
         waiting.removeAll { $0 === delivery }
         return
       }
-      report(delivery, "\(answer.status)", .red, time, "retrying in \(Words.time(pause))")
-    // Nobody is there, or stuck at a breakpoint: that uses up no attempts.
+      report(delivery, "\(response.status)", .red, time, "retrying in \(Readable.time(pause))")
+    // The endpoint is not running or is stopped at a breakpoint, which does not use up an attempt.
     case .failure(let failure):
-      report(delivery, "---", .red, time, "\(failure.reason); retrying in \(Words.time(pause))")
+      report(delivery, "---", .red, time, "\(failure.reason); retrying in \(Readable.time(pause))")
     }
     delivery.due = now + pause
   }
 
-  /// `12:00:00  204  12 ms  orders/0 1044  ada`
+  /// Prints a line such as `12:00:00  204  12 ms  orders shard 0 offset 1044  key ada`.
   private func report(
     _ delivery: Delivery, _ status: String, _ colour: Terminal.Colour, _ time: String,
     _ more: String? = nil
@@ -188,16 +185,16 @@ final class Forwarder {
       "\(settings.stream) shard \(delivery.record.shard) offset \(delivery.record.offset)",
     ]
     if let key = delivery.record.key, !key.isEmpty {
-      parts.append("key " + output.coloured(output.harmless(key, breakable: false), .cyan))
+      parts.append("key " + output.coloured(output.escaped(key, keepingLineBreaks: false), .cyan))
     }
     if delivery.attempts > 1 { parts.append("attempt \(delivery.attempts)") }
-    if let more { parts.append(output.harmless(more, breakable: false)) }
+    if let more { parts.append(output.escaped(more, keepingLineBreaks: false)) }
     output.write(parts.joined(separator: "  ") + "\n")
   }
 }
 
 extension StoredRecord {
-  /// Lends the record in the form in which the server itself has it.
+  /// Calls `body` with the record in the frame format, which the shared webhook encoders require.
   fileprivate func withView(_ body: (RecordView) -> Void) {
     var all: [UInt8] = []
     func add(_ bytes: some Collection<UInt8>) -> Range<Int> {

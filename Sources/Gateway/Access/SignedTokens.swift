@@ -1,20 +1,20 @@
-// Tokens that others sign (JWT, RFC 7519 and 9068): an application's backend, or a company's identity provider.
+// Verifies JSON Web Tokens (RFC 7519 and 9068) from an application's backend or an identity provider.
 import Engine
 import NIOCore
 import Synchronization
 import Wire
 
-/// What an operator demands of signed tokens, and what their claims allow.
+/// The requirements for a JWT, and the mapping from its claims to scopes.
 public struct SignedTokenRules: Sendable, Equatable {
-  /// A token is for one of them at least.
+  /// The token's `aud` must include at least one of these.
   public var audiences: [String]
-  /// nil: whoever has one of the keys.
+  /// The required `iss`. If nil, any issuer is accepted.
   public var issuer: String?
-  /// Where scopes are: the name of a claim, or a JSON pointer to what is deeper.
+  /// The claims that hold scopes, each as a name or a JSON pointer.
   public var scopeClaims = ["scope", "scp"]
-  /// What may stand there in place of scopes; it wins over what reads like one.
+  /// Maps claim values, such as group names, to scopes. A mapping takes precedence over parsing the value as a scope.
   public var meanings: [String: [Scope]] = [:]
-  /// How far clocks may be apart.
+  /// The tolerated clock skew.
   public var leeway = Duration.seconds(60)
   /// Whether a token's name in the audit log includes `issuer`, because a subject is unique only within its issuer.
   public var qualifiesSubjects = false
@@ -24,202 +24,18 @@ public struct SignedTokenRules: Sendable, Equatable {
   public init(for audiences: [String]) { self.audiences = audiences }
 }
 
-/// Why a signed token is not taken, in words for whoever has it.
-enum SignedTokenFault: Error, Equatable {
+/// Why a JWT was rejected. The messages are sent to the client.
+enum SignedTokenError: Error, Equatable {
   case malformed(String)
-  /// No key that is known has signed it. Nothing in it is believed, so nothing more is said.
+  /// No trusted key has signed the token. Its contents are untrusted, so no details are reported.
   case unknownKey
-  /// It was signed as it should be, but does not hold.
+  /// The signature is valid, but the claims are not acceptable.
   case refused(String)
 
   static let wrongIssuer = refused("The token's issuer (iss) does not match a configured issuer.")
 }
 
-/// A token's three parts (RFC 7515 §3.1), read and not yet believed.
-struct SignedText {
-  private static let types: Set = ["jwt", "at+jwt", "application/at+jwt", "application/jwt"]
-
-  let algorithm: SignatureAlgorithm
-  let keyID: String?
-  /// Whether the `typ` header declares an access token (RFC 9068 §2.1).
-  let hasAccessTokenType: Bool
-  /// Untrusted until the signature is verified. Nil if the claims are not a JSON object.
-  let claims: JSONValue?
-  private let text: String
-  /// Of what is signed, from the beginning on.
-  private let signedBytes: Int
-  private let signature: [UInt8]
-
-  /// Whether it has the form of one.
-  static func isOne(_ text: String) -> Bool {
-    !text.hasPrefix(TokenSecret.prefix) && text.utf8.count { $0 == UInt8(ascii: ".") } == 2
-  }
-
-  init(_ text: String) throws(SignedTokenFault) {
-    let parts = text.split(separator: ".", omittingEmptySubsequences: false)
-    guard parts.count == 3, let header = Self.object(parts[0]),
-      let signature = Base64.decode(String(parts[2]), .url)
-    else { throw .malformed("The JWT is malformed or incomplete.") }
-    // "none" is no algorithm here, and no extension is known that a token could insist on (RFC 7515 §4.1.11).
-    guard let algorithm = header["alg"]?.asString.flatMap(SignatureAlgorithm.init(name:)),
-      header["crit"] == nil
-    else { throw .unknownKey }
-    if let type = header["typ"] {
-      guard let type = type.asString, Self.types.contains(type.lowercased()) else {
-        throw .malformed(
-          "The JWT is not an access token: its typ header must be at+jwt or JWT.")
-      }
-    }
-    self.algorithm = algorithm
-    keyID = header["kid"]?.asString
-    hasAccessTokenType = header["typ"]?.asString?.lowercased().hasSuffix("at+jwt") == true
-    claims = Self.object(parts[1])
-    self.text = text
-    signedBytes = parts[0].utf8.count + 1 + parts[1].utf8.count
-    self.signature = signature
-  }
-
-  private static func object(_ part: some StringProtocol) -> JSONValue? {
-    guard let bytes = Base64.decode(String(part), .url) else { return nil }
-    let value = bytes.withUnsafeBytes { bytes in try? JSONValue.parse(bytes) }
-    return value?.asObject == nil ? nil : value
-  }
-
-  /// Returns false if the token's algorithm is not one that `key` allows.
-  func isSigned(by key: SignatureKey) -> Bool {
-    guard keyID == nil || key.id == nil || key.id == keyID else { return false }
-    var text = text
-    return text.withUTF8 {
-      key.signed(
-        UnsafeRawBufferPointer(rebasing: UnsafeRawBufferPointer($0)[..<signedBytes]), signature,
-        using: algorithm)
-    }
-  }
-}
-
-// MARK: - Claims
-
-/// What a signed token says, once it is believed.
-struct SignedClaims: Equatable {
-  var holder: String
-  var scopes: Scopes
-  var expiresAt: Timestamp
-}
-
-extension SignedTokenRules {
-  func read(_ claims: JSONValue, hasAccessTokenType: Bool, at now: Timestamp)
-    throws(SignedTokenFault) -> SignedClaims
-  {
-    guard let end = try time("exp", in: claims) else {
-      throw .refused("The token has no expiration time (exp).")
-    }
-    let expiresAt = end + leeway
-    guard now < expiresAt else { throw .refused("The token has expired (exp).") }
-    for name in ["nbf", "iat"] {
-      guard let begin = try time(name, in: claims) else { continue }
-      guard begin <= now + leeway else {
-        throw .refused(
-          "The token is not valid yet (\(name)). Check the clocks of the issuer and the server.")
-      }
-    }
-    if let issuer, claims["iss"]?.asString != issuer { throw .wrongIssuer }
-    guard isForUs(claims) else {
-      throw .refused("The token's audience (aud) does not match the configured audience.")
-    }
-    if let reason = TokenKind.unusableKind(of: claims) {
-      throw .refused("A bearer access token is required, but this is \(reason).")
-    }
-    if !acceptsIDTokens,
-      let evidence = TokenKind.idTokenEvidence(in: claims, hasAccessTokenType: hasAccessTokenType)
-    {
-      throw .refused(
-        """
-        A bearer access token is required, but this is an ID token (\(evidence)). Send the access \
-        token. If the issuer's access tokens have this form, set jwt-accept-id-tokens on the server.
-        """)
-    }
-    return SignedClaims(
-      holder: holder(claims), scopes: try scopes(claims), expiresAt: expiresAt)
-  }
-
-  private func time(_ name: String, in claims: JSONValue) throws(SignedTokenFault) -> Timestamp? {
-    guard let value = claims[name] else { return nil }
-    guard let seconds = value.asReal, (0...Self.lastSecond).contains(seconds) else {
-      throw .refused("The token's \(name) claim must be a Unix time in seconds.")
-    }
-    return Timestamp(milliseconds: Int64(seconds * 1000))
-  }
-
-  /// Of the year 9999.
-  private static let lastSecond = 253_402_300_799.0
-
-  private func isForUs(_ claims: JSONValue) -> Bool {
-    let named =
-      switch claims["aud"] {
-      case .string(let one): [one]
-      case .array(let all): all.compactMap(\.asString)
-      // Amazon Cognito's access tokens say for which client they are, and nothing else.
-      case nil where claims["token_use"] == "access":
-        claims["client_id"]?.asString.map { [$0] } ?? []
-      default: [String]()
-      }
-    return named.contains { audiences.contains($0) }
-  }
-
-  /// What is no scope here is for somebody else, and allows nothing.
-  private func scopes(_ claims: JSONValue) throws(SignedTokenFault) -> Scopes {
-    var found: [Scope] = []
-    for place in scopeClaims {
-      let words: [String] =
-        switch value(at: place, in: claims) {
-        // Some providers send a single group as a string, and its name can contain spaces.
-        case .string(let text) where meanings[text] != nil: [text]
-        case .string(let text): text.split(separator: " ").map(String.init)
-        case .array(let all): all.compactMap(\.asString)
-        default: []
-        }
-      for scope in words.flatMap({ meanings[$0] ?? Scope($0).map { [$0] } ?? [] })
-      where !found.contains(scope) {
-        guard found.count < Scopes.countMax else { throw Self.tooMany }
-        found.append(scope)
-      }
-    }
-    let scopes = Scopes(found)
-    guard scopes.text.utf8.count <= Scopes.bytesMax else { throw Self.tooMany }
-    return scopes
-  }
-
-  private static let tooMany = SignedTokenFault.refused(
-    "The token's scopes exceed the limit of \(Scopes.countMax) scopes or \(Scopes.bytesMax) bytes.")
-
-  private func value(at place: String, in claims: JSONValue) -> JSONValue? {
-    guard place.hasPrefix("/"), let pointer = JSONPointer(place) else { return claims[place] }
-    return pointer.tokens.reduce(claims) { value, name in value?[name] }
-  }
-
-  /// Who has it, in a form that fits into a line and is no name of a token in the catalog.
-  private func holder(_ claims: JSONValue) -> String {
-    let names = ["sub", "client_id", "azp"].lazy.compactMap { claims[$0]?.asString }
-    var text = ""
-    let qualifier = qualifiesSubjects ? issuer.map { $0 + "#" } : nil
-    for byte in ((qualifier ?? "") + (names.first ?? "")).utf8 {
-      let isPlain = (33...126).contains(byte) && byte != UInt8(ascii: "%")
-      text += isPlain ? String(UnicodeScalar(byte)) : "%" + Self.hexadecimal(byte)
-    }
-    guard text.utf8.count > Self.holderBytesMax else { return Self.holderPrefix + text }
-    let digest = TokenSecret.hash(of: text)[..<8].map(Self.hexadecimal).joined()
-    return Self.holderPrefix + text.prefix(Self.holderBytesMax - 17) + "~" + digest
-  }
-
-  static let holderPrefix = "jwt:"
-  private static let holderBytesMax = 128
-
-  static func hexadecimal(_ byte: UInt8) -> String {
-    (byte < 16 ? "0" : "") + String(byte, radix: 16)
-  }
-}
-
-// MARK: - Who signs, and what was signed
+// MARK: - Verification
 
 /// An issuer whose JWTs the server accepts. Its keys are never used with another issuer's rules.
 package struct TrustedIssuer: Sendable {
@@ -233,12 +49,12 @@ package struct TrustedIssuer: Sendable {
   }
 }
 
-/// Judges signed tokens. Each is checked once, and then known until it ends. Any thread may call it.
+/// Verifies JWTs, and caches each valid one until it expires. Safe to call from any thread.
 public final class SignedTokens: Sendable {
   private struct Signer {
     let key: SignatureKey
-    let standing = TokenSigner()
-    /// As seals name it.
+    let identity = TokenSigner()
+    /// The key's identifier in tickets and session cookies.
     var name: String { key.fingerprint[..<8].map(SignedTokenRules.hexadecimal).joined() }
   }
 
@@ -246,7 +62,7 @@ public final class SignedTokens: Sendable {
     /// Keys from files and from key set URLs. Both are indexed like `issuers`.
     var configured: [[Signer]]
     var fetched: [[Signer]]
-    /// By the SHA-256 of each token.
+    /// Verified tokens, keyed by their SHA-256 hash.
     var known: [[UInt8]: Token] = [:]
     var all: [Signer] { Array((configured + fetched).joined()) }
   }
@@ -256,7 +72,7 @@ public final class SignedTokens: Sendable {
   private let issuers: [TrustedIssuer]
   private let clock: any TimeSource
   private let state = Mutex(State(configured: [], fetched: []))
-  /// What tickets and sessions are sealed with on a server by itself: a restart ends them.
+  /// Signs tickets and sessions on a standalone server. It is random, so a restart invalidates them.
   private let sealing = HMACKey(SecretBytes.generate(count: 32))
 
   /// Accepts the tokens of a single issuer.
@@ -302,7 +118,7 @@ public final class SignedTokens: Sendable {
   }
 
   /// The index of the issuer that the token claims to be from, or else of the one that accepts any `iss`.
-  private func issuerIndex(of signed: SignedText) -> Int? {
+  private func issuerIndex(of signed: UnverifiedJWT) -> Int? {
     let claimed = signed.claims?["iss"]?.asString
     return issuers.firstIndex { $0.rules.issuer == claimed }
       ?? issuers.firstIndex { $0.rules.issuer == nil }
@@ -311,37 +127,37 @@ public final class SignedTokens: Sendable {
   /// The fetcher that could provide the signing key of the JWT `text`.
   func fetcher(for text: String) -> KeyFetcher? {
     // A key set never contains shared secrets.
-    guard let signed = try? SignedText(text), signed.algorithm != .hs256 else { return nil }
+    guard let signed = try? UnverifiedJWT(text), signed.algorithm != .hs256 else { return nil }
     return issuerIndex(of: signed).flatMap { issuers[$0].fetcher }
   }
 
-  private func take(_ keys: [SignatureKey], as place: WritableKeyPath<State, [Signer]>) {
+  private func take(_ keys: [SignatureKey], as location: WritableKeyPath<State, [Signer]>) {
     state.withLock { state in
-      let before = state[keyPath: place]
-      state[keyPath: place] = keys.map { key in
+      let before = state[keyPath: location]
+      state[keyPath: location] = keys.map { key in
         before.first {
           $0.key.fingerprint == key.fingerprint && $0.key.id == key.id
             && $0.key.algorithms == key.algorithms
         } ?? Signer(key: key)
       }
-      let now = Set(state[keyPath: place].map { ObjectIdentifier($0.standing) })
-      for signer in before where !now.contains(ObjectIdentifier(signer.standing)) {
-        signer.standing.retire()
+      let now = Set(state[keyPath: location].map { ObjectIdentifier($0.identity) })
+      for signer in before where !now.contains(ObjectIdentifier(signer.identity)) {
+        signer.identity.retire()
       }
       state.known = state.known.filter { $0.value.isCurrent }
     }
   }
 
-  /// - Parameter hash: its SHA-256.
+  /// Looks up a verified token by its SHA-256 hash.
   func known(_ hash: [UInt8]) -> Token? { state.withLock { $0.known[hash] } }
 
-  /// What `text` allows its holder.
-  func token(_ text: String, hash: [UInt8]) throws(SignedTokenFault) -> Token {
+  /// Verifies the JWT `text`, and converts it into a `Token`.
+  func token(_ text: String, hash: [UInt8]) throws(SignedTokenError) -> Token {
     let now = clock.now
     if let known = known(hash), known.isCurrent, known.holds(at: now) { return known }
-    let signed = try SignedText(text)
+    let signed = try UnverifiedJWT(text)
     let index = issuerIndex(of: signed)
-    // With an unknown issuer, all keys are tried only to choose the error: a valid signature earns a specific one.
+    // With an unknown issuer, all keys are tried only to choose the error, which is specific if the signature is valid.
     let signers = state.withLock { state in
       index.map { state.configured[$0] + state.fetched[$0] } ?? state.all
     }
@@ -357,12 +173,13 @@ public final class SignedTokens: Sendable {
     let claims = try issuers[index].rules.read(
       document, hasAccessTokenType: signed.hasAccessTokenType, at: now)
     let token = Token(
-      signedBy: signer.standing, claims.holder, claims.scopes, until: claims.expiresAt,
+      signedBy: signer.identity, claims.holder, claims.scopes, until: claims.expiresAt,
       keys: [TokenKey(hash: hash, createdAt: now)])
     state.withLock { state in
       if state.known.count >= Self.knownMax {
         state.known = state.known.filter { $0.value.holds(at: now) }
-        // All are in use: better to check some again than to look through them each time.
+        // If most entries are still valid, clear the cache. Verifying them again is cheaper than scanning on every
+        // insert.
         if state.known.count > Self.knownMax / 2 { state.known = [:] }
       }
       state.known[hash] = token
@@ -370,18 +187,20 @@ public final class SignedTokens: Sendable {
     return token
   }
 
-  // MARK: Seals
+  // MARK: Tickets and sessions
 
-  /// What a seal says of a signed token, which no node could look up: `jwt:ada 5d41402abc4b2a76 1790000000000 SCOPES`.
+  /// Describes a JWT for a ticket or session, because it is not in the catalog. An example is `jwt:ada 5d41402abc4b2a76
+  /// 1790000000000 SCOPES`.
   func reference(to token: Token, _ scopes: Scopes) -> String? {
     let signer = state.withLock { state in
-      state.all.first { $0.standing === token.signer }
+      state.all.first { $0.identity === token.signer }
     }
     guard let signer, let end = token.spec.expiresAt else { return nil }
     return "\(token.name) \(signer.name) \(end.milliseconds) \(scopes.text)"
   }
 
-  /// - Parameter nodes: what the nodes of a cluster have in common.
+  /// Derives the keys that sign a ticket or session for `reference`.
+  /// - Parameter nodes: the cluster's keys, or nil on a standalone server.
   func keys(of reference: String, _ nodes: [HMACKey]?) -> [TokenKey] {
     let text = Array("millrace signed token \(reference)".utf8)
     return (nodes ?? [sealing]).map { key in
@@ -390,7 +209,7 @@ public final class SignedTokens: Sendable {
     }
   }
 
-  /// The token that a seal speaks of, if the seal is true.
+  /// Reconstructs the token that `reference` describes. The caller must still verify the seal's signature.
   func token(behind reference: String, _ nodes: [HMACKey]?) -> Token? {
     let parts = reference.split(separator: " ", maxSplits: 3, omittingEmptySubsequences: false)
     guard parts.count == 4, parts[0].hasPrefix(SignedTokenRules.holderPrefix),
@@ -398,7 +217,7 @@ public final class SignedTokens: Sendable {
       let signer = state.withLock({ state in state.all.first { $0.name == parts[1] } })
     else { return nil }
     return Token(
-      signedBy: signer.standing, String(parts[0]), scopes, until: Timestamp(milliseconds: end),
+      signedBy: signer.identity, String(parts[0]), scopes, until: Timestamp(milliseconds: end),
       keys: keys(of: reference, nodes))
   }
 }
@@ -407,14 +226,14 @@ extension Token {
   fileprivate func holds(at now: Timestamp) -> Bool { spec.expiresAt.map { now < $0 } != false }
 }
 
-// MARK: - At the gateway
+// MARK: - Gateway integration
 
 extension Problem {
   private static let unknownKey =
     "Bearer error=\"invalid_token\", error_description=\"not signed with a known key\""
 
-  init(_ fault: SignedTokenFault, comeBackAfter pause: Duration?) {
-    switch fault {
+  init(_ error: SignedTokenError, retryAfter pause: Duration?) {
+    switch error {
     case .malformed(let detail), .refused(let detail):
       self.init(unauthenticated: detail)
     case .unknownKey:
@@ -426,16 +245,16 @@ extension Problem {
     }
   }
 
-  /// Whether the keys that are being fetched may change it.
-  var isOfUnknownKey: Bool { headers.first?.value == Self.unknownKey }
+  /// Whether fetching new keys might resolve this error.
+  var isUnknownKey: Bool { headers.first?.value == Self.unknownKey }
 }
 
 extension Gateway {
-  /// What the nodes of a cluster have in common; nil for a server by itself.
-  private var nodeKeys: [HMACKey]? { attachedPeers?.clients.book.secret.keys }
+  /// The cluster's keys, or nil on a standalone server.
+  private var nodeKeys: [HMACKey]? { attachedPeers?.clients.directory.secret.keys }
 
-  /// What a seal says of the token behind it, and the key that closes it.
-  /// - Parameter scopes: no more than are needed, for a signed token's stand in the seal.
+  /// Returns the token reference to put into a ticket or session, and the key to sign it with.
+  /// - Parameter scopes: should be minimal, because a JWT's scopes are embedded in the reference.
   func sealed(
     _ token: Token, _ key: TokenKey, _ scopes: Scopes
   ) throws(Problem) -> (token: String, key: TokenKey) {
@@ -449,7 +268,7 @@ extension Gateway {
     return (reference, key)
   }
 
-  /// The tokens that a seal may speak of.
+  /// Returns the tokens that the reference in a ticket or session may denote.
   func tokens(behind text: String) -> [Token] {
     guard text.hasPrefix(SignedTokenRules.holderPrefix) else { return engine.tokens(behind: text) }
     return signedTokens?.token(behind: text, nodeKeys).map { [$0] } ?? []
@@ -463,29 +282,29 @@ extension Gateway {
     return signedTokens?.fetcher(for: token)
   }
 
-  /// The token that `text` is, if it is one that others have signed.
+  /// Verifies `text` if it is a JWT, and otherwise returns nil.
   /// - Throws: `unauthenticated`
   func signedToken(_ text: String, hash: [UInt8]) throws(Problem) -> Token? {
-    guard let signedTokens, SignedText.isOne(text), engine.token(ofHash: hash) == nil else {
+    guard let signedTokens, UnverifiedJWT.isOne(text), engine.token(ofHash: hash) == nil else {
       return nil
     }
-    do throws(SignedTokenFault) {
+    do throws(SignedTokenError) {
       return try signedTokens.token(text, hash: hash)
     } catch {
-      throw Problem(error, comeBackAfter: signedTokens.fetcher(for: text)?.pause)
+      throw Problem(error, retryAfter: signedTokens.fetcher(for: text)?.pause)
     }
   }
 }
 
 extension GatewayLoop {
-  private static let keyPatience = Duration.seconds(3)
+  private static let keyWaitMax = Duration.seconds(3)
 
-  /// Has `request` wait for the keys that are being fetched, if `problem` may be for want of one; then `proceed` judges
-  /// it once more. False if there is nothing to wait for.
+  /// If `problem` is an unknown key and keys are being fetched, waits for them and then calls `proceed` to authenticate
+  /// the request again. Returns false if there is nothing to wait for.
   func waitsForKeys(
     _ request: Request, _ problem: Problem, then proceed: @escaping () -> Void
   ) -> Bool {
-    guard problem.isOfUnknownKey, let fetcher = gateway.keyFetcher(for: request.head) else {
+    guard problem.isUnknownKey, let fetcher = gateway.keyFetcher(for: request.head) else {
       return false
     }
     let exchange = request.exchange
@@ -498,14 +317,14 @@ extension GatewayLoop {
         exchange.onInputEnd = nil
         exchange.onClose = nil
         proceed()
-        // Said while nobody listened.
+        // Replay the event that arrived before the handler could listen for it.
         if isInputOver { exchange.onInputEnd?() }
       }, to: executor)
     guard fetcher.whenFetched(on: executor, { resume.value() }) else { return false }
     exchange.onInputEnd = { isInputOver = true }
-    // Its body is gone with its client.
+    // The request body is freed when the client disconnects, so the request must not resume.
     exchange.onClose = { isOver = true }
-    let maxWait = min(Self.keyPatience, request.timeLeft ?? Self.keyPatience)
+    let maxWait = min(Self.keyWaitMax, request.timeLeft ?? Self.keyWaitMax)
     executor.schedule(after: maxWait) { resume.value() }
     return true
   }

@@ -1,13 +1,12 @@
-// Calls to the other nodes of the cluster over HTTP/2, from whichever event loop they come.
+// The client for calls to other cluster nodes over HTTP/2.
 import Engine
 import Logging
 import NIOCore
-import Synchronization
 import Wire
 
-/// Where a node's HTTP is reached.
+/// The address of a node's HTTP listener.
 public struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
-  /// An address or a name; IPv6 without brackets.
+  /// An IP address or host name. An IPv6 address has no brackets.
   public var host: String
   public var port: Int
   public var isTLS: Bool
@@ -17,58 +16,58 @@ public struct PeerAddress: Sendable, Hashable, CustomStringConvertible {
     self.isTLS = isTLS
   }
 
-  /// `https://10.0.0.7:8420`.
+  /// The address as a URL, such as `https://10.0.0.7:8420`.
   public var description: String { (isTLS ? "https://" : "http://") + authority }
   var authority: String { (host.contains(":") ? "[\(host)]" : host) + ":\(port)" }
 }
 
-/// Each event loop has a connection of its own to each node that it speaks to, so a call crosses no thread.
+/// Each event loop has its own connection to each node that it calls, so a call never changes threads.
 public final class PeerClients: PeerNetwork {
-  let book: PeerDirectory
+  let directory: PeerDirectory
   private let loops: [ObjectIdentifier: Confined<PeerLoop>]
-  /// For executors that are no event loops.
+  /// Serves callers whose executor is not an event loop.
   private let anyLoop: Confined<PeerLoop>
 
   /// - Parameters:
-  ///   - node: this one.
-  ///   - executors: the event loops that calls come from; at least one.
+  ///   - node: the local node.
+  ///   - executors: the event loops that make calls. There must be at least one.
   public init(
     as node: NodeID, secret: PeerSecret, on executors: [EventLoopExecutor], logger: Logger
   ) {
     precondition(!executors.isEmpty, "calls need an event loop")
-    let book = PeerDirectory(node, secret)
-    self.book = book
-    let made = executors.map { Confined(PeerLoop($0.eventLoop, book, logger), to: $0) }
+    let directory = PeerDirectory(node, secret)
+    self.directory = directory
+    let created = executors.map { Confined(PeerLoop($0.eventLoop, directory, logger), to: $0) }
     loops = Dictionary(
-      uniqueKeysWithValues: zip(executors.map { ObjectIdentifier($0.eventLoop) }, made))
-    anyLoop = made[0]
+      uniqueKeysWithValues: zip(executors.map { ObjectIdentifier($0.eventLoop) }, created))
+    anyLoop = created[0]
   }
 
-  /// Says where the other nodes are, all of them; to be called from any thread whenever that changes. What waits for
-  /// one that is not among them ends as `.lost`.
+  /// Replaces the addresses of all other nodes, and may be called from any thread. Calls in flight to a node that is no
+  /// longer listed fail with `.lost`.
   public func know(_ nodes: [NodeID: PeerAddress]) {
-    book.write(nodes)
-    for loop in loops.values { loop.executor.execute { loop.value.knownChanged() } }
+    directory.write(nodes)
+    for loop in loops.values { loop.executor.execute { loop.value.addressesChanged() } }
   }
 
-  /// The cluster's keys were changed. Connections stay; those that others have made with a key that is none any more
-  /// end within minutes.
-  public func use(_ secret: PeerSecret) { book.secret = secret }
+  /// Replaces the cluster keys. Connections stay open, except that incoming ones that authenticated with a removed key
+  /// are closed within minutes.
+  public func use(_ secret: PeerSecret) { directory.secret = secret }
 
-  /// Ends every connection, and fails what waits. Returns once every event loop has turned.
+  /// Closes every connection and fails all pending calls. Returns once every event loop has done so.
   public func stop() async {
-    book.write([:])
+    directory.write([:])
     for loop in loops.values {
       await withCheckedContinuation { continuation in
         loop.executor.execute {
-          loop.value.knownChanged()
+          loop.value.addressesChanged()
           continuation.resume()
         }
       }
     }
   }
 
-  /// The connections of `executor`'s event loop; another's if it is none.
+  /// Returns the connections of `executor`'s event loop, or those of `anyLoop` if it has none.
   func loop(of executor: any Executor) -> Confined<PeerLoop> {
     guard let executor = executor as? EventLoopExecutor else { return anyLoop }
     return loops[ObjectIdentifier(executor.eventLoop)] ?? anyLoop
@@ -95,10 +94,10 @@ public final class PeerClients: PeerNetwork {
     receive: @escaping @Sendable (PeerEvent) -> Void
   ) -> PeerStream {
     let loop = loop(of: executor)
-    let handle = Confined(FeedHandle(), to: loop.executor)
+    let handle = Confined(StreamHandle(), to: loop.executor)
     loop.executor.execute {
       if handle.value.isCancelled { return }
-      let feed = PeerFeed(PeerPath.stream, message, deadline: .distantFuture) { event in
+      let feed = PeerStreamCall(PeerPath.stream, message, deadline: .distantFuture) { event in
         executor.run { receive(event) }
       }
       handle.value.feed = feed
@@ -107,471 +106,13 @@ public final class PeerClients: PeerNetwork {
     return PeerStream { loop.executor.run { handle.value.cancel() } }
   }
 
-  private final class FeedHandle {
-    weak var feed: PeerFeed?
+  private final class StreamHandle {
+    weak var feed: PeerStreamCall?
     private(set) var isCancelled = false
 
     func cancel() {
       isCancelled = true
       feed?.cancel()
-    }
-  }
-}
-
-// MARK: - Who is where
-//
-// Who this node is, where the others are, and what it proves itself with: read by all event loops.
-
-final class PeerDirectory: Sendable {
-  private struct Pages {
-    var addresses: [NodeID: PeerAddress] = [:]
-    /// Of those, the ones that the last attempt to connect did not reach.
-    var unreached: Set<NodeID> = []
-    var secret: PeerSecret
-    var certificates: TLSCertificates?
-  }
-
-  /// This one.
-  let node: NodeID
-  private let pages: Mutex<Pages>
-
-  init(_ node: NodeID, _ secret: PeerSecret) {
-    self.node = node
-    pages = Mutex(Pages(secret: secret))
-  }
-
-  func write(_ addresses: [NodeID: PeerAddress]) {
-    pages.withLock { pages in
-      pages.unreached.formIntersection(addresses.keys)
-      pages.addresses = addresses
-    }
-  }
-  func address(of node: NodeID) -> PeerAddress? { pages.withLock { $0.addresses[node] } }
-
-  /// Whether that is news: every event loop has a connection of its own, and people want to hear it once.
-  func note(_ node: NodeID, isReached: Bool) -> Bool {
-    pages.withLock { pages in
-      if isReached { return pages.unreached.remove(node) != nil }
-      return pages.addresses[node] != nil && pages.unreached.insert(node).inserted
-    }
-  }
-
-  var secret: PeerSecret {
-    get { pages.withLock { $0.secret } }
-    set { pages.withLock { $0.secret = newValue } }
-  }
-
-  /// This server's own, for calling nodes that speak TLS.
-  var certificates: TLSCertificates? {
-    get { pages.withLock { $0.certificates } }
-    set { pages.withLock { $0.certificates = newValue } }
-  }
-}
-
-// MARK: - Peer link
-//
-// The way from one event loop to one node: its connection, and what waits for it.
-
-final class PeerLink {
-  let node: NodeID
-  let address: PeerAddress
-  private unowned let loop: PeerLoop
-  private var current: PeerConnection?
-  /// They end what they have begun.
-  private var retiring: [PeerConnection] = []
-  private var bundle = PeerBundle()
-  private var waiting: [PeerTransfer] = []
-  private var waitingBytes = 0
-  /// Attempts to connect that failed one after the other.
-  private var failures = 0
-  private var nextAttempt = NIODeadline.uptimeNanoseconds(0)
-
-  private static let waitingMax = 10_000
-  private static let waitingBytesMax = 128 << 20
-  private static let backOffFirst = TimeAmount.milliseconds(50)
-  private static let backOffMax = TimeAmount.seconds(1)
-
-  init(_ node: NodeID, at address: PeerAddress, on loop: PeerLoop) {
-    self.node = node
-    self.address = address
-    self.loop = loop
-  }
-
-  /// Whether ticks are of any use.
-  var isBusy: Bool {
-    if !waiting.isEmpty || !bundle.calls.isEmpty { return true }
-    if let current, !current.isReady || !current.session.isIdle { return true }
-    return !retiring.isEmpty
-  }
-
-  /// Everything leaves in the order in which it was given.
-  func send(_ transfer: PeerTransfer) {
-    sendBundle()
-    sendAlone(transfer)
-  }
-
-  /// Along with the others of this tick, if it can.
-  func gather(_ call: PeerCall) {
-    if !bundle.hasRoom(for: call) { sendBundle() }
-    guard current?.takesBundles == true, bundle.hasRoom(for: call) else { return send(call) }
-    if bundle.calls.isEmpty { loop.eventLoop.assumeIsolated().execute { self.sendBundle() } }
-    bundle.add(call)
-  }
-
-  private func sendBundle() {
-    if bundle.calls.isEmpty { return }
-    let transfer = bundle.transfer
-    bundle = PeerBundle()
-    sendAlone(transfer)
-  }
-
-  private func sendAlone(_ transfer: PeerTransfer) {
-    if let current, current.isReady, !current.session.isRetiring {
-      return current.session.send(transfer)
-    }
-    guard waiting.count < Self.waitingMax,
-      waitingBytes + transfer.bodyBytes <= Self.waitingBytesMax
-    else { return loop.refuse(transfer, "too much data is queued for the connection to the peer") }
-    waiting.append(transfer)
-    waitingBytes += transfer.bodyBytes
-    connect()
-  }
-
-  private func connect() {
-    guard current == nil, !waiting.isEmpty, NIODeadline.now() >= nextAttempt else { return }
-    let connection = PeerConnection(self, on: loop)
-    current = connection
-    connection.open()
-  }
-
-  private func takeWaiting() -> [PeerTransfer] {
-    let taken = waiting
-    waiting = []
-    waitingBytes = 0
-    return taken
-  }
-
-  func ticked(_ now: NIODeadline) {
-    current?.ticked(now)
-    for connection in retiring { connection.ticked(now) }
-    if waiting.contains(where: { $0.isOver || $0.deadline <= now }) {
-      let all = takeWaiting()
-      waiting = all.filter { !$0.isOver && $0.deadline > now }
-      waitingBytes = waiting.reduce(0) { $0 + $1.bodyBytes }
-      for transfer in all where transfer.deadline <= now {
-        transfer.end(.unreachable("timed out connecting to \(node)"))
-      }
-    }
-    connect()
-  }
-
-  // MARK: From its connections
-
-  func ready(_ connection: PeerConnection) {
-    failures = 0
-    if loop.book.note(node, isReached: true) {
-      loop.logger.notice("a peer node is reachable over HTTP again", metadata: ["other": "\(node)"])
-    }
-    for transfer in takeWaiting() where !transfer.isOver { send(transfer) }
-  }
-
-  func retired(_ connection: PeerConnection) {
-    guard connection === current else { return }
-    current = nil
-    retiring.append(connection)
-    connect()
-  }
-
-  func closed(_ connection: PeerConnection, _ reason: String, wasReady: Bool) {
-    retiring.removeAll { $0 === connection }
-    guard connection === current else { return }
-    current = nil
-    if wasReady { return connect() }
-    // One failure tells all who wait: whoever wants to try again knows better how long it is worth it.
-    let pause = min(
-      Self.backOffMax, .nanoseconds(Self.backOffFirst.nanoseconds << min(failures, 10)))
-    if failures == 0, loop.book.note(node, isReached: false) {
-      loop.logger.warning(
-        """
-        a peer node is unreachable over HTTP, so requests for its resources fail on this node; if \
-        the peer is running, check firewalls and its --advertise address
-        """, metadata: ["other": "\(node)", "http": "\(address)", "reason": "\(reason)"])
-    }
-    failures += 1
-    nextAttempt = .now() + pause
-    for transfer in takeWaiting() { transfer.end(.unreachable("\(node): \(reason)")) }
-  }
-
-  /// Nobody speaks to this node at this address any more.
-  func close(_ reason: String) {
-    nextAttempt = .distantFuture
-    for connection in retiring + [current].compactMap(\.self) { connection.close(reason) }
-    let unsent = takeWaiting() + bundle.calls
-    bundle = PeerBundle()
-    for transfer in unsent { transfer.end(.unreachable(reason)) }
-  }
-}
-
-// MARK: - All of a loop
-//
-// All connections of one event loop to other nodes, and the clock of what waits there.
-
-final class PeerLoop {
-  let eventLoop: any EventLoop
-  let logger: Logger
-  let book: PeerDirectory
-  lazy var library = HTTP2Library(isServer: false)
-  lazy var fields = HTTP2Fields()
-  lazy var tlsMethod = TLSBIOMethod()
-  private var links: [NodeID: PeerLink] = [:]
-  private var isTicking = false
-
-  /// The grain of all deadlines.
-  static let tick = TimeAmount.milliseconds(25)
-
-  static func ticks(_ time: TimeAmount) -> Int { Int(time.nanoseconds / tick.nanoseconds) }
-
-  init(_ eventLoop: any EventLoop, _ book: PeerDirectory, _ logger: Logger) {
-    self.eventLoop = eventLoop
-    self.book = book
-    self.logger = logger
-  }
-
-  func send(_ transfer: PeerTransfer, to node: NodeID) {
-    link(for: transfer, to: node)?.send(transfer)
-  }
-
-  /// One for the other node's Engine, which may leave along with others.
-  func gather(_ call: PeerCall, for node: NodeID) { link(for: call, to: node)?.gather(call) }
-
-  /// nil: it is refused.
-  private func link(for transfer: PeerTransfer, to node: NodeID) -> PeerLink? {
-    guard let link = link(to: node) else {
-      refuse(transfer, "the address of \(node) is unknown")
-      return nil
-    }
-    if !isTicking { scheduleTick() }
-    return link
-  }
-
-  private func link(to node: NodeID) -> PeerLink? {
-    if let link = links[node] { return link }
-    guard let address = book.address(of: node) else { return nil }
-    let link = PeerLink(node, at: address, on: self)
-    links[node] = link
-    return link
-  }
-
-  /// Fails it later in this tick: whoever sends it is not called back within the call.
-  func refuse(_ transfer: PeerTransfer, _ reason: String) {
-    eventLoop.assumeIsolated().execute { transfer.end(.unreachable(reason)) }
-  }
-
-  /// Lets go of nodes that are gone, or elsewhere.
-  func knownChanged() {
-    for (node, link) in links where book.address(of: node) != link.address {
-      links[node] = nil
-      link.close("\(node) is no longer at this address")
-    }
-  }
-
-  private func scheduleTick() {
-    isTicking = true
-    eventLoop.assumeIsolated().scheduleTask(in: Self.tick) { [self] in
-      isTicking = false
-      let now = NIODeadline.now()
-      for link in Array(links.values) { link.ticked(now) }
-      if links.values.contains(where: \.isBusy) { scheduleTick() }
-    }
-  }
-}
-
-// MARK: - Peer transfer
-//
-// One request to another node and what comes back, whichever connection carries it.
-
-/// What a request begins with.
-struct PeerRequestHead {
-  var method = "POST"
-  /// With the query.
-  var target: String
-  /// Nil: the node's own address.
-  var authority: String?
-  var headers = Headers()
-}
-
-/// Lives on its event loop. Subclasses say what becomes of the answer; nothing here calls them from inside nghttp2.
-class PeerTransfer {
-  let head: PeerRequestHead
-  let bodyBytes: Int
-  /// What waits for its windows.
-  private(set) var body: ByteBuffer
-  /// `.distantFuture` for one that may last.
-  let deadline: NIODeadline
-  /// Nil until a connection has taken it, and once it is over.
-  var session: PeerSession?
-  var stream: Int32 = 0
-  /// Its head has left: from here on nobody knows what the other node did, until it answers.
-  var isSent = false
-  private(set) var isOver = false
-
-  // The answer.
-  var status = 0
-  var headers = Headers()
-  /// As far as it came and was not taken.
-  var answer = ByteBuffer()
-  var answerBytesExpected: Int?
-  var answerBytesSeen = 0
-  /// Its last byte has come.
-  var isAnswered = false
-  var isWindowWide = false
-  /// Not yet told to the subclass.
-  var news: News = []
-
-  struct News: OptionSet {
-    let rawValue: UInt8
-    static let head = News(rawValue: 1)
-    static let body = News(rawValue: 2)
-    /// The head is all there is.
-    static let onlyHead = News(rawValue: 4)
-    static let end = News(rawValue: 8)
-  }
-  var error: PeerError?
-
-  /// Whether the answer's headers are wanted.
-  var keepsHeaders: Bool { false }
-  /// Whether the other node may send on before `answer` was taken; if not, `session.consume` says when.
-  var isEager: Bool { true }
-
-  init(_ head: PeerRequestHead, _ body: ByteBuffer, deadline: NIODeadline) {
-    self.head = head
-    self.body = body
-    bodyBytes = body.readableBytes
-    self.deadline = deadline
-  }
-
-  func takeBody(_ count: Int) -> ByteBuffer {
-    guard let slice = body.readSlice(length: count) else {
-      preconditionFailure("\(count) bytes asked of \(body.readableBytes)")
-    }
-    return slice
-  }
-
-  /// A connection has it: `session` and `stream` are there.
-  func taken() {}
-  /// `status` and `headers` are there.
-  func answerBegan(isWhole: Bool) {}
-  /// There is more in `answer`.
-  func answerGrew() {}
-  /// Called once, and nothing after it. nil: the answer is whole.
-  func ended(_ error: PeerError?) {}
-
-  func end(_ error: PeerError?) {
-    if isOver { return }
-    isOver = true
-    session = nil
-    body = ByteBuffer()
-    ended(error)
-  }
-
-  /// Wants no answer any more, and is told nothing.
-  func cancel() {
-    if isOver { return }
-    isOver = true
-    session?.cancel(self)
-    session = nil
-    body = ByteBuffer()
-  }
-
-  /// What has come since the last time.
-  func deliverEvents() {
-    let news = news
-    self.news = []
-    if news.contains(.head), !isOver { answerBegan(isWhole: news.contains(.onlyHead)) }
-    if news.contains(.body), !isOver { answerGrew() }
-    if news.contains(.end) { end(error) }
-  }
-}
-
-/// A message and its answer.
-final class PeerCall: PeerTransfer {
-  private let reply: (Result<ByteBuffer, PeerError>) -> Void
-
-  init(
-    _ path: String, _ message: ByteBuffer, deadline: NIODeadline,
-    reply: @escaping (Result<ByteBuffer, PeerError>) -> Void
-  ) {
-    self.reply = reply
-    super.init(PeerRequestHead(target: path), message, deadline: deadline)
-  }
-
-  /// It went in a bundle.
-  func answered(by message: ByteBuffer) {
-    (status, answer) = (200, message)
-    end(nil)
-  }
-
-  override func ended(_ error: PeerError?) {
-    if let error {
-      reply(.failure(error))
-    } else if status == 200 {
-      reply(.success(answer))
-    } else {
-      // Whoever answers a message says 200: this was refused before it was read.
-      reply(.failure(.unreachable("the peer rejected the message (status \(status))")))
-    }
-  }
-}
-
-/// A message and the messages that answer it, each behind its length.
-final class PeerFeed: PeerTransfer {
-  private let receive: (PeerEvent) -> Void
-  static let messageBytesMax = 64 << 20
-
-  init(
-    _ path: String, _ message: ByteBuffer, deadline: NIODeadline,
-    receive: @escaping (PeerEvent) -> Void
-  ) {
-    self.receive = receive
-    super.init(PeerRequestHead(target: path), message, deadline: deadline)
-  }
-
-  override func answerGrew() {
-    guard status == 200 else { return }
-    while !isOver,
-      let length = answer.getInteger(
-        at: answer.readerIndex, endianness: .little, as: UInt32.self)
-    {
-      guard length <= Self.messageBytesMax else {
-        session?.reset(self)
-        return end(.lost("the peer sent an oversized message of \(length) bytes"))
-      }
-      let count = Int(length)
-      guard answer.readableBytes >= 4 + count else {
-        makeRoom(4 + count)
-        return
-      }
-      answer.moveReaderIndex(forwardBy: 4)
-      receive(.message(answer.readSlice(length: count)!))
-    }
-    if answer.readableBytes == 0 { answer = ByteBuffer() }
-  }
-
-  /// The messages before this one are slices of the same memory: it goes on in memory of its own.
-  private func makeRoom(_ count: Int) {
-    if answer.readerIndex == 0, answer.capacity >= count { return }
-    var buffer = ByteBufferAllocator().buffer(capacity: count)
-    buffer.writeBuffer(&answer)
-    answer = buffer
-  }
-
-  override func ended(_ error: PeerError?) {
-    if error == nil, status != 200 {
-      receive(.ended(.unreachable("the peer rejected the streaming request (status \(status))")))
-    } else if error == nil, answer.readableBytes > 0 {
-      receive(.ended(.lost("the peer sent an incomplete message")))
-    } else {
-      receive(.ended(error))
     }
   }
 }

@@ -1,4 +1,4 @@
-// One HTTP/2 connection above its bytes: nghttp2 does the protocol, this decides what a peer may ask of it.
+// The server side of one HTTP/2 connection. nghttp2 implements the protocol, and the session enforces the limits.
 import CNghttp2
 import NIOCore
 
@@ -7,33 +7,33 @@ import NIOCore
 /// - The oldest incomplete request is never held back, so some request can always complete.
 /// - Responses take turns frame by frame, and little output is buffered below the session.
 /// - Input is read while output is blocked, so new requests and window updates always arrive.
-final class HTTP2Session: HTTP2Endpoint {
+final class HTTP2Session: HTTP2Endpoint, HTTPSession {
   let loop: LoopState
-  /// Which lets go of this when it closes.
+  /// The connection breaks this reference cycle when it closes.
   let connection: Connection
   private var streams: [Int32: HTTP2Exchange] = [:]
-  /// Of `streams`, the one that was wanted last: nghttp2 tells of one several times in a row.
+  /// Caches the last lookup in `streams`, because nghttp2 makes several consecutive callbacks for one stream.
   private var current: HTTP2Exchange?
-  /// The head that is coming in. HTTP/2 lets no other frame come between.
+  /// The head being received. One reader is enough, because HTTP/2 allows no other frames within a head.
   private var incoming: HTTP2HeadReader
   private var isMidHead = false
   private var isTrailer = false
   private var trailerBytes = 0
   private var headStart: UInt64 = 0
-  /// Bytes of bodies that are being received or not yet answered, for this connection's share.
+  /// The request body bytes that this connection holds, from their arrival until the response.
   var heldBytes = 0
   private var floodBudget: HTTP2FloodBudget
   private var isReceiving = false
   private var isPumping = false
   private(set) var isOver = false
   private var drainStage = 0
-  /// When the last stream ended.
+  /// The tick at which the last stream ended.
   var idleStart: UInt64
   private(set) lazy var caller = Caller(self)
-  /// The other end has proved to be a node of the cluster.
+  /// Whether the peer has authenticated as a cluster node.
   private(set) var isNode = false
-  /// When a node whose key was removed is cut off, whatever it still does.
-  private var outdatedEndTick = UInt64.max
+  /// The tick at which a node whose key was removed is disconnected, even if it has requests in flight.
+  private var revokedEndTick = UInt64.max
   /// The peer has finished sending, so no window will open again.
   private var hasInputEnded = false
   private var isResumeScheduled = false
@@ -90,7 +90,7 @@ final class HTTP2Session: HTTP2Endpoint {
     isReceiving = false
     if isOver { return }
     if taken < 0 {
-      // BAD_CLIENT_MAGIC, FLOODED, or no memory: nothing of what follows can be understood.
+      // After BAD_CLIENT_MAGIC, FLOODED or an allocation failure, no further input can be parsed.
       loop.counters.requestsRefused += 1
       terminate(taken == Int(NGHTTP2_ERR_FLOODED.rawValue) ? .enhanceYourCalm : .protocolError)
       return
@@ -116,7 +116,7 @@ final class HTTP2Session: HTTP2Endpoint {
     case enhanceYourCalm = 11
   }
 
-  /// Says why, and closes.
+  /// Sends GOAWAY with the given error code and closes the connection.
   private func terminate(_ why: GoAwayCode) {
     _ = nghttp2_session_terminate_session(session, why.rawValue)
     connection.close(expectsInput: true)
@@ -142,7 +142,7 @@ final class HTTP2Session: HTTP2Endpoint {
     _ stream: Int32, _ name: UnsafeRawBufferPointer, _ value: UnsafeRawBufferPointer
   ) {
     if isTrailer {
-      // Dropped, as HTTP/1.1's are; but the peer pays for a flood of them.
+      // Trailers are discarded, as in HTTP/1.1, but oversized ones count as flooding.
       trailerBytes += name.count + value.count + 32
       if trailerBytes > loop.limits.headBytesMax { floodBudget.spend(100) }
       return
@@ -154,7 +154,7 @@ final class HTTP2Session: HTTP2Endpoint {
     addToBody(of: stream, bytes)
   }
 
-  override func invalidHeader() { incoming.refuse(.malformed(.http2Messaging)) }
+  override func invalidHeader() { incoming.reject(.malformed(.http2Messaging)) }
 
   override func frameReceived(_ frame: nghttp2_frame) {
     let type = nghttp2_frame_type(UInt32(frame.hd.type))
@@ -175,7 +175,7 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 
   private func headComplete(stream: Int32, endsStream: Bool) {
-    let head = incoming.finish(isTLS: connection.isTLS, known: loop.http2Heads)
+    let head = incoming.finish(isTLS: connection.isTLS, known: loop.http2HeaderCache)
     var request = head.request
     if let name = connection.clientName { request.clientName = name }
     let exchange = HTTP2Exchange(
@@ -193,10 +193,10 @@ final class HTTP2Session: HTTP2Endpoint {
     } else if let length = exchange.bodyExpected, length > bodyBytesMax, !isOpen {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
     } else if !isNode,
-      let answer = loop.hooks.admit(request, exchange.bodyExpected, { RequestOrigin(exchange) })
+      let response = loop.hooks.admit(request, exchange.bodyExpected, { RequestOrigin(exchange) })
     {
-      exchange.isAnsweredEarly = true
-      exchange.respond(answer.status, answer.headers, answer.body)
+      exchange.hasRespondedEarly = true
+      exchange.respond(response.status, response.headers, response.body)
     } else if isOpen {
       openBody(of: exchange)
       exchange.phase = .handling
@@ -214,7 +214,7 @@ final class HTTP2Session: HTTP2Endpoint {
 
   private func openBody(of exchange: HTTP2Exchange) {
     exchange.openBody = OpenBody(on: loop)
-    exchange.openBody!.onRoom = { [weak self, weak exchange] in
+    exchange.openBody!.onCapacity = { [weak self, weak exchange] in
       guard let self, let exchange, !isOver else { return }
       openWindow(for: exchange)
       connection.markDirty()
@@ -225,22 +225,20 @@ final class HTTP2Session: HTTP2Endpoint {
   private func requestComplete(_ exchange: HTTP2Exchange) {
     exchange.isRequestComplete = true
     exchange.openBody?.finish(.whole)
-    if exchange.isAnsweredEarly || exchange.phase != .receiving { return }
+    if exchange.hasRespondedEarly || exchange.phase != .receiving { return }
     exchange.phase = .handling
     if let problem = loop.refusal(ofHolding: 0), loop.hooks.isBulk(exchange.request) {
       refuse(exchange, problem)
     } else {
       loop.handle(exchange)
-      // Said by a node while the body was still on its way.
+      // A forwarding node reported this while the body was still arriving.
       if exchange.hasInputEnded { endInput(of: exchange.stream) }
     }
   }
 
-  func refuse(_ exchange: HTTP2Exchange, _ problem: TransportProblem) {
-    loop.counters.requestsRefused += 1
-    exchange.isAnsweredEarly = true
-    let answer = loop.hooks.render(problem, exchange.requestID)
-    exchange.respond(answer.status, answer.headers, answer.body)
+  private func refuse(_ exchange: HTTP2Exchange, _ problem: TransportProblem) {
+    exchange.hasRespondedEarly = true
+    exchange.reject(problem, on: loop)
   }
 
   override func streamClosed(_ stream: Int32, _ error: UInt32) {
@@ -257,18 +255,16 @@ final class HTTP2Session: HTTP2Endpoint {
     let isLost = exchange.phase != .finished
     exchange.session = nil
     exchange.openBody?.abandon()
-    exchange.dropPieces()
+    exchange.dropChunks()
     release(exchange)
     let onClose = exchange.onClose
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     if isLost { onClose?() }
   }
 
   // MARK: Output
 
-  /// Gives the connection what may be sent now.
+  /// Passes the frames that can be sent now to the connection.
   func pump() {
     if isReceiving || isPumping || isOver { return }
     isPumping = true
@@ -296,10 +292,10 @@ final class HTTP2Session: HTTP2Endpoint {
     return (count, isLast)
   }
 
-  /// Copies one DATA frame behind what the connection will send.
+  /// Appends one DATA frame to the connection's output.
   override func sendData(_ stream: Int32, header: UnsafeRawBufferPointer, count: Int) -> Int32 {
     if !maySend { return NGHTTP2_ERR_WOULDBLOCK.rawValue }
-    // An answer may break off between a frame's promise and its turn; nghttp2 then resets the stream.
+    // The response may have been aborted since `dataAvailable`. nghttp2 then resets the stream.
     let exchange = exchange(of: stream)
     let pending = exchange?.pendingBytes ?? 0
     if count > pending { return NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE.rawValue }
@@ -320,26 +316,25 @@ final class HTTP2Session: HTTP2Endpoint {
     if type == NGHTTP2_RST_STREAM, frame.rst_stream.error_code != NGHTTP2_NO_ERROR.rawValue,
       frame.rst_stream.error_code != NGHTTP2_INTERNAL_ERROR.rawValue
     {
-      // "MadeYouReset" (CVE-2025-8671): a peer whose mistakes make the server reset streams costs as much as one that
-      // resets them.
+      // "MadeYouReset" (CVE-2025-8671): provoking the server to reset streams is as expensive as resetting them.
       floodBudget.spend(20)
     }
     let endsStream = frame.hd.flags & UInt8(NGHTTP2_FLAG_END_STREAM.rawValue) != 0
     guard endsStream, type == NGHTTP2_HEADERS || type == NGHTTP2_DATA,
       let exchange = exchange(of: frame.hd.stream_id), !exchange.isRequestComplete
     else { return }
-    // RFC 9113 §8.1: answered in full, the rest of the request is not wanted. Said only after a while, in which what
-    // still comes is dropped: curl before 8.0, as in Debian 12, shows no answer if it is reset while it sends.
-    exchange.restEndTick = loop.tick + loop.ticks(loop.limits.lingerTime)
-    connection.wake(at: exchange.restEndTick)
+    // RFC 9113 §8.1 lets a server reset the request once its response is complete. The reset is delayed, and input is
+    // discarded meanwhile, because curl before 8.0 (Debian 12) drops the response if it is reset while sending.
+    exchange.discardEndTick = loop.tick + loop.ticks(loop.limits.lingerTime)
+    connection.wake(at: exchange.discardEndTick)
   }
 
-  // MARK: Nodes
+  // MARK: Cluster nodes
 
-  /// Of a request's body.
+  /// The size limit for a request body.
   var bodyBytesMax: Int { isNode ? Self.nodeBodyBytesMax : loop.limits.bodyBytesMax }
 
-  /// The other end is a node: it passes on what many clients ask, and sends what it has at once.
+  /// Raises the limits for an authenticated node, which forwards the requests of many clients.
   func trust() {
     isNode = true
     connection.socket?.limitUntransmitted(to: Self.nodeStreamWindowBytes)
@@ -352,7 +347,7 @@ final class HTTP2Session: HTTP2Endpoint {
     connection.markDirty()
   }
 
-  /// What the Engine sends in one message is far below it.
+  /// The Engine's largest message is far below this limit.
   static let nodeBodyBytesMax = 64 << 20
   static let nodeStreamWindowBytes = 4 << 20
   static let nodeConnectionWindowBytes = 32 << 20
@@ -391,7 +386,7 @@ final class HTTP2Session: HTTP2Endpoint {
     connection.wake(at: loop.tick + 1)
   }
 
-  /// RFC 9113 §6.8: first a notice, then, a round trip later, the last stream that will be answered.
+  /// Starts a graceful shutdown (RFC 9113 §6.8): first a notice, then, a round trip later, the final GOAWAY.
   func drain() {
     if drainStage > 0 || isOver { return }
     drainStage = 1
@@ -408,17 +403,17 @@ final class HTTP2Session: HTTP2Endpoint {
     if streams.isEmpty { connection.close(expectsInput: true) }
   }
 
-  /// The connection is gone, or will say nothing more.
+  /// Drops all streams once the connection has closed or can send nothing more.
   func closed() {
     isOver = true
-    let gone = streams.values.sorted { $0.stream < $1.stream }
+    let dropped = streams.values.sorted { $0.stream < $1.stream }
     streams = [:]
     current = nil
-    if gone.contains(where: { $0.phase != .finished }) { loop.counters.connectionsBroken += 1 }
-    for exchange in gone { drop(exchange) }
+    if dropped.contains(where: { $0.phase != .finished }) { loop.counters.connectionsBroken += 1 }
+    for exchange in dropped { drop(exchange) }
   }
 
-  // MARK: Time limits
+  // MARK: Timeouts
 
   func due() -> UInt64 {
     let now = loop.tick
@@ -428,7 +423,7 @@ final class HTTP2Session: HTTP2Endpoint {
       finishDraining()
       return now + 1
     }
-    if isNode, let end = outdatedEnd(now) {
+    if isNode, let end = revokedEnd(now) {
       if now >= end {
         connection.close()
         closed()
@@ -460,19 +455,20 @@ final class HTTP2Session: HTTP2Endpoint {
     return next
   }
 
-  /// nil unless the node's key was removed: it is told to connect anew, and given a while to end what it has begun.
-  private func outdatedEnd(_ now: UInt64) -> UInt64? {
-    if outdatedEndTick == .max, caller.isOutdated {
-      outdatedEndTick = now + loop.ticks(loop.limits.lingerTime)
+  /// Returns the disconnect deadline for a node whose key was removed, or nil for any other node. The node is sent
+  /// GOAWAY and has until then to finish its requests.
+  private func revokedEnd(_ now: UInt64) -> UInt64? {
+    if revokedEndTick == .max, caller.isOutdated {
+      revokedEndTick = now + loop.ticks(loop.limits.lingerTime)
       if drainStage == 0 { finishDraining() }
     }
-    return outdatedEndTick == .max ? nil : outdatedEndTick
+    return revokedEndTick == .max ? nil : revokedEndTick
   }
 
   /// Ends a stream whose request body has stalled or is no longer wanted. Returns the tick of the next check.
   private func checkRequest(of exchange: HTTP2Exchange, _ now: UInt64) -> UInt64 {
     if exchange.isRequestComplete || exchange.isOpen { return .max }
-    if exchange.restEndTick <= now {
+    if exchange.discardEndTick <= now {
       _ = nghttp2_submit_rst_stream(
         session, Self.noFlags, exchange.stream, NGHTTP2_NO_ERROR.rawValue)
       return .max
@@ -482,14 +478,14 @@ final class HTTP2Session: HTTP2Endpoint {
     if now >= exchange.bodyCheckedTick + interval {
       let grownBytes = exchange.bodyBytesSeen - exchange.bodyBytesChecked
       if exchange.phase == .receiving, exchange.windowOwed == 0,
-        grownBytes < limits.bytesWanted(within: limits.bodyStallTime)
+        grownBytes < limits.bytesRequired(within: limits.bodyStallTime)
       {
         refuse(exchange, .bodyTimeout(after: limits.bodyStallTime))
       }
       exchange.bodyBytesChecked = exchange.bodyBytesSeen
       exchange.bodyCheckedTick = now
     }
-    return min(exchange.restEndTick, exchange.bodyCheckedTick + interval)
+    return min(exchange.discardEndTick, exchange.bodyCheckedTick + interval)
   }
 
   /// Resets a stream whose own window has stayed closed. A stream that only waits for its turn is not stalled.
@@ -522,12 +518,10 @@ final class HTTP2Session: HTTP2Endpoint {
   }
 }
 
-// MARK: - Answers
-//
-// The answering half of an HTTP/2 session, and the windows of the bodies it receives.
+// MARK: - Request bodies and responses
 
 extension HTTP2Session {
-  // MARK: Bodies and their windows
+  // MARK: Request bodies and flow control
 
   private func addToBody(of stream: Int32, _ bytes: UnsafeRawBufferPointer) {
     _ = nghttp2_session_consume_connection(session, bytes.count)
@@ -539,7 +533,9 @@ extension HTTP2Session {
       if body.hasRoom { openWindow(for: exchange) }
       return
     }
-    if exchange.isAnsweredEarly || exchange.phase != .receiving { return openWindow(for: exchange) }
+    if exchange.hasRespondedEarly || exchange.phase != .receiving {
+      return openWindow(for: exchange)
+    }
     if exchange.body.readableBytes + bytes.count > bodyBytesMax {
       refuse(exchange, .bodyTooLarge(bytesMax: bodyBytesMax))
       return
@@ -552,7 +548,7 @@ extension HTTP2Session {
       return
     }
     if exchange.body.capacity == 0 {
-      // A node's word is good for memory; a client's is not.
+      // Only a node is trusted to send the whole length that it declared.
       exchange.body = loop.takeBuffer(
         room: min(
           max(exchange.bodyExpected ?? 0, bytes.count), isNode ? bodyBytesMax : 64 << 10))
@@ -614,7 +610,7 @@ extension HTTP2Session {
     if isResumeScheduled, freedBytes > 0 { resumeWaitingRequests() }
   }
 
-  // MARK: Answers
+  // MARK: Responses
 
   func respond(
     _ exchange: HTTP2Exchange, _ status: Int, _ headers: Headers, _ body: ByteBuffer?
@@ -643,10 +639,10 @@ extension HTTP2Session {
     submit(exchange, status, headers, contentLength: nil, hasBody: exchange.sendsBody)
   }
 
-  func write(_ exchange: HTTP2Exchange, _ bytes: ByteBuffer) {
+  func write(_ exchange: HTTP2Exchange, _ chunk: BodyChunk) {
     if !exchange.sendsBody { return }
-    exchange.bodyBytesSent += bytes.readableBytes
-    exchange.append(bytes)
+    exchange.bodyBytesSent += chunk.bytes.readableBytes
+    exchange.append(chunk.bytes)
     if exchange.pendingBytes > loop.limits.unsentBytesMax / 4 { exchange.owesDrain = true }
     resume(exchange)
   }
@@ -657,9 +653,9 @@ extension HTTP2Session {
     complete(exchange)
   }
 
-  /// Resets the stream: its answer is not whole.
-  func breakOff(_ exchange: HTTP2Exchange) {
-    exchange.dropPieces()
+  /// Resets the stream, so that the client sees that the response is incomplete.
+  func abort(_ exchange: HTTP2Exchange) {
+    exchange.dropChunks()
     reset(exchange)
     complete(exchange)
     connection.markDirty()
@@ -675,14 +671,10 @@ extension HTTP2Session {
 
   private func complete(_ exchange: HTTP2Exchange) {
     exchange.phase = .finished
-    exchange.onClose = nil
-    exchange.onInputEnd = nil
-    exchange.onDrain = nil
+    exchange.removeCallbacks()
     release(exchange)
     openWindow(for: exchange)
-    loop.log(exchange.request, exchange.status, exchange.bodyBytesSent, exchange.receivedAt) {
-      exchange.requestID
-    }
+    exchange.logResponse(on: loop)
   }
 
   private func submitContinue(_ exchange: HTTP2Exchange) {
@@ -699,7 +691,7 @@ extension HTTP2Session {
     _ exchange: HTTP2Exchange, _ status: Int, _ headers: Headers, contentLength: Int?,
     hasBody: Bool
   ) {
-    precondition((200...599).contains(status), "\(status) is no final HTTP status")
+    precondition((200...599).contains(status), "\(status) is not a final HTTP status")
     exchange.status = status
     // By default nghttp2 sends one response to its end before the next. Equal, incremental priorities take turns.
     var priority = nghttp2_extpri(urgency: UInt32(NGHTTP2_EXTPRI_DEFAULT_URGENCY), inc: 1)
@@ -717,7 +709,7 @@ extension HTTP2Session {
       let result = withUnsafePointer(to: &provider) {
         nghttp2_submit_response(session, exchange.stream, list, count, hasBody ? $0 : nil)
       }
-      // The stream may have been reset within the same read; then there is nobody to answer.
+      // The client may have reset the stream within the same read, so these errors are expected.
       precondition(
         result == 0 || result == NGHTTP2_ERR_DATA_EXIST.rawValue
           || result == NGHTTP2_ERR_PROTO.rawValue, "nghttp2: error \(result)")

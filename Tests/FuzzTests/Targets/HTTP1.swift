@@ -11,7 +11,7 @@ func fuzzHTTP1(_ bytes: UnsafeRawBufferPointer) {
   let whole = parse([input])
   check(parse(chunks) == whole, "parsing depends on chunk boundaries")
   check(parse(input.map { [$0] }) == whole, "parsing byte by byte gives another result")
-  let known = KnownHeads<HTTP1Head>()
+  let known = HeaderCache<HTTP1Head>()
   for _ in 0..<3 { check(parse([input], known) == whole, "the header cache changes the result") }
   // HTTP/2 output depends on timing: for example, a pending WINDOW_UPDATE is dropped on close. The http2 target covers
   // these inputs.
@@ -63,7 +63,7 @@ private struct Parsed: Equatable {
 }
 
 /// Feeds a parser as a session does: unconsumed bytes are passed again with the next chunk.
-private func parse(_ chunks: [[UInt8]], _ known: KnownHeads<HTTP1Head>? = nil) -> Parsed {
+private func parse(_ chunks: [[UInt8]], _ known: HeaderCache<HTTP1Head>? = nil) -> Parsed {
   var parser = HTTP1Parser(limits: smallLimits, isTLS: false)
   var parsed = Parsed()
   var held: [UInt8] = []

@@ -1,4 +1,4 @@
-// The core of a webhook against endpoints that behave by chance: what holds whatever happens.
+// Tests the webhook core's guarantees against endpoints that behave randomly.
 import Samples
 import Testing
 import Wire
@@ -6,11 +6,11 @@ import Wire
 @testable import Engine
 @testable import Gateway
 
-/// Plays a runner, its subscription and an endpoint in virtual time.
-private struct CorePlay {
+/// Simulates a runner, its subscription and an endpoint in virtual time.
+private struct CoreSimulation {
   struct Job {
     var record: UInt64
-    /// Counted failures so far.
+    /// The failures that have counted so far.
     var failures = 0
     var notBefore = Duration.zero
   }
@@ -29,9 +29,9 @@ private struct CorePlay {
   var waiting: [Job]
   var flights: [Flight] = []
   var delivered: Set<UInt64> = []
-  var buried: Set<UInt64> = []
+  var exhaustedRecords: Set<UInt64> = []
   var begun: [Duration] = []
-  /// Before it the endpoint is away; then it takes everything.
+  /// The endpoint mostly fails before this time, and mostly succeeds after it.
   var healthyFrom: Duration
   let records: Int
 
@@ -65,14 +65,14 @@ private struct CorePlay {
     }
   }
 
-  /// Begins what may begin now.
+  /// Starts every request that may start now.
   mutating func begin() throws {
     while core.credit(now: now) > 0 {
-      guard let place = waiting.firstIndex(where: { $0.notBefore <= now }) else { return }
+      guard let index = waiting.firstIndex(where: { $0.notBefore <= now }) else { return }
       let state = core.circuit.state(now: now)
       try #require(state != .open, "nothing begins while the circuit is open")
       if let held = core.heldUntil { try #require(held <= now, "nothing begins before its time") }
-      let job = waiting.remove(at: place)
+      let job = waiting.remove(at: index)
       let attempt = core.begin(now: now)
       begun.append(now)
       let result = outcome()
@@ -88,11 +88,11 @@ private struct CorePlay {
     }
   }
 
-  mutating func end(_ place: Int) throws {
-    var flight = flights.remove(at: place)
-    let cargo = WebhookCore.Cargo(
+  mutating func end(_ index: Int) throws {
+    var flight = flights.remove(at: index)
+    let payload = WebhookCore.Payload(
       identity: flight.job.record, delivery: flight.job.failures + 1, records: 1)
-    let decision = core.finish(flight.attempt, cargo, flight.result, now: now, random: &random)
+    let decision = core.finish(flight.attempt, payload, flight.result, now: now, random: &random)
     try #require(decision.disable == nil)
     switch decision.verdict {
     case .delivered:
@@ -107,18 +107,18 @@ private struct CorePlay {
         try #require(after <= max(planned * 1.21, flight.result.retryAfter ?? .zero))
         flight.job.failures += 1
       } else {
-        try #require(flight.wasOpen || flight.result.outcome == .void, "an attempt was given away")
+        try #require(flight.wasOpen || flight.result.outcome == .void, "a failure was not counted")
       }
       flight.job.notBefore = now + after
       waiting.append(flight.job)
     case .exhausted:
-      try #require(flight.job.failures == policy.retry.count, "given up too soon")
-      buried.insert(flight.job.record)
+      try #require(flight.job.failures == policy.retry.count, "exhausted before the last retry")
+      exhaustedRecords.insert(flight.job.record)
     case .split: Issue.record("there is nothing to split")
     }
   }
 
-  /// Goes on to the next thing that happens; false once nothing will.
+  /// Advances to the next event. Returns false if there is none.
   mutating func step() throws -> Bool {
     try begin()
     var next = flights.map(\.endsAt)
@@ -126,8 +126,8 @@ private struct CorePlay {
     next += waiting.map(\.notBefore).filter { $0 > now }
     guard let time = next.min() else { return false }
     now = max(now, time)
-    while let place = flights.indices.first(where: { flights[$0].endsAt <= now }) {
-      try end(place)
+    while let index = flights.indices.first(where: { flights[$0].endsAt <= now }) {
+      try end(index)
     }
     return true
   }
@@ -135,31 +135,32 @@ private struct CorePlay {
 
 @Suite struct WebhookCoreRandomTests {
   @Test(arguments: seeds(60, from: 1))
-  func `every record is delivered or given up after its whole schedule`(seed: UInt64) throws {
-    var play = CorePlay(seed: seed)
+  func `every record is delivered or exhausts its retry schedule`(seed: UInt64) throws {
+    var simulation = CoreSimulation(seed: seed)
     var steps = 0
-    while play.delivered.count + play.buried.count < play.records {
+    while simulation.delivered.count + simulation.exhaustedRecords.count < simulation.records {
       steps += 1
-      try #require(steps < 100_000, "it does not come to an end")
-      guard try play.step() else { break }
+      try #require(steps < 100_000, "the simulation does not finish")
+      guard try simulation.step() else { break }
     }
-    #expect(play.delivered.count + play.buried.count == play.records, "one was forgotten")
-    #expect(play.delivered.isDisjoint(with: play.buried))
-    if let rate = play.policy.rateLimit {
-      // In no window more than the rate and the little that may be made up for.
+    #expect(
+      simulation.delivered.count + simulation.exhaustedRecords.count == simulation.records,
+      "a record was lost")
+    #expect(simulation.delivered.isDisjoint(with: simulation.exhaustedRecords))
+    if let rate = simulation.policy.rateLimit {
+      // No window may exceed the rate plus the burst.
       let burst = max(Double(rate) / 10, 1)
-      for (place, start) in play.begun.enumerated() {
-        guard place + 50 < play.begun.count else { break }
-        let span = (play.begun[place + 50] - start) / .seconds(1)
+      for (index, start) in simulation.begun.enumerated() {
+        guard index + 50 < simulation.begun.count else { break }
+        let span = (simulation.begun[index + 50] - start) / .seconds(1)
         #expect(51 <= span * Double(rate) + burst + 1.01)
       }
     }
   }
 
-  /// Each of a key of its own; the subscription hands out fresh ones first unless the circuit is closed.
+  /// Each record has its own key. The subscription delivers new records first unless the circuit is closed.
   @Test(arguments: seeds(40, from: 1))
-  func `events that an endpoint fails over hold up others for minutes at most`(seed: UInt64) throws
-  {
+  func `records that always fail delay others for at most two minutes`(seed: UInt64) throws {
     var random = Random(seed: seed)
     let bad = UInt64(60)
     let policy = WebhookPolicy(
@@ -173,9 +174,9 @@ private struct CorePlay {
       var flights: [(record: UInt64, delivery: Int, attempt: WebhookCore.Attempt)] = []
       while core.credit(now: now) > 0 {
         let isClosed = core.circuit.state(now: now) == .closed
-        let place = due.firstIndex { $0.at <= now }
-        if let place, isClosed || fresh.isEmpty {
-          let next = due.remove(at: place)
+        let index = due.firstIndex { $0.at <= now }
+        if let index, isClosed || fresh.isEmpty {
+          let next = due.remove(at: index)
           flights.append((next.record, next.delivery, core.begin(now: now)))
         } else if !fresh.isEmpty {
           flights.append((fresh.removeFirst(), 1, core.begin(now: now)))
@@ -184,7 +185,7 @@ private struct CorePlay {
         }
       }
       if flights.isEmpty {
-        // At the time for which there was no credit: a moment later the circuit's pause may be over.
+        // Use the time at which there was no credit, because the circuit's pause may end a moment later.
         let times = [core.nextDue(now: now)].compactMap(\.self) + due.map(\.at)
         now = try #require(times.filter { $0 > now }.min())
         continue
@@ -206,11 +207,11 @@ private struct CorePlay {
     #expect(now < .seconds(120))
   }
 
-  @Test func `the same seed decides the same`() throws {
+  @Test func `the same seed produces the same decisions`() throws {
     func run() throws -> [Duration] {
-      var play = CorePlay(seed: 4)
-      for _ in 0..<500 { guard try play.step() else { break } }
-      return play.begun
+      var simulation = CoreSimulation(seed: 4)
+      for _ in 0..<500 { guard try simulation.step() else { break } }
+      return simulation.begun
     }
     #expect(try run() == run())
   }

@@ -41,7 +41,7 @@ final class InputText {
   private var searched = 0
   private var breaksAtCarriageReturns = false
 
-  init(_ input: Input, _ options: InputOptions, _ warnings: Warnings) throws(Fault) {
+  init(_ input: Input, _ options: InputOptions, _ warnings: Warnings) throws(CommandError) {
     self.options = options
     self.warnings = warnings
     name = input.name
@@ -70,7 +70,7 @@ final class InputText {
   }
 
   /// Adds text to the window, without waiting for a pipe.
-  func fill() throws(Fault) -> FillResult {
+  func fill() throws(CommandError) -> FillResult {
     isStarved = false
     while !isEnded, let source {
       switch try source.next() {
@@ -128,7 +128,7 @@ final class InputText {
   /// consume after it. Returns nil if the window is empty or the line is incomplete.
   ///
   /// A carriage return alone ends a line only in an input that has no line feeds, because logs use it within lines.
-  func peekLine() throws(Fault) -> (content: UnsafeRawBufferPointer, length: Int)? {
+  func peekLine() throws(CommandError) -> (content: UnsafeRawBufferPointer, length: Int)? {
     let window = window
     guard !window.isEmpty else { return nil }
     var lineBreak = window.count..<window.count
@@ -154,19 +154,19 @@ final class InputText {
 
   // MARK: Errors and warnings
 
-  func error(_ reason: String, line: Int? = nil, hint: String? = nil) -> Fault {
+  func error(_ reason: String, line: Int? = nil, hint: String? = nil) -> CommandError {
     let location = source == nil ? name : "\(name):\(line ?? self.line)"
-    return Fault("\(location): \(reason)", remedy: hint, code: ExitCodes.badInput)
+    return CommandError("\(location): \(reason)", hint: hint, code: ExitCodes.badInput)
   }
 
   /// Throws if the incomplete record in the window is already too large.
-  func checkSize(of record: String) throws(Fault) {
+  func checkSize(of record: String) throws(CommandError) {
     guard end - start > Self.windowBytesMax else { return }
     throw error("\(record) exceeds the size limit of \(ByteCount.format(Self.windowBytesMax))")
   }
 
   /// Throws unless `bytes`, which start on the window's first line, are valid UTF-8.
-  func checkUTF8(_ bytes: UnsafeRawBufferPointer) throws(Fault) {
+  func checkUTF8(_ bytes: UnsafeRawBufferPointer) throws(CommandError) {
     guard let index = bytes.firstInvalidUTF8 else { return }
     throw error(
       "byte 0x\(String(bytes[index], radix: 16, uppercase: true)) is not valid UTF-8",

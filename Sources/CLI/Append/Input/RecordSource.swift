@@ -80,7 +80,7 @@ final class RecordSource {
   var bytesRead: Int { bytesOfEarlierInputs + (text?.source?.bytesRead ?? 0) }
 
   /// Appends the next record to `body`, in the encoder's format. Leaves `body` unchanged for other events and errors.
-  func next(into body: inout ByteBuffer) throws(Fault) -> Event {
+  func next(into body: inout ByteBuffer) throws(CommandError) -> Event {
     guard position.input < inputs.count else { return .finished }
     let text =
       if let open = self.text { open } else {
@@ -118,7 +118,7 @@ final class RecordSource {
   /// - Returns: False if no record ends at `target`.
   func seek(
     to target: InputPosition, bytesBefore: Int, typingPerCellThrough lastInput: Int?
-  ) throws(Fault) -> Bool {
+  ) throws(CommandError) -> Bool {
     position = InputPosition(input: target.input, columnTypes: target.columnTypes)
     bytesOfEarlierInputs = bytesBefore
     lastInputTypedPerCell = lastInput ?? -1
@@ -133,7 +133,7 @@ final class RecordSource {
   }
 
   /// Returns nil if the format cannot be detected without more input.
-  private func makeReader(for text: InputText) throws(Fault) -> (any RecordReader)? {
+  private func makeReader(for text: InputText) throws(CommandError) -> (any RecordReader)? {
     if options.isBinary { return SingleValueReader(.binary) }
     let input = inputs[position.input]
     guard case .file(let path) = input else {
@@ -187,7 +187,7 @@ final class RecordSource {
       return
     }
     warnings.report(
-      "\(text.name): \(Words.count(count, "line")) contained invalid UTF-8; the invalid bytes "
+      "\(text.name): \(Readable.count(count, "line")) contained invalid UTF-8; the invalid bytes "
         + "were replaced with \u{fffd}. If the file was created on Windows, try --encoding "
         + "windows-1252")
   }

@@ -51,7 +51,7 @@ final class TableReader: RecordReader {
   /// Makes the reader use the rows that have arrived as its sample.
   func stopSampling() { sampleDeadline = .zero }
 
-  func next(_ text: InputText, into body: inout ByteBuffer) throws(Fault) -> ReadResult {
+  func next(_ text: InputText, into body: inout ByteBuffer) throws(CommandError) -> ReadResult {
     if columns.isEmpty, let result = try readHeader(text) { return result }
     while let row = try scanRow(text, from: 0) {
       let (window, line) = (text.window, text.line)
@@ -65,7 +65,7 @@ final class TableReader: RecordReader {
     return text.isEnded ? .ended : .needsInput
   }
 
-  private func scanRow(_ text: InputText, from start: Int) throws(Fault) -> RowScanner.Row? {
+  private func scanRow(_ text: InputText, from start: Int) throws(CommandError) -> RowScanner.Row? {
     do throws(RowScanner.SyntaxError) {
       return try scanner.scan(text.window, from: start, isFinal: text.isEnded)
     } catch {
@@ -78,7 +78,7 @@ final class TableReader: RecordReader {
   // MARK: The header and the sample
 
   /// Returns nil once the columns are known and the window starts after the header.
-  private func readHeader(_ text: InputText) throws(Fault) -> ReadResult? {
+  private func readHeader(_ text: InputText) throws(CommandError) -> ReadResult? {
     while text.line <= options.skippedLines {
       guard let (_, length) = try text.peekLine() else {
         guard text.isEnded else { return .needsInput }
@@ -119,11 +119,11 @@ final class TableReader: RecordReader {
   }
 
   /// Makes the names unique: an empty third name becomes `column_3`, and a second `a` becomes `a_2`.
-  private func nameColumns(_ names: [String], _ text: InputText) throws(Fault) {
+  private func nameColumns(_ names: [String], _ text: InputText) throws(CommandError) {
     guard names.count <= Self.columnsMax else {
       throw text.error(
-        "the table has \(Words.count(names.count, "column")), but the limit is "
-          + Words.number(Self.columnsMax), hint: "Check the separator and the line breaks.")
+        "the table has \(Readable.count(names.count, "column")), but the limit is "
+          + Readable.number(Self.columnsMax), hint: "Check the separator and the line breaks.")
     }
     let given = Set(names)
     var used = Set<String>()
@@ -216,7 +216,7 @@ final class TableReader: RecordReader {
   }
 
   /// Returns whether the scanned row is a record, and warns about anything unusual in it.
-  private func checkRow(_ row: RowScanner.Row, _ text: InputText) throws(Fault) -> Bool {
+  private func checkRow(_ row: RowScanner.Row, _ text: InputText) throws(CommandError) -> Bool {
     let window = text.window
     let count = scanner.cells.count
     guard scanner.cells.contains(where: { !window[slice: $0.range].isBlank }) else { return false }
@@ -244,8 +244,8 @@ final class TableReader: RecordReader {
     if hasExtraCells != (count > columns.count) {
       text.warn(
         once: "extra cells",
-        "the row has \(Words.count(count, "cell")), unlike the first row; if a cell contains the "
-          + "separator, as in 1,200, put quotes around it")
+        "the row has \(Readable.count(count, "cell")), unlike the first row; if a cell contains "
+          + "the separator, as in 1,200, put quotes around it")
     }
     if row.hasStrayQuote {
       text.warn(

@@ -1,0 +1,208 @@
+// Selects a server and its credentials from flags, environment variables and profiles.
+import ArgumentParser
+import Glibc
+import Wire
+
+/// A server's URL and the credentials for it.
+struct Server: Sendable {
+  static let defaultURL = "http://localhost:8420"
+
+  /// Has no trailing slash.
+  var url = defaultURL
+  var token: String?
+  /// The path of the CA certificates (PEM) to trust.
+  var caFile: String?
+  /// The paths of the client certificate and its key (PEM).
+  var certificate: String?
+  var key: String?
+
+  /// The host name or address, without the port or IPv6 brackets.
+  var host: String {
+    let rest = url.split(separator: "/", maxSplits: 2, omittingEmptySubsequences: false)
+    guard rest.count > 2 else { return "" }
+    let authority = rest[2].prefix { $0 != "/" }
+    if authority.first == "[" { return String(authority.dropFirst().prefix { $0 != "]" }) }
+    return String(authority.prefix { $0 != ":" })
+  }
+
+  /// Whether the server is on this machine, in which case no proxy is used.
+  var isLocal: Bool { ["localhost", "::1"].contains(host) || host.hasPrefix("127.") }
+
+  /// Validates and normalizes a URL. The scheme defaults to `http`.
+  static func checked(url text: String, from source: String) throws(CommandError) -> String {
+    var url = text
+    if !url.contains("://") { url = "http://" + url }
+    while url.last == "/" { url.removeLast() }
+    let scheme = url.lowercased().prefix { $0 != ":" }
+    let rest = url.dropFirst(scheme.count + 3)
+    let authority = rest.prefix { $0 != "/" }
+    guard ["http", "https"].contains(scheme), !authority.isEmpty, !authority.contains("@"),
+      url.utf8.allSatisfy({ $0 > 0x20 && $0 != 0x7f }), !url.contains("?"), !url.contains("#")
+    else {
+      throw CommandError(
+        "\(source): invalid server URL",
+        hint:
+          "Use a URL such as \(defaultURL) or https://streams.example.com.",
+        code: ExitCodes.usage)
+    }
+    return scheme + String(url.dropFirst(scheme.count))
+  }
+
+  /// Checks that a token is a valid header value. The error does not contain the token.
+  static func checked(token text: String, from source: String) throws(CommandError) -> String {
+    var token = text[...]
+    while let last = token.last, last.isWhitespace { token.removeLast() }
+    guard !token.isEmpty, token.utf8.allSatisfy({ $0 > 0x20 && $0 < 0x7f }) else {
+      throw CommandError(
+        "\(source): a token must be one non-empty line of printable ASCII characters without "
+          + "spaces",
+        code: ExitCodes.usage)
+    }
+    return String(token)
+  }
+}
+
+/// The flags of every command that talks to a server.
+public struct ServerOptions: ParsableArguments {
+  @Option(
+    help: ArgumentHelp(
+      """
+      Server URL. Defaults to the first of these that is set: the selected profile, MILLRACE_URL, \
+      the profile named "default", \(Server.defaultURL).
+      """,
+      valueName: "URL"))
+  var url: String?
+
+  @Option(
+    help: ArgumentHelp(
+      """
+      Access token. Defaults to the token of the profile that you select. If you select no \
+      profile, MILLRACE_TOKEN is used if it is set. Other users of this machine can see \
+      command-line arguments, so prefer @PATH, which reads the token from a file.
+      """, valueName: "TOKEN"))
+  var token: String?
+
+  @Option(
+    help: ArgumentHelp(
+      """
+      Profile to use (see `millrace profiles set`). Defaults to MILLRACE_PROFILE, unless you use \
+      --url.
+      """,
+      valueName: "NAME"))
+  var profile: String?
+
+  @Option(
+    help: ArgumentHelp(
+      "CA certificates (PEM) to trust when verifying the server.", valueName: "PATH"))
+  var cacert: String?
+
+  @Option(
+    help: ArgumentHelp(
+      "Client certificate (PEM), for servers that require mutual TLS.", valueName: "PATH"))
+  var clientCert: String?
+
+  @Option(
+    help: ArgumentHelp(
+      """
+      Private key (PEM) of the client certificate. By default, the key is read from the \
+      --client-cert file.
+      """,
+      valueName: "PATH"))
+  var clientKey: String?
+
+  public init() {}
+
+  /// Whether a flag selects a server.
+  public var isGiven: Bool { url != nil || profile != nil }
+
+  /// Whether flags, environment variables or the default profile select a server.
+  public var namesServer: Bool {
+    if isGiven || EnvironmentVariables["MILLRACE_URL"] != nil
+      || EnvironmentVariables["MILLRACE_PROFILE"] != nil
+    {
+      return true
+    }
+    // An invalid profiles file may contain a default profile, so `server()` gets to report it.
+    do throws(CommandError) {
+      return try Profiles.read().defaultServer != nil
+    } catch {
+      return access(Profiles.path, F_OK) == 0
+    }
+  }
+
+  /// Warns about the credentials that were given to a command that sends no request.
+  public func warnUnused(because reason: String) {
+    Messages.ignored(
+      [
+        "--token": token != nil, "--cacert": cacert != nil, "--client-cert": clientCert != nil,
+        "--client-key": clientKey != nil,
+      ], because: reason)
+  }
+
+  /// Resolves the server. A profile's token is sent only to that profile's URL.
+  func server() throws(CommandError) -> Server {
+    var server = Server()
+    let named = profile ?? (url == nil ? EnvironmentVariables["MILLRACE_PROFILE"] : nil)
+    let variable = url == nil ? EnvironmentVariables["MILLRACE_URL"] : nil
+    if let named {
+      server = try Profiles.read().server(named)
+    } else if url == nil, variable == nil {
+      server = try Profiles.read().defaultServer ?? server
+    }
+    if let url {
+      let given = try Server.checked(url: url, from: "--url")
+      if named != nil, given != server.url { server.token = nil }
+      server.url = given
+    } else if named == nil, let variable {
+      server.url = try Server.checked(url: variable, from: "MILLRACE_URL")
+    }
+    if let token {
+      server.token = try Self.token(token)
+    } else if named == nil, let token = EnvironmentVariables["MILLRACE_TOKEN"] {
+      server.token = try Server.checked(token: token, from: "MILLRACE_TOKEN")
+    }
+    server.caFile = cacert ?? server.caFile ?? EnvironmentVariables["SSL_CERT_FILE"]
+    server.certificate = clientCert ?? server.certificate
+    server.key = clientKey ?? (clientCert == nil ? server.key : nil)
+    if server.url.hasPrefix("http://") {
+      Messages.ignored(
+        ["--cacert": cacert != nil, "--client-cert": clientCert != nil],
+        because: "\(server.url) does not use TLS")
+    }
+    Messages.ignored(
+      ["--client-key": clientKey != nil && server.certificate == nil],
+      because: "there is no --client-cert")
+    return server
+  }
+
+  /// Reads a token that is given directly or as `@PATH`.
+  static func token(_ text: String, flag: String = "--token") throws(CommandError) -> String {
+    guard text.hasPrefix("@") else { return try Server.checked(token: text, from: flag) }
+    let path = String(text.dropFirst())
+    let bytes: [UInt8]
+    do throws(FileFault) {
+      bytes = try SmallFile.read(path, bytesMax: 64 << 10)
+    } catch {
+      throw CommandError(
+        "\(flag): cannot read \(path): \(error.displayText)", code: ExitCodes.noInput)
+    }
+    return try Server.checked(token: String(decoding: bytes, as: UTF8.self), from: path)
+  }
+}
+
+extension FileFault {
+  var displayText: String {
+    switch self {
+    case .system(_, let code): String(cString: strerror(code))
+    case .tooLarge: "the file is too large"
+    }
+  }
+}
+
+/// The process's environment variables. An empty variable counts as unset.
+enum EnvironmentVariables {
+  static subscript(name: String) -> String? {
+    guard let value = getenv(name), value.pointee != 0 else { return nil }
+    return String(cString: value)
+  }
+}
